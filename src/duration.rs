@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn people_get_one_rounded_unit() {
+    fn in_words_rounds_to_one_unit() {
         for (text, words) in [
             ("719h59m52s", "30 days"),
             ("24h", "1 day"),

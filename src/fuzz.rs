@@ -23,8 +23,8 @@ pub const TARGETS: [(&str, Target); 17] = [
     ("members", node::fuzz::members),
     ("messages", raft::fuzz::messages),
     ("query", api::fuzz::query),
-    ("question", node::fuzz::question),
-    ("s3_answer", crate::backends::fuzz::answer),
+    ("question", node::fuzz::node_call),
+    ("s3_answer", crate::backends::fuzz::parse_response),
     ("sql", db::fuzz::sql),
     ("statements", api::fuzz::statements),
     ("upload", db::fuzz::upload),
@@ -40,13 +40,13 @@ mod tests {
 
     use super::*;
 
-    fn paths_in(folder: &Path) -> Vec<PathBuf> {
-        let entries = fs::read_dir(folder).expect("the corpora are in the tree");
+    fn paths_in(dir: &Path) -> Vec<PathBuf> {
+        let entries = fs::read_dir(dir).expect("the corpora are in the tree");
         entries.map(|entry| entry.expect("they can be read").path()).collect()
     }
 
     #[test]
-    fn what_the_fuzzer_has_found_is_handled() {
+    fn corpus_inputs_do_not_panic() {
         let corpora = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus");
         for (name, target) in TARGETS {
             for path in paths_in(&corpora.join(name)) {
@@ -56,7 +56,7 @@ mod tests {
             }
         }
         let names: BTreeSet<_> = TARGETS.iter().map(|(name, _)| corpora.join(name)).collect();
-        let folders = paths_in(&corpora).into_iter().filter(|path| path.is_dir());
-        assert_eq!(folders.collect::<BTreeSet<_>>(), names, "a folder for each target");
+        let dirs = paths_in(&corpora).into_iter().filter(|path| path.is_dir());
+        assert_eq!(dirs.collect::<BTreeSet<_>>(), names, "a folder for each target");
     }
 }

@@ -39,18 +39,18 @@ pub enum Form {
 /// Prints all log records in a data directory. The exit code is 0, or 3 if any is damaged. Fails if
 /// the log is missing or unreadable, or the output cannot be written.
 pub fn print(directory: &Path, form: Form, output: &mut impl Write) -> io::Result<ExitCode> {
-    let folder = directory.join("raft");
-    if !folder.is_dir() {
-        let text = format!("{}: no Raft log here; give a node's data directory", folder.display());
+    let log_dir = directory.join("raft");
+    if !log_dir.is_dir() {
+        let text = format!("{}: no Raft log here; give a node's data directory", log_dir.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, text));
     }
     let mut is_damaged = false;
-    for piece in inspect::inspect(&folder)? {
-        let piece = piece?;
-        is_damaged |= matches!(piece.condition, Condition::Damaged(_));
+    for part in inspect::inspect(&log_dir)? {
+        let part = part?;
+        is_damaged |= matches!(part.condition, Condition::Damaged(_));
         let line = match form {
-            Form::Text => text_of(&piece),
-            Form::Json => json_of(&piece).to_string(),
+            Form::Text => format_text(&part),
+            Form::Json => format_json(&part).to_string(),
         };
         writeln!(output, "{line}")?;
     }
@@ -58,22 +58,22 @@ pub fn print(directory: &Path, form: Form, output: &mut impl Write) -> io::Resul
     Ok(if is_damaged { ExitCode::from(DAMAGED) } else { ExitCode::SUCCESS })
 }
 
-fn text_of(piece: &Piece) -> String {
-    let file = piece.path.file_name().unwrap_or_default().to_string_lossy();
-    let mut line = format!("{file} {}", piece.offset);
-    match piece.condition {
+fn format_text(part: &Piece) -> String {
+    let file = part.path.file_name().unwrap_or_default().to_string_lossy();
+    let mut line = format!("{file} {}", part.offset);
+    match part.condition {
         Condition::Good => {}
         Condition::Torn(flaw) => line.push_str(&format!(" TORN ({flaw})")),
         Condition::Damaged(flaw) => line.push_str(&format!(" DAMAGED ({flaw})")),
     }
-    let Some(record) = &piece.record else { return format!("{line} {} bytes", piece.bytes) };
+    let Some(record) = &part.record else { return format!("{line} {} bytes", part.bytes) };
     line.push_str(&format!(" {}", kind_name(record.kind)));
     if record.kind == Kind::HardState {
         line.push_str(&format!(" term {}", record.id.term));
     } else {
         line.push_str(&format!(" {}@{}", record.id.index, record.id.term));
     }
-    if let Some(content) = content_of(record) {
+    if let Some(content) = describe_body(record) {
         let visible = |character: char| if character.is_control() { ' ' } else { character };
         let clipped: String = content.chars().take(REQUEST_CHARACTERS_MAX).map(visible).collect();
         let ellipsis =
@@ -84,15 +84,15 @@ fn text_of(piece: &Piece) -> String {
 }
 
 /// Describes a record's body as text. Returns `None` if there is no printable content.
-fn content_of(record: &Record) -> Option<String> {
+fn describe_body(record: &Record) -> Option<String> {
     let body = record.body.as_deref()?;
     if record.kind == Kind::Entry(EntryKind::Command) {
         return Some(match Command::outline(body) {
             Ok(outline) => {
-                let asked = Command::requests(body).unwrap_or_default();
-                let payloads: Vec<&[u8]> = match asked.len() {
+                let requests = Command::requests(body).unwrap_or_default();
+                let payloads: Vec<&[u8]> = match requests.len() {
                     0 | 1 => vec![outline.payload],
-                    _ => asked.iter().map(|asked| split_user(&asked.payload).0).collect(),
+                    _ => requests.iter().map(|request| split_user(&request.payload).0).collect(),
                 };
                 format!(
                     "{} {} seed={:x} {}",
@@ -110,21 +110,21 @@ fn content_of(record: &Record) -> Option<String> {
     (is_text && !text.is_empty()).then(|| text.into_owned())
 }
 
-fn json_of(piece: &Piece) -> Value {
+fn format_json(part: &Piece) -> Value {
     let mut object = json!({});
-    let (condition, flaw) = match piece.condition {
+    let (condition, flaw) = match part.condition {
         Condition::Good => ("good", None),
         Condition::Torn(flaw) => ("torn", Some(flaw)),
         Condition::Damaged(flaw) => ("damaged", Some(flaw)),
     };
-    object["file"] = json!(piece.path.display().to_string());
-    object["offset"] = json!(piece.offset);
-    object["bytes"] = json!(piece.bytes);
+    object["file"] = json!(part.path.display().to_string());
+    object["offset"] = json!(part.offset);
+    object["bytes"] = json!(part.bytes);
     object["condition"] = json!(condition);
     if let Some(flaw) = flaw {
         object["flaw"] = json!(flaw.to_string());
     }
-    let Some(record) = &piece.record else { return object };
+    let Some(record) = &part.record else { return object };
     object["kind"] = json!(kind_name(record.kind));
     object["index"] = json!(record.id.index);
     object["term"] = json!(record.id.term);
@@ -138,13 +138,13 @@ fn json_of(piece: &Piece) -> Value {
                 object["transaction"] = json!(outline.transaction);
             }
             object["payload"] = json_or_text(&String::from_utf8_lossy(outline.payload));
-            let asked = Command::requests(body).unwrap_or_default();
-            if !asked.is_empty() {
+            let requests = Command::requests(body).unwrap_or_default();
+            if !requests.is_empty() {
                 // An entry may hold many requests. `payload` shows only the first.
-                object["requests"] = asked.iter().map(request_to_json).collect();
+                object["requests"] = requests.iter().map(request_to_json).collect();
             }
         }
-    } else if let Some(text) = content_of(record) {
+    } else if let Some(text) = describe_body(record) {
         object["payload"] = json_or_text(&text);
     }
     object
@@ -152,9 +152,9 @@ fn json_of(piece: &Piece) -> Value {
 
 /// Converts a request to JSON, with the number of rows that each statement changed. The number is
 /// null for a statement that failed.
-fn request_to_json(asked: &Asked) -> Value {
-    let payload = json_or_text(&String::from_utf8_lossy(split_user(&asked.payload).0));
-    json!({ "payload": payload, "rows": asked.outcomes })
+fn request_to_json(request: &Asked) -> Value {
+    let payload = json_or_text(&String::from_utf8_lossy(split_user(&request.payload).0));
+    json!({ "payload": payload, "rows": request.outcomes })
 }
 
 fn json_or_text(text: &str) -> Value {

@@ -104,9 +104,9 @@ pub(crate) fn resolve(address: &str, wait_max: Duration) -> io::Result<Vec<Socke
     os::spawn_with_stack("resolve", STACK_BYTES, move || {
         drop(sender.send(name.to_socket_addrs()));
     })?;
-    let found = receiver.recv_timeout(wait_max).unwrap_or(Err(ErrorKind::TimedOut.into()))?;
-    let found = Vec::from_iter(found);
-    if found.is_empty() { Err(ErrorKind::NotFound.into()) } else { Ok(found) }
+    let addresses = receiver.recv_timeout(wait_max).unwrap_or(Err(ErrorKind::TimedOut.into()))?;
+    let addresses = Vec::from_iter(addresses);
+    if addresses.is_empty() { Err(ErrorKind::NotFound.into()) } else { Ok(addresses) }
 }
 
 /// Connects to another node. The kernel probes an idle connection every `keepalive`.
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_right_behind_an_interim_response_is_not_taken_for_a_head() {
+    fn body_after_100_continue_does_not_count_as_head() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let serve = move || {

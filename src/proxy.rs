@@ -65,7 +65,7 @@ impl<In: Transport> Connector<In> for Forwarding {
             register_shutdown: details.register_shutdown.clone(),
             ..*details
         })?;
-        let proxy_head = ProxyHead::of(details.uri, proxy);
+        let proxy_head = ProxyHead::new(details.uri, proxy);
         Ok(Some(Either::B(Forwarded { inner, proxy_head: Some(proxy_head) })))
     }
 }
@@ -80,7 +80,7 @@ struct ProxyHead {
 }
 
 impl ProxyHead {
-    fn of(uri: &Uri, proxy: &Proxy) -> Self {
+    fn new(uri: &Uri, proxy: &Proxy) -> Self {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let names = (proxy.username(), proxy.password());
         let encoded = STANDARD.encode([names.0, names.1].map(Option::unwrap_or_default).join(":"));
@@ -206,11 +206,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_reads_the_whole_url() {
+    fn request_to_proxy_has_absolute_url() {
         let uri = "http://db.example:4001/status?pretty".parse().unwrap();
         let proxy = Proxy::new("http://me:se%20same@proxy:3128").unwrap();
         let head = b"GET /status?pretty HTTP/1.1\r\nhost: db.example:4001\r\n\r\n{}";
-        let sent = String::from_utf8(ProxyHead::of(&uri, &proxy).put_into(head)).unwrap();
+        let sent = String::from_utf8(ProxyHead::new(&uri, &proxy).put_into(head)).unwrap();
         let expected = "GET http://db.example:4001/status?pretty HTTP/1.1\r\n\
             Proxy-Authorization: Basic bWU6c2Ugc2FtZQ==\r\nhost: db.example:4001\r\n\r\n{}";
         assert_eq!(sent, expected);

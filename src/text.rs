@@ -44,7 +44,7 @@ pub(crate) struct FileDigest([u8; 32]);
 
 impl FileDigest {
     /// Hashes the file. Returns `None` unless it is a readable regular file.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
+    pub(crate) fn read(path: &Path) -> Option<Self> {
         if !path.is_file() {
             return None;
         }
@@ -75,7 +75,7 @@ struct Decoding {
     input: Vec<u8>,
     /// Decoded and not returned yet.
     output: io::Cursor<Vec<u8>>,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl<R: Read> Utf8<R> {
@@ -102,7 +102,7 @@ impl<R: Read> Utf8<R> {
         let DecodeState::New(expected) = &mut self.state else { return Ok(()) };
         let mut start = read_start(&mut self.source)?;
         let (bom, decoding) = match encoding_of(&start) {
-            Some((bom, utf16)) => (bom, utf16.map(Decoding::of_utf16)),
+            Some((bom, utf16)) => (bom, utf16.map(Decoding::for_utf16)),
             None => (0, expected.take()),
         };
         start.drain(..bom);
@@ -134,10 +134,10 @@ impl<R: Read> Read for Utf8<R> {
 impl Decoding {
     fn new(encoding: &'static str, decoder: Decoder) -> Box<Self> {
         let output = io::Cursor::default();
-        Box::new(Self { decoder, encoding, input: Vec::new(), output, is_over: false })
+        Box::new(Self { decoder, encoding, input: Vec::new(), output, is_finished: false })
     }
 
-    fn of_utf16((name, unit): Utf16) -> Box<Self> {
+    fn for_utf16((name, unit): Utf16) -> Box<Self> {
         let decoder: Decoder = Box::new(move |input, output, is_last| {
             let units = input.as_chunks().0.iter().copied().map(unit);
             let mut read = 0;
@@ -155,12 +155,12 @@ impl Decoding {
     fn read(&mut self, source: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.output.read(buffer)?;
-            if count > 0 || buffer.is_empty() || self.is_over {
+            if count > 0 || buffer.is_empty() || self.is_finished {
                 return Ok(count);
             }
-            let room = INPUT_BYTES - self.input.len();
-            let more = source.by_ref().take(room as u64).read_to_end(&mut self.input)?;
-            self.decode(more < room)?;
+            let capacity = INPUT_BYTES - self.input.len();
+            let more = source.by_ref().take(capacity as u64).read_to_end(&mut self.input)?;
+            self.decode(more < capacity)?;
         }
     }
 
@@ -171,7 +171,7 @@ impl Decoding {
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, Malformed(self.encoding)))?;
         self.output = io::Cursor::new(output);
         self.input.drain(..read);
-        self.is_over = is_last;
+        self.is_finished = is_last;
         Ok(())
     }
 }
@@ -189,8 +189,8 @@ pub fn is_utf16(start: &[u8]) -> bool {
 /// Returns the BOM's length and the encoding. Without a BOM, a zero byte next to an ASCII character
 /// indicates UTF-16.
 fn encoding_of(start: &[u8]) -> Option<(usize, Option<Utf16>)> {
-    let marked = BOMS.iter().find(|(bom, _)| start.starts_with(bom));
-    marked.map(|(bom, encoding)| (bom.len(), *encoding)).or(match start {
+    let matched_bom = BOMS.iter().find(|(bom, _)| start.starts_with(bom));
+    matched_bom.map(|(bom, encoding)| (bom.len(), *encoding)).or(match start {
         [1..=255, 0] | [1..=255, 0, 1..=255, ..] => Some((0, Some(UTF_16LE))),
         [0, 1..=255] | [0, 1..=255, 0, ..] => Some((0, Some(UTF_16BE))),
         _ => None,
@@ -218,13 +218,13 @@ pub fn read(path: &Path) -> io::Result<String> {
 }
 
 /// Escapes the characters for which `needs_escape` returns true.
-pub(crate) fn escaped(text: Cow<'_, str>, is_one: fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(is_one) {
+pub(crate) fn escaped(text: Cow<'_, str>, needs_escape: fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(needs_escape) {
         return text;
     }
     let mut escaped = String::with_capacity(text.len() + 8);
     for letter in text.chars() {
-        if is_one(letter) {
+        if needs_escape(letter) {
             escaped.extend(letter.escape_default());
         } else {
             escaped.push(letter);
@@ -249,14 +249,14 @@ mod tests {
     #[test]
     fn the_same_text_comes_out_however_it_was_saved() {
         for text in ["", "a", "ab", "SELECT 1;\n", &sample()] {
-            let marked = format!("\u{feff}{text}");
+            let with_bom = format!("\u{feff}{text}");
             let saved = [
                 text.as_bytes().to_owned(),
-                marked.as_bytes().to_owned(),
+                with_bom.as_bytes().to_owned(),
                 utf16(text, u16::to_le_bytes),
                 utf16(text, u16::to_be_bytes),
-                utf16(&marked, u16::to_le_bytes),
-                utf16(&marked, u16::to_be_bytes),
+                utf16(&with_bom, u16::to_le_bytes),
+                utf16(&with_bom, u16::to_be_bytes),
             ];
             for (form, bytes) in saved.iter().enumerate() {
                 let read = io::read_to_string(Utf8::new(&bytes[..])).unwrap();
@@ -267,10 +267,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_mark_at_the_beginning_is_left_out() {
+    fn only_a_leading_bom_is_removed() {
         let read = |bytes: &[u8]| {
-            let mut found = Vec::new();
-            Utf8::new(bytes).read_to_end(&mut found).map(|_| found)
+            let mut output = Vec::new();
+            Utf8::new(bytes).read_to_end(&mut output).map(|_| output)
         };
         assert_eq!(read(b"\xef\xbb\xbfa\xef\xbb\xbf").unwrap(), b"a\xef\xbb\xbf");
         assert_eq!(read(b"Z\xfcrich").unwrap(), b"Z\xfcrich", "not UTF-8, and left to the caller");

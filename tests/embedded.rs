@@ -14,7 +14,7 @@ use quorlite::server::{self, Server};
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// Returns the error with which `Server::start` rejects `arguments`.
-fn refusal(arguments: &[String]) -> String {
+fn start_error(arguments: &[String]) -> String {
     Server::start(arguments).err().expect("it is refused").to_string()
 }
 
@@ -47,10 +47,10 @@ fn run_until_it_serves(arguments: &[String], socket: &Path) {
 
 #[test]
 fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
-    let folder = tempfile::tempdir().unwrap();
-    let [socket, data] = ["socket", "data"].map(|it| format!("{}/{it}", folder.path().display()));
+    let dir = tempfile::tempdir().unwrap();
+    let [socket, data] = ["socket", "data"].map(|name| format!("{}/{name}", dir.path().display()));
     let free = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [http, raft] = free.each_ref().map(|it| it.local_addr().unwrap().to_string());
+    let [http, raft] = free.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
     let with = |more: &[&str]| -> Vec<String> {
         let flags = ["-http-addr", &http, "-raft-addr", &raft, "-http-socket", &socket];
         [&flags, &["-memory-max", "64M"][..], more, &[&data]]
@@ -59,11 +59,11 @@ fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
             .map(From::from)
             .collect()
     };
-    assert!(refusal(&with(&["-version"])).contains("start no node"));
-    assert!(refusal(&with(&["-raft-log-level", "DEBUG"])).contains("has no effect"));
-    assert!(refusal(&with(&["-cpu-profile", "file"])).contains("has no effect"));
-    assert!(refusal(&with(&["-memory-max", "1M"])).contains("needs at least"));
-    assert!(refusal(&with(&[])).contains(&format!("listen on {http}")));
+    assert!(start_error(&with(&["-version"])).contains("start no node"));
+    assert!(start_error(&with(&["-raft-log-level", "DEBUG"])).contains("has no effect"));
+    assert!(start_error(&with(&["-cpu-profile", "file"])).contains("has no effect"));
+    assert!(start_error(&with(&["-memory-max", "1M"])).contains("needs at least"));
+    assert!(start_error(&with(&[])).contains(&format!("listen on {http}")));
     drop(free);
 
     let server = Server::start(with(&[])).unwrap();
@@ -72,10 +72,10 @@ fn a_program_starts_and_stops_a_node_and_no_flag_is_ignored() {
     assert!(!sql(&server, "CREATE TABLE t AS SELECT 'kept' a").contains("error"));
     let large = sql(&server, "SELECT length(randomblob(200000000))");
     assert!(large.contains("-memory-max"), "{large}");
-    assert!(refusal(&with(&[])).contains("runs a node already"));
+    assert!(start_error(&with(&[])).contains("runs a node already"));
     server.stop().unwrap();
 
-    assert!(refusal(&with(&["-memory-max", "128M"])).contains("holds for a whole process"));
+    assert!(start_error(&with(&["-memory-max", "128M"])).contains("holds for a whole process"));
     let server = Server::start(with(&[])).unwrap();
     assert!(sql(&server, "SELECT a FROM t").contains("kept"));
     drop(server);

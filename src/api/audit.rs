@@ -105,7 +105,7 @@ impl AuditRecord {
     }
 
     /// Adds a field to the line. The value is quoted, so that it cannot forge another line.
-    pub(super) fn note(&self, name: &str, value: Option<impl Display>) {
+    pub(super) fn add_field(&self, name: &str, value: Option<impl Display>) {
         let Some(value) = value.map(|value| value.to_string()) else { return };
         // A user may pass the URL of a backup target, including its secret, in place of its label.
         let is_name = value.len() <= VALUE_BYTES_MAX && !value.contains("://");
@@ -113,38 +113,38 @@ impl AuditRecord {
         write!(os::lock(&self.fields), " {name}={shown:?}").ok();
     }
 
-    fn note_flag(&self, name: &str, is_set: bool) {
+    fn add_flag(&self, name: &str, is_set: bool) {
         if is_set {
             write!(os::lock(&self.fields), " {name}").ok();
         }
     }
 
-    pub(super) fn note_params(&self, params: &Params) {
-        self.note("id", params.work_id.as_ref());
-        self.note("tag", params.work_tag.as_ref());
-        self.note("entries", params.entries.as_ref());
-        self.note("index", (params.index > 0).then_some(params.index));
-        self.note("request", params.request);
-        self.note("before", params.before);
-        self.note("at", params.at.as_ref());
-        self.note_flag("force", params.has(QueryFlag::Force));
+    pub(super) fn record_params(&self, params: &Params) {
+        self.add_field("id", params.work_id.as_ref());
+        self.add_field("tag", params.work_tag.as_ref());
+        self.add_field("entries", params.entries.as_ref());
+        self.add_field("index", (params.index > 0).then_some(params.index));
+        self.add_field("request", params.request);
+        self.add_field("before", params.before);
+        self.add_field("at", params.at.as_ref());
+        self.add_flag("force", params.has(QueryFlag::Force));
     }
 
-    pub(super) fn note_body(&self, body: &[u8]) {
+    pub(super) fn record_body(&self, body: &[u8]) {
         // Serde would also read a struct from an array, whose values could be anything.
         if !body.trim_ascii_start().starts_with(b"{") {
             return;
         }
         let fields: LoggedFields = serde_json::from_slice(body).unwrap_or_default();
-        self.note("id", fields.id);
-        self.note("username", fields.username);
-        self.note("name", fields.name);
-        self.note("label", fields.label);
-        self.note_flag("force", fields.force);
-        self.note_flag("dry_run", fields.dry_run);
+        self.add_field("id", fields.id);
+        self.add_field("username", fields.username);
+        self.add_field("name", fields.name);
+        self.add_field("label", fields.label);
+        self.add_flag("force", fields.force);
+        self.add_flag("dry_run", fields.dry_run);
     }
 
-    pub(super) fn note_forwarding(&self, passed: &Passed) {
+    pub(super) fn record_forwarding(&self, passed: &Passed) {
         let was_sent =
             matches!(passed, Passed::Answer(_) | Passed::Failed { fate: Fate::Unknown, .. });
         self.is_forwarded.store(was_sent, Ordering::Relaxed);
@@ -159,7 +159,10 @@ impl AuditRecord {
         let fields = os::lock(fields);
         let way =
             if is_forwarded.load(Ordering::Relaxed) { ", forwarded to the leader" } else { "" };
-        let doubt = if reply.is_of_unknown_outcome() { ", outcome unknown" } else { "" };
-        log::info!("{method} {path}{fields} by {author}{way}: status {}{doubt}", reply.status);
+        let uncertainty = if reply.is_of_unknown_outcome() { ", outcome unknown" } else { "" };
+        log::info!(
+            "{method} {path}{fields} by {author}{way}: status {}{uncertainty}",
+            reply.status
+        );
     }
 }

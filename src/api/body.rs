@@ -19,10 +19,10 @@ use crate::text::{self, Utf8};
 /// Body size limit for cluster management requests, which carry only a name or two.
 const SMALL_BODY_BYTES_MAX: u64 = 64 * 1024;
 /// Size of each read, and the largest initial capacity of the body buffer.
-const PIECE_BYTES: u64 = 64 * 1024;
+const CHUNK_BYTES: u64 = 64 * 1024;
 /// A request that needs at most this much memory reserves none, because the fixed allowance of its
 /// connection covers it. Such a request therefore never waits behind a slow upload.
-pub(super) const WEIGHT_FREE: u64 = 4 * 1024;
+pub(super) const UNRESERVED_BYTES_MAX: u64 = 4 * 1024;
 
 /// The body formats that an endpoint accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,12 +63,13 @@ impl BufferedBody {
         self,
         form: BodyFormat,
         timeout: &MemoryTimeout,
-        outlives: bool,
+        outlives_response: bool,
     ) -> Result<Self, Reply> {
         let mut body = decoded(self).map_err(|bad| refuse(&bad))?;
-        let weigh = if form == BodyFormat::Json { memory::of_json } else { memory::of_text };
-        let bytes = weigh(&body.bytes);
-        if outlives || bytes > WEIGHT_FREE {
+        let estimate =
+            if form == BodyFormat::Json { memory::estimate_json } else { memory::estimate_text };
+        let bytes = estimate(&body.bytes);
+        if outlives_response || bytes > UNRESERVED_BYTES_MAX {
             body.held.grow_to(bytes, timeout).map_err(refusal)?;
             body.held.shrink_to(bytes);
         }
@@ -96,16 +97,16 @@ pub(super) fn read_up_to(
     mut admit: impl FnMut(u64) -> Result<(), Reply>,
 ) -> Result<Vec<u8>, Reply> {
     let too_large = || reply::text(413, &format!("request body exceeds {bytes_max} bytes{advice}"));
-    let announced = request.body.length().unwrap_or(PIECE_BYTES);
+    let announced = request.body.length().unwrap_or(CHUNK_BYTES);
     if announced > bytes_max {
         return Err(too_large());
     }
     admit(announced)?;
-    let capacity = announced.min(PIECE_BYTES);
+    let capacity = announced.min(CHUNK_BYTES);
     let mut bytes = Vec::with_capacity(usize::try_from(capacity).expect("64 KiB at most"));
     loop {
         let before = bytes.len();
-        if let Err(error) = (&mut request.body).take(PIECE_BYTES).read_to_end(&mut bytes) {
+        if let Err(error) = (&mut request.body).take(CHUNK_BYTES).read_to_end(&mut bytes) {
             return Err(reply::text(400, &format!("cannot read the request body: {error}")));
         }
         let length = bytes.len() as u64;
@@ -113,7 +114,7 @@ pub(super) fn read_up_to(
             return Err(too_large());
         }
         admit(length)?;
-        if length - (before as u64) < PIECE_BYTES {
+        if length - (before as u64) < CHUNK_BYTES {
             return Ok(bytes);
         }
     }
@@ -165,7 +166,7 @@ mod tests {
     use crate::command::parse_statements;
 
     #[test]
-    fn the_payload_is_the_array_as_it_came() {
+    fn payload_is_the_json_array_as_received() {
         let body = BufferedBody::from(&b" [\"a\", \"\"] and more"[..]);
         let submission = parse_json(body, &Limits::default()).ok().unwrap();
         assert_eq!(submission.payload, b" [\"a\", \"\"]");
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_read_however_its_file_was_saved() {
+    fn utf16_and_byte_order_marks_are_accepted() {
         let text = "\u{feff}[\"a\"]";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes(), &utf16, &utf16[2..]] {

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::Api;
 use super::audit::AuditRecord;
-use super::body::{self, BufferedBody, Submission, WEIGHT_FREE};
+use super::body::{self, BufferedBody, Submission, UNRESERVED_BYTES_MAX};
 use super::encode::errors::ApiError;
 use super::encode::json::indent;
 use super::encode::reply::{self, NOT_DONE};
@@ -79,8 +79,8 @@ impl RouteCall<'_, '_> {
     /// killed.
     pub(super) fn gone(&self) -> Gone {
         let client = self.request.client.clone();
-        let goes_on = running::goes_on();
-        Arc::new(move || !goes_on() || client.is_gone())
+        let is_alive = running::not_killed_check();
+        Arc::new(move || !is_alive() || client.is_gone())
     }
 
     pub(super) fn memory_timeout(&self) -> MemoryTimeout {
@@ -90,43 +90,45 @@ impl RouteCall<'_, '_> {
     /// Starts a memory job, which accounts for the request's work, with `base` bytes. Waits until
     /// they are available.
     pub(super) fn job(&self, base: u64) -> Result<MemoryJob, Reply> {
-        let refuse =
-            |short| running::refusal().map_or_else(|| refusal(short), |why| reply::killed(&why));
+        let refuse = |shortage| {
+            running::refusal().map_or_else(|| refusal(shortage), |message| reply::killed(&message))
+        };
         MemoryJob::begin(base, self.memory_timeout()).map_err(refuse)
     }
 
     /// Reads a whole body of statements.
     pub(super) fn body(&mut self) -> Result<BufferedBody, Reply> {
         let (limits, mut held) = (&self.api.settings.limits, self.api.requests.hold());
-        let flagged = limits.body_bytes_max.min(limits.held_bytes_max);
-        let covered = held.pool().size_for_one() / BODY_COPIES;
-        let way_out = if covered < flagged {
+        let configured_max = limits.body_bytes_max.min(limits.held_bytes_max);
+        let budget_max = held.pool().size_for_one() / BODY_COPIES;
+        let advice = if budget_max < configured_max {
             ": send fewer statements at once, use /db/load, or raise -memory-max"
         } else {
             ": send fewer statements at once, or use /db/load"
         };
         let client = self.request.client.clone();
         let timeout = LazyCell::new(|| memory_timeout(self.node.clone(), client, self.params));
-        let bytes = body::read_up_to(self.request, flagged.min(covered), way_out, |length| {
-            if length * BODY_COPIES <= WEIGHT_FREE {
-                return Ok(());
-            }
-            held.grow_to(length * BODY_COPIES, &timeout).map_err(refusal)
-        })?;
-        self.audit.inspect(|audit| audit.note_body(&bytes));
+        let bytes =
+            body::read_up_to(self.request, configured_max.min(budget_max), advice, |length| {
+                if length * BODY_COPIES <= UNRESERVED_BYTES_MAX {
+                    return Ok(());
+                }
+                held.grow_to(length * BODY_COPIES, &timeout).map_err(refusal)
+            })?;
+        self.audit.inspect(|audit| audit.record_body(&bytes));
         Ok(BufferedBody { bytes, held })
     }
 
     /// Reads the body of a cluster management request.
     pub(super) fn small_body(&mut self) -> Result<Vec<u8>, Reply> {
         let bytes = body::read_small(self.request)?;
-        self.audit.inspect(|audit| audit.note_body(&bytes));
+        self.audit.inspect(|audit| audit.record_body(&bytes));
         Ok(bytes)
     }
 
     /// Adds a result that is not visible in the request to the request's audit log line.
     pub(super) fn log_field(&self, name: &str, value: impl std::fmt::Display) {
-        self.audit.inspect(|audit| audit.note(name, Some(value)));
+        self.audit.inspect(|audit| audit.add_field(name, Some(value)));
     }
 
     pub(super) fn has_text_body(&self) -> bool {
@@ -192,16 +194,18 @@ impl RouteCall<'_, '_> {
             ApiError::NotLeader => self.not_leader(),
             ApiError::InResults(error) => reply::text(500, &error),
             ApiError::Unknown(error) => reply::text(500, &error).of_unknown_outcome(),
-            ApiError::NotDone(why) => reply::text(NOT_DONE, &why),
-            ApiError::NotDoneBecause(code, why) => {
-                reply::text(reply::status_of(code), &why).with_code(code)
+            ApiError::NotDone(message) => reply::text(NOT_DONE, &message),
+            ApiError::NotDoneBecause(code, message) => {
+                reply::text(reply::status_for(code), &message).with_code(code)
             }
-            ApiError::MemoryLimit(why) => reply::text(413, &why).with_code(ErrorCode::MemoryLimit),
-            ApiError::NoSpace(why) => reply::text(NO_SPACE, &why),
-            ApiError::Text(status, sentence) => reply::text(status, &sentence),
-            ApiError::Busy(sentence) => reply::busy(&sentence),
-            ApiError::TooOld(oldest, why) => {
-                reply::text(409, &why).with(OLDEST_HEADER, oldest.to_header())
+            ApiError::MemoryLimit(message) => {
+                reply::text(413, &message).with_code(ErrorCode::MemoryLimit)
+            }
+            ApiError::NoSpace(message) => reply::text(NO_SPACE, &message),
+            ApiError::Text(status, message) => reply::text(status, &message),
+            ApiError::Busy(message) => reply::busy(&message),
+            ApiError::TooOld(oldest, message) => {
+                reply::text(409, &message).with(OLDEST_HEADER, oldest.to_header())
             }
         }
     }
@@ -211,16 +215,18 @@ impl RouteCall<'_, '_> {
         let with_error =
             |status, error: &str| Reply { status, ..self.without_results(error, form) };
         match failure {
-            ApiError::InResults(why) => with_error(if form.fails { NOT_DONE } else { 200 }, &why),
-            ApiError::Unknown(why) => {
-                let error = format!("{why}; a read at level strong shows the final outcome");
+            ApiError::InResults(message) => {
+                with_error(if form.fails { NOT_DONE } else { 200 }, &message)
+            }
+            ApiError::Unknown(message) => {
+                let error = format!("{message}; a read at level strong shows the final outcome");
                 form.failed(with_error(200, &error).of_unknown_outcome())
             }
-            ApiError::NotDone(why) => with_error(NOT_DONE, &why),
-            ApiError::NotDoneBecause(code, why) => {
-                with_error(reply::status_of(code), &why).with_code(code)
+            ApiError::NotDone(message) => with_error(NOT_DONE, &message),
+            ApiError::NotDoneBecause(code, message) => {
+                with_error(reply::status_for(code), &message).with_code(code)
             }
-            ApiError::NoSpace(why) => with_error(NO_SPACE, &why),
+            ApiError::NoSpace(message) => with_error(NO_SPACE, &message),
             ApiError::NotLeader
             | ApiError::MemoryLimit(_)
             | ApiError::Text(..)

@@ -24,17 +24,17 @@ use crate::db::query_log;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
 use crate::node::past_terms;
-use crate::os::PastUse;
+use crate::os::UndoTrimming;
 use crate::stats::latency::RequestTimer;
 use crate::stats::{self, Stat};
-use crate::util::error_code::{PAST_BYTES_HEADER, PAST_LOST_HEADER};
+use crate::util::error_code::{UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
 
 /// The authentication challenge, with rqlite's realm.
 const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");
 
 /// Header on the refusals of a node that has to rejoin the cluster. The request was not executed,
 /// so a client may try another node.
-const OUT: &str = "X-QUORLITE-OUT";
+const OUT_HEADER: &str = "X-QUORLITE-OUT";
 
 const NEEDS_UI: &str = "The console needs the password of a user with the permission ui. Check \
     quorlite users, and reload this page to sign in again.";
@@ -45,10 +45,10 @@ const TOO_MANY: &str =
 const AWAITS_SETTINGS: &str = "this node has not received the cluster's users and settings yet: \
     ask another node, or try again when /readyz says that it is ready";
 
-const ONLY_PRESENT: &str = "nothing was done: this route takes neither at nor before. Read the \
+const MOMENT_UNSUPPORTED: &str = "nothing was done: this route takes neither at nor before. Read the \
     past with /db/query or /db/backup";
 
-const PAST_LOST: &str = "this write is done, but the leader could not keep what it has replaced, so \
+const UNDO_LOST_WARNING: &str = "this write is done, but the leader could not keep what it has replaced, so \
     its local past now begins after it. Going further back needs another member's past or a backup";
 
 /// A route's response, or the refusal to call it.
@@ -77,7 +77,7 @@ impl Api {
             return reply::text(404, "this endpoint is not forwarded: use the HTTP address");
         }
         let is_foreign = |name: &str| !name.is_empty() && name != self.node.cluster_name();
-        if request.header(remote::CLUSTER).is_some_and(is_foreign) {
+        if request.header(remote::CLUSTER_HEADER).is_some_and(is_foreign) {
             return remote::misdirected();
         }
         self.answer_from(request, RequestOrigin::Node)
@@ -85,11 +85,11 @@ impl Api {
 
     fn answer_from(&self, request: &mut Request<'_>, origin: RequestOrigin) -> Reply {
         stats::add(Stat::AllRequests, 1);
-        let is_out =
+        let must_rejoin =
             self.node.superseded().or_else(|| self.node.monitor().wiped_member_error()).is_some();
         let mut reply = self.route(request, origin);
-        if is_out && reply.status == 503 {
-            reply.headers.push((OUT, "1".into()));
+        if must_rejoin && reply.status == 503 {
+            reply.headers.push((OUT_HEADER, "1".into()));
         }
         if reply.status >= 400 {
             stats::add(Stat::Refusals, 1);
@@ -106,16 +106,19 @@ impl Api {
         if origin == RequestOrigin::Client && !self.settings.hosts.admit(request) {
             return reply::text(403, browsers::REFUSAL);
         }
-        if browsers::is_foreign(request, self.settings.allow_origin.as_deref()) {
-            return reply::text(403, browsers::REFUSAL_OF_SITE);
+        if browsers::is_cross_site_write(request, self.settings.allow_origin.as_deref()) {
+            return reply::text(403, browsers::CROSS_SITE_REFUSAL);
         }
-        keys::move_to_own_path(request);
+        keys::move_to_once_path(request);
         hrana::routes::move_setting_to_header(request);
         let (mut reply, content_type) = match routes::find(&request.method, &request.path) {
             RouteMatch::Route(route) => {
                 let reply = self.answer_timed(route, request, origin);
                 let is_hrana = route.permission == BY_STATEMENT;
-                (if is_hrana { hrana::routes::in_json(reply) } else { reply }, route.content_type)
+                (
+                    if is_hrana { hrana::routes::with_json_error(reply) } else { reply },
+                    route.content_type,
+                )
             }
             RouteMatch::WrongMethod(other) => {
                 let refusal = self.authorize(request, other.permission).err();
@@ -194,7 +197,7 @@ impl Api {
         // Forwarded requests need no check for repeats, because a forwarding node retries only
         // requests that were not executed.
         if origin == RequestOrigin::Client {
-            self.once.check(request)?;
+            self.repeat_guard.check(request)?;
         }
         if let Some(stat) = route.stat {
             origin.count(stat, 1);
@@ -202,9 +205,9 @@ impl Api {
         let parsed = Params::parse(&request.query);
         let mut params = parsed.map_err(|bad| reply::text(400, &bad.to_string()))?;
         params.origin = origin;
-        audit.inspect(|audit| audit.note_params(&params));
-        if params.names_moment() && route.uses_database() && !route.takes_moment() {
-            return Err(reply::text(400, ONLY_PRESENT));
+        audit.inspect(|audit| audit.record_params(&params));
+        if params.has_moment() && route.uses_database() && !route.accepts_moment() {
+            return Err(reply::text(400, MOMENT_UNSUPPORTED));
         }
         let downloads = &std::sync::OnceLock::new();
         let call = &mut RouteCall {
@@ -218,13 +221,13 @@ impl Api {
         };
         keys::check(call, route.is_load() || route.permission == BY_STATEMENT)?;
         if !route.uses_database() {
-            return Ok(call.run(route.answer));
+            return Ok(call.run(route.handler));
         }
-        let Some(kind) = route.work_kind(params.names_moment()) else {
-            return watching_past(call, route);
+        let Some(kind) = route.work_kind(params.has_moment()) else {
+            return run_with_undo_warnings(call, route);
         };
         Ok(call.run_listed(kind, route.permission, &|call| {
-            watching_past(call, route).unwrap_or_else(|refusal| refusal)
+            run_with_undo_warnings(call, route).unwrap_or_else(|refusal| refusal)
         }))
     }
 
@@ -235,7 +238,7 @@ impl Api {
         }
         let Some(users) = self.users() else { return Ok(()) };
         let caller = Credentials::read(request.headers_named("Authorization"));
-        let (verdict, denial) = users.judge(&caller, request.peer.ip(), needed);
+        let (verdict, denial) = users.check_with_reason(&caller, request.peer.ip(), needed);
         enforce_with(&verdict, &denial).map_err(|refusal| {
             // For an empty response, a browser shows an error page that explains nothing.
             let is_page = needed == Needed::All(&[Permission::Ui])
@@ -260,8 +263,8 @@ impl Api {
         needed: Needed<'_>,
     ) -> Option<String> {
         let users = self.users()?;
-        let anybody = users.check(&Credentials::None, request.peer.ip(), needed);
-        if anybody != Verdict::Refused && needed != BY_STATEMENT {
+        let anonymous_verdict = users.check(&Credentials::None, request.peer.ip(), needed);
+        if anonymous_verdict != Verdict::Refused && needed != BY_STATEMENT {
             return None;
         }
         users.name_of(&Credentials::read(request.headers_named("Authorization")))
@@ -297,40 +300,42 @@ impl Api {
 
 /// Calls a database route, and warns the client if its write could not be recorded in the undo log.
 /// The warning is a header, because some rqlite clients reject an unknown JSON field.
-fn watching_past(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
-    let keeps = call.has(QueryFlag::KeepPast) || call.request.path.starts_with("/db/archive");
-    let past_use = if keeps { PastUse::Keep } else { PastUse::MayShorten };
-    let (mut reply, has_loss) = past_terms::run(past_use, || within_budget(call, route));
+fn run_with_undo_warnings(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
+    let keeps_undo_log =
+        call.has(QueryFlag::KeepUndoLog) || call.request.path.starts_with("/db/archive");
+    let undo_use = if keeps_undo_log { UndoTrimming::Keep } else { UndoTrimming::MayShorten };
+    let (mut reply, has_loss) = past_terms::run(undo_use, || run_within_limits(call, route));
     if past_terms::take_shrunk() {
         let bytes = call.node.undo_log().bytes();
-        reply = reply.map(|reply| reply.with(PAST_BYTES_HEADER, bytes.to_string()));
+        reply = reply.map(|reply| reply.with(UNDO_BYTES_HEADER, bytes.to_string()));
     }
-    reply.map(|reply| if has_loss { reply.with(PAST_LOST_HEADER, PAST_LOST) } else { reply })
+    reply
+        .map(|reply| if has_loss { reply.with(UNDO_LOST_HEADER, UNDO_LOST_WARNING) } else { reply })
 }
 
 /// Calls a database route within the limit on concurrent requests. Routes that work on whole files
 /// get their memory here, whereas the SQL and backup routes reserve their own.
-fn within_budget(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
+fn run_within_limits(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let client = (call.params.origin == RequestOrigin::Client).then(|| call.request.peer.ip());
     let slot = call.api.database_requests.admit(client).map_err(|_| reply::busy(TOO_MANY))?;
     let reply =
-        if route.works_on_files() { on_files(call, route)? } else { call.run(route.answer) };
+        if route.works_on_files() { run_file_route(call, route)? } else { call.run(route.handler) };
     Ok(reply::holding(reply, slot))
 }
 
 /// Calls a route that works on whole files, within a memory job. If the route fails after running
 /// out of memory, reports that instead, because the route's own message may not show why SQLite
 /// failed.
-fn on_files(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
+fn run_file_route(call: &mut RouteCall<'_, '_>, route: &Route) -> DispatchResult {
     let bytes = if route.is_load() { memory::shares().borrowed_by_load() } else { 0 };
     let mut borrowed = call.api.requests.hold();
     borrowed.grow_to(bytes, &call.memory_timeout()).map_err(refusal)?;
     let mut job = call.job(FILE_BYTES)?;
     job.borrow(borrowed);
-    let reply = job.run(|| call.run(route.answer));
+    let reply = job.run(|| call.run(route.handler));
     let has_failed = reply.status >= 400 && !reply.is_of_unknown_outcome();
-    if has_failed && let Some(short) = job.shortage() {
-        return Ok(refusal(short));
+    if has_failed && let Some(shortage) = job.shortage() {
+        return Ok(refusal(shortage));
     }
     Ok(reply::holding(reply, job))
 }
@@ -347,7 +352,7 @@ fn enforce_with(verdict: &Verdict, denial: &Denial) -> Result<(), Reply> {
             (Stat::AuthFailures, Err(reply::empty(401).with(Denial::HEADER, denial.to_header())))
         }
         Verdict::Closed(rest) => (Stat::AuthFailures, Err(reply::throttled(rest))),
-        Verdict::Busy(why) => return Err(reply::text(503, why)),
+        Verdict::Busy(message) => return Err(reply::text(503, message)),
     };
     stats::add(stat, 1);
     outcome

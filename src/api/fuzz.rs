@@ -2,7 +2,7 @@
 
 use super::Limits;
 use super::body::{Submission, parse_json, parse_text};
-use super::cluster::members::{only_id, target_of};
+use super::cluster::members::{only_id, parse_target_id};
 use super::encode::json::{indent, push_string};
 use super::hrana::Baton;
 use super::hrana::parse::{self, HranaEndpoint, HranaRequest};
@@ -22,31 +22,31 @@ pub(crate) fn query(data: &[u8]) {
         assert_eq!(span.to_string().parse(), Ok(span), "a length of time as it is printed");
     }
     let id = only_id(data);
-    assert!(id.is_none() || target_of(data).ok() == id, "one body, two names");
+    assert!(id.is_none() || parse_target_id(data).ok() == id, "one body, two names");
 }
 
 pub(crate) fn statements(data: &[u8]) {
     if data.starts_with(b"\xef\xbb\xbf") || is_utf16(data) {
         // Decoding changes these bytes, so they cannot be compared with the input.
-        parse_text(data.into()).iter().for_each(survives_the_log);
-        parse_json(data.into(), &Limits::default()).iter().for_each(survives_the_log);
+        parse_text(data.into()).iter().for_each(check_log_round_trip);
+        parse_json(data.into(), &Limits::default()).iter().for_each(check_log_round_trip);
         return;
     }
     if let Ok(submission) = parse_text(data.into()) {
         let sql = submission.statements.first().map_or("", |statement| &statement.sql);
         assert_eq!(sql.as_bytes(), data, "text as it came");
-        survives_the_log(&submission);
+        check_log_round_trip(&submission);
     }
     let Ok(submission) = parse_json(data.into(), &Limits::default()) else { return };
     assert!(data.starts_with(&submission.payload), "a payload is the beginning of its body");
-    survives_the_log(&submission);
+    check_log_round_trip(&submission);
     // Join two payloads the way the write queue does.
     let inside = array_contents(&submission.payload);
     let joined = [b"[", inside, b",", inside, b"]"].concat();
     if !submission.statements.is_empty() {
-        let (found, _) = parse_statements(&joined).expect("arrays without their brackets");
-        let (one, other) = found.split_at(submission.statements.len());
-        assert_eq!((one, one), (submission.statements.as_slice(), other), "joined");
+        let (parsed, _) = parse_statements(&joined).expect("arrays without their brackets");
+        let (first, second) = parsed.split_at(submission.statements.len());
+        assert_eq!((first, first), (submission.statements.as_slice(), second), "joined");
     }
     let indented = indent(&submission.payload);
     let again = parse_statements(&indented).expect("indented JSON is JSON");
@@ -60,7 +60,7 @@ pub(crate) fn statements(data: &[u8]) {
 }
 
 /// Checks that the log entry decodes to the same statements as the request.
-fn survives_the_log(submission: &Submission) {
+fn check_log_round_trip(submission: &Submission) {
     let statements = submission.statements.clone();
     if statements.is_empty() || !statements.iter().all(Statement::is_for_first_releases) {
         return;
@@ -82,10 +82,11 @@ pub(crate) fn hrana(data: &[u8]) {
         let Ok(pipeline) = parse::parse(data, endpoint) else { continue };
         for request in pipeline.requests {
             let HranaRequest::Batch(steps) = request else { continue };
-            for (place, (condition, _)) in steps.into_iter().enumerate() {
+            for (position, (condition, _)) in steps.into_iter().enumerate() {
                 let step =
                     SessionStep { condition, ..SessionStep::new(Statement::plain("SELECT 1")) };
-                let is_due = |later| step.is_due(&[vec![true; place], vec![later]].concat(), true);
+                let is_due =
+                    |later| step.is_due(&[vec![true; position], vec![later]].concat(), true);
                 assert_eq!(is_due(false), is_due(true), "a condition looks at its own step");
             }
         }

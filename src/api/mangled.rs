@@ -42,8 +42,8 @@ pub(super) fn may_be_mangled(request: &Request<'_>, start: &[u8]) -> bool {
 
 /// Whether a body that begins with `start` has something other than SQL in place of its first
 /// statement.
-pub(super) fn is_no_sql(start: &[u8]) -> bool {
-    StatementClass::of(&String::from_utf8_lossy(start)) == StatementClass::Unknown
+pub(super) fn is_not_sql(start: &[u8]) -> bool {
+    StatementClass::from_sql(&String::from_utf8_lossy(start)) == StatementClass::Unknown
 }
 
 /// What the removal of line breaks may have done to SQL text.
@@ -58,7 +58,7 @@ enum LineDamage {
 
 /// Examines streamed SQL text for signs of removed line breaks. It stops early, usually at the end
 /// of the first line.
-pub(super) struct TextWatch {
+pub(super) struct TextInspector {
     splitter: Splitter,
     /// The first bytes of the text, up to the length of [`JOINED_DUMP_START`].
     start: Vec<u8>,
@@ -69,7 +69,7 @@ pub(super) struct TextWatch {
     damage: Option<LineDamage>,
 }
 
-impl TextWatch {
+impl TextInspector {
     pub(super) fn new(is_from_curl: bool) -> Self {
         let damage = is_from_curl.then_some(LineDamage::None);
         Self {
@@ -91,7 +91,7 @@ impl TextWatch {
             if self.start.len() < JOINED_DUMP_START.len() {
                 self.start.push(byte);
             }
-            let found = if byte == b';' && self.splitter.is_in_line_comment() {
+            let observed = if byte == b';' && self.splitter.is_in_line_comment() {
                 LineDamage::HiddenStatements
             } else if self.follows_semicolon && !byte.is_ascii_whitespace() {
                 LineDamage::JoinedLines
@@ -99,7 +99,7 @@ impl TextWatch {
                 LineDamage::None
             };
             let is_line_break = matches!(byte, b'\r' | b'\n');
-            self.damage = self.damage.filter(|_| !is_line_break).map(|damage| damage.max(found));
+            self.damage = self.damage.filter(|_| !is_line_break).map(|damage| damage.max(observed));
             self.follows_semicolon = self.splitter.ends_at(byte);
             self.has_statement |= self.splitter.is_in_statement();
         }
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_judged_alike_in_pieces_of_any_size() {
+    fn result_is_independent_of_chunk_size() {
         for (text, has_statement, warning) in [
             ("", false, None),
             ("\u{feff} /* a; */;\n-- b;\n", false, None),
@@ -158,8 +158,8 @@ mod tests {
             ("-- aSELECT 1;", false, Some(HIDDEN_STATEMENTS)),
         ] {
             for (size, is_from_curl) in [(1, true), (100, true), (100, false)] {
-                let mut watch = TextWatch::new(is_from_curl);
-                text.as_bytes().chunks(size).for_each(|piece| watch.feed(piece));
+                let mut watch = TextInspector::new(is_from_curl);
+                text.as_bytes().chunks(size).for_each(|chunk| watch.feed(chunk));
                 let expected = (has_statement, warning.filter(|_| is_from_curl));
                 assert_eq!((watch.has_statement(), watch.warning()), expected, "{text}");
             }

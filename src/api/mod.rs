@@ -71,7 +71,7 @@ use self::guards::connections::DatabaseRequests;
 pub(crate) use self::guards::connections::RequestLimits;
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
-use self::monitoring::differences::known::KnownSettings;
+use self::monitoring::differences::known::SettingsCache;
 use self::monitoring::{activity, health};
 use self::queue::WriteQueue;
 use crate::auth::Users;
@@ -88,7 +88,7 @@ pub use guards::limits::Limits;
 pub(crate) use hrana::parse::HranaResult;
 pub(crate) use monitoring::activity::record_activity;
 pub(crate) use monitoring::differences::watch_differences;
-pub(crate) use monitoring::health::LEADS;
+pub(crate) use monitoring::health::LEADER_LINE;
 pub(crate) use monitoring::metrics::samples;
 pub(crate) use monitoring::own_report::answer_overview;
 pub(crate) use offline::query_file;
@@ -163,7 +163,7 @@ pub struct Api {
     settings: Settings,
     /// The users from `settings`, if any, combined with those stored in the cluster.
     pub(crate) all_users: Arc<Users>,
-    box_facts: settings::members::BoxFacts,
+    local_facts: settings::members::LocalFacts,
     remote: Arc<LeaderClient>,
     schemes: SchemeCache,
     queue: WriteQueue,
@@ -175,12 +175,12 @@ pub struct Api {
     waiters: ConcurrencyLimit,
     /// Requests that other nodes have forwarded. [`forward::Gate`] sets the limit.
     forwarded: ConcurrencyLimit,
-    once: once::RepeatGuard,
+    repeat_guard: once::RepeatGuard,
     used_batons: hrana::UsedBatons,
     tickets: hrana::Tickets,
     lost_pragmas: hrana::LostPragmas,
     forwarded_sessions: hrana::ForwardedSessions,
-    scratch: Arc<scratch::ScratchDatabase>,
+    temp_db: Arc<scratch::TempWorkspace>,
     /// The current step of the running revert, or an empty string if there is none.
     revert_step: Mutex<String>,
     /// The caller ids of the most recent senders of writes. They are kept here because a write that
@@ -190,9 +190,9 @@ pub struct Api {
     started_wall: Duration,
     /// The time of the last backup in milliseconds since the Unix epoch, or 0 before the first.
     last_backup: AtomicU64,
-    last_backup_answer: health::BackupAgeCache,
+    backup_age_cache: health::BackupAgeCache,
     activity: activity::ActivityLog,
-    known_settings: KnownSettings,
+    settings_cache: SettingsCache,
     /// The sections of `/status` that optional components have added, by key.
     sections: Mutex<Vec<(&'static str, StatusSection)>>,
     server_findings: OnceLock<FindingSource>,
@@ -215,19 +215,19 @@ pub fn start(
         queue::start(Arc::clone(&remote), Arc::clone(&all_users), queue, limits, apply_timeout)?;
     let api = Api {
         all_users,
-        box_facts: settings::members::BoxFacts::default(),
+        local_facts: settings::members::LocalFacts::default(),
         requests: guards::memory::pool(&limits),
         database_requests: DatabaseRequests::default(),
         forwarded: ConcurrencyLimit::new(0),
         waiters: ConcurrencyLimit::new(sql::watch::WAITERS_DEFAULT),
-        once: once::RepeatGuard::default(),
+        repeat_guard: once::RepeatGuard::default(),
         used_batons: hrana::UsedBatons::default(),
         tickets: hrana::Tickets::new(),
         lost_pragmas: hrana::LostPragmas::default(),
         forwarded_sessions: hrana::ForwardedSessions::new(),
         revert_step: Mutex::default(),
         recent_senders: Mutex::default(),
-        scratch: scratch::ScratchDatabase::new(node.folder(), move || handle.disk().free_bytes_min),
+        temp_db: scratch::TempWorkspace::new(node.folder(), move || handle.disk().free_bytes_min),
         node,
         listener,
         nodes_listener: OnceLock::new(),
@@ -238,9 +238,9 @@ pub fn start(
         started: Instant::now(),
         started_wall: os::wall_clock(),
         last_backup: AtomicU64::new(0),
-        last_backup_answer: health::BackupAgeCache::default(),
+        backup_age_cache: health::BackupAgeCache::default(),
         activity: activity::ActivityLog::default(),
-        known_settings: KnownSettings::default(),
+        settings_cache: SettingsCache::default(),
         sections: Mutex::default(),
         server_findings: OnceLock::new(),
     };
@@ -260,7 +260,7 @@ impl Api {
     }
 
     /// Registers a source of findings (diagnosed problems) for `doctor`.
-    pub(crate) fn report_findings_of(&self, source: FindingSource) {
+    pub(crate) fn set_finding_source(&self, source: FindingSource) {
         self.server_findings.get_or_init(|| source);
     }
 

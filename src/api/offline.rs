@@ -52,8 +52,9 @@ pub(crate) fn query_file(
     let out = [results::HEAD, b"["].concat();
     let mut encoder = OfflineEncoder { form, sink, out, is_first: true, table: None };
     let readers = Readers::of_closed(path);
-    let ran = readers.begin(&never).and_then(|read| read.run(&statements, &options, &mut encoder));
-    ran.map_err(QueryFileError::Read)?;
+    let result =
+        readers.begin(&never).and_then(|read| read.run(&statements, &options, &mut encoder));
+    result.map_err(QueryFileError::Read)?;
     encoder.out.push(b']');
     results::push_envelope(&mut encoder.out, ResponseEnvelope::default(), form);
     Ok(encoder.sink.write_all(&encoder.out)?)

@@ -47,7 +47,7 @@ pub(super) enum QueryFlag {
     NonVoters,
     Sync,
     UseReserve,
-    KeepPast,
+    KeepUndoLog,
     Force,
     SkipStatements,
     SkipRows,
@@ -228,7 +228,7 @@ impl Params {
     }
 
     /// Whether the request selects a historical state with `at` or `before`.
-    pub(super) fn names_moment(&self) -> bool {
+    pub(super) fn has_moment(&self) -> bool {
         self.at.is_some() || self.before.is_some()
     }
 
@@ -301,7 +301,7 @@ fn flag(name: &str) -> Option<QueryFlag> {
         "freshness_strict" => QueryFlag::FreshnessStrict,
         "redirect" => QueryFlag::Redirect,
         "noleader" => QueryFlag::NoLeader,
-        "keep_past" => QueryFlag::KeepPast,
+        "keep_past" => QueryFlag::KeepUndoLog,
         "no_archive" => QueryFlag::NoArchive,
         "associative" => QueryFlag::Associative,
         "blob_array" => QueryFlag::BlobArray,
@@ -366,8 +366,8 @@ fn read_level(value: &str) -> RequestedLevel {
         ("strong", RequestedLevel::Fixed(crate::node::Level::Strong)),
         ("auto", RequestedLevel::Auto),
     ];
-    let named = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
-    named.map_or_else(RequestedLevel::default, |(_, level)| *level)
+    let entry = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
+    entry.map_or_else(RequestedLevel::default, |(_, level)| *level)
 }
 
 fn read_names(value: &str) -> Vec<String> {
@@ -417,14 +417,15 @@ mod tests {
     fn all_parameters_fit_into_one_query_twice() {
         let arms = include_str!("params.rs").lines().map(str::trim);
         let names: Vec<_> = arms.filter_map(|arm| arm.strip_prefix('"')?.split_once('"')).collect();
-        let query = |value| names.iter().flat_map(|it| [it.0, "=", value, "&"]).collect::<String>();
+        let query =
+            |value| names.iter().flat_map(|name| [name.0, "=", value, "&"]).collect::<String>();
         let once = Params::parse(&query("0")).unwrap();
         assert_eq!((once.before, once.backup_max_age), (Some(0), Some(Duration::ZERO)));
         assert_eq!(Params::parse(&(query("0") + &query("x") + "%71=x")), Ok(once));
     }
 
     #[test]
-    fn freshness_is_whole_in_any_order() {
+    fn freshness_parameters_combine_in_any_order() {
         let freshness = |strict| Some(Freshness { staleness_max: Duration::from_secs(1), strict });
         let read = |query| Params::parse(query).unwrap().freshness;
         assert_eq!(read("freshness_strict&freshness=1s"), freshness(true));
@@ -433,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_the_texts_that_clients_know() {
+    fn errors_have_the_texts_that_clients_expect() {
         for (query, text) in [
             ("a;b", "invalid semicolon separator in query"),
             ("q=%zz", "invalid URL escape \"%zz\""),

@@ -33,7 +33,7 @@ const NO_LEADER_FOR_SETTINGS: &str = "leader not found, so nothing was changed: 
 
 /// Header with the cluster name of the forwarding node. The receiver checks it, because a different
 /// cluster may now be running at the leader's address.
-pub(super) const CLUSTER: &str = "X-QUORLITE-CLUSTER";
+pub(super) const CLUSTER_HEADER: &str = "X-QUORLITE-CLUSTER";
 
 /// The kind of request being forwarded.
 #[derive(Clone, Copy)]
@@ -69,7 +69,7 @@ impl RouteCall<'_, '_> {
     pub(super) fn forward_unless_leader(
         &mut self,
         body: ForwardBody<'_>,
-        task: ForwardKind,
+        kind: ForwardKind,
     ) -> Result<(), Reply> {
         let Self { api, params, .. } = *self;
         if self.node.superseded().is_some() {
@@ -80,7 +80,7 @@ impl RouteCall<'_, '_> {
             // Holding the admission makes a leadership transfer wait for this request. Statements
             // do not need that, because they can be forwarded at any time, and a management request
             // may itself be the transfer.
-            if matches!(task, ForwardKind::Settings | ForwardKind::Transfer | ForwardKind::Backup) {
+            if matches!(kind, ForwardKind::Settings | ForwardKind::Transfer | ForwardKind::Backup) {
                 self.admission = Some(admission);
             }
             return Ok(());
@@ -93,31 +93,31 @@ impl RouteCall<'_, '_> {
             };
         }
         // From here on, the leader lists the request as running work.
-        if let Some(Err(why)) = running::with_current(RunningWork::finish) {
-            return Err(reply::killed(&why));
+        if let Some(Err(reason)) = running::with_current(RunningWork::finish) {
+            return Err(reply::killed(&reason));
         }
         let Request { method, path, query, headers, body: stream, client, .. } = &mut *self.request;
-        headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER));
-        headers.push((CLUSTER.to_owned(), self.node.cluster_name()));
+        headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CLUSTER_HEADER));
+        headers.push((CLUSTER_HEADER.to_owned(), self.node.cluster_name()));
         let upload = match body {
             ForwardBody::AsSent(bytes) => Upload::Bytes(bytes, None),
             ForwardBody::AsJson(bytes) => Upload::Bytes(bytes, Some("application/json")),
             ForwardBody::Unread => Upload::Stream(stream),
         };
         let terms = Terms {
-            timeout: match task {
+            timeout: match kind {
                 ForwardKind::Session => SESSION_WAIT_MAX,
                 ForwardKind::Settings => params.timeout().max(SETTINGS_WAIT_MIN),
                 _ => params.timeout(),
             },
             retries: params.retries,
-            is_transfer: matches!(task, ForwardKind::Transfer | ForwardKind::Backup),
+            is_transfer: matches!(kind, ForwardKind::Transfer | ForwardKind::Backup),
             watch: Some(api.remote.watch(client.clone())),
         };
         let began = std::time::Instant::now();
         let outgoing = Outgoing { method, path, query, headers };
         let passed = api.remote.forwarder.pass_on(outgoing, upload, &terms, &|| api.remote.find());
-        self.audit.inspect(|audit| audit.note_forwarding(&passed));
+        self.audit.inspect(|audit| audit.record_forwarding(&passed));
         match passed {
             Passed::Here => {
                 running::with_current(RunningWork::resume);
@@ -127,21 +127,21 @@ impl RouteCall<'_, '_> {
                 stats::add(Stat::Forwarded, 1);
                 // A 401 means that the leader has different users, or that this node has none.
                 if reply.status == 401 {
-                    return Err(unauthorised(self.request, task));
+                    return Err(unauthorised(self.request, kind));
                 }
-                Err(keys::relayed(self.request, reply))
+                Err(keys::explain_old_leader(self.request, reply))
             }
-            Passed::NoLeader if matches!(task, ForwardKind::Settings) => {
+            Passed::NoLeader if matches!(kind, ForwardKind::Settings) => {
                 Err(reply::text(503, NO_LEADER_FOR_SETTINGS))
             }
             Passed::NoLeader => Err(self.not_leader()),
-            Passed::Failed { fate, why } => {
+            Passed::Failed { fate, why: reason } => {
                 stats::add(Stat::ForwardedFailed, 1);
                 let is_late = fate == Fate::Unknown && began.elapsed() >= terms.timeout;
                 Err(self.unanswered(
                     fate,
-                    &if is_late { self.with_blocker(why) } else { why },
-                    task,
+                    &if is_late { self.with_blocker(reason) } else { reason },
+                    kind,
                 ))
             }
         }
@@ -152,37 +152,39 @@ impl RouteCall<'_, '_> {
     pub(super) fn forward_within_budget(
         &mut self,
         body: &[u8],
-        task: ForwardKind,
+        kind: ForwardKind,
     ) -> Result<(), Reply> {
         let job = self.job(FORWARD_BYTES)?;
-        self.forward_unless_leader(ForwardBody::AsSent(body), task)
-            .map_err(|answer| reply::holding(answer, job))
+        self.forward_unless_leader(ForwardBody::AsSent(body), kind)
+            .map_err(|response| reply::holding(response, job))
     }
 
     /// Forwards a request that was not executed here because this node is not the leader.
     pub(super) fn retry_elsewhere(&mut self, payload: &[u8], form: ResultOptions) -> Reply {
-        let answer =
+        let response =
             self.forward_unless_leader(ForwardBody::AsJson(payload), ForwardKind::Data(form)).err();
-        answer.unwrap_or_else(|| self.not_leader())
+        response.unwrap_or_else(|| self.not_leader())
     }
 
     /// Builds the error for a forwarded request that got no response.
-    fn unanswered(&self, fate: Fate, why: &str, task: ForwardKind) -> Reply {
+    fn unanswered(&self, fate: Fate, reason: &str, kind: ForwardKind) -> Reply {
         match fate {
             Fate::Unsent | Fate::Undone => {
-                reply::text(503, &format!("leader not reachable, nothing was done: {why}"))
+                reply::text(503, &format!("leader not reachable, nothing was done: {reason}"))
             }
-            Fate::CutByClient => reply::text(400, &format!("cannot read the request body: {why}")),
+            Fate::CutByClient => {
+                reply::text(400, &format!("cannot read the request body: {reason}"))
+            }
             Fate::Unknown => {
-                let lost = if changes_nothing(&self.request.method, task) {
-                    ApiError::NotDone(format!("the answer was lost, ask again: {why}"))
+                let lost = if changes_nothing(&self.request.method, kind) {
+                    ApiError::NotDone(format!("the answer was lost, ask again: {reason}"))
                 } else {
                     ApiError::Unknown(format!(
                         "the answer was lost, and whether the request was carried out is not \
-                         known, look before you repeat it: {why}"
+                         known, look before you repeat it: {reason}"
                     ))
                 };
-                match task {
+                match kind {
                     ForwardKind::Data(form) => self.fail_results(lost, form),
                     _ => self.fail(lost),
                 }
@@ -196,14 +198,14 @@ impl RouteCall<'_, '_> {
         if params.origin == RequestOrigin::Node {
             return misdirected();
         }
-        if let Some(why) = self.node.superseded() {
-            return reply::text(503, &why);
+        if let Some(reason) = self.node.superseded() {
+            return reply::text(503, &reason);
         }
         if params.has(QueryFlag::Redirect)
             && let Lookup::There(leader) = api.remote.find()
             && !leader.http_address.is_empty()
         {
-            let scheme = api.scheme_of_leader();
+            let scheme = api.leader_scheme();
             let location = location(scheme, &leader.http_address, &request.path, &request.query);
             return reply::redirect(301, location);
         }
@@ -218,8 +220,8 @@ pub(super) fn misdirected() -> Reply {
 }
 
 /// Builds the error for a request that this node authorized but the leader did not.
-fn unauthorised(request: &Request<'_>, task: ForwardKind) -> Reply {
-    let what = match task {
+fn unauthorised(request: &Request<'_>, kind: ForwardKind) -> Reply {
+    let what = match kind {
         ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Execute, .. }) => "Execute",
         ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }) => "query",
         ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Request, .. }) => "Request",
@@ -236,10 +238,10 @@ fn unauthorised(request: &Request<'_>, task: ForwardKind) -> Reply {
 }
 
 /// Whether a request is read-only, and so always safe to retry.
-fn changes_nothing(method: &Method, task: ForwardKind) -> bool {
+fn changes_nothing(method: &Method, kind: ForwardKind) -> bool {
     let is_query =
-        matches!(task, ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }));
-    is_query || matches!(task, ForwardKind::Backup) || matches!(method, Method::Get | Method::Head)
+        matches!(kind, ForwardKind::Data(ResultOptions { endpoint: SqlEndpoint::Query, .. }));
+    is_query || matches!(kind, ForwardKind::Backup) || matches!(method, Method::Get | Method::Head)
 }
 
 /// Builds the redirect URL, keeping the path and query unchanged.
@@ -253,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_location_repeats_what_was_asked_to_the_byte() {
+    fn redirect_location_keeps_path_and_query_unchanged() {
         let odd = "q=SELECT%20'a'&&level=%6eone&redirect&x=<\"{}|^`>#?/:@&=;";
         let wanted = format!("http://[::1]:4001/db/query%20/x?{odd}");
         assert_eq!(location("http", "[::1]:4001", "/db/query%20/x", odd), wanted);

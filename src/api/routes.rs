@@ -71,13 +71,13 @@ pub(super) struct Route {
     pub(super) stat: Option<Stat>,
     /// Default for responses that set no content type.
     pub(super) content_type: Option<&'static str>,
-    pub(super) answer: RouteHandler,
+    pub(super) handler: RouteHandler,
 }
 
 impl Route {
     pub(super) fn permission_names(&self) -> Vec<String> {
         let (All(needed) | Needed::OneOf(needed)) = self.permission;
-        let names: Vec<_> = needed.iter().map(|one| one.name().to_owned()).collect();
+        let names: Vec<_> = needed.iter().map(|permission| permission.name().to_owned()).collect();
         match self.permission {
             SETTINGS => vec![SETTINGS_NAME.to_owned()],
             SETTINGS_OR_BACKUP => vec![format!("{} or {SETTINGS_NAME}", Backup.name())],
@@ -129,10 +129,10 @@ impl Route {
     /// Returns the kind under which a whole database request appears in the list of running work
     /// (`/ps`), or `None` if it is not listed as a whole. The SQL routes list their statements
     /// themselves.
-    pub(super) fn work_kind(&self, names_moment: bool) -> Option<WorkKind> {
+    pub(super) fn work_kind(&self, has_moment: bool) -> Option<WorkKind> {
         let reads_all = matches!(self.permission, All([Backup, ..]));
         if !reads_all && !self.is_load() {
-            return names_moment.then_some(WorkKind::Query);
+            return has_moment.then_some(WorkKind::Query);
         }
         match self.path.text() {
             // This request only waits for a change.
@@ -157,7 +157,7 @@ impl Route {
     }
 
     /// Whether the route supports the parameters `at` and `before`.
-    pub(super) fn takes_moment(&self) -> bool {
+    pub(super) fn accepts_moment(&self) -> bool {
         matches!(
             self.path,
             Prefix("/db/query" | "/db/backup")
@@ -170,11 +170,11 @@ const fn route(
     method: Method,
     path: PathPattern,
     permission: Needed<'static>,
-    answer: RouteHandler,
+    handler: RouteHandler,
     stat: Option<Stat>,
     content_type: Option<&'static str>,
 ) -> Route {
-    Route { method, path, permission, stat, content_type, answer }
+    Route { method, path, permission, stat, content_type, handler }
 }
 
 /// All routes, busiest first. As in rqlite, `/db/load` returns JSON labelled as plain text.
@@ -246,10 +246,10 @@ pub(super) static ROUTES: &[Route] = &[
     route(Delete, Prefix("/remove"), All(&[Remove]), members::remove, None, None),
     route(Post, Exact("/promote"), PROMOTE, |call| members::assign(call, true), None, None),
     route(Post, Exact("/demote"), DEMOTE, |call| members::assign(call, false), None, None),
-    route(Get, Exact("/takeover"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Takeover), None, Some(JSON)),
-    route(Post, Exact("/takeover"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Takeover), None, Some(JSON)),
-    route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Rejoin), None, Some(JSON)),
-    route(Post, Exact("/rejoin"), All(&[Remove]), |call| members::order(call, RecoveryCommand::Rejoin), None, Some(JSON)),
+    route(Get, Exact("/takeover"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Takeover), None, Some(JSON)),
+    route(Post, Exact("/takeover"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Takeover), None, Some(JSON)),
+    route(Get, Exact("/rejoin"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Rejoin), None, Some(JSON)),
+    route(Post, Exact("/rejoin"), All(&[Remove]), |call| members::recover(call, RecoveryCommand::Rejoin), None, Some(JSON)),
     route(Get, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Head, Prefix("/readyz"), All(&[Ready]), health::readyz, Some(Stat::Readyz), Some(PLAIN)),
     route(Get, Prefix("/status"), All(&[Status]), status::status, Some(Stat::StatusRequests), Some(JSON)),
@@ -262,7 +262,7 @@ pub(super) static ROUTES: &[Route] = &[
     route(Get, Exact("/ps"), OWN_WORK, running::list, None, Some(JSON)),
     route(Post, Exact("/kill"), OWN_WORK, running::kill, None, Some(JSON)),
     route(Post, Exact("/accepted"), SETTINGS, accepted::accept, None, Some(JSON)),
-    route(Delete, Exact("/accepted"), SETTINGS, accepted::take_back, None, Some(JSON)),
+    route(Delete, Exact("/accepted"), SETTINGS, accepted::withdraw, None, Some(JSON)),
     route(Get, Exact("/licenses"), All(&[Status]), metrics::licenses, None, Some(PLAIN)),
     route(Get, Exact("/debug/vars"), All(&[Status]), metrics::vars, None, Some(JSON)),
     route(Get, Exact("/metrics"), All(&[Status]), metrics::metrics, None, Some(metrics::PROMETHEUS)),
@@ -335,14 +335,14 @@ pub(super) fn find(method: &Method, path: &str) -> RouteMatch {
 
 fn to_console(call: &mut RouteCall<'_, '_>) -> RouteResult {
     // libSQL's clients send their WebSocket handshake to this path.
-    if call.request.header("Upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket")) {
+    if call.request.header("Upgrade").is_some_and(|value| value.eq_ignore_ascii_case("websocket")) {
         let (scheme, host) =
             (call.api.scheme(), call.request.header("Host").unwrap_or("HOST:PORT"));
-        let sentence =
+        let message =
             format!("this server has no WebSocket: give the client the URL {scheme}://{host}");
         // Log the reason too, because these clients show only the status.
-        log::info!("a handshake was refused: {sentence}");
-        return Ok(reply::text(400, &sentence));
+        log::info!("a handshake was refused: {message}");
+        return Ok(reply::text(400, &message));
     }
     let content = Content::Bytes(b"<a href=\"console/\">Found</a>.\n\n".to_vec());
     Ok(Reply { content, ..reply::redirect(302, "console/".to_owned()) })
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_take_more_and_exact_paths_do_not() {
+    fn prefixes_match_longer_paths_and_exact_paths_do_not() {
         for (method, path, expected) in [
             (Post, "/db/execute", 200),
             (Post, "/db/executeXYZ", 200),
@@ -404,18 +404,19 @@ mod tests {
 
     #[test]
     fn no_route_hides_another() {
-        for (place, route) in ROUTES.iter().enumerate() {
-            let RouteMatch::Route(found) = find(&route.method, route.path.text()) else {
+        for (index, route) in ROUTES.iter().enumerate() {
+            let RouteMatch::Route(matched) = find(&route.method, route.path.text()) else {
                 panic!("{} is not found", route.path.text());
             };
-            assert!(std::ptr::eq(found, &raw const ROUTES[place]), "{}", route.path.text());
+            assert!(std::ptr::eq(matched, &raw const ROUTES[index]), "{}", route.path.text());
         }
     }
 
     #[test]
     fn one_path_needs_one_permission() {
         // Listing the settings may need a weaker permission than changing them.
-        let compared = || ROUTES.iter().filter(|it| it.method == Get || it.permission != SETTINGS);
+        let compared =
+            || ROUTES.iter().filter(|route| route.method == Get || route.permission != SETTINGS);
         for route in compared() {
             let same = compared().filter(|other| other.path == route.path);
             assert!(same.into_iter().all(|other| other.permission == route.permission));

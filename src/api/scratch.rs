@@ -25,7 +25,7 @@ use crate::os::fs;
 use crate::restore::Point;
 
 /// The name of the temporary directory within the data directory.
-const FOLDER: &str = "scratch";
+const DIR_NAME: &str = "scratch";
 
 /// The bytes that are kept free in addition to the node's own minimum. A disk writes less than this
 /// between two checks.
@@ -48,24 +48,24 @@ const BUSY: &str = "the node is busy with another past state or dry run: try aga
 /// The origin of the data in the temporary directory, which determines how much free space must be
 /// kept.
 #[derive(Clone, Copy)]
-pub(super) enum ScratchSource {
+pub(super) enum TempSource {
     /// An archive or an upload, which is written out as a whole database.
-    Outside,
+    External,
     /// The undo log. The files of such work yield their space to writes by themselves, so no margin
     /// is needed.
-    LocalPast,
+    UndoLog,
 }
 
-impl ScratchSource {
+impl TempSource {
     /// Adds the directory `dir` and a remedy to an out-of-space error. Other errors are returned
     /// unchanged.
-    pub(super) fn with_advice(self, error: ApiError, folder: &Path) -> ApiError {
-        let ApiError::NoSpace(why) = error else { return error };
-        let way = match self {
-            Self::Outside => "use the command quorlite on another machine",
-            Self::LocalPast => "enlarge that disk",
+    pub(super) fn with_advice(self, error: ApiError, dir: &Path) -> ApiError {
+        let ApiError::NoSpace(message) = error else { return error };
+        let remedy = match self {
+            Self::External => "use the command quorlite on another machine",
+            Self::UndoLog => "enlarge that disk",
         };
-        ApiError::NoSpace(format!("{why}. {}", os::room_advice(folder, way)))
+        ApiError::NoSpace(format!("{message}. {}", os::space_advice(dir, remedy)))
     }
 }
 
@@ -85,12 +85,12 @@ struct CachedState {
 }
 
 /// The temporary directory, and the lock that guards it.
-pub(super) struct ScratchDatabase {
-    directory: PathBuf,
+pub(super) struct TempWorkspace {
+    data_dir: PathBuf,
     /// Returns the node's minimum of free space. It is a function because the node may not have
     /// published the value yet when the API starts.
     free_bytes_min: Box<dyn Fn() -> u64 + Send + Sync>,
-    folder: PathBuf,
+    temp_dir: PathBuf,
     /// A lock with a timeout. While the lock is free, the channel holds one message, which carries
     /// the cached state.
     free: (Sender<Option<CachedState>>, Receiver<Option<CachedState>>),
@@ -98,76 +98,77 @@ pub(super) struct ScratchDatabase {
 
 /// The exclusive right to use the temporary directory. Dropping it removes the directory, unless a
 /// state is cached there.
-pub(super) struct ScratchGuard {
-    scratch: Arc<ScratchDatabase>,
+pub(super) struct TempGuard {
+    workspace: Arc<TempWorkspace>,
     cached: Option<CachedState>,
 }
 
-impl ScratchDatabase {
+impl TempWorkspace {
     /// Creates the manager, and removes any temporary files that an earlier process has left in the
     /// data directory.
     pub(super) fn new(
         directory: &Path,
         free_bytes_min: impl Fn() -> u64 + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (directory, folder) = (directory.to_owned(), directory.join(FOLDER));
+        let (directory, dir) = (directory.to_owned(), directory.join(DIR_NAME));
         let free_bytes_min = Box::new(free_bytes_min);
-        let scratch = Arc::new(Self { directory, free_bytes_min, folder, free: bounded(1) });
-        drop(ScratchGuard { scratch: Arc::clone(&scratch), cached: None });
-        scratch
+        let workspace =
+            Arc::new(Self { data_dir: directory, free_bytes_min, temp_dir: dir, free: bounded(1) });
+        drop(TempGuard { workspace: Arc::clone(&workspace), cached: None });
+        workspace
     }
 
     /// Waits up to `wait_max` for the lock. On a small disk, also frees space now by shrinking the
     /// WAL, because that is impossible once the request holds a snapshot.
-    pub(super) fn lock(self: &Arc<Self>, wait_max: Duration) -> Result<ScratchGuard, ApiError> {
-        let turn = self.take_turn(wait_max)?;
-        let copies = COPIES_MAX * os::folder_bytes(&self.directory.join("db"));
-        let needed = self.reserve(ScratchSource::Outside).saturating_add(copies);
-        drop(os::make_room(&self.directory, needed));
-        Ok(turn)
+    pub(super) fn lock(self: &Arc<Self>, wait_max: Duration) -> Result<TempGuard, ApiError> {
+        let guard = self.acquire(wait_max)?;
+        let copies = COPIES_MAX * os::folder_bytes(&self.data_dir.join("db"));
+        let needed = self.reserve(TempSource::External).saturating_add(copies);
+        drop(os::reclaim_space(&self.data_dir, needed));
+        Ok(guard)
     }
 
-    fn take_turn(self: &Arc<Self>, wait_max: Duration) -> Result<ScratchGuard, ApiError> {
+    fn acquire(self: &Arc<Self>, wait_max: Duration) -> Result<TempGuard, ApiError> {
         let cached = self.free.1.recv_timeout(wait_max).map_err(|_| ApiError::Busy(BUSY.into()))?;
-        Ok(ScratchGuard { scratch: Arc::clone(self), cached })
+        Ok(TempGuard { workspace: Arc::clone(self), cached })
     }
 
     /// Returns the number of bytes that must stay free while temporary files are written.
-    fn reserve(&self, source: ScratchSource) -> u64 {
+    fn reserve(&self, source: TempSource) -> u64 {
         let limit = (self.free_bytes_min)();
         // The undo log can be trimmed, so it counts as free space for up to half of the limit.
-        let for_writes = limit - os::past_bytes(&self.directory).min(limit / 2);
+        let for_writes = limit - os::undo_log_bytes(&self.data_dir).min(limit / 2);
         for_writes.saturating_add(match source {
-            ScratchSource::Outside => os::margin(&self.directory, MARGIN_BYTES),
-            ScratchSource::LocalPast => 0,
+            TempSource::External => os::margin(&self.data_dir, MARGIN_BYTES),
+            TempSource::UndoLog => 0,
         })
     }
 
-    fn is_short(&self, source: ScratchSource) -> bool {
-        os::free_bytes(&self.directory).is_ok_and(|free| free < self.reserve(source))
-            || os::check_unclaimed(&self.directory).is_err()
+    fn is_short(&self, source: TempSource) -> bool {
+        os::free_bytes(&self.data_dir).is_ok_and(|free| free < self.reserve(source))
+            || os::check_unclaimed(&self.data_dir).is_err()
     }
 
-    fn no_space(&self, source: ScratchSource) -> ApiError {
-        source.with_advice(too_large(self.reserve(source)), &self.directory)
+    fn no_space(&self, source: TempSource) -> ApiError {
+        source.with_advice(too_large(self.reserve(source)), &self.data_dir)
     }
 
     fn sweep(self: &Arc<Self>, now: Instant) {
-        if let Ok(mut turn) = self.take_turn(Duration::ZERO) {
-            turn.cached.take_if(|cached| {
-                now >= cached.used + IDLE_MAX || self.is_short(ScratchSource::Outside)
+        if let Ok(mut guard) = self.acquire(Duration::ZERO) {
+            guard.cached.take_if(|cached| {
+                now >= cached.used + IDLE_MAX || self.is_short(TempSource::External)
             });
         }
     }
 }
 
-impl Drop for ScratchDatabase {
+impl Drop for TempWorkspace {
     fn drop(&mut self) {
-        fs::remove_dir_all(&self.folder).ok();
+        fs::remove_dir_all(&self.temp_dir).ok();
     }
 }
 
-impl ScratchGuard {
+impl TempGuard {
     /// Returns the cached state if it is the state after `entry` on `timeline`, and no read of it
     /// has failed.
     pub(super) fn find(&mut self, timeline: &str, entry: u64) -> Option<RebuiltState> {
@@ -181,24 +182,24 @@ impl ScratchGuard {
     /// full or the client disconnects.
     pub(super) fn fill<T>(
         &mut self,
-        source: ScratchSource,
+        source: TempSource,
         is_gone: Gone,
         halt: impl FnOnce() + Send + 'static,
         work: impl FnOnce(&Room) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
         self.cached = None;
-        let scratch = Arc::clone(&self.scratch);
-        let room = Room { folder: scratch.folder.clone(), reserve: scratch.reserve(source) };
-        fs::remove_dir_all(&room.folder).ok();
-        drop(os::make_room(&scratch.directory, scratch.reserve(source)));
-        if scratch.is_short(source) {
-            return Err(scratch.no_space(source));
+        let workspace = Arc::clone(&self.workspace);
+        let space = Room { folder: workspace.temp_dir.clone(), reserve: workspace.reserve(source) };
+        fs::remove_dir_all(&space.folder).ok();
+        drop(os::reclaim_space(&workspace.data_dir, workspace.reserve(source)));
+        if workspace.is_short(source) {
+            return Err(workspace.no_space(source));
         }
-        fs::create_dir(&room.folder).map_err(write_failed(&scratch.directory))?;
+        fs::create_dir(&space.folder).map_err(write_failed(&workspace.data_dir))?;
         let (working, ended) = bounded::<()>(0);
         let watch = move || {
             while ended.recv_timeout(WATCH_EVERY) == Err(RecvTimeoutError::Timeout) {
-                let no_space = scratch.is_short(source).then(|| scratch.no_space(source));
+                let no_space = workspace.is_short(source).then(|| workspace.no_space(source));
                 if no_space.is_some() || is_gone() {
                     halt();
                     return no_space;
@@ -207,19 +208,19 @@ impl ScratchGuard {
             None
         };
         let watcher = os::spawn("scratch", watch).map_err(failed)?;
-        let done = work(&room);
+        let result = work(&space);
         drop(working);
-        watcher.join().ok().flatten().map_or(done, Err)
+        watcher.join().ok().flatten().map_or(result, Err)
     }
 
     /// Caches `state`, whose files are in the temporary directory, for later requests.
     pub(super) fn keep(&mut self, state: RebuiltState) -> Result<(), ApiError> {
-        let ((sweeping, ended), scratch) = (bounded(0), Arc::downgrade(&self.scratch));
+        let ((sweeping, ended), workspace) = (bounded(0), Arc::downgrade(&self.workspace));
         let sweep = move || {
             while ended.recv_timeout(SWEEP_EVERY) == Err(RecvTimeoutError::Timeout)
-                && let Some(scratch) = Weak::upgrade(&scratch)
+                && let Some(workspace) = Weak::upgrade(&workspace)
             {
-                scratch.sweep(os::now());
+                workspace.sweep(os::now());
             }
         };
         os::spawn("scratch", sweep).map_err(failed)?;
@@ -228,17 +229,17 @@ impl ScratchGuard {
     }
 }
 
-impl Drop for ScratchGuard {
+impl Drop for TempGuard {
     fn drop(&mut self) {
         if self.cached.is_none() {
-            fs::remove_dir_all(&self.scratch.folder).ok();
+            fs::remove_dir_all(&self.workspace.temp_dir).ok();
         }
-        self.scratch.free.0.send(self.cached.take()).ok();
+        self.workspace.free.0.send(self.cached.take()).ok();
     }
 }
 
-pub(super) fn no_space(folder: &Path, reserve: u64) -> ApiError {
-    ScratchSource::LocalPast.with_advice(too_large(reserve), folder)
+pub(super) fn no_space(dir: &Path, reserve: u64) -> ApiError {
+    TempSource::UndoLog.with_advice(too_large(reserve), dir)
 }
 
 pub(super) fn too_large(reserve: u64) -> ApiError {
@@ -247,8 +248,8 @@ pub(super) fn too_large(reserve: u64) -> ApiError {
     ))
 }
 
-pub(super) fn write_failed(folder: &Path) -> impl Fn(io::Error) -> ApiError {
-    move |error| ScratchSource::LocalPast.with_advice(failed(error), folder)
+pub(super) fn write_failed(dir: &Path) -> impl Fn(io::Error) -> ApiError {
+    move |error| TempSource::UndoLog.with_advice(failed(error), dir)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
@@ -279,49 +280,50 @@ mod tests {
     }
 
     #[test]
-    fn a_state_stays_until_it_is_idle_and_requests_take_turns() {
+    fn state_is_cached_until_idle_and_the_lock_is_exclusive() {
         let directory = tempfile::tempdir().unwrap();
-        let scratch = ScratchDatabase::new(directory.path(), || 0);
-        let mut turn = scratch.lock(Duration::ZERO).unwrap();
-        assert_eq!(scratch.lock(Duration::ZERO).err(), Some(ApiError::Busy(BUSY.into())));
-        turn.fill(ScratchSource::Outside, Arc::new(|| false), || (), |_| Ok(())).unwrap();
+        let workspace = TempWorkspace::new(directory.path(), || 0);
+        let mut guard = workspace.lock(Duration::ZERO).unwrap();
+        assert_eq!(workspace.lock(Duration::ZERO).err(), Some(ApiError::Busy(BUSY.into())));
+        guard.fill(TempSource::External, Arc::new(|| false), || (), |_| Ok(())).unwrap();
         let database = Arc::new(VirtualDatabase::read_only(Arc::new(UnreadState)));
         let state =
             RebuiltState { timeline: "a".into(), point: Point { entry: 7, time: 0 }, database };
         // Set the cache directly, so that no expiry thread competes for the lock.
-        turn.cached = Some(CachedState { state, used: os::now(), _sweeping: bounded(0).0 });
-        let found = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| turn.find(name, at).is_some());
-        assert_eq!(found, [true, false, false]);
-        drop(turn);
-        scratch.sweep(os::now());
-        assert!(scratch.folder.exists());
-        scratch.sweep(os::now() + IDLE_MAX);
-        assert!(!scratch.folder.exists());
+        guard.cached = Some(CachedState { state, used: os::now(), _sweeping: bounded(0).0 });
+        let hits = [("a", 7), ("a", 8), ("b", 7)].map(|(name, at)| guard.find(name, at).is_some());
+        assert_eq!(hits, [true, false, false]);
+        drop(guard);
+        workspace.sweep(os::now());
+        assert!(workspace.temp_dir.exists());
+        workspace.sweep(os::now() + IDLE_MAX);
+        assert!(!workspace.temp_dir.exists());
     }
 
     #[test]
-    fn only_a_lack_of_room_names_the_folder_and_the_remedy() {
-        let said = |kind: io::ErrorKind| format!("{:?}", write_failed("/d".as_ref())(kind.into()));
-        assert!(said(io::ErrorKind::StorageFull).contains("Make room in /d, or enlarge"));
-        assert!(!said(io::ErrorKind::PermissionDenied).contains("room"));
+    fn only_out_of_space_errors_have_the_directory_and_a_remedy() {
+        let message =
+            |kind: io::ErrorKind| format!("{:?}", write_failed("/d".as_ref())(kind.into()));
+        assert!(message(io::ErrorKind::StorageFull).contains("Make room in /d, or enlarge"));
+        assert!(!message(io::ErrorKind::PermissionDenied).contains("room"));
     }
 
     #[test]
-    fn work_needs_room_and_a_client() {
+    fn work_needs_free_space_and_a_connected_client() {
         let directory = tempfile::tempdir().unwrap();
-        let turn = |min: u64| {
-            ScratchDatabase::new(directory.path(), move || min).lock(Duration::ZERO).unwrap()
+        let guard = |min: u64| {
+            TempWorkspace::new(directory.path(), move || min).lock(Duration::ZERO).unwrap()
         };
         let refused =
-            turn(u64::MAX).fill(ScratchSource::Outside, Arc::new(|| false), || (), |_| Ok(()));
+            guard(u64::MAX).fill(TempSource::External, Arc::new(|| false), || (), |_| Ok(()));
         assert!(matches!(refused, Err(ApiError::NoSpace(_))));
         let (halt, halted) = bounded(1);
-        let done = turn(0).fill(
-            ScratchSource::Outside,
+        let result = guard(0).fill(
+            TempSource::External,
             Arc::new(|| true),
             move || halt.send(()).unwrap(),
             |_| Ok(halted.recv()),
         );
-        assert_eq!(done, Ok(Ok(())));
+        assert_eq!(result, Ok(Ok(())));
     }
 }

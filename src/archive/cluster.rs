@@ -62,7 +62,7 @@ impl ArchiveProgress {
 
     /// Records that archive `number` has reached entry `archived`, and lets the node drop the
     /// entries that all archives have stored.
-    pub(super) fn note(&self, number: usize, archived: u64, node: &Handle) {
+    pub(super) fn record(&self, number: usize, archived: u64, node: &Handle) {
         let mut all = os::lock(&self.0);
         all[number] = archived;
         node.keep_log_after(all.iter().copied().fold(archived, u64::min));

@@ -75,20 +75,20 @@ impl ArchiverHandle {
 
     /// Waits until the entries applied so far can be restored, or until `is_cancelled` returns
     /// true.
-    pub(crate) fn drain(&mut self, is_hurried: &mut dyn FnMut() -> bool) {
+    pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) {
         self.status.with(|status| status.is_stopping = true);
         if self.has_given_up {
             return;
         }
         if !self.node.is_leader() {
-            return self.drain_as_follower(is_hurried);
+            return self.drain_as_follower(is_cancelled);
         }
         self.status.with(|status| status.is_draining = true);
-        if let Err(why) = self.drain_as_leader(is_hurried) {
+        if let Err(error) = self.drain_as_leader(is_cancelled) {
             self.has_given_up = true;
             if self.node.is_empty() != Ok(true) {
                 log::error!(
-                    "the archive cannot restore the newest writes: {why}. Keep the data directory \
+                    "the archive cannot restore the newest writes: {error}. Keep the data directory \
                      until a leader has archived them"
                 );
             }
@@ -96,9 +96,9 @@ impl ArchiverHandle {
         self.status.with(|status| status.is_draining = false);
     }
 
-    fn drain_as_leader(&self, is_hurried: &mut dyn FnMut() -> bool) -> Result<(), DrainError> {
+    fn drain_as_leader(&self, is_cancelled: &mut dyn FnMut() -> bool) -> Result<(), DrainError> {
         let (goal, began) = (self.node.progress().1, os::now());
-        let (mut moved, mut reached, mut attempts, mut has_logged) = (began, 0, 0, false);
+        let (mut progressed_at, mut reached, mut attempts, mut has_logged) = (began, 0, 0, false);
         while !self.status.with(|status| status.can_restore(goal)) {
             let (archived, needs_backup, error) = self.status.with(|status| {
                 let needs_backup = status.needs_backup();
@@ -107,12 +107,13 @@ impl ArchiverHandle {
                 (status.archived, needs_backup, status.error.clone().or(no_backup))
             });
             match error {
-                Some(why) if attempts == ATTEMPTS => return Err(DrainError::Failed(why)),
+                Some(error) if attempts == ATTEMPTS => return Err(DrainError::Failed(error)),
                 None if attempts > 0 => {}
                 Some(_) | None => {
                     attempts += 1;
                     // Clearing the errors makes the archive and backup threads retry immediately.
-                    self.status.with(|it| (it.error, it.has_backup_failed) = (None, false));
+                    self.status
+                        .with(|status| (status.error, status.has_backup_failed) = (None, false));
                     self.send_now();
                 }
             }
@@ -123,13 +124,14 @@ impl ArchiverHandle {
                 );
             }
             if is_backing_up || archived != reached {
-                (moved, reached) = (os::now(), archived);
+                (progressed_at, reached) = (os::now(), archived);
             }
             if !self.node.is_leader() {
                 return Err(DrainError::Deposed);
             }
-            if is_hurried() || os::since(moved) > STALL_MAX || os::since(began) > WAIT_MAX {
-                return Err(DrainError::Late);
+            if is_cancelled() || os::since(progressed_at) > STALL_MAX || os::since(began) > WAIT_MAX
+            {
+                return Err(DrainError::TimedOut);
             }
             sleep(POLL_EVERY);
         }
@@ -138,11 +140,12 @@ impl ArchiverHandle {
 
     /// Keeps this follower running while a leader that is also stopping needs a majority to store
     /// its backup.
-    fn drain_as_follower(&self, is_hurried: &mut dyn FnMut() -> bool) {
+    fn drain_as_follower(&self, is_cancelled: &mut dyn FnMut() -> bool) {
         let began = os::now();
-        while os::since(began) < WAIT_MAX && !is_hurried() {
+        while os::since(began) < WAIT_MAX && !is_cancelled() {
             let cluster = self.node.cluster();
-            let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &json!({})));
+            let answer =
+                cluster.leader().map(|leader| self.peers.ask(&leader.raft_address, &json!({})));
             let Some(Ok(answer)) = answer else {
                 let applied = self.node.progress().1;
                 if answer.is_none() && self.status.with(|status| status.archived) < applied {
@@ -153,10 +156,11 @@ impl ArchiverHandle {
                 }
                 return;
             };
-            let drain = serde_json::from_value(answer).ok().and_then(|it: ArchiveReport| it.drain);
+            let drain =
+                serde_json::from_value(answer).ok().and_then(|report: ArchiveReport| report.drain);
             let drain = drain.unwrap_or_default();
-            let may_follow = drain.needs_backup && os::since(began) < SIGNAL_SPREAD;
-            if !drain.is_draining && !may_follow {
+            let may_drain_soon = drain.needs_backup && os::since(began) < SIGNAL_SPREAD;
+            if !drain.is_draining && !may_drain_soon {
                 return;
             }
             sleep(POLL_EVERY);
@@ -175,5 +179,5 @@ enum DrainError {
     #[error("this node leads no longer")]
     Deposed,
     #[error("the node could not wait any longer for the target")]
-    Late,
+    TimedOut,
 }

@@ -24,11 +24,11 @@ pub(super) fn remove_expired(
     store: &ArchiveStore,
     index: &mut ArchiveIndex,
     expired: u64,
-    most: usize,
+    max_files: usize,
 ) -> Result<usize, ArchiveError> {
     let open = index.runs.last().map_or(0, |run| run.files.len());
     let closed = index.file_count().saturating_sub(open.max(1));
-    let (count, last) = count_expired(store, index, expired, closed.min(most))?;
+    let (count, last) = count_expired(store, index, expired, closed.min(max_files))?;
     if count == 0 {
         return Ok(0);
     }
@@ -37,7 +37,7 @@ pub(super) fn remove_expired(
     let bodies = bodies_in(store, index, count)?.into_iter().filter(|entry| *entry <= last);
     let mut paths: Vec<_> = bodies.map(|entry| store.body_path(&index.timeline, entry)).collect();
     for (run, number) in (0..count).filter_map(|position| index.find(position)) {
-        if number + 1 == run.files.end && run.pieces_of(0).is_none() {
+        if number + 1 == run.files.end && run.small_files_of(0).is_none() {
             remove_unlisted(store, run)?;
         }
         paths.push(store.path(&run.file(number)));
@@ -54,21 +54,21 @@ fn count_expired(
     store: &ArchiveStore,
     index: &ArchiveIndex,
     expired: u64,
-    most: usize,
+    max_files: usize,
 ) -> Result<(usize, u64), ArchiveError> {
-    let (mut unknown, mut last, mut tried) = (0..most, 0, most.saturating_sub(1));
+    let (mut unknown, mut last, mut tried) = (0..max_files, 0, max_files.saturating_sub(1));
     while !unknown.is_empty() {
         // An unreadable file is deleted once a later file shows that it is expired.
         match next_readable(store, index, tried)? {
             Some((at, file)) if file.last <= expired => (unknown.start, last) = (at + 1, file.last),
             Some((at, file)) if file.first <= expired + 1 => {
-                return Ok((at.min(most), file.first.saturating_sub(1)));
+                return Ok((at.min(max_files), file.first.saturating_sub(1)));
             }
             Some(_) | None => unknown.end = tried,
         }
         tried = unknown.start.midpoint(unknown.end);
     }
-    Ok((unknown.start.min(most), last))
+    Ok((unknown.start.min(max_files), last))
 }
 
 /// Returns the position and the summary of the first readable file at or after `from`.
@@ -113,31 +113,35 @@ fn remove_unlisted(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveErro
 
 /// Deletes the small files from which this run's files were merged. Does nothing unless the run
 /// consists of merged files.
-pub(super) fn remove_pieces(store: &ArchiveStore, merged: &LogRun) -> Result<(), ArchiveError> {
-    let mut groups = merged.files.clone().filter_map(|number| merged.pieces_of(number));
+pub(super) fn remove_small_files(
+    store: &ArchiveStore,
+    merged: &LogRun,
+) -> Result<(), ArchiveError> {
+    let mut groups = merged.files.clone().filter_map(|number| merged.small_files_of(number));
     let join = |all: LogRun, next: LogRun| LogRun { files: all.files.start..next.files.end, ..all };
     if store.is_bucket()
-        && let Some(pieces) = groups.clone().reduce(join)
-        && let Some(paths) = store.listed_paths(&pieces)?
+        && let Some(small_files) = groups.clone().reduce(join)
+        && let Some(paths) = store.listed_paths(&small_files)?
     {
         return store.remove_all(&Vec::from_iter(paths));
     }
-    groups.try_for_each(|pieces| remove_series(store, &pieces))
+    groups.try_for_each(|small_files| remove_series(store, &small_files))
 }
 
 /// Deletes the files of a run up to the first missing one.
-fn remove_series(store: &ArchiveStore, pieces: &LogRun) -> Result<(), ArchiveError> {
-    let mut end = pieces.files.start;
-    while end < pieces.files.end && store.has(&store.path(&pieces.file(end)))? {
+fn remove_series(store: &ArchiveStore, small_files: &LogRun) -> Result<(), ArchiveError> {
+    let mut end = small_files.files.start;
+    while end < small_files.files.end && store.has(&store.path(&small_files.file(end)))? {
         end += 1;
     }
-    remove_files(store, &LogRun { files: pieces.files.start..end, ..pieces.clone() })
+    remove_files(store, &LogRun { files: small_files.files.start..end, ..small_files.clone() })
 }
 
 /// Deletes the files of a run in reverse order, so that an interrupted deletion can be resumed
 /// without a listing.
 pub(super) fn remove_files(store: &ArchiveStore, run: &LogRun) -> Result<(), ArchiveError> {
-    let paths: Vec<_> = run.files.clone().rev().map(|it| store.path(&run.file(it))).collect();
+    let paths: Vec<_> =
+        run.files.clone().rev().map(|number| store.path(&run.file(number))).collect();
     store.remove_all(&paths)
 }
 
@@ -159,7 +163,7 @@ pub(crate) fn prune(
             Err(damage) => return Err(damage.fatal()),
         };
         for run in &index.runs {
-            remove_pieces(store, run)?;
+            remove_small_files(store, run)?;
         }
         if let Some(newest) = index.bases.last() {
             backups.remove(&newest.name);
@@ -185,7 +189,7 @@ pub(crate) fn prune_ended(
 ) -> Result<(), ArchiveError> {
     let mut index = match store.index(timeline)? {
         Ok(index) => index,
-        Err(why) if why.is_loss() => return prune_unindexed(store, lists, timeline, backups),
+        Err(damage) if damage.is_loss() => return prune_unindexed(store, lists, timeline, backups),
         Err(damage) => return Err(damage.fatal()),
     };
     if index.bases.last().is_some_and(|newest| !backups.contains(&newest.name)) {
@@ -197,9 +201,9 @@ pub(crate) fn prune_ended(
     }
     unlist(lists, timeline)?;
     // At an append-only target, the leader does not delete the small files that it has merged.
-    let has_pieces = store.has_versions();
-    for run in index.runs.iter().filter(|run| has_pieces && run.pieces_of(0).is_some()) {
-        remove_pieces(store, run)?;
+    let has_small_files = store.has_versions();
+    for run in index.runs.iter().filter(|run| has_small_files && run.small_files_of(0).is_some()) {
+        remove_small_files(store, run)?;
     }
     remove_expired(store, &mut index, u64::MAX - 1, usize::MAX)?;
     let mut paths = Vec::new();
@@ -237,7 +241,7 @@ fn unlist(lists: Option<&ArchiveStore>, timeline: &str) -> Result<(), ArchiveErr
     // At an append-only target, readers require an index only for the last timeline in the list, so
     // the other lines can stay.
     if let Some(lists) = lists
-        && (!lists.is_append_only || lists.timelines()?.last().is_some_and(|it| it == timeline))
+        && (!lists.is_append_only || lists.timelines()?.last().is_some_and(|last| last == timeline))
     {
         lists.unlist(timeline)?;
     }

@@ -19,7 +19,7 @@ use super::receipts::{LogReceipt, LogReceipts};
 use super::status::SharedArchiveStatus;
 use crate::backends::{BackendError, BackendKind, ListedFile, optional};
 use crate::os::fs;
-use crate::restore::file_mark::{FileMark, MarkingReader};
+use crate::restore::file_mark::{FileFingerprint, FingerprintingReader};
 use crate::restore::index::{ArchiveIndex, BaseBackup, LogRun};
 use crate::restore::log_file::FileDefect;
 use crate::restore::loss::ArchiveLoss;
@@ -43,7 +43,7 @@ pub(crate) struct LogCheck {
 
 /// `Ok`: the receipt of an intact log file, and its entries whose bodies are lost. `Err`: the path
 /// of a lost log file.
-type LogVerdict = Result<(LogReceipt, Vec<u64>), String>;
+type LogFileCheck = Result<(LogReceipt, Vec<u64>), String>;
 
 impl LogCheck {
     /// Returns `None` unless this node writes the archive.
@@ -53,7 +53,7 @@ impl LogCheck {
         let shared = status.clone();
         status.with(|status| {
             let mut index = status.index.clone()?;
-            index.runs.last_mut()?.files.end = status.pieces_end;
+            index.runs.last_mut()?.files.end = status.small_files_end;
             Some(Self {
                 store,
                 stop: stop.clone(),
@@ -85,12 +85,12 @@ impl LogCheck {
     /// Loads the listing, and returns whether the target can list its files. If it cannot, each
     /// file must be downloaded.
     pub(crate) fn can_list(&mut self) -> Result<bool, ArchiveError> {
-        Ok(self.keeps_pieces() || self.list("", "")?)
+        Ok(self.keeps_small_files() || self.list("", "")?)
     }
 
     /// Whether the target is an append-only bucket. It keeps the small log files after they are
     /// merged, and so has too many files for a single listing.
-    fn keeps_pieces(&self) -> bool {
+    fn keeps_small_files(&self) -> bool {
         self.store.is_append_only && self.store.is_bucket()
     }
 
@@ -99,7 +99,7 @@ impl LogCheck {
         let (prefix, after) = (self.store.path(prefix), self.store.path(after));
         match self.store.backend().list_after(&prefix, &after) {
             Ok(Some(files)) => {
-                self.listed.extend(files.into_iter().map(|it| (it.name.clone(), it)));
+                self.listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
             }
             Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
             Ok(None) | Err(_) => return Ok(false),
@@ -108,26 +108,30 @@ impl LogCheck {
     }
 
     /// Returns the listing's record of a file, if that record can replace reading the file.
-    fn line_of(&self, path: &str) -> Option<ListedFile> {
+    fn listing_of(&self, path: &str) -> Option<ListedFile> {
         if self.store.backend().kind() == BackendKind::Folder {
             return None;
         }
-        let mut line = self.listed.get(path)?.clone();
+        let mut listed = self.listed.get(path)?.clone();
         // Some services list no checksums. The upload time then reveals a replaced object.
-        line.checksum = line.checksum.or(line.stored_at.map(|time| time.to_string()));
-        Some(line)
+        listed.checksum = listed.checksum.or(listed.stored_at.map(|time| time.to_string()));
+        Some(listed)
     }
 
     /// If the service confirms that the file still has this fingerprint, returns the fingerprint to
     /// record for the next check.
-    fn confirm(&self, mark: &FileMark, line: Option<&ListedFile>) -> Option<FileMark> {
-        let line = line?;
-        if mark.fits(line) {
-            return Some(mark.clone());
+    fn confirm(
+        &self,
+        fingerprint: &FileFingerprint,
+        listed: Option<&ListedFile>,
+    ) -> Option<FileFingerprint> {
+        let listed = listed?;
+        if fingerprint.matches(listed) {
+            return Some(fingerprint.clone());
         }
-        let tag = self.store.backend().version(&line.name).ok()??;
-        let next = FileMark { tag: line.checksum.clone()?, ..mark.clone() };
-        (tag.trim_matches('"') == mark.tag && next.fits(line)).then_some(next)
+        let tag = self.store.backend().version(&listed.name).ok()??;
+        let next = FileFingerprint { tag: listed.checksum.clone()?, ..fingerprint.clone() };
+        (tag.trim_matches('"') == fingerprint.tag && next.matches(listed)).then_some(next)
     }
 
     /// Returns the losses in the log after this backup. Call [`Self::can_list`] first.
@@ -152,20 +156,20 @@ impl LogCheck {
     /// checked file that is in cold storage.
     fn record_cold_log(&self) -> Result<bool, ArchiveError> {
         let newest = self.index.bases.last().map_or(0, BaseBackup::entry);
-        let mut found = None;
+        let mut cold = None;
         for (last, path) in self.cold_files.iter().rev().take_while(|(last, _)| *last > newest) {
             if optional(self.store.backend().stat(path))?.is_some_and(|file| file.is_cold) {
-                found = Some((self.index.timeline.clone(), *last));
+                cold = Some((self.index.timeline.clone(), *last));
                 break;
             }
         }
-        self.status.with(|status| status.cold_log.clone_from(&found));
-        Ok(found.is_some())
+        self.status.with(|status| status.cold_log.clone_from(&cold));
+        Ok(cold.is_some())
     }
 
-    fn note_if_cold(&mut self, line: Option<&ListedFile>, last: u64) {
-        let cold = line.filter(|line| line.may_be_cold);
-        self.cold_files.extend(cold.map(|line| (last, line.name.clone())));
+    fn record_if_cold(&mut self, listed: Option<&ListedFile>, last: u64) {
+        let cold = listed.filter(|listed| listed.may_be_cold);
+        self.cold_files.extend(cold.map(|listed| (last, listed.name.clone())));
     }
 
     /// Like [`Self::losses_after`], in an earlier timeline whose log ends with entry `archived`.
@@ -175,14 +179,14 @@ impl LogCheck {
         base: &BaseBackup,
         archived: u64,
     ) -> Result<Vec<ArchiveLoss>, ArchiveError> {
-        let folder = self.receipts.earlier_folder();
-        fs::create_dir_all(&folder).ok();
+        let dir = self.receipts.earlier_dir();
+        fs::create_dir_all(&dir).ok();
         let mut earlier = Self {
             store: self.store.clone(),
             stop: self.stop.clone(),
             index: index.clone(),
             archived,
-            receipts: LogReceipts::load(folder.join(&index.timeline)),
+            receipts: LogReceipts::load(dir.join(&index.timeline)),
             listed: self.listed.clone(),
             listed_prefixes: BTreeSet::new(),
             status: SharedArchiveStatus::default(),
@@ -195,7 +199,7 @@ impl LogCheck {
     }
 
     pub(crate) fn forget_earlier(&self) {
-        fs::remove_dir_all(self.receipts.earlier_folder()).ok();
+        fs::remove_dir_all(self.receipts.earlier_dir()).ok();
     }
 
     fn check_log(&mut self, base: &BaseBackup) -> Result<Vec<ArchiveLoss>, ArchiveError> {
@@ -204,15 +208,18 @@ impl LogCheck {
             return Ok(Vec::new());
         }
         let (receipts, runs) = (self.receipts.all(), self.index.runs.clone());
-        let oldest = receipts.first().filter(|it| it.first <= first).map_or("", |it| &it.name);
+        let oldest = receipts
+            .first()
+            .filter(|receipt| receipt.first <= first)
+            .map_or("", |receipt| &receipt.name);
         let mut by_name = BTreeMap::new();
-        by_name.extend(receipts.iter().map(|it| (it.name.as_str(), it)));
-        let mut files: Vec<LogVerdict> = Vec::new();
+        by_name.extend(receipts.iter().map(|receipt| (receipt.name.as_str(), receipt)));
+        let mut files: Vec<LogFileCheck> = Vec::new();
         for (run, number) in
-            runs.iter().flat_map(|it| it.files.clone().map(move |at| (it, at))).rev()
+            runs.iter().flat_map(|run| run.files.clone().map(move |at| (run, at))).rev()
         {
             self.stop.check()?;
-            if self.keeps_pieces() && self.listed_prefixes.insert(run.name.clone()) {
+            if self.keeps_small_files() && self.listed_prefixes.insert(run.name.clone()) {
                 let start = run.files.clone().find(|at| run.file(*at) == oldest);
                 let before = start.unwrap_or(run.files.start).checked_sub(1);
                 let after = before.map(|at| run.file(at)).unwrap_or_default();
@@ -225,7 +232,8 @@ impl LogCheck {
             }
             let name = run.file(number);
             let file = self.check_file(run, number, by_name.get(name.as_str()).copied())?;
-            let is_oldest = name == oldest || file.as_ref().is_ok_and(|it| it.0.first <= first);
+            let is_oldest =
+                name == oldest || file.as_ref().is_ok_and(|checked| checked.0.first <= first);
             files.push(file);
             if is_oldest {
                 break;
@@ -239,14 +247,14 @@ impl LogCheck {
         run: &LogRun,
         number: u32,
         known: Option<&LogReceipt>,
-    ) -> Result<LogVerdict, ArchiveError> {
+    ) -> Result<LogFileCheck, ArchiveError> {
         let mut name = run.file(number);
         let path = self.store.path(&name);
-        let line = self.line_of(&path);
+        let listed = self.listing_of(&path);
         let mut receipt = if let Some(known) = known
-            && let Some(mark) = self.confirm(&known.mark, line.as_ref())
+            && let Some(fingerprint) = self.confirm(&known.mark, listed.as_ref())
         {
-            LogReceipt { mark, ..known.clone() }
+            LogReceipt { mark: fingerprint, ..known.clone() }
         } else {
             let mut read = self.store.summary_of(&name)?;
             // The leader may have merged the small files since the check began.
@@ -255,15 +263,21 @@ impl LogCheck {
                 read = self.store.summary_of(&name)?;
             }
             let Ok(summary) = read else { return Ok(Err(path)) };
-            let mark = line.as_ref().map(FileMark::listed).unwrap_or_default();
-            LogReceipt::new(&name, &summary, mark, known.map_or(&[], |it| &it.bodies))
+            let fingerprint =
+                listed.as_ref().map(FileFingerprint::from_listing).unwrap_or_default();
+            LogReceipt::new(
+                &name,
+                &summary,
+                fingerprint,
+                known.map_or(&[], |receipt| &receipt.bodies),
+            )
         };
-        self.note_if_cold(line.as_ref(), receipt.last);
+        self.record_if_cold(listed.as_ref(), receipt.last);
         let mut lost_bodies = Vec::new();
-        for (entry, mark) in &mut receipt.bodies {
+        for (entry, fingerprint) in &mut receipt.bodies {
             // No body is stored for a load (which replaces the database) or inside a gap.
             let is_stored = self.index.break_between(entry.saturating_sub(1), *entry).is_none();
-            if is_stored && !self.has_body(*entry, mark)? {
+            if is_stored && !self.has_body(*entry, fingerprint)? {
                 lost_bodies.push(*entry);
             }
         }
@@ -275,32 +289,41 @@ impl LogCheck {
 
     /// Whether the entry's body exists unchanged. A body contains no checksum, so if no fingerprint
     /// is `known`, the body is accepted as it is first seen and its fingerprint is recorded.
-    fn has_body(&mut self, entry: u64, known: &mut Option<FileMark>) -> Result<bool, ArchiveError> {
+    fn has_body(
+        &mut self,
+        entry: u64,
+        known: &mut Option<FileFingerprint>,
+    ) -> Result<bool, ArchiveError> {
         let path = self.store.body_path(&self.index.timeline, entry);
-        if self.keeps_pieces() {
+        if self.keeps_small_files() {
             self.list(path.rsplit('/').next().unwrap_or_default(), "")?;
         }
-        let line = self.line_of(&path);
-        self.note_if_cold(line.as_ref(), entry);
-        if let Some(mark) = known.as_ref().and_then(|known| self.confirm(known, line.as_ref())) {
-            *known = Some(mark);
+        let listed = self.listing_of(&path);
+        self.record_if_cold(listed.as_ref(), entry);
+        if let Some(fingerprint) =
+            known.as_ref().and_then(|known| self.confirm(known, listed.as_ref()))
+        {
+            *known = Some(fingerprint);
             return Ok(true);
         }
         let Some(mut file) = self.store.open(&path)? else { return Ok(false) };
-        let tag = line.and_then(|it| it.checksum).unwrap_or_default();
-        let mut found = FileMark { tag, ..FileMark::default() };
-        io::copy(&mut MarkingReader(&mut file, &mut found), &mut io::sink())
+        let tag = listed.and_then(|file| file.checksum).unwrap_or_default();
+        let mut actual = FileFingerprint { tag, ..FileFingerprint::default() };
+        io::copy(&mut FingerprintingReader(&mut file, &mut actual), &mut io::sink())
             .map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))?;
-        if known.as_ref().is_some_and(|it| (it.bytes, it.crc32c) != (found.bytes, found.crc32c)) {
+        if known
+            .as_ref()
+            .is_some_and(|known| (known.bytes, known.crc32c) != (actual.bytes, actual.crc32c))
+        {
             return Ok(false);
         }
-        *known = Some(found);
+        *known = Some(actual);
         Ok(true)
     }
 
     /// Turns the results for single files into ranges of lost entries. A lost file is ignored if a
     /// later leader has uploaded its entries again.
-    fn losses_in(&self, newest_first: Vec<LogVerdict>, base: &BaseBackup) -> Vec<ArchiveLoss> {
+    fn losses_in(&self, newest_first: Vec<LogFileCheck>, base: &BaseBackup) -> Vec<ArchiveLoss> {
         let end = LogReceipt { first: self.archived + 1, ..LogReceipt::default() };
         let (mut reached, mut unix_ms) = (base.entry(), base.time);
         let (mut losses, mut lost_files) = (Vec::new(), Vec::new());
@@ -346,12 +369,12 @@ fn has_newest_file(store: &ArchiveStore, index: &ArchiveIndex) -> Result<bool, A
 /// timeline would abandon the whole log. Does nothing at an unavailable or emptied target, which is
 /// recognised by the newest file being missing too.
 pub(super) fn repair_index(store: &ArchiveStore, index: &ArchiveIndex) -> Result<(), ArchiveError> {
-    if let Err(why @ ArchiveDamage::File(_, FileDefect::Missing | FileDefect::Checksum)) =
+    if let Err(damage @ ArchiveDamage::File(_, FileDefect::Missing | FileDefect::Checksum)) =
         store.stored_index(&index.timeline)?
         && has_newest_file(store, index)?
     {
         store.put_index(index, false)?;
-        log::warn!("{why}: it was stored again");
+        log::warn!("{damage}: it was stored again");
     }
     Ok(())
 }

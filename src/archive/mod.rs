@@ -43,7 +43,7 @@ pub(crate) use cluster::{ArchiveProgress, NotLeading, confirm_lead, is_ready_lea
 pub(crate) use drain::ArchiverHandle;
 pub(crate) use expiry::{prune, prune_ended};
 pub(crate) use log_check::LogCheck;
-pub(crate) use report::{ArchiveQuestion, ArchiveReport, DrainState};
+pub(crate) use report::{ArchiveReport, ArchiveReportRequest, DrainState};
 pub(crate) use status::{ArchiveSettings, ArchiveStatus, SharedArchiveStatus};
 pub(crate) use thread::start;
 pub(crate) use timeline_lookup::Acceptance;

@@ -14,21 +14,21 @@ use crate::restore::{Archive, ArchiveError};
 
 /// Replays the log between the two backups of `pair` in `temp_dir`, which is created and removed
 /// here. Fails unless `needed` bytes are free.
-pub(super) fn prove(
+pub(super) fn verify_archive(
     archive: &Archive,
     pair: &[BaseBackup; 2],
-    scratch: &Path,
+    temp_dir: &Path,
     needed: u64,
 ) -> Result<(), ArchiveError> {
     os::yield_priority();
-    let data = scratch.parent().unwrap_or(scratch);
-    let local = |error: io::Error| ArchiveError::Local(format!("{}: {error}", data.display()));
-    let free = os::make_room(data, needed).map_err(local)?;
+    let data_dir = temp_dir.parent().unwrap_or(temp_dir);
+    let local = |error: io::Error| ArchiveError::Local(format!("{}: {error}", data_dir.display()));
+    let free = os::reclaim_space(data_dir, needed).map_err(local)?;
     if free < needed {
         return Err(local(io::Error::other(format!("{needed} bytes must be free, {free} are"))));
     }
-    fs::create_dir(scratch).map_err(local)?;
-    let proof = archive.prove(pair, scratch);
-    fs::remove_dir_all(scratch).map_err(local)?;
-    proof
+    fs::create_dir(temp_dir).map_err(local)?;
+    let result = archive.verify_replay(pair, temp_dir);
+    fs::remove_dir_all(temp_dir).map_err(local)?;
+    result
 }

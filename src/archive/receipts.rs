@@ -16,7 +16,7 @@ use serde_json::json;
 use super::report::SharedReceipts;
 use crate::os;
 use crate::os::fs;
-use crate::restore::file_mark::FileMark;
+use crate::restore::file_mark::FileFingerprint;
 use crate::restore::index::MERGED;
 use crate::restore::log_file::LogFileSummary;
 use crate::storage::durable;
@@ -35,23 +35,23 @@ pub(super) struct LogReceipt {
     pub(super) first: u64,
     pub(super) last: u64,
     pub(super) unix_ms: Option<i64>,
-    pub(super) mark: FileMark,
+    pub(super) mark: FileFingerprint,
     /// The entries whose body is stored as a separate file, each with that file's fingerprint if it
     /// is known.
-    pub(super) bodies: Vec<(u64, Option<FileMark>)>,
+    pub(super) bodies: Vec<(u64, Option<FileFingerprint>)>,
 }
 
 impl LogReceipt {
     pub(super) fn new(
         name: &str,
         file: &LogFileSummary,
-        mark: FileMark,
-        known: &[(u64, Option<FileMark>)],
+        fingerprint: FileFingerprint,
+        known: &[(u64, Option<FileFingerprint>)],
     ) -> Self {
-        let mark_of = |entry| known.iter().rfind(|it| it.0 == entry)?.1.clone();
-        let bodies = file.bodies.iter().map(|entry| (*entry, mark_of(*entry))).collect();
+        let fingerprint_of = |entry| known.iter().rfind(|body| body.0 == entry)?.1.clone();
+        let bodies = file.bodies.iter().map(|entry| (*entry, fingerprint_of(*entry))).collect();
         let LogFileSummary { first, last, time, .. } = *file;
-        Self { name: name.to_owned(), first, last, unix_ms: time, mark, bodies }
+        Self { name: name.to_owned(), first, last, unix_ms: time, mark: fingerprint, bodies }
     }
 }
 
@@ -66,7 +66,7 @@ struct ReceiptState {
     by_last_entry: BTreeMap<u64, LogReceipt>,
     unsaved_since: Option<Instant>,
     /// The fingerprints of the uploaded bodies whose entries are not in a merged log file yet.
-    bodies: Vec<(u64, Option<FileMark>)>,
+    bodies: Vec<(u64, Option<FileFingerprint>)>,
 }
 
 impl LogReceipts {
@@ -81,7 +81,7 @@ impl LogReceipts {
     }
 
     /// The directory for the receipts of earlier timelines.
-    pub(super) fn earlier_folder(&self) -> PathBuf {
+    pub(super) fn earlier_dir(&self) -> PathBuf {
         os::lock(&self.0).file.with_extension("earlier")
     }
 
@@ -99,12 +99,17 @@ impl LogReceipts {
             .filter(|former| !former.is_empty())
     }
 
-    pub(super) fn note_body(&self, entry: u64, mark: FileMark) {
-        os::lock(&self.0).bodies.push((entry, Some(mark)));
+    pub(super) fn record_body(&self, entry: u64, fingerprint: FileFingerprint) {
+        os::lock(&self.0).bodies.push((entry, Some(fingerprint)));
     }
 
-    pub(super) fn note_file(&self, name: &str, file: &LogFileSummary, mark: FileMark) {
-        let receipt = LogReceipt::new(name, file, mark, &os::lock(&self.0).bodies);
+    pub(super) fn record_file(
+        &self,
+        name: &str,
+        file: &LogFileSummary,
+        fingerprint: FileFingerprint,
+    ) {
+        let receipt = LogReceipt::new(name, file, fingerprint, &os::lock(&self.0).bodies);
         if name.contains(MERGED) {
             os::lock(&self.0).bodies.retain(|(entry, _)| *entry > file.last);
         }
@@ -137,7 +142,10 @@ impl LogReceipts {
 
     /// Whether the log file `name` is known to have entries after `entry`.
     pub(super) fn ends_after(&self, name: &str, entry: u64) -> bool {
-        os::lock(&self.0).by_last_entry.values().any(|it| it.name == name && it.last > entry)
+        os::lock(&self.0)
+            .by_last_entry
+            .values()
+            .any(|receipt| receipt.name == name && receipt.last > entry)
     }
 
     /// Returns all receipts, oldest first.
@@ -161,16 +169,16 @@ impl LogReceipts {
     /// Applies the leader's response on a follower. Returns false if the follower must ask again
     /// for further receipts.
     pub(super) fn copy(&self, timeline: &str, shared: &SharedReceipts) -> bool {
-        let asked_from = self.end();
+        let requested_from = self.end();
         // The request used an entry number of another timeline, so the response is useless.
         if self.follow_timeline(timeline).is_some() {
             return false;
         }
         self.forget_before(shared.oldest.unwrap_or(0));
         let lines = shared.lines.lines();
-        lines.clone().for_each(|it| self.add_line(it));
+        lines.clone().for_each(|line| self.add_line(line));
         // Also stop if there was no progress, because unparsable lines would be sent forever.
-        lines.count() < SHARED_MAX || self.end() <= asked_from
+        lines.count() < SHARED_MAX || self.end() <= requested_from
     }
 
     pub(super) fn is_save_due(&self) -> bool {
@@ -183,15 +191,15 @@ impl LogReceipts {
             return;
         }
         let text = format!("{}\n{}", state.timeline, state.lines(0, usize::MAX));
-        if let Err(why) = durable::replace(&state.file, text.as_bytes()) {
-            log::debug!("the receipts of the log files are not saved: {why}");
+        if let Err(error) = durable::replace(&state.file, text.as_bytes()) {
+            log::debug!("the receipts of the log files are not saved: {error}");
         }
     }
 }
 
 impl ReceiptState {
-    fn lines(&self, from: u64, most: usize) -> String {
-        let wanted = self.by_last_entry.range(from..).take(most);
+    fn lines(&self, from: u64, limit: usize) -> String {
+        let wanted = self.by_last_entry.range(from..).take(limit);
         wanted.map(|(_, receipt)| json!(receipt).to_string() + "\n").collect()
     }
 }
@@ -201,15 +209,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_of_another_timeline_asks_until_it_has_all_receipts_of_an_idle_leader() {
-        for (count, questions) in [(3, 2), (2 * SHARED_MAX as u64, 4)] {
+    fn a_follower_on_another_timeline_fetches_all_receipts_of_an_idle_leader() {
+        for (count, expected) in [(3, 2), (2 * SHARED_MAX as u64, 4)] {
             let (leader, follower) = (LogReceipts::default(), LogReceipts::default());
             follower.follow_timeline("former");
             for entry in 1..=count {
                 leader.add(LogReceipt { first: entry, last: entry, ..LogReceipt::default() });
             }
-            let asked = (1..10).find(|_| follower.copy("t", &leader.share(follower.end())));
-            assert_eq!((asked, follower.all()), (Some(questions), leader.all()));
+            let requests = (1..10).find(|_| follower.copy("t", &leader.share(follower.end())));
+            assert_eq!((requests, follower.all()), (Some(expected), leader.all()));
             let unreadable = SharedReceipts { oldest: None, lines: "?\n".repeat(SHARED_MAX) };
             assert!(follower.copy("t", &unreadable));
         }
@@ -217,8 +225,8 @@ mod tests {
 
     #[test]
     fn a_follower_has_the_leaders_receipts_after_a_merge_and_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let load = || LogReceipts::load(folder.path().join("receipts"));
+        let dir = tempfile::tempdir().unwrap();
+        let load = || LogReceipts::load(dir.path().join("receipts"));
         let (leader, follower) = (LogReceipts::default(), load());
         for (first, last) in [(1, 4), (5, 6), (7, 7), (5, 9), (10, 10)] {
             leader.add(LogReceipt { first, last, ..LogReceipt::default() });
@@ -226,7 +234,8 @@ mod tests {
             follower.copy("t", &leader.share(follower.end()));
         }
         follower.save();
-        let entries: Vec<_> = load().all().iter().map(|it| (it.first, it.last)).collect();
+        let entries: Vec<_> =
+            load().all().iter().map(|receipt| (receipt.first, receipt.last)).collect();
         assert_eq!(entries, [(5, 9), (10, 10)]);
         assert_eq!(load().follow_timeline("u").as_deref(), Some("t"));
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The follower's request.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct ArchiveQuestion {
+pub(crate) struct ArchiveReportRequest {
     /// The hash that identifies the follower's target.
     pub(crate) target: Option<String>,
     /// The first entry for which the follower has no receipt.
@@ -23,7 +23,7 @@ pub(crate) struct ArchiveReport {
     pub(crate) archived: Option<u64>,
     /// `None` if the leader has no archive.
     #[serde(flatten)]
-    pub(super) place: Option<ArchivePlace>,
+    pub(super) place: Option<ArchiveLocation>,
     /// `None` if the leader has no target.
     #[serde(flatten)]
     pub(crate) drain: Option<DrainState>,
@@ -31,7 +31,7 @@ pub(crate) struct ArchiveReport {
 
 /// Where the leader writes the archive.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ArchivePlace {
+pub(super) struct ArchiveLocation {
     /// The hash that identifies the leader's target.
     pub(super) target: String,
     pub(super) timeline: Option<String>,
@@ -63,12 +63,14 @@ mod tests {
 
     #[test]
     fn the_reports_of_older_leaders_are_read() {
-        let of_0_5 = r#"{"alarm":null,"archived":7,"configured":true,"needs_copy":false,"settling":true,
+        let from_0_5 = r#"{"alarm":null,"archived":7,"configured":true,"needs_copy":false,"settling":true,
             "receipts":{"lines":"","oldest":null},"target":"k","timeline":"t","verified_age_ms":3}"#;
-        let ArchiveReport { archived, place, drain } = serde_json::from_str(of_0_5).unwrap();
+        let ArchiveReport { archived, place, drain } = serde_json::from_str(from_0_5).unwrap();
         assert_eq!((archived, place.unwrap().timeline.as_deref()), (Some(7), Some("t")));
         assert!(drain.unwrap().is_draining);
-        let of_0_1: ArchiveReport = serde_json::from_str(r#"{"archived":7}"#).unwrap();
-        assert!(of_0_1.archived == Some(7) && of_0_1.place.is_none() && of_0_1.drain.is_none());
+        let from_0_1: ArchiveReport = serde_json::from_str(r#"{"archived":7}"#).unwrap();
+        assert!(
+            from_0_1.archived == Some(7) && from_0_1.place.is_none() && from_0_1.drain.is_none()
+        );
     }
 }

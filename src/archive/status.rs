@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::receipts::LogReceipts;
-use super::report::{ArchivePlace, ArchiveQuestion, ArchiveReport};
+use super::report::{ArchiveLocation, ArchiveReport, ArchiveReportRequest};
 use super::timeline_lookup::Acceptance;
 use crate::backends::BackendConfig;
 use crate::encrypt::EncryptionKeys;
 use crate::restore::catalogue::rfc3339;
-use crate::restore::index::{ArchiveIndex, BaseBackup, Proof};
+use crate::restore::index::{ArchiveIndex, BaseBackup, ReplayCheck};
 use crate::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
 use crate::restore::store::ArchiveDamage;
 use crate::{duration, os};
@@ -88,9 +88,9 @@ pub(crate) struct ArchiveStatus {
     pub(super) behind_since: Option<Instant>,
     pub(crate) error: Option<String>,
     /// The reason why the last verification could not run.
-    pub(super) unproven: Option<String>,
+    pub(super) verification_error: Option<String>,
     /// The number after that of the last small log file. The stored index may be behind this.
-    pub(super) pieces_end: u32,
+    pub(super) small_files_end: u32,
     pub(super) receipts: LogReceipts,
     /// The result of this leader's last daily check, with the name of its timeline.
     pub(super) new_check: Option<(String, ArchiveCheck)>,
@@ -124,20 +124,20 @@ impl SharedArchiveStatus {
 impl ArchiveStatus {
     /// The catalogue's backups of a timeline, if the catalogue is known.
     pub(super) fn backups_of(&self, timeline: &str) -> Option<Vec<BaseBackup>> {
-        let own = self.backups.as_ref()?.iter().filter(|(of, _)| of == timeline);
-        Some(own.map(|(_, base)| base.clone()).collect())
+        let backups = self.backups.as_ref()?.iter().filter(|(name, _)| name == timeline);
+        Some(backups.map(|(_, base)| base.clone()).collect())
     }
 
     /// Whether the index lists this backup, and retention has not begun to delete it.
     pub(super) fn lists(&self, base: &BaseBackup) -> bool {
-        let is_it = |backup: &BaseBackup| backup.name == base.name && backup.start == base.start;
-        self.index.iter().flat_map(|index| &index.bases).any(is_it)
+        let is_same = |backup: &BaseBackup| backup.name == base.name && backup.start == base.start;
+        self.index.iter().flat_map(|index| &index.bases).any(is_same)
             && base.entry() > self.retired
             && !self.redundant.contains(&base.name)
     }
 
     /// Records the disk of a newly opened archive, and the timeline that was on that disk before.
-    pub(super) fn note_opening(&mut self, former: Option<String>, disk: Option<String>) {
+    pub(super) fn record_opening(&mut self, former: Option<String>, disk: Option<String>) {
         if former.is_some() || self.disk != disk {
             (self.former_timeline, self.disk) = (former, disk);
         }
@@ -165,24 +165,24 @@ impl ArchiveStatus {
     /// Whether the stored index and log lead to the state after `entry`, or to a later one.
     pub(crate) fn can_restore(&self, entry: u64) -> bool {
         let Some(index) = &self.index else { return false };
-        let has_backup = index.bases.last().is_some_and(|base| self.is_enough(index, base));
+        let has_backup = index.bases.last().is_some_and(|base| self.is_sufficient(index, base));
         has_backup && self.archived >= entry
     }
 
     /// Builds the leader's response to a follower's request.
-    pub(crate) fn report(&self, question: &ArchiveQuestion) -> ArchiveReport {
-        let place = ArchivePlace {
+    pub(crate) fn report(&self, request: &ArchiveReportRequest) -> ArchiveReport {
+        let location = ArchiveLocation {
             target: self.key.clone(),
             timeline: self.timeline(),
             disk: self.disk.clone(),
-            receipts: question.receipts.map(|end| self.receipts.share(end)),
+            receipts: request.receipts.map(|end| self.receipts.share(end)),
         };
-        ArchiveReport { archived: Some(self.archived), place: Some(place), drain: None }
+        ArchiveReport { archived: Some(self.archived), place: Some(location), drain: None }
     }
 
     /// Whether the node has no secret key for the encrypted log that it writes.
     pub(crate) fn lacks_identity(&self) -> bool {
-        self.settings.as_ref().is_some_and(|settings| settings.keys.lack_identity())
+        self.settings.as_ref().is_some_and(|settings| settings.keys.is_missing_identity())
     }
 
     /// Whether there is no usable backup after the last break, so that the newest entries cannot be
@@ -194,14 +194,15 @@ impl ArchiveStatus {
         let newest_first = self.backups.iter().flatten().rev();
         !newest_first
             .take_while(|(_, base)| !self.is_cold(index, base))
-            .any(|(timeline, base)| *timeline == index.timeline && self.is_enough(index, base))
+            .any(|(timeline, base)| *timeline == index.timeline && self.is_sufficient(index, base))
     }
 
     /// Whether this backup is intact, and no break, loss or cold file requires a later one.
-    fn is_enough(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
-        let is_behind = |it: &ArchiveLoss| base.entry() >= it.found_entry && base.name != it.file;
-        base.entry() >= needed(index)
-            && self.losses().iter().all(is_behind)
+    fn is_sufficient(&self, index: &ArchiveIndex, base: &BaseBackup) -> bool {
+        let is_after =
+            |loss: &ArchiveLoss| base.entry() >= loss.found_entry && base.name != loss.file;
+        base.entry() >= earliest_usable_entry(index)
+            && self.losses().iter().all(is_after)
             && !self.is_cold(index, base)
     }
 
@@ -225,7 +226,7 @@ impl ArchiveStatus {
         (*timeline == saved.timeline && saved.check.as_ref() != Some(check)).then(|| check.clone())
     }
 
-    pub(crate) fn note_check(&mut self, timeline: &str, check: ArchiveCheck) {
+    pub(crate) fn record_check(&mut self, timeline: &str, check: ArchiveCheck) {
         (self.new_check, self.former_timeline) = (Some((timeline.to_owned(), check)), None);
         for loss in self.losses().iter().filter(|loss| loss.is_recent) {
             log::error!("{LOST}: {}", self.describe(loss).unwrap_or_default());
@@ -241,7 +242,7 @@ impl ArchiveStatus {
     }
 
     fn earlier_alarm(&self) -> Option<String> {
-        let recent = self.earlier_losses().iter().find(|it| it.loss.is_recent)?;
+        let recent = self.earlier_losses().iter().find(|earlier| earlier.loss.is_recent)?;
         Some(format!("{LOST}: {}. {ALARM_ENDS}", recent.text))
     }
 
@@ -282,8 +283,9 @@ impl ArchiveStatus {
         if index.bases.last().is_some_and(|newest| newest.name == name) {
             return true;
         }
-        let mut own = self.backups.iter().flatten().filter(|(of, _)| *of == index.timeline);
-        let entry = own.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
+        let mut backups =
+            self.backups.iter().flatten().filter(|(timeline, _)| *timeline == index.timeline);
+        let entry = backups.find(|(_, base)| base.name == name).map_or(0, |(_, base)| base.entry());
         self.retired = self.retired.max(entry);
         false
     }
@@ -295,7 +297,8 @@ impl ArchiveStatus {
         if !index.is_redundant(name, self.archived) {
             return true;
         }
-        self.redundant.retain(|old| old != name && index.bases.iter().any(|it| it.name == *old));
+        self.redundant
+            .retain(|old| old != name && index.bases.iter().any(|base| base.name == *old));
         self.redundant.push(name.to_owned());
         false
     }
@@ -304,36 +307,38 @@ impl ArchiveStatus {
     /// Only a new backup lets old log expire, and only a new verification clears the alarm of a
     /// failed one.
     pub(crate) fn wants_backup(&self) -> bool {
-        let copied = self.backups.iter().flatten().last().map_or(0, |(_, base)| base.entry());
+        let backed_up = self.backups.iter().flatten().last().map_or(0, |(_, base)| base.entry());
         self.needs_backup()
-            || self.archived > copied + ENTRIES_WITHOUT_BACKUP_MAX
-            || self.has_newest_failed_proof()
+            || self.archived > backed_up + ENTRIES_WITHOUT_BACKUP_MAX
+            || self.has_newest_failed_verification()
     }
 
-    pub(crate) fn has_newest_failed_proof(&self) -> bool {
+    pub(crate) fn has_newest_failed_verification(&self) -> bool {
         let newest = self.backups.iter().flatten().last().map(|(_, base)| base.name.as_str());
-        matches!(self.proof(), Some((name, Proof::Failed(_))) if Some(name) == newest)
+        matches!(self.last_verification(), Some((name, ReplayCheck::Failed(_))) if Some(name) == newest)
     }
 
     /// The newest verification that was attempted, with the name of its backup.
-    fn proof(&self) -> Option<(&str, &Proof)> {
+    fn last_verification(&self) -> Option<(&str, &ReplayCheck)> {
         let mut bases = self.index.as_ref()?.bases.iter().rev();
-        let tried = bases.find(|base| base.proof != Proof::Untried)?;
+        let tried = bases.find(|base| base.proof != ReplayCheck::Untried)?;
         Some((&tried.name, &tried.proof))
     }
 
     /// Whether a verification has failed because this backup is damaged.
-    pub(crate) fn has_failed_proof(&self, name: &str) -> bool {
-        self.index.iter().any(|index| ArchiveDamage::has_failed_proof(index, name))
+    pub(crate) fn has_failed_verification(&self, name: &str) -> bool {
+        self.index.iter().any(|index| ArchiveDamage::has_failed_verification(index, name))
     }
 
     /// The ranges of entries that cannot be restored: from a break up to the next backup.
     fn gaps(&self) -> Vec<[u64; 2]> {
         let Some(index) = &self.index else { return Vec::new() };
-        let gaps = index.breaks.iter().filter_map(|found| {
-            match index.bases.iter().map(BaseBackup::entry).find(|entry| *entry >= found.last) {
-                Some(copied) => (copied > found.first).then(|| [found.first, copied - 1]),
-                None => (!found.is_load).then_some([found.first, self.archived]),
+        let gaps = index.breaks.iter().filter_map(|log_break| {
+            match index.bases.iter().map(BaseBackup::entry).find(|entry| *entry >= log_break.last) {
+                Some(backed_up) => {
+                    (backed_up > log_break.first).then(|| [log_break.first, backed_up - 1])
+                }
+                None => (!log_break.is_load).then_some([log_break.first, self.archived]),
             }
         });
         gaps.collect()
@@ -357,12 +362,12 @@ impl ArchiveStatus {
 
     /// Like [`Self::alarm`], without the lost points in time.
     pub(crate) fn write_alarm(&self) -> Option<String> {
-        if let Some((_, Proof::Failed(why))) = self.proof() {
-            return Some(format!("the archive has failed its proof: {why}"));
+        if let Some((_, ReplayCheck::Failed(reason))) = self.last_verification() {
+            return Some(format!("the archive has failed its proof: {reason}"));
         }
         let hangs = (self.lag() > self.lag_max).then_some("the target is slow or hangs");
-        if let Some(why) = self.error.as_deref().or(hangs) {
-            return Some(format!("the log has waited for {} s: {why}", self.lag().as_secs()));
+        if let Some(reason) = self.error.as_deref().or(hangs) {
+            return Some(format!("the log has waited for {} s: {reason}", self.lag().as_secs()));
         }
         let index = self.index.as_ref()?;
         let has_gap = index.breaks.last().is_some_and(|last| !last.is_load)
@@ -372,12 +377,14 @@ impl ArchiveStatus {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let proven = self.proof().filter(|(_, proof)| **proof == Proof::Passed);
+        let verified =
+            self.last_verification().filter(|(_, result)| **result == ReplayCheck::Passed);
         let newest = self.index.as_ref().and_then(|index| index.bases.last());
-        let own = self.losses().iter().map(|it| (it, self.describe(it)));
-        let earlier = self.earlier_losses().iter().map(|it| (&it.loss, Some(it.text.clone())));
-        let lost = own.chain(earlier).map(|(it, text)| {
-            json!({ "file": it.file, "first_entry": it.first, "last_entry": it.last, "text": text })
+        let current = self.losses().iter().map(|loss| (loss, self.describe(loss)));
+        let earlier =
+            self.earlier_losses().iter().map(|earlier| (&earlier.loss, Some(earlier.text.clone())));
+        let lost = current.chain(earlier).map(|(loss, text)| {
+            json!({ "file": loss.file, "first_entry": loss.first, "last_entry": loss.last, "text": text })
         });
         json!({
             "timeline": self.timeline(),
@@ -388,8 +395,8 @@ impl ArchiveStatus {
             "gaps": self.gaps(),
             "checked": self.check().map(|check| rfc3339(check.unix_ms)),
             "lost": lost.collect::<Value>(),
-            "proven": proven.map(|(name, _)| name),
-            "not_proven_because": self.lacks_identity().then_some(NO_IDENTITY).or(self.unproven.as_deref()),
+            "proven": verified.map(|(name, _)| name),
+            "not_proven_because": self.lacks_identity().then_some(NO_IDENTITY).or(self.verification_error.as_deref()),
             "alarm": self.alarm(),
         })
     }
@@ -397,7 +404,7 @@ impl ArchiveStatus {
     /// Names, help texts and values for `/metrics`.
     pub(crate) fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
         let (entries, gaps) = (self.applied.saturating_sub(self.archived), self.gaps().len());
-        let has_failed = matches!(self.proof(), Some((_, Proof::Failed(_))));
+        let has_failed = matches!(self.last_verification(), Some((_, ReplayCheck::Failed(_))));
         let seconds = self.lag().as_secs();
         let losses = (self.losses().len() + self.earlier_losses().len()) as u64;
         vec![
@@ -411,8 +418,8 @@ impl ArchiveStatus {
 }
 
 /// The earliest entry that a backup must have for the log to lead from it to the newest entry.
-fn needed(index: &ArchiveIndex) -> u64 {
-    index.breaks.last().map_or(0, |found| found.last).max(index.expired)
+fn earliest_usable_entry(index: &ArchiveIndex) -> u64 {
+    index.breaks.last().map_or(0, |log_break| log_break.last).max(index.expired)
 }
 
 #[derive(Clone)]
@@ -420,7 +427,7 @@ pub(crate) struct ArchiveSettings {
     /// The interval at which entries are uploaded.
     pub(crate) every: Duration,
     /// Whether each new backup is verified against the previous backup plus the log.
-    pub(crate) proves: bool,
+    pub(crate) verifies: bool,
     /// Whether the log is removed together with its backups.
     pub(crate) expires: bool,
     /// Bytes of disk space to leave free.
@@ -436,7 +443,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_that_hangs_or_refuses_the_needed_copy_raises_the_alarm() {
+    fn a_hanging_target_or_a_failed_required_backup_raises_the_alarm() {
         let mut status =
             ArchiveStatus { index: Some(ArchiveIndex::default()), ..ArchiveStatus::default() };
         assert_eq!(status.alarm(), None);
@@ -447,15 +454,15 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_proof_blames_only_the_copy_that_it_names() {
+    fn a_failed_verification_blames_only_the_backup_that_it_names() {
         let mut index =
             ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap();
-        let why =
+        let damage =
             ArchiveDamage::BadBackup { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
-        index.bases[0].proof = Proof::Failed(why.to_string());
+        index.bases[0].proof = ReplayCheck::Failed(damage.to_string());
         let status = ArchiveStatus { index: Some(index), ..ArchiveStatus::default() };
         assert_eq!(
-            ["1_db", "2_db", "1_d"].map(|name| status.has_failed_proof(name)),
+            ["1_db", "2_db", "1_d"].map(|name| status.has_failed_verification(name)),
             [true, false, false]
         );
     }

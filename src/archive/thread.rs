@@ -25,18 +25,18 @@ use super::cluster::{ArchiveProgress, Peers, confirm_lead, is_ready_leader};
 use super::drain::{self, ArchiverHandle};
 use super::error::ArchiveWriteError;
 use super::log_check::repair_index;
-use super::proof::prove;
+use super::proof::verify_archive;
 use super::receipts::LogReceipts;
-use super::report::{ArchiveQuestion, ArchiveReport};
+use super::report::{ArchiveReport, ArchiveReportRequest};
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use super::timeline_lookup::TimelineLookup;
 use super::writer::{ArchiveWriter, is_garbled};
-use crate::backends::{BackendPurpose, FolderDisk, StorageBackend};
+use crate::backends::{BackendPurpose, BackupDisk, StorageBackend};
 use crate::node::Handle;
 use crate::os::fs;
 use crate::os::{self, Gate, Sleeper, Worker};
 use crate::restore::Archive;
-use crate::restore::index::{BaseBackup, Proof};
+use crate::restore::index::{BaseBackup, ReplayCheck};
 use crate::restore::store::{ArchiveError, ArchiveStore};
 use crate::util::stop::Stop;
 
@@ -54,17 +54,17 @@ const LAST_SEND_MAX: Duration = Duration::from_secs(5);
 
 /// First pause after a verification that could not run. The pause grows, because each attempt
 /// downloads a backup.
-const PROOF_RETRY: Duration = Duration::from_mins(10);
+const VERIFY_RETRY: Duration = Duration::from_mins(10);
 
 /// The subdirectory of the data directory in which a verification builds its database.
-const PROOF_FOLDER: &str = "proof";
+const VERIFY_DIR: &str = "proof";
 
 /// Disk space that a verification needs in addition to the database: the WAL and the body of one
 /// large entry.
-const PROOF_BYTES: u64 = 256 << 20;
+const VERIFY_BYTES: u64 = 256 << 20;
 
 /// The thread of a running verification, and the older and newer backup that it compares.
-type RunningProof = (JoinHandle<Result<(), ArchiveError>>, [BaseBackup; 2]);
+type RunningVerification = (JoinHandle<Result<(), ArchiveError>>, [BaseBackup; 2]);
 
 struct Archiver {
     settings: ArchiveSettings,
@@ -75,16 +75,16 @@ struct Archiver {
     node: Handle,
     peers: Arc<dyn Peers>,
     status: SharedArchiveStatus,
-    folder: PathBuf,
+    data_dir: PathBuf,
     stop: Stop,
     writer: Option<ArchiveWriter>,
     /// When a leader next uploads entries, or a follower next polls the leader.
     due: Instant,
     /// The end of the pause after an error.
     retry_at: Instant,
-    proof: Option<RunningProof>,
-    prove_at: Instant,
-    proof_pause: Duration,
+    verification: Option<RunningVerification>,
+    verify_at: Instant,
+    verify_pause: Duration,
     receipts: LogReceipts,
     /// A backup whose verification needs a key that this node does not have.
     locked: Option<String>,
@@ -98,14 +98,14 @@ struct Archiver {
 /// `probed`, which opens once the backup thread has probed the target.
 pub(crate) fn start(
     status: &SharedArchiveStatus,
-    folder: &Path,
+    data_dir: &Path,
     node: &Handle,
     peers: Arc<dyn Peers>,
     progress: &ArchiveProgress,
     probed: Gate,
 ) -> io::Result<Option<ArchiverHandle>> {
     let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
-    let mut archiver = Archiver::new(settings, status, folder, node, peers, progress.clone())?;
+    let mut archiver = Archiver::new(settings, status, data_dir, node, peers, progress.clone())?;
     let (stop, peers) = (archiver.stop.clone(), Arc::clone(&archiver.peers));
     let (node, status) = (node.clone(), status.clone());
     let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| {
@@ -119,18 +119,19 @@ impl Archiver {
     fn new(
         settings: ArchiveSettings,
         status: &SharedArchiveStatus,
-        folder: &Path,
+        data_dir: &Path,
         node: &Handle,
         peers: Arc<dyn Peers>,
         progress: ArchiveProgress,
     ) -> io::Result<Self> {
-        let (stop, purpose) = (Stop::default(), BackendPurpose::Backup(folder.to_owned()));
+        let (stop, purpose) = (Stop::default(), BackendPurpose::Backup(data_dir.to_owned()));
         let target = settings.address.open(purpose, &stop).map_err(io::Error::other)?;
         let store = ArchiveStore::new(&settings.address, settings.keys.clone(), &stop)
             .map_err(io::Error::other)?;
-        let lookup = TimelineLookup::new(&settings, &target.describe(), folder);
-        let receipts = LogReceipts::load(folder.join(format!("log-receipts-{:.8}", lookup.key)));
-        status.with(|it| (it.key, it.receipts) = (lookup.key.clone(), receipts.clone()));
+        let lookup = TimelineLookup::new(&settings, &target.describe(), data_dir);
+        let receipts = LogReceipts::load(data_dir.join(format!("log-receipts-{:.8}", lookup.key)));
+        status
+            .with(|status| (status.key, status.receipts) = (lookup.key.clone(), receipts.clone()));
         Ok(Self {
             store,
             target,
@@ -139,14 +140,14 @@ impl Archiver {
             node: node.clone(),
             peers,
             status: status.clone(),
-            folder: folder.to_owned(),
+            data_dir: data_dir.to_owned(),
             stop,
             writer: None,
             due: os::now(),
             retry_at: os::now(),
-            proof: None,
-            prove_at: os::now(),
-            proof_pause: PROOF_RETRY,
+            verification: None,
+            verify_at: os::now(),
+            verify_pause: VERIFY_RETRY,
             receipts,
             locked: None,
             garbled: None,
@@ -156,7 +157,7 @@ impl Archiver {
 
     fn run(&mut self, sleeper: &Sleeper) {
         // A crash may have left this directory behind.
-        fs::remove_dir_all(self.proof_folder()).ok();
+        fs::remove_dir_all(self.verification_dir()).ok();
         loop {
             self.tick();
             if self.receipts.is_save_due() {
@@ -176,29 +177,29 @@ impl Archiver {
         if self.stop.is_set() {
             return;
         }
-        if let Err(why) = self.send() {
-            log::info!("the last entries are left to the next leader's archive: {why}");
+        if let Err(error) = self.send() {
+            log::info!("the last entries are left to the next leader's archive: {error}");
         }
         // Retention may have deleted a backup since the last tick. The expired log is left to the
         // next leader, because deleting it can take a long time.
         if is_ready_leader(&self.node)
-            && let Err(why) = self.follow_catalogue()
+            && let Err(error) = self.sync_with_catalogue()
         {
             log::info!(
-                "the last change of the backups is left to the next leader's archive: {why}"
+                "the last change of the backups is left to the next leader's archive: {error}"
             );
         }
     }
 
-    fn proof_folder(&self) -> PathBuf {
+    fn verification_dir(&self) -> PathBuf {
         match self.settings.number {
-            0 => self.folder.join(PROOF_FOLDER),
-            number => self.folder.join(format!("{PROOF_FOLDER}-{number}")),
+            0 => self.data_dir.join(VERIFY_DIR),
+            number => self.data_dir.join(format!("{VERIFY_DIR}-{number}")),
         }
     }
 
     /// Saves the last daily check and the catalogue's changes in the archive's index.
-    fn follow_catalogue(&mut self) -> Result<(), ArchiveWriteError> {
+    fn sync_with_catalogue(&mut self) -> Result<(), ArchiveWriteError> {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         if let Some(check) = self.status.with(|status| status.unsaved_check(&writer.saved)) {
             writer.index.check = Some(check);
@@ -219,7 +220,7 @@ impl Archiver {
         self.publish();
         if !is_leading {
             self.status.with(|status| (status.error, status.new_check) = (None, None));
-            return self.follow();
+            return self.poll_leader();
         }
         let is_awaited = self.status.with(|status| status.is_awaited);
         if is_awaited {
@@ -228,9 +229,9 @@ impl Archiver {
             return;
         }
         let error = self.lead().err();
-        if let Some(why) = &error {
+        if let Some(error) = &error {
             if self.status.with(|status| status.error.is_none()) {
-                log::warn!("cannot archive the log at {}: {why}", self.target.describe());
+                log::warn!("cannot archive the log at {}: {error}", self.target.describe());
             }
             if let Some(writer) = self.writer.take_if(|writer| writer.is_orphaned)
                 && confirm_lead(&self.node).is_ok_and(|term| term == writer.term)
@@ -251,39 +252,39 @@ impl Archiver {
     fn publish(&self) {
         let (writer, applied) = (self.writer.as_ref(), self.node.progress().1);
         let archived = self.status.with(|status| {
-            if status.index.as_ref() != writer.map(|it| &it.saved) {
-                status.index = writer.map(|it| &it.saved).cloned();
+            if status.index.as_ref() != writer.map(|writer| &writer.saved) {
+                status.index = writer.map(|writer| &writer.saved).cloned();
             }
             if writer.is_none() {
                 status.retired = 0;
             }
             status.lag_max = self.settings.every.saturating_add(SEND_MAX);
-            status.archived = writer.map_or(status.archived, |it| it.archived);
+            status.archived = writer.map_or(status.archived, |writer| writer.archived);
             status.applied = applied;
-            status.pieces_end =
-                writer.and_then(|it| it.index.runs.last()).map_or(0, |it| it.files.end);
+            status.small_files_end =
+                writer.and_then(|writer| writer.index.runs.last()).map_or(0, |run| run.files.end);
             let since = status.behind_since.unwrap_or_else(os::now);
             status.behind_since = (status.archived < applied).then_some(since);
             status.archived
         });
-        self.progress.note(self.settings.number, archived, &self.node);
+        self.progress.record(self.settings.number, archived, &self.node);
     }
 
     /// On a follower, asks the leader how far the archive has got.
-    fn follow(&mut self) {
+    fn poll_leader(&mut self) {
         if os::now() < self.due || self.status.with(|status| status.behind_since.is_none()) {
             return;
         }
         self.due = os::now() + self.settings.every.max(POLL_EVERY);
         let cluster = self.node.cluster();
         let (target, receipts) = (Some(self.lookup.key.clone()), Some(self.receipts.end()));
-        let question = json!(ArchiveQuestion { target, receipts });
-        let answer = cluster.leader().map(|it| self.peers.ask(&it.raft_address, &question));
+        let request = json!(ArchiveReportRequest { target, receipts });
+        let answer = cluster.leader().map(|leader| self.peers.ask(&leader.raft_address, &request));
         let Some(Ok(answer)) = answer else { return };
         let Ok(ArchiveReport { archived, place, .. }) = serde_json::from_value(answer) else {
             return;
         };
-        if let Some(place) = place.filter(|it| it.target == self.lookup.key)
+        if let Some(place) = place.filter(|location| location.target == self.lookup.key)
             && let Some(timeline) = &place.timeline
         {
             self.lookup.use_disk(place.disk.as_deref());
@@ -316,13 +317,13 @@ impl Archiver {
         }
         // Update the index before uploading, because that can free space at a full target.
         let updated = self.update_index();
-        let archived = self.writer.as_ref().map_or(0, |it| it.archived);
+        let archived = self.writer.as_ref().map_or(0, |writer| writer.archived);
         if os::now() >= self.due || self.node.has_load_after(archived) {
             self.due = os::now() + self.settings.every;
             self.send()?;
         }
         updated?;
-        self.start_proof().map_err(ArchiveWriteError::NoThread)
+        self.start_verification().map_err(ArchiveWriteError::NoThread)
     }
 
     fn open(&mut self) -> Result<ArchiveWriter, ArchiveWriteError> {
@@ -331,7 +332,7 @@ impl Archiver {
         {
             return Err(ArchiveWriteError::Garbled(timeline.clone()));
         }
-        let disk = FolderDisk::of(&self.settings.address, &self.folder);
+        let disk = BackupDisk::for_target(&self.settings.address, &self.data_dir);
         self.lookup.prepare(disk.as_ref(), &self.status);
         let (disk, remembered) = (disk.and_then(|disk| disk.id), self.lookup.remembered());
         let opened = ArchiveWriter::open(&self.store, &self.node, &mut self.lookup, &self.stop);
@@ -342,19 +343,20 @@ impl Archiver {
         let mut writer = opened?;
         writer.receipts = self.receipts.clone();
         let former = self.receipts.follow_timeline(&writer.index.timeline);
-        let former = former.filter(|it| disk.is_none() || remembered.as_ref() == Some(it));
+        let former =
+            former.filter(|timeline| disk.is_none() || remembered.as_ref() == Some(timeline));
         let former = former.filter(|former| !self.lookup.is_elsewhere(&self.store, former));
-        self.status.with(|it| it.note_opening(former, disk));
+        self.status.with(|status| status.record_opening(former, disk));
         // The previous leader may have stopped before it had deleted the small files that it
         // merged.
-        writer.remove_pieces(None);
+        writer.remove_small_files(None);
         Ok(writer)
     }
 
     /// Uploads all entries that are applied now.
     fn send(&mut self) -> Result<(), ArchiveWriteError> {
         let (began, (applied, lineage)) = (os::now(), self.node.lineage());
-        while let Some(writer) = self.writer.as_mut().filter(|it| it.archived < applied) {
+        while let Some(writer) = self.writer.as_mut().filter(|writer| writer.archived < applied) {
             self.target.check()?;
             let free = self.target.free_bytes();
             if let Some(free) = free.filter(|free| *free < self.settings.min_free.bytes()) {
@@ -368,10 +370,12 @@ impl Archiver {
             writer.send(applied)?;
             self.publish();
         }
-        self.writer.as_mut().map_or(Ok(()), |writer| writer.note_lineage(lineage))?;
+        self.writer.as_mut().map_or(Ok(()), |writer| writer.record_lineage(lineage))?;
         // These files may be the last ones, and only the index can tell a reader that they are
         // lost.
-        if self.status.with(|it| it.is_awaited || it.is_stopping) && is_ready_leader(&self.node) {
+        if self.status.with(|status| status.is_awaited || status.is_stopping)
+            && is_ready_leader(&self.node)
+        {
             self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save)?;
         }
         self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
@@ -384,64 +388,66 @@ impl Archiver {
             return Ok(());
         }
         self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index_if_due)?;
-        self.follow_catalogue()?;
+        self.sync_with_catalogue()?;
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        if let Some((thread, pair)) = self.proof.take_if(|proof| proof.0.is_finished()) {
+        if let Some((thread, pair)) = self.verification.take_if(|running| running.0.is_finished()) {
             let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
-            let mut unproven = None;
-            let pause = std::mem::replace(&mut self.proof_pause, PROOF_RETRY);
+            let mut skip_reason = None;
+            let pause = std::mem::replace(&mut self.verify_pause, VERIFY_RETRY);
             match thread.join().unwrap_or_else(panicked) {
-                Ok(()) => writer.note_proof(&pair[1], Proof::Passed),
+                Ok(()) => writer.record_verification(&pair[1], ReplayCheck::Passed),
                 // Retention may have deleted the older backup during the verification.
                 Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
-                Err(ArchiveError::Damaged(why)) => writer.note_proof(&pair[1], Proof::Failed(why)),
-                Err(why) if why.is_locked() => {
-                    let why =
-                        format!("{} or its log needs a key that identity_file lacks", pair[0].name);
-                    log::warn!("cannot prove the archive: {why}");
-                    (unproven, self.locked) = (Some(why), Some(pair[1].name.clone()));
+                Err(ArchiveError::Damaged(reason)) => {
+                    writer.record_verification(&pair[1], ReplayCheck::Failed(reason))
                 }
-                Err(why) => {
-                    log::warn!("cannot prove the archive now: {why}");
-                    (unproven, self.prove_at) = (Some(why.to_string()), os::now() + pause);
-                    self.proof_pause = (pause * 4).min(Duration::from_hours(7 * 24));
+                Err(error) if error.is_locked() => {
+                    let reason =
+                        format!("{} or its log needs a key that identity_file lacks", pair[0].name);
+                    log::warn!("cannot prove the archive: {reason}");
+                    (skip_reason, self.locked) = (Some(reason), Some(pair[1].name.clone()));
+                }
+                Err(error) => {
+                    log::warn!("cannot prove the archive now: {error}");
+                    (skip_reason, self.verify_at) = (Some(error.to_string()), os::now() + pause);
+                    self.verify_pause = (pause * 4).min(Duration::from_hours(7 * 24));
                 }
             }
-            self.status.with(|status| status.unproven = unproven);
+            self.status.with(|status| status.verification_error = skip_reason);
         }
-        let may_remove = self.settings.expires && self.proof.is_none();
+        let may_remove = self.settings.expires && self.verification.is_none();
         if may_remove { writer.remove_expired() } else { Ok(()) }
     }
 
-    fn start_proof(&mut self) -> io::Result<()> {
-        let is_possible = self.settings.proves && !self.settings.keys.lack_identity();
+    fn start_verification(&mut self) -> io::Result<()> {
+        let is_possible = self.settings.verifies && !self.settings.keys.is_missing_identity();
         let is_wanted = is_possible && !self.status.with(|status| status.is_stopping);
-        let is_due = is_wanted && self.proof.is_none() && os::now() >= self.prove_at;
+        let is_due = is_wanted && self.verification.is_none() && os::now() >= self.verify_at;
         if !is_due {
             return Ok(());
         }
         let Some(writer) = &self.writer else { return Ok(()) };
-        let Some(pair) = writer.index.unproven(writer.archived) else { return Ok(()) };
+        let Some(pair) = writer.index.unverified(writer.archived) else { return Ok(()) };
         let is_locked = self.locked.as_ref() == Some(&pair[1].name);
         if is_locked || !self.status.with(|status| status.lists(&pair[0])) {
             return Ok(());
         }
-        let (folder, backups) = (self.proof_folder(), pair.clone());
-        let (bytes, left) =
+        let (temp_dir, backups) = (self.verification_dir(), pair.clone());
+        let (bytes, reserve) =
             (self.status.with(|status| status.newest_bytes), self.settings.min_free.bytes());
-        let needed = (bytes + os::margin(&self.folder, PROOF_BYTES)).saturating_add(left);
+        let needed = (bytes + os::margin(&self.data_dir, VERIFY_BYTES)).saturating_add(reserve);
         // A verification waits for an outage of the target to end, unlike an upload, which must
         // report the outage immediately.
-        let address = self.settings.address.waiting();
+        let address = self.settings.address.waiting_out_outages();
         let store = ArchiveStore::new(&address, self.settings.keys.clone(), &self.stop)
             .map_err(io::Error::other)?;
-        let archive = Archive::new(&store, writer.index.clone(), &self.stop).leaving(left);
-        let data = self.folder.clone();
+        let archive = Archive::new(&store, writer.index.clone(), &self.stop).leaving(reserve);
+        let data = self.data_dir.clone();
         let work = move || {
-            prove(&archive, &backups, &folder, needed)
-                .map_err(|error| error.in_folder(&data, os::MOVE_DATA))
+            verify_archive(&archive, &backups, &temp_dir, needed)
+                .map_err(|error| error.with_dir_advice(&data, os::MOVE_DATA))
         };
-        self.proof = Some((os::spawn("proof", work)?, pair.clone()));
+        self.verification = Some((os::spawn("proof", work)?, pair.clone()));
         Ok(())
     }
 }
@@ -468,13 +474,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_right_after_retention_leaves_no_removed_copy_in_the_index() {
-        let (data, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    fn a_stop_right_after_retention_leaves_no_deleted_backup_in_the_index() {
+        let (data, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let node = Node::start(&test_settings(data.path())).unwrap();
-        let sub = Fields::new("in sub", json!({ "dir": place.path(), "name": "b" })).unwrap();
+        let sub = Fields::new("in sub", json!({ "dir": target.path(), "name": "b" })).unwrap();
         let settings = ArchiveSettings {
             every: Duration::ZERO,
-            proves: false,
+            verifies: false,
             expires: true,
             min_free: os::FreeMargin::new(0, None),
             address: crate::backends::BackendConfig::new("file", sub),
@@ -511,7 +517,9 @@ mod tests {
         catalogue(&backups[1..]);
         // Delay the next tick, so that only the shutdown sees the change.
         archiver.retry_at = os::now() + Duration::from_hours(24);
-        drop(Worker::spawn("archive", Duration::MAX, move |it| archiver.run(it)).unwrap());
+        drop(
+            Worker::spawn("archive", Duration::MAX, move |sleeper| archiver.run(sleeper)).unwrap(),
+        );
         assert_eq!(stored(), backups[1..]);
         node.stop();
     }

@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::status::{ArchiveSettings, SharedArchiveStatus};
 use crate::backends::facts::{TargetFact, TargetFacts};
-use crate::backends::{BackendKind, FolderDisk};
+use crate::backends::{BackendKind, BackupDisk};
 use crate::os;
 use crate::restore::Archive;
 use crate::restore::index::ArchiveIndex;
@@ -37,7 +37,7 @@ use crate::util::stop::Stop;
 /// How long a leader waits for a missing timeline. This covers the restart of a file server. The
 /// wait is bounded because a new disk or an emptied bucket must get an archive even if no operator
 /// sees the alarm.
-const AWAY_MAX: Duration = Duration::from_hours(1);
+const UNAVAILABLE_MAX: Duration = Duration::from_hours(1);
 
 const NOT_READY: &str = "the leader has not opened it yet, or it has no backup yet. Try again soon";
 
@@ -55,42 +55,42 @@ pub(super) struct TimelineLookup {
     /// A hash that identifies the target without revealing its settings.
     pub(super) key: String,
     /// What this node has persisted about the target.
-    memory: TargetFacts,
+    facts: TargetFacts,
     /// The id of the directory's disk, if it has one, and what this node has persisted about that
     /// disk.
     on_disk: Option<(String, TargetFacts)>,
-    folder: PathBuf,
+    data_dir: PathBuf,
     /// The target's label, used in suggested commands.
     label: String,
     acceptance: Option<Acceptance>,
     status: SharedArchiveStatus,
     /// The directory is on the same disk as the data, although the cluster had a separate disk
     /// mounted there before.
-    lacks_disk: bool,
+    is_disk_missing: bool,
     /// Whether the last lookup found a timeline of this cluster in the target's list.
     has_own_list: bool,
     /// The timeline that the user has just declared to be elsewhere.
-    given_up: Option<String>,
+    abandoned: Option<String>,
     missed_since: Option<Instant>,
 }
 
 impl TimelineLookup {
     /// `target` is the description of the target.
-    pub(super) fn new(settings: &ArchiveSettings, target: &str, folder: &Path) -> Self {
+    pub(super) fn new(settings: &ArchiveSettings, target: &str, data_dir: &Path) -> Self {
         let mut sub = settings.address.sub.clone();
         let address = json!([target, sub.take("command"), sub.take("endpoint")]);
         let key = hex::encode(&Sha256::digest(address.to_string()));
         Self {
-            memory: TargetFacts::new(folder, key.clone()),
+            facts: TargetFacts::new(data_dir, key.clone()),
             on_disk: None,
-            folder: folder.to_owned(),
+            data_dir: data_dir.to_owned(),
             key,
             label: String::new(),
             acceptance: None,
             status: SharedArchiveStatus::default(),
-            lacks_disk: false,
+            is_disk_missing: false,
             has_own_list: false,
-            given_up: None,
+            abandoned: None,
             missed_since: None,
         }
     }
@@ -99,18 +99,18 @@ impl TimelineLookup {
     pub(super) fn use_disk(&mut self, disk: Option<&str>) {
         if self.on_disk.as_ref().map(|(id, _)| id.as_str()) != disk {
             self.on_disk = disk.map(|id| {
-                (id.to_owned(), TargetFacts::new(&self.folder, format!("{} {id}", self.key)))
+                (id.to_owned(), TargetFacts::new(&self.data_dir, format!("{} {id}", self.key)))
             });
         }
     }
 
     /// Prepares an attempt of the leader to open the archive.
-    pub(super) fn prepare(&mut self, disk: Option<&FolderDisk>, status: &SharedArchiveStatus) {
+    pub(super) fn prepare(&mut self, disk: Option<&BackupDisk>, status: &SharedArchiveStatus) {
         self.use_disk(disk.and_then(|disk| disk.id.as_deref()));
         self.status = status.clone();
         (self.label, self.acceptance) = status.with(|log| (log.label.clone(), log.acceptance));
-        self.lacks_disk = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
-            && self.memory.get(TargetFact::OwnDisk).is_some();
+        self.is_disk_missing = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
+            && self.facts.get(TargetFact::OwnDisk).is_some();
     }
 
     /// Whether `former`, the timeline that this node wrote before, is in another directory and is
@@ -118,8 +118,8 @@ impl TimelineLookup {
     /// distinguished by their lists of timelines.
     pub(super) fn is_elsewhere(&mut self, store: &ArchiveStore, former: &str) -> bool {
         let lacks_former = |listed: Vec<String>| listed.iter().all(|name| name != former);
-        self.given_up.take().is_some_and(|given_up| given_up == former)
-            || self.memory.get(TargetFact::Swapped).is_some()
+        self.abandoned.take().is_some_and(|given_up| given_up == former)
+            || self.facts.get(TargetFact::Swapped).is_some()
                 && self.has_own_list
                 && store.timelines().is_ok_and(lacks_former)
     }
@@ -127,16 +127,16 @@ impl TimelineLookup {
     /// The timeline that the cluster had on the selected disk. A directory without a disk id may be
     /// any disk, so the target's last timeline is returned for it.
     pub(super) fn remembered(&self) -> Option<String> {
-        let facts = self.on_disk.as_ref().map_or(&self.memory, |(_, facts)| facts);
+        let facts = self.on_disk.as_ref().map_or(&self.facts, |(_, facts)| facts);
         facts.get(TargetFact::Timeline).map(str::to_owned)
     }
 
     pub(super) fn remember(&mut self, timeline: &str) {
         if let Some((_, facts)) = &mut self.on_disk {
-            facts.note(TargetFact::Timeline, timeline);
-            self.memory.note(TargetFact::OwnDisk, "yes");
+            facts.record(TargetFact::Timeline, timeline);
+            self.facts.record(TargetFact::OwnDisk, "yes");
         }
-        self.memory.note(TargetFact::Timeline, timeline);
+        self.facts.record(TargetFact::Timeline, timeline);
         self.missed_since = None;
     }
 
@@ -156,19 +156,19 @@ impl TimelineLookup {
         self.has_own_list = listed.is_some();
         let remembered = self.remembered().filter(is_own);
         let Some(timeline) = listed.clone().or(remembered) else { return Ok(None) };
-        let why = match store.index(&timeline)? {
+        let damage = match store.index(&timeline)? {
             Ok(index) => return Ok(Some(index)),
             Err(newer @ ArchiveDamage::File(_, FileDefect::Newer)) => return Err(newer.fatal()),
-            Err(why) => why,
+            Err(damage) => damage,
         };
         let is_accepted = self.acceptance == Some(Acceptance::Stated)
             || self.acceptance == Some(Acceptance::Implied) && listed.is_none();
-        if is_accepted && !self.lacks_disk {
-            log::info!("{why}, and the target was accepted: the archive begins a new timeline");
+        if is_accepted && !self.is_disk_missing {
+            log::info!("{damage}, and the target was accepted: the archive begins a new timeline");
             if listed.is_none() && store.backend().kind() != BackendKind::Bucket {
-                self.memory.note(TargetFact::Swapped, "yes");
+                self.facts.record(TargetFact::Swapped, "yes");
             }
-            self.given_up = Some(timeline);
+            self.abandoned = Some(timeline);
             self.status.with(|log| log.has_started_over = true);
             return Ok(None);
         }
@@ -177,19 +177,19 @@ impl TimelineLookup {
             had_list && listed.is_none() && has_list()? && !store.timelines()?.contains(&timeline);
         if is_dropped
             || store.is_emptied()?
-            || os::since(*self.missed_since.get_or_insert_with(os::now)) > AWAY_MAX
+            || os::since(*self.missed_since.get_or_insert_with(os::now)) > UNAVAILABLE_MAX
         {
-            log::error!("{why}: the archive begins a new timeline");
+            log::error!("{damage}: the archive begins a new timeline");
             return Ok(None);
         }
-        let remedy = if self.lacks_disk {
+        let remedy = if self.is_disk_missing {
             "The cluster has had a separate disk at this directory: mount it".to_owned()
         } else {
             let command = advice!("quorlite backups accept {}", self.label);
             format!("If the target is new, emptied or swapped, start now with `{command}`")
         };
         Err(ArchiveError::Target(format!(
-            "{why}, so the target may be away, and a new timeline begins only after an hour. \
+            "{damage}, so the target may be away, and a new timeline begins only after an hour. \
              {remedy}"
         )))
     }
@@ -215,6 +215,6 @@ impl SharedArchiveStatus {
     }
 }
 
-fn unreadable(why: impl std::fmt::Display) -> ArchiveError {
-    ArchiveError::Target(format!("cannot read the archive: {why}"))
+fn unreadable(reason: impl std::fmt::Display) -> ArchiveError {
+    ArchiveError::Target(format!("cannot read the archive: {reason}"))
 }

@@ -29,7 +29,7 @@ use crate::db::lineage::Lineage;
 use crate::db::verdict::CopyVerdict;
 use crate::node::{Fork, Handle, body_of};
 use crate::restore::index::{
-    ArchiveIndex, BaseBackup, LogBreak, LogRun, PIECES_MAX, Proof, TakeoverRecord,
+    ArchiveIndex, BaseBackup, LogBreak, LogRun, ReplayCheck, SMALL_FILES_MAX, TakeoverRecord,
 };
 use crate::restore::log_file::{self, FileDefect, LogFileSummary, ZSTD_LEVEL, is_load};
 use crate::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore};
@@ -97,9 +97,9 @@ pub(super) struct ArchiveWriter {
     /// The last entry that the target has, or that a recorded gap covers.
     pub(super) archived: u64,
     /// The last entry whose time was examined, and that time.
-    timed: DatedEntry,
+    last_dated: DatedEntry,
     /// The entries in the small files that are not merged yet.
-    open: EntryBuffer,
+    unmerged: EntryBuffer,
     /// Whether an upload has failed since the last merge. Its file may have been stored
     /// nevertheless.
     has_failed_upload: bool,
@@ -122,10 +122,12 @@ impl ArchiveWriter {
         // The archive may have entries that a new leader has not applied yet.
         node.wait_applied(APPLY_WAIT_MAX).map_err(ArchiveWriteError::Node)?;
         let prefix = format!("{}-", node.cluster_name());
-        let own = lookup.find(store, &prefix)?;
+        let existing = lookup.find(store, &prefix)?;
         let newest = || store.stored_index(&store.timelines().ok()?.pop()?).ok()?.ok();
-        store.keys.may_follow(own.clone().or_else(newest).is_some_and(|it| it.is_encrypted))?;
-        let resumed = own.map(|index| resume(store, node, index)).transpose()?.flatten();
+        store
+            .keys
+            .may_follow(existing.clone().or_else(newest).is_some_and(|index| index.is_encrypted))?;
+        let resumed = existing.map(|index| resume(store, node, index)).transpose()?.flatten();
         let time = resumed.as_ref().map(|(index, archived)| last_time(store, index, *archived));
         let time = time.transpose()?.unwrap_or_else(|| node.applied_time());
         let (mut index, archived) = resumed.unwrap_or_else(|| {
@@ -154,8 +156,8 @@ impl ArchiveWriter {
             index,
             saved: ArchiveIndex::default(),
             archived,
-            timed: DatedEntry { entry: archived, time },
-            open: EntryBuffer::default(),
+            last_dated: DatedEntry { entry: archived, time },
+            unmerged: EntryBuffer::default(),
             has_failed_upload: false,
             cleared: 0,
             uncatalogued: BTreeSet::new(),
@@ -202,7 +204,7 @@ impl ArchiveWriter {
         if confirm_lead(&self.node)? != self.term {
             return Err(ArchiveWriteError::NewTerm);
         }
-        self.index.note_applied(self.node.progress().1);
+        self.index.record_applied(self.node.progress().1);
         let newest = |index: &ArchiveIndex| index.bases.last().map(|base| base.name.clone());
         self.store.put_index(&self.index, newest(&self.index) != newest(&self.saved))?;
         self.saved = self.index.clone();
@@ -212,7 +214,7 @@ impl ArchiveWriter {
     /// Stores one file with the next entries up to `last`, or records a gap if the node no longer
     /// has them.
     pub(super) fn send(&mut self, last: u64) -> Result<(), ArchiveWriteError> {
-        let (mut all, mut piece) = (self.open.clone(), LogFileSummary::default());
+        let (mut all, mut small_file) = (self.unmerged.clone(), LogFileSummary::default());
         let (step, bytes_max) = (memory::scaled(FULL_BYTES), memory::scaled(FILE_BYTES_MAX));
         let mut reached = self.archived;
         while reached < last && all.bytes.len() < bytes_max.max(FULL_BYTES) {
@@ -228,7 +230,11 @@ impl ArchiveWriter {
                 if !all.bytes.is_empty() {
                     self.merge(&all)?;
                 }
-                self.note_break(LogBreak { first: reached + 1, last: first - 1, is_load: false })?;
+                self.record_break(LogBreak {
+                    first: reached + 1,
+                    last: first - 1,
+                    is_load: false,
+                })?;
                 self.archived = first - 1;
                 return Ok(());
             }
@@ -236,20 +242,20 @@ impl ArchiveWriter {
                 reached = entry.id.index;
                 let is_load = is_load(entry);
                 if is_load || !self.send_body(entry)? {
-                    self.note_break(LogBreak { first: reached, last: reached, is_load })?;
+                    self.record_break(LogBreak { first: reached, last: reached, is_load })?;
                 }
-                self.follow_time(entry)?;
+                self.record_time(entry)?;
                 all.push(entry);
-                piece.push(entry);
+                small_file.push(entry);
             }
         }
         let run = self.run().clone();
-        if all.bytes.len() >= FULL_BYTES || run.files.len() >= PIECES_MAX as usize {
+        if all.bytes.len() >= FULL_BYTES || run.files.len() >= SMALL_FILES_MAX as usize {
             return self.merge(&all);
         }
-        self.put(&run.file(run.files.end), &all.bytes[self.open.bytes.len()..], &piece)?;
+        self.put(&run.file(run.files.end), &all.bytes[self.unmerged.bytes.len()..], &small_file)?;
         self.run().files.end += 1;
-        (self.archived, self.open) = (reached, all);
+        (self.archived, self.unmerged) = (reached, all);
         // Save the index immediately for the first file of a run, and for the first file after a
         // backup that covered the whole log. Otherwise the loss of that file would look like an
         // idle cluster.
@@ -277,7 +283,7 @@ impl ArchiveWriter {
         // The file may have been stored nevertheless, and an append-only target does not allow its
         // name to be used again.
         self.is_orphaned |= stored.is_err() && self.store.is_append_only;
-        self.receipts.note_file(name, summary, stored?);
+        self.receipts.record_file(name, summary, stored?);
         Ok(())
     }
 
@@ -287,41 +293,41 @@ impl ArchiveWriter {
         let run = self.run().clone();
         self.put(&run.merged_file(run.files.start), &all.bytes, &all.summary)?;
         let before = self.index.clone();
-        self.index.merge_pieces();
+        self.index.merge_small_files();
         self.index.add_cost(1, all.bytes.len() as u64);
-        if let Err(why) = self.save() {
+        if let Err(error) = self.save() {
             self.index = before;
             self.is_orphaned |= self.store.is_append_only;
-            return Err(why);
+            return Err(error);
         }
-        (self.archived, self.open) = (all.summary.last, EntryBuffer::default());
+        (self.archived, self.unmerged) = (all.summary.last, EntryBuffer::default());
         if std::mem::take(&mut self.has_failed_upload) {
-            self.remove_pieces(None);
+            self.remove_small_files(None);
         } else if !run.files.is_empty() {
-            self.remove_pieces(Some(&run));
+            self.remove_small_files(Some(&run));
         }
         Ok(())
     }
 
     /// Deletes the small files that went into the last merged file, and searches for them unless
     /// they are `known`. A failure is only logged, because it must not hold up the archiving.
-    pub(super) fn remove_pieces(&self, known: Option<&LogRun>) {
+    pub(super) fn remove_small_files(&self, known: Option<&LogRun>) {
         if !self.store.removes {
             return;
         }
-        let is_merged = |run: &&LogRun| !run.files.is_empty() && run.pieces_of(0).is_some();
+        let is_merged = |run: &&LogRun| !run.files.is_empty() && run.small_files_of(0).is_some();
         let Some(run) = self.saved.runs.iter().rfind(is_merged) else { return };
         let last = LogRun { files: run.files.end - 1..run.files.end, ..run.clone() };
         let remove = || match known {
-            Some(pieces) => expiry::remove_files(&self.store, pieces),
-            None => expiry::remove_pieces(&self.store, &last),
+            Some(small_files) => expiry::remove_files(&self.store, small_files),
+            None => expiry::remove_small_files(&self.store, &last),
         };
         // Confirm leadership first, because a later leader could have read an index that still
         // lists the small files.
         if confirm_lead(&self.node).is_ok_and(|term| term == self.term)
-            && let Err(why) = remove()
+            && let Err(error) = remove()
         {
-            log::warn!("small files of the log stay, although they were merged: {why}");
+            log::warn!("small files of the log stay, although they were merged: {error}");
         }
     }
 
@@ -335,36 +341,36 @@ impl ArchiveWriter {
             io::copy(&mut body, &mut io::sink())?;
         } else {
             let packed = zstd::stream::read::Encoder::new(&mut body, ZSTD_LEVEL)?;
-            self.receipts.note_body(entry.id.index, self.store.put_body(&path, packed)?);
+            self.receipts.record_body(entry.id.index, self.store.put_body(&path, packed)?);
         }
-        let (bytes, found) = body.finish()?;
+        let (bytes, actual) = body.finish()?;
         self.index.add_cost(1, bytes);
         self.save()?;
-        Ok(found == sha256)
+        Ok(actual == sha256)
     }
 
-    fn note_break(&mut self, found: LogBreak) -> Result<(), ArchiveWriteError> {
-        if !found.is_load && !self.index.breaks.contains(&found) {
-            let LogBreak { first, last, .. } = found;
+    fn record_break(&mut self, log_break: LogBreak) -> Result<(), ArchiveWriteError> {
+        if !log_break.is_load && !self.index.breaks.contains(&log_break) {
+            let LogBreak { first, last, .. } = log_break;
             log::warn!("entries {first} to {last} are gone and were not archived: a backup is due");
         }
-        self.index.breaks.retain(|known| known.first != found.first);
-        self.index.breaks.push(found);
+        self.index.breaks.retain(|known| known.first != log_break.first);
+        self.index.breaks.push(log_break);
         sort::by_key(&mut self.index.breaks, |known| known.last);
         self.save()
     }
 
     /// Records a step of the clock in the index, so that readers learn of it without reading the
     /// whole log.
-    fn follow_time(&mut self, entry: &Entry) -> Result<(), ArchiveWriteError> {
-        log_file::note_time(&mut self.index.clock, &mut self.timed, entry);
+    fn record_time(&mut self, entry: &Entry) -> Result<(), ArchiveWriteError> {
+        log_file::record_time(&mut self.index.clock, &mut self.last_dated, entry);
         if self.index.clock == self.saved.clock { Ok(()) } else { self.save() }
     }
 
     /// Records the lineage (the ancestry of the data) of an archived state in the index, if it has
     /// a new term range or new ancestors.
-    pub(super) fn note_lineage(&mut self, lineage: Lineage) -> Result<(), ArchiveWriteError> {
-        let id = |it: &Lineage| it.term_ranges.last().map(|last| (last.term, last.id));
+    pub(super) fn record_lineage(&mut self, lineage: Lineage) -> Result<(), ArchiveWriteError> {
+        let id = |lineage: &Lineage| lineage.term_ranges.last().map(|last| (last.term, last.id));
         if id(&lineage) != id(&self.index.lineage)
             || lineage.ancestors != self.index.lineage.ancestors
         {
@@ -380,17 +386,18 @@ impl ArchiveWriter {
         backups: &[BaseBackup],
         retired: u64,
     ) -> Result<(), ArchiveWriteError> {
-        let names =
-            |all: &[BaseBackup]| -> BTreeSet<_> { all.iter().map(|it| it.name.clone()).collect() };
+        let names = |all: &[BaseBackup]| -> BTreeSet<_> {
+            all.iter().map(|backup| backup.name.clone()).collect()
+        };
         for backup in backups {
             // The name of a deleted backup may be reused, even for the same entry.
-            let is_it = |base: &BaseBackup| {
+            let is_same = |base: &BaseBackup| {
                 let digests = base.sha256.as_ref().zip(backup.sha256.as_ref());
                 base.name == backup.name
                     && base.start == backup.start
                     && digests.is_none_or(|(old, new)| old == new)
             };
-            if !self.index.bases.iter().any(is_it) {
+            if !self.index.bases.iter().any(is_same) {
                 self.index.forget_base(&backup.name, retired);
                 self.index.bases.push(backup.clone());
                 sort::by_key(&mut self.index.bases, BaseBackup::entry);
@@ -407,12 +414,12 @@ impl ArchiveWriter {
     }
 
     /// Records the result of verifying the backup `new`. [`Self::follow_catalogue`] saves it.
-    pub(super) fn note_proof(&mut self, new: &BaseBackup, proof: Proof) {
+    pub(super) fn record_verification(&mut self, new: &BaseBackup, result: ReplayCheck) {
         if let Some(base) = self.index.bases.iter_mut().find(|base| *base == new) {
-            if let Proof::Failed(why) = &proof {
-                log::error!("the archive has failed its proof: {why}");
+            if let ReplayCheck::Failed(reason) = &result {
+                log::error!("the archive has failed its proof: {reason}");
             }
-            base.proof = proof;
+            base.proof = result;
         }
     }
 
@@ -423,11 +430,11 @@ impl ArchiveWriter {
             return Ok(());
         }
         // If another program deletes the files, small steps would only add versions of the index.
-        let most = if self.store.removes { REMOVED_AT_ONCE } else { usize::MAX };
+        let max_files = if self.store.removes { REMOVED_AT_ONCE } else { usize::MAX };
         // Consult the receipt of the oldest file first. Otherwise each new leader would download
         // several files to learn that nothing has expired.
         if self.index.file(0).is_some_and(|oldest| self.receipts.ends_after(&oldest, expired))
-            || expiry::remove_expired(&self.store, &mut self.index, expired, most)? < most
+            || expiry::remove_expired(&self.store, &mut self.index, expired, max_files)? < max_files
         {
             self.cleared = expired;
         }
@@ -484,7 +491,7 @@ fn resume(
                 last = Some(summary);
                 break;
             }
-            Err(why) => log::error!("{why}: its entries are sent again if this node has them"),
+            Err(error) => log::error!("{error}: its entries are sent again if this node has them"),
         }
     }
     // If the target was unavailable during the loop, existing files appeared to be missing.
@@ -493,16 +500,16 @@ fn resume(
     }
     let archived = last.as_ref().map_or(index.expired, |file| file.last);
     let newest = index.bases.last().map_or(0, BaseBackup::entry).max(archived);
-    let own = node.applied_entries(archived, 0).map_err(ArchiveWriteError::Node)?;
-    let own = own.into_iter().find(|own| own.id.index == archived);
+    let local = node.applied_entries(archived, 0).map_err(ArchiveWriteError::Node)?;
+    let local = local.into_iter().find(|local| local.id.index == archived);
     let differs =
-        |(own, file): (Entry, LogFileSummary)| log_file::fingerprint(&own) != file.fingerprint;
+        |(local, file): (Entry, LogFileSummary)| log_file::fingerprint(&local) != file.fingerprint;
     // The node may have compacted that entry, so compare the lineages too.
     let lineage = node.lineage().1.term_ranges;
-    let noted = index.lineage.term_ranges.last();
-    let has_left =
-        noted.is_some_and(|it| CopyVerdict::of(*it, &lineage, true) == CopyVerdict::Ahead);
-    if newest > node.progress().1 || has_left || own.zip(last).is_some_and(differs) {
+    let recorded = index.lineage.term_ranges.last();
+    let has_diverged = recorded
+        .is_some_and(|range| CopyVerdict::evaluate(*range, &lineage, true) == CopyVerdict::Ahead);
+    if newest > node.progress().1 || has_diverged || local.zip(last).is_some_and(differs) {
         log::warn!("this cluster's data was set back: the archive begins a new timeline");
         return Ok(None);
     }

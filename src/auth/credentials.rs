@@ -84,7 +84,7 @@ impl Credentials {
     }
 
     /// Parses a bearer token that contains a login: `user:password`, or the base64 of that.
-    pub(super) fn in_token(token: &[u8]) -> Self {
+    pub(super) fn from_token(token: &[u8]) -> Self {
         if token.contains(&b':') { Self::split(token) } else { Self::decode(token) }
     }
 
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_header_of_the_basic_scheme_names_a_user() {
+    fn parses_a_single_basic_or_bearer_header() {
         let basic = |name: &[u8], password: &[u8]| Credentials::Basic {
             name: name.to_vec(),
             password: password.to_vec(),
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(read(&["Bearer "]), Credentials::None);
         assert_eq!(read(&["bearer QTpi"]).token(), Some(&b"QTpi"[..]));
         assert_eq!(
-            [&b"QTpi"[..], b"A:b"].map(Credentials::in_token),
+            [&b"QTpi"[..], b"A:b"].map(Credentials::from_token),
             [basic(b"A", b"b"), basic(b"A", b"b")]
         );
         assert_eq!(read(&["Basic bm9jb2xvbg=="]), Credentials::Malformed, "no colon");

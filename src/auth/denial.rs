@@ -12,22 +12,26 @@ pub(crate) enum Denial {
     Login,
     /// The password is correct, but permissions are missing. Both fields are comma-separated lists
     /// of permission names.
-    Permission { lacks: String, has: String },
+    Permission { missing: String, has: String },
 }
 
 impl Denial {
     /// The header's name. Its value is `login`, or has the form `lacks=backup; has=execute,query`.
     pub(crate) const HEADER: &str = "X-QUORLITE-DENIED";
 
-    pub(super) fn of(own: Permissions, everybody: Permissions, needed: Needed<'_>) -> Self {
-        let lacks = own.and(everybody).lacking(needed).join(",");
-        Self::Permission { lacks, has: own.names().join(",") }
+    pub(super) fn for_permissions(
+        granted: Permissions,
+        everybody: Permissions,
+        needed: Needed<'_>,
+    ) -> Self {
+        let missing = granted.union(everybody).missing_for(needed).join(",");
+        Self::Permission { missing, has: granted.names().join(",") }
     }
 
     pub(crate) fn to_header(&self) -> String {
         match self {
             Self::Login => "login".to_owned(),
-            Self::Permission { lacks, has } => format!("lacks={lacks}; has={has}"),
+            Self::Permission { missing: lacks, has } => format!("lacks={lacks}; has={has}"),
         }
     }
 
@@ -35,8 +39,8 @@ impl Denial {
         if value == "login" {
             return Some(Self::Login);
         }
-        let field = |name: &str| value.split(';').find_map(|it| it.trim().strip_prefix(name));
-        Some(Self::Permission { lacks: field("lacks=")?.into(), has: field("has=")?.into() })
+        let field = |name: &str| value.split(';').find_map(|part| part.trim().strip_prefix(name));
+        Some(Self::Permission { missing: field("lacks=")?.into(), has: field("has=")?.into() })
     }
 }
 
@@ -47,9 +51,10 @@ mod tests {
     use crate::auth::{KILL, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_OR_BACKUP};
 
     #[test]
-    fn the_smallest_permission_is_named() {
-        let [own, everybody] = ["ui", "execute"].map(|name| Permissions::named(name).unwrap());
-        for (needed, lacks) in [
+    fn denial_lists_the_narrowest_missing_permission() {
+        let [granted, everybody] =
+            ["ui", "execute"].map(|name| Permissions::from_name(name).unwrap());
+        for (needed, missing) in [
             (Needed::All(&[Query, Execute, Backup]), "query,backup"),
             (SETTINGS, "settings"),
             (SETTINGS_OR_BACKUP, "backup"),
@@ -58,8 +63,8 @@ mod tests {
             (OWN_WORK, "kill"),
             (Needed::OneOf(&[Backup, Status]), "status"),
         ] {
-            let denial = Denial::of(own, everybody, needed);
-            assert_eq!(denial.to_header(), format!("lacks={lacks}; has=ui"));
+            let denial = Denial::for_permissions(granted, everybody, needed);
+            assert_eq!(denial.to_header(), format!("lacks={missing}; has=ui"));
             assert_eq!(Denial::from_header(&denial.to_header()), Some(denial));
         }
     }

@@ -33,8 +33,8 @@ pub(crate) fn users(data: &[u8]) {
 
 /// Whether verifying this password is fast enough for fuzzing.
 fn is_cheap(stored: &str) -> bool {
-    let is_bcrypt =
-        StoredPassword::read(stored).is_ok_and(|it| it.scheme() == Some(Scheme::Bcrypt));
+    let is_bcrypt = StoredPassword::read(stored)
+        .is_ok_and(|password| password.scheme() == Some(Scheme::Bcrypt));
     let is_hashed = stored.starts_with('$');
     !is_hashed || is_bcrypt && stored[4..].starts_with("04") || stored.contains("$m=8,t=1,p=1$")
 }

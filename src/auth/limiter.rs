@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_of_one_address_leave_a_place_to_others() {
+    fn one_address_cannot_take_all_hashing_slots() {
         let limiter = LoginLimiter::new();
         let (guesser, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         let inside = AtomicUsize::new(0);
@@ -129,7 +129,7 @@ mod tests {
             for _ in 0..20 {
                 scope.spawn(|| {
                     let guard = limiter.take(guesser).unwrap();
-                    let _place = guard.hash().unwrap();
+                    let _permit = guard.hash().unwrap();
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "one at a time");
                     drop(gate.read());
                     sleep(Duration::from_millis(10));
@@ -140,7 +140,7 @@ mod tests {
                 sleep(Duration::from_millis(1));
             }
             let guard = limiter.take(other).unwrap();
-            let _place = guard.hash().unwrap();
+            let _permit = guard.hash().unwrap();
             assert!(os::lock(&limiter.locks)[&guesser].0 > 1, "the others still wait");
         });
         assert!(

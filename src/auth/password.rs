@@ -114,16 +114,16 @@ fn new_salt() -> [u8; SALT_BYTES] {
 
 fn argon2id_text(params: Params, password: &str) -> Result<String, HashError> {
     let (salt, mut output) = (new_salt(), [0; Params::DEFAULT_OUTPUT_LEN]);
-    let shown = ParamsString::try_from(&params).expect("three numbers fit");
+    let params_text = ParamsString::try_from(&params).expect("three numbers fit");
     argon2id(params, password.as_bytes(), &salt, &mut output)?;
-    let whole = PasswordHash {
+    let phc = PasswordHash {
         algorithm: ARGON2ID_IDENT,
         version: Some(Version::V0x13.into()),
-        params: shown,
+        params: params_text,
         salt: Some(Salt::new(&salt).expect("16 bytes are a salt")),
         hash: Some(Output::new(&output).expect("32 bytes are a hash")),
     };
-    Ok(whole.to_string())
+    Ok(phc.to_string())
 }
 
 /// A password as stored in the users file or in the cluster state.
@@ -181,7 +181,7 @@ impl StoredPassword {
     }
 
     /// Parses a hash from the cluster state. Returns `None` if it is invalid or plain text.
-    pub(super) fn of_record(text: &str) -> Option<Self> {
+    pub(super) fn from_record(text: &str) -> Option<Self> {
         match text.strip_prefix(RANDOM_PREFIX) {
             Some(digits) => hex::sha256(digits).map(Self::Sha256),
             None => Self::read(text).ok().filter(|stored| stored.scheme().is_some()),
@@ -194,7 +194,7 @@ impl StoredPassword {
         Ok(match self {
             Self::Plain(text) => hash_chosen(text)?,
             Self::Sha256(hash) => format!("{RANDOM_PREFIX}{}", hex::encode(hash)),
-            Self::Argon2id(whole) => whole.to_string(),
+            Self::Argon2id(phc) => phc.to_string(),
             Self::Bcrypt { cost, salt, hash } => {
                 format!("$2b${cost:02}${}{}", encode(salt), encode(hash))
             }
@@ -228,8 +228,8 @@ impl StoredPassword {
 
     /// The memory that verifying a password takes.
     pub(super) fn memory_bytes(&self) -> u64 {
-        let Self::Argon2id(whole) = self else { return 0 };
-        Params::try_from(&**whole).map_or(0, |params| u64::from(params.m_cost()) << 10)
+        let Self::Argon2id(phc) = self else { return 0 };
+        Params::try_from(&**phc).map_or(0, |params| u64::from(params.m_cost()) << 10)
     }
 
     /// Verifies `password` with a constant-time comparison. Hashing is slow and can run out of
@@ -238,9 +238,9 @@ impl StoredPassword {
         match self {
             Self::Plain(text) => Ok(key.digest(text.as_bytes()).matches(&key.digest(password))),
             Self::Sha256(hash) => Ok(Sha256::digest(password).as_slice().ct_eq(hash).into()),
-            Self::Argon2id(whole) => {
+            Self::Argon2id(phc) => {
                 let (Ok(params), Some(salt), Some(hash)) =
-                    (Params::try_from(&**whole), &whole.salt, &whole.hash)
+                    (Params::try_from(&**phc), &phc.salt, &phc.hash)
                 else {
                     return Ok(false);
                 };
@@ -249,9 +249,9 @@ impl StoredPassword {
                 Ok(output.ct_eq(hash.as_bytes()).into())
             }
             Self::Bcrypt { cost, salt, hash } => {
-                let ended =
+                let terminated =
                     Vec::from_iter(password.iter().copied().chain([0]).take(BCRYPT_BYTES_MAX + 1));
-                let output = bcrypt::bcrypt(*cost, *salt, &ended);
+                let output = bcrypt::bcrypt(*cost, *salt, &terminated);
                 Ok(output[..hash.len()].ct_eq(hash).into())
             }
         }
@@ -265,18 +265,18 @@ fn argon2id(params: Params, password: &[u8], salt: &[u8], out: &mut [u8]) -> Res
 
 fn argon2id_hash(text: &str) -> Result<StoredPassword, BadPassword> {
     let damaged = BadPassword::Damaged("argon2id");
-    let whole = PasswordHash::new(text).map_err(|_| damaged)?;
-    let params = Params::try_from(&whole).map_err(|_| damaged)?;
-    if whole.salt.is_none() || whole.hash.is_none() {
+    let phc = PasswordHash::new(text).map_err(|_| damaged)?;
+    let params = Params::try_from(&phc).map_err(|_| damaged)?;
+    if phc.salt.is_none() || phc.hash.is_none() {
         return Err(damaged);
     }
-    if whole.version != Some(Version::V0x13.into()) {
+    if phc.version != Some(Version::V0x13.into()) {
         return Err(BadPassword::Argon2Version);
     }
     if params.m_cost() > ARGON2_KIB_MAX || params.t_cost() > ARGON2_PASSES_MAX {
         return Err(BadPassword::Argon2Cost);
     }
-    Ok(StoredPassword::Argon2id(Box::new(whole)))
+    Ok(StoredPassword::Argon2id(Box::new(phc)))
 }
 
 fn bcrypt_hash(text: &str) -> Result<StoredPassword, BadPassword> {
@@ -329,7 +329,7 @@ impl KeyedDigest {
 mod tests {
     use super::*;
 
-    fn is(stored: &str, password: &[u8]) -> bool {
+    fn verifies(stored: &str, password: &[u8]) -> bool {
         StoredPassword::read(stored).unwrap().verify(password, &DigestKey::new()).unwrap()
     }
 
@@ -338,29 +338,41 @@ mod tests {
         // Published with the reference implementations.
         let argon2 =
             "$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
-        assert!(is(argon2, b"password") && !is(argon2, b"Password") && !is(argon2, b""));
+        assert!(
+            verifies(argon2, b"password")
+                && !verifies(argon2, b"Password")
+                && !verifies(argon2, b"")
+        );
         for version in ["a", "b", "y"] {
             let bcrypt =
                 format!("$2{version}$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW");
-            assert!(is(&bcrypt, b"U*U") && !is(&bcrypt, b"U*V") && !is(&bcrypt, b"U*U*"));
+            assert!(
+                verifies(&bcrypt, b"U*U")
+                    && !verifies(&bcrypt, b"U*V")
+                    && !verifies(&bcrypt, b"U*U*")
+            );
         }
     }
 
     #[test]
-    fn what_is_hashed_here_is_told_from_what_is_not() {
+    fn hashed_and_plain_passwords_verify_correctly() {
         for scheme in [Scheme::Argon2id, Scheme::Bcrypt] {
             let text = hash("correct horse", scheme).unwrap();
             assert_ne!(text, hash("correct horse", scheme).unwrap(), "salted");
             assert_eq!(StoredPassword::read(&text).unwrap().scheme(), Some(scheme));
-            assert!(is(&text, b"correct horse") && !is(&text, b"correct horsf"));
+            assert!(verifies(&text, b"correct horse") && !verifies(&text, b"correct horsf"));
         }
         assert!(hash(&"x".repeat(72), Scheme::Bcrypt).is_err());
         assert!(hash("a\0b", Scheme::Bcrypt).is_err());
-        assert!(is("plain", b"plain") && !is("plain", b"plai") && !is("plain", b"plain "));
+        assert!(
+            verifies("plain", b"plain")
+                && !verifies("plain", b"plai")
+                && !verifies("plain", b"plain ")
+        );
     }
 
     #[test]
-    fn a_damaged_or_costly_hash_is_no_password() {
+    fn damaged_or_costly_hash_is_rejected() {
         let good = hash("secret", Scheme::Argon2id).unwrap();
         let costly = "$argon2id$v=19$m=999999,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
         let bcrypt = "$2b$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";

@@ -83,8 +83,8 @@ impl Permission {
         }
     }
 
-    pub(super) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.name() == name)
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|permission| permission.name() == name)
     }
 
     const fn bit(self) -> u32 {
@@ -127,7 +127,7 @@ pub(crate) const OWN_WORK: Needed<'static> = Needed::OneOf(&[Query, Execute, Bac
 /// The permissions that have no variant, each with the requirements that it satisfies. Only these
 /// requirements list `All`, which distinguishes them from ordinary ones. Their bits follow those of
 /// the variants.
-const FURTHER: [(&str, &[Needed<'static>]); 5] = [
+const EXTRA_PERMISSIONS: [(&str, &[Needed<'static>]); 5] = [
     (SETTINGS_NAME, &[SETTINGS, SETTINGS_OR_BACKUP]),
     ("promote", &[PROMOTE]),
     ("demote", &[DEMOTE]),
@@ -138,18 +138,18 @@ const FURTHER: [(&str, &[Needed<'static>]); 5] = [
 /// All permissions, in the order in which error messages suggest them. Those that expose no rows
 /// come first. `settings` is nearly `all`, because its holder can grant any permission.
 #[rustfmt::skip]
-const NARROWEST_FIRST: [&str; Permission::ALL.len() + FURTHER.len()] = [
+const NARROWEST_FIRST: [&str; Permission::ALL.len() + EXTRA_PERMISSIONS.len()] = [
     "ready", "ui", "status", "cdc-hwm-update", "kill", "snapshot", "leader-ops", "promote",
     "demote", "remove", "query", "execute", "backup", "load", "join-read-only", "join-read-replica",
     "join", SETTINGS_NAME, "all",
 ];
 
-fn further_bit(place: usize) -> u32 {
-    1 << (Permission::ALL.len() + place)
+fn extra_bit(index: usize) -> u32 {
+    1 << (Permission::ALL.len() + index)
 }
 
 pub(crate) fn is_permission(name: &str) -> bool {
-    Permissions::named(name).is_some()
+    Permissions::from_name(name).is_some()
 }
 
 /// A set of permissions.
@@ -164,14 +164,19 @@ impl Permissions {
     }
 
     /// Returns the set that contains only the permission with this name.
-    pub(super) fn named(name: &str) -> Option<Self> {
-        let further = FURTHER.iter().position(|it| it.0 == name).map(further_bit);
-        Permission::named(name).map(Permission::bit).or(further).map(Self)
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        let extra = EXTRA_PERMISSIONS.iter().position(|entry| entry.0 == name).map(extra_bit);
+        Permission::from_name(name).map(Permission::bit).or(extra).map(Self)
     }
 
     pub(super) fn names(self) -> Vec<String> {
-        let all = Permission::ALL.map(Permission::name).into_iter().chain(FURTHER.map(|it| it.0));
-        let has = |name: &&str| Self::named(name).is_some_and(|one| self.and(one) == self);
+        let all = Permission::ALL
+            .map(Permission::name)
+            .into_iter()
+            .chain(EXTRA_PERMISSIONS.map(|entry| entry.0));
+        let has = |name: &&str| {
+            Self::from_name(name).is_some_and(|permission| self.union(permission) == self)
+        };
         all.filter(has).map(str::to_owned).collect()
     }
 
@@ -181,35 +186,44 @@ impl Permissions {
     }
 
     /// Returns the union of both sets.
-    pub(super) fn and(self, others: Self) -> Self {
+    pub(super) fn union(self, others: Self) -> Self {
         Self(self.0 | others.0)
     }
 
     /// Returns the fewest permissions that must be added for this set to satisfy `needed`. Among
     /// alternatives, it picks the one that grants the least access.
-    pub(super) fn lacking(self, needed: Needed<'_>) -> Vec<&'static str> {
+    pub(super) fn missing_for(self, needed: Needed<'_>) -> Vec<&'static str> {
         let rank = |name: &&str| NARROWEST_FIRST.iter().position(|listed| listed == name);
         match needed {
             Needed::All(all) => {
-                let lacks = |one: &&Permission| !self.cover(Needed::All(&[**one]));
-                all.iter().filter(lacks).map(|one| one.name()).collect()
+                let is_missing =
+                    |permission: &&Permission| !self.covers(Needed::All(&[**permission]));
+                all.iter().filter(is_missing).map(|permission| permission.name()).collect()
             }
             Needed::OneOf(any) => {
-                let further = FURTHER.iter().filter(|(_, covered)| covered.contains(&needed));
-                let names = any.iter().map(|one| one.name()).chain(further.map(|(name, _)| *name));
+                let extra =
+                    EXTRA_PERMISSIONS.iter().filter(|(_, covered)| covered.contains(&needed));
+                let names = any
+                    .iter()
+                    .map(|permission| permission.name())
+                    .chain(extra.map(|(name, _)| *name));
                 names.min_by_key(rank).into_iter().collect()
             }
         }
     }
 
     /// Whether this set satisfies `needed`.
-    pub(super) fn cover(self, needed: Needed<'_>) -> bool {
-        let has = |one: &Permission| self.0 & (one.bit() | All.bit()) != 0;
-        let further =
-            || FURTHER.iter().position(|it| it.1.contains(&needed)).map_or(0, further_bit);
+    pub(super) fn covers(self, needed: Needed<'_>) -> bool {
+        let has = |permission: &Permission| self.0 & (permission.bit() | All.bit()) != 0;
+        let extra = || {
+            EXTRA_PERMISSIONS
+                .iter()
+                .position(|entry| entry.1.contains(&needed))
+                .map_or(0, extra_bit)
+        };
         match needed {
             Needed::All(needed) => needed.iter().all(has),
-            Needed::OneOf(needed) => needed.iter().any(has) || self.0 & further() != 0,
+            Needed::OneOf(needed) => needed.iter().any(has) || self.0 & extra() != 0,
         }
     }
 }
@@ -219,12 +233,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_lead_back_to_what_they_name() {
-        for one in Permission::ALL {
-            assert_eq!(Permission::named(one.name()), Some(one));
+    fn permission_names_round_trip() {
+        for permission in Permission::ALL {
+            assert_eq!(Permission::from_name(permission.name()), Some(permission));
         }
         for wrong in ["", "ALL", "exec", "join-read", "leader_ops"] {
-            assert_eq!(Permission::named(wrong), None, "{wrong}");
+            assert_eq!(Permission::from_name(wrong), None, "{wrong}");
         }
     }
 
@@ -237,17 +251,23 @@ mod tests {
 
     #[test]
     fn all_that_is_needed_must_be_allowed() {
-        let mut own = Permissions::default();
-        assert!(own.cover(Needed::All(&[])) && !own.cover(Needed::All(&[Query])));
-        own.insert(Query);
-        assert!(own.cover(Needed::All(&[Query])) && !own.cover(Needed::All(&[Query, Execute])));
-        assert!(own.cover(Needed::OneOf(&[Query, Execute])) && !own.cover(Needed::OneOf(&[Load])));
+        let mut granted = Permissions::default();
+        assert!(granted.covers(Needed::All(&[])) && !granted.covers(Needed::All(&[Query])));
+        granted.insert(Query);
+        assert!(
+            granted.covers(Needed::All(&[Query]))
+                && !granted.covers(Needed::All(&[Query, Execute]))
+        );
+        assert!(
+            granted.covers(Needed::OneOf(&[Query, Execute]))
+                && !granted.covers(Needed::OneOf(&[Load]))
+        );
         let mut everybody = Permissions::default();
         everybody.insert(Execute);
-        assert!(own.and(everybody).cover(Needed::All(&[Query, Execute])));
-        own.insert(All);
-        for one in Permission::ALL {
-            assert!(own.cover(Needed::All(&[one])), "{one:?}");
+        assert!(granted.union(everybody).covers(Needed::All(&[Query, Execute])));
+        granted.insert(All);
+        for permission in Permission::ALL {
+            assert!(granted.covers(Needed::All(&[permission])), "{permission:?}");
         }
     }
 }

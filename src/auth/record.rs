@@ -95,7 +95,7 @@ impl ClusterUser {
 
     /// Converts a user's entry in the file to a record, or returns `None` if there is no entry.
     /// This is slow if a plain password must be hashed.
-    pub(super) fn of_file(file: &UsersFile, name: &str) -> Result<Option<Self>, UserError> {
+    pub(super) fn from_file(file: &UsersFile, name: &str) -> Result<Option<Self>, UserError> {
         let Some(permissions) = file.permissions_of(name) else { return Ok(None) };
         let password = file.find(name.as_bytes()).map(|(_, user)| user.password.to_record());
         Ok(Some(Self {
@@ -107,7 +107,8 @@ impl ClusterUser {
     }
 
     pub(super) fn check(&self, name: &str) -> Result<(), UserError> {
-        if let Some(unknown) = self.perms.iter().find(|it| Permissions::named(it).is_none()) {
+        if let Some(unknown) = self.perms.iter().find(|perm| Permissions::from_name(perm).is_none())
+        {
             return Err(UserError::UnknownPermission(unknown.clone()));
         }
         if name == EVERYBODY {
@@ -117,7 +118,7 @@ impl ClusterUser {
         if self.tokens.iter().any(|hash| hex::sha256(hash).is_none()) {
             return Err(UserError::BadToken);
         }
-        let is_usable = self.is_removed || StoredPassword::of_record(&self.password).is_some();
+        let is_usable = self.is_removed || StoredPassword::from_record(&self.password).is_some();
         if is_usable { Ok(()) } else { Err(UserError::BadHash) }
     }
 }
@@ -125,8 +126,8 @@ impl ClusterUser {
 impl UserChange {
     /// Whether a node that joins as this user would be refused afterwards.
     pub(crate) fn may_stop_joins(&self, is_voter: bool) -> bool {
-        let lets_join = |it: &String| {
-            matches!(it.as_str(), "all" | "join") || !is_voter && it.starts_with("join-")
+        let lets_join = |perm: &String| {
+            matches!(perm.as_str(), "all" | "join") || !is_voter && perm.starts_with("join-")
         };
         match self {
             Self::Add { .. } | Self::Password(_) | Self::Remove => true,
@@ -141,20 +142,21 @@ impl UserChange {
         &self,
         name: &str,
         file: &UsersFile,
-        of_file: Option<&ClusterUser>,
+        file_entry: Option<&ClusterUser>,
         state: &mut ClusterState,
     ) -> Result<(), UserError> {
         let before = file.overridden_by(&state.all());
-        let old = state.get::<ClusterUser>(name).or_else(|| of_file.cloned());
+        let old = state.get::<ClusterUser>(name).or_else(|| file_entry.cloned());
         let old = old.filter(|old| !old.is_removed);
         let old = old.or_else(|| (name == EVERYBODY).then(ClusterUser::default));
-        let new = self.result(name, &before, old.ok_or_else(|| UserError::Unknown(name.into())))?;
+        let new =
+            self.updated_record(name, &before, old.ok_or_else(|| UserError::Unknown(name.into())))?;
         new.check(name)?;
         state.put(name, &new);
         check_administrator(name, &before, &file.overridden_by(&state.all()))
     }
 
-    fn result(
+    fn updated_record(
         &self,
         name: &str,
         before: &UsersFile,
@@ -172,7 +174,9 @@ impl UserChange {
             },
             Self::Password(hash) => ClusterUser { password: checked_hash(hash)?, ..old? },
             Self::Perms(perms) => ClusterUser { perms: perms.clone(), ..old? },
-            Self::AddToken(hash) if hex::sha256(hash).is_some_and(|it| before.has_token(&it)) => {
+            Self::AddToken(hash)
+                if hex::sha256(hash).is_some_and(|digest| before.has_token(&digest)) =>
+            {
                 return Err(UserError::BadToken);
             }
             Self::AddToken(hash) => {
@@ -198,7 +202,8 @@ fn is_name(name: &str) -> bool {
 
 /// Refuses a hash that a member with a small memory budget could not check.
 fn checked_hash(hash: &str) -> Result<String, UserError> {
-    let is_small = StoredPassword::of_record(hash).is_some_and(|it| it.fits_any_budget());
+    let is_small =
+        StoredPassword::from_record(hash).is_some_and(|password| password.fits_any_budget());
     if is_small { Ok(hash.to_owned()) } else { Err(UserError::BadHash) }
 }
 
@@ -208,8 +213,9 @@ pub(super) fn check_administrator(
     before: &UsersFile,
     after: &UsersFile,
 ) -> Result<(), UserError> {
-    let has_one = |users: &UsersFile| users.entries().any(|(_, granted)| granted.cover(SETTINGS));
-    if has_one(before) && !has_one(after) {
+    let has_admin =
+        |users: &UsersFile| users.entries().any(|(_, granted)| granted.covers(SETTINGS));
+    if has_admin(before) && !has_admin(after) {
         return Err(UserError::LastAdministrator(name.to_owned()));
     }
     Ok(())
@@ -222,19 +228,19 @@ pub(crate) struct UsersImport(ClusterUsers);
 impl UsersImport {
     /// Converts the users of `file`. `known` are the existing records that agree with the file.
     /// They are reused, because a newly salted hash would not equal theirs.
-    pub(super) fn of(file: &UsersFile, known: &ClusterUsers) -> Result<Self, UserError> {
+    pub(super) fn from_file(file: &UsersFile, known: &ClusterUsers) -> Result<Self, UserError> {
         // A file without `*` requires a login, so its import must also require one on nodes without
         // a file.
         let everybody = known.get(EVERYBODY).cloned().unwrap_or_else(ClusterUser::removed);
-        let mut all = ClusterUsers::from([(EVERYBODY.to_owned(), everybody)]);
+        let mut records = ClusterUsers::from([(EVERYBODY.to_owned(), everybody)]);
         for (name, _) in file.entries() {
             let record = match known.get(name) {
                 Some(record) => Some(record.clone()),
-                None => ClusterUser::of_file(file, name)?,
+                None => ClusterUser::from_file(file, name)?,
             };
-            all.extend(record.map(|record| (name.to_owned(), record)));
+            records.extend(record.map(|record| (name.to_owned(), record)));
         }
-        Ok(Self(all))
+        Ok(Self(records))
     }
 
     /// Adds the users to `state`, and returns each name with its outcome. Existing records are
@@ -255,7 +261,7 @@ impl UsersImport {
             results.push((name.clone(), result));
         }
         if !results.is_empty() {
-            let open = UsersFile::open();
+            let open = UsersFile::allow_all();
             check_administrator(EVERYBODY, &open, &open.overridden_by(&state.all()))?;
         }
         Ok(results)

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::password::StoredPassword;
 use super::permission::SETTINGS;
 use super::record::{ClusterUser, UserError, check_administrator};
-use super::sources::{JOINS, is_same};
+use super::sources::{JOINS, is_same_password};
 use super::users::Users;
 use super::users_file::{EVERYBODY, UsersFile};
 use crate::os;
@@ -32,22 +32,22 @@ impl Users {
     /// Returns the file's users as records to store at a target. Each plain password costs a slow
     /// hash.
     pub(crate) fn stored_file_users(&self) -> StoredUsers {
-        let (file, mut all) = (self.file(), StoredUsers::new());
+        let (file, mut stored) = (self.file(), StoredUsers::new());
         for (name, _) in file.entries().filter(|(name, _)| *name != EVERYBODY) {
-            match ClusterUser::of_file(&file, name) {
-                Ok(user) => all.extend(user.map(|user| (name.to_owned(), json!(user)))),
-                Err(why) => log::warn!("the backups do not hold the user {name:?}: {why}"),
+            match ClusterUser::from_file(&file, name) {
+                Ok(user) => stored.extend(user.map(|user| (name.to_owned(), json!(user)))),
+                Err(error) => log::warn!("the backups do not hold the user {name:?}: {error}"),
             }
         }
         // A node without a file allows everything. Store a record for `*` to prevent that only if
         // an administrator would remain, because the passwords that `init` generated are lost with
         // their hosts.
         let has_administrator =
-            file.entries().any(|(name, granted)| name != EVERYBODY && granted.cover(SETTINGS));
-        if self.has_written_file() && has_administrator {
-            all.insert(EVERYBODY.to_owned(), json!(health_checks_of(&file)));
+            file.entries().any(|(name, granted)| name != EVERYBODY && granted.covers(SETTINGS));
+        if self.has_handwritten_file() && has_administrator {
+            stored.insert(EVERYBODY.to_owned(), json!(health_check_record(&file)));
         }
-        all
+        stored
     }
 
     /// Adds the users of a lost cluster, and returns a line of report for each. `records` are its
@@ -56,23 +56,23 @@ impl Users {
     pub(crate) fn restore(
         &self,
         records: &StoredUsers,
-        of_old_file: &StoredUsers,
+        old_file_users: &StoredUsers,
         state: &mut ClusterState,
     ) -> Result<Vec<String>, UserError> {
         let (file, mut lines) = (self.file(), Vec::new());
         let before = file.overridden_by(&state.all());
-        let only_of_file = of_old_file.iter().filter(|(name, _)| !records.contains_key(*name));
-        for (name, user) in records.iter().chain(only_of_file) {
+        let only_in_file = old_file_users.iter().filter(|(name, _)| !records.contains_key(*name));
+        for (name, user) in records.iter().chain(only_in_file) {
             let user = ClusterUser::deserialize(user).map_err(|_| UserError::BadHash)?;
             user.check(name)?;
-            let own = file.find(name.as_bytes()).map(|(_, it)| it);
+            let local = file.find(name.as_bytes()).map(|(_, entry)| entry);
             let is_record = records.contains_key(name);
             if name == EVERYBODY && !is_record && self.has_file() {
                 continue;
             }
             // The operator may have deleted the user from the file, and a restore must not undo
             // that.
-            if own.is_none() && !is_record && self.has_written_file() {
+            if local.is_none() && !is_record && self.has_handwritten_file() {
                 lines.push(format!(
                     "user {name:?}: left out, because this node's -auth file lacks it"
                 ));
@@ -80,11 +80,11 @@ impl Users {
             }
             // If a record had overridden the old file's entry, it also overrides an entry here that
             // has the same password.
-            let is_needed = own.is_some_and(|it| {
-                (it.permissions.cover(SETTINGS) || it.permissions.cover(JOINS))
-                    && !(is_record && had_password(of_old_file.get(name), &it.password))
+            let is_needed = local.is_some_and(|entry| {
+                (entry.permissions.covers(SETTINGS) || entry.permissions.covers(JOINS))
+                    && !(is_record && had_password(old_file_users.get(name), &entry.password))
             });
-            let is_in_both_files = own.is_some() && !is_record;
+            let is_in_both_files = local.is_some() && !is_record;
             let is_kept = is_needed || is_in_both_files || state.get::<ClusterUser>(name).is_some();
             let result = if is_kept && user.is_removed {
                 "stays as it is here, although it was removed there".to_owned()
@@ -116,15 +116,15 @@ impl Users {
 /// Reduces the file's user `*` to the permissions for health checks. The restored record will
 /// override every later file, so the operator could not otherwise revoke access to the data by
 /// editing the file.
-fn health_checks_of(file: &UsersFile) -> ClusterUser {
-    let everybody = ClusterUser::of_file(file, EVERYBODY).ok().flatten();
+fn health_check_record(file: &UsersFile) -> ClusterUser {
+    let everybody = ClusterUser::from_file(file, EVERYBODY).ok().flatten();
     let mut everybody = everybody.unwrap_or_default();
     everybody.perms.retain(|name| name == "ready" || name == "status");
     if everybody.perms.is_empty() { ClusterUser::removed() } else { everybody }
 }
 
 fn had_password(old: Option<&Value>, password: &StoredPassword) -> bool {
-    let old = old.and_then(|it| ClusterUser::deserialize(it).ok());
-    let old = old.and_then(|it| StoredPassword::of_record(&it.password));
-    old.is_some_and(|old| is_same(password, &old))
+    let old = old.and_then(|value| ClusterUser::deserialize(value).ok());
+    let old = old.and_then(|user| StoredPassword::from_record(&user.password));
+    old.is_some_and(|old| is_same_password(password, &old))
 }

@@ -79,10 +79,11 @@ impl Users {
     pub(super) fn replace_file(&self, file: UsersFile) {
         self.in_effect();
         let (old, mut edited) = (self.file(), os::lock(&self.sources).records.clone());
-        edited.retain(|name, _| !file.has_same(name, &old));
+        edited.retain(|name, _| !file.has_same_entry(name, &old));
         // This may compute slow hashes, so it runs without any lock that a login needs.
         let users = file.overridden_by(&edited);
-        let ignored: Vec<_> = edited.iter().filter(|it| !agrees(it.0, &file, &users)).collect();
+        let ignored: Vec<_> =
+            edited.iter().filter(|entry| !agrees(entry.0, &file, &users)).collect();
         let mut sources = os::lock(&self.sources);
         sources.ignored_edits.retain(|name| !edited.contains_key(name));
         for (name, record) in ignored {
@@ -106,14 +107,15 @@ impl Users {
 
     /// Whether a record now rejects a node that joins with this user's login from the file. Slow
     /// hashes are not verified, because a health report cannot wait for them.
-    pub(crate) fn refuses_join_of(&self, name: &str) -> bool {
+    pub(crate) fn refuses_join_as(&self, name: &str) -> bool {
         let (users, file) = (Arc::clone(&self.in_effect().users_file), self.file());
         let both = file.find(name.as_bytes()).zip(users.find(name.as_bytes()));
-        let is_accepted = both.is_some_and(|((_, own), (_, user))| {
-            user.permissions.cover(JOINS)
-                && (user.password.scheme().is_some() || is_same(&own.password, &user.password))
+        let is_accepted = both.is_some_and(|((_, entry), (_, user))| {
+            user.permissions.covers(JOINS)
+                && (user.password.scheme().is_some()
+                    || is_same_password(&entry.password, &user.password))
         });
-        self.is_of_cluster(name) && !is_accepted && !users.everybody.cover(JOINS)
+        self.has_record(name) && !is_accepted && !users.everybody.covers(JOINS)
     }
 
     fn combine(&self, sources: &UserSources) {
@@ -151,16 +153,16 @@ impl Users {
     /// Whether logins are enforced. They are not if the node has no file and no command has
     /// restricted `*`.
     pub(crate) fn are_enforced(&self) -> bool {
-        self.has_file() || self.is_of_cluster(EVERYBODY)
+        self.has_file() || self.has_record(EVERYBODY)
     }
 
-    fn is_of_cluster(&self, name: &str) -> bool {
+    fn has_record(&self, name: &str) -> bool {
         self.current_sources().records.contains_key(name)
     }
 
     /// Whether the file or a record has this name, even as a removed user.
     pub(crate) fn knows(&self, name: &str) -> bool {
-        self.is_of_cluster(name) || self.file().permissions_of(name).is_some()
+        self.has_record(name) || self.file().permissions_of(name).is_some()
     }
 
     pub(crate) fn token_count(&self, name: &str) -> usize {
@@ -175,21 +177,22 @@ impl Users {
     pub(crate) fn listing(&self) -> UserList {
         let users = Arc::clone(&self.in_effect().users_file);
         let records = os::lock(&self.sources).records.clone();
-        let own = if self.has_file() { "file" } else { "default" };
+        let local_source = if self.has_file() { "file" } else { "default" };
         let rows = users.entries().map(|(name, permissions)| ListedUser {
             username: name.to_owned(),
             perms: permissions.names(),
             tokens: users.tokens_of(name).count(),
-            source: if records.contains_key(name) { "cluster" } else { own }.to_owned(),
+            source: if records.contains_key(name) { "cluster" } else { local_source }.to_owned(),
         });
-        let removed = records.iter().filter(|(_, it)| it.is_removed).map(|(name, _)| name.clone());
+        let removed =
+            records.iter().filter(|(_, record)| record.is_removed).map(|(name, _)| name.clone());
         UserList { users: rows.collect(), removed: removed.collect() }
     }
 
     /// Whether all passwords are plain text, in which case [`Self::digests`] could be used to
     /// confirm a guess. The salt of any hashed password prevents that.
     pub(crate) fn has_only_plain_passwords(&self) -> bool {
-        self.in_effect().users_file.decoy.as_ref().is_some_and(|it| it.scheme().is_none())
+        self.in_effect().users_file.decoy.as_ref().is_some_and(|decoy| decoy.scheme().is_none())
     }
 
     /// A digest of all names, one of all permissions, and one of all passwords and tokens.
@@ -202,10 +205,10 @@ impl Users {
                 names.update(format!("{name:?}"));
                 granted.update(format!("{:?}", permissions.names()));
                 let user = users.find(name.as_bytes());
-                secrets.update(user.map(|(_, it)| it.password.proof()).unwrap_or_default());
+                secrets.update(user.map(|(_, entry)| entry.password.proof()).unwrap_or_default());
                 users.tokens_of(name).for_each(|hash| secrets.update(hash));
             }
-            [names, granted, secrets].map(|it| hex::encode(&it.finalize()))
+            [names, granted, secrets].map(|hasher| hex::encode(&hasher.finalize()))
         };
         loaded.digests.get_or_init(compute).clone()
     }
@@ -217,7 +220,7 @@ impl Users {
             let file = self.file();
             let users = file.overridden_by(&known);
             known.retain(|name, _| agrees(name, &file, &users));
-            UsersImport::of(&file, &known)
+            UsersImport::from_file(&file, &known)
         } else {
             Ok(UsersImport::default())
         }
@@ -231,12 +234,12 @@ impl Users {
         change: &UserChange,
     ) -> Result<impl Fn(&mut ClusterState) -> Result<(), UserError>, UserError> {
         let file = self.file();
-        let of_file = match change {
+        let file_entry = match change {
             UserChange::Add { .. } | UserChange::Remove => None,
-            _ if self.is_of_cluster(name) => None,
-            _ => ClusterUser::of_file(&file, name)?,
+            _ if self.has_record(name) => None,
+            _ => ClusterUser::from_file(&file, name)?,
         };
-        Ok(move |state: &mut ClusterState| change.apply(name, &file, of_file.as_ref(), state))
+        Ok(move |state: &mut ClusterState| change.apply(name, &file, file_entry.as_ref(), state))
     }
 }
 
@@ -245,16 +248,17 @@ fn agrees(name: &str, file: &UsersFile, in_effect: &UsersFile) -> bool {
     let both = file.find(name.as_bytes()).zip(in_effect.find(name.as_bytes()));
     file.permissions_of(name) == in_effect.permissions_of(name)
         && file.tokens_of(name).eq(in_effect.tokens_of(name))
-        && both.is_none_or(|((_, own), (_, user))| is_same(&own.password, &user.password))
+        && both
+            .is_none_or(|((_, entry), (_, user))| is_same_password(&entry.password, &user.password))
 }
 
 /// Whether a password from the file is the one in effect. A plain password is verified against the
 /// hash in effect, unless that hash needs too much memory.
-pub(super) fn is_same(of_file: &StoredPassword, in_effect: &StoredPassword) -> bool {
-    match of_file {
+pub(super) fn is_same_password(in_file: &StoredPassword, in_effect: &StoredPassword) -> bool {
+    match in_file {
         StoredPassword::Plain(text) if in_effect.fits_any_budget() => {
             in_effect.verify(text.as_bytes(), &DigestKey::new()) == Ok(true)
         }
-        _ => of_file == in_effect,
+        _ => in_file == in_effect,
     }
 }

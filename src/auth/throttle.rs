@@ -35,14 +35,14 @@ pub(super) struct LoginThrottle {
 struct Penalty {
     value: f64,
     /// When `value` was last updated.
-    at: Instant,
+    updated_at: Instant,
     /// When the last delayed response is due.
     answered_at: Instant,
 }
 
 impl Penalty {
-    fn now(self, now: Instant) -> f64 {
-        let elapsed = now.saturating_duration_since(self.at).as_secs_f64();
+    fn value_at(self, now: Instant) -> f64 {
+        let elapsed = now.saturating_duration_since(self.updated_at).as_secs_f64();
         (self.value - elapsed / DECAY_INTERVAL.as_secs_f64()).max(0.0)
     }
 }
@@ -62,11 +62,11 @@ impl LoginThrottle {
         if known.is_none() {
             self.evict(now);
         }
-        let before = known.map_or(0.0, |penalty| penalty.now(now));
+        let before = known.map_or(0.0, |penalty| penalty.value_at(now));
         let value = (before + 1.0).min(PENALTY_MAX);
         let backlog_ends = known.map_or(now, |penalty| penalty.answered_at.max(now));
         let answered_at = backlog_ends + delay(value);
-        self.penalties.insert(network, Penalty { value, at: now, answered_at });
+        self.penalties.insert(network, Penalty { value, updated_at: now, answered_at });
         answered_at.saturating_duration_since(now)
     }
 
@@ -74,11 +74,11 @@ impl LoginThrottle {
         if self.penalties.len() < ADDRESSES_MAX {
             return;
         }
-        self.penalties.retain(|_, penalty| penalty.now(now) > 0.0);
+        self.penalties.retain(|_, penalty| penalty.value_at(now) > 0.0);
         if self.penalties.len() >= ADDRESSES_MAX {
             let penalties =
-                self.penalties.iter().map(|(address, penalty)| (*address, penalty.now(now)));
-            let lowest = penalties.min_by(|(_, one), (_, other)| one.total_cmp(other));
+                self.penalties.iter().map(|(address, penalty)| (*address, penalty.value_at(now)));
+            let lowest = penalties.min_by(|(_, a), (_, b)| a.total_cmp(b));
             lowest.and_then(|(address, _)| self.penalties.remove(&address));
         }
     }
@@ -109,46 +109,46 @@ mod tests {
     }
 
     #[test]
-    fn guesses_wait_longer_and_longer_and_are_forgotten() {
+    fn delays_grow_and_the_penalty_decays() {
         let (mut throttle, mut now) = (LoginThrottle::default(), Instant::now());
-        let one = address("10.0.0.1");
+        let client = address("10.0.0.1");
         let mut waits = Vec::new();
         for _ in 0..12 {
-            let wait = throttle.fail(one, now);
+            let wait = throttle.fail(client, now);
             waits.push(wait.as_millis());
             // Ignore the slight decay during the wait.
-            throttle.penalties.values_mut().for_each(|penalty| penalty.at += wait);
+            throttle.penalties.values_mut().for_each(|penalty| penalty.updated_at += wait);
             now += wait;
-            assert_eq!(throttle.blocked_for(one, now), None);
+            assert_eq!(throttle.blocked_for(client, now), None);
         }
         assert_eq!(waits, [0, 0, 0, 0, 0, 100, 200, 400, 800, 1600, 2000, 2000]);
         assert_eq!(throttle.fail(address("10.0.0.2"), now), Duration::ZERO, "another one");
         let later = now + DECAY_INTERVAL * 31;
-        assert_eq!(throttle.fail(one, later), Duration::ZERO);
+        assert_eq!(throttle.fail(client, later), Duration::ZERO);
     }
 
     #[test]
-    fn guesses_at_once_wait_behind_each_other_until_no_more_are_looked_at() {
+    fn parallel_guesses_queue_up_until_the_address_is_blocked() {
         let (mut throttle, now) = (LoginThrottle::default(), Instant::now());
-        let one = address("10.0.0.1");
+        let client = address("10.0.0.1");
         let mut waits = Vec::new();
-        while throttle.blocked_for(one, now).is_none() {
-            waits.push(throttle.fail(one, now).as_millis());
+        while throttle.blocked_for(client, now).is_none() {
+            waits.push(throttle.fail(client, now).as_millis());
         }
         assert_eq!(waits[5..], [100, 300, 700, 1500, 3100, 5100, 7100, 9100, 11_100]);
-        assert_eq!(throttle.blocked_for(one, now), Some(Duration::from_millis(1100)));
+        assert_eq!(throttle.blocked_for(client, now), Some(Duration::from_millis(1100)));
         assert_eq!(throttle.blocked_for(address("10.0.0.2"), now), None, "another one");
-        assert_eq!(throttle.blocked_for(one, now + Duration::from_millis(1100)), None);
+        assert_eq!(throttle.blocked_for(client, now + Duration::from_millis(1100)), None);
         // In the long run, one guess is checked every two seconds, however many are sent.
-        let (mut looked_at, mut now) = (0, now);
+        let (mut checked, mut now) = (0, now);
         for _ in 0..600 {
             now += Duration::from_millis(100);
-            while throttle.blocked_for(one, now).is_none() {
-                throttle.fail(one, now);
-                looked_at += 1;
+            while throttle.blocked_for(client, now).is_none() {
+                throttle.fail(client, now);
+                checked += 1;
             }
         }
-        assert!((25..=32).contains(&looked_at), "{looked_at} in a minute");
+        assert!((25..=32).contains(&checked), "{checked} in a minute");
     }
 
     #[test]

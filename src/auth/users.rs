@@ -84,7 +84,7 @@ pub struct Users {
     /// The name and password digest of the *owner* login, which is available to anyone who can read
     /// the set-up that `init` wrote to the data directory.
     owner: OnceLock<(&'static str, KeyedDigest)>,
-    seen: Mutex<UsersFileWatch>,
+    file_watch: Mutex<UsersFileWatch>,
     throttle: Mutex<LoginThrottle>,
     limiter: LoginLimiter,
 }
@@ -109,13 +109,13 @@ type UsersFileStamp = Option<(u64, u64, u64, i64, i64)>;
 impl Users {
     /// Loads the users file.
     pub fn load(path: &Path) -> Result<Self, String> {
-        let (users_file, metadata) = read_file(path).map_err(|why| why.to_string())?;
+        let (users_file, metadata) = read_file(path).map_err(|error| error.to_string())?;
         announce(path, &users_file, &metadata);
         Ok(Self::new(path, users_file, Some(&metadata)))
     }
 
     pub(crate) fn without_file() -> Self {
-        Self::new(Path::new(""), UsersFile::open(), None)
+        Self::new(Path::new(""), UsersFile::allow_all(), None)
     }
 
     fn new(path: &Path, users_file: UsersFile, metadata: Option<&Metadata>) -> Self {
@@ -128,7 +128,12 @@ impl Users {
             sources: Mutex::new(UserSources::new(Arc::clone(&users_file))),
             current: Mutex::new(Arc::new(LoadedUsers::new(users_file))),
             owner: OnceLock::new(),
-            seen: Mutex::new(UsersFileWatch { read, changed: None, refused: None, is_regular }),
+            file_watch: Mutex::new(UsersFileWatch {
+                read,
+                changed: None,
+                refused: None,
+                is_regular,
+            }),
             throttle: Mutex::default(),
             limiter: LoginLimiter::new(),
         }
@@ -141,18 +146,18 @@ impl Users {
     }
 
     /// Whether the users file was written by a person, as opposed to `quorlited init`.
-    pub(super) fn has_written_file(&self) -> bool {
+    pub(super) fn has_handwritten_file(&self) -> bool {
         self.has_file() && self.owner.get().is_none()
     }
 
     /// The owner's name, if these are the owner's credentials.
     fn owner_in(&self, caller: &Credentials) -> Option<&'static str> {
-        let (owner, right) = self.owner.get()?;
-        let in_token = caller.token().map(Credentials::in_token);
+        let (owner, digest) = self.owner.get()?;
+        let in_token = caller.token().map(Credentials::from_token);
         let Credentials::Basic { name, password } = in_token.as_ref().unwrap_or(caller) else {
             return None;
         };
-        (name == owner.as_bytes() && right.matches(&self.key.digest(password))).then_some(*owner)
+        (name == owner.as_bytes() && digest.matches(&self.key.digest(password))).then_some(*owner)
     }
 
     /// Whether the caller logs in as a user whose own permissions satisfy `needed`, ignoring those
@@ -163,9 +168,10 @@ impl Users {
         address: IpAddr,
         needed: Needed<'_>,
     ) -> bool {
-        let own = || self.in_effect().users_file.permissions_of(&self.name_of(caller)?);
+        let lookup = || self.in_effect().users_file.permissions_of(&self.name_of(caller)?);
         self.identify(caller, address) == Verdict::Allowed
-            && (self.owner_in(caller).is_some() || own().is_some_and(|own| own.cover(needed)))
+            && (self.owner_in(caller).is_some()
+                || lookup().is_some_and(|granted| granted.covers(needed)))
     }
 
     /// The most memory that checking one of the passwords takes.
@@ -175,11 +181,11 @@ impl Users {
 
     /// Authenticates and authorizes a caller. May sleep for seconds after a wrong password.
     pub fn check(&self, caller: &Credentials, address: IpAddr, needed: Needed<'_>) -> Verdict {
-        self.judge(caller, address, needed).0
+        self.check_with_reason(caller, address, needed).0
     }
 
     /// Like `check`, but also returns the reason to report if the verdict is [`Verdict::Refused`].
-    pub(crate) fn judge(
+    pub(crate) fn check_with_reason(
         &self,
         caller: &Credentials,
         address: IpAddr,
@@ -187,13 +193,15 @@ impl Users {
     ) -> (Verdict, Denial) {
         let loaded_users = self.in_effect();
         let everybody = loaded_users.users_file.everybody;
-        if everybody.cover(needed) {
+        if everybody.covers(needed) {
             return (Verdict::Allowed, Denial::Login);
         }
         match self.log_in(&loaded_users, caller, address) {
-            Ok(own) if own.and(everybody).cover(needed) => (Verdict::Allowed, Denial::Login),
+            Ok(granted) if granted.union(everybody).covers(needed) => {
+                (Verdict::Allowed, Denial::Login)
+            }
             // The password is correct, so a missing permission is not throttled.
-            Ok(own) => (Verdict::Refused, Denial::of(own, everybody, needed)),
+            Ok(granted) => (Verdict::Refused, Denial::for_permissions(granted, everybody, needed)),
             Err(verdict) => (verdict, Denial::Login),
         }
     }
@@ -211,14 +219,14 @@ impl Users {
             Credentials::Basic { name, .. } => users_file.find(name),
             Credentials::None | Credentials::Malformed => None,
         };
-        let found = if let Some((name, _)) = caller.voucher() {
+        let user = if let Some((name, _)) = caller.voucher() {
             users_file.find(name)
         } else if let Some(token) = caller.token() {
-            users_file.owner_of(token).or_else(|| by_name(&Credentials::in_token(token)))
+            users_file.owner_of(token).or_else(|| by_name(&Credentials::from_token(token)))
         } else {
             by_name(caller)
         };
-        found.map(|(name, _)| name).or_else(|| self.owner_in(caller)).map(str::to_owned)
+        user.map(|(name, _)| name).or_else(|| self.owner_in(caller)).map(str::to_owned)
     }
 
     /// Builds an `Authorization` header value with which this node asserts the user's identity to
@@ -239,14 +247,14 @@ impl Users {
             return Ok(Permissions::ALL);
         }
         let vouched = |(name, proof): (&[u8], &[u8])| {
-            let found = loaded_users.users_file.find(name);
-            found.filter(|(_, user)| user.password.proof().as_bytes().ct_eq(proof).into())
+            let user = loaded_users.users_file.find(name);
+            user.filter(|(_, user)| user.password.proof().as_bytes().ct_eq(proof).into())
         };
-        let by_token = caller.token().and_then(|it| loaded_users.users_file.owner_of(it));
+        let by_token = caller.token().and_then(|token| loaded_users.users_file.owner_of(token));
         if let Some((_, user)) = by_token.or_else(|| caller.voucher().and_then(vouched)) {
             return Ok(user.permissions);
         }
-        let in_token = caller.token().map(Credentials::in_token);
+        let in_token = caller.token().map(Credentials::from_token);
         let (name, password) = match in_token.as_ref().unwrap_or(caller) {
             Credentials::None => return Err(Verdict::Refused),
             Credentials::Malformed => return Err(self.refuse(address)),
@@ -276,7 +284,7 @@ impl Users {
         if let Some(rest) = os::lock(&self.throttle).blocked_for(address, Instant::now()) {
             return Err(Verdict::Closed(rest));
         }
-        if self.is_right(loaded_users, attempt, &guard).map_err(Verdict::Busy)? {
+        if self.is_correct(loaded_users, attempt, &guard).map_err(Verdict::Busy)? {
             loaded_users.cache(attempt);
             return Ok(());
         }
@@ -287,7 +295,7 @@ impl Users {
     }
 
     /// Verifies a password. An unknown user takes as long as a wrong password.
-    fn is_right(
+    fn is_correct(
         &self,
         loaded_users: &LoadedUsers,
         attempt: &LoginAttempt<'_>,
@@ -348,37 +356,37 @@ impl Users {
 
     /// Reloads the file if it has changed and has been stable since the previous call.
     pub(crate) fn reload_if_changed(&self) {
-        let found = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
-        let mut seen = os::lock(&self.seen);
-        let is_changed = seen.is_regular && found != seen.read;
-        let is_still = seen.changed == Some(found);
-        seen.changed = is_changed.then_some(found);
-        drop(seen);
-        if is_changed && is_still {
+        let current = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
+        let mut watch = os::lock(&self.file_watch);
+        let is_changed = watch.is_regular && current != watch.read;
+        let is_stable = watch.changed == Some(current);
+        watch.changed = is_changed.then_some(current);
+        drop(watch);
+        if is_changed && is_stable {
             self.read_again();
         }
     }
 
     /// Reloads the file even if it appears unchanged.
     pub fn read_again(&self) {
-        let mut seen = os::lock(&self.seen);
-        if !seen.is_regular {
+        let mut watch = os::lock(&self.file_watch);
+        if !watch.is_regular {
             log::warn!("{} is not a regular file and cannot be reloaded", self.path.display());
             return;
         }
-        seen.changed = None;
+        watch.changed = None;
         // Record the stamp even if reading fails, so that the error is logged only once.
-        seen.read = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
+        watch.read = std::fs::metadata(&self.path).ok().as_ref().and_then(stamp);
         match read_file(&self.path) {
             Ok((users_file, metadata)) => {
                 announce(&self.path, &users_file, &metadata);
-                seen.read = stamp(&metadata);
-                seen.refused = None;
+                watch.read = stamp(&metadata);
+                watch.refused = None;
                 self.replace_file(users_file);
             }
-            Err(why) => {
-                log::error!("the new file of users is refused, the previous users remain: {why}");
-                seen.refused = Some((os::wall_clock(), why.to_string()));
+            Err(error) => {
+                log::error!("the new file of users is refused, the previous users remain: {error}");
+                watch.refused = Some((os::wall_clock(), error.to_string()));
             }
         }
     }
@@ -386,27 +394,27 @@ impl Users {
     /// Returns the problems with the users file that still apply, for health reports.
     pub(crate) fn file_findings(&self) -> Vec<Finding> {
         let (file, path) = (self.file(), absolute(&self.path));
-        let mut all = Vec::new();
+        let mut findings = Vec::new();
         // Do not include the notices, because they name users, which the permission `status` must
         // not reveal.
         if !file.notices.is_empty() || file.hash_bytes() > memory::shares().block_bytes_max {
             let text = format!("{path} has no user, or one who may be unable to log in");
             let fix = "mend that on the box; its log has the details: journalctl -u quorlite";
-            all.push(Finding::new(FindingKind::OddUser, &text, fix));
+            findings.push(Finding::new(FindingKind::OddUser, &text, fix));
         }
-        if std::fs::metadata(&self.path).is_ok_and(|found| reveals_passwords(&file, &found)) {
+        if std::fs::metadata(&self.path).is_ok_and(|metadata| reveals_passwords(&file, &metadata)) {
             let text = format!("other users of its machine can read the passwords in {path}");
             let fix = format!("on that box: {}", advice!("chmod 600 {}", path));
-            all.push(Finding::new(FindingKind::ReadableFile, &text, &fix));
+            findings.push(Finding::new(FindingKind::ReadableFile, &text, &fix));
         }
-        all
+        findings
     }
 
     /// Returns the state of the users file.
     pub fn state(&self) -> State {
         let users = self.file().len();
         let loaded = os::lock(&self.sources).loaded;
-        let refused = os::lock(&self.seen).refused.clone();
+        let refused = os::lock(&self.file_watch).refused.clone();
         State { path: self.path.clone(), users, loaded, refused }
     }
 }
@@ -479,9 +487,9 @@ impl LoadedUsers {
     fn is_cached(&self, attempt: &LoginAttempt<'_>, now: Instant) -> bool {
         let Some((name, _)) = attempt.user else { return false };
         let mut cached = os::lock(&self.cached);
-        let Some((right, used)) = cached.get_mut(name) else { return false };
+        let Some((digest, used)) = cached.get_mut(name) else { return false };
         let age = now.saturating_duration_since(*used);
-        let is_known = age < CACHED_FOR && right.matches(&attempt.digest);
+        let is_known = age < CACHED_FOR && digest.matches(&attempt.digest);
         if is_known {
             *used = now;
         }
@@ -490,8 +498,8 @@ impl LoadedUsers {
 
     fn cache(&self, attempt: &LoginAttempt<'_>) {
         if let Some((name, _)) = attempt.user {
-            let right = (attempt.digest, Instant::now());
-            os::lock(&self.cached).insert(name.to_owned(), right);
+            let entry = (attempt.digest, Instant::now());
+            os::lock(&self.cached).insert(name.to_owned(), entry);
         }
     }
 }
@@ -508,9 +516,9 @@ mod tests {
     }
 
     #[test]
-    fn the_right_password_of_a_hashed_user_is_remembered_until_the_file_is_read_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users.json");
+    fn verified_password_is_cached_until_it_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("users.json");
         let write = |password: &str| {
             let hashed = hash(password, Scheme::Argon2id).unwrap();
             let text =
@@ -533,38 +541,38 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_of_guesses_is_not_looked_at_and_keeps_no_known_user_out() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users.json");
+    fn blocked_address_can_still_use_cached_passwords() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("users.json");
         let users = ["a", "b"].map(|name| {
             format!("{{\"username\":\"{name}\",\"password\":\"right\",\"perms\":[\"query\"]}}")
         });
         std::fs::write(&path, format!("[{}]", users.join(","))).unwrap();
         let users = Users::load(&path).unwrap();
-        let ask = |name: &str, password: &str, address| {
+        let check = |name: &str, password: &str, address| {
             users.check(&basic(name, password), address, Needed::All(&[Permission::Query]))
         };
-        assert_eq!(ask("a", "right", HERE), Verdict::Allowed);
+        assert_eq!(check("a", "right", HERE), Verdict::Allowed);
         for _ in 0..100 {
             os::lock(&users.throttle).fail(HERE, Instant::now());
         }
         // With nothing cached for the user, right and wrong passwords get the same response.
         for password in ["right", "wrong"] {
-            assert!(matches!(ask("b", password, HERE), Verdict::Closed(_)), "{password}");
+            assert!(matches!(check("b", password, HERE), Verdict::Closed(_)), "{password}");
         }
         let malformed = Credentials::read(["Basic"].into_iter());
         let verdict = users.check(&malformed, HERE, Needed::All(&[Permission::Query]));
         assert!(matches!(verdict, Verdict::Closed(_)));
-        assert_eq!(ask("a", "right", HERE), Verdict::Allowed, "known to be right");
+        assert_eq!(check("a", "right", HERE), Verdict::Allowed, "known to be right");
         let elsewhere = IpAddr::from([127, 0, 0, 2]);
-        assert_eq!(ask("b", "right", elsewhere), Verdict::Allowed, "another address");
-        assert_eq!(ask("b", "right", HERE), Verdict::Allowed, "known by now");
+        assert_eq!(check("b", "right", elsewhere), Verdict::Allowed, "another address");
+        assert_eq!(check("b", "right", HERE), Verdict::Allowed, "known by now");
     }
 
     #[test]
-    fn a_file_is_read_however_it_was_saved() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users.json");
+    fn file_is_read_in_utf8_and_utf16() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("users.json");
         let text =
             "\u{feff}[{\"username\":\"J\u{fc}rg\",\"password\":\"one\",\"perms\":[\"query\"]}]\r\n";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -578,9 +586,9 @@ mod tests {
     }
 
     #[test]
-    fn a_weekly_job_is_known_also_after_others_have_changed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users.json");
+    fn cached_password_survives_a_week_and_other_users_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("users.json");
         let write = |other: &str| {
             let user = |name, password| {
                 format!(
@@ -592,29 +600,34 @@ mod tests {
         };
         write("one");
         let users = Users::load(&path).unwrap();
-        let ask = |name: &str, password: &str| {
+        let check = |name: &str, password: &str| {
             users.check(&basic(name, password), HERE, Needed::All(&[Permission::Query]))
         };
-        assert_eq!([ask("job", "right"), ask("b", "one")], [Verdict::Allowed, Verdict::Allowed]);
+        assert_eq!(
+            [check("job", "right"), check("b", "one")],
+            [Verdict::Allowed, Verdict::Allowed]
+        );
         write("two");
         users.read_again();
         let loaded_users = Arc::clone(&os::lock(&users.current));
-        let knows = |name: &str, password: &str, days: u64| {
+        let is_cached = |name: &str, password: &str, days: u64| {
             let user = loaded_users.users_file.find(name.as_bytes());
             let password = password.as_bytes();
             let attempt = LoginAttempt { user, password, digest: users.key.digest(password) };
             loaded_users.is_cached(&attempt, Instant::now() + Duration::from_secs(days * 24 * 3600))
         };
-        assert!(!knows("b", "one", 0) && !knows("job", "wrong", 0));
+        assert!(!is_cached("b", "one", 0) && !is_cached("job", "wrong", 0));
         assert!(
-            knows("job", "right", 7) && knows("job", "right", 14) && !knows("job", "right", 23)
+            is_cached("job", "right", 7)
+                && is_cached("job", "right", 14)
+                && !is_cached("job", "right", 23)
         );
     }
 
     #[test]
-    fn a_file_of_plain_and_hashed_passwords_does_not_tell_who_exists() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users.json");
+    fn timing_does_not_reveal_which_users_exist() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("users.json");
         let hashed = hash("right", Scheme::Argon2id).unwrap();
         let entry = |name, password: &str| {
             format!("{{\"username\":\"{name}\",\"password\":\"{password}\"}}")
@@ -635,9 +648,9 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_file_changes_nothing_and_is_read_once_it_stands_still() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("users.json");
+    fn file_is_reloaded_once_stable_and_ignored_if_invalid() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("users.json");
         std::fs::write(&path, r#"[{"username":"a","password":"one","perms":["query"]}]"#).unwrap();
         let users = Users::load(&path).unwrap();
         let may = || users.check(&basic("a", "one"), HERE, Needed::All(&[Permission::Query]));

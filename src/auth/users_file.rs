@@ -120,7 +120,7 @@ pub(super) fn read_file(path: &Path) -> Result<(UsersFile, Metadata), UsersFileE
         return Err(UsersFileError::TooLong(path.to_owned()));
     }
     let users_file =
-        UsersFile::read(&bytes).map_err(|why| UsersFileError::Content(path.to_owned(), why))?;
+        UsersFile::read(&bytes).map_err(|error| UsersFileError::Content(path.to_owned(), error))?;
     Ok((users_file, metadata))
 }
 
@@ -136,15 +136,16 @@ impl UsersFile {
         let entries: Vec<&RawValue> = serde_json::from_str(text)?;
         let mut users_file = Self::default();
         let mut names = BTreeSet::new();
-        for (place, entry) in (1..).zip(entries) {
-            let entry =
-                UserEntry::read(entry).map_err(|why| InvalidUsers::UserEntry { place, why })?;
+        for (position, entry) in (1..).zip(entries) {
+            let entry = UserEntry::read(entry)
+                .map_err(|error| InvalidUsers::UserEntry { place: position, why: error })?;
             let name = entry.name.clone();
-            let called = |why| InvalidUsers::User { place, name: name.clone(), why };
+            let user_error =
+                |error| InvalidUsers::User { place: position, name: name.clone(), why: error };
             if !names.insert(name.clone()) {
-                return Err(called(InvalidUser::SameUser));
+                return Err(user_error(InvalidUser::SameUser));
             }
-            users_file.add(entry).map_err(called)?;
+            users_file.add(entry).map_err(user_error)?;
         }
         users_file.decoy = users_file.pick_decoy();
         if names.is_empty() {
@@ -180,7 +181,7 @@ impl UsersFile {
     }
 
     /// The users of a node without a file: `*` has all permissions.
-    pub(super) fn open() -> Self {
+    pub(super) fn allow_all() -> Self {
         let mut open = Self::default();
         open.everybody.insert(Permission::All);
         open
@@ -188,34 +189,34 @@ impl UsersFile {
 
     /// Returns a copy in which each of the cluster's records replaces the entry of the same name.
     pub(super) fn overridden_by(&self, records: &ClusterUsers) -> Self {
-        let mut all = self.clone();
-        all.users.retain(|name, _| !records.contains_key(name));
-        all.tokens.retain(|_, name| !records.contains_key(name));
+        let mut merged = self.clone();
+        merged.users.retain(|name, _| !records.contains_key(name));
+        merged.tokens.retain(|_, name| !records.contains_key(name));
         for (name, record) in
-            records.iter().filter(|(name, it)| !it.is_removed || *name == EVERYBODY)
+            records.iter().filter(|(name, record)| !record.is_removed || *name == EVERYBODY)
         {
             // A later release may store permissions and hashes that this one does not know. They
             // grant nothing here.
-            let known = record.perms.iter().filter_map(|it| Permissions::named(it));
-            let permissions = known.fold(Permissions::default(), Permissions::and);
+            let known = record.perms.iter().filter_map(|perm| Permissions::from_name(perm));
+            let permissions = known.fold(Permissions::default(), Permissions::union);
             if name == EVERYBODY {
-                all.everybody = permissions;
-            } else if let Some(password) = StoredPassword::of_record(&record.password) {
+                merged.everybody = permissions;
+            } else if let Some(password) = StoredPassword::from_record(&record.password) {
                 let tokens: Vec<_> =
-                    record.tokens.iter().filter_map(|it| hex::sha256(it)).collect();
-                all.tokens.extend(tokens.iter().map(|hash| (*hash, name.clone())));
-                all.users.insert(name.clone(), User { password, permissions, tokens });
+                    record.tokens.iter().filter_map(|token| hex::sha256(token)).collect();
+                merged.tokens.extend(tokens.iter().map(|hash| (*hash, name.clone())));
+                merged.users.insert(name.clone(), User { password, permissions, tokens });
             }
         }
-        all.decoy = all.pick_decoy();
-        all
+        merged.decoy = merged.pick_decoy();
+        merged
     }
 
     /// Iterates over each name with its own permissions. `*` is included only if it has any.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&str, Permissions)> {
         let everybody = self.permissions_of(EVERYBODY).map(|granted| (EVERYBODY, granted));
-        let named = self.users.iter().map(|(name, user)| (name.as_str(), user.permissions));
-        everybody.into_iter().chain(named)
+        let users = self.users.iter().map(|(name, user)| (name.as_str(), user.permissions));
+        everybody.into_iter().chain(users)
     }
 
     pub(super) fn permissions_of(&self, name: &str) -> Option<Permissions> {
@@ -234,7 +235,7 @@ impl UsersFile {
     }
 
     /// Whether both sets have the same entry for this name, or both have none.
-    pub(super) fn has_same(&self, name: &str, other: &Self) -> bool {
+    pub(super) fn has_same_entry(&self, name: &str, other: &Self) -> bool {
         self.users.get(name) == other.users.get(name)
             && self.permissions_of(name) == other.permissions_of(name)
     }
@@ -312,10 +313,10 @@ impl UserEntry {
         }
         let mut allowed = Permissions::default();
         for permission in permissions.unwrap_or_default() {
-            let Some(one) = Permissions::named(&permission) else {
+            let Some(parsed) = Permissions::from_name(&permission) else {
                 return Err(InvalidUser::UnknownPermission { user: name, name: permission });
             };
-            allowed = allowed.and(one);
+            allowed = allowed.union(parsed);
         }
         Ok(Self { name, password, tokens: tokens.unwrap_or_default(), permissions: allowed })
     }
@@ -362,11 +363,11 @@ mod tests {
 
     fn allows(users_file: &UsersFile, name: &str, permission: Permission) -> bool {
         let user = users_file.find(name.as_bytes());
-        user.is_some_and(|(_, user)| user.permissions.cover(Needed::All(&[permission])))
+        user.is_some_and(|(_, user)| user.permissions.covers(Needed::All(&[permission])))
     }
 
     #[test]
-    fn a_file_of_rqlites_is_read_and_inherits_nothing() {
+    fn rqlite_file_is_read_and_entries_inherit_nothing() {
         let users_file = UsersFile::read(
             br#" [
               {"username": "bob", "password": "s1", "perms": ["all"]},
@@ -385,16 +386,16 @@ mod tests {
         for nobody in ["none", "null", "a:b", "*", "", "Bob"] {
             assert!(!allows(&users_file, nobody, Permission::Query), "{nobody}");
         }
-        assert!(users_file.everybody.cover(Needed::All(&[Permission::Status, Permission::Ready])));
-        assert!(!users_file.everybody.cover(Needed::All(&[Permission::Query])));
+        assert!(users_file.everybody.covers(Needed::All(&[Permission::Status, Permission::Ready])));
+        assert!(!users_file.everybody.covers(Needed::All(&[Permission::Query])));
         assert_eq!(users_file.notices.len(), 1, "the colon");
         assert_eq!(UsersFile::read(b"[]").unwrap().notices.len(), 1, "nobody");
     }
 
     #[test]
-    fn a_file_that_is_wrong_is_refused_by_naming_the_entry() {
+    fn error_for_invalid_file_identifies_the_entry() {
         let good = r#"{"username":"a","password":"hunter2","perms":["all"]}"#;
-        for (entry, why) in [
+        for (entry, expected) in [
             (r#"{"username":"b"}"#, "entry 2 (user \"b\"): it has no password"),
             (r#"{"username":"b","password":""}"#, "(user \"b\"): its password cannot be used"),
             (r#"{"username":"b","password":"$2b$x"}"#, "bcrypt hash is damaged"),
@@ -411,13 +412,19 @@ mod tests {
             ("\"hunter2\"", "entry 2: it is no object"),
             ("{", "it is not JSON"),
         ] {
-            let said =
+            let message =
                 UsersFile::read(format!("[{good},{entry}]").as_bytes()).unwrap_err().to_string();
-            assert!(said.contains(why) && !said.contains("hunter2"), "{entry}: {said}");
+            assert!(
+                message.contains(expected) && !message.contains("hunter2"),
+                "{entry}: {message}"
+            );
         }
         for text in ["", " \n", "{}", "null", "\"hunter2\"", "[", "[] []", "\u{feff}[]"] {
-            let said = UsersFile::read(text.as_bytes()).unwrap_err().to_string();
-            assert!(said.starts_with("it ") && !said.contains("hunter2"), "{text}: {said}");
+            let message = UsersFile::read(text.as_bytes()).unwrap_err().to_string();
+            assert!(
+                message.starts_with("it ") && !message.contains("hunter2"),
+                "{text}: {message}"
+            );
         }
         assert!(UsersFile::read(b"[\"\xff\"]").is_err());
     }

@@ -87,7 +87,7 @@ pub(crate) trait StorageBackend: Send + Sync {
 
     /// Reads all of a small file, such as a catalogue, into memory.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        Ok(crate::util::streams::start(self.get(name)?, u64::MAX)?)
+        Ok(crate::util::streams::read_prefix(self.get(name)?, u64::MAX)?)
     }
 
     /// Lists, in any order, the files whose names begin with `prefix` and have no further `/`.
@@ -237,7 +237,7 @@ pub(crate) enum FileRole<'a> {
 
 impl<'a> FileRole<'a> {
     /// The precondition of the write: the state that the file's name must still be in.
-    pub(super) fn seen(self) -> &'a Seen {
+    pub(super) fn expected_state(self) -> &'a Seen {
         match self {
             Self::Backup(_, seen) => seen,
             Self::Appended => &Seen::Absent,

@@ -64,10 +64,10 @@ pub(crate) struct TargetFacts {
 
 impl TargetFacts {
     /// Loads the facts about `target` from the data directory.
-    pub(crate) fn new(folder: &Path, target: String) -> Self {
-        let mut memory = Self { file: folder.join(FILE_NAME), target, known: Map::new() };
-        memory.known = memory.read().remove(&memory.target).map(facts).unwrap_or_default();
-        memory
+    pub(crate) fn new(data_dir: &Path, target: String) -> Self {
+        let mut stored = Self { file: data_dir.join(FILE_NAME), target, known: Map::new() };
+        stored.known = stored.read().remove(&stored.target).map(facts).unwrap_or_default();
+        stored
     }
 
     pub(crate) fn get(&self, fact: TargetFact) -> Option<&str> {
@@ -75,7 +75,7 @@ impl TargetFacts {
     }
 
     /// Stores a fact durably. A failure is only logged.
-    pub(crate) fn note(&mut self, fact: TargetFact, value: &str) {
+    pub(crate) fn record(&mut self, fact: TargetFact, value: &str) {
         if self.get(fact) == Some(value) {
             return;
         }
@@ -91,7 +91,9 @@ impl TargetFacts {
 
     fn read(&self) -> Map<String, Value> {
         let read = fs::read(&self.file).and_then(|text| Ok(serde_json::from_slice(&text)?));
-        if let Some(error) = read.as_ref().err().filter(|it| it.kind() != io::ErrorKind::NotFound) {
+        if let Some(error) =
+            read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound)
+        {
             log::warn!("{} cannot be read and will be recreated: {error}", self.file.display());
         }
         facts(read.unwrap_or_default())
@@ -107,17 +109,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_remembered_apart_and_a_damaged_file_is_none() {
-        let folder = tempfile::tempdir().unwrap();
-        let memory = |target: &str| TargetFacts::new(folder.path(), target.to_owned());
-        memory("a").note(TargetFact::Mount, "/mnt");
-        memory("b").note(TargetFact::ReadableCatalogue, "yes");
-        assert_eq!(memory("a").get(TargetFact::Mount), Some("/mnt"));
-        assert_eq!(memory("a").get(TargetFact::ReadableCatalogue), None);
-        assert_eq!(memory("b").get(TargetFact::Mount), None);
-        fs::write(memory("a").file, "{\"a\": [").unwrap();
-        assert_eq!(memory("a").get(TargetFact::Mount), None);
-        memory("a").note(TargetFact::Mount, "/media");
-        assert_eq!(memory("a").get(TargetFact::Mount), Some("/media"));
+    fn facts_are_per_target_and_a_damaged_file_counts_as_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = |target: &str| TargetFacts::new(dir.path(), target.to_owned());
+        load("a").record(TargetFact::Mount, "/mnt");
+        load("b").record(TargetFact::ReadableCatalogue, "yes");
+        assert_eq!(load("a").get(TargetFact::Mount), Some("/mnt"));
+        assert_eq!(load("a").get(TargetFact::ReadableCatalogue), None);
+        assert_eq!(load("b").get(TargetFact::Mount), None);
+        fs::write(load("a").file, "{\"a\": [").unwrap();
+        assert_eq!(load("a").get(TargetFact::Mount), None);
+        load("a").record(TargetFact::Mount, "/media");
+        assert_eq!(load("a").get(TargetFact::Mount), Some("/media"));
     }
 }

@@ -18,7 +18,7 @@ use super::bucket::LearnedService;
 use crate::os;
 use crate::os::fs::File;
 use crate::storage::durable;
-use crate::storage::pacing::{APPENDED_PIECE_BYTES, WriteBehind};
+use crate::storage::pacing::{APPENDED_CHUNK_BYTES, WriteBehind};
 use crate::util::stop::Stop;
 
 /// A rate-limited stream is sent in at least this many steps per second. More steps would produce
@@ -107,7 +107,7 @@ impl Link {
     ) -> io::Result<()> {
         let Some(rate) = self.max_rate else {
             let mut behind = WriteBehind::default();
-            while io::copy(&mut source.take(APPENDED_PIECE_BYTES), file)? == APPENDED_PIECE_BYTES {
+            while io::copy(&mut source.take(APPENDED_CHUNK_BYTES), file)? == APPENDED_CHUNK_BYTES {
                 behind.catch_up(file)?;
             }
             return Ok(());
@@ -148,7 +148,7 @@ impl<R: Read> Read for PacedReader<'_, R> {
         let count = self.source.read(&mut buffer[..length])?;
         if count > 0 {
             let now = Instant::now();
-            let due = book(&mut os::lock(&self.link.next_step), now, count as u64, rate);
+            let due = reserve_slot(&mut os::lock(&self.link.next_step), now, count as u64, rate);
             std::thread::sleep(due - now);
         }
         Ok(count)
@@ -161,7 +161,7 @@ fn step_bytes(rate: u64) -> u64 {
 
 /// Reserves a time slot for `bytes` and returns when they may be sent. Idle time earns no credit,
 /// because that would allow a burst.
-fn book(next_step: &mut Option<Instant>, now: Instant, bytes: u64, rate: u64) -> Instant {
+fn reserve_slot(next_step: &mut Option<Instant>, now: Instant, bytes: u64, rate: u64) -> Instant {
     let due = next_step.map_or(now, |next| next.max(now));
     // Leave a margin of two steps, because the backup thread and the archive thread can each wake
     // late and move a step into the next second.
@@ -180,7 +180,7 @@ mod tests {
             let (mut next, mut now, mut sent) = (None, Instant::now(), Vec::new());
             for step in 0..200 {
                 now += Duration::from_secs(if step == 100 { 60 } else { 0 });
-                now = book(&mut next, now, step_bytes(rate), rate);
+                now = reserve_slot(&mut next, now, step_bytes(rate), rate);
                 sent.push(now);
             }
             let in_second = |from: &Instant| {

@@ -45,10 +45,10 @@ pub(crate) use backend::{
 };
 pub use backend::{Copy, Seen};
 pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
-pub(crate) use folder::disk::FolderDisk;
-pub(crate) use folder::{METADATA, check_mounted, create_log_folder};
+pub(crate) use folder::disk::BackupDisk;
+pub(crate) use folder::{METADATA, check_mounted, create_log_dir};
 pub(crate) use link::{Link, LinkState, Waiter};
-pub(crate) use s3::{S3_REGION_DEFAULT, lasting_s3_keys, s3_region_in_environment};
+pub(crate) use s3::{S3_REGION_DEFAULT, long_term_s3_keys, s3_region_in_environment};
 
 use self::versions::VersionedBackend;
 use crate::fields::{ConfigError, Fields};
@@ -94,10 +94,10 @@ impl BackendConfig {
     ) -> Result<Box<dyn StorageBackend>, ConfigError> {
         let (sub, link) = (self.sub.clone(), self.link.clone());
         let backend: Box<dyn StorageBackend> = match self.kind.as_str() {
-            "file" => Box::new(folder::FolderBackend::new(sub, purpose, stop)?.over(link)),
-            "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?.over(link)),
-            "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?.over(link)),
-            "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?.over(link)),
+            "file" => Box::new(folder::DirectoryBackend::new(sub, purpose, stop)?.with_link(link)),
+            "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?.with_link(link)),
+            "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?.with_link(link)),
+            "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?.with_link(link)),
             kind => {
                 return Err(ConfigError::Rule(format!(
                     "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
@@ -109,7 +109,7 @@ impl BackendConfig {
 
     /// Returns a configuration whose requests wait for the end of a network outage instead of
     /// failing after a few attempts.
-    pub(crate) fn waiting(&self) -> Self {
+    pub(crate) fn waiting_out_outages(&self) -> Self {
         let link = self.link.fork();
         link.wait_always();
         Self { link, ..self.clone() }

@@ -45,7 +45,7 @@ pub(crate) fn list_ends(
 
 /// Returns a name shortly before the end of the series of `name`, or else `name`.
 fn skip(backend: &dyn StorageBackend, name: String) -> Result<String, BackendError> {
-    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
     let Ok(number) = name[stem.len()..].parse::<u32>() else { return Ok(name) };
     let numbered = |number: u64| format!("{stem}{number:00$}", name.len() - stem.len());
     let is_member = |file: &ListedFile| {

@@ -19,8 +19,8 @@ use crate::{duration, text};
 /// Returns the contents of the file `source`, or `source` itself if it is a URL.
 pub(crate) fn read(source: &Path) -> io::Result<String> {
     if source.is_dir() {
-        let folder = std::path::absolute(source)?;
-        return Err(io::Error::other(format!("it is a folder: write file://{}", folder.display())));
+        let dir = std::path::absolute(source)?;
+        return Err(io::Error::other(format!("it is a folder: write file://{}", dir.display())));
     }
     url_in(source).map_or_else(|| text::read(source), |url| Ok(url.to_owned()))
 }
@@ -32,8 +32,8 @@ pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigEr
         return expand::parse(text, lookup);
     }
     let url = TargetUrl::parse(text).map_err(ConfigError::rule)?;
-    let is_span = url.value("keep").is_none_or(|it| duration::positive(it).is_some());
-    forbid(!is_span, "keep must be days or hours above 0, such as 365d or 12h")?;
+    let is_valid_keep = url.value("keep").is_none_or(|keep| duration::positive(keep).is_some());
+    forbid(!is_valid_keep, "keep must be days or hours above 0, such as 365d or 12h")?;
     let mut target = url.to_json();
     let set = |name: &str| lookup(name).filter(|value| !value.is_empty());
     let (kind, sub) = (target["type"].clone(), &mut target["sub"]);
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_comes_before_variables_and_these_before_the_profile() {
+    fn a_url_overrides_variables_which_override_the_profile() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let profiles = "[default]\nregion=no\n[profile p]\nregion = r\nendpoint_url = profile\n";
         std::fs::write(&file, profiles).unwrap();
@@ -77,12 +77,13 @@ mod tests {
             ("GOOGLE_APPLICATION_CREDENTIALS", "/key"),
         ];
         let sub = |text, first: usize| {
-            let lookup = |name: &str| Some(all[first..].iter().find(|it| it.0 == name)?.1.into());
+            let lookup =
+                |name: &str| Some(all[first..].iter().find(|pair| pair.0 == name)?.1.into());
             parse(text, &lookup).unwrap()["sub"].take()
         };
         assert_eq!(sub("s3://b?endpoint=url", 0)["endpoint"], "url");
         assert_eq!(
-            [0, 1, 2].map(|it| sub("s3://b", it)["endpoint"].take()),
+            [0, 1, 2].map(|first| sub("s3://b", first)["endpoint"].take()),
             ["s3", "any", "profile"]
         );
         assert_eq!(sub("s3://b", 0)["region"], "r");

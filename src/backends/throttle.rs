@@ -85,9 +85,9 @@ mod tests {
         assert_eq!((count, copied), (3000, bytes));
         assert_eq!(digest, hex::encode(&Sha256::digest(vec![7; 3000])));
 
-        let mut cut = MeteredReader::new(&b"abc"[..], Stop::default());
-        cut.read_exact(&mut [0; 3]).unwrap();
-        assert!(cut.finish().is_err(), "nobody has seen its end");
+        let mut unfinished = MeteredReader::new(&b"abc"[..], Stop::default());
+        unfinished.read_exact(&mut [0; 3]).unwrap();
+        assert!(unfinished.finish().is_err(), "nobody has seen its end");
         let stop = Stop::default();
         stop.set();
         let error = MeteredReader::new(&b"abc"[..], stop).read(&mut [0; 3]).unwrap_err();

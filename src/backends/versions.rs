@@ -59,7 +59,7 @@ impl VersionedBackend {
     /// The common prefix of the names of a file's versions; `None` unless the file is a list.
     fn prefix(&self, name: &str) -> Option<String> {
         let list = list_name(&*self.backend, name)?;
-        Some(format!("{}{list}.", folder(&*self.backend)))
+        Some(format!("{}{list}.", directory(&*self.backend)))
     }
 
     fn all_versions(&self, prefix: &str) -> Result<Versions, BackendError> {
@@ -93,10 +93,13 @@ impl VersionedBackend {
         prefix: &str,
         listing: Result<Option<Vec<ListedFile>>, BackendError>,
     ) -> Result<Versions, BackendError> {
-        let why = match listing {
+        let reason = match listing {
             Ok(Some(files)) => {
                 let number = |file: &ListedFile| file.name.strip_prefix(prefix)?.parse().ok();
-                return Ok(files.into_iter().filter_map(|it| Some((number(&it)?, it))).collect());
+                return Ok(files
+                    .into_iter()
+                    .filter_map(|file| Some((number(&file)?, file)))
+                    .collect());
             }
             Ok(None) => "sub has no \"list\" command".to_owned(),
             Err(error @ BackendError::Temporary(_)) => return Err(error),
@@ -107,7 +110,7 @@ impl VersionedBackend {
         let has_versions = || self.backend.stat(&numbered(prefix, 1)).is_ok();
         if self.is_append_only || !self.is_plain.load(Ordering::Relaxed) && has_versions() {
             return Err(BackendError::Permanent(format!(
-                "{} is append-only, and cannot be used without listing its files: {why}",
+                "{} is append-only, and cannot be used without listing its files: {reason}",
                 self.describe()
             )));
         }
@@ -125,7 +128,7 @@ impl VersionedBackend {
         let current = self.current(name)?;
         match get(&current) {
             Err(BackendError::Missing(_)) if current != name => get(&self.current(name)?),
-            got => got,
+            result => result,
         }
     }
 
@@ -133,7 +136,7 @@ impl VersionedBackend {
     fn current(&self, name: &str) -> Result<String, BackendError> {
         let Some(prefix) = self.prefix(name) else { return Ok(name.to_owned()) };
         let mut versions = self.last_versions(&prefix)?.into_values();
-        let newest = versions.rfind(|file| is_known_at(file, self.as_of));
+        let newest = versions.rfind(|file| existed_at(file, self.as_of));
         Ok(newest.map_or_else(|| name.to_owned(), |file| file.name))
     }
 }
@@ -150,7 +153,7 @@ pub(crate) fn list_name<'n>(backend: &dyn StorageBackend, name: &'n str) -> Opti
 }
 
 /// The directory that holds the versions of all lists, with a trailing slash.
-pub(crate) fn folder(backend: &dyn StorageBackend) -> String {
+pub(crate) fn directory(backend: &dyn StorageBackend) -> String {
     format!("{}{VERSIONS}/", backend.name())
 }
 
@@ -159,14 +162,14 @@ fn numbered(prefix: &str, number: u64) -> String {
 }
 
 /// Whether `file` had been stored by `time`. It is always true if `time` is `None`.
-fn is_known_at(file: &ListedFile, time: Option<i64>) -> bool {
+fn existed_at(file: &ListedFile, time: Option<i64>) -> bool {
     time.is_none_or(|time| file.stored_at.is_some_and(|stored_at| stored_at <= time))
 }
 
 /// Whether the lists at this backend have versions.
 pub(crate) fn has_versions(backend: &dyn StorageBackend) -> bool {
     backend
-        .list_first(&folder(backend), "", 1)
+        .list_first(&directory(backend), "", 1)
         .is_ok_and(|files| files.is_some_and(|files| !files.is_empty()))
 }
 
@@ -176,11 +179,11 @@ pub(crate) fn outdated(
     backend: &dyn StorageBackend,
     as_of: Option<i64>,
 ) -> Result<Vec<String>, BackendError> {
-    let (folder, own) = (folder(backend), backend.name());
+    let (dir, base_name) = (directory(backend), backend.name());
     let mut lists = BTreeMap::<_, BTreeMap<u64, _>>::new();
-    let files = backend.list(&folder)?.unwrap_or_default();
-    for file in files.iter().filter(|file| is_known_at(file, as_of)) {
-        if let Some((list, number)) = file.name[folder.len()..].rsplit_once('.')
+    let files = backend.list(&dir)?.unwrap_or_default();
+    for file in files.iter().filter(|file| existed_at(file, as_of)) {
+        if let Some((list, number)) = file.name[dir.len()..].rsplit_once('.')
             && let Ok(number) = number.parse()
         {
             lists.entry(list).or_default().insert(number, file.name.clone());
@@ -189,8 +192,8 @@ pub(crate) fn outdated(
     let mut names = Vec::new();
     for (list, mut versions) in lists {
         let plain = match list {
-            "catalogue" => format!("{own}{CATALOGUE}"),
-            _ => format!("{own}{LOG}/{list}"),
+            "catalogue" => format!("{base_name}{CATALOGUE}"),
+            _ => format!("{base_name}{LOG}/{list}"),
         };
         if backend.list(&plain)?.into_iter().flatten().any(|file| file.name == plain) {
             names.push(plain);
@@ -302,7 +305,7 @@ impl StorageBackend for VersionedBackend {
             let mut stale = vec![name.to_owned()];
             stale.extend(older.range(2..).map(|(_, file)| file.name.clone()));
             let removed = self.backend.remove_all(&stale);
-            removed.unwrap_or_else(|why| log::debug!("an old version of a list stays: {why}"));
+            removed.unwrap_or_else(|error| log::debug!("an old version of a list stays: {error}"));
         }
         Ok(())
     }

@@ -41,19 +41,19 @@ impl TargetStatus {
     pub(super) fn accept(
         &self,
         request: &SyncRequest,
-        data: &Path,
+        data_dir: &Path,
     ) -> Result<Option<AcceptedTarget<'_>>, OnDemandError> {
-        let failed = |why: &dyn ToString| OnDemandError::Failed(why.to_string());
-        let mounted = match TargetDestination::of(&self.plan.address) {
-            TargetDestination::Folder { folder, .. } => Some(check_mounted(&folder)),
+        let failed = |error: &dyn ToString| OnDemandError::Failed(error.to_string());
+        let mounted = match TargetDestination::from_address(&self.plan.address) {
+            TargetDestination::Directory { dir: folder, .. } => Some(check_mounted(&folder)),
             _ => None,
         };
         let acceptance = if request.accept {
-            mounted.transpose().map_err(|why| failed(&why))?;
+            mounted.transpose().map_err(|error| failed(&error))?;
             // This creates a missing directory, unless it belongs on a missing disk.
-            let purpose = BackendPurpose::Backup(data.to_owned());
+            let purpose = BackendPurpose::Backup(data_dir.to_owned());
             let backend = self.plan.writing_address().open(purpose, &Stop::default());
-            backend.map_err(|why| failed(&why))?.probe().map_err(|why| failed(&why))?;
+            backend.map_err(|error| failed(&error))?.probe().map_err(|error| failed(&error))?;
             Acceptance::Stated
         } else if !request.read_back.is_empty() && mounted == Some(Ok(())) {
             Acceptance::Implied

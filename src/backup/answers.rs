@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::shared::summary::TargetSummary;
-use crate::archive::{ArchiveQuestion, ArchiveReport};
+use crate::archive::{ArchiveReport, ArchiveReportRequest};
 
 /// The outcome of a command at one target.
 #[derive(Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub(crate) struct BackupsQuestion {
     /// Restricts the report to the target with this label.
     pub(crate) label: Option<String>,
     #[serde(flatten)]
-    pub(crate) archive: ArchiveQuestion,
+    pub(crate) archive: ArchiveReportRequest,
 }
 
 /// The response of the `backups` call between members.

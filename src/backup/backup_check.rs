@@ -27,16 +27,16 @@ impl BackupRunner {
     /// damaged, a new one becomes due.
     pub(super) fn check_backups(&mut self) -> Result<(), BackupError> {
         let (mut catalogue, mut damaged) = (self.load()?, Vec::new());
-        for (newer, backup) in catalogue.taken().rev().enumerate() {
-            if newer >= BACKUPS_READ_MAX && !backup.is_broken {
+        for (newer_count, backup) in catalogue.taken().rev().enumerate() {
+            if newer_count >= BACKUPS_READ_MAX && !backup.is_broken {
                 continue;
             }
-            let is_intact = self.compare(backup)? && self.has_same_digest(backup)?;
+            let is_intact = self.matches_record(backup)? && self.has_same_digest(backup)?;
             self.status.record_lookup(backup, is_intact);
-            if newer == 0 && !is_intact {
+            if newer_count == 0 && !is_intact {
                 let failure = LookupFailure::Lost(backup.name.clone());
                 log::error!("{failure}");
-                self.status.with(|it| it.lookup_failure = Some(failure));
+                self.status.with(|state| state.lookup_failure = Some(failure));
             }
             // A missing file does not count as damage, because users may remove backups themselves.
             if !is_intact && self.target.find(&backup.name)? != Found::Absent {
@@ -45,8 +45,8 @@ impl BackupRunner {
         }
         // A backup without a timestamp is about to be overwritten, so no point in time is lost with
         // it.
-        let kept = damaged.iter().filter(|it| it.name != self.target.name());
-        let files: Vec<_> = kept.map(|it| self.target.backend.locate(&it.name)).collect();
+        let kept = damaged.iter().filter(|backup| backup.name != self.target.name());
+        let files: Vec<_> = kept.map(|backup| self.target.backend.locate(&backup.name)).collect();
         let text = format!("these backups are damaged: {}", files.join(", "));
         let fix =
             "check that disk, and remove those files or put them back; then: quorlite backups now";
@@ -56,11 +56,11 @@ impl BackupRunner {
         );
         self.damaged = damaged;
         if self.check_keys(&catalogue).is_ok()
-            && let Err(why) = self.record_broken(&mut catalogue)
+            && let Err(error) = self.record_broken(&mut catalogue)
         {
-            log::warn!("the catalogue may not say that a backup is broken: {why}");
+            log::warn!("the catalogue may not say that a backup is broken: {error}");
         }
-        self.check_facts.note(TargetFact::Checked, &os::unix_milliseconds().to_string());
+        self.check_facts.record(TargetFact::Checked, &os::unix_milliseconds().to_string());
         Ok(())
     }
 
@@ -68,13 +68,13 @@ impl BackupRunner {
     pub(super) fn has_broken_backup(&self, catalogue: &Catalogue) -> bool {
         let mut broken = catalogue.taken().filter(|backup| backup.is_broken);
         self.plan.log.is_none()
-            && broken.any(|it| matches!(self.target.find(&it.name), Ok(Found::Bytes(_))))
+            && broken.any(|backup| matches!(self.target.find(&backup.name), Ok(Found::Bytes(_))))
     }
 
     pub(super) fn is_damaged(&self, backup: &BackupRecord) -> bool {
-        self.damaged
-            .iter()
-            .any(|it| it.sequence == backup.sequence && it.stored_sha256 == backup.stored_sha256)
+        self.damaged.iter().any(|damaged| {
+            damaged.sequence == backup.sequence && damaged.stored_sha256 == backup.stored_sha256
+        })
     }
 
     /// Whether the newest backup should equal the current database but has the wrong digest. Only a

@@ -66,7 +66,7 @@ fn age(backup: &BackupRecord, now: i64) -> Duration {
 
 /// Whether the log has grown enough to make a full backup due. Extra (unscheduled) backups are
 /// ignored, because retention may remove them within the `span`.
-fn is_long(catalogue: &Catalogue, log: LogProgress, span: Duration, now: i64) -> bool {
+fn is_log_long(catalogue: &Catalogue, log: LogProgress, span: Duration, now: i64) -> bool {
     let scheduled = catalogue.taken().rfind(|backup| !backup.is_extra);
     let Some(base) = scheduled.or(catalogue.taken().next()) else { return false };
     // An older release drops the count when it saves the index.
@@ -98,13 +98,13 @@ impl BackupRunner {
         if !self.plan.follows_log() || self.status.archive(|log| log.is_closed()) {
             return false;
         }
-        let (progress, has_failed_proof) = self.status.archive(|log| {
+        let (progress, has_failed_verification) = self.status.archive(|log| {
             let cost = log.log_cost().unwrap_or(0);
-            (LogProgress { entry: log.archived, cost }, log.has_newest_failed_proof())
+            (LogProgress { entry: log.archived, cost }, log.has_newest_failed_verification())
         });
         // Each backup is followed by a verification that may fail again, so retry only daily.
-        has_failed_proof && age(newest, now) >= DAY
-            || is_long(catalogue, progress, span, now)
+        has_failed_verification && age(newest, now) >= DAY
+            || is_log_long(catalogue, progress, span, now)
             || age(newest, now) >= DOUBLED_GAP
                 && newest.tag != self.host.content_tag()
                 && is_outdated(newest, self.database_bytes().unwrap_or(newest.bytes), now)
@@ -149,7 +149,7 @@ mod tests {
             let base = BackupRecord { is_taken: true, bytes, log_cost, ..BackupRecord::default() };
             let catalogue = Catalogue { records: vec![base], ..Catalogue::default() };
             let log = LogProgress { entry, cost: (1 << 30) + cost };
-            is_long(&catalogue, log, AGE_MAX, minutes * 60_000)
+            is_log_long(&catalogue, log, AGE_MAX, minutes * 60_000)
         };
         assert!(!is_due(200 << 20, 1, 199 << 20, 60));
         assert!(is_due(200 << 20, 1, (200 << 20) + SMALL_WRITE_COST, 60));

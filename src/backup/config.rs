@@ -101,7 +101,7 @@ impl BackupPlan {
     /// The target's location, in the form that the `restore` module reads from.
     pub(super) fn location(&self) -> TargetLocation {
         let mut location = TargetLocation::new(self.address.clone());
-        (location.label, location.lacks_log) = (self.label.clone(), self.log.is_none());
+        (location.label, location.has_no_log) = (self.label.clone(), self.log.is_none());
         location.given_identities = self.keys.identities.clone();
         location
     }
@@ -142,48 +142,51 @@ pub(super) fn read_file<T>(
 
 pub(super) fn read(
     path: &Path,
-    folder: &Path,
+    data_dir: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigFileError> {
-    read_file("auto-backup", path, |text, lookup| parse(text, lookup, folder))
+    read_file("auto-backup", path, |text, lookup| parse(text, lookup, data_dir))
 }
 
 /// Parses the text of `-auto-backup`. On success there is at least one target.
 pub(super) fn parse(
     text: &str,
     lookup: EnvLookup<'_>,
-    folder: &Path,
+    data_dir: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {
-    let all = TargetSpec::parse_each(text, lookup, |spec| plan(spec, folder))?;
+    let targets = TargetSpec::parse_each(text, lookup, |spec| plan(spec, data_dir))?;
     let (mut labels, mut locations) = (BTreeSet::new(), BTreeSet::new());
-    for (number, (plan, target)) in (1..).zip(&all) {
+    for (number, (plan, target)) in (1..).zip(&targets) {
         if !labels.insert(plan.label.clone()) || !locations.insert(target.key.clone()) {
             return Err(ConfigError::Rule(format!(
                 "target {number} has the label or the location of an earlier one: give it its own"
             )));
         }
     }
-    Ok(tell_apart(all))
+    Ok(distinguish_targets(targets))
 }
 
 /// Builds the targets that one node runs together.
 pub(super) fn open_all(
     plans: Vec<BackupPlan>,
-    folder: &Path,
+    data_dir: &Path,
 ) -> Result<Vec<(BackupPlan, BackupTarget)>, ConfigError> {
-    let open = |plan: BackupPlan| plan.open(&context(folder)).map(|target| (plan, target));
-    plans.into_iter().map(open).collect::<Result<_, _>>().map(tell_apart)
+    let open = |plan: BackupPlan| plan.open(&context(data_dir)).map(|target| (plan, target));
+    plans.into_iter().map(open).collect::<Result<_, _>>().map(distinguish_targets)
 }
 
-fn context(folder: &Path) -> Context {
-    Context { folder: folder.to_owned(), stop: Stop::default() }
+fn context(data_dir: &Path) -> Context {
+    Context { folder: data_dir.to_owned(), stop: Stop::default() }
 }
 
 /// Numbers the archives. If several targets are commands, gives each its own catalogue (list of
 /// backups).
-fn tell_apart(mut all: Vec<(BackupPlan, BackupTarget)>) -> Vec<(BackupPlan, BackupTarget)> {
-    let commands = all.iter().filter(|(_, it)| it.backend.kind() == BackendKind::Command).count();
+fn distinguish_targets(
+    mut targets: Vec<(BackupPlan, BackupTarget)>,
+) -> Vec<(BackupPlan, BackupTarget)> {
+    let commands =
+        targets.iter().filter(|(_, target)| target.backend.kind() == BackendKind::Command).count();
     let mut archives = 0;
-    for (plan, target) in &mut all {
+    for (plan, target) in &mut targets {
         if let Some(log) = &mut plan.log {
             log.number = archives;
             archives += 1;
@@ -192,15 +195,15 @@ fn tell_apart(mut all: Vec<(BackupPlan, BackupTarget)>) -> Vec<(BackupPlan, Back
             target.use_per_command_catalogue();
         }
     }
-    all
+    targets
 }
 
 /// Validates a target for the node with the data directory `data_dir`.
 pub(super) fn plan(
     spec: TargetSpec,
-    folder: &Path,
+    data_dir: &Path,
 ) -> Result<(BackupPlan, BackupTarget), ConfigError> {
-    let (stated, has_log, context) = (spec.safeguards()?, spec.has_log(), &context(folder));
+    let (stated, has_log, context) = (spec.safeguards()?, spec.has_log(), &context(data_dir));
     let TargetSpec { location: TargetLocation { address, label, .. }, mut fields, .. } = spec;
     for name in ["keep", "append_only"] {
         fields.take(name);
@@ -214,7 +217,7 @@ pub(super) fn plan(
     }
     let dir = address.sub.peek("dir").unwrap_or_default();
     let min_free =
-        os::FreeMargin::new(os::margin(folder, MIN_FREE_DEFAULT), dir.as_str().map(Path::new));
+        os::FreeMargin::new(os::margin(data_dir, MIN_FREE_DEFAULT), dir.as_str().map(Path::new));
     let (frequency, keep) = (BackupFrequency::take(&mut fields)?, stated.keep);
     forbid(
         frequency.is_none() && !(has_log && keep.is_some_and(|keep| keep.within.is_some())),
@@ -281,13 +284,13 @@ fn keys(fields: &mut Fields) -> Result<EncryptionKeys, ConfigError> {
             ConfigError::wrong("encrypt", "for the target", "like {\"recipients\": [\"age1...\"]}")
         })?,
     };
-    let given = fields.take("recipients").unwrap_or_default();
-    let given = if given.is_string() { Value::Array(vec![given]) } else { given };
+    let listed = fields.take("recipients").unwrap_or_default();
+    let listed = if listed.is_string() { Value::Array(vec![listed]) } else { listed };
     let identity_file = fields.text("identity_file")?;
     fields.finish()?;
-    let given: Vec<String> = serde_json::from_value(given)
+    let listed: Vec<String> = serde_json::from_value(listed)
         .map_err(|_| ConfigError::wrong("recipients", "in encrypt", "a list of public keys"))?;
-    let recipients = Recipients::read(&given).map_err(ConfigError::rule)?;
+    let recipients = Recipients::read(&listed).map_err(ConfigError::rule)?;
     let identities = Identities::read(identity_file.as_slice()).map_err(ConfigError::rule)?;
     forbid(
         !identities.is_empty() && !identities.belong_to(&recipients),
@@ -318,15 +321,15 @@ fn log(
     address: BackendConfig,
     context: &Context,
 ) -> Result<Option<archive::ArchiveSettings>, ConfigError> {
-    let (every, proves) = (fields.duration("log")?, fields.flag("prove")?);
+    let (every, verifies) = (fields.duration("log")?, fields.flag("prove")?);
     let Some(every) = every else {
-        forbid(proves.is_some(), "prove needs a log to prove: add \"log\": \"10s\"")?;
+        forbid(verifies.is_some(), "prove needs a log to prove: add \"log\": \"10s\"")?;
         return Ok(None);
     };
     let is_short = every < LOG_EVERY_MIN;
     forbid(is_short, "log is too short: give a duration with its unit, such as \"10s\"")?;
     forbid(
-        proves == Some(true) && plan.keys.lack_identity(),
+        verifies == Some(true) && plan.keys.is_missing_identity(),
         "prove needs identity_file in encrypt. Add it, or leave prove out and run quorlite verify \
          where the key is",
     )?;
@@ -335,7 +338,7 @@ fn log(
     address.open(BackendPurpose::Archive, &context.stop)?;
     Ok(Some(archive::ArchiveSettings {
         every,
-        proves: proves.unwrap_or(true),
+        verifies: verifies.unwrap_or(true),
         expires: plan.keep.is_some() || plan.is_append_only,
         min_free: plan.min_free.clone(),
         address,
@@ -345,9 +348,10 @@ fn log(
 }
 
 fn compression(fields: &mut Fields) -> Result<BackupCompression, ConfigError> {
-    let plain = fields.flag("no_compress")?;
-    let usual = if plain == Some(true) { BackupCompression::None } else { BackupCompression::Gzip };
-    let Some(name) = fields.text("compress")? else { return Ok(usual) };
+    let no_compress = fields.flag("no_compress")?;
+    let default =
+        if no_compress == Some(true) { BackupCompression::None } else { BackupCompression::Gzip };
+    let Some(name) = fields.text("compress")? else { return Ok(default) };
     let name = name.trim().to_ascii_lowercase();
     let compression = [BackupCompression::Gzip, BackupCompression::Zstd, BackupCompression::None]
         .into_iter()
@@ -355,7 +359,10 @@ fn compression(fields: &mut Fields) -> Result<BackupCompression, ConfigError> {
     let rule = format!("compress must be gzip, zstd or none, not \"{name}\"");
     let compression = compression.ok_or(ConfigError::Rule(rule))?;
     let rule = "no_compress and compress contradict each other";
-    forbid(plain.is_some_and(|plain| plain != (compression == BackupCompression::None)), rule)?;
+    forbid(
+        no_compress.is_some_and(|plain| plain != (compression == BackupCompression::None)),
+        rule,
+    )?;
     Ok(compression)
 }
 
@@ -364,14 +371,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_as_people_save_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("backup.json");
+    fn common_encodings_and_loose_spelling_are_accepted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup.json");
         let json = r#"{"Version": "1", "TYPE": " File ", "interval": "1h ", "timestamp": "True",
             "keep": "3", "sub": {"dir": "/backups", "name": "b"}}"#;
         let wide = std::iter::once(0xfeff).chain(json.encode_utf16()).flat_map(u16::to_le_bytes);
-        let marked = [b"\xef\xbb\xbf", json.replace('\n', "\r\n").as_bytes()].concat();
-        for saved in [json.as_bytes().to_vec(), marked, wide.collect()] {
+        let with_bom = [b"\xef\xbb\xbf", json.replace('\n', "\r\n").as_bytes()].concat();
+        for saved in [json.as_bytes().to_vec(), with_bom, wide.collect()] {
             std::fs::write(&path, saved).unwrap();
             let (plan, target) = read(&path, Path::new("/data")).unwrap().remove(0);
             assert_eq!((plan.keep.unwrap().count, plan.timestamp), (3, true));
@@ -396,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_rqlite_are_taken() {
+    fn rqlite_files_are_accepted() {
         let text = r#"{"version": 1, "type": "file", "interval": "5m", "no_compress": true,
             "timestamp": true, "vacuum": true, "sub": {"dir": "/x/$BUCKET", "name": "$NOT"}}"#;
         let (plan, target) = parse(text).unwrap();
@@ -418,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_is_taken() {
+    fn additional_fields_are_accepted() {
         let more = r#""schedule": "0 3 * * *", "compress": "zstd", "verify": false, "timestamp": true,
             "keep": {"count": 3, "weekly": 4}, "min_free": "1G", "max_rate": "2M","#;
         let (plan, _) = with(more).unwrap();
@@ -437,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_name_the_problem() {
         for (more, expected) in [
             (r#""version": 2,"#, "invalid version"),
             (r#""interval": "0s","#, "invalid interval"),

@@ -66,8 +66,9 @@ impl TargetStatus {
         if !self.plan.follows_log() {
             return None;
         }
-        let taken_at =
-            self.with(|it| Some(it.newest.as_ref().filter(|it| it.is_verified)?.taken_at))?;
+        let taken_at = self.with(|state| {
+            Some(state.newest.as_ref().filter(|backup| backup.is_verified)?.taken_at)
+        })?;
         self.archive(|log| {
             let age = |at| u64::try_from(os::unix_milliseconds().saturating_sub(at)).ok();
             let times = [log.check().map_or(0, |check| check.unix_ms), taken_at];
@@ -84,19 +85,20 @@ impl TargetStatus {
 
 impl BackupRunner {
     pub(super) fn is_check_due(&self) -> bool {
-        let is_pausing = self.status.with(|it| {
-            it.check_failure.as_ref().is_some_and(|(at, _)| os::since(*at) < CHECK_RETRY)
+        let is_pausing = self.status.with(|state| {
+            state.check_failure.as_ref().is_some_and(|(at, _)| os::since(*at) < CHECK_RETRY)
         });
         if self.plan.log.is_none() {
             return !is_pausing && self.status.gauges().failures == 0 && self.is_backup_check_due();
         }
-        let oldest = self.cached_catalogue.as_ref().and_then(|it| it.taken().next());
+        let oldest = self.cached_catalogue.as_ref().and_then(|catalogue| catalogue.taken().next());
         let lost = self.status.lost();
         self.status.archive(|log| {
-            let last = log.check().map(|it| it.unix_ms).or(oldest.map(|it| it.taken_at));
-            let is_new = lost.is_some_and(|it| !log.has_lost(&it)) && !log.has_backup_failed;
-            let has_sign = is_new || log.former_timeline.is_some();
-            let is_wanted = last.is_some_and(is_old) || has_sign && self.plan.span().is_some();
+            let last =
+                log.check().map(|check| check.unix_ms).or(oldest.map(|backup| backup.taken_at));
+            let is_new = lost.is_some_and(|name| !log.has_lost(&name)) && !log.has_backup_failed;
+            let suspects_loss = is_new || log.former_timeline.is_some();
+            let is_wanted = last.is_some_and(is_old) || suspects_loss && self.plan.span().is_some();
             is_wanted && !is_pausing && !log.is_closed() && log.error.is_none()
         })
     }
@@ -105,8 +107,8 @@ impl BackupRunner {
     /// is lost.
     pub(super) fn check_target(&mut self) {
         let checked = match LogCheck::new(&self.status.archive, &self.stop) {
-            Some(mut check) => self.find_losses(&mut check).map(|found| {
-                self.status.archive(|log| log.note_check(&check.index.timeline, found));
+            Some(mut check) => self.find_losses(&mut check).map(|result| {
+                self.status.archive(|log| log.record_check(&check.index.timeline, result));
             }),
             None if self.plan.log.is_none() => self.check_backups().map_err(Into::into),
             None => return,
@@ -114,29 +116,32 @@ impl BackupRunner {
         let failure = match checked {
             Ok(()) => None,
             Err(_) if self.stop.is_set() => None,
-            Err(why) => {
-                log::warn!("cannot check the files at {}: {why}", self.target.describe());
+            Err(error) => {
+                log::warn!("cannot check the files at {}: {error}", self.target.describe());
                 self.status.archive(|log| log.needs_index_check = true);
-                Some((os::now(), format!("the daily check has failed: {why}")))
+                Some((os::now(), format!("the daily check has failed: {error}")))
             }
         };
-        self.status.with(|it| it.check_failure = failure);
+        self.status.with(|state| state.check_failure = failure);
     }
 
     fn find_losses(&mut self, check: &mut LogCheck) -> Result<ArchiveCheck, DailyCheckError> {
         let (unix_ms, catalogue) = (os::unix_milliseconds(), self.load()?);
         let expired = check.read_expired()?;
-        let own = catalogue.taken().filter_map(|it| Some((it, it.base()?)));
-        let own = own.filter(|(_, (timeline, _))| *timeline == check.index.timeline);
-        let own: Vec<_> = own.map(|(backup, (_, base))| (backup, base)).collect();
-        let oldest = own.iter().position(|(_, base)| base.entry() >= expired).unwrap_or(own.len());
+        let backups = catalogue.taken().filter_map(|backup| Some((backup, backup.base()?)));
+        let backups = backups.filter(|(_, (timeline, _))| *timeline == check.index.timeline);
+        let backups: Vec<_> = backups.map(|(backup, (_, base))| (backup, base)).collect();
+        let oldest =
+            backups.iter().position(|(_, base)| base.entry() >= expired).unwrap_or(backups.len());
         let can_list = check.can_list()?;
-        let (first, is_all) = self.first_promised(&own, can_list);
+        let (first, checks_all) = self.first_guaranteed(&backups, can_list);
         let start = first.max(oldest);
         let (mut losses, mut intact) = (Vec::new(), Vec::new());
-        for (at, (backup, base)) in own.iter().enumerate().skip(if is_all { 0 } else { first }) {
-            let is_read = at == start || at + BACKUPS_READ_MAX >= own.len();
-            if self.compare(backup)? && (!is_read || self.has_same_digest(backup)?) {
+        for (at, (backup, base)) in
+            backups.iter().enumerate().skip(if checks_all { 0 } else { first })
+        {
+            let is_read = at == start || at + BACKUPS_READ_MAX >= backups.len();
+            if self.matches_record(backup)? && (!is_read || self.has_same_digest(backup)?) {
                 self.status.record_lookup(backup, true);
                 intact.push(&backup.name);
                 continue;
@@ -144,7 +149,7 @@ impl BackupRunner {
             self.status.record_lookup(backup, false);
             losses.push(loss_of(base));
         }
-        let base = own.get(start).map(|(_, base)| base);
+        let base = backups.get(start).map(|(_, base)| base);
         losses.extend(base.map(|base| check.losses_after(base)).transpose()?.unwrap_or_default());
         let expired = check.read_expired()?;
         losses.retain(|loss| loss.is_backup || loss.last > expired);
@@ -156,13 +161,13 @@ impl BackupRunner {
             losses.extend(check.lost_timeline(&former)?);
         }
         for loss in &mut losses {
-            let same = known.iter().find(|it| {
-                it.is_backup == loss.is_backup
-                    && (it.file == loss.file || !it.is_backup)
-                    && it.first <= loss.first
-                    && loss.last <= it.last
+            let same = known.iter().find(|old| {
+                old.is_backup == loss.is_backup
+                    && (old.file == loss.file || !old.is_backup)
+                    && old.first <= loss.first
+                    && loss.last <= old.last
             });
-            loss.found_entry = same.map_or(check.archived, |it| it.found_entry);
+            loss.found_entry = same.map_or(check.archived, |old| old.found_entry);
             loss.is_recent = same.is_none();
         }
         // An earlier loss that this check did not examine stays recorded until it expires.
@@ -172,17 +177,19 @@ impl BackupRunner {
             } else {
                 old.last > expired && base.is_none_or(|base| old.first <= base.entry())
             };
-            if is_unseen && losses.iter().all(|it| (&it.file, it.first) != (&old.file, old.first)) {
+            if is_unseen
+                && losses.iter().all(|other| (&other.file, other.first) != (&old.file, old.first))
+            {
                 losses.push(ArchiveLoss { is_recent: false, ..old });
             }
         }
         let mut earlier = Vec::new();
         if can_list
             && self.plan.span().is_some()
-            && !own.iter().any(|(backup, _)| self.is_before_span(age_of(backup)))
+            && !backups.iter().any(|(backup, _)| self.is_before_span(age_of(backup)))
         {
             earlier = self.check_earlier(check, &catalogue)?;
-            earlier.retain(|it| losses.iter().all(|own| own.file != it.loss.file));
+            earlier.retain(|earlier| losses.iter().all(|loss| loss.file != earlier.loss.file));
         } else {
             check.forget_earlier();
         }
@@ -200,48 +207,62 @@ impl BackupRunner {
         check: &LogCheck,
         catalogue: &Catalogue,
     ) -> Result<Vec<EarlierLoss>, DailyCheckError> {
-        let (store, mut all) = (&check.store, Vec::new());
+        let (store, mut earlier_losses) = (&check.store, Vec::new());
         let mut known: Vec<_> = self.status.archive(|log| {
-            log.earlier_losses().iter().map(|it| &it.loss).chain(log.losses()).cloned().collect()
+            log.earlier_losses()
+                .iter()
+                .map(|earlier| &earlier.loss)
+                .chain(log.losses())
+                .cloned()
+                .collect()
         });
         let names = store.timelines()?;
-        let earlier: Vec<_> = names.iter().take_while(|it| **it != check.index.timeline).collect();
+        let earlier: Vec<_> =
+            names.iter().take_while(|name| **name != check.index.timeline).collect();
         // Check the later timelines first, because their leaders may already have reported a loss.
         for timeline in earlier.into_iter().rev() {
             let (index, losses) = if let Some(index) = store.index_of_ended(timeline)? {
                 let mut losses = self.check_timeline(check, catalogue, &index)?;
                 // The timeline's cluster may still be running and removing expired files.
-                let now = store.stored_index(timeline)?.unwrap_or_default();
-                let is_base = |name: &str| now.bases.iter().any(|base| base.name == name);
-                losses.retain(
-                    |it| if it.is_backup { is_base(&it.file) } else { it.last > now.expired },
-                );
+                let current = store.stored_index(timeline)?.unwrap_or_default();
+                let is_base = |name: &str| current.bases.iter().any(|base| base.name == name);
+                losses.retain(|loss| {
+                    if loss.is_backup { is_base(&loss.file) } else { loss.last > current.expired }
+                });
                 (index, losses)
             } else {
                 // At an append-only target, a removed timeline stays in the list.
                 let mut is_missed = !store.has_versions();
                 for backup in catalogue.taken_by_others() {
-                    is_missed |= backup.log.as_ref().is_some_and(|it| it.timeline == *timeline)
+                    is_missed |= backup.log.as_ref().is_some_and(|log| log.timeline == *timeline)
                         && !self.is_before_span(age_of(backup))
                         && store.has(&backup.name)?;
                 }
                 let loss = if is_missed { check.lost_timeline(timeline)? } else { None };
                 (ArchiveIndex::default(), Vec::from_iter(loss))
             };
-            known.extend(index.check.iter().flat_map(|it| &it.earlier).map(|it| it.loss.clone()));
-            let found = ArchiveCheck { losses, ..ArchiveCheck::default() };
-            for loss in found.losses.iter().filter(|loss| !found.is_covered(loss, &index)) {
-                let own = index.check.iter().flat_map(|it| &it.losses);
-                let mut told = known.iter().chain(own);
-                let is_recent =
-                    !told.any(|it| it.file == loss.file && it.more_files >= loss.more_files);
-                let text =
-                    format!("in the earlier timeline {timeline}, {}", found.describe(loss, &index));
+            known.extend(
+                index
+                    .check
+                    .iter()
+                    .flat_map(|check| &check.earlier)
+                    .map(|earlier| earlier.loss.clone()),
+            );
+            let result = ArchiveCheck { losses, ..ArchiveCheck::default() };
+            for loss in result.losses.iter().filter(|loss| !result.is_covered(loss, &index)) {
+                let recorded = index.check.iter().flat_map(|check| &check.losses);
+                let mut reported = known.iter().chain(recorded);
+                let is_recent = !reported
+                    .any(|other| other.file == loss.file && other.more_files >= loss.more_files);
+                let text = format!(
+                    "in the earlier timeline {timeline}, {}",
+                    result.describe(loss, &index)
+                );
                 let loss = ArchiveLoss { is_recent, ..loss.clone() };
-                all.push(EarlierLoss { timeline: timeline.clone(), loss, text });
+                earlier_losses.push(EarlierLoss { timeline: timeline.clone(), loss, text });
             }
         }
-        Ok(all)
+        Ok(earlier_losses)
     }
 
     /// Returns the losses of an earlier timeline within the time span of `keep`.
@@ -252,18 +273,22 @@ impl BackupRunner {
         index: &ArchiveIndex,
     ) -> Result<Vec<ArchiveLoss>, DailyCheckError> {
         let record = |base: &BaseBackup| {
-            catalogue.taken().chain(catalogue.taken_by_others()).find(|it| it.name == base.name)
+            catalogue
+                .taken()
+                .chain(catalogue.taken_by_others())
+                .find(|backup| backup.name == base.name)
         };
         let since = |time| os::unix_milliseconds().saturating_sub(time);
         let is_old =
-            |it: &BaseBackup| self.is_before_span(record(it).map_or(since(it.time), age_of));
+            |base: &BaseBackup| self.is_before_span(record(base).map_or(since(base.time), age_of));
         let bases = &index.bases[index.bases.iter().rposition(is_old).unwrap_or(0)..];
         let last = index.file_count().checked_sub(1).map(|at| check.store.summary(index, at));
-        let last =
-            last.transpose()?.map_or(Some((0, None)), |it| it.ok().map(|it| (it.last, it.time)));
+        let last = last
+            .transpose()?
+            .map_or(Some((0, None)), |read| read.ok().map(|file| (file.last, file.time)));
         // At an append-only target something else removes old files, so a missing last file may
         // simply have expired.
-        let has_ended = last.and_then(|it| it.1).is_none_or(|at| self.is_before_span(since(at)));
+        let has_ended = last.and_then(|end| end.1).is_none_or(|at| self.is_before_span(since(at)));
         let mut losses = Vec::new();
         if self.plan.is_append_only && has_ended && bases.iter().all(is_old) {
             return Ok(losses);
@@ -271,7 +296,9 @@ impl BackupRunner {
         for (at, base) in bases.iter().enumerate() {
             let is_read = at == 0 || at + BACKUPS_READ_MAX >= bases.len();
             let is_intact = match record(base) {
-                Some(it) => self.compare(it)? && (!is_read || self.has_same_digest(it)?),
+                Some(backup) => {
+                    self.matches_record(backup)? && (!is_read || self.has_same_digest(backup)?)
+                }
                 None => check.store.has(&base.name)?,
             };
             losses.extend((!is_intact).then(|| loss_of(base)));
@@ -280,7 +307,7 @@ impl BackupRunner {
             losses.extend(check.earlier_losses(
                 index,
                 base,
-                last.map_or(UNKNOWN_END, |it| it.0),
+                last.map_or(UNKNOWN_END, |end| end.0),
             )?);
         }
         Ok(losses)
@@ -289,22 +316,32 @@ impl BackupRunner {
     /// Returns the position of the backup from which the log is checked, and whether older backups
     /// are checked too. If something other than this node removes old files, their absence is not a
     /// loss.
-    fn first_promised(&self, all: &[(&BackupRecord, BaseBackup)], can_list: bool) -> (usize, bool) {
-        let newest = all.len().saturating_sub(1);
+    fn first_guaranteed(
+        &self,
+        backups: &[(&BackupRecord, BaseBackup)],
+        can_list: bool,
+    ) -> (usize, bool) {
+        let newest = backups.len().saturating_sub(1);
         if !can_list {
             return (newest, false);
         }
         if self.plan.keep.is_some() && !self.plan.is_append_only {
             return (0, true);
         }
-        (all.iter().rposition(|(it, _)| self.is_before_span(age_of(it))).unwrap_or(0), false)
+        (
+            backups
+                .iter()
+                .rposition(|(backup, _)| self.is_before_span(age_of(backup)))
+                .unwrap_or(0),
+            false,
+        )
     }
 
     /// Whether the stored file has the recorded SHA-256. Also true if only a download could
     /// determine that.
     pub(super) fn has_same_digest(&self, backup: &BackupRecord) -> Result<bool, BackupError> {
-        let found = self.target.backend.digest(&backup.name)?;
-        Ok(found.is_none() || backup.stored_sha256.is_none() || found == backup.stored_sha256)
+        let digest = self.target.backend.digest(&backup.name)?;
+        Ok(digest.is_none() || backup.stored_sha256.is_none() || digest == backup.stored_sha256)
     }
 }
 

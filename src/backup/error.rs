@@ -30,7 +30,7 @@ pub(super) enum BackupError {
          Make room there, or {}{}",
         folder.display(),
         crate::os::MOVE_DATA,
-        crate::os::past_advice(folder)
+        crate::os::undo_log_advice(folder)
     )]
     NoLocalSpace { folder: PathBuf, needed: u64, free: u64 },
     #[error(

@@ -31,8 +31,8 @@ pub(super) struct FileGuard {
 impl FileGuard {
     /// Loads the recorded safeguards. If there is no readable record, the configuration applies as
     /// written.
-    pub(super) fn open(data: &Path) -> Self {
-        let path = data.join(FILE_NAME);
+    pub(super) fn open(data_dir: &Path) -> Self {
+        let path = data_dir.join(FILE_NAME);
         let bytes = durable::read(&path).ok().flatten().unwrap_or_default();
         Self { path, known: serde_json::from_slice(&bytes).unwrap_or_default() }
     }
@@ -41,7 +41,7 @@ impl FileGuard {
     /// logs warnings.
     pub(super) fn admit(&self, plans: &mut [BackupPlan]) {
         for plan in plans {
-            let place = TargetDestination::of(&plan.address).describe();
+            let place = TargetDestination::from_address(&plan.address).describe();
             let old = self.known.get(&key_of(plan));
             if let Some(old) = old {
                 plan.keep_safeguards(old, &place);
@@ -58,22 +58,22 @@ impl FileGuard {
         let before = json!(self.known);
         for plan in running {
             let key = key_of(plan);
-            let now = plan.in_effect(self.known.get(&key));
-            self.known.insert(key, now);
+            let effective = plan.in_effect(self.known.get(&key));
+            self.known.insert(key, effective);
         }
         let after = json!(self.known);
         if after != before
-            && let Err(why) = durable::replace(&self.path, after.to_string().as_bytes())
+            && let Err(error) = durable::replace(&self.path, after.to_string().as_bytes())
         {
             log::warn!(
-                "the next start cannot compare -auto-backup with its present settings: {why}"
+                "the next start cannot compare -auto-backup with its present settings: {error}"
             );
         }
     }
 }
 
 fn key_of(plan: &BackupPlan) -> String {
-    match TargetDestination::on_this_box(&plan.address) {
+    match TargetDestination::resolved(&plan.address) {
         // Several commands can have the same id.
         command @ TargetDestination::Command { .. } => command.id() + &plan.label,
         other => other.id(),
@@ -82,12 +82,12 @@ fn key_of(plan: &BackupPlan) -> String {
 
 impl BackupPlan {
     fn in_effect(&self, old: Option<&Safeguards>) -> Safeguards {
-        let mut now = self.stated;
-        now.keep = self.keep;
+        let mut effective = self.stated;
+        effective.keep = self.keep;
         if self.held.is_some() {
-            now.append_only = now.append_only.or(old.and_then(|old| old.append_only));
+            effective.append_only = effective.append_only.or(old.and_then(|old| old.append_only));
         }
-        now
+        effective
     }
 
     fn keep_safeguards(&mut self, old: &Safeguards, place: &str) {

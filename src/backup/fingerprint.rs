@@ -18,26 +18,26 @@ pub(super) struct ConfigFingerprint {
 
 impl ConfigFingerprint {
     pub(super) fn read(path: &Path) -> Self {
-        let file = FileDigest::of(path);
+        let file = FileDigest::read(path);
         let keys = if file.is_some() { key_files(path) } else { Vec::new() };
-        let keys = keys.iter().map(|name| FileDigest::of(name)).collect();
+        let keys = keys.iter().map(|name| FileDigest::read(name)).collect();
         Self { path: path.to_owned(), file, keys }
     }
 
     /// Hashes the same files again. A pipe can be read only once, so it counts as unchanged.
-    pub(super) fn now(&self) -> Self {
+    pub(super) fn reread(&self) -> Self {
         if self.file.is_some() { Self::read(&self.path) } else { self.clone() }
     }
 }
 
 /// Returns the values under `encrypt` that may be paths of key files.
 fn key_files(path: &Path) -> Vec<PathBuf> {
-    let all = config::read_file("auto-backup", path, |text, lookup| {
+    let sections = config::read_file("auto-backup", path, |text, lookup| {
         TargetSpec::parse_each(text, lookup, |spec| {
             Ok(spec.fields.peek("encrypt").unwrap_or_default())
         })
     });
-    let values = all.iter().flatten().flat_map(|encrypt: &Value| {
+    let values = sections.iter().flatten().flat_map(|encrypt: &Value| {
         let listed = encrypt["recipients"].as_array().into_iter().flatten();
         listed.chain([&encrypt["recipients"], &encrypt["identity_file"]])
     });

@@ -65,8 +65,8 @@ impl MonitorHeartbeat {
                     called = self.call();
                 }
                 let host = self.url.host().unwrap_or_default();
-                let failure = called.err().map(|why| {
-                    format!("the backup is good, but its heartbeat did not reach {host}: {why}")
+                let failure = called.err().map(|error| {
+                    format!("the backup is good, but its heartbeat did not reach {host}: {error}")
                 });
                 failure.iter().for_each(|failure| log::warn!("{failure}"));
                 report(failure);
@@ -75,22 +75,23 @@ impl MonitorHeartbeat {
     }
 
     fn call(&self) -> Result<(), HeartbeatError> {
-        let answer = outbound::log_in(self.agent.get(&self.url), &self.url).call()?;
-        if !answer.status().is_success() {
-            return Err(HeartbeatError::Status(answer.status().as_u16()));
+        let response = outbound::log_in(self.agent.get(&self.url), &self.url).call()?;
+        if !response.status().is_success() {
+            return Err(HeartbeatError::Status(response.status().as_u16()));
         }
         let mut start = Vec::new();
         // The successful status counts even if the body cannot be read.
-        answer.into_body().into_reader().take(ANSWER_BYTES_MAX).read_to_end(&mut start).ok();
-        refusal(&start).map_or(Ok(()), |why| Err(HeartbeatError::Ignored(why)))
+        response.into_body().into_reader().take(ANSWER_BYTES_MAX).read_to_end(&mut start).ok();
+        refusal(&start).map_or(Ok(()), |reason| Err(HeartbeatError::Ignored(reason)))
     }
 }
 
 /// Returns the reason if the response body is a refusal. Healthchecks.io and older versions of
 /// Uptime Kuma refuse a call with status 200.
-fn refusal(answer: &[u8]) -> Option<&'static str> {
-    let is_refused = serde_json::from_slice::<Value>(answer).is_ok_and(|it| it["ok"] == false);
-    match answer.trim_ascii() {
+fn refusal(response: &[u8]) -> Option<&'static str> {
+    let is_refused =
+        serde_json::from_slice::<Value>(response).is_ok_and(|json| json["ok"] == false);
+    match response.trim_ascii() {
         b"OK (not found)" => Some("no check with this URL"),
         b"OK (rate limited)" => Some("ignored the call, because it gets too many"),
         _ => is_refused.then_some("no active monitor with this URL"),
@@ -104,11 +105,11 @@ mod tests {
     #[test]
     fn only_the_known_refusals_count() {
         let refused = r#"{"ok":false,"msg":"Monitor not found or not active."}"#;
-        for answer in ["OK (not found)\n", "OK (rate limited)", refused] {
-            assert!(refusal(answer.as_bytes()).is_some(), "{answer}");
+        for response in ["OK (not found)\n", "OK (rate limited)", refused] {
+            assert!(refusal(response.as_bytes()).is_some(), "{response}");
         }
-        for answer in ["", "OK", "Created", "Got it, thanks!", r#"{"ok":true}"#, "[]", "{}"] {
-            assert_eq!(refusal(answer.as_bytes()), None, "{answer}");
+        for response in ["", "OK", "Created", "Got it, thanks!", r#"{"ok":true}"#, "[]", "{}"] {
+            assert_eq!(refusal(response.as_bytes()), None, "{response}");
         }
     }
 }

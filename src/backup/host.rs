@@ -53,7 +53,7 @@ pub(super) trait BackupHost: Send {
 
     /// Identifies the current state of the data.
     fn position(&self) -> DataVersion {
-        DataVersion::of(&self.content_tag(), &self.lineage()).unwrap_or_default()
+        DataVersion::from_tag(&self.content_tag(), &self.lineage()).unwrap_or_default()
     }
 
     /// Whether the database has no tables or other schema objects.

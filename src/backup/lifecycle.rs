@@ -22,7 +22,7 @@ const READ_EVERY: Duration = Duration::from_hours(12);
 /// retention span.
 const SPARE_DAYS: u64 = 2;
 
-const THEN: &str = "Then run: quorlite backups now";
+const NEXT_STEP: &str = "Then run: quorlite backups now";
 
 impl BackupPlan {
     /// The number of days for which a lifecycle rule should keep files, or `None` without `keep`.
@@ -55,7 +55,7 @@ impl BackupPlan {
             "a lifecycle rule removes the files at {place} after {days}d, but restores need them \
              for up to {needed}d"
         );
-        let fix = format!("Let the bucket's rule keep each file for {advised} days. {THEN}");
+        let fix = format!("Let the bucket's rule keep each file for {advised} days. {NEXT_STEP}");
         (days < needed).then_some((text, fix))
     }
 
@@ -65,7 +65,7 @@ impl BackupPlan {
         let text = format!(
             "the bucket of {place} keeps removed files as old versions, so it grows without limit"
         );
-        let fix = format!("Add a lifecycle rule that removes noncurrent versions. {THEN}");
+        let fix = format!("Add a lifecycle rule that removes noncurrent versions. {NEXT_STEP}");
         (rules.keeps_versions && self.keep.is_some() && !self.is_append_only).then_some((text, fix))
     }
 }
@@ -84,7 +84,7 @@ impl BackupRunner {
         self.rules_read_at = Some(os::now());
         match self.target.backend.lifecycle(&newest.name, newest.stored_bytes) {
             Ok(rules) => self.record_rules(rules),
-            Err(why) => log::debug!("{why}"),
+            Err(error) => log::debug!("{error}"),
         }
     }
 
@@ -97,14 +97,14 @@ impl BackupRunner {
 
     fn record_rules(&self, rules: BucketLifecycle) {
         let place = self.target.describe();
-        for (kind, found) in [
+        for (kind, problem) in [
             (FindingKind::LifecycleRule, self.plan.early_expiry(rules, &place)),
             (FindingKind::KeptVersions, self.plan.kept_versions(rules, &place)),
         ] {
-            if let (Some((text, fix)), None) = (&found, self.status.finding(kind)) {
+            if let (Some((text, fix)), None) = (&problem, self.status.finding(kind)) {
                 log::warn!("{text}. {fix}");
             }
-            self.status.set_finding(kind, found);
+            self.status.set_finding(kind, problem);
         }
     }
 }
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_rule_must_outlast_every_rule_of_keep() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (mut fields, days) in [
             (json!({"log": "10s", "keep": "30d"}), 60),
             (json!({"interval": "24h", "keep": "30d"}), 31),
@@ -125,8 +125,8 @@ mod tests {
         ] {
             (fields["type"], fields["timestamp"]) = (json!("file"), json!(true));
             fields["sub"] = json!({"dir": "/backups", "name": "db.gz"});
-            let all = crate::backup::config::parse(&fields.to_string(), &|_| None, folder.path());
-            assert_eq!(all.unwrap()[0].0.needed_days(), Some(days), "{fields}");
+            let targets = crate::backup::config::parse(&fields.to_string(), &|_| None, dir.path());
+            assert_eq!(targets.unwrap()[0].0.needed_days(), Some(days), "{fields}");
         }
     }
 }

@@ -28,8 +28,8 @@ pub struct Keeper(PathBuf);
 
 impl Keeper {
     /// Refers to the catalogue in the given data directory, without reading it.
-    pub fn new(folder: &Path) -> Self {
-        Self(folder.join(FILE_NAME))
+    pub fn new(data_dir: &Path) -> Self {
+        Self(data_dir.join(FILE_NAME))
     }
 
     /// The local catalogue for one of several commands, identified by the command's SHA-256.
@@ -75,7 +75,7 @@ fn parsed(bytes: Option<&[u8]>) -> Option<Catalogue> {
 
 /// Access to the catalogue on this node and on its peers.
 pub(super) struct ReplicatedCatalogue {
-    own: Keeper,
+    local: Keeper,
     /// Identifies the command that stores the backups.
     command_hash: String,
     pub(super) peers: Option<Arc<dyn Peers>>,
@@ -84,26 +84,26 @@ pub(super) struct ReplicatedCatalogue {
 }
 
 impl ReplicatedCatalogue {
-    pub(super) fn new(own: Keeper, name: &str, command: &Value) -> Self {
+    pub(super) fn new(local: Keeper, name: &str, command: &Value) -> Self {
         let command_hash = hex::encode(&Sha256::digest(format!("{name}\n{command}")));
-        Self { own, command_hash, peers: None, is_per_command: false }
+        Self { local, command_hash, peers: None, is_per_command: false }
     }
 
     /// Returns the newest catalogue of all reachable nodes. If it belongs to another target, only
     /// its sequence number is kept, because the current target has no backups yet.
     pub(super) fn newest(&self) -> io::Result<Option<Vec<u8>>> {
-        let is_own = |bytes: &Vec<u8>| {
+        let is_for_command = |bytes: &Vec<u8>| {
             parsed(Some(bytes))
                 .is_some_and(|known| known.place.as_ref() == Some(&self.command_hash))
         };
         // The catalogue may be under the other file name, if the number of commands has changed.
-        let before = self.local_catalogue(!self.is_per_command).read()?.filter(is_own);
-        let own = self.local_catalogue(self.is_per_command).read()?;
+        let before = self.local_catalogue(!self.is_per_command).read()?.filter(is_for_command);
+        let local = self.local_catalogue(self.is_per_command).read()?;
         let answers = self.ask_all(json!({}));
         let others = answers.iter().map(|answer| answer["catalogue"].to_string().into_bytes());
         let sequence = |bytes: &Vec<u8>| parsed(Some(bytes)).map(|known| known.sequence);
         // `max_by_key` picks the last of equal items, so the local catalogue wins ties.
-        let newest = others.chain(before).chain(own).max_by_key(sequence);
+        let newest = others.chain(before).chain(local).max_by_key(sequence);
         let newest = newest.filter(|bytes| bytes != b"null");
         let Some(known) = parsed(newest.as_deref()) else { return Ok(newest) };
         if known.place.as_ref().is_none_or(|command_hash| *command_hash == self.command_hash) {
@@ -126,7 +126,7 @@ impl ReplicatedCatalogue {
     }
 
     fn local_catalogue(&self, is_per_command: bool) -> Keeper {
-        if is_per_command { self.own.for_command(&self.command_hash) } else { self.own.clone() }
+        if is_per_command { self.local.for_command(&self.command_hash) } else { self.local.clone() }
     }
 
     /// Sends a request to all other nodes concurrently. Nodes that do not respond are left out.
@@ -143,8 +143,8 @@ impl ReplicatedCatalogue {
         let Some(peers) = &self.peers else { return Vec::new() };
         std::thread::scope(|scope| {
             let ask = |address: String| scope.spawn(move || peers.ask(&address, question));
-            let asked: Vec<_> = peers.others().into_iter().map(ask).collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()?.ok()).collect()
+            let threads: Vec<_> = peers.others().into_iter().map(ask).collect();
+            threads.into_iter().filter_map(|thread| thread.join().ok()?.ok()).collect()
         })
     }
 }

@@ -130,7 +130,7 @@ pub use target_status::Gauges;
 pub use thread::Thread;
 
 pub use crate::archive::Peers;
-pub(crate) use crate::backends::FolderDisk;
+pub(crate) use crate::backends::BackupDisk;
 #[doc(hidden)]
 pub use crate::backends::{Copy, Seen};
 #[doc(hidden)]
@@ -162,11 +162,11 @@ pub struct Configured {
 
 impl Configured {
     /// Reads the `-auto-backup` configuration at `path`. The second argument is the data directory.
-    pub fn read(path: &Path, folder: &Path) -> Result<Self, String> {
-        config::read(path, folder).map(Self::of).map_err(|error| error.to_string())
+    pub fn read(path: &Path, data_dir: &Path) -> Result<Self, String> {
+        config::read(path, data_dir).map(Self::new).map_err(|error| error.to_string())
     }
 
-    fn of(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
+    fn new(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
         let boards =
             targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
         Self {
@@ -181,7 +181,7 @@ impl Configured {
         self.board.clone()
     }
 
-    fn archives(&self) -> usize {
+    fn archive_count(&self) -> usize {
         self.board.archives().len()
     }
 
@@ -200,14 +200,15 @@ impl Configured {
     /// probe.
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
-        let (progress, mut threads) = (ArchiveProgress::new(self.archives()), Thread(Vec::new()));
+        let (progress, mut threads) =
+            (ArchiveProgress::new(self.archive_count()), Thread(Vec::new()));
         for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
         {
             target.attach(Arc::clone(&peers));
-            let (folder, peers) = (&target.context.folder, Arc::clone(&peers));
+            let (data_dir, peers) = (&target.context.folder, Arc::clone(&peers));
             let (probing, probed) = Gate::closed();
             let archiving =
-                archive::start(&board.archive, folder, &node, peers, &progress, probed.clone())?;
+                archive::start(&board.archive, data_dir, &node, peers, &progress, probed.clone())?;
             let runner = BackupRunner::new(plan, target, Box::new(node.clone()), board.clone());
             let settings = SettingsThread::start(board, &node, Arc::clone(&self.users), probed)?;
             threads.0.push(TargetThreads::start(runner, archiving, settings, probing)?);
@@ -220,8 +221,8 @@ impl Configured {
 /// backup.
 pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
     let mut answer = json!(report(board, question));
-    if let (Value::Object(all), Value::Object(more)) = (&mut answer, keeper.answer(question)) {
-        all.extend(more);
+    if let (Value::Object(fields), Value::Object(extra)) = (&mut answer, keeper.answer(question)) {
+        fields.extend(extra);
     }
     answer
 }
@@ -238,7 +239,8 @@ pub(crate) fn report(board: Option<&Board>, question: &Value) -> BackupsReport {
         (report.recipients, report.targets) = (Some(board.recipients()), Some(board.summaries()));
     }
     let unusable = board.and_then(|board| board.not_run(label));
-    let unusable = unusable.filter(|it| it.kind.fails(Probe::BackupAge)).map(|it| it.text);
+    let unusable =
+        unusable.filter(|finding| finding.kind.fails(Probe::BackupAge)).map(|finding| finding.text);
     let board = board.filter(|board| board.has_targets());
     report.is_configured = board.is_some();
     let board = match label {

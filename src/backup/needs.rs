@@ -24,20 +24,20 @@ pub(crate) struct BackupNeeds {
 impl BackupNeeds {
     pub(super) const UNLIMITED: Self = Self { archive_bytes: u64::MAX, part_bytes: u64::MAX };
 
-    pub(super) fn of<'p>(plans: impl IntoIterator<Item = &'p BackupPlan>) -> Self {
+    pub(super) fn for_plans<'p>(plans: impl IntoIterator<Item = &'p BackupPlan>) -> Self {
         plans.into_iter().fold(Self::default(), |sum, plan| Self {
             archive_bytes: sum.archive_bytes + u64::from(plan.log.is_some()) * ARCHIVE_BYTES,
             part_bytes: sum.part_bytes + u64::from(plan.address.is_bucket()) * PART_BYTES,
         })
     }
 
-    pub(super) fn fits(self, room: Self) -> bool {
-        self.archive_bytes <= room.archive_bytes && self.part_bytes <= room.part_bytes
+    pub(super) fn fits(self, capacity: Self) -> bool {
+        self.archive_bytes <= capacity.archive_bytes && self.part_bytes <= capacity.part_bytes
     }
 
     /// The most that backups may use on a node whose budget has set `self` aside. With a small
     /// budget, additional archives may use half of the memory that ordinary requests share.
-    pub(super) fn room(self) -> Self {
+    pub(super) fn capacity(self) -> Self {
         let shares = memory::shares();
         if !shares.is_small() {
             return Self::UNLIMITED;

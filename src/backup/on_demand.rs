@@ -39,25 +39,28 @@ pub(super) enum OnDemandError {
 
 impl super::Board {
     /// Takes a backup at each target, and brings its archive (the stored Raft log) up to date.
-    pub(super) fn take_at(all: &[TargetStatus], waits: &dyn Fn() -> bool) -> Vec<TargetOutcome> {
+    pub(super) fn take_at(
+        statuses: &[TargetStatus],
+        keep_waiting: &dyn Fn() -> bool,
+    ) -> Vec<TargetOutcome> {
         let request = |target: &TargetStatus| {
             // The archive must first see any load (replacement of the database), because a load
             // requires a new backup.
-            send_log(target, waits).ok();
+            send_log(target, keep_waiting).ok();
             request_backup(target)
         };
-        let reports: Vec<_> = all.iter().map(request).collect();
-        let targets = all.iter().zip(reports).map(|(target, report)| {
-            let copied = wait(&report, target, waits);
-            let newest = target.newest().map(|copy| copy.name);
-            let (result, copy) = match copied {
+        let reports: Vec<_> = statuses.iter().map(request).collect();
+        let targets = statuses.iter().zip(reports).map(|(target, report)| {
+            let outcome = wait(&report, target, keep_waiting);
+            let newest = target.newest().map(|backup| backup.name);
+            let (result, backup) = match outcome {
                 Ok(BackupOutcome::Taken) => ("taken", newest),
                 Ok(BackupOutcome::Unchanged) => ("unchanged", newest),
                 Ok(BackupOutcome::Empty) | Err(_) => ("failed", None),
             };
-            let error = copied.and_then(|outcome| check(outcome, target, waits)).err();
-            let error = error.map(|why| why.to_string());
-            target.report(result, copy, error)
+            let error = outcome.and_then(|outcome| check(outcome, target, keep_waiting)).err();
+            let error = error.map(|error| error.to_string());
+            target.report(result, backup, error)
         });
         targets.collect()
     }
@@ -101,16 +104,16 @@ pub(super) fn request_backup(target: &TargetStatus) -> Receiver<OnDemandResult> 
 pub(super) fn wait(
     report: &Receiver<OnDemandResult>,
     target: &TargetStatus,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> OnDemandResult {
     loop {
         match report.recv_timeout(POLL_EVERY) {
             Ok(report) => return report,
-            Err(RecvTimeoutError::Timeout) if waits() => {}
+            Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
             Err(_) => return Err(OnDemandError::Ended),
         }
-        if let Some(why) = target.long_outage() {
-            return Err(OnDemandError::Failed(why));
+        if let Some(message) = target.long_outage() {
+            return Err(OnDemandError::Failed(message));
         }
     }
 }
@@ -119,28 +122,28 @@ pub(super) fn wait(
 fn check(
     outcome: BackupOutcome,
     target: &TargetStatus,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> OnDemandResult {
     if outcome == BackupOutcome::Empty {
         return Err(OnDemandError::Empty);
     }
-    send_log(target, waits)?;
+    send_log(target, keep_waiting)?;
     // A target set up for an earlier release may have credentials that permit only its backups, so
     // failing to store the settings is just a warning.
-    target.await_settings(waits);
+    target.await_settings(keep_waiting);
     target
         .storage_failure(Probe::Heartbeat)
-        .map_or(Ok(outcome), |why| Err(OnDemandError::Failed(why)))
+        .map_or(Ok(outcome), |message| Err(OnDemandError::Failed(message)))
 }
 
 /// Asks the target's archive to send its pending log entries, and waits for the attempt to finish.
 pub(super) fn send_log(
     target: &TargetStatus,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(), OnDemandError> {
     target.archive(|log| log.is_awaited = true);
     while target.archive(|log| log.is_awaited) {
-        if !waits() {
+        if !keep_waiting() {
             return Err(OnDemandError::Ended);
         }
         sleep(POLL_EVERY);

@@ -21,7 +21,7 @@ use crate::storage::durable;
 use crate::util::stop::Stop;
 
 /// The directory for temporary files, within the data directory.
-const FOLDER: &str = "healing";
+const TEMP_DIR: &str = "healing";
 
 /// How often the thread checks the node for damage.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -73,39 +73,40 @@ pub(crate) fn offer_file(
 /// targets that could not be read.
 pub(crate) fn offer_targets(
     (locations, entry): (&[TargetLocation], u64),
-    (scratch, stop): (&Path, &Stop),
+    (temp_dir, stop): (&Path, &Stop),
     wanted: &mut Vec<u32>,
     offer: OfferPage<'_>,
 ) -> Vec<ArchiveError> {
-    let local = |error: io::Error| ArchiveError::Local(durable::at(scratch, &error).to_string());
-    let folder = scratch.join("state");
+    let local = |error: io::Error| ArchiveError::Local(durable::at(temp_dir, &error).to_string());
+    let dir = temp_dir.join("state");
     let build = |location: &TargetLocation, from_log| -> Result<PathBuf, ArchiveError> {
-        fs::create_dir_all(&folder).map_err(local)?;
+        fs::create_dir_all(&dir).map_err(local)?;
         // Any timeline (history of the data) will do, because the checksums show whether a page is
         // right.
-        let (one, options) = (
+        let (locations, options) = (
             std::slice::from_ref(location),
-            TimelineOptions { takes_any: true, ..TimelineOptions::default() },
+            TimelineOptions { accepts_any: true, ..TimelineOptions::default() },
         );
         if from_log {
-            let archive =
-                ArchiveSet::open(one, options, stop, &mut drop)?.pick(Moment::Latest, &mut drop)?;
+            let archive = ArchiveSet::open(locations, options, stop, &mut drop)?
+                .pick(Moment::Latest, &mut drop)?;
             let (end, _) = archive.locate_confirmed(Moment::Latest, |_, _| false)?;
-            return archive.build(entry.min(end.entry), &folder, &mut drop);
+            return archive.build(entry.min(end.entry), &dir, &mut drop);
         }
-        let file = folder.join("copy");
-        BackupCandidates::of(one, options, stop)?.fetch(&file)?;
+        let file = dir.join("copy");
+        BackupCandidates::from_locations(locations, options, stop)?.fetch(&file)?;
         Ok(file)
     };
-    let archives = locations.iter().filter(|location| !location.lacks_log);
-    let sources = locations.iter().map(|it| (it, false)).chain(archives.map(|it| (it, true)));
+    let archives = locations.iter().filter(|location| !location.has_no_log);
+    let sources =
+        locations.iter().map(|target| (target, false)).chain(archives.map(|target| (target, true)));
     let mut failures = Vec::new();
     for (location, from_log) in sources {
         if !wanted.is_empty() {
             let built = build(location, from_log);
             let offered = built.and_then(|file| offer_file(&file, wanted, offer).map_err(local));
             failures.extend(offered.err());
-            fs::remove_dir_all(&folder).ok();
+            fs::remove_dir_all(&dir).ok();
         }
     }
     failures
@@ -113,11 +114,11 @@ pub(crate) fn offer_targets(
 
 /// Starts the thread that repairs `node` from the current targets of `board`.
 pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<BackupRepairThread> {
-    let (stop, scratch) = (Stop::default(), node.folder().join(FOLDER));
+    let (stop, temp_dir) = (Stop::default(), node.folder().join(TEMP_DIR));
     let thread = BackupRepairThread(stop.clone());
     os::spawn("healing", move || {
         os::lower_priority();
-        fs::remove_dir_all(&scratch).ok();
+        fs::remove_dir_all(&temp_dir).ok();
         let (mut tried, mut intact_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
         while !stop.is_set() {
             node.expect_pages_from_backups(tried.is_none() && board.has_targets());
@@ -128,15 +129,15 @@ pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<Backup
                 continue;
             }
             let wanted = node.unhealed_pages();
-            let is_news =
+            let is_due =
                 tried.as_ref().is_none_or(|(old, at)| *old != wanted || at.elapsed() > RETRY_AFTER);
-            let waits = node.cluster().members.len() > 1 && intact_at.elapsed() < PEERS_WAIT;
+            let awaits_peers = node.cluster().members.len() > 1 && intact_at.elapsed() < PEERS_WAIT;
             // Wait for a running scrub (check of all pages), which may find more pages for the same
             // download.
-            if is_news && !wanted.is_empty() && !waits && status.running.is_none() {
+            if is_due && !wanted.is_empty() && !awaits_peers && status.running.is_none() {
                 tried =
-                    Some((repair_pages(&node, &board, (&scratch, &stop), wanted), Instant::now()));
-                fs::remove_dir_all(&scratch).ok();
+                    Some((repair_pages(&node, &board, (&temp_dir, &stop), wanted), Instant::now()));
+                fs::remove_dir_all(&temp_dir).ok();
             }
         }
     })?;
@@ -151,20 +152,23 @@ fn repair_pages(
     mut wanted: Vec<u32>,
 ) -> Vec<u32> {
     let needed = os::folder_bytes(&node.folder().join("db")).saturating_mul(FREE_SPACE_FACTOR);
-    let free = os::make_room_with(node.folder(), needed, os::PastUse::MayShorten);
+    let free = os::reclaim_space_with(node.folder(), needed, os::UndoTrimming::MayShorten);
     let failures = if free.is_ok_and(|free| free < needed) {
         vec![ArchiveError::Local(format!("that needs {needed} free bytes on the disk"))]
     } else {
-        let mut locations: Vec<_> = board.targets().iter().map(|it| it.plan.location()).collect();
+        let mut locations: Vec<_> =
+            board.targets().iter().map(|target| target.plan.location()).collect();
         TargetLocation::cache_all(&mut locations, &Downloads::new(node.folder()));
         let mut offer = |page, bytes: &[u8]| node.readers().offer_page(page, bytes, "a backup");
         offer_targets((&locations, node.progress().1), workspace, &mut wanted, &mut offer)
     };
     if !wanted.is_empty() {
-        let failures = failures.into_iter().map(|why| why.in_folder(node.folder(), os::MOVE_DATA));
-        let why: String = failures.flat_map(|why| ["; ".to_owned(), why.to_string()]).collect();
+        let failures =
+            failures.into_iter().map(|error| error.with_dir_advice(node.folder(), os::MOVE_DATA));
+        let reasons: String =
+            failures.flat_map(|reasons| ["; ".to_owned(), reasons.to_string()]).collect();
         log::error!(
-            "the backups have not supplied {} damaged pages{why}; quorlite repair --from FILE takes \
+            "the backups have not supplied {} damaged pages{reasons}; quorlite repair --from FILE takes \
              them from another backup, or on another machine",
             wanted.len()
         );

@@ -40,7 +40,7 @@ impl super::Board {
     pub(crate) fn pin(
         &self,
         name: &PinName,
-        waits: &dyn Fn() -> bool,
+        keep_waiting: &dyn Fn() -> bool,
     ) -> Result<OnDemandAnswer, PinRefusal> {
         let targets = self.targets();
         for target in targets.iter() {
@@ -61,10 +61,13 @@ impl super::Board {
         };
         let reports: Vec<_> = targets.iter().map(request).collect();
         // Stop waiting if a reload replaces the targets, because that ends their threads.
-        let waits = || waits() && std::sync::Arc::ptr_eq(&targets, &self.targets());
+        let keep_waiting = || keep_waiting() && std::sync::Arc::ptr_eq(&targets, &self.targets());
         let outcomes = targets.iter().zip(reports).map(|(target, report)| {
-            let taken = on_demand::wait(&report, target, &waits);
-            outcome(target, taken.map(|_| ("pinned", Some(name))).map_err(|why| why.to_string()))
+            let taken = on_demand::wait(&report, target, &keep_waiting);
+            outcome(
+                target,
+                taken.map(|_| ("pinned", Some(name))).map_err(|error| error.to_string()),
+            )
         });
         let summaries = self.summaries();
         let not_run = summaries.iter().filter_map(on_demand::not_run);
@@ -95,7 +98,7 @@ fn outcome(
 ) -> TargetOutcome {
     match result {
         Ok((word, name)) => target.report(word, name.map(PinName::to_string), None),
-        Err(why) => target.report("failed", None, Some(why)),
+        Err(error) => target.report("failed", None, Some(error)),
     }
 }
 
@@ -106,8 +109,8 @@ pub(crate) fn remove_pin(
     is_append_only: bool,
 ) -> Result<bool, String> {
     let backend = location.address.open(BackendPurpose::Archive, &Stop::default());
-    let backend = backend.map_err(|why| why.to_string())?;
-    let failed = |why: BackendError| why.to_string();
+    let backend = backend.map_err(|error| error.to_string())?;
+    let failed = |error: BackendError| error.to_string();
     if !name.find_at(&*backend).map_err(failed)? {
         return Ok(false);
     }
@@ -164,14 +167,14 @@ impl BackupRunner {
         let backend = &*self.target.backend;
         // Without timestamps, a command may store every backup under one name.
         if backend.kind() == BackendKind::Command && !self.plan.timestamp {
-            let why = "a target of the type exec needs \"timestamp\": true for a pin";
-            return Err(BackendError::Permanent(why.to_owned()));
+            let error = "a target of the type exec needs \"timestamp\": true for a pin";
+            return Err(BackendError::Permanent(error.to_owned()));
         }
         match name.exists_at(backend) {
             Ok(true) => Err(BackendError::Changed(format!("it already has the pin {name}"))),
             Ok(false) => Ok(()),
-            Err(why) => Err(BackendError::Permanent(format!(
-                "cannot check whether it already has the pin {name}: {why}"
+            Err(error) => Err(BackendError::Permanent(format!(
+                "cannot check whether it already has the pin {name}: {error}"
             ))),
         }
     }

@@ -99,7 +99,7 @@ impl RetentionPolicy {
             })?;
             let wrong = || ConfigError::wrong("within", "in keep", "a duration, such as \"30d\"");
             let within =
-                fields.take("within").map(|it| span_of(&it).ok_or_else(wrong)).transpose()?;
+                fields.take("within").map(|span| span_of(&span).ok_or_else(wrong)).transpose()?;
             let mut number = |name| fields.count(name).map(Option::unwrap_or_default);
             let keep = Self {
                 within,
@@ -125,24 +125,26 @@ impl RetentionPolicy {
         &self,
         catalogue: &'c Catalogue,
     ) -> Vec<(&'c BackupRecord, RemovalKind)> {
-        let sound = catalogue.taken().rev().filter(|backup| !backup.is_broken);
+        let intact = catalogue.taken().rev().filter(|backup| !backup.is_broken);
         let (extra, scheduled): (Vec<&BackupRecord>, Vec<&BackupRecord>) =
-            sound.partition(|backup| backup.is_extra);
+            intact.partition(|backup| backup.is_extra);
         let mut kept = self.retained(&scheduled);
         let log_start = self.log_start(&scheduled, &kept);
         let for_extra = Self { count: self.count.max(EXTRA_BACKUPS_KEPT), within: None, ..*self };
         // Without a log, no other file can restore the state of an extra backup.
-        let alone = extra.iter().filter(|it| it.log.is_none() && self.is_in_span(it));
-        kept.extend(alone.map(|backup| backup.sequence));
+        let without_log =
+            extra.iter().filter(|backup| backup.log.is_none() && self.is_in_span(backup));
+        kept.extend(without_log.map(|backup| backup.sequence));
         kept.extend(for_extra.retained(&extra).range(log_start..));
-        let spared = [catalogue.newest(), catalogue.newest_verified()];
-        kept.extend(spared.into_iter().flatten().map(|backup| backup.sequence));
+        let protected = [catalogue.newest(), catalogue.newest_verified()];
+        kept.extend(protected.into_iter().flatten().map(|backup| backup.sequence));
 
         let mut removable = Vec::new();
         let mut previous: Option<&BackupRecord> = None;
         for backup in catalogue.taken() {
-            let can_replay =
-                previous.is_some_and(|it| !it.is_broken && it.encrypted_to == backup.encrypted_to);
+            let can_replay = previous.is_some_and(|previous| {
+                !previous.is_broken && previous.encrypted_to == backup.encrypted_to
+            });
             previous = Some(backup);
             if kept.contains(&backup.sequence) {
                 continue;
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_are_kept_whatever_the_clock_said() {
+    fn newest_backups_are_kept_regardless_of_their_times() {
         let years = 20 * 365 * DAY;
         for times in [[1, 2, 3, 4], [4, 3, 2, 1], [years, 0, -years, 7], [5, 5, 5, 5]] {
             for two in [json!(2), json!("2"), json!(2.0)] {
@@ -289,10 +291,10 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_copy_pushes_out_no_good_one() {
-        let mut all = catalogue(&[1, 2, 3, 4], &[]);
-        all.records[2].is_broken = true;
-        let removed = RetentionPolicy::parse(json!(2)).unwrap().removable(&all);
+    fn a_broken_backup_does_not_displace_a_good_one() {
+        let mut listed = catalogue(&[1, 2, 3, 4], &[]);
+        listed.records[2].is_broken = true;
+        let removed = RetentionPolicy::parse(json!(2)).unwrap().removable(&listed);
         assert_eq!(removed.iter().map(|(entry, _)| entry.sequence).collect::<Vec<_>>(), [1]);
     }
 
@@ -302,18 +304,21 @@ mod tests {
     }
 
     #[test]
-    fn extra_copies_push_out_only_each_other() {
-        let mut all = catalogue(&[0; 20], &[]);
-        all.records[2..].iter_mut().for_each(|backup| backup.is_extra = true);
-        assert_eq!(removed(json!(2), &all), [(3, RemovalKind::Expired), (4, RemovalKind::Expired)]);
+    fn extra_backups_displace_only_each_other() {
+        let mut listed = catalogue(&[0; 20], &[]);
+        listed.records[2..].iter_mut().for_each(|backup| backup.is_extra = true);
+        assert_eq!(
+            removed(json!(2), &listed),
+            [(3, RemovalKind::Expired), (4, RemovalKind::Expired)]
+        );
     }
 
     #[test]
-    fn an_extra_copy_that_serves_for_the_next_night_counts_for_that_day() {
-        let mut all = catalogue(&[3 * HOUR, 14 * HOUR], &[]);
-        all.records[1].is_extra = true;
-        all.count_newest_as_scheduled(DAY + 3 * HOUR);
-        assert_eq!(removed(json!({ "daily": 7 }), &all), []);
+    fn an_extra_backup_reused_by_the_schedule_counts_for_that_day() {
+        let mut listed = catalogue(&[3 * HOUR, 14 * HOUR], &[]);
+        listed.records[1].is_extra = true;
+        listed.count_newest_as_scheduled(DAY + 3 * HOUR);
+        assert_eq!(removed(json!({ "daily": 7 }), &listed), []);
     }
 
     #[test]
@@ -322,13 +327,13 @@ mod tests {
         let golden = Catalogue::parse(include_bytes!("../restore/catalogue/golden.json")).unwrap();
         let log = golden.records.into_iter().find_map(|backup| backup.log);
         let twice_a_day: Vec<i64> = (0..6).map(|half| half * 12 * HOUR).collect();
-        let mut all = catalogue(&twice_a_day, &[]);
-        all.records.iter_mut().for_each(|backup| backup.log.clone_from(&log));
-        assert_eq!(removed(json!({ "daily": 7 }), &all), [(3, Redundant), (5, Redundant)]);
+        let mut listed = catalogue(&twice_a_day, &[]);
+        listed.records.iter_mut().for_each(|backup| backup.log.clone_from(&log));
+        assert_eq!(removed(json!({ "daily": 7 }), &listed), [(3, Redundant), (5, Redundant)]);
         let two_days = [(1, Expired), (2, Expired), (3, Expired), (5, Redundant)];
-        assert_eq!(removed(json!({ "daily": 2 }), &all), two_days);
-        all.records[4].encrypted_to = vec!["a new key".to_owned()];
-        assert_eq!(removed(json!({ "daily": 7 }), &all), [(3, Redundant)]);
+        assert_eq!(removed(json!({ "daily": 2 }), &listed), two_days);
+        listed.records[4].encrypted_to = vec!["a new key".to_owned()];
+        assert_eq!(removed(json!({ "daily": 7 }), &listed), [(3, Redundant)]);
     }
 
     #[test]
@@ -343,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_jumped_take_no_more_than_their_places() {
+    fn backups_with_wrong_times_use_only_their_own_slots() {
         // A machine without a hardware clock boots in 1970, so all backups fall on one day.
         let stuck = [1, 2, 3, 1, 2, 3];
         assert_eq!(kept(json!({ "daily": 3 }), &stuck, &[]), [6]);
@@ -358,19 +363,20 @@ mod tests {
 
     #[test]
     fn a_span_keeps_the_last_backup_before_it() {
-        let mut all = Catalogue::default();
+        let mut listed = Catalogue::default();
         let mut taken = catalogue(&[0, 10 * DAY, 20 * DAY], &[]).records.into_iter().peekable();
         for day in 0..=39 {
-            all.records.extend(taken.next_if(|backup| backup.taken_at == day * DAY));
-            all.count_ages(day * DAY, DAY);
+            listed.records.extend(taken.next_if(|backup| backup.taken_at == day * DAY));
+            listed.count_ages(day * DAY, DAY);
         }
-        all.count_ages(9999 * DAY, DAY);
-        assert_eq!(removed(json!("30d"), &all), [], "a jump counts as a day");
-        (10_000..10_100).for_each(|day| all.count_ages(day * DAY, DAY));
-        assert_eq!(removed(json!("30d"), &all).len(), 2, "an idle database keeps its last");
-        all.records[2].is_broken = true;
-        assert_eq!(removed(json!({ "within": "29d24h" }), &all), [(1, RemovalKind::Expired)]);
-        let [days, hours] = ["1.5d", "36h"].map(|it| RetentionPolicy::parse(json!(it)).unwrap());
+        listed.count_ages(9999 * DAY, DAY);
+        assert_eq!(removed(json!("30d"), &listed), [], "a jump counts as a day");
+        (10_000..10_100).for_each(|day| listed.count_ages(day * DAY, DAY));
+        assert_eq!(removed(json!("30d"), &listed).len(), 2, "an idle database keeps its last");
+        listed.records[2].is_broken = true;
+        assert_eq!(removed(json!({ "within": "29d24h" }), &listed), [(1, RemovalKind::Expired)]);
+        let [days, hours] =
+            ["1.5d", "36h"].map(|span| RetentionPolicy::parse(json!(span)).unwrap());
         assert_eq!(days, hours);
         for wrong in ["0d", "-1d", "d", "1d-1h", "1,5d", "30 days", "999999999999d"] {
             assert!(RetentionPolicy::parse(json!(wrong)).is_err(), "{wrong}");
@@ -378,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_nothing_or_is_misspelt_is_refused() {
+    fn empty_or_misspelt_policies_are_refused() {
         for value in
             [json!(0), json!({}), json!("three"), json!({ "dayly": 3 }), json!({ "daily": -1 })]
         {

@@ -66,7 +66,8 @@ pub(crate) fn prune(
     if !backend.can_remove() {
         return Err(unusable("give sub a \"remove\" command"));
     }
-    let open = |it| ArchiveStore::new(it, EncryptionKeys::default(), &stop).map_err(unusable);
+    let open =
+        |address| ArchiveStore::new(address, EncryptionKeys::default(), &stop).map_err(unusable);
     let writing = BackendConfig { is_append_only, ..location.address.clone() };
     let (mut store, lists) = (open(&address)?, open(&writing)?);
     store.removes &= !options.is_dry_run;
@@ -75,7 +76,7 @@ pub(crate) fn prune(
     let catalogue = read_catalogue(&*backend)?;
     if let Some(name) = options.timeline {
         ended = TargetTimelines::read(location, None, &stop)?.backups_of(name)?;
-        ended.retain(|backup| replaced::has_own_name(&*backend, backup));
+        ended.retain(|backup| replaced::has_backup_name(&*backend, backup));
     } else {
         let Some(catalogue) = &catalogue else {
             let is_later = as_of.is_some() && versions::has_versions(&*backend);
@@ -85,7 +86,7 @@ pub(crate) fn prune(
         };
         let RemovableBackups { expired, mut redundant } = removable(&*backend, catalogue, keep)?;
         if let Some(keep) = keep {
-            ended = of_replaced(location, &*backend, catalogue, keep)?;
+            ended = expired_in_replaced(location, &*backend, catalogue, keep)?;
         }
         if is_append_only {
             backups = expired;
@@ -106,14 +107,14 @@ pub(crate) fn prune(
 fn read_catalogue(backend: &dyn StorageBackend) -> Result<Option<Catalogue>, ArchiveError> {
     let bytes = backends::optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))?;
     let parsed = bytes.map(|bytes| Catalogue::parse(&bytes)).transpose();
-    parsed.map_err(|why| refused(backend, &format!("its catalogue is not understood ({why})")))
+    parsed.map_err(|error| refused(backend, &format!("its catalogue is not understood ({error})")))
 }
 
 /// Returns the expired backups of clusters that a restore has replaced. The current files at the
 /// target determine which clusters are replaced, because they have the latest evidence that a
 /// cluster still runs. Only the records in `catalogue` count, which may be the version from before
 /// a delay.
-fn of_replaced(
+fn expired_in_replaced(
     location: &TargetLocation,
     backend: &dyn StorageBackend,
     catalogue: &Catalogue,
@@ -125,8 +126,8 @@ fn of_replaced(
     }
     let mut succession = TargetTimelines::read(location, None, &Stop::default())?.succession(None);
     for backups in succession.replaced.iter_mut().chain([&mut succession.own]) {
-        let is_among = |then: &&BackupRecord| {
-            backups.iter().any(|now| now.name == then.name && now.lineage == then.lineage)
+        let is_among = |old: &&BackupRecord| {
+            backups.iter().any(|current| current.name == old.name && current.lineage == old.lineage)
         };
         *backups = catalogue.taken().filter(is_among).cloned().collect();
     }
@@ -146,26 +147,26 @@ struct RemovableBackups {
 /// Returns the backups that `keep` does not retain. Each timeline counts separately.
 fn removable(
     backend: &dyn StorageBackend,
-    all: &Catalogue,
+    catalogue: &Catalogue,
     keep: Option<RetentionPolicy>,
 ) -> Result<RemovableBackups, ArchiveError> {
     let mut names = RemovableBackups::default();
     let Some(keep) = keep else { return Ok(names) };
-    let mut rest = all.clone();
+    let mut rest = catalogue.clone();
     while let Some(last) = rest.records.last().map(BackupRecord::data_version) {
-        let own = rest.of_timeline(&last);
-        if own.records.is_empty() {
+        let timeline = rest.for_timeline(&last);
+        if timeline.records.is_empty() {
             break;
         }
-        rest = Catalogue { records: own.others.clone(), ..Catalogue::default() };
-        let mut present = own.clone();
-        for backup in own.taken() {
+        rest = Catalogue { records: timeline.others.clone(), ..Catalogue::default() };
+        let mut present = timeline.clone();
+        for backup in timeline.taken() {
             if is_stored(backend, backup)? {
                 continue;
             }
-            if Some(backup) == all.newest() {
-                let why = format!("its newest backup, {}, is missing or changed", backup.name);
-                return Err(refused(backend, &why));
+            if Some(backup) == catalogue.newest() {
+                let reason = format!("its newest backup, {}, is missing or changed", backup.name);
+                return Err(refused(backend, &reason));
             }
             present.forget(&backup.name);
         }
@@ -179,11 +180,13 @@ fn removable(
     Ok(names)
 }
 
-fn refused(backend: &dyn StorageBackend, why: &str) -> ArchiveError {
+fn refused(backend: &dyn StorageBackend, reason: &str) -> ArchiveError {
     let backend = backend.describe();
-    ArchiveError::Damaged(format!("nothing is removed at {backend}, because {why}. Check the node"))
+    ArchiveError::Damaged(format!(
+        "nothing is removed at {backend}, because {reason}. Check the node"
+    ))
 }
 
-fn unusable(why: impl std::fmt::Display) -> ArchiveError {
-    ArchiveError::Usage(format!("cannot prune the target: {why}"))
+fn unusable(reason: impl std::fmt::Display) -> ArchiveError {
+    ArchiveError::Usage(format!("cannot prune the target: {reason}"))
 }

@@ -34,11 +34,11 @@ impl BackupRunner {
             self.target.catalogue().inspect_err(|_| stats::add(Stat::UploadSumsFailed, 1))?;
         let Some(bytes) = read else { return self.without_catalogue() };
         match Catalogue::parse(&bytes) {
-            Ok(catalogue) => Ok(catalogue.of_timeline(&self.host.position())),
+            Ok(catalogue) => Ok(catalogue.for_timeline(&self.host.position())),
             Err(CatalogueError::Newer) => {
                 Err(BackupError::NewerCatalogue { target: self.target.describe() })
             }
-            Err(CatalogueError::Damaged(why)) => self.replace_damaged(why),
+            Err(CatalogueError::Damaged(reason)) => self.replace_damaged(reason),
         }
     }
 
@@ -57,18 +57,22 @@ impl BackupRunner {
     }
 
     /// Sets a damaged catalogue aside. The backups that it lists are never overwritten or removed.
-    fn replace_damaged(&mut self, why: String) -> Result<Catalogue, BackupError> {
+    fn replace_damaged(&mut self, reason: String) -> Result<Catalogue, BackupError> {
         let destination = self.target.describe();
         let name = self.target.catalogue_name();
         let kept_as = format!("{name}.damaged-{}", stamp(os::unix_milliseconds()));
         match self.target.backend.set_aside(&name, &kept_as) {
             Ok(()) => log::warn!(
-                "the catalogue at {destination} is damaged ({why}): it is kept as {kept_as}, and a new one begins"
+                "the catalogue at {destination} is damaged ({reason}): it is kept as {kept_as}, and a new one begins"
             ),
             Err(error) if self.target.is_shared() => {
-                return Err(BackupError::DamagedCatalogue { target: destination, why, error });
+                return Err(BackupError::DamagedCatalogue {
+                    target: destination,
+                    why: reason,
+                    error,
+                });
             }
-            Err(_) => log::warn!("the list of backups is damaged, and a new one begins: {why}"),
+            Err(_) => log::warn!("the list of backups is damaged, and a new one begins: {reason}"),
         }
         Ok(Catalogue::default())
     }
@@ -116,7 +120,7 @@ impl BackupRunner {
             let mut cleared = self.target.backend.discard(name);
             if let Some(taken) = self.find_completed_upload(&catalogue, &entry)? {
                 log::info!("found a complete backup from before a crash at {destination}: {name}");
-                self.update(&mut catalogue, |now| now.finish(taken))?;
+                self.update(&mut catalogue, |latest| latest.finish(taken))?;
                 continue;
             }
             let is_claimed =
@@ -131,16 +135,16 @@ impl BackupRunner {
                         "removed the leftovers of an unfinished backup at {destination}: {name}"
                     );
                 }
-                Err(why) => log::warn!(
-                    "if the unfinished backup {name} has left a file at {destination}, remove it: {why}"
+                Err(error) => log::warn!(
+                    "if the unfinished backup {name} has left a file at {destination}, remove it: {error}"
                 ),
             }
-            self.update(&mut catalogue, |now| now.forget_begun(entry.sequence))?;
+            self.update(&mut catalogue, |latest| latest.forget_begun(entry.sequence))?;
         }
         self.record_sign_of_life(&mut catalogue);
         self.cached_catalogue = Some(catalogue.clone());
         let replaced = self.host.replaced();
-        self.status.with(|it| it.replaced = replaced);
+        self.status.with(|state| state.replaced = replaced);
         self.status.record_catalogue(&catalogue);
         Ok(catalogue)
     }
@@ -152,7 +156,7 @@ impl BackupRunner {
         }
         self.term = self.host.confirm_lead().ok()?;
         let Some(bytes) = self.target.catalogue().ok()? else { return self.store_lost_catalogue() };
-        let mut catalogue = Catalogue::parse(&bytes).ok()?.of_timeline(&self.host.position());
+        let mut catalogue = Catalogue::parse(&bytes).ok()?.for_timeline(&self.host.position());
         self.record_sign_of_life(&mut catalogue);
         Some(catalogue)
     }
@@ -160,7 +164,7 @@ impl BackupRunner {
     /// Stores the cached catalogue again after it has disappeared, because it may be the only
     /// record of a sign of life.
     fn store_lost_catalogue(&mut self) -> Option<Catalogue> {
-        let mut known = self.cached_catalogue.clone().filter(|it| !it.others.is_empty())?;
+        let mut known = self.cached_catalogue.clone().filter(|cached| !cached.others.is_empty())?;
         known.newest()?;
         self.check_keys(&known).and_then(|()| self.update(&mut known, |_| ())).ok()?;
         Some(known)
@@ -176,16 +180,16 @@ impl BackupRunner {
             return;
         }
         let mut changed = catalogue.clone();
-        let saved = self.update(&mut changed, |now| {
-            if let Some(newest) = now.newest_mut() {
+        let saved = self.update(&mut changed, |latest| {
+            if let Some(newest) = latest.newest_mut() {
                 newest.alive_at = Some(alive_at);
             }
         });
         match saved {
             Ok(()) => *catalogue = changed,
-            Err(why) => log::warn!(
+            Err(error) => log::warn!(
                 "another cluster was restored from this one, and the catalogue does not say yet \
-                 that this one still runs: {why}"
+                 that this one still runs: {error}"
             ),
         }
     }
@@ -222,13 +226,13 @@ impl BackupRunner {
     ) -> Result<Option<BackupRecord>, BackupError> {
         let Found::Bytes(stored_bytes) = self.target.find(&begun.name)? else { return Ok(None) };
         let Some(version) = self.target.version(&begun.name)? else { return Ok(None) };
-        let all = catalogue.taken().chain(&catalogue.others);
+        let records = catalogue.taken().chain(&catalogue.others);
         // Another cluster's begun entry has no version, so the file may be that cluster's.
-        let mut of_name = all.filter(|entry| entry.name == begun.name).peekable();
-        let needs_digest = of_name.peek().is_some() || begun.stored_sha256.is_some();
+        let mut same_name = records.filter(|entry| entry.name == begun.name).peekable();
+        let needs_digest = same_name.peek().is_some() || begun.stored_sha256.is_some();
         let is_new =
             |entry: &BackupRecord| entry.version.as_ref().is_some_and(|known| *known != version);
-        if !of_name.all(is_new) {
+        if !same_name.all(is_new) {
             return Ok(None);
         }
         let (stored_sha256, version) = (self.target.backend.digest(&begun.name)?, Some(version));
@@ -247,9 +251,9 @@ impl BackupRunner {
     /// Corrects the time of the newest backup, which this process took while the clock was wrong.
     pub(super) fn correct_newest_time(&mut self, taken_at: i64) {
         let Some(mut catalogue) = self.cached_catalogue.clone() else { return };
-        let noted = self.update(&mut catalogue, |now| now.restamp(taken_at));
-        if let Err(why) = noted {
-            log::warn!("the newest backup has a wrong time in the catalogue: {why}");
+        let noted = self.update(&mut catalogue, |latest| latest.restamp(taken_at));
+        if let Err(error) = noted {
+            log::warn!("the newest backup has a wrong time in the catalogue: {error}");
         }
     }
 
@@ -299,7 +303,8 @@ impl BackupRunner {
         if self.status.archive(|log| log.has_lost(&backup.name)) || self.is_damaged(backup) {
             return Ok(false);
         }
-        self.compare(backup).inspect(|is_stored| self.status.record_lookup(backup, *is_stored))
+        self.matches_record(backup)
+            .inspect(|is_stored| self.status.record_lookup(backup, *is_stored))
     }
 
     /// Flags the backups that were found changed in the catalogue, so that the next leader knows
@@ -317,15 +322,15 @@ impl BackupRunner {
         if broken.is_empty() {
             return Ok(());
         }
-        self.update(catalogue, |now| {
-            for backup in &mut now.records {
+        self.update(catalogue, |latest| {
+            for backup in &mut latest.records {
                 backup.is_broken |= broken.contains(backup);
             }
         })
     }
 
     /// Whether the stored file matches the record by size and version, or else by digest.
-    pub(super) fn compare(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
+    pub(super) fn matches_record(&mut self, backup: &BackupRecord) -> Result<bool, BackupError> {
         let file = match self.target.backend.stat(&backup.name) {
             Err(BackendError::Missing(_)) => return Ok(false),
             // Write-only credentials have never been able to see this backup.
@@ -347,11 +352,11 @@ impl BackupRunner {
             return Ok(true);
         }
         // Some file systems shift modification times when the time zone changes.
-        let found = self.target.backend.digest(&backup.name)?;
-        let is_it = found.is_some() && found == backup.stored_sha256;
-        if is_it {
+        let digest = self.target.backend.digest(&backup.name)?;
+        let is_same = digest.is_some() && digest == backup.stored_sha256;
+        if is_same {
             self.verified_versions.insert(backup.name.clone(), version);
         }
-        Ok(is_it)
+        Ok(is_same)
     }
 }

@@ -101,7 +101,7 @@ impl ReloadingBackups {
                 guard,
                 cluster: Vec::new(),
                 added: Vec::new(),
-                threads: BackupThreads::Waiting(Configured::of(Vec::new())),
+                threads: BackupThreads::Waiting(Configured::new(Vec::new())),
                 page_repair: None,
                 memory: None,
             }),
@@ -109,9 +109,11 @@ impl ReloadingBackups {
         let file = Some(starting.file.clone());
         reloader.apply(&mut os::lock(&reloader.state), file).map_err(io::Error::other)?;
         reloader.node.recover_unarchived(reloader.board.archives().len());
-        let (weak, own): (Weak<Reloader>, _) = (Arc::downgrade(&reloader), Arc::clone(&reloader));
+        let (weak, watcher): (Weak<Reloader>, _) =
+            (Arc::downgrade(&reloader), Arc::clone(&reloader));
         reloader.board.reload_with(weak);
-        let worker = Worker::spawn("backup-file", STOP_WAIT_MAX, move |it| own.watch(it))?;
+        let worker =
+            Worker::spawn("backup-file", STOP_WAIT_MAX, move |sleeper| watcher.watch(sleeper))?;
         Ok(Self { worker: Arc::new(worker), reloader })
     }
 
@@ -161,43 +163,43 @@ impl Reloader {
         let mut seen = self.first.clone();
         let pause = if seen.is_some() { POLL_EVERY } else { Duration::MAX };
         loop {
-            let is_asked = match sleeper.0.recv_timeout(pause) {
+            let is_woken = match sleeper.0.recv_timeout(pause) {
                 Ok(()) => true,
                 Err(error) if error.is_timeout() => false,
                 Err(_) => return,
             };
-            let before = std::mem::replace(&mut seen, self.files_now());
-            if is_asked || before == seen {
+            let before = std::mem::replace(&mut seen, self.current_fingerprint());
+            if is_woken || before == seen {
                 // `/status` shows the error.
-                self.follow(seen.as_ref()).ok();
+                self.apply_changes(seen.as_ref()).ok();
             }
         }
     }
 
-    fn files_now(&self) -> Option<ConfigFingerprint> {
-        self.first.as_ref().map(ConfigFingerprint::now)
+    fn current_fingerprint(&self) -> Option<ConfigFingerprint> {
+        self.first.as_ref().map(ConfigFingerprint::reread)
     }
 
-    fn follow(&self, now: Option<&ConfigFingerprint>) -> Result<(), ReloadError> {
+    fn apply_changes(&self, current: Option<&ConfigFingerprint>) -> Result<(), ReloadError> {
         let mut state = os::lock(&self.state);
         if matches!(state.threads, BackupThreads::Stopping) {
             return Err(ReloadError::Stopping);
         }
-        let changed = now.filter(|now| state.file.fingerprint.as_ref() != Some(now));
+        let changed = current.filter(|current| state.file.fingerprint.as_ref() != Some(current));
         let done = match changed.map(|now| self.read(&now.path)).transpose() {
             Ok(file) => self.apply(&mut state, file),
-            Err(why) => self.apply(&mut state, None).and(Err(why)),
+            Err(error) => self.apply(&mut state, None).and(Err(error)),
         };
         if let (Some(file), Ok(())) = (changed, &done) {
             log::info!("the backups now follow the changed {}", file.path.display());
         }
-        self.board.note_reload(&done);
+        self.board.record_reload(&done);
         done
     }
 
     fn read(&self, path: &Path) -> Result<BackupFile, ReloadError> {
         let file = BackupFile::read(path, self.node.folder()).map_err(ReloadError::invalid)?;
-        if memory::shares().is_small() && !BackupNeeds::of(&file.plans).fits(self.budgeted) {
+        if memory::shares().is_small() && !BackupNeeds::for_plans(&file.plans).fits(self.budgeted) {
             return Err(ReloadError::NeedsMemory);
         }
         Ok(file)
@@ -207,17 +209,18 @@ impl Reloader {
     /// that were copied from its `file` and have since been removed from it.
     fn cluster_targets(&self, file: &BackupFile) -> Vec<ClusterTarget> {
         let state = self.node.cluster_state().get();
-        let mut all = ClusterTarget::all_in(&state);
+        let mut targets = ClusterTarget::all_in(&state);
         if self.node.setting_values().is_founder {
-            let inherited = InheritedTargets::of(&state);
-            let is_in_file = |id: &str| file.plans.iter().any(|it| TargetSummary::of(it).id == id);
-            all.retain(|it| !inherited.has(it) || is_in_file(&it.id()));
+            let inherited = InheritedTargets::from_state(&state);
+            let is_in_file =
+                |id: &str| file.plans.iter().any(|plan| TargetSummary::from_plan(plan).id == id);
+            targets.retain(|target| !inherited.has(target) || is_in_file(&target.id()));
         }
-        all
+        targets
     }
 
     fn combine(&self, file: &BackupFile, cluster: &[ClusterTarget]) -> CombinedTargets {
-        CombinedTargets::new(&file.plans, cluster, self.node.folder(), self.budgeted.room())
+        CombinedTargets::new(&file.plans, cluster, self.node.folder(), self.budgeted.capacity())
     }
 
     /// Puts the cluster's current targets into effect, together with the `new` file if there is
@@ -239,19 +242,19 @@ impl Reloader {
         let CombinedTargets { plans, added, summaries } = self.combine(&file, &cluster);
         if must_restart || added != state.added {
             state.guard.remember(&plans);
-            let needs = BackupNeeds::of(&plans);
+            let needs = BackupNeeds::for_plans(&plans);
             let targets = config::open_all(plans, self.node.folder());
-            self.replace(state, Configured::of(targets.map_err(ReloadError::invalid)?))?;
+            self.replace(state, Configured::new(targets.map_err(ReloadError::invalid)?))?;
             state.memory = needs.reserve_beyond(self.budgeted);
         }
         if cluster != state.cluster {
             let labels: Vec<_> = cluster.iter().map(ClusterTarget::label).collect();
             log::info!("the backup targets of the cluster are now {labels:?}");
         }
-        for less in shortfalls(&summaries, &self.board.summaries()) {
-            log::warn!("this node now {less}");
+        for shortfall in shortfalls(&summaries, &self.board.summaries()) {
+            log::warn!("this node now {shortfall}");
         }
-        self.board.describe_as(summaries);
+        self.board.set_summaries(summaries);
         (state.file, state.cluster, state.added) = (file, cluster, added);
         Ok(())
     }
@@ -266,7 +269,7 @@ impl Reloader {
             // removed.
             threads.cancel();
         }
-        self.node.change_archives(new.archives());
+        self.node.change_archives(new.archive_count());
         self.board.replace(&new.board);
         if is_waiting {
             state.threads = BackupThreads::Waiting(new);
@@ -288,36 +291,38 @@ impl Reloader {
 
 impl Reload for Reloader {
     fn reload(&self) -> Result<(), ReloadError> {
-        self.follow(self.files_now().as_ref())
+        self.apply_changes(self.current_fingerprint().as_ref())
     }
 
     fn compare_with_leader(&self) -> Result<(), ReloadError> {
-        let (cluster, mut own) = (self.node.cluster(), self.board.summaries());
+        let (cluster, mut local) = (self.node.cluster(), self.board.summaries());
         let Some(leader) = cluster.leader().filter(|leader| leader.id != cluster.id) else {
             return Ok(());
         };
-        let has_only_file = own.iter().all(|it| it.source == TargetSource::File);
-        own.retain(|it| !it.recipients.is_empty());
-        if own.is_empty() {
+        let has_only_file = local.iter().all(|target| target.source == TargetSource::File);
+        local.retain(|target| !target.recipients.is_empty());
+        if local.is_empty() {
             return Ok(());
         }
         let answer = self.peers.ask(&leader.raft_address, &json!({ "reload": true }));
         let answer =
-            answer.and_then(|it| serde_json::from_value(it).map_err(|why| why.to_string()));
+            answer.and_then(|json| serde_json::from_value(json).map_err(|error| error.to_string()));
         let answer: BackupsReport = answer.map_err(ReloadError::NoAnswer)?;
         let differs = if has_only_file {
             // An older release does not report its keys.
-            answer.recipients.is_some_and(|its| its != self.board.recipients())
+            answer.recipients.is_some_and(|recipients| recipients != self.board.recipients())
         } else {
-            let all = answer.targets.unwrap_or_default();
-            let is_shared = |it: &TargetSummary| it.source == TargetSource::Cluster;
-            let has_other_keys = |it: &TargetSummary| match all.iter().find(|its| its.id == it.id) {
-                // For a target of the cluster, this node may simply be lagging behind.
-                its if is_shared(it) && its.is_none_or(is_shared) => false,
-                Some(its) => its.recipients != it.recipients,
-                None => all.iter().all(|its| its.recipients != it.recipients),
-            };
-            own.iter().any(has_other_keys)
+            let on_leader = answer.targets.unwrap_or_default();
+            let is_shared = |target: &TargetSummary| target.source == TargetSource::Cluster;
+            let has_other_keys =
+                |target: &TargetSummary| match on_leader.iter().find(|other| other.id == target.id)
+                {
+                    // For a target of the cluster, this node may simply be lagging behind.
+                    other if is_shared(target) && other.is_none_or(is_shared) => false,
+                    Some(other) => other.recipients != target.recipients,
+                    None => on_leader.iter().all(|other| other.recipients != target.recipients),
+                };
+            local.iter().any(has_other_keys)
         };
         if differs { Err(ReloadError::OtherKeys(leader.id.clone())) } else { Ok(()) }
     }
@@ -333,7 +338,7 @@ impl Reload for Reloader {
     fn summaries_with(&self, new: &[ClusterTarget]) -> Vec<TargetSummary> {
         let file = os::lock(&self.state).file.clone();
         let mut cluster = self.cluster_targets(&file);
-        cluster.retain(|old| new.iter().all(|it| it.id() != old.id()));
+        cluster.retain(|old| new.iter().all(|target| target.id() != old.id()));
         cluster.extend_from_slice(new);
         self.combine(&file, &cluster).summaries
     }

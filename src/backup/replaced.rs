@@ -31,16 +31,18 @@ pub(super) fn expired(keep: RetentionPolicy, succession: &Succession) -> Vec<Bac
     let mut records: Vec<_> = succession.replaced.iter().flatten().map(counted).collect();
     records.extend_from_slice(&succession.own);
     sort::by_key(&mut records, |backup| backup.sequence);
-    let all = Catalogue { records, ..Catalogue::default() };
-    let removable = keep.removable(&all);
+    let catalogue = Catalogue { records, ..Catalogue::default() };
+    let removable = keep.removable(&catalogue);
     let is_expired = |old: &&BackupRecord| {
-        removable.iter().any(|(it, kind)| it.name == old.name && *kind == RemovalKind::Expired)
+        removable
+            .iter()
+            .any(|(backup, kind)| backup.name == old.name && *kind == RemovalKind::Expired)
     };
     // With only a count or a short span, keep the most recently replaced cluster. Otherwise a
     // restore drill could remove the backups of its source before the source has shown that it is
     // alive.
-    let spared = usize::from(keep.within.is_none_or(|span| span < SIGN_OF_LIFE_MAX));
-    succession.replaced.iter().skip(spared).flatten().filter(is_expired).cloned().collect()
+    let protected = usize::from(keep.within.is_none_or(|span| span < SIGN_OF_LIFE_MAX));
+    succession.replaced.iter().skip(protected).flatten().filter(is_expired).cloned().collect()
 }
 
 /// Leaves out the backups that are missing or changed, so that they are neither counted nor
@@ -55,8 +57,8 @@ pub(super) fn only_stored(
         for backup in std::mem::take(backups) {
             let is_listed = listed
                 .iter()
-                .any(|it| it.name == backup.name && it.bytes == Some(backup.stored_bytes));
-            if is_listed && has_own_name(backend, &backup) || is_stored(backend, &backup)? {
+                .any(|file| file.name == backup.name && file.bytes == Some(backup.stored_bytes));
+            if is_listed && has_backup_name(backend, &backup) || is_stored(backend, &backup)? {
                 backups.push(backup);
             }
         }
@@ -68,16 +70,16 @@ pub(super) fn is_stored(
     backend: &dyn StorageBackend,
     backup: &BackupRecord,
 ) -> Result<bool, BackendError> {
-    if !has_own_name(backend, backup) {
+    if !has_backup_name(backend, backup) {
         return Ok(false);
     }
-    let found = backends::optional(backend.stat(&backup.name))?;
-    Ok(found.is_some_and(|found| found.bytes.is_none_or(|bytes| bytes == backup.stored_bytes)))
+    let file = backends::optional(backend.stat(&backup.name))?;
+    Ok(file.is_some_and(|file| file.bytes.is_none_or(|bytes| bytes == backup.stored_bytes)))
 }
 
 /// Whether the record has the name of a timestamped backup of this target. Others may have written
 /// the catalogue, so it must not be able to make us remove arbitrary files.
-pub(super) fn has_own_name(backend: &dyn StorageBackend, backup: &BackupRecord) -> bool {
+pub(super) fn has_backup_name(backend: &dyn StorageBackend, backup: &BackupRecord) -> bool {
     !backup.name.contains('/') && backup.name.ends_with(&format!("_{}", backend.name()))
 }
 
@@ -97,8 +99,10 @@ pub(super) fn remove_logs(
     }
     let encrypted = backups.iter().filter(|backup| !backup.encrypted_to.is_empty());
     for cluster in encrypted.map(BackupRecord::cluster).collect::<BTreeSet<_>>() {
-        let mut all = catalogue.records.iter().chain(&catalogue.others);
-        if is_name(cluster) && all.all(|it| it.cluster() != cluster || names.contains(&it.name)) {
+        let mut records = catalogue.records.iter().chain(&catalogue.others);
+        if is_name(cluster)
+            && records.all(|backup| backup.cluster() != cluster || names.contains(&backup.name))
+        {
             StoredSettings::remove(store, cluster)?;
         }
     }
@@ -110,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_spans_the_boxes_and_spares_the_last_replaced() {
+    fn count_covers_all_clusters_and_keeps_the_last_replaced() {
         let backup = |sequence: u64| {
             let name = sequence.to_string();
             BackupRecord { name, sequence, is_taken: true, ..BackupRecord::default() }

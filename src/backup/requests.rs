@@ -160,7 +160,7 @@ impl BackupRunner {
         let failure = match checked.and_then(|()| self.is_stored(&newest)) {
             Ok(true) => None,
             Ok(false) => Some(LookupFailure::Lost(newest.name)),
-            Err(why) => Some(LookupFailure::Unreachable(why.to_string())),
+            Err(error) => Some(LookupFailure::Unreachable(error.to_string())),
         };
         if let Some(failure @ LookupFailure::Lost(_)) = &failure {
             if self.status.lost().is_none() {
@@ -177,7 +177,7 @@ impl BackupRunner {
             times.good = times.good.saturating_add(1);
         }
         drop(times);
-        self.status.with(|it| it.lookup_failure = failure);
+        self.status.with(|state| state.lookup_failure = failure);
     }
 
     fn try_download(&mut self) -> Result<(), BackendError> {

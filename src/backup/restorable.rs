@@ -19,7 +19,7 @@ use crate::db::lineage::{Ancestor, Lineage};
 use crate::findings::FindingKind;
 use crate::os;
 use crate::restore::catalogue::Catalogue;
-use crate::restore::{self, ArchiveError, LiveState, Rivals};
+use crate::restore::{self, ArchiveError, LiveState, TimelineDivergence};
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
 
@@ -38,11 +38,11 @@ const PROBE_SHARE: u32 = 10;
 impl TargetStatus {
     /// Reads the target, and returns the diverged timelines that would keep a default restore from
     /// returning this cluster's data. Any thread may call this.
-    pub(super) fn find_rivals(
+    pub(super) fn find_diverged(
         &self,
         host: &dyn BackupHost,
         stop: &Stop,
-    ) -> Result<Option<Rivals>, ArchiveError> {
+    ) -> Result<Option<TimelineDivergence>, ArchiveError> {
         // Such a command may be unable to fetch files, and its catalogue holds no other cluster.
         if self.plan.address.kind == "exec" && self.plan.log.is_none() && !self.plan.is_append_only
         {
@@ -53,30 +53,31 @@ impl TargetStatus {
             timeline: self.archive(|log| log.timeline()),
             replaces: host.replaced(),
         };
-        restore::find_rivals(self.location(), &live, stop)
+        restore::find_divergence(self.location(), &live, stop)
     }
 
-    pub(super) fn record_rivals(&self, rivals: Option<&Rivals>) {
-        let found = rivals.map(|it| describe(it, self.plan.keys.recipients.is_some()));
-        if let Some((text, fix)) = &found
+    pub(super) fn record_diverged(&self, diverged: Option<&TimelineDivergence>) {
+        let problem =
+            diverged.map(|diverged| describe(diverged, self.plan.keys.recipients.is_some()));
+        if let Some((text, fix)) = &problem
             && self.finding(FindingKind::NotRestorable).is_none()
         {
             log::error!("{}: {text}; {fix}", self.destination);
         }
-        self.set_finding(FindingKind::NotRestorable, found);
+        self.set_finding(FindingKind::NotRestorable, problem);
     }
 }
 
 /// Returns the text of the finding and its fix.
-fn describe(rivals: &Rivals, is_encrypted: bool) -> (String, String) {
-    let Rivals { name, end, .. } = rivals;
-    let (cause, first) = if rivals.is_set_back {
+fn describe(diverged: &TimelineDivergence, is_encrypted: bool) -> (String, String) {
+    let TimelineDivergence { name, end, .. } = diverged;
+    let (cause, first) = if diverged.is_rolled_back {
         ("the data was set back", "")
     } else {
         ("another cluster has written to the target", " and no other backs up there now")
     };
-    let outcome = if rivals.would_ask { "would ask whether to take" } else { "would take" };
-    let restore = if rivals.has_log {
+    let outcome = if diverged.would_ask { "would ask whether to take" } else { "would take" };
+    let restore = if diverged.has_log {
         advice!("quorlite restore --at latest --timeline={}", name)
     } else {
         advice!("quorlite restore --newest-copy --timeline={}", name)
@@ -123,8 +124,8 @@ impl RestoreWatch {
     pub(super) fn check_for_probe(&mut self, runner: &mut BackupRunner) {
         let is_wanted = runner.target.backend.kind() == BackendKind::Folder
             || runner.status.finding(FindingKind::NotRestorable).is_some();
-        if runner.status.with(|it| std::mem::take(&mut it.wants_sign_of_life)) {
-            runner.unasked_since = None;
+        if runner.status.with(|state| std::mem::take(&mut state.wants_sign_of_life)) {
+            runner.unattended_since = None;
             runner.look_for_claims();
         } else if is_wanted
             && self.last.is_none_or(|(at, took)| os::since(at) >= took * PROBE_SHARE)
@@ -148,15 +149,15 @@ impl RestoreWatch {
             None
         };
         if let Some(catalogue) = known.or_else(|| runner.look_for_claims())
-            && self.may_have_rivals(&catalogue, &status)
+            && self.may_have_diverged(&catalogue, &status)
         {
-            match status.find_rivals(&*runner.host, &runner.stop) {
-                Ok(rivals) => {
-                    self.harmless = rivals.is_none().then(|| marks(&catalogue));
-                    status.record_rivals(rivals.as_ref());
+            match status.find_diverged(&*runner.host, &runner.stop) {
+                Ok(diverged) => {
+                    self.harmless = diverged.is_none().then(|| fingerprint(&catalogue));
+                    status.record_diverged(diverged.as_ref());
                 }
-                Err(why) => log::warn!(
-                    "cannot tell what a restore from {} would give: {why}",
+                Err(error) => log::warn!(
+                    "cannot tell what a restore from {} would give: {error}",
                     status.destination
                 ),
             }
@@ -164,7 +165,7 @@ impl RestoreWatch {
         self.last = Some((os::now(), os::since(began)));
     }
 
-    fn may_have_rivals(&self, catalogue: &Catalogue, status: &TargetStatus) -> bool {
+    fn may_have_diverged(&self, catalogue: &Catalogue, status: &TargetStatus) -> bool {
         let timeline = status.archive(|log| log.timeline());
         let mut logs = catalogue.taken().filter_map(|backup| backup.log.as_ref());
         let is_alone =
@@ -172,27 +173,27 @@ impl RestoreWatch {
         // An earlier cluster records a sign of life when it starts, which changes the fingerprint.
         // A later cluster may be running already.
         let first = catalogue.taken().next().map_or(0, |backup| backup.sequence);
-        let is_unchanged = self.harmless == Some(marks(catalogue))
-            && catalogue.others.iter().all(|it| it.sequence < first);
+        let is_unchanged = self.harmless == Some(fingerprint(catalogue))
+            && catalogue.others.iter().all(|other| other.sequence < first);
         !is_alone && !is_unchanged || status.finding(FindingKind::NotRestorable).is_some()
     }
 }
 
-fn marks(catalogue: &Catalogue) -> Vec<(u64, Option<u64>)> {
+fn fingerprint(catalogue: &Catalogue) -> Vec<(u64, Option<u64>)> {
     catalogue.others.iter().map(|backup| (backup.sequence, backup.alive_at)).collect()
 }
 
 impl BackupRunner {
     /// Fails while a backup or a sign of life could undo a takeover by accident.
     pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
-        if self.unasked_since.is_none_or(|start| os::since(start) >= REJOIN_WAIT) {
+        if self.unattended_since.is_none_or(|start| os::since(start) >= REJOIN_WAIT) {
             return Ok(());
         }
         let Some(newest) = catalogue.newest() else { return Ok(()) };
-        let takeover = catalogue.others.iter().rfind(|it| newest.is_before(&it.replaces));
-        match takeover
-            .filter(|it| restore::next_alive_at(newest, std::slice::from_ref(it), 0).is_some())
-        {
+        let takeover = catalogue.others.iter().rfind(|other| newest.is_before(&other.replaces));
+        match takeover.filter(|other| {
+            restore::next_alive_at(newest, std::slice::from_ref(other), 0).is_some()
+        }) {
             Some(backup) => Err(BackupError::Replaced {
                 target: self.target.describe(),
                 copy: backup.name.clone(),
@@ -206,11 +207,12 @@ impl BackupRunner {
         let (replaced, time) = (self.host.replaced(), self.host.taken_over_at());
         let before = catalogue
             .newest()
-            .or_else(|| catalogue.taken_by_others().rfind(|it| it.is_before(&replaced)));
+            .or_else(|| catalogue.taken_by_others().rfind(|other| other.is_before(&replaced)));
         let mut claims = before.map(|backup| backup.claims.clone()).unwrap_or_default();
         // A sign of life from before a takeover does not cancel that takeover.
         let known = replaced.into_iter().map(|cluster| Ancestor::Alive(cluster, time));
-        let new = self.claimed.iter().flat_map(|rivals| rivals.claims.ancestors.iter().cloned());
+        let new =
+            self.claimed.iter().flat_map(|diverged| diverged.claims.ancestors.iter().cloned());
         claims.add_ancestors(new.chain(known).collect());
         claims
     }

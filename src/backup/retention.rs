@@ -31,11 +31,11 @@ impl BackupRunner {
         }
         self.check_keys(&catalogue)?;
         let period = os::milliseconds(count_period(span));
-        self.update(&mut catalogue, |now| now.count_ages(os::unix_milliseconds(), period))?;
+        self.update(&mut catalogue, |latest| latest.count_ages(os::unix_milliseconds(), period))?;
         if !self.plan.is_append_only
-            && let Err(why) = self.remove_replaced(keep, &catalogue)
+            && let Err(error) = self.remove_replaced(keep, &catalogue)
         {
-            log::warn!("cannot remove the old backups of replaced clusters yet: {why}");
+            log::warn!("cannot remove the old backups of replaced clusters yet: {error}");
         }
         self.apply_retention(&mut catalogue);
         self.status.record_kept(&catalogue);
@@ -59,7 +59,7 @@ impl BackupRunner {
             return Ok(());
         }
         let (address, stop) = (&self.plan.address, &self.stop);
-        let unusable = |why: ConfigError| ArchiveError::Usage(why.to_string());
+        let unusable = |error: ConfigError| ArchiveError::Usage(error.to_string());
         let backend = address.open(BackendPurpose::Archive, stop).map_err(unusable)?;
         let store = ArchiveStore::new(address, self.plan.keys.clone(), stop).map_err(unusable)?;
         let mut location = self.plan.location();
@@ -68,9 +68,12 @@ impl BackupRunner {
             location.skipped.remove(&log.timeline);
         }
         let timelines = TargetTimelines::read(&location, Some(catalogue.clone()), stop)?;
-        let succession = timelines.succession(catalogue.newest().map(|it| it.name.as_str()));
+        let succession =
+            timelines.succession(catalogue.newest().map(|backup| backup.name.as_str()));
         let mut expired = replaced::expired(keep, &replaced::only_stored(&*backend, succession)?);
-        expired.retain(|it| it.log.iter().all(|log| !location.skipped.contains(&log.timeline)));
+        expired.retain(|backup| {
+            backup.log.iter().all(|log| !location.skipped.contains(&log.timeline))
+        });
         for name in replaced::remove_logs(&store, Some(&store), catalogue, &expired)? {
             store.remove(&name)?;
             log::info!("removed an old backup of a replaced cluster: {name}");
@@ -95,15 +98,15 @@ impl BackupRunner {
         } else {
             return;
         };
-        if let Err(why) = cleared {
-            log::warn!("cannot remove old backups yet: {why}");
+        if let Err(error) = cleared {
+            log::warn!("cannot remove old backups yet: {error}");
             self.has_failed_removal = true;
         }
-        let forget = |now: &mut Catalogue| removed.iter().for_each(|name| now.forget(name));
+        let forget = |latest: &mut Catalogue| removed.iter().for_each(|name| latest.forget(name));
         if !removed.is_empty()
-            && let Err(why) = self.update(catalogue, forget)
+            && let Err(error) = self.update(catalogue, forget)
         {
-            log::warn!("the catalogue still names backups that are removed: {why}");
+            log::warn!("the catalogue still names backups that are removed: {error}");
         }
     }
 
@@ -116,7 +119,7 @@ impl BackupRunner {
     ) -> Result<(), BackupError> {
         let Some(newest) = catalogue.newest() else { return Ok(()) };
         let suspects = self.absent(catalogue.taken().map(|entry| entry.name.clone()))?;
-        if !self.shows(newest)? {
+        if !self.has_newest(newest)? {
             return Ok(());
         }
         // Check again, because the target may have come back just before the newest backup was
@@ -150,12 +153,12 @@ impl BackupRunner {
                 continue;
             }
             if !is_stored {
-                if !self.shows(newest)? {
+                if !self.has_newest(newest)? {
                     return Ok(());
                 }
                 log::warn!("an old backup was modified, so it is not removed: {name}");
-            } else if let Err(why) = self.target.backend.remove(name) {
-                log::warn!("cannot remove an old backup yet: {why}");
+            } else if let Err(error) = self.target.backend.remove(name) {
+                log::warn!("cannot remove an old backup yet: {error}");
                 self.has_failed_removal = true;
                 continue;
             }
@@ -169,10 +172,12 @@ impl BackupRunner {
     fn anchors_diverged_timeline(&self, backup: &BackupRecord, catalogue: &Catalogue) -> bool {
         let timeline = |backup: &BackupRecord| backup.log.as_ref().map(|log| log.timeline.clone());
         let Some(name) = timeline(backup) else { return false };
-        let own = self.status.archive(|log| log.timeline());
-        let mut all = catalogue.taken().chain(catalogue.taken_by_others());
-        own.is_some_and(|own| own != name)
-            && !all.any(|it| it.sequence > backup.sequence && timeline(it).as_ref() == Some(&name))
+        let current = self.status.archive(|log| log.timeline());
+        let mut backups = catalogue.taken().chain(catalogue.taken_by_others());
+        current.is_some_and(|current| current != name)
+            && !backups.any(|other| {
+                other.sequence > backup.sequence && timeline(other).as_ref() == Some(&name)
+            })
             && restore::may_be_ahead_of(
                 &self.plan.location(),
                 &name,
@@ -222,7 +227,7 @@ impl BackupRunner {
     }
 
     /// Whether the target has the newest backup. If not, the next run retries the removal.
-    fn shows(&mut self, newest: &BackupRecord) -> Result<bool, BackupError> {
+    fn has_newest(&mut self, newest: &BackupRecord) -> Result<bool, BackupError> {
         let is_stored = self.is_stored(newest)?;
         self.has_failed_removal |= !is_stored;
         Ok(is_stored)
@@ -255,7 +260,7 @@ impl BackupRunner {
         if gone.is_empty() {
             return Ok(());
         }
-        self.update(catalogue, |now| now.others.retain(|backup| !gone.contains(backup)))
+        self.update(catalogue, |latest| latest.others.retain(|backup| !gone.contains(backup)))
     }
 
     /// Whether the target has this cluster's newest backup. If the nodes keep the catalogue, the
@@ -274,9 +279,9 @@ impl BackupRunner {
     /// verification of the archive would try to read it.
     pub(super) fn forget_lost(&mut self, catalogue: &mut Catalogue, name: &str) {
         if self.target.find(name) == Ok(Found::Absent)
-            && let Err(why) = self.update(catalogue, |now| now.forget(name))
+            && let Err(error) = self.update(catalogue, |latest| latest.forget(name))
         {
-            log::warn!("the catalogue still names a backup that is lost: {why}");
+            log::warn!("the catalogue still names a backup that is lost: {error}");
         }
     }
 }

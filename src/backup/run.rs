@@ -33,7 +33,7 @@ use crate::backends::facts::TargetFacts;
 use crate::db::verdict::CopyVerdict;
 use crate::node::Content;
 use crate::os;
-use crate::restore::Rivals;
+use crate::restore::TimelineDivergence;
 use crate::restore::catalogue::{BackupRecord, Catalogue};
 use crate::stats::{self, Stat};
 use crate::util::stop::Stop;
@@ -66,14 +66,14 @@ pub(super) struct BackupRunner {
     /// towards the retention limits.
     pub(super) is_scheduled: bool,
     /// The diverged timelines that this run's backup supersedes, after `quorlite backups claim`.
-    pub(super) claimed: Option<Rivals>,
+    pub(super) claimed: Option<TimelineDivergence>,
     /// The backups that the daily check found damaged, at a target without an archive.
     pub(super) damaged: Vec<BackupRecord>,
     /// Stores the time of that daily check in the data directory.
     pub(super) check_facts: TargetFacts,
     /// When this runner started. It is cleared once a user requests a backup or a sync, which
     /// overrides `check_not_replaced`.
-    pub(super) unasked_since: Option<Instant>,
+    pub(super) unattended_since: Option<Instant>,
 }
 
 /// The result of a successful run.
@@ -124,7 +124,7 @@ impl BackupRunner {
             staged,
             is_scheduled: true,
             claimed: None,
-            unasked_since: Some(os::now()),
+            unattended_since: Some(os::now()),
             damaged: Vec::new(),
         }
     }
@@ -147,18 +147,18 @@ impl BackupRunner {
         work.facts().waker = Some(Box::new(move |_| kill.set()));
         let outcome = backup(self);
         self.stop = stop;
-        outcome.map_err(|why| work.refusal().map_or(why, BackupError::Node))
+        outcome.map_err(|error| work.refusal().map_or(error, BackupError::Node))
     }
 
     fn run_unlisted(&mut self) -> Result<BackupOutcome, BackupError> {
         let mut catalogue = self.load()?;
         self.check_not_replaced(&catalogue)?;
         let outcome = self.run_with(&mut catalogue)?;
-        if let Err(why) = self.forget_others(&mut catalogue) {
-            log::warn!("the catalogue may name backups of others that are gone: {why}");
+        if let Err(error) = self.forget_others(&mut catalogue) {
+            log::warn!("the catalogue may name backups of others that are gone: {error}");
         }
-        if let Err(why) = self.record_broken(&mut catalogue) {
-            log::warn!("the catalogue may not say that a backup is broken: {why}");
+        if let Err(error) = self.record_broken(&mut catalogue) {
+            log::warn!("the catalogue may not say that a backup is broken: {error}");
         }
         self.status.record_kept(&catalogue);
         Ok(outcome)
@@ -176,12 +176,12 @@ impl BackupRunner {
             ForeignBackups::Present | ForeignBackups::Unknown | ForeignBackups::Absent => {}
         }
         stats::add(Stat::ProviderChecks, 1);
-        let now = self.host.content_tag();
+        let tag = self.host.content_tag();
         let is_needed = self.host.is_damaged()
             || self.claimed.is_some()
             || self.status.archive(|log| log.wants_backup())
             || self.is_scheduled && self.is_chain_due(os::unix_milliseconds());
-        let current = catalogue.newest().filter(|newest| !is_needed && newest.tag == now);
+        let current = catalogue.newest().filter(|newest| !is_needed && newest.tag == tag);
         if let Some(newest) = current.cloned()
             && self.is_usable(&newest)?
         {
@@ -189,7 +189,7 @@ impl BackupRunner {
             if is_counted || self.has_failed_removal || self.plan.is_append_only {
                 self.apply_retention(catalogue);
             }
-            return Ok(self.skip(catalogue, &now));
+            return Ok(self.skip(catalogue, &tag));
         }
         let content = self.host.pin(self.plan.log.as_ref().map(|log| log.number))?;
         let began = Instant::now();
@@ -231,7 +231,9 @@ impl BackupRunner {
     ) -> Result<bool, BackupError> {
         let serves = self.is_scheduled && catalogue.newest().is_some_and(|newest| newest.is_extra);
         if serves {
-            self.update(catalogue, |now| now.count_newest_as_scheduled(os::unix_milliseconds()))?;
+            self.update(catalogue, |latest| {
+                latest.count_newest_as_scheduled(os::unix_milliseconds())
+            })?;
         }
         Ok(serves)
     }
@@ -277,18 +279,19 @@ impl BackupRunner {
         content: Content,
         catalogue: &Catalogue,
     ) -> Result<StagedBackup, BackupError> {
-        let folder = &self.target.context.folder;
+        let data_dir = &self.target.context.folder;
         // If the disk has filled up since, free the space for the node.
-        let has_space = os::free_bytes(folder).is_ok_and(|free| free >= self.plan.min_free.bytes());
-        let held =
+        let has_space =
+            os::free_bytes(data_dir).is_ok_and(|free| free >= self.plan.min_free.bytes());
+        let reusable =
             self.staged.take().filter(|staged| has_space && staged.backup.tag == content.tag);
-        if let Some(staged) = held {
+        if let Some(staged) = reusable {
             return Ok(staged);
         }
         let is_exact = self.plan.compression == BackupCompression::None && !self.plan.vacuum;
         let bytes = content.snapshot.bytes();
         self.check_target_space(catalogue, is_exact.then_some(bytes), bytes)?;
-        stage::stage(content, &self.plan, folder, &self.stop)
+        stage::stage(content, &self.plan, data_dir, &self.stop)
             .inspect(|_| stats::add(Stat::ProviderCopies, 1))
             .inspect_err(|_| stats::add(Stat::ProviderCopiesFailed, 1))
     }
@@ -309,7 +312,7 @@ impl BackupRunner {
             return Ok(false);
         }
         check_leads(&*self.host, self.term)?;
-        self.update(catalogue, |now| now.confirm(&new.tag, &new.lineage))?;
+        self.update(catalogue, |latest| latest.confirm(&new.tag, &new.lineage))?;
         Ok(true)
     }
 }
@@ -321,7 +324,7 @@ pub(super) fn check_leads(host: &dyn BackupHost, term: u64) -> Result<(), NotLea
 
 /// [`check_leads`] with the error type that a backend expects for the precondition of a write.
 pub(super) fn may_replace(host: &dyn BackupHost, term: u64) -> Result<(), BackendError> {
-    check_leads(host, term).map_err(|why| BackendError::Changed(why.to_string()))
+    check_leads(host, term).map_err(|error| BackendError::Changed(error.to_string()))
 }
 
 /// Formats rqlite's timestamp prefix: `YYYYMMDDHHMMSS`, in UTC.
@@ -334,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_stand_before_names_as_rqlite_writes_them() {
+    fn timestamp_prefix_has_the_format_of_rqlite() {
         assert_eq!(stamp(0), "19700101000000");
         assert_eq!(stamp(1_795_266_245_999), "20261121130405");
     }

@@ -57,7 +57,7 @@ impl Safeguards {
         let (has_log, mut fields) = (fields.peek("log").is_some(), fields.clone());
         let given = fields.peek("keep").unwrap_or_default();
         let rules = Fields::new("in keep", given.clone());
-        let span = rules.ok().and_then(|it| it.peek("within")).unwrap_or(given);
+        let span = rules.ok().and_then(|rules| rules.peek("within")).unwrap_or(given);
         let minutes = span.as_str().and_then(bare_minutes).map(Lapse::Minutes);
         Ok(Self {
             keep: config::keep(&mut fields, has_log)?,
@@ -68,11 +68,11 @@ impl Safeguards {
     }
 
     /// The retention and `append_only` from a node's summary of a target.
-    pub(crate) fn of_summary(summary: &TargetSummary) -> Self {
+    pub(crate) fn from_summary(summary: &TargetSummary) -> Self {
         // Release 0.5.0 reports only a span.
         let within = summary.keep_ms.map(|span| Duration::from_millis(span.unsigned_abs()));
-        let of_span = within.map(|_| RetentionPolicy { within, ..RetentionPolicy::default() });
-        let keep = summary.keep.or(of_span);
+        let from_span = within.map(|_| RetentionPolicy { within, ..RetentionPolicy::default() });
+        let keep = summary.keep.or(from_span);
         Self { keep, append_only: Some(summary.append_only), ..Self::default() }
     }
 
@@ -84,14 +84,14 @@ impl Safeguards {
     /// Returns the safeguards of `old` that these settings would drop implicitly.
     pub(crate) fn lapses(&self, old: &Self) -> Vec<Lapse> {
         let is_dropped = |old, new: Option<bool>| old == Some(true) && new.is_none();
-        let mut all = Vec::new();
-        all.extend(is_dropped(old.append_only, self.append_only).then_some(Lapse::AppendOnly));
-        all.extend(is_dropped(old.encrypts, self.encrypts).then_some(Lapse::Encryption));
-        all.extend(self.doubt.filter(|doubt| match doubt {
+        let mut lapses = Vec::new();
+        lapses.extend(is_dropped(old.append_only, self.append_only).then_some(Lapse::AppendOnly));
+        lapses.extend(is_dropped(old.encrypts, self.encrypts).then_some(Lapse::Encryption));
+        lapses.extend(self.doubt.filter(|concern| match concern {
             Lapse::DefaultRetention => self.keep != old.keep,
             _ => self.shortens(old),
         }));
-        all
+        lapses
     }
 
     pub(super) fn shortens(&self, old: &Self) -> bool {
@@ -121,8 +121,8 @@ impl Safeguards {
         let shorter = old
             .is_some_and(|old| self.shortens(old))
             .then(|| "the new \"keep\" lets backups go that were kept until now".to_owned());
-        let all = self.minutes_warning().into_iter().chain(shorter);
-        all.map(|warning| format!("at {place}, {warning}")).collect()
+        let warnings = self.minutes_warning().into_iter().chain(shorter);
+        warnings.map(|warning| format!("at {place}, {warning}")).collect()
     }
 }
 

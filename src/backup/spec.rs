@@ -28,7 +28,7 @@ pub(crate) struct TargetSpec {
     pub(crate) location: TargetLocation,
     /// Whether the fields specify how backups are made. An `-auto-restore` file may specify only
     /// where they are.
-    pub(super) is_of_backups: bool,
+    pub(super) is_backup_config: bool,
     /// Whether `keep` is the default of a URL, and was not chosen by the user.
     pub(crate) has_default_keep: bool,
     /// All fields except `version`, `type`, `sub` and `label`.
@@ -39,12 +39,13 @@ impl TargetSpec {
     /// Reads a URL or a file, expanding the environment variables of this process.
     pub(crate) fn read(given: &Path) -> Result<Vec<Self>, ArchiveError> {
         let text = source::read(given).map_err(ConfigError::rule);
-        let all = text.and_then(|it| Self::parse_each(&it, &|name| std::env::var(name).ok(), Ok));
-        all.map_err(|why| {
+        let specs =
+            text.and_then(|text| Self::parse_each(&text, &|name| std::env::var(name).ok(), Ok));
+        specs.map_err(|error| {
             ArchiveError::Usage(match url_in(given) {
-                Some(_) => format!("cannot use the URL: {why}"),
+                Some(_) => format!("cannot use the URL: {error}"),
                 None => {
-                    format!("cannot use {} as the file of -auto-backup: {why}", given.display())
+                    format!("cannot use {} as the file of -auto-backup: {error}", given.display())
                 }
             })
         })
@@ -64,7 +65,7 @@ impl TargetSpec {
     }
 
     /// Parses a target from the cluster state. No variable is expanded.
-    pub(super) fn of_record(record: Value) -> Result<Self, ConfigError> {
+    pub(super) fn from_record(record: Value) -> Result<Self, ConfigError> {
         Self::parse(1, Fields::new("for the target", record)?)
     }
 
@@ -72,22 +73,24 @@ impl TargetSpec {
         forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
         let mut location = TargetLocation::take(number, &mut fields)?;
         let has = |name| fields.peek(name).is_some();
-        let is_of_backups = ["interval", "schedule", "log", "keep"].into_iter().any(has);
-        location.lacks_log = is_of_backups && !has("log");
-        if let Some(Ok(mut keys)) = fields.peek("encrypt").map(|it| Fields::new("in encrypt", it)) {
+        let is_backup_config = ["interval", "schedule", "log", "keep"].into_iter().any(has);
+        location.has_no_log = is_backup_config && !has("log");
+        if let Some(Ok(mut keys)) =
+            fields.peek("encrypt").map(|value| Fields::new("in encrypt", value))
+        {
             location.identity_files.extend(keys.text("identity_file")?.map(Into::into));
         }
-        Ok(Self { location, is_of_backups, has_default_keep: false, fields })
+        Ok(Self { location, is_backup_config, has_default_keep: false, fields })
     }
 
     /// Identifies the destination.
     pub(crate) fn id(&self) -> String {
-        TargetDestination::of(&self.location.address).id()
+        TargetDestination::from_address(&self.location.address).id()
     }
 
     /// Describes the destination for messages.
     pub(crate) fn place(&self) -> String {
-        TargetDestination::of(&self.location.address).describe()
+        TargetDestination::from_address(&self.location.address).describe()
     }
 
     /// Whether the target has an archived log, or the fields specify a point in time in one.
@@ -100,13 +103,13 @@ impl TargetSpec {
     }
 
     /// The options that `restore --from` needs for the newest state of these targets.
-    pub(crate) fn restore_options(all: &[Self]) -> Advice {
-        let lacks_key = |it: &Self| {
-            it.fields.peek("encrypt").is_some_and(|keys| keys.is_object())
-                && !it.location.has_keys()
+    pub(crate) fn restore_options(specs: &[Self]) -> Advice {
+        let lacks_key = |spec: &Self| {
+            spec.fields.peek("encrypt").is_some_and(|keys| keys.is_object())
+                && !spec.location.has_keys()
         };
         Advice::default()
-            .and((!all.iter().any(Self::has_log)).then(|| advice!("--newest-copy")))
-            .and(all.iter().any(lacks_key).then(|| advice!("--identity KEY_FILE")))
+            .and((!specs.iter().any(Self::has_log)).then(|| advice!("--newest-copy")))
+            .and(specs.iter().any(lacks_key).then(|| advice!("--identity KEY_FILE")))
     }
 }

@@ -75,10 +75,10 @@ impl StagedBackup {
 }
 
 /// Returns the path for a temporary file, and removes any file that a crash left there.
-fn temporary(folder: &Path, name: &str, plan: &BackupPlan) -> io::Result<TemporaryPath> {
+fn temporary(data_dir: &Path, name: &str, plan: &BackupPlan) -> io::Result<TemporaryPath> {
     // Hash the label, because it may not be a valid file name.
     let target = crc32c::crc32c(plan.label.as_bytes());
-    let path = folder.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
+    let path = data_dir.join(format!("{name}-{target:08x}.{}", durable::TEMPORARY));
     durable::unlink(&path)?;
     Ok(TemporaryPath::with_warning(path, "cannot remove a temporary backup file"))
 }
@@ -88,7 +88,7 @@ fn temporary(folder: &Path, name: &str, plan: &BackupPlan) -> io::Result<Tempora
 pub(super) fn stage(
     content: Content,
     plan: &BackupPlan,
-    folder: &Path,
+    data_dir: &Path,
     stop: &Stop,
 ) -> Result<StagedBackup, BackupError> {
     let Content { snapshot, tag } = content;
@@ -103,23 +103,26 @@ pub(super) fn stage(
         encrypted_to: plan.keys.short_names(),
         ..BackupRecord::default()
     };
-    let start =
-        if plan.log.is_some() { Some(Start::of(&snapshot, &stop.goes_on())?) } else { None };
+    let start = if plan.log.is_some() {
+        Some(Start::of(&snapshot, &stop.should_continue())?)
+    } else {
+        None
+    };
     if !plan.verify && !plan.vacuum {
         let database = StagedData::Pinned(Some(Pages::new(snapshot, Journal::Delete)?));
         return Ok(StagedBackup { database, backup, start });
     }
     let turn = os::lock(&COPYING);
-    check_local_space(&snapshot, plan, folder)?;
-    let (scratch, file) = write(snapshot, plan, folder, stop)?;
+    check_local_space(&snapshot, plan, data_dir)?;
+    let (temp_path, file) = write(snapshot, plan, data_dir, stop)?;
     drop(turn);
-    let verified = if plan.verify { verify(&scratch, stop)? } else { None };
+    let verified = if plan.verify { verify(&temp_path, stop)? } else { None };
     backup.is_verified = verified.is_some();
     // The catalogue is unencrypted, so it must not reveal the tables of an encrypted backup.
     if backup.encrypted_to.is_empty() {
         backup.tables = verified.unwrap_or_default();
     }
-    drop(scratch);
+    drop(temp_path);
     (backup.bytes, backup.sha256) = (file.length(), Some(digest(&mut file.reader(), stop)?));
     Ok(StagedBackup { database: StagedData::File(file), backup, start })
 }
@@ -128,20 +131,20 @@ pub(super) fn stage(
 fn write(
     snapshot: Snapshot,
     plan: &BackupPlan,
-    folder: &Path,
+    data_dir: &Path,
     stop: &Stop,
 ) -> io::Result<(TemporaryPath, CheckedFile)> {
-    let scratch = temporary(folder, "auto-backup", plan)?;
-    let copied = copy::copy_checked(&snapshot, &scratch, stop.goes_on())?;
+    let temp_path = temporary(data_dir, "auto-backup", plan)?;
+    let copied = copy::copy_checked(&snapshot, &temp_path, stop.should_continue())?;
     // Release the snapshot early, so that SQLite can reset the WAL.
     drop(snapshot);
     stats::add(Stat::WrittenBackups, copied.length());
     if !plan.vacuum {
-        return Ok((scratch, copied));
+        return Ok((temp_path, copied));
     }
-    let vacuumed = temporary(folder, "auto-vacuum", plan)?;
+    let vacuumed = temporary(data_dir, "auto-vacuum", plan)?;
     let file = temporary_vfs::create(&vacuumed)?;
-    copy::vacuum_into(&scratch, &vacuumed, stop.goes_on())?;
+    copy::vacuum_into(&temp_path, &vacuumed, stop.should_continue())?;
     stats::add(Stat::WrittenBackups, file.length());
     Ok((vacuumed, file))
 }
@@ -149,12 +152,15 @@ fn write(
 /// Checks the backup and returns the row count of each table. Returns `None` if an index is broken.
 /// Such a backup is worth keeping, because it has all rows.
 fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, BackupError> {
-    let verdict = load::examine(path, stop.goes_on()).map_err(BackupError::Corrupt)?;
-    if let Some(how) = verdict.index_damage {
-        log::error!("the automatic backup is kept, but not verified: {}", load::broken_live(&how));
+    let report = load::examine(path, stop.should_continue()).map_err(BackupError::Corrupt)?;
+    if let Some(damage) = report.index_damage {
+        log::error!(
+            "the automatic backup is kept, but not verified: {}",
+            load::broken_live_index_message(&damage)
+        );
         return Ok(None);
     }
-    for warning in verdict.warnings {
+    for warning in report.warnings {
         log::warn!("the automatic backup is intact, but: {warning}");
     }
     let elements = inventory::elements(path).map_err(BackupError::Corrupt)?;
@@ -165,14 +171,14 @@ fn verify(path: &Path, stop: &Stop) -> Result<Option<BTreeMap<String, u64>>, Bac
 fn check_local_space(
     snapshot: &Snapshot,
     plan: &BackupPlan,
-    folder: &Path,
+    data_dir: &Path,
 ) -> Result<(), BackupError> {
     let copies = if plan.vacuum { 2 } else { 1 };
     let needed = snapshot.bytes().saturating_mul(copies).saturating_add(plan.min_free.bytes());
-    let free = os::make_room_with(folder, needed, os::PastUse::ForBackup)
-        .map_err(|error| durable::at(folder, &error))?;
+    let free = os::reclaim_space_with(data_dir, needed, os::UndoTrimming::ForBackup)
+        .map_err(|error| durable::at(data_dir, &error))?;
     if free < needed {
-        return Err(BackupError::NoLocalSpace { folder: folder.to_owned(), needed, free });
+        return Err(BackupError::NoLocalSpace { folder: data_dir.to_owned(), needed, free });
     }
     Ok(())
 }

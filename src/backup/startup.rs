@@ -22,28 +22,29 @@ pub(super) struct BackupFile {
 }
 
 impl BackupFile {
-    pub(super) fn read(path: &Path, folder: &Path) -> Result<Self, ConfigFileError> {
+    pub(super) fn read(path: &Path, data_dir: &Path) -> Result<Self, ConfigFileError> {
         // Take the fingerprint first, so that an edit between the two reads is detected as a
         // change.
         let fingerprint = Some(ConfigFingerprint::read(path));
-        let plans = config::read(path, folder)?.into_iter().map(|(plan, _)| plan).collect();
+        let plans = config::read(path, data_dir)?.into_iter().map(|(plan, _)| plan).collect();
         Ok(Self { fingerprint, plans })
     }
 }
 
 /// The backup configuration of a node that is starting.
 pub(crate) struct StartingBackups {
-    folder: PathBuf,
+    data_dir: PathBuf,
     pub(super) file: BackupFile,
     pub(super) budgeted: OnceLock<BackupNeeds>,
     pub(crate) board: Board,
 }
 
 impl StartingBackups {
-    pub(crate) fn read(path: Option<&Path>, folder: &Path) -> Result<Self, ConfigFileError> {
-        let file = path.map(|path| BackupFile::read(path, folder)).transpose()?.unwrap_or_default();
+    pub(crate) fn read(path: Option<&Path>, data_dir: &Path) -> Result<Self, ConfigFileError> {
+        let file =
+            path.map(|path| BackupFile::read(path, data_dir)).transpose()?.unwrap_or_default();
         let board = Board::new([].into());
-        Ok(Self { folder: folder.to_owned(), file, budgeted: OnceLock::new(), board })
+        Ok(Self { data_dir: data_dir.to_owned(), file, budgeted: OnceLock::new(), board })
     }
 
     /// Decides how much memory the budget sets aside for backups. The cluster's targets, as of the
@@ -51,9 +52,10 @@ impl StartingBackups {
     /// starting.
     pub(crate) fn budget(&self, fit: impl FnOnce(BackupNeeds) -> bool) -> BackupNeeds {
         *self.budgeted.get_or_init(|| {
-            let state = Mark::read(&self.folder.join("db")).map(|it| it.standing.cluster_state());
-            let all = BackupNeeds::of(&self.plans_with(&state.unwrap_or_default()));
-            if fit(all) { all } else { BackupNeeds::of(&self.file.plans) }
+            let state =
+                Mark::read(&self.data_dir.join("db")).map(|record| record.standing.cluster_state());
+            let needs = BackupNeeds::for_plans(&self.plans_with(&state.unwrap_or_default()));
+            if fit(needs) { needs } else { BackupNeeds::for_plans(&self.file.plans) }
         })
     }
 
@@ -71,6 +73,7 @@ impl StartingBackups {
 
     fn plans_with(&self, state: &ClusterState) -> Vec<BackupPlan> {
         let cluster = ClusterTarget::all_in(state);
-        CombinedTargets::new(&self.file.plans, &cluster, &self.folder, BackupNeeds::UNLIMITED).plans
+        CombinedTargets::new(&self.file.plans, &cluster, &self.data_dir, BackupNeeds::UNLIMITED)
+            .plans
     }
 }

@@ -19,7 +19,7 @@ use super::shared::record::ClusterTarget;
 use super::shared::summary::TargetSummary;
 use super::target_status::{Gauges, TargetStatus};
 use crate::archive::{
-    ArchiveQuestion, ArchiveReport, ArchiveStatus, DrainState, SharedArchiveStatus,
+    ArchiveReport, ArchiveReportRequest, ArchiveStatus, DrainState, SharedArchiveStatus,
 };
 use crate::db::verdict::DataVersion;
 use crate::findings::{Finding, FindingKind, Probe};
@@ -79,8 +79,8 @@ pub(crate) enum ReloadError {
 }
 
 impl ReloadError {
-    pub(super) fn invalid(why: impl std::fmt::Display) -> Self {
-        Self::Invalid(why.to_string())
+    pub(super) fn invalid(error: impl std::fmt::Display) -> Self {
+        Self::Invalid(error.to_string())
     }
 }
 
@@ -98,7 +98,7 @@ enum Readability {
 }
 
 impl Readability {
-    fn of(archive: &ArchiveStatus) -> Self {
+    fn for_archive(archive: &ArchiveStatus) -> Self {
         match archive.alarm() {
             None if archive.lacks_identity() => Self::NoKey,
             None => Self::Healthy,
@@ -110,7 +110,8 @@ impl Readability {
 
 impl Board {
     pub(super) fn new(targets: Arc<[TargetStatus]>) -> Self {
-        let summaries = targets.iter().map(|target| TargetSummary::of(&target.plan)).collect();
+        let summaries =
+            targets.iter().map(|target| TargetSummary::from_plan(&target.plan)).collect();
         let state =
             BoardState { targets, summaries, version: 0, reloader: None, reload_error: None };
         Self(Arc::new(Mutex::new(state)))
@@ -129,13 +130,13 @@ impl Board {
     /// Like [`Self::summaries`], but also includes the disk of each directory target, and an error
     /// if the directory failed a follower's test.
     pub(crate) fn tested_summaries(&self) -> Vec<TargetSummary> {
-        let (mut all, targets) = (self.summaries(), self.targets());
-        for summary in all.iter_mut().filter(|it| it.error.is_none()) {
-            let target = targets.iter().find(|it| it.plan.label == summary.label);
-            summary.disk = target.and_then(|target| target.with(|it| it.disk.clone()));
-            summary.error = target.and_then(|target| target.with(|it| it.folder_error.clone()));
+        let (mut list, targets) = (self.summaries(), self.targets());
+        for summary in list.iter_mut().filter(|summary| summary.error.is_none()) {
+            let target = targets.iter().find(|target| target.plan.label == summary.label);
+            summary.disk = target.and_then(|target| target.with(|state| state.disk.clone()));
+            summary.error = target.and_then(|target| target.with(|state| state.dir_error.clone()));
         }
-        all
+        list
     }
 
     /// Increases whenever a change of the file or of the cluster's targets takes effect.
@@ -143,30 +144,31 @@ impl Board {
         os::lock(&self.0).version
     }
 
-    pub(super) fn describe_as(&self, summaries: Vec<TargetSummary>) {
+    pub(super) fn set_summaries(&self, summaries: Vec<TargetSummary>) {
         os::lock(&self.0).summaries = summaries;
         os::lock(&self.0).version += 1;
-        if let Some(found) = self.not_run(None) {
-            log::error!("{}", found.text);
+        if let Some(finding) = self.not_run(None) {
+            log::error!("{}", finding.text);
         }
     }
 
     /// Reports a target of the cluster that this node cannot run. With `label`, only that target is
     /// considered.
     pub(crate) fn not_run(&self, label: Option<&str>) -> Option<Finding> {
-        let mut all = self.summaries();
-        all.retain(|it| label.is_none_or(|label| it.label == label));
-        let (label, why) = all.into_iter().find_map(|it| Some((it.label, it.error?)))?;
+        let mut summaries = self.summaries();
+        summaries.retain(|summary| label.is_none_or(|label| summary.label == label));
+        let (label, message) =
+            summaries.into_iter().find_map(|summary| Some((summary.label, summary.error?)))?;
         let fix = "mend that on the box; its log has the details: journalctl -u quorlite";
-        let text = format!("target {label} is not run: {why}");
+        let text = format!("target {label} is not run: {message}");
         Some(Finding::new(FindingKind::TargetNotRun, &text, fix))
     }
 
     /// The problems with this host's access to the targets, which apply whichever node leads.
-    pub(crate) fn box_findings(&self) -> Vec<Finding> {
+    pub(crate) fn local_findings(&self) -> Vec<Finding> {
         self.targets()
             .iter()
-            .flat_map(TargetStatus::box_findings)
+            .flat_map(TargetStatus::local_findings)
             .chain(self.not_run(None))
             .collect()
     }
@@ -205,29 +207,31 @@ impl Board {
     }
 
     /// Records the outcome of a reload in the status, and logs each new error once.
-    pub(super) fn note_reload(&self, done: &Result<(), ReloadError>) {
+    pub(super) fn record_reload(&self, done: &Result<(), ReloadError>) {
         let reload_error = done.as_ref().err().map(ReloadError::to_string);
         let before = std::mem::replace(&mut os::lock(&self.0).reload_error, reload_error.clone());
-        if let Some(why) = reload_error.filter(|why| before.as_ref() != Some(why)) {
-            log::error!("{why}");
+        if let Some(message) = reload_error.filter(|message| before.as_ref() != Some(message)) {
+            log::error!("{message}");
         }
     }
 
     /// Reloads the configuration, and fails unless an on-demand backup would match this node's
     /// file.
     pub(crate) fn prepare_on_demand(&self) -> Result<(), ReloadError> {
-        self.reloader().map_or(Ok(()), |it| it.reload().and_then(|()| it.compare_with_leader()))
+        self.reloader().map_or(Ok(()), |reloader| {
+            reloader.reload().and_then(|()| reloader.compare_with_leader())
+        })
     }
 
     /// Like [`Self::take_at`], for the current targets. Starts again if a reload replaces them.
-    pub(crate) fn take_now(&self, waits: &dyn Fn() -> bool) -> OnDemandAnswer {
+    pub(crate) fn take_now(&self, keep_waiting: &dyn Fn() -> bool) -> OnDemandAnswer {
         loop {
             let targets = self.targets();
             let is_current = || Arc::ptr_eq(&targets, &self.targets());
-            let mut all = Self::take_at(&targets, &|| waits() && is_current());
+            let mut outcomes = Self::take_at(&targets, &|| keep_waiting() && is_current());
             if is_current() {
-                all.extend(self.summaries().iter().filter_map(super::on_demand::not_run));
-                return OnDemandAnswer { targets: all };
+                outcomes.extend(self.summaries().iter().filter_map(super::on_demand::not_run));
+                return OnDemandAnswer { targets: outcomes };
             }
         }
     }
@@ -239,11 +243,12 @@ impl Board {
 
     /// The status of the target with this label alone.
     pub(crate) fn only(&self, label: &str) -> Option<Self> {
-        let find = |label: &str| self.targets().iter().find(|it| it.label() == label).cloned();
-        let stands_in = |it: &TargetSummary| it.cluster_label.as_deref() == Some(label);
-        let found =
+        let find =
+            |label: &str| self.targets().iter().find(|target| target.label() == label).cloned();
+        let stands_in = |summary: &TargetSummary| summary.cluster_label.as_deref() == Some(label);
+        let matching =
             find(label).or_else(|| find(&self.summaries().into_iter().find(stands_in)?.label));
-        found.map(|it| Self::new([it].into()))
+        matching.map(|target| Self::new([target].into()))
     }
 
     pub(super) fn archives(&self) -> Vec<TargetStatus> {
@@ -258,9 +263,9 @@ impl Board {
     /// The timelines that this node writes and that already have a backup. Those that the node can
     /// read best come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
-        let mut all = self.archives();
-        sort::by_key(&mut all, |it| it.archive(|log| Readability::of(log)));
-        all.iter().filter_map(|target| target.archive.timeline().ok()).collect()
+        let mut list = self.archives();
+        sort::by_key(&mut list, |target| target.archive(|log| Readability::for_archive(log)));
+        list.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 
     /// The name of the timeline that this node writes, once it has a backup. If there are several,
@@ -274,14 +279,15 @@ impl Board {
     /// error.
     fn first_archive(&self) -> SharedArchiveStatus {
         let first = self.archives().into_iter().next();
-        first.map_or_else(|| SharedArchiveStatus::new(None), |it| it.archive)
+        first.map_or_else(|| SharedArchiveStatus::new(None), |target| target.archive)
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
     pub(crate) fn archive_of(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
-        let has_it = |it: &TargetStatus| it.archive.timeline().is_ok_and(|own| own == timeline);
-        let target = self.archives().into_iter().find(has_it);
-        target.map_or_else(|| self.first_archive(), |it| it.archive).open(timeline, stop)
+        let has_timeline =
+            |target: &TargetStatus| target.archive.timeline().is_ok_and(|name| name == timeline);
+        let target = self.archives().into_iter().find(has_timeline);
+        target.map_or_else(|| self.first_archive(), |target| target.archive).open(timeline, stop)
     }
 
     /// Returns the reason if an archive does not protect the newest writes, or a newest backup
@@ -290,7 +296,7 @@ impl Board {
         let (alarm, label) = self
             .targets()
             .iter()
-            .find_map(|it| Some((it.failure(Probe::BackupAge)?, it.label())))?;
+            .find_map(|target| Some((target.failure(Probe::BackupAge)?, target.label())))?;
         Some(if self.targets().len() > 1 { format!("target {label}: {alarm}") } else { alarm })
     }
 
@@ -319,13 +325,17 @@ impl Board {
 
     /// The current values for `/metrics`.
     pub fn gauges(&self) -> Gauges {
-        let all: Vec<Gauges> = self.targets().iter().map(TargetStatus::gauges).collect();
+        let gauges: Vec<Gauges> = self.targets().iter().map(TargetStatus::gauges).collect();
         Gauges {
-            last_upload_bytes: all.iter().map(|it| it.last_upload_bytes).max().unwrap_or(0),
-            age: oldest(all.iter().map(|it| it.age)),
-            verified_age: oldest(all.iter().map(|it| it.verified_age)),
-            failures: all.iter().map(|it| it.failures).max().unwrap_or(0),
-            kept: all.iter().map(|it| it.kept).min().unwrap_or(0),
+            last_upload_bytes: gauges
+                .iter()
+                .map(|gauges| gauges.last_upload_bytes)
+                .max()
+                .unwrap_or(0),
+            age: oldest(gauges.iter().map(|gauges| gauges.age)),
+            verified_age: oldest(gauges.iter().map(|gauges| gauges.verified_age)),
+            failures: gauges.iter().map(|gauges| gauges.failures).max().unwrap_or(0),
+            kept: gauges.iter().map(|gauges| gauges.kept).min().unwrap_or(0),
         }
     }
 
@@ -336,7 +346,7 @@ impl Board {
         };
         self.archives()
             .iter()
-            .map(|it| it.archive(|log| log.gauges()))
+            .map(|target| target.archive(|log| log.gauges()))
             .reduce(worst)
             .unwrap_or_default()
     }
@@ -371,21 +381,25 @@ impl Board {
     /// The `auto_backups` section of `/status`. It describes the first target that has a problem,
     /// or else the first target. If there are several, all are also listed in `targets`.
     pub fn status(&self) -> Value {
-        let is_troubled =
-            |it: &&TargetStatus| it.gauges().failures > 0 || it.failure(Probe::BackupAge).is_some();
+        let is_troubled = |target: &&TargetStatus| {
+            target.gauges().failures > 0 || target.failure(Probe::BackupAge).is_some()
+        };
         let targets = self.targets();
         let shown = targets.iter().find(is_troubled).or(targets.first());
         let mut status = shown.map(TargetStatus::status).unwrap_or_default();
         if status["alarm"].is_null() {
-            status["alarm"] = json!(self.not_run(None).map(|it| it.text));
+            status["alarm"] = json!(self.not_run(None).map(|finding| finding.text));
         }
         if self.targets().len() > 1 {
-            status["targets"] =
-                self.targets().iter().map(|it| (it.label(), it.status())).collect::<Value>();
+            status["targets"] = self
+                .targets()
+                .iter()
+                .map(|target| (target.label(), target.status()))
+                .collect::<Value>();
         }
         let reload_error = os::lock(&self.0).reload_error.clone();
-        if let Some(why) = reload_error.or_else(|| self.held()) {
-            status["file_error"] = json!(why);
+        if let Some(message) = reload_error.or_else(|| self.held()) {
+            status["file_error"] = json!(message);
         }
         status
     }
@@ -402,16 +416,18 @@ impl Board {
 
     /// Reports to a follower on the archive with the requested key. For an unknown key, reports on
     /// the archive that is furthest behind, since all archives have those entries.
-    pub(super) fn report_to_follower(&self, question: &ArchiveQuestion) -> ArchiveReport {
+    pub(super) fn report_to_follower(&self, question: &ArchiveReportRequest) -> ArchiveReport {
         let target = question.target.as_deref();
-        let is_asked = |it: &&TargetStatus| it.archive(|log| Some(log.key.as_str()) == target);
+        let is_requested =
+            |status: &&TargetStatus| status.archive(|log| Some(log.key.as_str()) == target);
         let archives = self.archives();
-        let slowest = || archives.iter().min_by_key(|it| it.archive(|log| log.archived));
-        let asked = archives.iter().find(is_asked).or_else(slowest);
-        let mut report = asked.map(|it| it.archive(|log| log.report(question))).unwrap_or_default();
+        let slowest = || archives.iter().min_by_key(|target| target.archive(|log| log.archived));
+        let requested = archives.iter().find(is_requested).or_else(slowest);
+        let mut report =
+            requested.map(|target| target.archive(|log| log.report(question))).unwrap_or_default();
         report.drain = Some(DrainState {
-            needs_backup: archives.iter().any(|it| it.archive(|log| !log.can_restore(0))),
-            is_draining: archives.iter().any(|it| it.archive(|log| log.is_draining)),
+            needs_backup: archives.iter().any(|target| target.archive(|log| !log.can_restore(0))),
+            is_draining: archives.iter().any(|target| target.archive(|log| log.is_draining)),
         });
         report
     }

@@ -41,23 +41,23 @@ const READ_BYTES_MAX: u64 = 64 << 20;
 impl Board {
     /// Takes a backup that declares this cluster the successor of any diverged timelines, so that a
     /// default restore chooses it.
-    pub(crate) fn claim(&self, waits: &dyn Fn() -> bool) -> OnDemandAnswer {
+    pub(crate) fn claim(&self, keep_waiting: &dyn Fn() -> bool) -> OnDemandAnswer {
         let targets = self.targets();
-        targets.iter().for_each(|target| target.with(|it| it.wants_claim = true));
+        targets.iter().for_each(|target| target.with(|state| state.wants_claim = true));
         let mut reports =
-            Self::take_at(&targets, &|| waits() && Arc::ptr_eq(&targets, &self.targets()));
+            Self::take_at(&targets, &|| keep_waiting() && Arc::ptr_eq(&targets, &self.targets()));
         for (target, report) in targets.iter().zip(&mut reports) {
-            target.with(|it| it.wants_claim = false);
+            target.with(|state| state.wants_claim = false);
             // Points in time that were lost earlier do not make the claim fail.
-            if report.backup.is_some() && waits() {
+            if report.backup.is_some() && keep_waiting() {
                 report.error = target.storage_failure(Probe::Sync);
             }
-            if let Some(left) = target.finding(FindingKind::NotRestorable)
+            if let Some(finding) = target.finding(FindingKind::NotRestorable)
                 && report.error.is_none()
             {
                 report.error = Some(format!(
                     "{}; stop the cluster that still writes there, and try again",
-                    left.text
+                    finding.text
                 ));
             }
         }
@@ -73,24 +73,29 @@ impl Board {
         &self,
         node: &Handle,
         request: &SyncRequest,
-        waits: &dyn Fn() -> bool,
+        keep_waiting: &dyn Fn() -> bool,
     ) -> Option<Vec<TargetOutcome>> {
         let (goal, read_back) = (node.progress().1, &request.read_back);
-        let (targets, mut meant) = (self.targets(), self.summaries());
-        let waits = &|| waits() && Arc::ptr_eq(&targets, &self.targets());
+        let (targets, mut selected) = (self.targets(), self.summaries());
+        let keep_waiting = &|| keep_waiting() && Arc::ptr_eq(&targets, &self.targets());
         if request.accept {
-            meant.retain(|target| read_back.contains(&target.label));
+            selected.retain(|target| read_back.contains(&target.label));
         } else if !read_back.is_empty() {
-            meant.retain(|it| it.cluster_label.as_ref().is_some_and(|it| read_back.contains(it)));
+            selected.retain(|summary| {
+                summary.cluster_label.as_ref().is_some_and(|label| read_back.contains(label))
+            });
         }
         // Start all targets first, so that one that hangs does not keep writes from the others.
         let mut begun = Vec::new();
-        let mut all: Vec<_> = meant.iter().filter_map(on_demand::not_run).collect();
-        for target in targets.iter().filter(|it| meant.iter().any(|of| of.label == it.plan.label)) {
+        let mut outcomes: Vec<_> = selected.iter().filter_map(on_demand::not_run).collect();
+        for target in targets
+            .iter()
+            .filter(|target| selected.iter().any(|summary| summary.label == target.plan.label))
+        {
             let accepted = match target.accept(request, node.folder()) {
                 Ok(accepted) => accepted,
-                Err(why) => {
-                    all.push(target.report("failed", None, Some(why.to_string())));
+                Err(error) => {
+                    outcomes.push(target.report("failed", None, Some(error.to_string())));
                     continue;
                 }
             };
@@ -102,36 +107,36 @@ impl Board {
         }
         for (target, backup, accepted) in begun {
             let synced = match backup {
-                Some(report) => wait(&report, target, waits).and_then(not_skipped),
-                None => sync_and_check(target, goal, !read_back.is_empty(), waits),
+                Some(report) => wait(&report, target, keep_waiting).and_then(not_skipped),
+                None => sync_and_check(target, goal, !read_back.is_empty(), keep_waiting),
             };
             let done = synced.and_then(|()| {
-                if let Some(why) = target.await_settings(waits) {
-                    return Err(OnDemandError::Failed(why));
+                if let Some(reason) = target.await_settings(keep_waiting) {
+                    return Err(OnDemandError::Failed(reason));
                 }
-                ask_planner(target, node, waits)?;
+                check_restorable(target, node, keep_waiting)?;
                 if read_back.is_empty() {
-                    return Ok(("synced", target.newest().map(|it| it.name)));
+                    return Ok(("synced", target.newest().map(|backup| backup.name)));
                 }
-                Ok(("read back", Some(read_newest(target, waits)?)))
+                Ok(("read back", Some(read_newest(target, keep_waiting)?)))
             });
             let failure = if read_back.is_empty() {
                 target.failure(Probe::Sync)
             } else {
                 target.storage_failure(Probe::Sync)
             };
-            all.push(match (done, failure) {
+            outcomes.push(match (done, failure) {
                 (Err(OnDemandError::Ended), _) => return None,
-                (Ok((result, copy)), None) => {
-                    let report = target.report(result, copy, None);
+                (Ok((result, backup)), None) => {
+                    let report = target.report(result, backup, None);
                     let warning = accepted.as_ref().and_then(AcceptedTarget::warning);
                     TargetOutcome { warning: warning.or(report.warning), ..report }
                 }
-                (Err(why), _) => target.report("failed", None, Some(why.to_string())),
-                (Ok(_), Some(why)) => target.report("failed", None, Some(why)),
+                (Err(error), _) => target.report("failed", None, Some(error.to_string())),
+                (Ok(_), Some(reason)) => target.report("failed", None, Some(reason)),
             });
         }
-        (waits() && all.len() == meant.len()).then_some(all)
+        (keep_waiting() && outcomes.len() == selected.len()).then_some(outcomes)
     }
 
     /// The backups that are being sent or read back, each with its bytes so far.
@@ -146,47 +151,51 @@ impl Board {
 
 /// Checks again what a default restore would choose, and updates the finding about it (see
 /// `restorable`).
-fn ask_planner(
+fn check_restorable(
     target: &TargetStatus,
     node: &Handle,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(), OnDemandError> {
     let find = || {
-        let found = target.find_rivals(node, &Stop::default());
-        found.map_err(|why| OnDemandError::Failed(format!("a restore would fail: {why}")))
+        let result = target.find_diverged(node, &Stop::default());
+        result.map_err(|error| OnDemandError::Failed(format!("a restore would fail: {error}")))
     };
-    let mut rivals = find()?;
-    if rivals.is_some() {
+    let mut diverged = find()?;
+    if diverged.is_some() {
         // If the other timeline is a restore drill that has written nothing, it is enough to record
         // that this cluster still runs.
-        target.with(|it| it.wants_sign_of_life = true);
+        target.with(|state| state.wants_sign_of_life = true);
         let mut lookup = None;
-        while waits() {
+        while keep_waiting() {
             lookup = lookup.or_else(|| target.requests.request_lookup_now());
             sleep(POLL_EVERY);
-            if lookup.as_ref().is_some_and(|it| it.try_recv().is_err_and(|it| it.is_disconnected()))
+            if lookup
+                .as_ref()
+                .is_some_and(|done| done.try_recv().is_err_and(|error| error.is_disconnected()))
             {
                 break;
             }
         }
-        rivals = find()?;
+        diverged = find()?;
     }
-    waits().then(|| target.record_rivals(rivals.as_ref())).ok_or(OnDemandError::Ended)
+    keep_waiting().then(|| target.record_diverged(diverged.as_ref())).ok_or(OnDemandError::Ended)
 }
 
-fn has_damaged_backup(target: &TargetStatus, waits: &dyn Fn() -> bool) -> bool {
-    let small = target.newest().filter(|it| it.stored_bytes <= READ_BYTES_MAX);
+fn has_damaged_backup(target: &TargetStatus, keep_waiting: &dyn Fn() -> bool) -> bool {
+    let small = target.newest().filter(|backup| backup.stored_bytes <= READ_BYTES_MAX);
     target.plan.address.kind == "file"
-        && small.is_some_and(|it| compare(target, &it, waits).is_err() && waits())
+        && small.is_some_and(|backup| {
+            check_stored_bytes(target, &backup, keep_waiting).is_err() && keep_waiting()
+        })
 }
 
 fn not_skipped(outcome: BackupOutcome) -> Result<(), OnDemandError> {
     if outcome == BackupOutcome::Empty { Err(OnDemandError::Empty) } else { Ok(()) }
 }
 
-fn back_up(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<(), OnDemandError> {
-    wait(&request_backup(target), target, waits).and_then(not_skipped)?;
-    send_log(target, waits)
+fn back_up(target: &TargetStatus, keep_waiting: &dyn Fn() -> bool) -> Result<(), OnDemandError> {
+    wait(&request_backup(target), target, keep_waiting).and_then(not_skipped)?;
+    send_log(target, keep_waiting)
 }
 
 /// Syncs the archive and checks its newest files. A lost log file makes all later writes
@@ -195,20 +204,20 @@ fn sync_and_check(
     target: &TargetStatus,
     goal: u64,
     is_read_back: bool,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(), OnDemandError> {
     let has_loss = || {
-        sync_archive(target, goal, waits)?;
+        sync_archive(target, goal, keep_waiting)?;
         let check = LogCheck::new(&target.archive, &Stop::default());
-        let found = check.ok_or(OnDemandError::Ended)?.has_lost_latest();
-        found.map_err(|why| OnDemandError::Failed(why.to_string()))
+        let result = check.ok_or(OnDemandError::Ended)?.has_lost_latest();
+        result.map_err(|error| OnDemandError::Failed(error.to_string()))
     };
-    if has_loss()? || !is_read_back && has_damaged_backup(target, waits) {
+    if has_loss()? || !is_read_back && has_damaged_backup(target, keep_waiting) {
         target.archive(|log| log.has_missed_file = true);
-        back_up(target, waits)?;
+        back_up(target, keep_waiting)?;
         if has_loss()? {
-            let why = "files of the log are missing or changed again: check the target";
-            return Err(OnDemandError::Failed(why.to_owned()));
+            let reason = "files of the log are missing or changed again: check the target";
+            return Err(OnDemandError::Failed(reason.to_owned()));
         }
     }
     Ok(())
@@ -217,34 +226,37 @@ fn sync_and_check(
 fn sync_archive(
     target: &TargetStatus,
     goal: u64,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(), OnDemandError> {
-    let pause = || waits().then(|| sleep(POLL_EVERY)).ok_or(OnDemandError::Ended);
+    let pause = || keep_waiting().then(|| sleep(POLL_EVERY)).ok_or(OnDemandError::Ended);
     // The log is useless without the backup before it, so check that backup first.
     let mut lookup = None;
     while !target.archive(|log| log.is_backing_up) {
         lookup = lookup.or_else(|| target.requests.request_lookup_now());
         pause()?;
-        if lookup.as_ref().is_some_and(|it| it.try_recv().is_err_and(|it| it.is_disconnected())) {
+        if lookup
+            .as_ref()
+            .is_some_and(|done| done.try_recv().is_err_and(|done| done.is_disconnected()))
+        {
             break;
         }
     }
-    send_log(target, waits)?;
+    send_log(target, keep_waiting)?;
     loop {
         while target.archive(|log| log.is_backing_up && log.needs_backup()) {
-            target.long_outage().map_or_else(pause, |why| Err(OnDemandError::Failed(why)))?;
+            target.long_outage().map_or_else(pause, |reason| Err(OnDemandError::Failed(reason)))?;
         }
         // A second attempt recovers from a replaced index.
         if target.archive(|log| log.error.is_some() || log.archived < goal || log.is_closed()) {
-            send_log(target, waits)?;
+            send_log(target, keep_waiting)?;
         }
-        if let Some(why) = target.archive(|log| log.error.clone()) {
-            return Err(OnDemandError::Failed(why));
+        if let Some(reason) = target.archive(|log| log.error.clone()) {
+            return Err(OnDemandError::Failed(reason));
         }
         // The `backup` thread takes a needed backup by itself, but pauses after a failure.
         let has_failed = target.archive(|log| log.has_backup_failed && log.needs_backup());
         if has_failed || target.lost().is_some() {
-            back_up(target, waits)?;
+            back_up(target, keep_waiting)?;
         }
         if target.archive(|log| log.can_restore(goal) && !log.needs_backup())
             && target.newest().is_some()
@@ -256,37 +268,44 @@ fn sync_archive(
 }
 
 /// Downloads and checks the newest backup, and returns its name.
-fn read_newest(target: &TargetStatus, waits: &dyn Fn() -> bool) -> Result<String, OnDemandError> {
-    if target.newest().is_some_and(|it| it.encrypted_to != target.plan.keys.short_names()) {
-        back_up(target, waits)?;
+fn read_newest(
+    target: &TargetStatus,
+    keep_waiting: &dyn Fn() -> bool,
+) -> Result<String, OnDemandError> {
+    if target.newest().is_some_and(|backup| backup.encrypted_to != target.plan.keys.short_names()) {
+        back_up(target, keep_waiting)?;
     }
     let mut reads = 0;
     loop {
         let backup = target.newest().ok_or(OnDemandError::Ended)?;
-        let Err(why) = compare(target, &backup, waits) else { return Ok(backup.name) };
-        while target.is_running() && waits() {
+        let Err(error) = check_stored_bytes(target, &backup, keep_waiting) else {
+            return Ok(backup.name);
+        };
+        while target.is_running() && keep_waiting() {
             sleep(POLL_EVERY);
         }
         reads += 1;
-        if reads == READS_MAX || target.newest().is_some_and(|it| it.sequence == backup.sequence) {
-            return Err(OnDemandError::Unread { name: backup.name, why });
+        if reads == READS_MAX
+            || target.newest().is_some_and(|newest| newest.sequence == backup.sequence)
+        {
+            return Err(OnDemandError::Unread { name: backup.name, why: error });
         }
     }
 }
 
 /// Downloads a backup and compares it with the recorded size and checksum, which needs no secret
 /// key.
-fn compare(
+fn check_stored_bytes(
     target: &TargetStatus,
     backup: &BackupRecord,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<(), BackendError> {
     let (plan, stop) = (&target.plan, Stop::default());
     let backend = plan.address.open(BackendPurpose::Archive, &stop).map_err(io::Error::other)?;
     let mut file = target.requests.counting("reading back", backend.get(&backup.name)?);
     let mut bytes = 0;
     let mut source = streams::from_fn(|buffer| {
-        if !waits() {
+        if !keep_waiting() {
             return Err(io::Error::other(OnDemandError::Ended));
         }
         file.read(buffer).inspect(|count| bytes += *count as u64)
@@ -297,6 +316,6 @@ fn compare(
     if bytes == backup.stored_bytes && backup.stored_sha256.iter().all(|sent| *sent == digest) {
         return Ok(());
     }
-    let why = "the target returns other bytes than were sent";
-    Err(BackendError::Permanent(why.to_owned()))
+    let reason = "the target returns other bytes than were sent";
+    Err(BackendError::Permanent(reason.to_owned()))
 }

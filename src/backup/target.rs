@@ -53,7 +53,7 @@ pub(crate) struct BackupTarget {
 /// Where the catalogue is kept.
 enum CatalogueHome {
     /// At the target, next to the backups.
-    Folder,
+    Directory,
     /// In the bucket, where the credentials may not allow reading it. The facts record whether this
     /// node has ever read it.
     Bucket(TargetFacts),
@@ -75,8 +75,8 @@ impl BackupTarget {
         );
         let home = match backend.kind() {
             // The machine that prunes the target must find the catalogue there.
-            BackendKind::Command if address.is_append_only => CatalogueHome::Folder,
-            BackendKind::Folder => CatalogueHome::Folder,
+            BackendKind::Command if address.is_append_only => CatalogueHome::Directory,
+            BackendKind::Folder => CatalogueHome::Directory,
             BackendKind::Bucket => {
                 CatalogueHome::Bucket(TargetFacts::new(&context.folder, backend.describe()))
             }
@@ -148,13 +148,13 @@ impl BackupTarget {
     /// Stores a backup, unless the file under its name has changed since it was `seen`.
     pub(crate) fn put(
         &self,
-        copy: &Copy,
+        backup: &Copy,
         seen: &Seen,
         source: &mut dyn Read,
         may_replace: MayReplace<'_>,
     ) -> Result<(), BackendError> {
-        let content = FileRole::Backup(copy, seen);
-        self.backend.put(PutRequest { name: &copy.name, content, source, may_replace })
+        let content = FileRole::Backup(backup, seen);
+        self.backend.put(PutRequest { name: &backup.name, content, source, may_replace })
     }
 
     pub(super) fn catalogue_name(&self) -> String {
@@ -165,24 +165,24 @@ impl BackupTarget {
     pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, BackendError> {
         let name = self.catalogue_name();
         let facts = match &mut self.home {
-            CatalogueHome::Folder => return backends::optional(self.backend.read(&name)),
+            CatalogueHome::Directory => return backends::optional(self.backend.read(&name)),
             CatalogueHome::Nodes(catalogue) => return Ok(catalogue.newest()?),
             CatalogueHome::Bucket(facts) => facts,
         };
         match self.backend.read(&name) {
             Ok(bytes) => {
-                facts.note(TargetFact::ReadableCatalogue, "yes");
+                facts.record(TargetFact::ReadableCatalogue, "yes");
                 self.hides_catalogue = false;
                 Ok(Some(bytes))
             }
             Err(BackendError::Missing(_)) => Ok(None),
             // Without list permission, a missing object is also reported as denied. But if it was
             // readable before, starting a new one would lose the list of backups.
-            Err(BackendError::Denied(why))
+            Err(BackendError::Denied(reason))
                 if facts.get(TargetFact::ReadableCatalogue).is_none() =>
             {
                 if !std::mem::replace(&mut self.hides_catalogue, true) {
-                    log::warn!("{why}: older backups are not known, and none is removed");
+                    log::warn!("{reason}: older backups are not known, and none is removed");
                 }
                 Ok(None)
             }

@@ -10,7 +10,7 @@ use crate::findings::{Finding, FindingKind, Probe};
 
 /// The kinds that concern one host's access to the target. Only the leader knows about the other
 /// kinds.
-const OF_BOX: [FindingKind; 3] =
+const LOCAL_KINDS: [FindingKind; 3] =
     [FindingKind::OutOfReach, FindingKind::SameDisk, FindingKind::FolderNotSynced];
 
 const OTHER_CLUSTER: &str = "another cluster writes to this target, or has backups there. A span \
@@ -22,16 +22,16 @@ const BROKEN_INDEX: &str = "the backup is stored, but it has a broken index: run
 impl TargetStatus {
     /// Sets the text and the fix of this target's finding of the given kind, or clears it with
     /// `None`. The finding stays until the next call, even across a change of leader.
-    pub(super) fn set_finding(&self, kind: FindingKind, found: Option<(String, String)>) {
+    pub(super) fn set_finding(&self, kind: FindingKind, problem: Option<(String, String)>) {
         self.with(|state| {
-            state.findings.retain(|it| it.kind != kind);
-            state.findings.extend(found.map(|(text, fix)| Finding::new(kind, &text, &fix)));
+            state.findings.retain(|finding| finding.kind != kind);
+            state.findings.extend(problem.map(|(text, fix)| Finding::new(kind, &text, &fix)));
         });
     }
 
     /// Returns the finding that [`Self::set_finding`] has set.
     pub(super) fn finding(&self, kind: FindingKind) -> Option<Finding> {
-        self.with(|state| state.findings.iter().find(|it| it.kind == kind).cloned())
+        self.with(|state| state.findings.iter().find(|finding| finding.kind == kind).cloned())
     }
 
     /// Returns the reason if this target fails `probe`.
@@ -47,9 +47,9 @@ impl TargetStatus {
 
     pub(super) fn describe_findings(
         &self,
-        is_meant: impl Fn(FindingKind) -> bool,
+        is_selected: impl Fn(FindingKind) -> bool,
     ) -> Option<String> {
-        let failing = self.findings().into_iter().filter(|it| is_meant(it.kind));
+        let failing = self.findings().into_iter().filter(|finding| is_selected(finding.kind));
         let sentences = failing.map(|Finding { kind, text, fix, .. }| {
             // For the other kinds, the fix is to try again.
             if kind == FindingKind::NotRestorable { format!("{text}; {fix}") } else { text }
@@ -60,20 +60,21 @@ impl TargetStatus {
     /// The findings that apply while this node leads.
     pub(super) fn findings(&self) -> Vec<Finding> {
         let (lost, unsent) = self.archive(|log| (log.lost_moments(), log.write_alarm()));
-        let of_log = [(FindingKind::LostMoments, lost), (FindingKind::LogNotStored, unsent)];
+        let from_log = [(FindingKind::LostMoments, lost), (FindingKind::LogNotStored, unsent)];
         self.with(|state| {
-            let texts = of_log.into_iter().chain(self.texts(state));
-            let found = texts.filter_map(|(kind, text)| Some(target_finding(kind, &text?)));
-            let set = state.findings.iter().filter(|it| !OF_BOX.contains(&it.kind));
-            found.chain(set.cloned()).collect()
+            let texts = from_log.into_iter().chain(self.texts(state));
+            let derived = texts.filter_map(|(kind, text)| Some(target_finding(kind, &text?)));
+            let set = state.findings.iter().filter(|finding| !LOCAL_KINDS.contains(&finding.kind));
+            derived.chain(set.cloned()).collect()
         })
     }
 
     fn texts(&self, state: &TargetState) -> [(FindingKind, Option<String>); 9] {
         let lookup = state.lookup_failure.as_ref().map(ToString::to_string);
-        let doubt = lookup.or_else(|| Some(state.check_failure.clone()?.1));
-        let is_broken = self.plan.verify && state.newest.as_ref().is_some_and(|it| !it.is_verified);
-        let clear = (state.unencrypted > 0 && self.plan.keys.recipients.is_some()).then(|| {
+        let failure = lookup.or_else(|| Some(state.check_failure.clone()?.1));
+        let is_broken =
+            self.plan.verify && state.newest.as_ref().is_some_and(|backup| !backup.is_verified);
+        let unencrypted = (state.unencrypted > 0 && self.plan.keys.recipients.is_some()).then(|| {
             format!(
                 "{} older backups and their log are not encrypted: remove them, or wait until keep \
                  has done so",
@@ -81,7 +82,7 @@ impl TargetStatus {
             )
         });
         [
-            (FindingKind::BackupInDoubt, doubt),
+            (FindingKind::BackupInDoubt, failure),
             self.describe_cold(state),
             (FindingKind::NotVerified, is_broken.then(|| BROKEN_INDEX.to_owned())),
             (FindingKind::KeptForMinutes, self.plan.stated.minutes_warning()),
@@ -90,21 +91,22 @@ impl TargetStatus {
                 FindingKind::FormerCluster,
                 (state.others > state.diverged).then(|| OTHER_CLUSTER.to_owned()),
             ),
-            (FindingKind::NotEncrypted, clear),
+            (FindingKind::NotEncrypted, unencrypted),
             (FindingKind::HeartbeatFailed, state.heartbeat_error.clone()),
             (FindingKind::SettingsNotStored, state.settings_error.clone()),
         ]
     }
 
     /// The findings about this host's access to the target, which apply whichever node leads.
-    pub(super) fn box_findings(&self) -> Vec<Finding> {
-        let mut all: Vec<_> = OF_BOX.into_iter().filter_map(|kind| self.finding(kind)).collect();
-        let folder = self.with(|state| state.real_folder.clone());
-        all.extend(folder.and_then(|folder| pinned_disk(&folder)));
-        for found in &mut all {
-            found.text = format!("target {}: {}", self.plan.label, found.text);
+    pub(super) fn local_findings(&self) -> Vec<Finding> {
+        let mut findings: Vec<_> =
+            LOCAL_KINDS.into_iter().filter_map(|kind| self.finding(kind)).collect();
+        let dir = self.with(|state| state.real_dir.clone());
+        findings.extend(dir.and_then(|dir| pinned_disk(&dir)));
+        for finding in &mut findings {
+            finding.text = format!("target {}: {}", self.plan.label, finding.text);
         }
-        all
+        findings
     }
 }
 
@@ -139,7 +141,7 @@ pub(crate) fn target_finding(kind: FindingKind, text: &str) -> Finding {
         }
         _ => "mend that cause; then: quorlite backups now",
     };
-    let found = Finding::new(kind, text, fix);
+    let finding = Finding::new(kind, text, fix);
     // Keep the id stable, although the count in the text falls with each backup that expires.
-    if kind == FindingKind::NotEncrypted { found.same_while("") } else { found }
+    if kind == FindingKind::NotEncrypted { finding.identified_by("") } else { finding }
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::config::BackupPlan;
 use super::requests::{BackupRequests, LookupFailure, PendingLookup};
 use crate::archive::{ArchiveStatus, SharedArchiveStatus};
-use crate::backends::FolderDisk;
+use crate::backends::BackupDisk;
 use crate::db::lineage::Lineage;
 use crate::findings::{Finding, FindingKind, Probe};
 use crate::restore::TargetLocation;
@@ -105,10 +105,10 @@ pub(super) struct TargetState {
     /// How many of the `others` are on a timeline from which this cluster has diverged.
     pub(super) diverged: usize,
     /// The reason why this follower could not write to the directory if it became the leader.
-    pub(super) folder_error: Option<String>,
+    pub(super) dir_error: Option<String>,
     /// The directory with symbolic links resolved, as of the start of the `backup` thread.
-    pub(super) real_folder: Option<PathBuf>,
-    pub(super) disk: Option<FolderDisk>,
+    pub(super) real_dir: Option<PathBuf>,
+    pub(super) disk: Option<BackupDisk>,
     /// Makes the next lookup record that this cluster still runs, if another claims to be its
     /// successor.
     pub(super) wants_sign_of_life: bool,
@@ -134,7 +134,10 @@ pub(super) struct TargetState {
 }
 
 fn texts_of(findings: &[Finding], kinds: &[FindingKind]) -> Option<String> {
-    let texts = findings.iter().filter(|it| kinds.contains(&it.kind)).map(|it| it.text.clone());
+    let texts = findings
+        .iter()
+        .filter(|finding| kinds.contains(&finding.kind))
+        .map(|finding| finding.text.clone());
     texts.reduce(|all, next| format!("{all}; {next}"))
 }
 
@@ -160,7 +163,7 @@ impl Age {
         Self::Since(os::now(), age)
     }
 
-    fn of(entry: Option<&BackupRecord>) -> Self {
+    fn from_record(entry: Option<&BackupRecord>) -> Self {
         entry.map_or(Self::Unknown, |entry| Self::At(entry.taken_at))
     }
 
@@ -260,8 +263,8 @@ impl TargetStatus {
         self.with(|state| {
             let identity = |entry: &BackupRecord| (entry.sequence, entry.taken_at);
             if state.newest.as_ref().map(identity) != catalogue.newest().map(identity) {
-                state.newest_age = Age::of(catalogue.newest());
-                state.verified_age = Age::of(catalogue.newest_verified());
+                state.newest_age = Age::from_record(catalogue.newest());
+                state.verified_age = Age::from_record(catalogue.newest_verified());
             }
             state.newest = catalogue.newest().cloned();
         });
@@ -269,9 +272,9 @@ impl TargetStatus {
     }
 
     pub(super) fn record_kept(&self, catalogue: &Catalogue) {
-        let copies = catalogue.taken().filter_map(BackupRecord::base);
+        let bases = catalogue.taken().filter_map(BackupRecord::base);
         self.archive(|log| {
-            log.backups = Some(copies.collect());
+            log.backups = Some(bases.collect());
             log.newest_bytes = catalogue.newest().map_or(0, |newest| newest.bytes);
         });
         self.with(|state| {
@@ -282,21 +285,23 @@ impl TargetStatus {
             let (earlier, others): (Vec<_>, Vec<_>) =
                 catalogue.taken_by_others().partition(|backup| backup.is_before(replaced));
             (state.earlier, state.others) = (earlier.len(), others.len());
-            let own = catalogue.newest().map(BackupRecord::data_version).unwrap_or_default();
-            let left = others.iter().filter(|it| it.is_left && it.cluster() == own.cluster);
+            let version = catalogue.newest().map(BackupRecord::data_version).unwrap_or_default();
+            let left = others
+                .iter()
+                .filter(|backup| backup.is_left && backup.cluster() == version.cluster);
             state.diverged = left.count();
             let listed = earlier.into_iter().chain(catalogue.taken()).rev().take(LISTED_MAX);
-            let brief = |it: BackupRecord| BackupRecord {
+            let brief = |backup: BackupRecord| BackupRecord {
                 tables: [].into(),
                 lineage: Lineage::default(),
                 claims: Lineage::default(),
                 log: None,
-                ..it
+                ..backup
             };
             state.listed = listed.cloned().map(brief).collect();
             state.missed.retain(|missed| catalogue.taken().any(|backup| key(backup) == *missed));
-            let all = catalogue.taken().chain(&catalogue.others);
-            state.unencrypted = all.filter(|backup| backup.encrypted_to.is_empty()).count();
+            let backups = catalogue.taken().chain(&catalogue.others);
+            state.unencrypted = backups.filter(|backup| backup.encrypted_to.is_empty()).count();
         });
     }
 
@@ -330,11 +335,11 @@ impl TargetStatus {
         });
     }
 
-    pub(super) fn record_failure(&self, why: &impl ToString) {
+    pub(super) fn record_failure(&self, error: &impl ToString) {
         self.archive(|log| log.has_backup_failed = true);
         self.with(|state| {
             state.failures = state.failures.saturating_add(1);
-            state.last_error = Some(why.to_string());
+            state.last_error = Some(error.to_string());
         });
     }
 
@@ -363,11 +368,12 @@ impl TargetStatus {
 
     /// The status together with the list of backups, for `/overview`.
     pub(super) fn overview(&self) -> Value {
-        let mut all = self.status();
-        let (copies, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));
+        let mut overview = self.status();
+        let (backups, replaced) = self.with(|state| (state.listed.clone(), state.replaced.clone()));
         let describe = |backup: &BackupRecord| {
-            let is_blamed = self.archive(|log| log.has_failed_proof(&backup.name));
-            let is_broken = backup.is_broken || self.has_missed(backup) || is_blamed;
+            let has_failed_verification =
+                self.archive(|log| log.has_failed_verification(&backup.name));
+            let is_broken = backup.is_broken || self.has_missed(backup) || has_failed_verification;
             json!({
                 "name": backup.name,
                 "taken_at": rfc3339(backup.taken_at),
@@ -379,15 +385,15 @@ impl TargetStatus {
                 "before_takeover": backup.is_before(&replaced),
             })
         };
-        all["copies"] = copies.iter().map(describe).collect();
+        overview["copies"] = backups.iter().map(describe).collect();
         let findings = self.findings();
         for (key, kinds) in RELEASED_KEYS {
-            all[key] = json!(texts_of(&findings, kinds));
+            overview[key] = json!(texts_of(&findings, kinds));
         }
-        all["findings"] = json!(findings);
-        all["verifies"] = json!(self.plan.verify);
-        all["before_takeover"] = json!(self.with(|state| state.earlier));
-        all
+        overview["findings"] = json!(findings);
+        overview["verifies"] = json!(self.plan.verify);
+        overview["before_takeover"] = json!(self.with(|state| state.earlier));
+        overview
     }
 
     /// The `auto_backups` section of `/status`: rqlite's keys first, then ours.
@@ -401,10 +407,10 @@ impl TargetStatus {
         let (plan, recipients) = (&self.plan, self.plan.keys.short_names());
         self.with(|state| {
             let newest = state.newest.as_ref();
-            let mut all = json!({
+            let mut status = json!({
                 "upload_destination": *self.destination,
                 "upload_interval": plan.describe_frequency(),
-                "last_upload_time": newest.map_or(NEVER.to_owned(), |it| rfc3339(it.taken_at)),
+                "last_upload_time": newest.map_or(NEVER.to_owned(), |backup| rfc3339(backup.taken_at)),
                 "last_upload_duration": duration::print(state.spent),
                 "last_index": newest.map_or(0, |newest| newest.index).to_string(),
                 "sequence": state.sequence,
@@ -421,23 +427,23 @@ impl TargetStatus {
                 "append_only": plan.is_append_only,
             });
             if !recipients.is_empty() {
-                all["encrypt"] = json!({
+                status["encrypt"] = json!({
                     "recipients": recipients,
                     "has_identity": !plan.keys.identities.is_empty(),
                     "off_without_identity": lacks_identity.then_some(NO_IDENTITY),
                 });
             }
             if let Some(newest) = newest {
-                all["last_name"] = json!(newest.name);
-                all["last_verified"] = json!(newest.is_verified);
-                all["last_bytes"] = json!(newest.bytes);
-                all["last_stored_bytes"] = json!(newest.stored_bytes);
-                all["last_sha256"] = json!(newest.sha256);
+                status["last_name"] = json!(newest.name);
+                status["last_verified"] = json!(newest.is_verified);
+                status["last_bytes"] = json!(newest.bytes);
+                status["last_stored_bytes"] = json!(newest.stored_bytes);
+                status["last_sha256"] = json!(newest.sha256);
             }
             if let Some(log) = log {
-                all["log"] = log;
+                status["log"] = log;
             }
-            all
+            status
         })
     }
 }
@@ -447,12 +453,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_begin_where_they_were_learnt() {
+    fn verified_age_follows_the_catalogue_and_later_runs() {
         let text = r#"{"type": "file", "interval": "1h", "sub": {"dir": "/x", "name": "b"}}"#;
         let targets = crate::backup::config::parse(text, &|_| None, "/data".as_ref()).unwrap();
-        let board = TargetStatus::new(String::new(), &targets[0].0);
-        assert_eq!(board.verified_age(), None);
-        assert_eq!(board.status()["last_upload_time"], NEVER);
+        let status = TargetStatus::new(String::new(), &targets[0].0);
+        assert_eq!(status.verified_age(), None);
+        assert_eq!(status.status()["last_upload_time"], NEVER);
         let now = i64::try_from(os::wall_clock().as_millis()).unwrap();
         let mut catalogue = Catalogue::default();
         let hour = Duration::from_secs(3600);
@@ -463,14 +469,14 @@ mod tests {
             ..BackupRecord::default()
         };
         catalogue.finish(entry.clone());
-        board.record_catalogue(&catalogue);
-        assert!(board.verified_age().unwrap() >= hour);
-        board.record_backup(&BackupRecord { is_verified: false, ..entry.clone() }, Duration::ZERO);
-        assert!(board.verified_age().unwrap() >= hour, "one that was not verified does not count");
-        board.record_unchanged(&catalogue);
-        assert!(board.verified_age().unwrap() < hour);
+        status.record_catalogue(&catalogue);
+        assert!(status.verified_age().unwrap() >= hour);
+        status.record_backup(&BackupRecord { is_verified: false, ..entry.clone() }, Duration::ZERO);
+        assert!(status.verified_age().unwrap() >= hour, "one that was not verified does not count");
+        status.record_unchanged(&catalogue);
+        assert!(status.verified_age().unwrap() < hour);
         catalogue.finish(BackupRecord { taken_at: now + 9_000_000, tag: "x".to_owned(), ..entry });
-        board.record_catalogue(&catalogue);
-        assert_eq!(board.verified_age(), None, "a clock was wrong, and nobody knows by how much");
+        status.record_catalogue(&catalogue);
+        assert_eq!(status.verified_age(), None, "a clock was wrong, and nobody knows by how much");
     }
 }

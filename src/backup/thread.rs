@@ -48,7 +48,7 @@ const OPENING_POLL_EVERY: Duration = Duration::from_millis(50);
 const TRY_EVERY_MAX: Duration = Duration::from_hours(1);
 
 /// How often a follower retests a directory that has failed, so that the alarm clears by itself.
-const FOLDER_TEST_EVERY: Duration = Duration::from_mins(1);
+const DIR_TEST_EVERY: Duration = Duration::from_mins(1);
 
 /// The running threads; dropping this ends them.
 pub struct Thread(pub(super) Vec<TargetThreads>);
@@ -70,15 +70,21 @@ impl Thread {
 
     /// Ends the threads without archiving the pending log entries.
     pub(super) fn cancel(self) {
-        self.0.iter().filter_map(|it| it.archiving.as_ref()).for_each(ArchiverHandle::cancel);
+        self.0
+            .iter()
+            .filter_map(|threads| threads.archiving.as_ref())
+            .for_each(ArchiverHandle::cancel);
     }
 
     /// Prepares for shutdown. Waits until each archive can restore all writes so far, or until
     /// `is_cancelled` returns true. Running backups to targets without an archive are cancelled.
     pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) {
-        self.0.iter_mut().filter(|it| it.archiving.is_none()).for_each(TargetThreads::begin_stop);
+        self.0
+            .iter_mut()
+            .filter(|threads| threads.archiving.is_none())
+            .for_each(TargetThreads::begin_stop);
         let mut archives: Vec<_> =
-            self.0.iter_mut().filter_map(|it| it.archiving.as_mut()).collect();
+            self.0.iter_mut().filter_map(|threads| threads.archiving.as_mut()).collect();
         archives.iter().for_each(|archive| archive.send_now());
         // Drain healthy archives first, because a supervisor may kill the node while it waits for
         // an unavailable target.
@@ -91,7 +97,10 @@ impl Thread {
             });
         }
         if !was_cancelled {
-            self.0.iter().filter_map(|it| it.settings.as_ref()).for_each(SettingsThread::drain);
+            self.0
+                .iter()
+                .filter_map(|threads| threads.settings.as_ref())
+                .for_each(SettingsThread::drain);
         }
     }
 }
@@ -111,8 +120,9 @@ impl TargetThreads {
     ) -> io::Result<Self> {
         let stop = runner.stop.clone();
         let status = runner.status.clone();
-        let report = move |failure| status.with(|it| it.heartbeat_error = failure);
-        let heartbeat = runner.plan.heartbeat.clone().map(|it| it.start(report)).transpose()?;
+        let report = move |failure| status.with(|state| state.heartbeat_error = failure);
+        let heartbeat =
+            runner.plan.heartbeat.clone().map(|heartbeat| heartbeat.start(report)).transpose()?;
         let work = move |sleeper: &Sleeper| {
             runner.probe_target();
             drop(probing);
@@ -155,7 +165,7 @@ pub(super) struct BackupScheduler {
     /// Whether a directory target has passed a write test.
     has_passed_probe: bool,
     /// Monotonic time at which a follower next tests a directory that has failed.
-    next_folder_test: Duration,
+    next_dir_test: Duration,
 }
 
 impl BackupScheduler {
@@ -164,8 +174,8 @@ impl BackupScheduler {
         let now = now(began);
         let timetable = Timetable::new(runner.plan.frequency.clone(), now);
         Self {
-            has_passed_probe: status.with(|it| it.folder_error.is_none()),
-            next_folder_test: FOLDER_TEST_EVERY,
+            has_passed_probe: status.with(|state| state.dir_error.is_none()),
+            next_dir_test: DIR_TEST_EVERY,
             status,
             since: matches!(runner.plan.frequency, BackupFrequency::At(_))
                 .then(|| since(&runner, now.wall)),
@@ -188,12 +198,12 @@ impl BackupScheduler {
             let pause = self.tick();
             // An on-demand backup waits like a scheduled one, until the leader is ready.
             let is_ready = self.is_leading && !self.status.archive(|log| log.is_opening());
-            let ordered = if is_ready { requests.backup_requests.clone() } else { never() };
+            let on_demand = if is_ready { requests.backup_requests.clone() } else { never() };
             let pins = if is_ready { requests.pin_requests.clone() } else { never() };
             select! {
                 recv(pins) -> request => request.into_iter().for_each(|request| self.pin(request)),
-                recv(ordered) -> first => {
-                    let waiting: Vec<_> = first.into_iter().chain(ordered.try_iter()).collect();
+                recv(on_demand) -> first => {
+                    let waiting: Vec<_> = first.into_iter().chain(on_demand.try_iter()).collect();
                     let report = self.take_on_demand();
                     waiting.iter().for_each(|reply| drop(reply.send(report.clone())));
                 }
@@ -203,9 +213,9 @@ impl BackupScheduler {
                         self.runner.check_newest();
                         self.restore_watch.check_for_probe(&mut self.runner);
                     } else {
-                        self.test_folder();
+                        self.test_directory();
                     }
-                    self.runner.recheck_box();
+                    self.runner.repeat_local_checks();
                     drop(probe);
                 }
                 default(pause) => {}
@@ -223,11 +233,10 @@ impl BackupScheduler {
         self.watch_clock();
         if !is_due {
             self.try_catalogue();
-            let has_failed = self.status.with(|it| it.folder_error.is_some());
-            if (has_failed || !self.has_passed_probe)
-                && self.now().monotonic >= self.next_folder_test
+            let has_failed = self.status.with(|state| state.dir_error.is_some());
+            if (has_failed || !self.has_passed_probe) && self.now().monotonic >= self.next_dir_test
             {
-                self.test_folder();
+                self.test_directory();
             }
             return POLL_EVERY;
         }
@@ -266,7 +275,8 @@ impl BackupScheduler {
         let now = self.now();
         let wait = self.timetable.wait(now);
         let next = self.runner.daily_wait(now.wall).map_or(wait, |daily| daily.min(wait));
-        self.status.with(|it| it.next_due = Some(now.wall.saturating_add(os::milliseconds(next))));
+        self.status
+            .with(|state| state.next_due = Some(now.wall.saturating_add(os::milliseconds(next))));
         wait.min(POLL_EVERY)
     }
 
@@ -276,8 +286,8 @@ impl BackupScheduler {
 
     /// Tests whether this follower could back up to a directory target. It writes a file only until
     /// that has succeeded once.
-    fn test_folder(&mut self) {
-        self.next_folder_test = self.now().monotonic + FOLDER_TEST_EVERY;
+    fn test_directory(&mut self) {
+        self.next_dir_test = self.now().monotonic + DIR_TEST_EVERY;
         let backend = &self.runner.target.backend;
         if backend.kind() != BackendKind::Folder {
             return;
@@ -286,7 +296,7 @@ impl BackupScheduler {
         if tested.is_ok() && !std::mem::replace(&mut self.has_passed_probe, true) {
             self.status.record_success();
         }
-        self.status.with(|it| it.folder_error = tested.err().map(|why| why.to_string()));
+        self.status.with(|state| state.dir_error = tested.err().map(|error| error.to_string()));
     }
 
     /// Reads a bucket's catalogue on a follower, until that has succeeded once. If the node later
@@ -308,8 +318,8 @@ impl BackupScheduler {
             && now >= self.next_expiry
         {
             self.next_expiry = now + count_period(span);
-            if let Err(why) = self.runner.expire_by_time() {
-                log::warn!("cannot remove old backups yet: {why}");
+            if let Err(error) = self.runner.expire_by_time() {
+                log::warn!("cannot remove old backups yet: {error}");
             }
         }
     }
@@ -321,15 +331,15 @@ impl BackupScheduler {
         self.runner.staged = None;
         self.runner.forget_rules();
         self.taken = None;
-        self.status.with(|it| (it.lookup_failure, it.check_failure) = (None, None));
+        self.status.with(|state| (state.lookup_failure, state.check_failure) = (None, None));
         if !self.is_leading {
-            self.status.with(|it| it.next_due = None);
-            self.status.record_rivals(None);
+            self.status.with(|state| state.next_due = None);
+            self.status.record_diverged(None);
             self.status.set_finding(FindingKind::DamagedBackup, None);
             return;
         }
         // A leader's own backups show whether the directory works.
-        self.status.with(|it| it.folder_error = None);
+        self.status.with(|state| state.dir_error = None);
         self.status.set_finding(FindingKind::OutOfReach, None);
         match self.runner.load() {
             Ok(catalogue) => {
@@ -339,17 +349,18 @@ impl BackupScheduler {
                     self.runner.check_target();
                 }
             }
-            Err(why) => {
+            Err(error) => {
                 let destination = self.runner.target.describe();
-                log::warn!("cannot list the backups at {destination}: {why}");
-                self.status.record_failure(&why);
+                log::warn!("cannot list the backups at {destination}: {error}");
+                self.status.record_failure(&error);
                 self.timetable.failed(self.now());
             }
         }
     }
 
     fn resume(&mut self, catalogue: &Catalogue) {
-        let newest = catalogue.taken().rfind(|it| !it.is_extra).map(|newest| newest.taken_at);
+        let newest =
+            catalogue.taken().rfind(|backup| !backup.is_extra).map(|newest| newest.taken_at);
         let now = self.now();
         self.timetable.resume(newest.or(self.since.filter(|since| *since <= now.wall)), now);
     }
@@ -391,32 +402,34 @@ impl BackupScheduler {
         // An outage during this upload must not count as a failure of the scheduled backups.
         self.status
             .with(|state| ((state.failures, state.last_error), state.outage) = (before, None));
-        reply.send(outcome.map_err(|why| OnDemandError::Failed(why.to_string()))).ok();
+        reply.send(outcome.map_err(|error| OnDemandError::Failed(error.to_string()))).ok();
     }
 
     /// Takes a backup that contains all writes so far.
     pub(super) fn take_on_demand(&mut self) -> OnDemandResult {
-        self.runner.unasked_since = None;
+        self.runner.unattended_since = None;
         // Repeating the check clears the alarm of the previous one, and finds files that have
         // reappeared.
         if self.runner.plan.span().is_some() && self.runner.plan.log.is_some()
             || !self.runner.damaged.is_empty()
-            || self.status.with(|it| it.check_failure.is_some())
+            || self.status.with(|state| state.check_failure.is_some())
             || self.status.archive(|log| log.has_missed_file || !log.losses().is_empty())
             || self.runner.is_current_backup_damaged()
         {
             self.runner.check_target();
         }
-        if self.status.with(|it| std::mem::take(&mut it.wants_claim)) {
-            let rivals = self.status.find_rivals(&*self.runner.host, &self.runner.stop);
-            self.runner.claimed = rivals.map_err(|why| OnDemandError::Failed(why.to_string()))?;
+        if self.status.with(|state| std::mem::take(&mut state.wants_claim)) {
+            let diverged = self.status.find_diverged(&*self.runner.host, &self.runner.stop);
+            self.runner.claimed =
+                diverged.map_err(|error| OnDemandError::Failed(error.to_string()))?;
         }
         let goal = self.runner.host.position().changed;
         // After a load (a replacement of the database), the archive first gets the state right
         // after it, so a second backup may be needed.
         let first = self.take_one(false)?;
         self.runner.check_rules();
-        let is_old = self.status.newest().is_some_and(|copy| copy.data_version().changed < goal);
+        let is_old =
+            self.status.newest().is_some_and(|backup| backup.data_version().changed < goal);
         if is_old { self.take_one(false) } else { Ok(first) }
     }
 
@@ -448,23 +461,23 @@ impl BackupScheduler {
             }
             // Retry soon, because the first tables may be created at any time.
             Ok(BackupOutcome::Empty) => {
-                self.status.with(|it| it.lookup_failure = None);
+                self.status.with(|state| state.lookup_failure = None);
                 self.timetable.failed(self.now());
             }
             Err(_) if self.runner.stop.is_set() => {}
-            Err(why) => {
+            Err(error) => {
                 stats::add(Stat::UploadsFailed, 1);
                 let destination = self.runner.target.describe();
-                log::warn!("failed to upload to {destination}: {why}");
+                log::warn!("failed to upload to {destination}: {error}");
                 if is_scheduled {
                     self.timetable.failed(self.now());
                 } else {
                     self.timetable.extra_failed(self.now());
                 }
-                self.status.record_failure(why);
+                self.status.record_failure(error);
             }
         }
-        outcome.map_err(|why| OnDemandError::Failed(why.to_string()))
+        outcome.map_err(|error| OnDemandError::Failed(error.to_string()))
     }
 }
 
@@ -475,7 +488,7 @@ fn since(runner: &BackupRunner, now: i64) -> i64 {
     let known = facts.get(TargetFact::Since).and_then(|since| since.parse().ok());
     // A time in the future is from a wrong clock.
     let since = known.unwrap_or(now).min(now);
-    facts.note(TargetFact::Since, &since.to_string());
+    facts.record(TargetFact::Since, &since.to_string());
     since
 }
 

@@ -265,8 +265,8 @@ impl CronSchedule {
             .year(Year::Disallowed)
             .dom_and_dow(is_open(DAY_OF_MONTH) || is_open(WEEKDAY))
             .build();
-        let wrong = |why: String| {
-            ConfigError::Rule(format!("schedule \"{text}\" is not five fields of cron: {why}"))
+        let wrong = |reason: String| {
+            ConfigError::Rule(format!("schedule \"{text}\" is not five fields of cron: {reason}"))
         };
         let pattern = parser.parse(text).map_err(|error| wrong(error.to_string()))?;
         let schedule = Self { pattern: Box::new(pattern), text: text.to_owned() };
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_do_not_care_for_the_wall_clock() {
+    fn intervals_ignore_the_wall_clock() {
         let wild = |second: u64| if second.is_multiple_of(2) { 50 * YEAR } else { -50 * YEAR };
         assert_eq!(starts(&mut every(60), 0..3600, wild), 59);
         let mut table = every(60);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_tried_again_soon_and_then_later_but_never_after_the_next() {
+    fn retries_back_off_but_never_past_the_next_due_time() {
         let mut table = every(10 * MINUTE);
         let mut now = at(10 * MINUTE, 0);
         assert!(table.is_due(now));
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_takes_soon_what_was_missed() {
+    fn a_new_leader_makes_up_for_a_missed_backup() {
         let day = Duration::from_secs(86_400);
         let fresh = || Timetable::new(BackupFrequency::Every(day), at(0, YEAR));
         let waits = |newest: Option<i64>| {

@@ -27,7 +27,7 @@ use crate::restore::{label, next_alive_at, zstd_label};
 const REMEMBERED_MAX: usize = 100;
 
 /// A client that waits for a backup is told of an outage after this time. Most outages are shorter.
-const OUTAGE_TOLD_AFTER: Duration = Duration::from_mins(1);
+const REPORT_OUTAGE_AFTER: Duration = Duration::from_mins(1);
 
 impl BackupRunner {
     /// Uploads a backup and records it in the catalogue.
@@ -50,7 +50,7 @@ impl BackupRunner {
             ..self.new_entry(staged, catalogue)?
         };
         let (backup, mut source) = self.prepare_upload(&begun, source, packed_bytes)?;
-        self.update(catalogue, |now| now.begin(begun.clone()))?;
+        self.update(catalogue, |latest| latest.begin(begun.clone()))?;
         let mut metered = MeteredReader::new(&mut source, self.stop.clone());
         let sha256 = Arc::clone(&metered.sha256);
         let mut before_rename = || {
@@ -68,19 +68,19 @@ impl BackupRunner {
                 return Err(error.into());
             }
         };
-        let version = self.target.version(&begun.name).unwrap_or_else(|why| {
-            log::debug!("the backup will be identified only by its length: {why}");
+        let version = self.target.version(&begun.name).unwrap_or_else(|error| {
+            log::debug!("the backup will be identified only by its length: {error}");
             None
         });
         let stored_sha256 = Some(stored_sha256);
         let taken = BackupRecord { is_taken: true, stored_bytes, stored_sha256, version, ..begun };
         self.warn_if_shrunk(catalogue, &taken);
         let is_kept = self.plan.keep.is_some() || self.plan.is_append_only;
-        self.update(catalogue, |now| {
-            now.finish(taken.clone());
+        self.update(catalogue, |latest| {
+            latest.finish(taken.clone());
             if !is_kept {
                 // Old entries are needed only for removing their backups.
-                now.shorten(REMEMBERED_MAX);
+                latest.shorten(REMEMBERED_MAX);
             }
         })?;
         Ok(taken)
@@ -119,23 +119,24 @@ impl BackupRunner {
     /// at its usual limits.
     pub(super) fn waiter(&self) -> Waiter {
         let (status, leads) = (self.status.clone(), self.host.watch_lead(self.term));
-        let before = status.with(|it| (it.failures, it.last_error.clone()));
-        let goes_on = running::goes_on();
+        let before = status.with(|state| (state.failures, state.last_error.clone()));
+        let is_wanted = running::not_killed_check();
         Arc::new(move |link| {
             // Count the outage as a failure, so that a shutdown does not wait for this backup.
             status.archive(|log| log.has_backup_failed = !matches!(link, LinkState::Moving));
-            status.with(|it| match link {
+            status.with(|state| match link {
                 LinkState::Moving => {
-                    ((it.failures, it.last_error), it.outage) = (before.clone(), None);
+                    ((state.failures, state.last_error), state.outage) = (before.clone(), None);
                 }
-                LinkState::Silent(why) | LinkState::Broken(why) => {
-                    it.failures = before.0.saturating_add(1);
-                    it.last_error =
-                        Some(format!("{why}; the upload goes on when the link is back"));
-                    it.outage = it.outage.or(matches!(link, LinkState::Broken(_)).then(os::now));
+                LinkState::Silent(reason) | LinkState::Broken(reason) => {
+                    state.failures = before.0.saturating_add(1);
+                    state.last_error =
+                        Some(format!("{reason}; the upload goes on when the link is back"));
+                    state.outage =
+                        state.outage.or(matches!(link, LinkState::Broken(_)).then(os::now));
                 }
             });
-            leads() && goes_on()
+            leads() && is_wanted()
         })
     }
 
@@ -155,7 +156,7 @@ impl BackupRunner {
         let same_data = catalogue.newest().filter(|newest| newest.tag == backup.tag);
         backup.alive_at = same_data
             .and_then(|newest| newest.alive_at)
-            .max(self.claimed.as_ref().and_then(|it| it.alive_at));
+            .max(self.claimed.as_ref().and_then(|diverged| diverged.alive_at));
         let now = os::unix_milliseconds().unsigned_abs();
         Ok(BackupRecord {
             sequence: catalogue.sequence + 1,
@@ -175,15 +176,15 @@ impl BackupRunner {
         let name = self.target.name().to_owned();
         // Look up the file before checking whose it is, so that any later change makes the upload
         // fail.
-        let found = self.target.find(&name)?;
-        if found == Found::Absent {
+        let lookup = self.target.find(&name)?;
+        if lookup == Found::Absent {
             return Ok(Seen::Absent);
         }
         let seen = self.target.version(&name)?.map_or(Seen::Unknown, Seen::Marked);
-        let own = catalogue.taken().find(|entry| entry.name == name).cloned();
-        let is_own = match found {
-            Found::Unknown => self.fetches_own(&name, own.as_ref())?,
-            _ => own.is_some_and(|own| self.is_stored(&own).unwrap_or(false)),
+        let record = catalogue.taken().find(|entry| entry.name == name).cloned();
+        let is_own = match lookup {
+            Found::Unknown => self.descends_from_stored(&name, record.as_ref())?,
+            _ => record.is_some_and(|record| self.is_stored(&record).unwrap_or(false)),
         };
         if is_own {
             return Ok(seen);
@@ -197,7 +198,7 @@ impl BackupRunner {
             !is_kept_from_start || !ancestors.is_empty() || !self.host.replaced().is_empty();
         match self.target.backend.set_aside(&name, &kept_as) {
             // Commands that support only one file name must keep working after a restore from them.
-            Err(BackendError::Permanent(_)) if found == Found::Unknown && may_descend => {
+            Err(BackendError::Permanent(_)) if lookup == Found::Unknown && may_descend => {
                 return Ok(seen);
             }
             kept => {
@@ -213,7 +214,7 @@ impl BackupRunner {
             "not known as this cluster's"
         };
         log::warn!("{destination} held a backup that is {what}: it is kept as {kept_as}");
-        self.update(catalogue, |now| now.rename_other(&name, &kept_as))?;
+        self.update(catalogue, |latest| latest.rename_other(&name, &kept_as))?;
         // A target that cannot rename leaves the original in place.
         Ok(if self.target.find(&name)? == Found::Absent { Seen::Absent } else { seen })
     }
@@ -221,12 +222,18 @@ impl BackupRunner {
     /// Whether the database descends from the file that a command target prints. Also true if the
     /// target has no such command. A file without a label must be downloaded in full, so it is
     /// checked only for a leader's first upload.
-    fn fetches_own(&self, name: &str, own: Option<&BackupRecord>) -> Result<bool, BackupError> {
+    fn descends_from_stored(
+        &self,
+        name: &str,
+        record: Option<&BackupRecord>,
+    ) -> Result<bool, BackupError> {
         let Some(file) = self.target.fetch(name) else { return Ok(true) };
-        if let Some(found) = label::read_label(file) {
-            return Ok(self.host.position().continues(&found.data_version(), false));
+        if let Some(label) = label::read_label(file) {
+            return Ok(self.host.position().continues(&label.data_version(), false));
         }
-        let Some(digest) = own.and_then(|own| own.stored_sha256.as_ref()) else { return Ok(false) };
+        let Some(digest) = record.and_then(|record| record.stored_sha256.as_ref()) else {
+            return Ok(false);
+        };
         if self.sent_tag.is_some() {
             return Ok(true);
         }
@@ -236,10 +243,10 @@ impl BackupRunner {
     /// Cleans up after a failed upload. If that fails too, a later run does it.
     fn abort_upload(&mut self, catalogue: &mut Catalogue, begun: &BackupRecord) {
         let undone = self.target.backend.discard(&begun.name).map_err(BackupError::from);
-        let undone =
-            undone.and_then(|()| self.update(catalogue, |now| now.forget_begun(begun.sequence)));
-        if let Err(why) = undone {
-            log::debug!("the leftovers of a failed backup will be removed later: {why}");
+        let undone = undone
+            .and_then(|()| self.update(catalogue, |latest| latest.forget_begun(begun.sequence)));
+        if let Err(error) = undone {
+            log::debug!("the leftovers of a failed backup will be removed later: {error}");
         }
     }
 
@@ -298,14 +305,14 @@ impl BackupRunner {
         if let Some(warning) = &warning {
             log::warn!("{warning}");
         }
-        self.status.with(|it| it.shrunk = warning);
+        self.status.with(|state| state.shrunk = warning);
     }
 }
 
 impl TargetStatus {
     /// Returns the error if the running upload has been waiting for a connection for a long time.
     pub(super) fn long_outage(&self) -> Option<String> {
-        let is_long = |since| os::since(since) >= OUTAGE_TOLD_AFTER;
-        self.with(|it| it.outage.is_some_and(is_long).then(|| it.last_error.clone()))?
+        let is_long = |since| os::since(since) >= REPORT_OUTAGE_AFTER;
+        self.with(|state| state.outage.is_some_and(is_long).then(|| state.last_error.clone()))?
     }
 }

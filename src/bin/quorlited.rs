@@ -22,11 +22,11 @@ fn is_client() -> bool {
     let file = || PathBuf::from(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
     let follow = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
     let links = iter::once_with(file).flat_map(|file| iter::successors(Some(file), follow));
-    let known = |path: &Path| match path.file_stem()?.to_str()? {
+    let is_client_name = |path: &Path| match path.file_stem()?.to_str()? {
         "quorlited" => Some(false),
         "quorlite" | "rqlite" | "sqlite3" | "lock-guard" => Some(true),
         _ => None,
     };
     let called = std::env::args_os().take(1).map(PathBuf::from);
-    called.chain(links).find_map(|path| known(&path)).unwrap_or(false)
+    called.chain(links).find_map(|path| is_client_name(&path)).unwrap_or(false)
 }

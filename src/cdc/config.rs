@@ -28,7 +28,7 @@ const QUEUE_BYTES: u64 = 512 << 20;
 /// The settings of change data capture. The defaults are rqlite's.
 pub(crate) struct CdcConfig {
     /// The JSON object that was parsed. It may hold secrets.
-    pub(crate) given: Value,
+    pub(crate) json: Value,
     pub(crate) capture: Capture,
     pub(super) endpoint: CdcEndpoint,
     pub(super) service_id: Option<String>,
@@ -61,8 +61,8 @@ pub(crate) enum CdcConfigError {
 /// Where a configuration comes from. The cluster setting is restricted, because the API must not
 /// give control over a host.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ConfigOwner {
-    Box,
+enum ConfigSource {
+    Flag,
     Cluster,
 }
 
@@ -72,21 +72,21 @@ impl CdcConfig {
     }
 
     /// Parses the cluster setting. Reads no file and expands no variable.
-    pub(crate) fn of_cluster(value: &Value) -> Result<Self, ConfigError> {
-        Self::parse_for(ConfigOwner::Cluster, value.clone())
+    pub(crate) fn from_setting(value: &Value) -> Result<Self, ConfigError> {
+        Self::parse_for(ConfigSource::Cluster, value.clone())
     }
 
     fn parse(value: Value) -> Result<Self, ConfigError> {
-        Self::parse_for(ConfigOwner::Box, value)
+        Self::parse_for(ConfigSource::Flag, value)
     }
 
-    fn parse_for(owner: ConfigOwner, given: Value) -> Result<Self, ConfigError> {
+    fn parse_for(source: ConfigSource, given: Value) -> Result<Self, ConfigError> {
         let mut fields = fields_of(&given)?;
         let batch_size = fields.count("max_batch_size")?.unwrap_or(10).max(1);
         let config = Self {
-            given: in_older_units(given),
+            json: in_older_units(given),
             capture: capture(&mut fields)?,
-            endpoint: endpoint(&mut fields, owner)?,
+            endpoint: endpoint(&mut fields, source)?,
             service_id: fields.text("service_id")?,
             batch_size: usize::try_from(batch_size).unwrap_or(usize::MAX),
             batch_delay: fields.duration("max_batch_delay")?.unwrap_or(Duration::from_millis(200)),
@@ -130,7 +130,7 @@ fn read_with<T>(
     let text = text::read(Path::new(flag))
         .map_err(|error| CdcConfigError::Unreadable(flag.to_owned(), error))?;
     let value = expand::parse(&text, lookup);
-    value.and_then(parse).map_err(|why| CdcConfigError::File(flag.to_owned(), why))
+    value.and_then(parse).map_err(|error| CdcConfigError::File(flag.to_owned(), error))
 }
 
 /// Reads a URL or a file as a value for the cluster setting, with this machine's variables and
@@ -151,7 +151,7 @@ pub(crate) fn for_cluster(mut value: Value) -> Result<Value, ConfigError> {
         && !path.is_empty()
     {
         let pem = text::read(Path::new(path))
-            .map_err(|why| ConfigError::rule(format!("cannot read {path}: {why}")))?;
+            .map_err(|error| ConfigError::rule(format!("cannot read {path}: {error}")))?;
         forbid(pem.contains("PRIVATE KEY"), "ca_cert_file holds a private key: take that out")?;
         section.remove("ca_cert_file");
         section.insert("ca_cert".to_owned(), pem.into());
@@ -177,7 +177,7 @@ pub(crate) fn capture_of(value: &Value) -> Option<Capture> {
 }
 
 fn endpoint_in(value: &Value) -> String {
-    fields_of(value).and_then(|mut it| it.required_text("endpoint")).unwrap_or_default()
+    fields_of(value).and_then(|mut fields| fields.required_text("endpoint")).unwrap_or_default()
 }
 
 /// Describes the endpoint of a valid configuration, without the parts that may hold a secret.
@@ -202,8 +202,9 @@ pub(crate) fn summary(value: &Value) -> String {
 fn fields_of(value: &Value) -> Result<Fields, ConfigError> {
     let mut value = value.clone();
     // Go programs write unset fields as zero values.
-    if let Some(all) = value.as_object_mut() {
-        all.retain(|name, value| name == "transmit_max_retries" || (*value != 0 && *value != ""));
+    if let Some(object) = value.as_object_mut() {
+        object
+            .retain(|name, value| name == "transmit_max_retries" || (*value != 0 && *value != ""));
     }
     Fields::new("in the file", value)
 }
@@ -219,10 +220,12 @@ fn capture(fields: &mut Fields) -> Result<Capture, ConfigError> {
 }
 
 fn filter(text: &str) -> Result<Regex, ConfigError> {
-    let has_variable = Regex::new(r"(^|[^\\\[])\$[A-Za-z]").is_ok_and(|it| it.is_match(text));
+    let has_variable =
+        Regex::new(r"(^|[^\\\[])\$[A-Za-z]").is_ok_and(|pattern| pattern.is_match(text));
     forbid(has_variable, &format!("table_filter {text:?} names a variable that is not set"))?;
-    Regex::new(text)
-        .map_err(|why| ConfigError::rule(format!("table_filter is no regular expression: {why}")))
+    Regex::new(text).map_err(|error| {
+        ConfigError::rule(format!("table_filter is no regular expression: {error}"))
+    })
 }
 
 fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, ConfigError> {
@@ -233,18 +236,18 @@ fn seconds(fields: &mut Fields, name: &str, default: u64) -> Result<Duration, Co
     Ok(time)
 }
 
-fn endpoint(fields: &mut Fields, owner: ConfigOwner) -> Result<CdcEndpoint, ConfigError> {
+fn endpoint(fields: &mut Fields, source: ConfigSource) -> Result<CdcEndpoint, ConfigError> {
     let timeout = seconds(fields, "transmit_timeout", 5)?;
     let mut section = fields.section("tls", "in tls")?;
     let (pem, trust) = (section.non_empty_text("ca_cert")?, trust(section)?);
-    let names_files = trust.authorities.is_some() || trust.identity.is_some();
+    let has_files = trust.authorities.is_some() || trust.identity.is_some();
     let command = backends::command::parse("command", fields.take("command"))
         .map_err(|_| ConfigError::rule("command must be a non-empty string or array of strings"))?;
     let endpoint = fields.required_text("endpoint")?;
-    let uses_box = names_files || matches!(endpoint.as_str(), "exec" | "stdout");
+    let uses_host = has_files || matches!(endpoint.as_str(), "exec" | "stdout");
     let rule = "exec, stdout and the files in tls are only for a box's own flag -cdc-config";
-    forbid(uses_box && owner == ConfigOwner::Cluster, rule)?;
-    let has_options = names_files || trust.trusts_any || trust.server_name.is_some();
+    forbid(uses_host && source == ConfigSource::Cluster, rule)?;
+    let has_options = has_files || trust.trusts_any || trust.server_name.is_some();
     forbid(pem.is_some() && has_options, "shared CA certificates go with no other field in tls")?;
     match (endpoint.as_str(), command) {
         ("exec", Some(words)) => Ok(CdcEndpoint::Exec { words, timeout }),
@@ -253,7 +256,8 @@ fn endpoint(fields: &mut Fields, owner: ConfigOwner) -> Result<CdcEndpoint, Conf
         }
         ("stdout", None) => Ok(CdcEndpoint::stdout()),
         (url, None) => {
-            let layer = pem.map_or_else(|| tls::Layer::new(&trust), |it| tls::Layer::trusting(&it));
+            let layer =
+                pem.map_or_else(|| tls::Layer::new(&trust), |pem| tls::Layer::trusting(&pem));
             CdcEndpoint::http(url, layer.map_err(ConfigError::rule)?, timeout)
         }
     }
@@ -283,13 +287,13 @@ mod tests {
                 "transmit_min_backoff": pause, "transmit_max_retries": 3, "max_batch_size": 0}))
                 .unwrap();
             let pauses =
-                [1, 2, 3, 4].map(|count| config.retries.pause(count).map(|it| it.as_secs()));
+                [1, 2, 3, 4].map(|count| config.retries.pause(count).map(|pause| pause.as_secs()));
             assert_eq!((pauses, config.batch_size), ([Some(8), Some(16), Some(30), None], 10));
         }
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_problem() {
         for (file, word) in [
             (json!({}), "endpoint is missing"),
             (json!({"endpoint": "localhost:80"}), "http://"),
@@ -299,8 +303,8 @@ mod tests {
             (json!({"endpoint": "stdout", "tabel_filter": "a"}), "tabel_filter"),
             (json!({"endpoint": "stdout", "tls": {"cert_file": "a"}}), "key_file"),
         ] {
-            let why = CdcConfig::parse(file).err().unwrap().to_string();
-            assert!(why.contains(word), "{why}");
+            let message = CdcConfig::parse(file).err().unwrap().to_string();
+            assert!(message.contains(word), "{message}");
         }
     }
 }

@@ -150,7 +150,7 @@ impl DeliveryState {
     /// Whether the node still has this endpoint and this outbox.
     fn is_current(&self) -> bool {
         self.node.outbox().is_some_and(|outbox| Arc::ptr_eq(&outbox, &self.outbox))
-            && self.node.setting_values().get(Setting::CDC) == self.config.given
+            && self.node.setting_values().get(Setting::CDC) == self.config.json
     }
 }
 
@@ -181,9 +181,9 @@ impl Delivery {
                 outbox.wait(IDLE_MAX);
             } else if led_term != Some(node.term()) {
                 led_term = Some(node.term());
-                self.voters().iter().for_each(|voter| self.learn_from(voter));
-            } else if let Err(why) = self.lead(backlog.delivered) {
-                self.stall(why.to_string(), IDLE_MAX);
+                self.voters().iter().for_each(|voter| self.fetch_position(voter));
+            } else if let Err(error) = self.lead(backlog.delivered) {
+                self.stall(error.to_string(), IDLE_MAX);
             }
         }
     }
@@ -194,13 +194,13 @@ impl Delivery {
             return self.shared.outbox.wait(IDLE_MAX);
         }
         if let Some(leader) = self.shared.node.cluster().leader() {
-            self.learn_from(leader);
+            self.fetch_position(leader);
         }
         self.pause(self.shared.config.watermark_interval, false);
     }
 
     /// Asks a member for its confirmed position, and drops the events up to there.
-    fn learn_from(&mut self, member: &Member) {
+    fn fetch_position(&mut self, member: &Member) {
         let answer = (self.ask)(&member.raft_address, &json!({}), POSITION_MAX);
         if let Some(answer) = answer.and_then(peers::CdcAnswer::from_json) {
             self.shared.outbox.confirm(answer.delivered);
@@ -276,7 +276,7 @@ impl Delivery {
         lock(&self.shared.health).sending_since = Some(os::now());
         let sent = config.endpoint.send(line.as_bytes(), stop);
         lock(&self.shared.health).sending_since = None;
-        let Err(why) = sent else {
+        let Err(error) = sent else {
             (self.notice, lock(&self.shared.health).dropping) = (None, None);
             stats::add(Stat::CdcSent, count);
             stats::add(Stat::CdcBytes, line.len() as u64);
@@ -290,16 +290,16 @@ impl Delivery {
         }
         stats::add(Stat::CdcFailed, count);
         self.failures = self.failures.saturating_add(1);
-        let why = format!("{}: {why}", config.endpoint.describe());
+        let reason = format!("{}: {error}", config.endpoint.describe());
         if let Some(pause) = config.retries.pause(self.failures) {
-            self.stall(why, pause);
+            self.stall(reason, pause);
             return false;
         }
         let index = batch.through.index;
         let text = format!("change events up to entry {index} are dropped (transmit_max_retries)");
-        log::error!("{text}: {why}");
+        log::error!("{text}: {reason}");
         self.notice = Some(notice_at(index, &text));
-        lock(&self.shared.health).dropping = Some(why);
+        lock(&self.shared.health).dropping = Some(reason);
         stats::add(Stat::CdcDropped, count);
         true
     }
@@ -312,11 +312,11 @@ impl Delivery {
         voters
     }
 
-    fn stall(&self, why: String, pause: Duration) {
+    fn stall(&self, reason: String, pause: Duration) {
         if lock(&self.shared.health).stall_reason.is_none() {
-            log::warn!("change events wait for another attempt: {why}");
+            log::warn!("change events wait for another attempt: {reason}");
         }
-        lock(&self.shared.health).stall_reason = Some(why);
+        lock(&self.shared.health).stall_reason = Some(reason);
         self.pause(pause, true);
     }
 
@@ -339,6 +339,6 @@ fn loss(after: Position, last: Position) -> String {
     )
 }
 
-fn notice_at(index: u64, why: &str) -> String {
-    events::notice((index, os::unix_milliseconds()), why)
+fn notice_at(index: u64, text: &str) -> String {
+    events::notice((index, os::unix_milliseconds()), text)
 }

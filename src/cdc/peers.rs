@@ -114,7 +114,7 @@ mod tests {
     fn events_are_given_up_only_when_every_voter_lacks_them() {
         let at = |index| Position { index, part: 0 };
         let gap = |last| Gap { after: at(1), last: at(last), is_loss: true };
-        let verdict = |second| {
+        let resolve = |second| {
             let first = Some(json!({ "gap": gap(6).to_json() }));
             resolve_gap(
                 at(2),
@@ -125,22 +125,22 @@ mod tests {
         let found = |groups| {
             GapResolution::Found("b".into(), Batch { groups, through: at(4), is_full: true })
         };
-        assert_eq!(verdict(Some(json!({}))), GapResolution::Missing(gap(6)));
+        assert_eq!(resolve(Some(json!({}))), GapResolution::Missing(gap(6)));
         let before = Gap { is_loss: false, ..gap(9) };
         assert_eq!(
             resolve_gap(at(2), before, [("a".into(), None)].into_iter()),
             GapResolution::Missing(before)
         );
-        assert_eq!(verdict(None), GapResolution::Await("b".into()));
-        assert_eq!(verdict(Some(json!({"groups": 1}))), GapResolution::Await("b".into()));
+        assert_eq!(resolve(None), GapResolution::Await("b".into()));
+        assert_eq!(resolve(Some(json!({"groups": 1}))), GapResolution::Await("b".into()));
         assert_eq!(
-            verdict(Some(json!({"groups": [], "through": "2.0"}))),
+            resolve(Some(json!({"groups": [], "through": "2.0"}))),
             GapResolution::Await("b".into())
         );
         assert_eq!(
-            verdict(Some(json!({"groups": ["x"], "through": "4.0"}))),
+            resolve(Some(json!({"groups": ["x"], "through": "4.0"}))),
             found(vec!["x".into()])
         );
-        assert_eq!(verdict(Some(json!({"delivered": "4.0"}))), found(Vec::new()));
+        assert_eq!(resolve(Some(json!({"delivered": "4.0"}))), found(Vec::new()));
     }
 }

@@ -23,7 +23,7 @@ pub(crate) const CDC_BYTES: usize = 2 << 20;
 
 pub(crate) struct CdcService {
     node: Handle,
-    of_flag: Option<Arc<CdcConfig>>,
+    flag_config: Option<Arc<CdcConfig>>,
     ask: AskPeer,
     running: Mutex<Option<(CdcThread, Reservation)>>,
     /// Why the thread could not start.
@@ -31,15 +31,15 @@ pub(crate) struct CdcService {
 }
 
 impl CdcService {
-    pub(crate) fn start(of_flag: Option<CdcConfig>, node: Handle, ask: AskPeer) -> Arc<Self> {
+    pub(crate) fn start(flag_config: Option<CdcConfig>, node: Handle, ask: AskPeer) -> Arc<Self> {
         let (running, failure) = Default::default();
-        let service = Self { node, of_flag: of_flag.map(Arc::new), ask, running, failure };
-        service.follow();
+        let service = Self { node, flag_config: flag_config.map(Arc::new), ask, running, failure };
+        service.apply_setting();
         Arc::new(service)
     }
 
     /// Starts or replaces the thread to match the current setting. Only one thread may call this.
-    pub(crate) fn follow(&self) {
+    pub(crate) fn apply_setting(&self) {
         let outdated = lock(&self.running).take_if(|(thread, _)| !thread.is_current());
         if let Some(outdated) = outdated {
             drop(outdated);
@@ -48,24 +48,25 @@ impl CdcService {
         if lock(&self.running).is_some() {
             return;
         }
-        let failure = self.start_thread().err().map(|why| why.to_string());
+        let failure = self.start_thread().err().map(|error| error.to_string());
         let before = std::mem::replace(&mut *lock(&self.failure), failure.clone());
-        if let (None, Some(why)) = (before, failure) {
-            log::error!("this node cannot deliver change events: {why}");
+        if let (None, Some(error)) = (before, failure) {
+            log::error!("this node cannot deliver change events: {error}");
         }
     }
 
     fn start_thread(&self) -> io::Result<()> {
         let Some(outbox) = self.node.outbox() else { return Ok(()) };
-        let config = match (self.node.setting_values().of_cluster(Setting::CDC), &self.of_flag) {
-            (Some(value), _) if value.is_object() => {
-                Arc::new(CdcConfig::of_cluster(value).map_err(io::Error::other)?)
-            }
-            (None, Some(config)) => Arc::clone(config),
-            _ => return Ok(()),
-        };
+        let config =
+            match (self.node.setting_values().cluster_value(Setting::CDC), &self.flag_config) {
+                (Some(value), _) if value.is_object() => {
+                    Arc::new(CdcConfig::from_setting(value).map_err(io::Error::other)?)
+                }
+                (None, Some(config)) => Arc::clone(config),
+                _ => return Ok(()),
+            };
         // With `-cdc-config`, the memory was already set aside at startup.
-        let bytes = if self.of_flag.is_some() { 0 } else { memory::scaled(CDC_BYTES) };
+        let bytes = if self.flag_config.is_some() { 0 } else { memory::scaled(CDC_BYTES) };
         let thread = CdcThread::start(config, self.node.clone(), outbox, Arc::clone(&self.ask))?;
         *lock(&self.running) = Some((thread, memory::work().record(bytes as u64)));
         Ok(())
@@ -73,7 +74,9 @@ impl CdcService {
 
     /// The `cdc` section of `/status`. It is null while there is no endpoint.
     pub(crate) fn status(&self) -> Value {
-        if let Some((thread, _)) = lock(&self.running).as_ref().filter(|it| it.0.is_current()) {
+        if let Some((thread, _)) =
+            lock(&self.running).as_ref().filter(|running| running.0.is_current())
+        {
             return thread.status();
         }
         let Some(outbox) = self.node.outbox() else { return Value::Null };

@@ -32,22 +32,22 @@ pub(super) fn write_attribute(file: &Path, origin: &Lineage) {
 /// Returns the last word of the attribute: the file's size and modification time, which reveal a
 /// later edit. `Lineage::parse` ignores this word.
 fn stamp(file: &Path) -> Option<String> {
-    let found = os::fs::metadata(file).ok()?;
-    Some(format!(",stamp-{}-{}-{}", found.len(), found.mtime(), found.mtime_nsec()))
+    let metadata = os::fs::metadata(file).ok()?;
+    Some(format!(",stamp-{}-{}-{}", metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
 }
 
 /// Returns the origin of a file from the attribute that [`write_attribute`] has set, and from its
 /// sidecar. If the file may have been edited, the origin omits the sources (the exact states that
 /// the file was made from), because some of their writes may be missing from it.
-pub(super) fn of_file(file: &Path, matches_sidecar: bool) -> Lineage {
+pub(super) fn read_origin(file: &Path, matches_sidecar: bool) -> Lineage {
     let mut text = [0; TEXT_BYTES_MAX];
     let length = getxattr(file, ATTRIBUTE, &mut text).unwrap_or(0);
     let mut origin = Lineage::parse(&String::from_utf8_lossy(&text[..length]));
-    if !stamp(file).is_some_and(|it| text[..length].ends_with(it.as_bytes())) {
+    if !stamp(file).is_some_and(|suffix| text[..length].ends_with(suffix.as_bytes())) {
         origin.drop_sources();
     }
     let sidecar = Sidecar::read(file);
-    let version = sidecar.map(|it| it.data_version()).unwrap_or_default();
+    let version = sidecar.map(|sidecar| sidecar.data_version()).unwrap_or_default();
     if !version.cluster.is_empty() {
         let now = os::unix_milliseconds().unsigned_abs();
         origin.ancestors.push(Ancestor::TermRange(version.cluster.clone(), version.term_range()));

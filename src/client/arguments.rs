@@ -13,7 +13,7 @@ use super::history::HistoryCommand;
 use super::secrets::{HashPassword, Keygen};
 use super::settings::SettingsCommand;
 use super::users::UsersCommand;
-use super::values::{NUMBER_MARK, PARAMETERS};
+use super::values::{NUMBER_MARKER, PARAMETERS};
 use super::{
     backup, backups, bench, connection, diff, help, lock, mirror, node, restore, revert, sql,
 };
@@ -192,7 +192,7 @@ pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
     }
     // Insert `--` after `sqlite3`, because `clap` would parse sqlite3's `-ascii` as our `-a scii`.
     match (1..words.len()).find(|at| words[at - 1] == "sqlite3" && is_sqlite3(&words[..*at])) {
-        Some(at) if ["-h", "-help", "--help"].iter().any(|it| words[at] == *it) => {
+        Some(at) if ["-h", "-help", "--help"].iter().any(|flag| words[at] == *flag) => {
             words[at] = "--help".into();
         }
         Some(at) => words.insert(at, "--".into()),
@@ -213,18 +213,19 @@ pub(super) fn matches(words: &[OsString]) -> Result<clap::ArgMatches, clap::Erro
 /// `-1e-05` for options. Returns the original `error` unless all marked words turn out to be
 /// parameters of a statement.
 fn match_numbers(words: &[OsString], error: clap::Error) -> Result<clap::ArgMatches, clap::Error> {
-    let (mut words, mut marks) = (words.to_vec(), 0);
+    let (mut words, mut marked) = (words.to_vec(), 0);
     for word in &mut words {
         if let Some(number) = word.to_str().filter(|word| is_negative_number(word)) {
-            *word = format!("{NUMBER_MARK}{number}").into();
-            marks += 1;
+            *word = format!("{NUMBER_MARKER}{number}").into();
+            marked += 1;
         }
     }
     let matches = definition().try_get_matches_from(&words[..])?;
-    let parameters = matches.subcommand().and_then(|(_, it)| it.try_get_raw(PARAMETERS).ok()?);
+    let parameters =
+        matches.subcommand().and_then(|(_, command)| command.try_get_raw(PARAMETERS).ok()?);
     let parameters = parameters.into_iter().flatten().filter_map(|word| word.to_str());
-    let taken = parameters.filter(|word| word.starts_with(NUMBER_MARK)).count();
-    if taken == marks { Ok(matches) } else { Err(error) }
+    let accepted = parameters.filter(|word| word.starts_with(NUMBER_MARKER)).count();
+    if accepted == marked { Ok(matches) } else { Err(error) }
 }
 
 /// Checks only the start of the word, which is enough because no option is a digit. The rest may

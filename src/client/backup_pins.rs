@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::backup_sync::{WORK_MAX, report_in};
+use super::backup_sync::{WORK_MAX, parse_report};
 use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::failure::Failure;
 use super::point_in_time;
@@ -19,7 +19,7 @@ use crate::restore::PinName;
 /// Takes a pinned backup at each target, and returns the server's report.
 pub(super) fn pin(name: &PinName, session: &mut Session) -> Result<Value, Failure> {
     let _waiting = session.terminal.spinner("backing up");
-    ask_leader("POST", name, session)
+    send_to_leader("POST", name, session)
 }
 
 /// Deletes a pinned backup through the cluster, or directly at the targets that `from` specifies.
@@ -35,14 +35,14 @@ pub(super) fn unpin(
         session::confirm(&format!("This deletes the pinned backup {name} at all targets."))?;
     }
     if from.is_none() {
-        return ask_leader("DELETE", &name, session);
+        return send_to_leader("DELETE", &name, session);
     }
     let remove = |spec: backup::TargetSpec| {
         // As for `prune`, the user has supplied credentials that are allowed to delete.
         let (result, backup, error) = match backup::remove_pin(&spec.location, &name, false) {
             Ok(true) => ("deleted", Some(name.to_string()), None),
             Ok(false) => ("absent", None, None),
-            Err(why) => ("failed", None, Some(why)),
+            Err(error) => ("failed", None, Some(error)),
         };
         let (label, place) = (spec.location.label.clone(), spec.place());
         TargetOutcome { label, place, result: result.to_owned(), backup, error, warning: None }
@@ -55,7 +55,7 @@ pub(super) fn unpin(
     Ok(json!(OnDemandAnswer { targets }))
 }
 
-fn ask_leader(
+fn send_to_leader(
     method: &'static str,
     name: &PinName,
     session: &mut Session,
@@ -67,5 +67,5 @@ fn ask_leader(
     if response.lacks_route() {
         return Err(Failure::refused("this node or the leader is too old for pins: upgrade it"));
     }
-    report_in(response)
+    parse_report(response)
 }

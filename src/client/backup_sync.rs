@@ -79,17 +79,17 @@ impl SyncOptions {
         announce: impl FnOnce(&mut Session) -> Result<(), Failure>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let labels: Vec<_> = targets.iter().map(|it| it.label.clone()).collect();
+        let labels: Vec<_> = targets.iter().map(|target| target.label.clone()).collect();
         let label = if let [label] = &labels[..] { label.as_str() } else { "LABEL" };
         let remove = session.client.settings().aim(advice!("quorlite backups remove {}", label));
-        let left = format!("{NOT_READ} {remove}");
-        interrupt::set_progress_message(left.clone());
+        let aftermath = format!("{NOT_READ} {remove}");
+        interrupt::set_progress_message(aftermath.clone());
         announce(session)?;
         let request = SyncRequest { read_back: labels, accept: false };
-        self.run(&request, &left, session, &mut |mut answer| {
-            let mut all = added.clone();
-            all["read_back"] = answer["targets"].take();
-            all
+        self.run(&request, &aftermath, session, &mut |mut answer| {
+            let mut report = added.clone();
+            report["read_back"] = answer["targets"].take();
+            report
         })
     }
 
@@ -98,31 +98,37 @@ impl SyncOptions {
     fn run(
         self,
         request: &SyncRequest,
-        left: &str,
+        aftermath: &str,
         session: &mut Session,
         to_json: &mut dyn FnMut(Value) -> Value,
     ) -> Result<(), Failure> {
         let (body, read_back) = (json!(request).to_string(), &request.read_back);
-        let asked = self.ask_with_progress(&body, session).and_then(|answer| {
+        let result = self.send_with_progress(&body, session).and_then(|answer| {
             let synced: SyncAnswer = read(&answer)?;
             synced.targets.first().ok_or_else(Failure::not_of_this_api)?;
             Ok((synced, answer))
         });
-        let (SyncAnswer { targets, warnings, lost_queues }, answer) = asked.map_err(|it| {
-            let is_all_said = read_back.is_empty() && it.status != Status::NotReady;
-            if is_all_said { it } else { Failure::new(it.status, format!("{it}; {left}")) }
-        })?;
+        let (SyncAnswer { targets, warnings, lost_queues }, answer) =
+            result.map_err(|failure| {
+                let is_complete = read_back.is_empty() && failure.status != Status::NotReady;
+                if is_complete {
+                    failure
+                } else {
+                    Failure::new(failure.status, format!("{failure}; {aftermath}"))
+                }
+            })?;
 
         let mut has_failed = false;
         for target in &targets {
             let [label, result] = [&target.label, &target.result].map(message);
-            let copy = message(target.backup.as_deref().unwrap_or_default());
+            let backup = message(target.backup.as_deref().unwrap_or_default());
             if let Some(error) = target.error.as_ref().map(message) {
                 has_failed = true;
                 warn(format_args!("target {label}: {error}"));
             } else if !self.as_json && !session.terminal.is_quiet {
-                let copy = if read_back.is_empty() { String::new() } else { format!(", {copy}") };
-                writeln!(session.output, "target {label}: {result}{copy}")?;
+                let backup =
+                    if read_back.is_empty() { String::new() } else { format!(", {backup}") };
+                writeln!(session.output, "target {label}: {result}{backup}")?;
             }
         }
         warnings.iter().for_each(warn);
@@ -132,44 +138,45 @@ impl SyncOptions {
             writeln!(session.output, "{}", to_json(answer))?;
         }
         session.output.flush()?;
-        let why = has_failed.then_some(left).or(has_lost.then_some(QUEUE_LOST));
-        why.map_or(Ok(()), |why| Err(Failure::refused(why)))
+        let reason = has_failed.then_some(aftermath).or(has_lost.then_some(QUEUE_LOST));
+        reason.map_or(Ok(()), |reason| Err(Failure::refused(reason)))
     }
 
     /// Like `send`, but a second thread polls the progress and shows it in the spinner.
-    fn ask_with_progress(self, body: &str, session: &mut Session) -> Result<Value, Failure> {
+    fn send_with_progress(self, body: &str, session: &mut Session) -> Result<Value, Failure> {
         let spinner = &session.terminal.spinner("backing up");
         let mut settings = session.client.settings().clone();
         (settings.timeout, settings.terminal.is_quiet) = (PAUSE, true);
         thread::scope(|scope| {
-            let (_asking, ended) = bounded::<()>(0);
+            let (_stop_on_drop, ended) = bounded::<()>(0);
             if spinner.is_shown() {
                 let mut client = Client::new(settings)?;
                 scope.spawn(move || {
-                    while ended.recv_timeout(PAUSE).is_err_and(|it| it.is_timeout()) {
+                    while ended.recv_timeout(PAUSE).is_err_and(|error| error.is_timeout()) {
                         show_progress(&mut client, spinner);
                     }
                 });
             }
-            self.ask(body, &mut session.client)
+            self.send(body, &mut session.client)
         })
     }
 
     /// Sends the request, and repeats it when the leader changes.
-    fn ask(self, body: &str, client: &mut Client) -> Result<Value, Failure> {
+    fn send(self, body: &str, client: &mut Client) -> Result<Value, Failure> {
         let (began, time_max) = (Instant::now(), self.timeout.unwrap_or(WORK_MAX));
         let mut failing_since = None;
         loop {
-            let (asked, left) = (Instant::now(), time_max.saturating_sub(began.elapsed()));
+            let (sent_at, remaining) = (Instant::now(), time_max.saturating_sub(began.elapsed()));
             let call = ClientCall::post(ROUTE, CallBody::Json(body.as_bytes()), SideEffect::None);
-            let answer = client.send(call.with_timeout(TimeoutPolicy::Within(left.max(PAUSE))));
+            let answer =
+                client.send(call.with_timeout(TimeoutPolicy::Within(remaining.max(PAUSE))));
             if answer.as_ref().is_ok_and(ServerResponse::lacks_route) {
                 return Err(Failure::refused(
                     "the server is too old for this command: upgrade all nodes, or run quorlite \
                      backups now",
                 ));
             }
-            let failure = match answer.and_then(report_in) {
+            let failure = match answer.and_then(parse_report) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
@@ -178,7 +185,7 @@ impl SyncOptions {
                 return Err(Failure::not_ready(format!("not done after {time} ({failure})")));
             }
             // A request that ran this long must have reached a leader, so restart the timer.
-            failing_since.take_if(|_| asked.elapsed() > FAILOVER_MAX);
+            failing_since.take_if(|_| sent_at.elapsed() > FAILOVER_MAX);
             let is_over = failing_since.get_or_insert_with(Instant::now).elapsed() > FAILOVER_MAX;
             if failure.status != Status::NotReady || is_over {
                 return Err(failure);
@@ -189,7 +196,7 @@ impl SyncOptions {
 }
 
 /// Parses the JSON report about the targets, even if some of them have failed.
-pub(super) fn report_in(mut response: ServerResponse) -> Result<Value, Failure> {
+pub(super) fn parse_report(mut response: ServerResponse) -> Result<Value, Failure> {
     // With status 424, the body reports which target has failed.
     if response.status == 424 {
         response.status = 200;
@@ -199,14 +206,14 @@ pub(super) fn report_in(mut response: ServerResponse) -> Result<Value, Failure> 
 
 pub(super) fn warn_of_targets(targets: &[TargetOutcome]) {
     for target in targets.iter().filter(|target| target.error.is_none()) {
-        if let Some(why) = &target.warning {
-            warn(format_args!("target {}: {}", message(&target.label), message(why)));
+        if let Some(warning) = &target.warning {
+            warn(format_args!("target {}: {}", message(&target.label), message(warning)));
         }
     }
 }
 
 fn show_progress(client: &mut Client, spinner: &Spinner) {
-    let Ok(SyncProgress { transfers }) = client.fetch(ROUTE).and_then(|it| read(&it)) else {
+    let Ok(SyncProgress { transfers }) = client.fetch(ROUTE).and_then(|json| read(&json)) else {
         return;
     };
     spinner.set_message(match transfers.first() {

@@ -72,18 +72,18 @@ impl AddTargetOptions {
         as_json: bool,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let unusable = |why: String| Failure::usage(format!("nothing was changed: {why}"));
+        let unusable = |reason: String| Failure::usage(format!("nothing was changed: {reason}"));
         let source = self.url.apply(file)?;
-        let read =
-            FileTargets::read(Path::new(&source)).map_err(|why| unusable(why.to_string()))?;
-        if !read.unshared.is_empty() {
-            return Err(unusable(read.unshared.join("; ")));
+        let targets =
+            FileTargets::read(Path::new(&source)).map_err(|error| unusable(error.to_string()))?;
+        if !targets.unshared.is_empty() {
+            return Err(unusable(targets.unshared.join("; ")));
         }
         if target_url::is_url(&source) {
-            read.specs.iter().try_for_each(|spec| check_defaults(spec, session))?;
+            targets.specs.iter().try_for_each(|spec| check_defaults(spec, session))?;
         }
-        self.send(&read, as_json, session)?;
-        session.terminal.remark(advice_for_a_loss(&source, &read));
+        self.send(&targets, as_json, session)?;
+        session.terminal.remark(recovery_advice(&source, &targets));
         Ok(())
     }
 
@@ -104,18 +104,17 @@ impl AddTargetOptions {
 
     fn send(
         &self,
-        read: &FileTargets,
+        targets: &FileTargets,
         as_json: bool,
         session: &mut Session,
     ) -> Result<(), Failure> {
         let waiting = session.terminal.spinner("trying the target");
         let Self { force, allow_cleartext, .. } = self;
-        let body =
-            json!({ "targets": read.shared, "force": force, "allow_cleartext": allow_cleartext });
+        let body = json!({ "targets": targets.shared, "force": force, "allow_cleartext": allow_cleartext });
         let answer = change("POST", ROUTE, &body, session);
         drop(waiting);
         let added = answer?;
-        read.notices.iter().for_each(warn);
+        targets.notices.iter().for_each(warn);
         let changed: ChangedTargets = backups::read(&added)?;
         // With `--json`, `report` prints only warnings, because a single document follows at the
         // end.
@@ -123,7 +122,7 @@ impl AddTargetOptions {
         let options = SyncOptions { timeout: self.timeout, as_json };
         match options.read_back(&added, &changed.targets, announce, session) {
             Err(failure) if self.force => warn(failure),
-            done => done?,
+            result => result?,
         }
         Ok(())
     }
@@ -134,22 +133,24 @@ impl AddTargetOptions {
 /// had specified them.
 fn check_defaults(spec: &TargetSpec, session: &mut Session) -> Result<(), Failure> {
     // The server reports invalid settings.
-    let Some(new) = spec.safeguards().ok().filter(|it| !it.is_explicit()) else { return Ok(()) };
+    let Some(new) = spec.safeguards().ok().filter(|safeguards| !safeguards.is_explicit()) else {
+        return Ok(());
+    };
     let old = targets_in_effect(session)?.into_iter().find(|old| old.id == spec.id());
-    match old.and_then(|old| new.lapses(&Safeguards::of_summary(&old)).first().copied()) {
+    match old.and_then(|old| new.lapses(&Safeguards::from_summary(&old)).first().copied()) {
         Some(lapse) => Err(Failure::usage(format!("nothing was changed: this target {lapse}"))),
         None => Ok(()),
     }
 }
 
 /// Tells the user what to keep in order to restore from these targets if the cluster is lost.
-fn advice_for_a_loss(source: &str, read: &FileTargets) -> String {
-    let (kept, whole) = match TargetUrl::parse(source) {
+fn recovery_advice(source: &str, targets: &FileTargets) -> String {
+    let (kept, full_source) = match TargetUrl::parse(source) {
         Ok(mut url) => {
             // Put these settings into the URL, because this machine's environment variables may be
             // lost together with the cluster.
             for name in ["endpoint", "region"] {
-                if let Some(value) = json!(read.shared)[0]["sub"][name].as_str() {
+                if let Some(value) = json!(targets.shared)[0]["sub"][name].as_str() {
                     url.add(name, value.to_owned()).ok();
                 }
             }
@@ -157,8 +158,9 @@ fn advice_for_a_loss(source: &str, read: &FileTargets) -> String {
         }
         Err(_) => (source, source.to_owned()),
     };
-    let command = advice!("quorlite restore --from {}", target_url::reader_part(whole.as_ref()))
-        .and([TargetSpec::restore_options(&read.specs)]);
+    let command =
+        advice!("quorlite restore --from {}", target_url::reader_part(full_source.as_ref()))
+            .and([TargetSpec::restore_options(&targets.specs)]);
     format!(
         "Keep {kept} and its keys away from the cluster. If the cluster is lost, you need them \
          for: {command}"
@@ -167,9 +169,9 @@ fn advice_for_a_loss(source: &str, read: &FileTargets) -> String {
 
 /// Returns the label of the cluster's target at `url`.
 fn label_at(url: &str, session: &mut Session) -> Result<String, Failure> {
-    let wanted = ClusterTarget::of_url(url).map_err(|why| Failure::usage(why.to_string()))?;
-    let found = targets_in_effect(session)?.into_iter().find(|it| it.id == wanted.id());
-    found.and_then(|it| it.cluster_label).ok_or_else(|| {
+    let wanted = ClusterTarget::from_url(url).map_err(|error| Failure::usage(error.to_string()))?;
+    let matching = targets_in_effect(session)?.into_iter().find(|target| target.id == wanted.id());
+    matching.and_then(|target| target.cluster_label).ok_or_else(|| {
         Failure::refused(format!(
             "the cluster has no target at {}, or it has another endpoint. Give the label that \
              quorlite backups targets shows",
@@ -208,11 +210,14 @@ pub(super) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> 
             }
             TargetSource::Cluster => "the cluster".to_owned(),
         };
-        let every =
-            match target.keep_ms.and_then(|it| it.try_into().ok()).map(Duration::from_millis) {
-                Some(span) => format!("keep {}, full backups {every}", duration::print_days(span)),
-                None => every,
-            };
+        let every = match target
+            .keep_ms
+            .and_then(|millis| millis.try_into().ok())
+            .map(Duration::from_millis)
+        {
+            Some(span) => format!("keep {}, full backups {every}", duration::print_days(span)),
+            None => every,
+        };
         let state = match (target.error.map(message), target.log.map(message)) {
             (None, None) => every,
             (None, Some(log)) => format!("{every}, log {log}"),

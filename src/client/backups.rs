@@ -20,7 +20,7 @@ use super::backup_sync::{SyncOptions, WORK_MAX};
 use super::backup_targets::{self, AddTargetOptions};
 use super::connection::{ClientCall, TimeoutPolicy};
 use super::failure::{Failure, Status};
-use super::point_in_time::{self, FoundTargets, config_file, unnamed};
+use super::point_in_time::{self, FoundTargets, config_file, targets_required};
 use super::private_folder;
 use super::screen::message;
 use super::session::{self, Session};
@@ -120,10 +120,10 @@ impl BackupsCommand {
             }
             (Some("unpin"), Some(name)) => {
                 let answer = backup_pins::unpin(name, self.from.as_deref(), self.yes, session)?;
-                self.print_answer(&answer, true, session)
+                self.print_response(&answer, true, session)
             }
             (Some("now"), None) if let Some(name) = &self.pin => {
-                self.print_answer(&backup_pins::pin(name, session)?, true, session)
+                self.print_response(&backup_pins::pin(name, session)?, true, session)
             }
             (Some("now" | "list") | None, None) => self.list_or_take(session),
             _ => Err(Failure::usage(
@@ -137,13 +137,13 @@ impl BackupsCommand {
         if self.yes {
             return Ok(());
         }
-        let found = ask_leader("backups", false, session)?;
+        let response = send_to_leader("backups", false, session)?;
         if !session::is_interactive()? {
             return Err(Failure::usage(format!(
                 "{CLAIM}\nNothing was changed. --yes goes on without a terminal"
             )));
         }
-        write_inventory(&read(&found)?, true, &mut io::stderr())?;
+        write_inventory(&read(&response)?, true, &mut io::stderr())?;
         session::confirm(CLAIM)
     }
 
@@ -156,30 +156,34 @@ impl BackupsCommand {
         } else {
             "reading the targets"
         });
-        let found = if !is_backup_now && config_file(self.from.as_deref()).is_some() {
+        let response = if !is_backup_now && config_file(self.from.as_deref()).is_some() {
             let targets = point_in_time::targets(self.from.as_deref(), session)?;
             let locations = targets.specs.into_iter().map(|spec| (spec.location, None));
             json!(inventory(locations, || None, &Stop::default()))
         } else {
-            ask_leader(if is_claim { "backups/claim" } else { "backups" }, is_backup_now, session)?
+            send_to_leader(
+                if is_claim { "backups/claim" } else { "backups" },
+                is_backup_now,
+                session,
+            )?
         };
         drop(waiting);
-        self.print_answer(&found, is_backup_now, session)
+        self.print_response(&response, is_backup_now, session)
     }
 
-    fn print_answer(
+    fn print_response(
         &self,
-        found: &Value,
+        response: &Value,
         is_change: bool,
         session: &mut Session,
     ) -> Result<(), Failure> {
         if self.json {
-            writeln!(session.output, "{found}")?;
+            writeln!(session.output, "{response}")?;
         }
         if is_change {
-            self.print_taken(&read(found)?, session)
+            self.print_taken(&read(response)?, session)
         } else {
-            self.print_inventory(&read(found)?, session)
+            self.print_inventory(&read(response)?, session)
         }
     }
 
@@ -189,27 +193,33 @@ impl BackupsCommand {
                 && !self.json
             {
                 let [label, result, backup] = [&target.label, &target.result, backup].map(message);
-                say(&format!("target {label}: {result}, {backup}"), session)?;
+                print_unless_quiet(&format!("target {label}: {result}, {backup}"), session)?;
             }
         }
         session.output.flush()?;
         super::backup_sync::warn_of_targets(&taken.targets);
-        warn_of_errors(taken.targets.iter().map(|it| (&it.label, &it.error)), Status::Refused)
+        warn_of_errors(
+            taken.targets.iter().map(|target| (&target.label, &target.error)),
+            Status::Refused,
+        )
     }
 
     fn print_inventory(
         &self,
-        found: &BackupInventory,
+        inventory: &BackupInventory,
         session: &mut Session,
     ) -> Result<(), Failure> {
         if !self.json {
-            write_inventory(found, session.output.is_terminal(), &mut session.output)?;
-            for line in super::lost_writes::lines(found, session.client.settings()) {
+            write_inventory(inventory, session.output.is_terminal(), &mut session.output)?;
+            for line in super::lost_writes::lines(inventory, session.client.settings()) {
                 writeln!(session.output, "{line}")?;
             }
         }
         session.output.flush()?;
-        warn_of_errors(found.targets.iter().map(|it| (&it.label, &it.error)), Status::Unreachable)
+        warn_of_errors(
+            inventory.targets.iter().map(|target| (&target.label, &target.error)),
+            Status::Unreachable,
+        )
     }
 }
 
@@ -219,20 +229,24 @@ fn warn_of_errors<'t>(
     targets: impl Iterator<Item = (&'t String, &'t Option<String>)>,
     status: Status,
 ) -> Result<(), Failure> {
-    let mut done = Ok(());
-    for (label, why) in targets.filter_map(|(label, why)| Some((label, why.as_ref()?))) {
-        warn(format_args!("target {}: {}", message(label), message(why)));
-        done = Err(Failure::silent(status));
+    let mut result = Ok(());
+    for (label, error) in targets.filter_map(|(label, error)| Some((label, error.as_ref()?))) {
+        warn(format_args!("target {}: {}", message(label), message(error)));
+        result = Err(Failure::silent(status));
     }
-    done
+    result
 }
 
 /// Deserialises a JSON response without consuming it, so that `--json` can print it unchanged.
-pub(super) fn read<'a, T: Deserialize<'a>>(answer: &'a Value) -> Result<T, Failure> {
-    T::deserialize(answer).map_err(|_| Failure::not_of_this_api())
+pub(super) fn read<'a, T: Deserialize<'a>>(response: &'a Value) -> Result<T, Failure> {
+    T::deserialize(response).map_err(|_| Failure::not_of_this_api())
 }
 
-fn ask_leader(route: &str, is_backup_now: bool, session: &mut Session) -> Result<Value, Failure> {
+fn send_to_leader(
+    route: &str,
+    is_backup_now: bool,
+    session: &mut Session,
+) -> Result<Value, Failure> {
     // Taking a second backup does no harm, so the request may be retried like a read.
     let call = ClientCall::get(route).with_timeout(TimeoutPolicy::Transfer(WORK_MAX));
     let response = session
@@ -244,23 +258,23 @@ fn ask_leader(route: &str, is_backup_now: bool, session: &mut Session) -> Result
         ". Without a node, name the file of -auto-backup with --from"
     };
     let response =
-        response.map_err(|it| Failure::new(it.status, format!("{}{advice}", it.text)))?;
+        response.map_err(|error| Failure::new(error.status, format!("{}{advice}", error.text)))?;
     if response.lacks_route() {
         return Err(Failure::refused(format!("the server is too old for this command{advice}")));
     }
-    super::backup_sync::report_in(response)
+    super::backup_sync::parse_report(response)
 }
 
 /// Prints the timelines, backups and pins of each target. Scripts parse these lines, so a pipe gets
 /// the released words (`history`, `copy`, `rival`) and only a terminal gets the manual's terms.
 fn write_inventory(
-    found: &BackupInventory,
+    inventory: &BackupInventory,
     is_terminal: bool,
     output: &mut impl Write,
 ) -> io::Result<()> {
     let [timeline_word, log_word, backup_word] =
         if is_terminal { ["timeline", "log   ", "backup"] } else { ["history", "log ", "copy"] };
-    for target in &found.targets {
+    for target in &inventory.targets {
         writeln!(output, "target {}: {}", message(&target.label), message(&target.place))?;
         for timeline in &target.timelines {
             let (name, rank) = (message(&timeline.name), message(&timeline.rank));
@@ -273,7 +287,7 @@ fn write_inventory(
             }
             for backup in &timeline.backups {
                 let figures = [backup.stored_bytes, backup.rows];
-                let facts = backup_facts(backup.taken_at.as_deref(), figures, &backup.health);
+                let facts = backup_columns(backup.taken_at.as_deref(), figures, &backup.health);
                 writeln!(output, "    {backup_word}  {facts}  {}", message(&backup.name))?;
             }
         }
@@ -282,7 +296,7 @@ fn write_inventory(
         }
         for pin in &target.pins {
             let facts =
-                backup_facts(pin.taken_at.as_deref(), [pin.stored_bytes, pin.rows], &pin.health);
+                backup_columns(pin.taken_at.as_deref(), [pin.stored_bytes, pin.rows], &pin.health);
             writeln!(
                 output,
                 "    {:1$}  {facts}  {2}",
@@ -293,12 +307,12 @@ fn write_inventory(
         }
         writeln!(output)?;
     }
-    if found.has_rivals { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
+    if inventory.has_rivals { writeln!(output, "{DIVERGED_TIMELINES}") } else { Ok(()) }
 }
 
 /// Formats the columns between the kind and the name of a backup. `figures` holds its size in bytes
 /// and its number of rows.
-fn backup_facts(taken_at: Option<&str>, figures: [Option<u64>; 2], health: &str) -> String {
+fn backup_columns(taken_at: Option<&str>, figures: [Option<u64>; 2], health: &str) -> String {
     let noun = if figures[1] == Some(1) { "row" } else { "rows" };
     let [bytes, rows] =
         figures.map(|known| known.map_or("?".to_owned(), |number| number.to_string()));
@@ -344,27 +358,28 @@ pub(super) struct PruneCommand {
 
 impl VerifyCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (folder, terminal) = (private_folder::enter()?, session.terminal);
+        let (dir, terminal) = (private_folder::enter()?, session.terminal);
         let from = self.from.iter().map(|file| advice!("--from {}", target_url::reader_part(file)));
         let command =
             session.client.settings().aim(advice!("quorlite restore").and(from)).to_string();
         for_each_target(self.from.as_deref(), session, |spec| {
             let _waiting = terminal.spinner("verifying");
-            let (scratch, _removed) = point_in_time::scratch_in(&folder)?;
-            let verified = verify(&spec.location, spec.has_log(), &command, &scratch)
-                .map_err(|error| with_advice(error, &spec).in_folder(&folder, os::SET_TMPDIR))?;
+            let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(&dir)?;
+            let verified = verify(&spec.location, spec.has_log(), &command, &temp_dir)
+                .map_err(|error| with_advice(error, &spec).with_dir_advice(&dir, os::SET_TMPDIR))?;
             if let Some(text) = &verified.question {
                 warn(format_args!("a restore would ask: {text}"));
             }
             self.check_age(&verified)?;
-            let VerifiedBackup { backup, end, proven_from, .. } = verified;
+            let VerifiedBackup { backup, end, verified_from: proven_from, .. } = verified;
             let end = end.map(|end| format!("; the log is sound up to {end}")).unwrap_or_default();
-            let proof = proven_from.map(|old| format!("; {old} and the log give the same pages"));
-            let pins = verify_pins(&spec.location, &scratch)
-                .map_err(|error| error.in_folder(&folder, os::SET_TMPDIR))?;
+            let comparison =
+                proven_from.map(|old| format!("; {old} and the log give the same pages"));
+            let pins = verify_pins(&spec.location, &temp_dir)
+                .map_err(|error| error.with_dir_advice(&dir, os::SET_TMPDIR))?;
             let pins =
                 if pins > 0 { format!("; intact pinned backups: {pins}") } else { String::new() };
-            Ok(format!("{backup} is sound{}{end}{pins}", proof.unwrap_or_default()))
+            Ok(format!("{backup} is sound{}{end}{pins}", comparison.unwrap_or_default()))
         })
     }
 
@@ -385,19 +400,21 @@ impl VerifyCommand {
 impl PruneCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         if self.delay.is_some() && config_file(self.from.as_deref()).is_none() {
-            return Err(unnamed("--delay trusts no node, and so takes no retention from one"));
+            return Err(targets_required(
+                "--delay trusts no node, and so takes no retention from one",
+            ));
         }
         let timeline = self.timeline.as_deref();
-        let how = PruneOptions { timeline, delay: self.delay, is_dry_run: self.dry_run };
+        let options = PruneOptions { timeline, delay: self.delay, is_dry_run: self.dry_run };
         for_each_target(self.from.as_deref(), session, |spec| {
             if timeline.is_none() {
                 check_retention(&spec)?;
             }
-            let pruned = backup::prune(&spec.location, spec.fields, how)?;
+            let pruned = backup::prune(&spec.location, spec.fields, options)?;
             let done = if self.dry_run { "would remove" } else { "removed" };
-            let (copies, others) = (pruned.backups.len(), pruned.other_files);
+            let (backups, others) = (pruned.backups.len(), pruned.other_files);
             let names = pruned.backups.iter().fold(String::new(), |all, name| all + "\n  " + name);
-            Ok(format!("{done}: copies {copies}, other files {others}{names}"))
+            Ok(format!("{done}: copies {backups}, other files {others}{names}"))
         })
     }
 }
@@ -411,12 +428,12 @@ fn check_retention(spec: &TargetSpec) -> Result<(), Failure> {
              target is append-only",
         ));
     }
-    let doubt = spec.safeguards().ok().and_then(|it| it.minutes_warning());
-    doubt.map_or(Ok(()), |why| Err(Failure::usage(format!("nothing was removed: {why}"))))
+    let warning = spec.safeguards().ok().and_then(|safeguards| safeguards.minutes_warning());
+    warning.map_or(Ok(()), |warning| Err(Failure::usage(format!("nothing was removed: {warning}"))))
 }
 
 fn with_advice(error: ArchiveError, spec: &TargetSpec) -> ArchiveError {
-    let ArchiveError::Damaged(why) = error else { return error };
+    let ArchiveError::Damaged(reason) = error else { return error };
     if let Some(file) = newest_manual_backup(spec) {
         return ArchiveError::Damaged(format!(
             "nothing was verified: this directory holds files of the command backup or dump, and \
@@ -425,7 +442,7 @@ fn with_advice(error: ArchiveError, spec: &TargetSpec) -> ArchiveError {
         ));
     }
     ArchiveError::Damaged(format!(
-        "{why}. A restore may still work from an older backup. Check the target, and take a backup"
+        "{reason}. A restore may still work from an older backup. Check the target, and take a backup"
     ))
 }
 
@@ -444,27 +461,27 @@ fn for_each_target(
 ) -> Result<(), Failure> {
     let FoundTargets { mut specs, unread } = point_in_time::targets(from, session)?;
     if specs.len() == 1 && unread.is_empty() {
-        return say(&work(specs.remove(0))?, session);
+        return print_unless_quiet(&work(specs.remove(0))?, session);
     }
     let mut status = None;
     for spec in specs {
         let label = spec.location.label.clone();
         match work(spec) {
-            Ok(text) => say(&format!("target {label}: {text}"), session)?,
+            Ok(text) => print_unless_quiet(&format!("target {label}: {text}"), session)?,
             Err(failure) => {
                 warn(format_args!("target {label}: {failure}"));
                 status.get_or_insert(failure.status);
             }
         }
     }
-    for failure in unread.iter().map(|why| unnamed(why)) {
+    for failure in unread.iter().map(|reason| targets_required(reason)) {
         status.get_or_insert(failure.status);
         warn(failure);
     }
     status.map_or(Ok(()), |status| Err(Failure::silent(status)))
 }
 
-fn say(text: &str, session: &mut Session) -> Result<(), Failure> {
+fn print_unless_quiet(text: &str, session: &mut Session) -> Result<(), Failure> {
     if !session.terminal.is_quiet {
         writeln!(session.output, "{text}")?;
     }

@@ -23,7 +23,7 @@ static STATE: Mutex<CancelState> = Mutex::new(CancelState {
     tag: None,
     killer: None,
     has_transaction: false,
-    is_in_line: false,
+    in_shell_line: false,
     is_pressed: false,
 });
 
@@ -45,7 +45,7 @@ struct CancelState {
     killer: Option<TagKiller>,
     has_transaction: bool,
     /// Whether the interactive shell is running an input line. The shell survives a Ctrl-C.
-    is_in_line: bool,
+    in_shell_line: bool,
     /// Set from a Ctrl-C until the command has stopped.
     is_pressed: bool,
 }
@@ -77,7 +77,7 @@ pub(super) fn renew_tag() {
     os::lock(&STATE).tag = None;
 }
 
-pub(super) fn note_transaction(is_open: bool) {
+pub(super) fn set_transaction_open(is_open: bool) {
     os::lock(&STATE).has_transaction = is_open;
 }
 
@@ -85,10 +85,10 @@ pub(super) fn note_transaction(is_open: bool) {
 /// sent.
 pub(super) fn kill_transaction() {
     let state = os::lock(&STATE);
-    let (has_transaction, means) =
+    let (has_transaction, killer_and_tag) =
         (state.has_transaction, state.killer.clone().zip(state.tag.clone()));
     drop(state);
-    if has_transaction && let Some((kill, tag)) = means {
+    if has_transaction && let Some((kill, tag)) = killer_and_tag {
         kill(&tag);
     }
 }
@@ -103,41 +103,41 @@ pub(super) fn check() -> Result<(), Failure> {
     if !is_pressed() {
         return Ok(());
     }
-    if !os::lock(&STATE).is_in_line {
+    if !os::lock(&STATE).in_shell_line {
         await_exit();
     }
     Err(Failure::new(Status::Interrupted, "the rest was not run, because of Ctrl-C"))
 }
 
 /// Runs one input line of the interactive shell, during which Ctrl-C does not end the program.
-pub(super) fn in_line<T>(run: impl FnOnce() -> T) -> T {
-    let reset = |is_in_line| {
+pub(super) fn run_shell_line<T>(run: impl FnOnce() -> T) -> T {
+    let reset = |in_shell_line| {
         let mut state = os::lock(&STATE);
-        (state.is_in_line, state.is_pressed) = (is_in_line, false);
-        if is_in_line {
+        (state.in_shell_line, state.is_pressed) = (in_shell_line, false);
+        if in_shell_line {
             (state.tag, state.killer) = (None, None);
         }
     };
     reset(true);
-    let done = run();
+    let result = run();
     if is_pressed() {
         ctrl_c::forget();
     }
     reset(false);
-    done
+    result
 }
 
 /// Handles a Ctrl-C, and returns whether the program continues.
 ///
 /// A read is cancelled when its connection closes. A program that is about to exit therefore sends
 /// a kill only if it `is_writing`, or has an open transaction.
-pub(super) fn press(is_writing: bool) -> bool {
+pub(super) fn handle_ctrl_c(is_writing: bool) -> bool {
     let mut state = os::lock(&STATE);
     let Some((kill, tag)) = state.killer.clone().zip(state.tag.clone()) else { return false };
-    let is_in_line = state.is_in_line;
+    let in_shell_line = state.in_shell_line;
     state.is_pressed = true;
     drop(state);
-    if !is_in_line && !is_writing {
+    if !in_shell_line && !is_writing {
         kill_transaction();
         return false;
     }
@@ -152,8 +152,8 @@ pub(super) fn press(is_writing: bool) -> bool {
         std::thread::sleep(POLL_EVERY);
     }
     // The request may have finished before the kill, leaving its transaction open.
-    if !is_in_line && reply == KillReply::Missed {
+    if !in_shell_line && reply == KillReply::Missed {
         kill_transaction();
     }
-    is_in_line && !is_pressed()
+    in_shell_line && !is_pressed()
 }

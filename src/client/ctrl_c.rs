@@ -43,13 +43,13 @@ pub(super) fn die_if_pressed() {
     for signal in signals.pending() {
         // The password prompt reads the key itself and signals only its own thread, so the signal
         // must be passed on to the process group.
-        let is_of_prompt =
+        let is_from_prompt =
             signal.si_code == libc::SI_TKILL && tcgetpgrp(io::stdin()) == Ok(getpgrp());
-        if is_of_prompt {
+        if is_from_prompt {
             kill_current_process_group(Signal::INT).ok();
         }
         // The init process of a container cannot be killed by its own signal.
-        if (is_of_prompt || signal.si_code == libc::SI_KERNEL) && !getpid().is_init() {
+        if (is_from_prompt || signal.si_code == libc::SI_KERNEL) && !getpid().is_init() {
             signal_hook::low_level::emulate_default_handler(SIGINT).ok();
         }
     }

@@ -30,19 +30,19 @@ pub(super) fn copy(
     bytes: Option<u64>,
     session: &Session,
 ) -> Result<TempPath, Failure> {
-    let mut clear =
+    let mut plaintext =
         session.identities()?.open(source).map_err(|error| open_failure(name, &error))?;
     let (mut file, copy) = private_folder::make_file(bytes.unwrap_or(0))?;
     let progress = session.terminal.progress("decrypting", bytes);
     let mut buffer = vec![0; COPY_BYTES];
-    let unread = |error| {
+    let read_failure = |error| {
         let is_damage = DecryptionError::is_damage(&error);
         open_failure(
             name,
             &if is_damage { DecryptionError::Damaged } else { DecryptionError::Unreadable(error) },
         )
     };
-    while let count @ 1.. = streams::read(&mut clear, &mut buffer).map_err(unread)? {
+    while let count @ 1.. = streams::read(&mut plaintext, &mut buffer).map_err(read_failure)? {
         file.write_all(&buffer[..count]).map_err(|error| unwritable(&copy, &error))?;
         progress.add(count as u64);
     }
@@ -51,7 +51,7 @@ pub(super) fn copy(
 
 /// Returns the failure for an encrypted file that cannot be decrypted.
 fn open_failure(name: &str, error: &DecryptionError) -> Failure {
-    let (status, way) = match error {
+    let (status, hint) = match error {
         DecryptionError::NoIdentity | DecryptionError::WrongIdentity => (Status::Usage, ""),
         DecryptionError::Foreign => (Status::BadFile, ""),
         DecryptionError::Damaged => {
@@ -59,7 +59,7 @@ fn open_failure(name: &str, error: &DecryptionError) -> Failure {
         }
         DecryptionError::Unreadable(_) => (Status::LocalFile, ""),
     };
-    Failure::new(status, format!("{name} {error}{way}"))
+    Failure::new(status, format!("{name} {error}{hint}"))
 }
 
 impl From<KeyError> for Failure {

@@ -54,9 +54,9 @@ pub(super) struct DiffCommand {
 
 impl DiffCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let old = DiffSide::named(&self.old, &self.origin, session)?;
-        let new = DiffSide::named(&self.new, &self.origin, session)?;
-        if let Some(response) = self.ask_node([&old, &new], session)? {
+        let old = DiffSide::from_argument(&self.old, &self.origin, session)?;
+        let new = DiffSide::from_argument(&self.new, &self.origin, session)?;
+        if let Some(response) = self.compare_on_node([&old, &new], session)? {
             return self.print(response, session);
         }
         let (old, new) = (old.open(session)?, new.open(session)?);
@@ -78,7 +78,7 @@ impl DiffCommand {
 
     /// Requests the comparison from the leader. Returns `None` if the client must compare instead,
     /// for example because the leader's undo log no longer has one of the states.
-    fn ask_node(
+    fn compare_on_node(
         &self,
         sides: [&DiffSide<'_>; 2],
         session: &mut Session,
@@ -90,8 +90,8 @@ impl DiffCommand {
             return Ok(None);
         }
         let _waiting = session.terminal.spinner("the node compares");
-        let asked = DiffRequest { old, new, tables: self.tables.clone(), sql: self.sql };
-        let body = serde_json::json!(asked).to_string().into_bytes();
+        let request = DiffRequest { old, new, tables: self.tables.clone(), sql: self.sql };
+        let body = serde_json::json!(request).to_string().into_bytes();
         let call = ClientCall::post("db/archive/diff", CallBody::Json(&body), SideEffect::None)
             .with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
         let response = session.client.send(call)?;
@@ -122,13 +122,13 @@ impl DiffCommand {
 /// One of the two databases.
 enum DiffSide<'a> {
     Live,
-    Past(FoundState),
+    Historical(FoundState),
     File(&'a Path),
 }
 
 impl<'a> DiffSide<'a> {
     /// Parses a command-line argument: `live`, `at:TIME`, `before:ENTRY`, or a file.
-    fn named(
+    fn from_argument(
         argument: &'a Path,
         origin: &ArchiveOptions,
         session: &mut Session,
@@ -143,24 +143,24 @@ impl<'a> DiffSide<'a> {
             }),
             _ => return Ok(Self::File(argument)),
         };
-        FoundState::locate(origin, moment.map_err(Failure::usage)?, session).map(Self::Past)
+        FoundState::locate(origin, moment.map_err(Failure::usage)?, session).map(Self::Historical)
     }
 
     /// Returns the name of this side in a request, or `None` if the node does not have it.
     fn name_on_node(&self) -> Option<String> {
         match self {
             Self::Live => Some(LIVE.to_owned()),
-            Self::Past(FoundState::Node(state)) => {
+            Self::Historical(FoundState::Node(state)) => {
                 Some(format!("before:{}", state.point.entry.saturating_add(1)))
             }
-            Self::Past(FoundState::Archive(_)) | Self::File(_) => None,
+            Self::Historical(FoundState::Archive(_)) | Self::File(_) => None,
         }
     }
 
     fn open(&self, session: &mut Session) -> Result<LocalDatabase, Failure> {
         match self {
             Self::Live => LocalDatabase::live(session),
-            Self::Past(state) => state.open(session),
+            Self::Historical(state) => state.open(session),
             Self::File(path) => LocalDatabase::verified(path, OnBrokenIndex::Reindex, session),
         }
     }
@@ -170,16 +170,16 @@ impl From<DiffError> for Failure {
     fn from(error: DiffError) -> Failure {
         match error {
             DiffError::NoTable(_) => Failure::refused(error.to_string()),
-            DiffError::Unreadable(why) => Failure::bad_file(why),
+            DiffError::Unreadable(reason) => Failure::bad_file(reason),
             DiffError::Output(error) => error.into(),
         }
     }
 }
 
 /// Converts a comparison error. `searched` names the files in which a selected table was expected.
-pub(super) fn failure(error: DiffError, place: &str) -> Failure {
+pub(super) fn failure(error: DiffError, searched: &str) -> Failure {
     let DiffError::NoTable(_) = error else { return error.into() };
     Failure::refused(format!(
-        "{error} in {place}; \"quorlite restore --dry-run FILE\" lists the tables of a file"
+        "{error} in {searched}; \"quorlite restore --dry-run FILE\" lists the tables of a file"
     ))
 }

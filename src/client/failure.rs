@@ -106,17 +106,17 @@ impl Failure {
     }
 
     /// A local I/O error. `context` describes the file and the operation.
-    pub(super) fn local(what: impl fmt::Display, error: &io::Error) -> Failure {
-        let way =
+    pub(super) fn local(context: impl fmt::Display, error: &io::Error) -> Failure {
+        let hint =
             ". Make room there, or choose another disk; TMPDIR chooses it for temporary files";
-        let way = if crate::os::is_no_room(error) { way } else { "" };
-        Failure::new(Status::LocalFile, format!("{what}: {error}{way}"))
+        let hint = if crate::os::is_no_room(error) { hint } else { "" };
+        Failure::new(Status::LocalFile, format!("{context}: {error}{hint}"))
     }
 
     /// Returns the error code that the server has `sent`. Older servers send none, so the code is
     /// then derived from the message.
     pub(super) fn code(&self, sent: Option<ErrorCode>) -> Option<ErrorCode> {
-        sent.or_else(|| ErrorCode::of_message(&self.text))
+        sent.or_else(|| ErrorCode::from_message(&self.text))
     }
 
     /// Whether the request was killed, in which case it must not be sent again.

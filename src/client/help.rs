@@ -84,7 +84,7 @@ pub(super) fn examples(command: &Command) -> Vec<String> {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let text = text.replace("\\\n", "");
     let lines =
-        text.lines().filter_map(|it| it.strip_prefix("  ").or(it.strip_prefix("Example: ")));
+        text.lines().filter_map(|line| line.strip_prefix("  ").or(line.strip_prefix("Example: ")));
     lines.filter(|line| line.contains("quorlite")).map(|line| line.trim().to_owned()).collect()
 }
 

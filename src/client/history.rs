@@ -35,7 +35,7 @@ const MAY_MATCH: &str = "-- may match: the log keeps only the beginning of this 
 
 /// The route on which the leader continues the list from the undo log of the member that reaches
 /// furthest back.
-const OF_MEMBERS: &str = "db/history?leader&";
+const MEMBERS_ROUTE: &str = "db/history?leader&";
 
 /// Help text below the options.
 const DETAILS: &str = "\
@@ -103,7 +103,7 @@ impl HistoryCommand {
         } else if self.origin.is_given() {
             self.read_archive(&self.origin.open(Moment::Latest, session)?, None, 0, session)
         } else {
-            self.ask_node(session)?;
+            self.read_from_node(session)?;
             if !self.has_stopped_early.get()
                 && !session.terminal.is_quiet
                 && let Some(predecessors) = Predecessors::find(session)
@@ -116,17 +116,17 @@ impl HistoryCommand {
     }
 
     /// Lists the history, beginning with the connected node's own, which needs no leader.
-    fn ask_node(&self, session: &mut Session) -> Result<(), Failure> {
+    fn read_from_node(&self, session: &mut Session) -> Result<(), Failure> {
         let (mut printed, mut route) = (0, "db/history?");
         let clock = if self.since.is_some() { "&clock" } else { "" };
         let mut page =
             live_cluster::page(&format!("db/history?index=0{clock}"), &mut session.client)?;
         let next = loop {
             let HistoryAnswer { changes, next, has_more, clock, .. } = page;
-            if !self.take_page(&changes, clock.flatten(), &mut printed, session)? || next == 0 {
+            if !self.print_page(&changes, clock.flatten(), &mut printed, session)? || next == 0 {
                 return Ok(());
             }
-            if !has_more && std::mem::replace(&mut route, OF_MEMBERS) == OF_MEMBERS {
+            if !has_more && std::mem::replace(&mut route, MEMBERS_ROUTE) == MEMBERS_ROUTE {
                 break next;
             }
             page = match live_cluster::page(&format!("{route}index={next}"), &mut session.client) {
@@ -140,30 +140,30 @@ impl HistoryCommand {
             }
             warn("the archive of QUORLITE_ARCHIVE is not known to be this cluster's");
         }
-        self.ask_for_archive(next, printed, session)
+        self.read_archive_via_leader(next, printed, session)
     }
 
     /// Lists the statements from entry `next` backwards, if the leader can read its archive.
-    fn ask_for_archive(
+    fn read_archive_via_leader(
         &self,
         mut next: u64,
         mut printed: u64,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let (mut is_whole, first) = (true, next);
+        let (mut is_complete, first) = (true, next);
         while next > 0 {
             let page = match live_cluster::archive_page(next, &mut session.client) {
                 Ok(page) if page.timeline.is_some() && page.locked.is_none() => page,
                 Err(failure) if next != first => return Err(failure),
                 Ok(_) | Err(_) => break,
             };
-            let goes_on = self.take_page(&page.changes, page.clock, &mut printed, session)?;
+            let wants_more = self.print_page(&page.changes, page.clock, &mut printed, session)?;
             session.output.flush()?;
-            for why in page.gaps {
-                is_whole = false;
-                warn(format_args!("the history is not complete: {why}"));
+            for gap in page.gaps {
+                is_complete = false;
+                warn(format_args!("the history is not complete: {gap}"));
             }
-            next = if goes_on { page.next.unwrap_or(0) } else { 0 };
+            next = if wants_more { page.next.unwrap_or(0) } else { 0 };
         }
         if next > 0
             && let Some(archive) = self.origin.open_with_own_key(session)
@@ -175,11 +175,11 @@ impl HistoryCommand {
                 "the node no longer has the entries up to {next}; --from CONFIG reads an archive"
             ));
         }
-        if is_whole { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
+        if is_complete { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
     }
 
     /// Prints the matching statements of one response. Returns whether to continue with older ones.
-    fn take_page(
+    fn print_page(
         &self,
         changes: &[LoggedStatement],
         clock: Option<ClockRecord>,
@@ -189,8 +189,8 @@ impl HistoryCommand {
         if let Some(record) = clock {
             self.clock.replace(record);
         }
-        for entry in changes.chunk_by(|one, other| one.entry == other.entry) {
-            if !self.take_entry(entry, printed, session)? {
+        for entry in changes.chunk_by(|a, b| a.entry == b.entry) {
+            if !self.print_entry(entry, printed, session)? {
                 return Ok(false);
             }
         }
@@ -205,33 +205,33 @@ impl HistoryCommand {
         mut printed: u64,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let (mut is_whole, mut goes_on, mut entry) =
+        let (mut is_complete, mut wants_more, mut entry) =
             (true, Ok(true), Vec::<LoggedStatement>::new());
         self.clock.replace(archive.clock_record().clone());
         archive.visit_statements(last, &mut |change| {
             let number = change.as_ref().ok().map(|change| change.entry);
             if entry.first().is_some_and(|first| Some(first.entry) != number) {
-                goes_on = self.take_entry(&std::mem::take(&mut entry), &mut printed, session);
+                wants_more = self.print_entry(&std::mem::take(&mut entry), &mut printed, session);
             }
             match change {
-                _ if !matches!(goes_on, Ok(true)) => return false,
+                _ if !matches!(wants_more, Ok(true)) => return false,
                 Ok(change) => entry.push(change),
-                Err(why) => {
-                    is_whole = false;
-                    warn(format_args!("the history is not complete: {why}"));
+                Err(error) => {
+                    is_complete = false;
+                    warn(format_args!("the history is not complete: {error}"));
                 }
             }
             true
         })?;
-        if goes_on? {
-            self.take_entry(&entry, &mut printed, session)?;
+        if wants_more? {
+            self.print_entry(&entry, &mut printed, session)?;
         }
         session.output.flush()?;
-        if is_whole { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
+        if is_complete { Ok(()) } else { Err(Failure::silent(Status::BadFile)) }
     }
 
     /// Prints the matching statements of one entry. Returns whether to continue with older entries.
-    fn take_entry(
+    fn print_entry(
         &self,
         changes: &[LoggedStatement],
         printed: &mut u64,
@@ -252,7 +252,7 @@ impl HistoryCommand {
         shown.dedup();
         let hidden: Vec<&LoggedStatement> =
             changes.iter().filter(|change| !shown.contains(&change.request)).collect();
-        if !shown.is_empty() && hidden.iter().any(|it| !it.is_unchanged) {
+        if !shown.is_empty() && hidden.iter().any(|change| !change.is_unchanged) {
             session.output.flush()?;
             warn_of_statements(
                 "is shared with other requests, and --before leaves them out too",
@@ -284,12 +284,12 @@ impl HistoryCommand {
         session: &mut Session,
     ) -> io::Result<bool> {
         let (sql, text) = (change.sql.as_str(), text_of(change));
-        let holds = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
-        let matches =
-            self.grep.iter().all(holds) && self.table.iter().all(|it| names_table(sql, it));
+        let contains = |part: &String| text.to_lowercase().contains(&part.to_lowercase());
+        let matches = self.grep.iter().all(contains)
+            && self.table.iter().all(|table| mentions_table(sql, table));
         if !matches && !change.is_partial() {
             if self.grep.is_some()
-                && self.table.iter().all(|it| names_table(sql, it))
+                && self.table.iter().all(|table| mentions_table(sql, table))
                 && hides_written_values(change)
                 && !self.has_passed_unseen.replace(true)
             {
@@ -319,9 +319,9 @@ impl HistoryCommand {
         let unknown = if change.has_failed { "failed" } else { "-" };
         let rows = change.rows.map_or(unknown.to_owned(), |rows| rows.to_string());
         let (entry, user) = (change.entry.to_string(), change.user.as_deref());
-        let text = change.own_comment().map_or(text, str::to_owned);
+        let text = change.script_comment().map_or(text, str::to_owned);
         let marked = format!("{MAY_MATCH} {}", text.trim_end_matches(TRUNCATED));
-        let mut text = short(if matches { &text } else { &marked });
+        let mut text = shorten(if matches { &text } else { &marked });
         if change.is_unchanged {
             text += "  -- changed nothing";
         }
@@ -347,14 +347,14 @@ pub(super) fn warn_of_shared_entry(changes: &[LoggedStatement]) {
 }
 
 /// Prints a warning that lists statements of one entry. `changes` must not be empty.
-fn warn_of_statements(what: &str, changes: &[&LoggedStatement]) {
-    warn(format_args!("entry {} {what}:", changes[0].entry));
+fn warn_of_statements(message: &str, changes: &[&LoggedStatement]) {
+    warn(format_args!("entry {} {message}:", changes[0].entry));
     for change in changes.iter().take(SHARED_MAX) {
         let user = change.user.as_deref().map(|user| format!(" by {user}")).unwrap_or_default();
         warn(format_args!(
             "  request {}{user}: {}",
             change.request.unwrap_or(1),
-            short(&text_of(change))
+            shorten(&text_of(change))
         ));
     }
     if changes.len() > SHARED_MAX {
@@ -378,7 +378,7 @@ fn write_line(output: &mut dyn Write, [entry, time, user, rows, sql]: [&str; 5])
 }
 
 /// Puts a statement on one line of limited length.
-fn short(text: &str) -> String {
+fn shorten(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match line.char_indices().nth(SHOWN_MAX) {
         Some((end, _)) => format!("{}...", &line[..end]),
@@ -388,11 +388,11 @@ fn short(text: &str) -> String {
 
 /// Whether the SQL contains the table's name as a whole word. A load of a file, which replaces the
 /// database, matches every table.
-fn names_table(sql: &str, table: &str) -> bool {
+fn mentions_table(sql: &str, table: &str) -> bool {
     let (sql, table) = (sql.to_ascii_lowercase(), table.to_ascii_lowercase());
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
-    let is_whole = |(at, _): (usize, &str)| {
-        !sql[..at].ends_with(is_word) && !sql[at + table.len()..].starts_with(is_word)
+    let is_whole_word = |(start, _): (usize, &str)| {
+        !sql[..start].ends_with(is_word) && !sql[start + table.len()..].starts_with(is_word)
     };
-    sql.starts_with("-- a file ") || sql.match_indices(&table).any(is_whole)
+    sql.starts_with("-- a file ") || sql.match_indices(&table).any(is_whole_word)
 }

@@ -17,7 +17,7 @@ use super::terminal::Terminal;
 use super::{private_folder, statement_limit};
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, IntegrityReport, LoadError};
-use crate::db::mirror::beside;
+use crate::db::mirror::with_suffix;
 use crate::db::rehearse::{self, RehearsalError};
 use crate::db::upload::{Kind, Room, Upload, judge_length};
 use crate::os;
@@ -58,7 +58,7 @@ pub(super) struct VerifiedFile {
     /// The path of the database: the file itself, or a temporary database built from it.
     pub(super) contents: PathBuf,
     /// Temporary files, removed on drop.
-    pub(super) scratch: Vec<TempPath>,
+    pub(super) temp_files: Vec<TempPath>,
     /// A description of the mismatch, if the file's indexes disagree with its tables.
     pub(super) index_damage: Option<String>,
     /// Whether `contents` omits most rows of the SQL text, as after `examine_few_rows`.
@@ -68,11 +68,11 @@ pub(super) struct VerifiedFile {
 /// Like `examine`, but leaves at least `free_min` bytes free on the disk of `temp_dir`.
 pub(super) fn examine_with_reserve(
     path: &Path,
-    scratch: &Path,
+    temp_dir: &Path,
     free_min: u64,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let disk_space = Room { folder: scratch.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
+    let disk_space = Room { folder: temp_dir.to_owned(), reserve: free_min.max(FREE_BYTES_MIN) };
     FileCheck {
         name: &path.display().to_string(),
         path,
@@ -92,10 +92,10 @@ pub(super) fn examine_with_reserve(
 pub(super) fn examine(
     name: &str,
     path: &Path,
-    scratch: &Path,
+    temp_dir: &Path,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let disk_space = Room { folder: scratch.to_owned(), reserve: FREE_BYTES_MIN };
+    let disk_space = Room { folder: temp_dir.to_owned(), reserve: FREE_BYTES_MIN };
     FileCheck { name, path, disk_space, depth: CheckDepth::Whole, terminal }.run()
 }
 
@@ -105,7 +105,7 @@ pub(super) fn check_header(
     path: &Path,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
+    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
     FileCheck { name, path, disk_space, depth: CheckDepth::Header, terminal }.run()
 }
 
@@ -120,7 +120,7 @@ pub(super) fn examine_few_rows(
     if fs::metadata(path).ok()?.len() < LONG_TEXT_BYTES {
         return None;
     }
-    let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
+    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
     FileCheck { name, path, disk_space, depth: CheckDepth::FewRows, terminal }.run().ok()
 }
 
@@ -134,7 +134,7 @@ pub(super) fn first_sql_error(
 ) -> Result<Option<String>, Failure> {
     let [_, companions @ ..] = rehearse::files(copy);
     let _companions = companions.map(|path| TempPath::new(&path));
-    let disk_space = Room { folder: scratch_folder(), reserve: FREE_BYTES_MIN };
+    let disk_space = Room { folder: temp_file_dir(), reserve: FREE_BYTES_MIN };
     let file = File::open(path).map_err(|error| Failure::unreadable(name, &error))?;
     let upload =
         Upload::new(file, disk_space.clone()).map_err(|error| load_failure(name, error))?;
@@ -149,43 +149,43 @@ pub(super) fn first_sql_error(
 /// Returns the directory for temporary files: `TMPDIR`, or else preferably `/var/tmp` as in SQLite,
 /// because `/tmp` may be in memory. Once the process handles the plaintext of an encrypted backup,
 /// it is a private subdirectory of that directory.
-pub(super) fn scratch_folder() -> PathBuf {
-    if let Some(folder) = private_folder::entered() {
-        return folder;
+pub(super) fn temp_file_dir() -> PathBuf {
+    if let Some(dir) = private_folder::entered() {
+        return dir;
     }
-    let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|folder| folder.is_dir());
-    let usual = || Some(PathBuf::from("/var/tmp")).filter(|folder| folder.is_dir());
-    named.or_else(usual).unwrap_or_else(std::env::temp_dir)
+    let configured = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_dir());
+    let usual = || Some(PathBuf::from("/var/tmp")).filter(|dir| dir.is_dir());
+    configured.or_else(usual).unwrap_or_else(std::env::temp_dir)
 }
 
 /// Creates a private temporary file in `dir`.
-pub(super) fn make_scratch(folder: &Path) -> Result<(File, TempPath), Failure> {
-    let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
+pub(super) fn make_temp_file(dir: &Path) -> Result<(File, TempPath), Failure> {
+    let path = dir.join(format!(".quorlite-{}.tmp", os::random_name()));
     let mut options = OpenOptions::new();
     options.create_new(true).read(true).write(true).mode(0o600);
-    let made = TempPath::create(&path, || options.open(&path));
-    let (temp_path, file) =
-        made.map_err(|error| Failure::local(format!("cannot make {}", path.display()), &error))?;
+    let created = TempPath::create(&path, || options.open(&path));
+    let (temp_path, file) = created
+        .map_err(|error| Failure::local(format!("cannot make {}", path.display()), &error))?;
     Ok((file, temp_path))
 }
 
 impl VerifiedFile {
     /// Lists the tables with their row counts, and the indexes, views and triggers.
     pub(super) fn elements(&self) -> Result<Vec<Element>, Failure> {
-        let found = inventory::elements(&self.contents);
-        found.map_err(|error| load_failure(&self.name, error))
+        let result = inventory::elements(&self.contents);
+        result.map_err(|error| load_failure(&self.name, error))
     }
 
     /// Fails if an index is corrupt, with the error that a server would return for the upload.
     pub(super) fn loadable(self) -> Result<VerifiedFile, Failure> {
-        let Some(how) = &self.index_damage else { return Ok(self) };
-        Err(load_failure(&self.name, LoadError::Damaged(load::broken_index(how))))
+        let Some(damage) = &self.index_damage else { return Ok(self) };
+        Err(load_failure(&self.name, LoadError::Damaged(load::broken_index_message(damage))))
     }
 }
 
 /// Converts the error from checking the file `name` into a failure with advice for the user.
 pub(super) fn load_failure(name: &str, error: LoadError) -> Failure {
-    explain(name, error.into(), &scratch_folder())
+    explain(name, error.into(), &temp_file_dir())
 }
 
 /// Why a file is rejected.
@@ -199,27 +199,29 @@ enum FileCheckError {
     Local(#[from] Failure),
 }
 
-fn explain(name: &str, bad: FileCheckError, folder: &Path) -> Failure {
-    let other =
-        if folder == scratch_folder() { os::SET_TMPDIR } else { "name a file on another disk" };
-    let make_room = format!(". {}", os::room_advice(folder, other));
-    let (status, way) = match bad {
+fn explain(name: &str, error: FileCheckError, dir: &Path) -> Failure {
+    let alternative =
+        if dir == temp_file_dir() { os::SET_TMPDIR } else { "name a file on another disk" };
+    let space_advice = format!(". {}", os::space_advice(dir, alternative));
+    let (status, advice) = match error {
         FileCheckError::Local(failure) => return failure,
-        FileCheckError::File(LoadError::NoSpace { .. }) => (Status::LocalFile, make_room.as_str()),
+        FileCheckError::File(LoadError::NoSpace { .. }) => {
+            (Status::LocalFile, space_advice.as_str())
+        }
         FileCheckError::File(LoadError::Read(_)) => (Status::LocalFile, ""),
         FileCheckError::Text(ref text)
-            if SqlCause::of(None, text) == Some(SqlCause::NoExtension) =>
+            if SqlCause::classify(None, text) == Some(SqlCause::NoExtension) =>
         {
             (Status::BadFile, "; name its extension in QUORLITE_EXTENSIONS")
         }
         FileCheckError::File(_) | FileCheckError::Text(_) => (Status::BadFile, ""),
     };
-    Failure::new(status, format!("{name}: {bad}{way}"))
+    Failure::new(status, format!("{name}: {error}{advice}"))
 }
 
 /// The failure for a temporary file that cannot be written.
 pub(super) fn unwritable(file: &TempPath, error: &io::Error) -> Failure {
-    if !file.path().starts_with(scratch_folder()) {
+    if !file.path().starts_with(temp_file_dir()) {
         return Failure::unwritable(file.path(), error);
     }
     let path = file.path().display();
@@ -263,16 +265,16 @@ impl FileCheck<'_> {
             streams::from_fn(move |to| file.read(to).inspect(|count| progress.add(*count as u64)));
         let mut upload = Upload::new(counted, self.disk_space.clone())?;
         let (kind, is_packed, is_wal) = (upload.kind(), upload.is_packed(), upload.is_wal());
-        let scratch = match kind {
+        let temp_files = match kind {
             Kind::Empty => return Err(FileCheckError::Text("the file is empty".to_owned())),
             Kind::Database if self.depth == CheckDepth::FewRows => {
                 return Err(FileCheckError::Text("the file is no SQL text".to_owned()));
             }
             Kind::Database if is_packed => vec![self.unpack(&mut upload)?],
             Kind::Database => self.check_length(bytes).map(|()| Vec::new())?,
-            Kind::Script => self.script(upload)?,
+            Kind::Script => self.build_from_sql(upload)?,
         };
-        let contents = scratch.first().map_or(self.path, TempPath::path).to_owned();
+        let contents = temp_files.first().map_or(self.path, TempPath::path).to_owned();
         let is_database = kind == Kind::Database;
         let index_damage = if is_database { self.check_contents(&contents)? } else { None };
         let mut form = inventory::form(&contents)?;
@@ -289,19 +291,19 @@ impl FileCheck<'_> {
             form,
             name,
             contents,
-            scratch,
+            temp_files,
             index_damage,
             lacks_rows,
         })
     }
 
     /// Runs SQL text in a new temporary database, which is the first of the returned files.
-    fn script(&self, upload: Upload<'_>) -> Result<Vec<TempPath>, FileCheckError> {
-        let (_, temp_path) = make_scratch(&self.disk_space.folder)?;
+    fn build_from_sql(&self, upload: Upload<'_>) -> Result<Vec<TempPath>, FileCheckError> {
+        let (_, temp_path) = make_temp_file(&self.disk_space.folder)?;
         let path = temp_path.path().to_owned();
-        let mut scratch = vec![temp_path];
-        scratch.extend(rehearse::files(&path).iter().skip(1).map(|path| TempPath::new(path)));
-        self.run_sql(upload, &path, false).map(|()| scratch)
+        let mut temp_files = vec![temp_path];
+        temp_files.extend(rehearse::files(&path).iter().skip(1).map(|path| TempPath::new(path)));
+        self.run_sql(upload, &path, false).map(|()| temp_files)
     }
 
     /// Runs SQL text in the temporary database at `path`.
@@ -312,9 +314,10 @@ impl FileCheck<'_> {
         foreign_keys: bool,
     ) -> Result<(), FileCheckError> {
         // The upload's read error is more specific than the SQL runner's.
-        let mut unread = None;
-        let read =
-            |to: &mut [u8]| upload.read(to).map_err(|it| streams::save_error(it, &mut unread));
+        let mut read_error = None;
+        let read = |to: &mut [u8]| {
+            upload.read(to).map_err(|error| streams::save_error(error, &mut read_error))
+        };
         let mut text = streams::from_fn(read);
         let limit = statement_limit::check_dumped_length;
         let run =
@@ -325,7 +328,7 @@ impl FileCheck<'_> {
             run(&mut text)
         };
         drop(text);
-        if let Some(error) = unread {
+        if let Some(error) = read_error {
             return Err(LoadError::from(error).into());
         }
         rehearsed.map_err(|error| match error {
@@ -365,7 +368,7 @@ impl FileCheck<'_> {
     }
 
     fn unpack(&self, upload: &mut Upload<'_>) -> Result<TempPath, FileCheckError> {
-        let (mut file, unpacked) = make_scratch(&self.disk_space.folder)?;
+        let (mut file, unpacked) = make_temp_file(&self.disk_space.folder)?;
         let mut buffer = vec![0; COPY_BYTES];
         while let count @ 1.. = streams::read(upload, &mut buffer).map_err(LoadError::from)? {
             file.write_all(&buffer[..count]).map_err(|error| {
@@ -380,16 +383,16 @@ impl FileCheck<'_> {
 
 /// Returns the paths of the database's WAL and journal, each only if it holds pages.
 pub(super) fn unmerged_journals(database: &Path) -> [Option<PathBuf>; 2] {
-    let (wal, journal) = (beside(database, "-wal"), beside(database, "-journal"));
-    let is_wal_used = fs::metadata(&wal).is_ok_and(|found| found.len() > WAL_HEADER_BYTES);
+    let (wal, journal) = (with_suffix(database, "-wal"), with_suffix(database, "-journal"));
+    let is_wal_used = fs::metadata(&wal).is_ok_and(|metadata| metadata.len() > WAL_HEADER_BYTES);
     let is_journal_used =
-        start_of(&journal, JOURNAL_MAGIC.len() as u64).is_ok_and(|it| it == JOURNAL_MAGIC);
+        start_of(&journal, JOURNAL_MAGIC.len() as u64).is_ok_and(|start| start == JOURNAL_MAGIC);
     [is_wal_used.then_some(wal), is_journal_used.then_some(journal)]
 }
 
 /// Reads the first bytes of a file.
 pub(super) fn start_of(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    streams::start(File::open(path)?, bytes_max)
+    streams::read_prefix(File::open(path)?, bytes_max)
 }
 
 /// Whether `path` is a readable regular file that begins with these bytes.
@@ -402,8 +405,12 @@ pub(super) fn starts_with(path: &Path, magic: &[u8]) -> bool {
 pub(super) struct InodeStamp((u64, u64), u64, (i64, i64));
 
 impl InodeStamp {
-    pub(super) fn of(found: &fs::Metadata) -> InodeStamp {
-        InodeStamp((found.dev(), found.ino()), found.len(), (found.mtime(), found.mtime_nsec()))
+    pub(super) fn from_metadata(metadata: &fs::Metadata) -> InodeStamp {
+        InodeStamp(
+            (metadata.dev(), metadata.ino()),
+            metadata.len(),
+            (metadata.mtime(), metadata.mtime_nsec()),
+        )
     }
 }
 
@@ -425,11 +432,11 @@ mod tests {
     }
 
     #[test]
-    fn whole_files_of_every_kind_are_told_apart_and_leave_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
-        let scratch = folder.path().join("scratch");
-        fs::create_dir(&scratch).unwrap();
+    fn valid_files_are_identified_and_leave_no_temp_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let temp_dir = dir.path().join("scratch");
+        fs::create_dir(&temp_dir).unwrap();
         rehearse::rehearse(&mut &TEXT[..], &path).unwrap();
         let database = fs::read(&path).unwrap();
         for (bytes, kind, is_packed) in [
@@ -439,23 +446,23 @@ mod tests {
             (packed(TEXT), Kind::Script, true),
         ] {
             fs::write(&path, &bytes).unwrap();
-            let found = examine("file", &path, &scratch, QUIET).unwrap();
-            assert_eq!((found.kind, found.is_packed), (kind, is_packed));
-            assert_eq!(found.bytes, bytes.len() as u64);
-            assert_eq!((found.form.user_version, found.form.is_wal), (5, false));
-            let elements = found.elements().unwrap();
+            let verified = examine("file", &path, &temp_dir, QUIET).unwrap();
+            assert_eq!((verified.kind, verified.is_packed), (kind, is_packed));
+            assert_eq!(verified.bytes, bytes.len() as u64);
+            assert_eq!((verified.form.user_version, verified.form.is_wal), (5, false));
+            let elements = verified.elements().unwrap();
             let rows: Vec<_> = elements.iter().map(|e| (e.name.as_str(), e.rows)).collect();
             assert_eq!(rows, [("f", Some(0)), ("t", Some(2))]);
-            drop(found);
+            drop(verified);
             assert_eq!(fs::read(&path).unwrap(), bytes);
-            assert_eq!(fs::read_dir(&scratch).unwrap().count(), 0);
+            assert_eq!(fs::read_dir(&temp_dir).unwrap().count(), 0);
         }
     }
 
     #[test]
-    fn what_is_not_whole_is_refused_and_leaves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+    fn invalid_files_are_rejected_and_leave_no_temp_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         rehearse::rehearse(&mut &TEXT[..], &path).unwrap();
         let database = fs::read(&path).unwrap();
         let half = &database[..database.len() / 2];
@@ -470,12 +477,12 @@ mod tests {
             (b"", "the file is empty"),
         ] {
             fs::write(&path, bytes).unwrap();
-            let failure = examine("file", &path, folder.path(), QUIET).unwrap_err();
+            let failure = examine("file", &path, dir.path(), QUIET).unwrap_err();
             assert_eq!(failure.status, Status::BadFile, "{failure}");
             assert!(failure.text.contains(words), "{words} in {failure}");
-            assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         }
-        let failure = examine("file", folder.path(), folder.path(), QUIET).unwrap_err();
+        let failure = examine("file", dir.path(), dir.path(), QUIET).unwrap_err();
         assert_eq!(failure.status, Status::LocalFile);
     }
 }

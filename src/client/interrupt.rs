@@ -33,7 +33,7 @@ static PUBLISHED: Mutex<Option<PathBuf>> = Mutex::new(None);
 static WRITES_IN_FLIGHT: AtomicUsize = AtomicUsize::new(0);
 
 /// Whether the running command handles signals itself.
-static IS_LEFT_ALONE: AtomicBool = AtomicBool::new(false);
+static HAS_OWN_HANDLER: AtomicBool = AtomicBool::new(false);
 
 /// Whether a child command of the user is running. It must not outlive this program.
 static HAS_COMMAND: AtomicBool = AtomicBool::new(false);
@@ -70,12 +70,12 @@ pub(super) struct InFlightWrite(());
 pub(super) fn watch() -> io::Result<()> {
     os::outlive_file_limits()?;
     ctrl_c::record()?;
-    let heard = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|&signal| !os::is_ignored(signal));
-    let mut signals = Signals::new(heard)?;
+    let handled = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|&signal| !os::is_ignored(signal));
+    let mut signals = Signals::new(handled)?;
     let wait = move || {
         if signals
             .forever()
-            .any(|signal| !IS_LEFT_ALONE.load(Ordering::Relaxed) && stop_work(signal))
+            .any(|signal| !HAS_OWN_HANDLER.load(Ordering::Relaxed) && stop_work(signal))
         {
             end();
         }
@@ -85,7 +85,7 @@ pub(super) fn watch() -> io::Result<()> {
 
 /// Stops signals from ending the program, for a caller that has its own handler.
 pub(super) fn leave_signals_alone() {
-    IS_LEFT_ALONE.store(true, Ordering::Relaxed);
+    HAS_OWN_HANDLER.store(true, Ordering::Relaxed);
 }
 
 /// Stops signal handling before a normal exit. A handler that is already running wins, so the files
@@ -98,10 +98,10 @@ pub(super) fn unwatch() {
 /// Runs a child command with `input` on its standard input. A signal to the client also ends the
 /// command and all its descendants.
 pub(super) fn run_command(command: &mut Command, input: &[u8]) -> io::Result<ExitStatus> {
-    let unsignalled = os::lock(&TEMP_PATHS);
+    let signal_lock = os::lock(&TEMP_PATHS);
     let mut child = command.stdin(Stdio::piped()).spawn()?;
     HAS_COMMAND.store(true, Ordering::Relaxed);
-    drop(unsignalled);
+    drop(signal_lock);
     // Ignore write errors, because the command need not read its input.
     child.stdin.take().map(|mut pipe| pipe.write_all(input).ok());
     child.wait().inspect(|_| HAS_COMMAND.store(false, Ordering::Relaxed))
@@ -118,8 +118,9 @@ fn stop_work(signal: i32) -> bool {
     if let Some(work) = os::lock(&BEFORE_END).take() {
         work();
     }
-    let goes_on = signal == SIGINT && cancel::press(WRITES_IN_FLIGHT.load(Ordering::Relaxed) > 0);
-    !goes_on
+    let continues =
+        signal == SIGINT && cancel::handle_ctrl_c(WRITES_IN_FLIGHT.load(Ordering::Relaxed) > 0);
+    !continues
 }
 
 fn end() {
@@ -139,25 +140,28 @@ fn end() {
         termios::tcsetattr(io::stdin(), OptionalActions::Now, terminal).ok();
     }
     if let Some(path) = &*os::lock(&PUBLISHED) {
-        say(format!("{} is written, but a signal interrupted the later steps", path.display()));
+        print_with_timeout(format!(
+            "{} is written, but a signal interrupted the later steps",
+            path.display()
+        ));
     }
     if WRITES_IN_FLIGHT.load(Ordering::Relaxed) > 0 {
-        say(
+        print_with_timeout(
             "nobody knows whether it was done, look before you repeat it: a signal ended the wait \
              for the answer"
                 .to_owned(),
         );
     }
     if let Some(written) = os::lock(&PROGRESS_MESSAGE).take() {
-        say(written);
+        print_with_timeout(written);
     }
     ctrl_c::die_if_pressed();
     signal_hook::low_level::exit(Status::Interrupted as i32);
 }
 
 /// Sets the progress message that the signal handler prints.
-pub(super) fn set_progress_message(what: String) {
-    *os::lock(&PROGRESS_MESSAGE) = Some(what);
+pub(super) fn set_progress_message(message: String) {
+    *os::lock(&PROGRESS_MESSAGE) = Some(message);
 }
 
 /// Stops reporting the published file. The shell calls this, because it outlives its commands.
@@ -166,15 +170,15 @@ pub(super) fn forget_published() {
 }
 
 /// Prints to standard error with a timeout.
-fn say(text: String) {
-    let (said, is_said) = mpsc::channel();
+fn print_with_timeout(text: String) {
+    let (sender, done) = mpsc::channel();
     let write = move || {
         // An error on stderr cannot be reported.
         writeln!(io::stderr(), "quorlite: {text}").ok();
-        said.send(()).ok();
+        sender.send(()).ok();
     };
     if os::spawn("last words", write).is_ok() {
-        is_said.recv_timeout(MESSAGE_TIMEOUT).ok();
+        done.recv_timeout(MESSAGE_TIMEOUT).ok();
     }
 }
 

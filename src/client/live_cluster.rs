@@ -34,7 +34,7 @@ pub(super) fn archive_page(entry: u64, client: &mut Client) -> Result<ArchiveAns
 pub(super) fn changes_of(entry: u64, client: &mut Client) -> Vec<LoggedStatement> {
     let mut changes = match history_page(entry, client) {
         Ok(page) if page.next != entry => page.changes,
-        Ok(_) | Err(_) => archive_page(entry, client).map(|it| it.changes).unwrap_or_default(),
+        Ok(_) | Err(_) => archive_page(entry, client).map(|page| page.changes).unwrap_or_default(),
     };
     changes.retain(|change| change.entry == entry);
     changes
@@ -67,7 +67,7 @@ pub(super) fn was_idle(archive: &Archive, entry: u64, time: i64, client: &mut Cl
             Some(older) if older > entry => next = older,
             // A leader without the decryption key sees only its own log, so check that this covers
             // the range.
-            Some(_) | None => return page.locked.is_none_or(|it| it.entry <= entry),
+            Some(_) | None => return page.locked.is_none_or(|locked| locked.entry <= entry),
         }
     }
     false

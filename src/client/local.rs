@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use super::connection::{ClientCall, ServerResponse, TimeoutPolicy};
 use super::failure::Failure;
-use super::input::{CheckedInput, FilesBeside, RawInput};
+use super::input::{CheckedInput, CompanionCheck, RawInput};
 use super::inspect::{self, VerifiedFile, unwritable};
 use super::interrupt::TempPath;
-use super::point_in_time::{PastState, StateGuard};
+use super::point_in_time::{StateGuard, StateInArchive};
 use super::session::Session;
 use super::terminal::{Terminal, warn};
 use crate::db::load;
@@ -35,18 +35,18 @@ pub(super) struct LocalDatabase {
     pub(super) name: String,
     pub(super) path: PathBuf,
     /// Temporary files, removed on drop.
-    scratch: Vec<TempPath>,
+    temp_files: Vec<TempPath>,
     _state: Option<StateGuard>,
 }
 
 impl LocalDatabase {
     /// Rebuilds a historical state from an archive of the log, or finds it in the local cache.
-    pub(super) fn past(state: &PastState) -> Result<LocalDatabase, Failure> {
+    pub(super) fn historical(state: &StateInArchive) -> Result<LocalDatabase, Failure> {
         let (path, guard) = state.cached()?;
         Ok(LocalDatabase {
             name: state.point.to_string(),
             path,
-            scratch: Vec::new(),
+            temp_files: Vec::new(),
             _state: Some(guard),
         })
     }
@@ -58,32 +58,33 @@ impl LocalDatabase {
         on_broken_index: OnBrokenIndex,
         session: &Session,
     ) -> Result<LocalDatabase, Failure> {
-        LocalDatabase::file(path, FilesBeside::Compare, session, |name, clear| {
-            check_reindexed(name, clear, on_broken_index, session.terminal)
+        LocalDatabase::file(path, CompanionCheck::Compare, session, |name, plain| {
+            check_reindexed(name, plain, on_broken_index, session.terminal)
         })
     }
 
     /// Like `verified`, but does not check the pages and indexes, which is slow for a large file.
     pub(super) fn unverified(
         path: &Path,
-        beside: FilesBeside,
+        rule: CompanionCheck,
         session: &Session,
     ) -> Result<LocalDatabase, Failure> {
-        LocalDatabase::file(path, beside, session, |name, clear| {
-            inspect::check_header(name, clear, session.terminal)
+        LocalDatabase::file(path, rule, session, |name, plain| {
+            inspect::check_header(name, plain, session.terminal)
         })
     }
 
     fn file(
         path: &Path,
-        beside: FilesBeside,
+        rule: CompanionCheck,
         session: &Session,
         check: impl FnOnce(&str, &Path) -> Result<VerifiedFile, Failure>,
     ) -> Result<LocalDatabase, Failure> {
         require_file(path)?;
-        let input = CheckedInput::new(RawInput::of(path)?, beside, session)?;
-        let mut local = LocalDatabase::of(check(&input.name, input.path().unwrap_or(path))?);
-        local.scratch.extend(input.into_copy());
+        let input = CheckedInput::new(RawInput::from_argument(path)?, rule, session)?;
+        let mut local =
+            LocalDatabase::from_verified(check(&input.name, input.path().unwrap_or(path))?);
+        local.temp_files.extend(input.into_copy());
         Ok(local)
     }
 
@@ -92,17 +93,17 @@ impl LocalDatabase {
         let call =
             ClientCall::get("db/backup").with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
         let response = session.client.send(call)?.successful()?;
-        LocalDatabase::received(response, LIVE, &inspect::scratch_folder(), session.terminal)
+        LocalDatabase::received(response, LIVE, &inspect::temp_file_dir(), session.terminal)
     }
 
     /// Copies the body of a response into a temporary file in `dir`.
     pub(super) fn received(
         mut response: ServerResponse,
         name: &str,
-        folder: &Path,
+        dir: &Path,
         terminal: Terminal,
     ) -> Result<LocalDatabase, Failure> {
-        let (mut file, copy) = inspect::make_scratch(folder)?;
+        let (mut file, copy) = inspect::make_temp_file(dir)?;
         let progress = terminal.progress("copying", response.length());
         let (mut reader, mut buffer) = (response.reader(), vec![0; COPY_BYTES]);
         let cut = |error| {
@@ -114,23 +115,24 @@ impl LocalDatabase {
             progress.add(count as u64);
         }
         drop(progress);
-        let mut local = LocalDatabase::of(inspect::check_header(name, copy.path(), terminal)?);
-        local.scratch.push(copy);
+        let mut local =
+            LocalDatabase::from_verified(inspect::check_header(name, copy.path(), terminal)?);
+        local.temp_files.push(copy);
         Ok(local)
     }
 
-    fn of(found: VerifiedFile) -> LocalDatabase {
+    fn from_verified(verified: VerifiedFile) -> LocalDatabase {
         LocalDatabase {
-            name: found.name,
-            path: found.contents,
-            scratch: found.scratch,
+            name: verified.name,
+            path: verified.contents,
+            temp_files: verified.temp_files,
             _state: None,
         }
     }
 }
 
 fn require_file(path: &Path) -> Result<(), Failure> {
-    let is_pipe = path.metadata().is_ok_and(|found| found.file_type().is_fifo());
+    let is_pipe = path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
     if is_pipe || path.as_os_str() == "-" {
         let text = "this command cannot read a database from a pipe; save it in a file first";
         return Err(Failure::usage(text));
@@ -156,24 +158,25 @@ pub(super) fn check_reindexed(
     on_broken_index: OnBrokenIndex,
     terminal: Terminal,
 ) -> Result<VerifiedFile, Failure> {
-    let folder = inspect::scratch_folder();
-    let mut found = inspect::examine(name, path, &folder, terminal)?;
+    let dir = inspect::temp_file_dir();
+    let mut verified = inspect::examine(name, path, &dir, terminal)?;
     if on_broken_index == OnBrokenIndex::Refuse {
-        return found.loadable();
+        return verified.loadable();
     }
-    let Some(how) = &found.index_damage else { return Ok(found) };
-    let waiting = terminal.spinner("building the indexes");
+    let Some(damage) = &verified.index_damage else { return Ok(verified) };
+    let spinner = terminal.spinner("building the indexes");
     // An unpacked file is already a temporary copy, and can be changed in place.
-    if found.scratch.is_empty() {
-        let (file, copy) = inspect::make_scratch(&folder)?;
+    if verified.temp_files.is_empty() {
+        let (file, copy) = inspect::make_temp_file(&dir)?;
         let unreadable = |error| Failure::unreadable(name, &error);
         let original = File::open(path).map_err(unreadable)?;
         original.copy_to(&file).map_err(|error| unwritable(&copy, &error))?;
-        found.contents = copy.path().to_owned();
-        found.scratch.push(copy);
+        verified.contents = copy.path().to_owned();
+        verified.temp_files.push(copy);
     }
-    load::reindex(&found.contents, || true).map_err(|error| inspect::load_failure(name, error))?;
-    drop(waiting);
-    warn(format_args!("{name}: an index is broken ({how}); a copy with new indexes is used"));
-    Ok(found)
+    load::reindex(&verified.contents, || true)
+        .map_err(|error| inspect::load_failure(name, error))?;
+    drop(spinner);
+    warn(format_args!("{name}: an index is broken ({damage}); a copy with new indexes is used"));
+    Ok(verified)
 }

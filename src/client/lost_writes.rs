@@ -16,9 +16,10 @@ use crate::util::sort;
 /// highest log entry.
 pub(super) fn lines(inventory: &BackupInventory, settings: &ConnectionSettings) -> Vec<String> {
     let timelines = inventory.targets.iter().flat_map(|target| &target.timelines);
-    let mut lost: Vec<_> = timelines.filter_map(|it| Some((it.lost_up_to?, it))).collect();
-    sort::by_key(&mut lost, |(entry, it)| (Reverse(*entry), it.log.is_empty()));
-    lost.dedup_by(|one, other| one.1.name == other.1.name);
+    let mut lost: Vec<_> =
+        timelines.filter_map(|timeline| Some((timeline.lost_up_to?, timeline))).collect();
+    sort::by_key(&mut lost, |(entry, timeline)| (Reverse(*entry), timeline.log.is_empty()));
+    lost.dedup_by(|a, b| a.1.name == b.1.name);
     lost.iter().map(|(entry, timeline)| line(*entry, timeline, settings)).collect()
 }
 

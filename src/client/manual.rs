@@ -107,8 +107,8 @@ pub(super) fn page() -> io::Result<Vec<u8>> {
         }
     }
     writeln!(page, ".SH PAGES\nprinted by quorlite help TOPIC")?;
-    for one in PACKED_PAGES {
-        writeln!(page, ".TP\n\\fB{}\\fR\n{}", one.name, escape(one.about))?;
+    for topic in PACKED_PAGES {
+        writeln!(page, ".TP\n\\fB{}\\fR\n{}", topic.name, escape(topic.about))?;
     }
     Ok(page)
 }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_means_itself() {
+    fn roff_special_characters_are_escaped() {
         assert_eq!(escape("a -b \\c\n.d\n'e"), "a \\-b \\ec\n\\&.d\n\\&'e");
     }
 }

@@ -138,29 +138,29 @@ use crate::extensions;
 use crate::manual as pages;
 
 /// Runs the client. `args` is the command line, starting with the program name.
-pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let given: Vec<OsString> = given.into_iter().collect();
-    if let [_, first, folder] = &given[..]
+pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let args: Vec<OsString> = args.into_iter().collect();
+    if let [_, first, dir] = &args[..]
         && first == private_folder::SWEEP
     {
-        private_folder::sweep(folder.as_ref(), FlockOperation::LockExclusive);
+        private_folder::sweep(dir.as_ref(), FlockOperation::LockExclusive);
         return ExitCode::SUCCESS;
     }
-    if given.get(1).is_some_and(|first| first == lock::guard::GUARD) {
-        return lock::guard::run(&given[2..]);
+    if args.get(1).is_some_and(|first| first == lock::guard::GUARD) {
+        return lock::guard::run(&args[2..]);
     }
-    let arguments = match arguments::parse(&given) {
+    let arguments = match arguments::parse(&args) {
         Ok(arguments) => arguments,
-        Err(error) => return status(explain(&given, error)),
+        Err(error) => return status(handle_parse_error(&args, error)),
     };
     let is_backup = matches!(arguments.command, Some(Command::Backup(_)));
-    let mut performed = perform(arguments);
-    match &mut performed {
-        Err(failure) => add_hint(&given, failure),
+    let mut outcome = perform(arguments);
+    match &mut outcome {
+        Err(failure) => add_hint(&args, failure),
         // Released command lines keep their meaning, so `backup list` has written a file named
         // `list`. Warn in case the user meant another command.
         Ok(()) if is_backup => {
-            if let Some(hint) = guess::after_parsed(&given) {
+            if let Some(hint) = guess::after_parsed(&args) {
                 terminal::print_error(format_args!(
                     "that word was taken for a file's name\n{hint}"
                 ));
@@ -168,25 +168,25 @@ pub fn run(given: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Ok(()) => {}
     }
-    if let Err(failure) = &mut performed
+    if let Err(failure) = &mut outcome
         && cancel::is_pressed()
     {
         failure.status = failure::Status::Interrupted;
     }
     private_folder::leave();
     interrupt::unwatch();
-    let status = status(performed);
+    let status = status(outcome);
     ctrl_c::die_if_pressed();
     status
 }
 
 /// Appends a suggested command to the failure's message if the command line was valid, but probably
 /// did not mean what the user intended.
-fn add_hint(given: &[OsString], failure: &mut Failure) {
+fn add_hint(args: &[OsString], failure: &mut Failure) {
     use failure::Status::{BadFile, LocalFile, Refused, Usage};
     if matches!(failure.status, Usage | Refused | BadFile | LocalFile)
         && !failure.text.is_empty()
-        && let Some(hint) = guess::after_parsed(given)
+        && let Some(hint) = guess::after_parsed(args)
     {
         failure.text += &format!("\n{hint}");
     }
@@ -194,26 +194,27 @@ fn add_hint(given: &[OsString], failure: &mut Failure) {
 
 /// Handles a command line that `clap` did not parse: prints the requested help or manual page, or
 /// fails with a usage error and suggestions.
-fn explain(given: &[OsString], error: clap::Error) -> Result<(), Failure> {
-    let topic = manual::topic(given, &error);
+fn handle_parse_error(args: &[OsString], error: clap::Error) -> Result<(), Failure> {
+    let topic = manual::topic(args, &error);
     match topic.and_then(pages::text) {
         Some(text) => io::stdout().write_all(text.as_bytes())?,
-        None if !error.use_stderr() => match guess::after_short_help(given) {
+        None if !error.use_stderr() => match guess::after_short_help(args) {
             Some(hint) => return Err(Failure::usage(format!("-h asks for the help\n{hint}"))),
-            None => misread_help::check(given).and_then(|()| Ok(error.print()?))?,
+            None => misread_help::check(args).and_then(|()| Ok(error.print()?))?,
         },
         None => {
             let text = connection::without_users(error).to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             let mut parts = text.split("\n\n").map(str::trim_end);
-            let what = parts.next().unwrap_or_default();
-            let more = guess::after_refused(given).unwrap_or_else(|| {
-                let tips = parts.filter(|it| it.starts_with("  tip")).map(|it| format!("{it}\n"));
+            let message = parts.next().unwrap_or_default();
+            let suggestion = guess::after_refused(args).unwrap_or_else(|| {
+                let tips =
+                    parts.filter(|part| part.starts_with("  tip")).map(|part| format!("{part}\n"));
                 let pages = || format!("Pages of the manual:\n{}", pages::topics().trim_end());
-                let rest = if topic.is_some() { pages() } else { guess::examples(given) };
+                let rest = if topic.is_some() { pages() } else { guess::examples(args) };
                 format!("{}\n{rest}", tips.collect::<String>())
             });
-            return Err(Failure::usage(format!("{what}\n{more}")));
+            return Err(Failure::usage(format!("{message}\n{suggestion}")));
         }
     }
     Ok(io::stdout().flush()?)
@@ -247,7 +248,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
         return Err(Failure::usage("--batch is for the shell alone: commands never prompt"));
     }
     extensions::load_for_client()
-        .map_err(|why| Failure::usage(format!("QUORLITE_EXTENSIONS: {why}")))?;
+        .map_err(|error| Failure::usage(format!("QUORLITE_EXTENSIONS: {error}")))?;
     let client = Client::new(ConnectionSettings::from(&arguments.connection, terminal)?)?;
     let (identities, downloads) = (OnceCell::new(), OnceCell::new());
     let session = &mut Session { client, terminal, output, identities, downloads };

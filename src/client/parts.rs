@@ -51,7 +51,7 @@ struct JsonScan {
     is_in_string: bool,
     is_escaped: bool,
     /// The last bracket, comma or quote.
-    sign: u8,
+    delimiter: u8,
     /// The number of finished results.
     results: usize,
     /// The byte range from the start of the current result through the opening bracket of its
@@ -66,7 +66,7 @@ impl ResponseParts {
     }
 
     /// Reads the body of a response whose status was already checked.
-    pub(super) fn of_success(response: ServerResponse, effect: SideEffect) -> ResponseParts {
+    pub(super) fn from_success(response: ServerResponse, effect: SideEffect) -> ResponseParts {
         ResponseParts::new(Box::new(response.into_source()), effect)
     }
 
@@ -84,7 +84,7 @@ impl ResponseParts {
             &mut self.position,
             PartPosition { first, is_continued, ..PartPosition::default() },
         );
-        ResponseBody::of_part(bytes, self.effect, PartPosition { end, ..position })
+        ResponseBody::from_part(bytes, self.effect, PartPosition { end, ..position })
     }
 }
 
@@ -102,7 +102,7 @@ impl Iterator for ResponseParts {
             match source(&mut buffer) {
                 Ok(0) => {
                     let bytes = std::mem::take(&mut self.bytes);
-                    return Some(Ok(ResponseBody::of_part(bytes, self.effect, self.position)));
+                    return Some(Ok(ResponseBody::from_part(bytes, self.effect, self.position)));
                 }
                 Ok(count) => self.bytes.extend_from_slice(&buffer[..count]),
                 Err(failure) => return Some(Err(self.position.explain(failure))),
@@ -121,12 +121,12 @@ impl JsonScan {
                 self.is_escaped = !self.is_escaped && byte == b'\\';
             } else if matches!(byte, b',' | b'"' | b'[' | b']' | b'{' | b'}') {
                 let is_full = self.at >= PART_BYTES;
-                match (byte, self.depth, self.sign) {
+                match (byte, self.depth, self.delimiter) {
                     (b',', BETWEEN_ROWS, b']') if is_full => return Some(PartEnd::InRows),
                     (b',', BETWEEN_RESULTS, b'}') if is_full => {
                         return Some(PartEnd::BetweenResults);
                     }
-                    _ => self.note_sign(byte),
+                    _ => self.track_delimiter(byte),
                 }
             }
             self.at += 1;
@@ -134,9 +134,9 @@ impl JsonScan {
         None
     }
 
-    fn note_sign(&mut self, sign: u8) {
-        self.sign = sign;
-        match sign {
+    fn track_delimiter(&mut self, delimiter: u8) {
+        self.delimiter = delimiter;
+        match delimiter {
             b'"' => self.is_in_string = true,
             b'[' | b'{' => {
                 if self.depth == BETWEEN_RESULTS {

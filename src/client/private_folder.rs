@@ -33,15 +33,15 @@ const PREFIX: &str = ".quorlite-clear-";
 const TRIES_MAX: usize = 10;
 
 /// The directory and its lock.
-static FOLDER: Mutex<Option<(TempPath, File)>> = Mutex::new(None);
+static DIRECTORY: Mutex<Option<(TempPath, File)>> = Mutex::new(None);
 
 /// Returns the directory, and creates it if needed. From then on [`inspect::temp_file_dir`] returns
 /// it, so it also receives all files that are derived from a decrypted copy.
 pub(super) fn enter() -> Result<PathBuf, Failure> {
-    if let Some(folder) = entered() {
-        return Ok(folder);
+    if let Some(dir) = entered() {
+        return Ok(dir);
     }
-    let parent = inspect::scratch_folder();
+    let parent = inspect::temp_file_dir();
     for entry in fs::read_dir(&parent).into_iter().flatten().flatten() {
         sweep(&entry.path(), FlockOperation::NonBlockingLockExclusive);
     }
@@ -67,24 +67,24 @@ pub(super) fn enter() -> Result<PathBuf, Failure> {
             path.display()
         ));
     }
-    *os::lock(&FOLDER) = Some(made);
+    *os::lock(&DIRECTORY) = Some(made);
     Ok(path)
 }
 
 pub(super) fn entered() -> Option<PathBuf> {
-    os::lock(&FOLDER).as_ref().map(|(folder, _)| folder.path().to_owned())
+    os::lock(&DIRECTORY).as_ref().map(|(dir, _)| dir.path().to_owned())
 }
 
 /// Removes the directory.
 pub(super) fn leave() {
-    drop(os::lock(&FOLDER).take());
+    drop(os::lock(&DIRECTORY).take());
 }
 
 /// Creates a file in the directory. Fails unless the disk has free space for `bytes`.
 pub(super) fn make_file(bytes: u64) -> Result<(File, TempPath), Failure> {
-    let folder = enter()?;
-    let shown = folder.parent().unwrap_or(&folder).display();
-    let free = os::free_bytes(&folder).map_err(|error| Failure::local(&shown, &error))?;
+    let dir = enter()?;
+    let shown = dir.parent().unwrap_or(&dir).display();
+    let free = os::free_bytes(&dir).map_err(|error| Failure::local(&shown, &error))?;
     if free < bytes {
         let (free, bytes) = (DecimalBytes(free), DecimalBytes(bytes));
         return Err(Failure::local_file(format!(
@@ -92,17 +92,18 @@ pub(super) fn make_file(bytes: u64) -> Result<(File, TempPath), Failure> {
              TMPDIR to a folder with room"
         )));
     }
-    inspect::make_scratch(&folder)
+    inspect::make_temp_file(&dir)
 }
 
 /// Removes `path` once `lock` succeeds, if it is a private directory of this user.
 pub(super) fn sweep(path: &Path, lock: FlockOperation) {
-    let is_named = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
-    let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
-    if is_named
+    let has_prefix =
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
+    let is_own = |metadata: fs::Metadata| metadata.is_dir() && metadata.uid() == geteuid().as_raw();
+    if has_prefix
         && fs::symlink_metadata(path).is_ok_and(is_own)
-        && let Ok(folder) = File::open(path)
-        && flock(&folder, lock).is_ok()
+        && let Ok(dir) = File::open(path)
+        && flock(&dir, lock).is_ok()
     {
         // Ignore errors, because the client has usually removed the directory already.
         fs::remove_dir_all(path).ok();
@@ -112,12 +113,12 @@ pub(super) fn sweep(path: &Path, lock: FlockOperation) {
 fn make(parent: &Path) -> io::Result<(TempPath, File)> {
     for _ in 0..TRIES_MAX {
         let path = parent.join(format!("{PREFIX}{}", os::random_name()));
-        let (folder, ()) =
+        let (dir, ()) =
             TempPath::create(&path, || fs::DirBuilder::new().mode(0o700).create(&path))?;
         let Ok(lock) = File::open(&path) else { continue };
         flock(&lock, FlockOperation::LockExclusive)?;
         if path.exists() {
-            return Ok((folder, lock));
+            return Ok((dir, lock));
         }
     }
     Err(io::Error::other("it vanishes each time it is made"))

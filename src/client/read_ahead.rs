@@ -36,7 +36,7 @@ pub(super) struct ReadAhead {
     pieces: Receiver<AheadPiece>,
     current: Option<SpoolReader<Spool>>,
     /// Holds the error if the disk could not store everything that arrived during a stall.
-    room: io::Result<()>,
+    spool_status: io::Result<()>,
 }
 
 impl ReadAhead {
@@ -48,12 +48,12 @@ impl ReadAhead {
         if let Err(error) = os::spawn("read-ahead", work) {
             errors.send(Err(error)).ok();
         }
-        Self { pieces, current: Some(SpoolReader::new(Spool::new())), room: Ok(()) }
+        Self { pieces, current: Some(SpoolReader::new(Spool::new())), spool_status: Ok(()) }
     }
 
     /// Adds the likely cause to the error message of an aborted transfer.
     fn explain(&self, text: &str) -> String {
-        match &self.room {
+        match &self.spool_status {
             Ok(()) => text.to_owned(),
             Err(error) => format!("{text} (while the output was not read: {error})"),
         }
@@ -66,11 +66,12 @@ impl Read for ReadAhead {
             if current.offset < current.spool.bytes() {
                 return current.read(buffer);
             }
-            if self.room.is_ok() {
-                self.room = current.spool.check_room();
+            if self.spool_status.is_ok() {
+                self.spool_status = current.spool.check_space();
             }
             let next = self.pieces.recv().map_err(io::Error::other).flatten();
-            let next = next.map_err(|it| io::Error::new(it.kind(), self.explain(&it.to_string())));
+            let next = next
+                .map_err(|error| io::Error::new(error.kind(), self.explain(&error.to_string())));
             self.current = next?.map(SpoolReader::new);
         }
         Ok(0)
@@ -106,7 +107,7 @@ fn receive(source: &mut dyn Read, pieces: &Sender<AheadPiece>) -> io::Result<()>
             return read.map(drop);
         };
         piece.write_all(&buffer[..count])?;
-        let wait = if piece.check_room().is_ok() { wait } else { Duration::MAX };
+        let wait = if piece.check_space().is_ok() { wait } else { Duration::MAX };
         match pieces.send_timeout(Ok(Some(piece)), wait) {
             Ok(()) => {}
             Err(SendTimeoutError::Timeout(piece)) => unsent = piece?,

@@ -62,22 +62,22 @@ impl PartPosition {
 
 impl ResponseBody {
     /// Checks the status and reads the body.
-    pub(super) fn of(
+    pub(super) fn from_response(
         response: ServerResponse,
         effect: SideEffect,
     ) -> Result<ResponseBody, Failure> {
-        ResponseBody::of_success(response.successful()?, effect)
+        ResponseBody::from_success(response.successful()?, effect)
     }
 
     /// Reads the body of a response whose status was already checked.
-    pub(super) fn of_success(
+    pub(super) fn from_success(
         response: ServerResponse,
         effect: SideEffect,
     ) -> Result<ResponseBody, Failure> {
-        Ok(ResponseBody::of_part(response.bytes()?, effect, PartPosition::default()))
+        Ok(ResponseBody::from_part(response.bytes()?, effect, PartPosition::default()))
     }
 
-    pub(super) fn of_part(
+    pub(super) fn from_part(
         bytes: Vec<u8>,
         effect: SideEffect,
         position: PartPosition,
@@ -87,7 +87,7 @@ impl ResponseBody {
 
     /// Parses the results. Maps a top-level error to its exit status.
     pub(super) fn results(&self) -> Result<Results<'_>, Failure> {
-        let said = Results::read(&self.bytes).map_err(|error| {
+        let parsed = Results::read(&self.bytes).map_err(|error| {
             if error.is_eof() && self.position.is_later() {
                 self.position
                     .explain(connection::cut_short(self.effect, &"it ends within a result"))
@@ -95,27 +95,29 @@ impl ResponseBody {
                 self.malformed(&Failure::not_of_this_api().text)
             }
         })?;
-        said.map(|results| results.at(self.position)).map_err(|RequestError { text, is_queued }| {
-            let status = match self.effect {
-                _ if is_queued => Status::Refused,
-                SideEffect::Some if leaves_outcome_unknown(&text) => Status::Unknown,
-                _ if means_not_ready(&text) => Status::NotReady,
-                _ => Status::Refused,
-            };
-            self.position.explain(Failure::new(status, text))
-        })
+        parsed.map(|results| results.at(self.position)).map_err(
+            |RequestError { text, is_queued }| {
+                let status = match self.effect {
+                    _ if is_queued => Status::Refused,
+                    SideEffect::Some if leaves_outcome_unknown(&text) => Status::Unknown,
+                    _ if means_not_ready(&text) => Status::NotReady,
+                    _ => Status::Refused,
+                };
+                self.position.explain(Failure::new(status, text))
+            },
+        )
     }
 
     /// Like `results`, but requires one result per statement, unless the last result is an error or
     /// the write was queued.
     pub(super) fn results_of(&self, statements: usize) -> Result<Results<'_>, Failure> {
         let results = self.results()?;
-        let found = self.position.first + results.results.len();
+        let count = self.position.first + results.results.len();
         let is_ended = matches!(results.results.last(), Some(StatementReply::Failed(_)));
-        let is_due =
+        let must_be_complete =
             self.position.end == PartEnd::WithResponse && results.sequence_number.is_none();
-        if found < statements && !is_ended && is_due {
-            let text = format!("the answer has {found} results for {statements} statements");
+        if count < statements && !is_ended && must_be_complete {
+            let text = format!("the answer has {count} results for {statements} statements");
             return Err(self.malformed(&text));
         }
         Ok(results)
@@ -219,12 +221,12 @@ impl<'a> Results<'a> {
 
     /// Parses a response. The inner error is the server's top-level error.
     fn read(bytes: &'a [u8]) -> serde_json::Result<Result<Results<'a>, RequestError>> {
-        let all: BTreeMap<String, &'a RawValue> = serde_json::from_slice(bytes)?;
-        let sequence_number: Option<i64> = read(&all, "sequence_number")?;
-        if let Some(text) = read(&all, "error")? {
+        let fields: BTreeMap<String, &'a RawValue> = serde_json::from_slice(bytes)?;
+        let sequence_number: Option<i64> = read(&fields, "sequence_number")?;
+        if let Some(text) = read(&fields, "error")? {
             return Ok(Err(RequestError { text, is_queued: sequence_number.is_some() }));
         }
-        let listed: Option<Vec<BTreeMap<String, &'a RawValue>>> = read(&all, "results")?;
+        let listed: Option<Vec<BTreeMap<String, &'a RawValue>>> = read(&fields, "results")?;
         if listed.is_none() && sequence_number.is_none() {
             return Err(Error::custom("there are no results"));
         }
@@ -238,7 +240,7 @@ impl<'a> Results<'a> {
         if position.is_continued {
             match self.results.first_mut() {
                 Some(StatementReply::Rows(rows)) => rows.is_continued = true,
-                Some(StatementReply::Failed(why)) => why.message.push_str(INCOMPLETE),
+                Some(StatementReply::Failed(error)) => error.message.push_str(INCOMPLETE),
                 Some(StatementReply::WriteCounts(_)) | None => {}
             }
         }
@@ -255,7 +257,7 @@ impl<'a> Results<'a> {
 
     /// The results that have rows.
     pub(super) fn rows(&self) -> impl Iterator<Item = &Rows<'a>> {
-        self.results.iter().filter_map(|it| match it {
+        self.results.iter().filter_map(|reply| match reply {
             StatementReply::Rows(rows) => Some(rows),
             StatementReply::WriteCounts(_) | StatementReply::Failed(_) => None,
         })
@@ -269,7 +271,7 @@ impl<'a> Results<'a> {
     /// Returns the index and the error of the first statement that failed.
     pub(super) fn error(&self) -> Option<(usize, &StatementError)> {
         self.numbered().find_map(|(position, outcome)| match outcome {
-            StatementReply::Failed(why) => Some((position, why)),
+            StatementReply::Failed(error) => Some((position, error)),
             StatementReply::Rows(_) | StatementReply::WriteCounts(_) => None,
         })
     }
@@ -282,7 +284,7 @@ impl<'a> StatementReply<'a> {
             let cause = if fields.contains_key("code") {
                 read(fields, "cause")?.and_then(SqlCause::parse)
             } else {
-                SqlCause::of(None, &message)
+                SqlCause::classify(None, &message)
             };
             return Ok(StatementReply::Failed(StatementError { message, cause }));
         }
@@ -381,10 +383,10 @@ mod tests {
     }
 
     #[test]
-    fn errors_beside_the_results_have_a_status() {
+    fn top_level_errors_map_to_exit_statuses() {
         let status = |error: &str, effect| {
             let bytes = format!("{{\"results\":[],\"error\":\"{error}\"}}").into_bytes();
-            ResponseBody::of_part(bytes, effect, PartPosition::default())
+            ResponseBody::from_part(bytes, effect, PartPosition::default())
                 .results()
                 .unwrap_err()
                 .status

@@ -24,13 +24,13 @@ pub(super) struct Screen<W: Write> {
     sink: BufWriter<W>,
     is_terminal: bool,
     /// An incomplete UTF-8 sequence from the last write.
-    cut: Vec<u8>,
+    partial_char: Vec<u8>,
 }
 
 impl<W: Write + IsTerminal> Screen<W> {
     pub(super) fn new(sink: W) -> Screen<W> {
         let is_terminal = sink.is_terminal();
-        Screen { sink: BufWriter::new(sink), is_terminal, cut: Vec::new() }
+        Screen { sink: BufWriter::new(sink), is_terminal, partial_char: Vec::new() }
     }
 }
 
@@ -41,9 +41,9 @@ impl<W: Write> Screen<W> {
 
     fn show(&mut self, text: &str) -> io::Result<()> {
         let mut text = escaped(text.into(), is_control_code);
-        for (mark, sequence) in [(PLAIN, "\x1b[0m"), (RED, "\x1b[31m"), (CYAN, "\x1b[36m")] {
-            if text.contains(mark) {
-                text = text.replace(mark, sequence).into();
+        for (marker, sequence) in [(PLAIN, "\x1b[0m"), (RED, "\x1b[31m"), (CYAN, "\x1b[36m")] {
+            if text.contains(marker) {
+                text = text.replace(marker, sequence).into();
             }
         }
         self.sink.write_all(text.as_bytes())
@@ -55,14 +55,14 @@ impl<W: Write> Write for Screen<W> {
         if !self.is_terminal {
             return self.sink.write(bytes);
         }
-        let mut all = std::mem::take(&mut self.cut);
+        let mut all = std::mem::take(&mut self.partial_char);
         all.extend_from_slice(bytes);
         let mut rest = &all[..];
         while let Err(error) = std::str::from_utf8(rest) {
             let (text, after) = rest.split_at(error.valid_up_to());
             self.show(&String::from_utf8_lossy(text))?;
             let Some(length) = error.error_len() else {
-                self.cut = after.to_vec();
+                self.partial_char = after.to_vec();
                 return Ok(bytes.len());
             };
             self.show("\u{fffd}")?;
@@ -78,8 +78,8 @@ impl<W: Write> Write for Screen<W> {
 }
 
 /// Escapes a message for any destination, because logs are also read on terminals.
-pub(super) fn message(what: impl fmt::Display) -> String {
-    escaped(what.to_string().into(), is_control_code).into_owned()
+pub(super) fn message(text: impl fmt::Display) -> String {
+    escaped(text.to_string().into(), is_control_code).into_owned()
 }
 
 /// Decodes backslash escapes by the table `meanings`. An escaped character that is not in the table
@@ -88,10 +88,11 @@ pub(super) fn unescaped<'t>(text: &'t str, meanings: &[(char, char)]) -> Cow<'t,
     if !text.contains('\\') {
         return text.into();
     }
-    let meant = |letter| meanings.iter().find(|it| it.0 == letter).map_or(letter, |it| it.1);
+    let decode =
+        |letter| meanings.iter().find(|pair| pair.0 == letter).map_or(letter, |pair| pair.1);
     let (mut plain, mut letters) = (String::with_capacity(text.len()), text.chars());
     while let Some(letter) = letters.next() {
-        plain.push(if letter == '\\' { letters.next().map_or(letter, meant) } else { letter });
+        plain.push(if letter == '\\' { letters.next().map_or(letter, decode) } else { letter });
     }
     plain.into()
 }
@@ -106,7 +107,8 @@ mod tests {
     use super::*;
 
     fn shown(is_terminal: bool, pieces: &[&[u8]]) -> String {
-        let mut screen = Screen { sink: BufWriter::new(Vec::new()), is_terminal, cut: Vec::new() };
+        let mut screen =
+            Screen { sink: BufWriter::new(Vec::new()), is_terminal, partial_char: Vec::new() };
         for piece in pieces {
             screen.write_all(piece).unwrap();
         }
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_gets_no_orders_but_our_colours() {
+    fn a_terminal_gets_no_escape_sequences_except_our_colours() {
         let text = format!("{CYAN}a{PLAIN}\tZ\u{fc}\n\u{1b}]0;x\u{7}\u{9b}2J\r");
         let expected = "\u{1b}[36ma\u{1b}[0m\tZ\u{fc}\n\\u{1b}]0;x\\u{7}\\u{9b}2J\\r";
         assert_eq!(shown(true, &[text.as_bytes()]), expected);
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_give_no_orders() {
+    fn messages_escape_control_characters() {
         assert_eq!(message("no table \u{1b}[2J\nx"), "no table \\u{1b}[2J\nx");
     }
 }

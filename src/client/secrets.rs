@@ -55,7 +55,7 @@ impl Keygen {
             format_time(Timestamp::UNIX_EPOCH.checked_add(os::wall_clock()).unwrap_or_default());
         let text = format!("# created: {created}\n# public key: {}\n{}\n", key.public, key.secret);
         if self.output == Path::new("-") {
-            warn_of_readers();
+            warn_if_output_readable();
             terminal.remark(format_args!("Public key: {}", key.public));
             advise(terminal);
             return Ok(text.into_bytes());
@@ -87,10 +87,10 @@ fn save(path: &Path, text: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn warn_of_readers() {
-    let Ok(found) = fstat(io::stdout()) else { return };
-    let is_shared = Mode::from_raw_mode(found.st_mode).intersects(Mode::RGRP | Mode::ROTH);
-    if is_shared && FileType::from_raw_mode(found.st_mode) == FileType::RegularFile {
+fn warn_if_output_readable() {
+    let Ok(stat) = fstat(io::stdout()) else { return };
+    let is_shared = Mode::from_raw_mode(stat.st_mode).intersects(Mode::RGRP | Mode::ROTH);
+    if is_shared && FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile {
         warn("others can read the file that gets the secret key: chmod 600 it, or use -o FILE");
     }
 }
@@ -113,7 +113,7 @@ pub(super) struct HashPassword {
 impl HashPassword {
     /// Reads the password and returns its hash with a newline.
     pub(super) fn text(&self) -> Result<Vec<u8>, Failure> {
-        let password = ask()?;
+        let password = read_new_password()?;
         if password.is_empty() {
             return Err(Failure::usage("an empty password lets everybody in: give one"));
         }
@@ -121,13 +121,13 @@ impl HashPassword {
             HashAlgorithm::Argon2id => Scheme::Argon2id,
             HashAlgorithm::Bcrypt => Scheme::Bcrypt,
         };
-        let hashed = hash(&password, scheme).map_err(|why| Failure::usage(why.to_string()))?;
+        let hashed = hash(&password, scheme).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(format!("{hashed}\n").into_bytes())
     }
 }
 
 /// Reads a new password: twice from the terminal, or else from the first line of standard input.
-pub(super) fn ask() -> Result<String, Failure> {
+pub(super) fn read_new_password() -> Result<String, Failure> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::Interrupted => Failure::silent(Status::Interrupted),
         _ => Failure::local("cannot read the password", &error),

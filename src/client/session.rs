@@ -47,9 +47,9 @@ pub(in crate::client) fn is_interactive() -> Result<bool, Failure> {
 }
 
 /// Prints what will happen, and fails unless the user answers yes.
-pub(in crate::client) fn confirm(what: &str) -> Result<(), Failure> {
+pub(in crate::client) fn confirm(action: &str) -> Result<(), Failure> {
     // An error on stderr cannot be reported.
-    write!(io::stderr(), "{} Go on? [y/N] ", screen::message(what)).ok();
+    write!(io::stderr(), "{} Go on? [y/N] ", screen::message(action)).ok();
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     read.map_err(|error| Failure::local("cannot read the terminal", &error))?;

@@ -121,7 +121,9 @@ impl SettingsCommand {
         }
         let mut rows = vec![["NAME", "VALUE", "FROM"].map(str::to_owned).to_vec()];
         rows.extend(
-            settings.iter().map(|it| vec![message(&it.name), cell(&it.value), message(&it.source)]),
+            settings
+                .iter()
+                .map(|row| vec![message(&row.name), cell(&row.value), message(&row.source)]),
         );
         write_aligned(&mut session.output, &rows)
     }
@@ -146,14 +148,23 @@ impl SettingsCommand {
         plan.differences.iter().chain(&plan.warnings).map(message).for_each(warn);
         if !self.json {
             let mut rows = vec![["KIND", "NAME", "RESULT", "VALUE"].map(str::to_owned).to_vec()];
-            rows.extend(plan.changes.iter().map(|it| {
-                vec![message(&it.kind), message(&it.name), message(&it.result), cell(&it.value)]
+            rows.extend(plan.changes.iter().map(|change| {
+                vec![
+                    message(&change.kind),
+                    message(&change.name),
+                    message(&change.result),
+                    cell(&change.value),
+                ]
             }));
             write_aligned(&mut session.output, &rows)?;
             session.output.flush()?;
         }
         if self.dry_run {
-            plan.changes.iter().filter_map(|it| it.conflict.as_ref()).map(message).for_each(warn);
+            plan.changes
+                .iter()
+                .filter_map(|change| change.conflict.as_ref())
+                .map(message)
+                .for_each(warn);
             return self.finish(&answer, DRY_RUN, session);
         }
         if !self.yes && is_interactive()? {
@@ -165,11 +176,15 @@ impl SettingsCommand {
             )));
         }
         let (done, answer) = self.send_import(Some(plan.node), session)?;
-        done.warnings.iter().filter(|it| !plan.warnings.contains(it)).map(message).for_each(warn);
+        done.warnings
+            .iter()
+            .filter(|text| !plan.warnings.contains(text))
+            .map(message)
+            .for_each(warn);
         for difference in &done.differences {
             warn(format!("after the import, {}: see quorlite doctor", message(difference)));
         }
-        let count = done.changes.iter().filter(|it| it.result != "kept").count();
+        let count = done.changes.iter().filter(|change| change.result != "kept").count();
         self.finish(&answer, &format!("imported from node {node}: {count} new"), session)
     }
 
@@ -190,9 +205,9 @@ fn value_to_send(name: &str, given: &str) -> Result<Value, Failure> {
         // Send the parsed form, which is the one that an older server understands. A value that
         // this client cannot parse is left for the server to check.
         let given = json!(given);
-        return Ok(Setting::named(name).and_then(|it| it.parse(&given)).unwrap_or(given));
+        return Ok(Setting::named(name).and_then(|setting| setting.parse(&given)).unwrap_or(given));
     }
-    cdc::read_for_cluster(given).map_err(|why| match why {
+    cdc::read_for_cluster(given).map_err(|error| match error {
         CdcConfigError::Unreadable(path, error) => Failure::unreadable(path, &error),
         other => Failure::usage(other.to_string()),
     })

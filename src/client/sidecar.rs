@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 use super::failure::Failure;
 use super::terminal::Terminal;
 use crate::db::lineage::Lineage;
-use crate::db::mirror::beside;
+use crate::db::mirror::with_suffix;
 use crate::db::verdict::DataVersion;
 use crate::os::fs::{self, File};
 use crate::restore::edits::ModificationTime;
@@ -90,7 +90,7 @@ pub(super) struct BackupForm {
 
 /// Where a sidecar is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum SidecarPlace {
+pub(super) enum SidecarLocation {
     #[default]
     Visible,
     /// In an extended attribute or, if that is unsupported, in a hidden file. For scripts that
@@ -98,25 +98,25 @@ pub(super) enum SidecarPlace {
     Hidden,
 }
 
-impl SidecarPlace {
+impl SidecarLocation {
     pub(super) fn path_for(self, backup: &Path) -> PathBuf {
         match self {
-            SidecarPlace::Visible => beside(backup, ".json"),
-            SidecarPlace::Hidden => hidden_sidecar::path_for(backup),
+            SidecarLocation::Visible => with_suffix(backup, ".json"),
+            SidecarLocation::Hidden => hidden_sidecar::path_for(backup),
         }
     }
 
-    pub(super) fn other(self) -> SidecarPlace {
+    pub(super) fn other(self) -> SidecarLocation {
         match self {
-            SidecarPlace::Visible => SidecarPlace::Hidden,
-            SidecarPlace::Hidden => SidecarPlace::Visible,
+            SidecarLocation::Visible => SidecarLocation::Hidden,
+            SidecarLocation::Hidden => SidecarLocation::Visible,
         }
     }
 }
 
 /// Returns the path of this backup's sidecar file, or the visible path if it has none.
 pub(super) fn path_of(backup: &Path) -> PathBuf {
-    let visible = SidecarPlace::Visible.path_for(backup);
+    let visible = SidecarLocation::Visible.path_for(backup);
     if Sidecar::read_at(&visible).is_some() {
         return visible;
     }
@@ -133,7 +133,7 @@ pub(super) fn was_edited(backup: &Path) -> bool {
 
 /// Whether the backup has a valid sidecar `NAME.json`, which takes precedence over hidden ones.
 pub(super) fn is_visible(backup: &Path) -> bool {
-    Sidecar::read_at(&SidecarPlace::Visible.path_for(backup)).is_some()
+    Sidecar::read_at(&SidecarLocation::Visible.path_for(backup)).is_some()
 }
 
 fn attribute_in_use(backup: &Path) -> Option<Vec<u8>> {
@@ -169,7 +169,7 @@ fn read(path: &Path) -> Option<Vec<u8>> {
     // Opening a FIFO would otherwise block.
     let no_wait = i32::try_from(OFlags::NONBLOCK.bits()).ok()?;
     let file = File::options().read(true).custom_flags(no_wait).open(path).ok()?;
-    file.metadata().ok()?.is_file().then(|| streams::start(file, BYTES_MAX).ok())?
+    file.metadata().ok()?.is_file().then(|| streams::read_prefix(file, BYTES_MAX).ok())?
 }
 
 /// Formats a time as RFC 3339, in whole seconds.
@@ -205,20 +205,20 @@ impl Sidecar {
         terminal: Terminal,
     ) -> Result<Option<Sidecar>, Failure> {
         let Some(sidecar) = Sidecar::read(backup) else { return Ok(None) };
-        let found = backup.metadata().and_then(|found| {
-            Ok(sidecar.has_size(found.len()) && sidecar.matches_hash(backup, terminal)?)
+        let is_match = backup.metadata().and_then(|metadata| {
+            Ok(sidecar.has_size(metadata.len()) && sidecar.matches_hash(backup, terminal)?)
         });
         let unreadable = |error| Failure::unreadable(backup.display(), &error);
-        if found.map_err(unreadable)? {
+        if is_match.map_err(unreadable)? {
             return Ok(Some(sidecar));
         }
-        let (shown, place) = (backup.display(), name_in_messages(backup));
+        let (shown, sidecar_name) = (backup.display(), name_in_messages(backup));
         let remedy = match attribute_in_use(backup) {
             Some(_) => "use a copy from `cp` to accept it as it is".to_owned(),
-            None => format!("remove {place} if that was on purpose"),
+            None => format!("remove {sidecar_name} if that was on purpose"),
         };
         Err(Failure::bad_file(format!(
-            "{shown} is not the file that {place} describes: it has changed since it was taken \
+            "{shown} is not the file that {sidecar_name} describes: it has changed since it was taken \
              ({remedy})"
         )))
     }
@@ -246,18 +246,18 @@ impl Sidecar {
 
     /// Returns the sidecar to store at `location`. A hidden sidecar also records the identity of
     /// the backup, which is currently at `path`.
-    pub(super) fn stored_in(&self, place: SidecarPlace, path: &Path) -> Sidecar {
-        match place {
-            SidecarPlace::Visible => self.clone(),
-            SidecarPlace::Hidden => {
-                let stored = self.with(json!({ "identity": FileIdentity::of(path) }));
+    pub(super) fn stored_in(&self, location: SidecarLocation, path: &Path) -> Sidecar {
+        match location {
+            SidecarLocation::Visible => self.clone(),
+            SidecarLocation::Hidden => {
+                let stored = self.with(json!({ "identity": FileIdentity::read(path) }));
                 Sidecar { facts: self.facts.clone(), stored }
             }
         }
     }
 
-    pub(super) fn place(&self) -> SidecarPlace {
-        self.stored.get("identity").map_or(SidecarPlace::Visible, |_| SidecarPlace::Hidden)
+    pub(super) fn location(&self) -> SidecarLocation {
+        self.stored.get("identity").map_or(SidecarLocation::Visible, |_| SidecarLocation::Hidden)
     }
 
     /// The text of the file.
@@ -282,7 +282,7 @@ impl Sidecar {
     /// Identifies the state of the database that the backup holds.
     pub(super) fn data_version(&self) -> DataVersion {
         let lineage = Lineage::parse(self.facts.lineage.as_deref().unwrap_or_default());
-        DataVersion::of_etag(self.etag().unwrap_or_default(), &lineage)
+        DataVersion::from_etag(self.etag().unwrap_or_default(), &lineage)
     }
 
     /// Whether both backups were requested with the same format options.
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_of_release_0_5_is_written_alike_and_survives_a_wrong_field() {
+    fn a_release_0_5_sidecar_round_trips_and_tolerates_invalid_fields() {
         let mut object = json!({
             "bytes": 3, "compressed": false, "duration_seconds": 1.0, "etag": null, "fmt": "sql",
             "name": "a", "node": "n", "raft_index": 7, "raft_term": 2, "sequence": 1, "sha256": "00",
@@ -348,9 +348,9 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_is_known_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.db");
+    fn sidecars_are_distinguished_from_other_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.db");
         std::fs::write(&path, b"abc").unwrap();
         assert!(Sidecar::read(&path).is_none() && is_replaceable(&path_of(&path)));
         let sha256 = hex::encode(&Sha256::digest(b"abc"));
@@ -370,11 +370,11 @@ mod tests {
         }
         let cut = &sidecar.text()[..30];
         let damaged = "{\"sequ\0\0\": 1, \"sha256\": \"\"";
-        for nothing in ["", "\0\0", "{", cut, damaged] {
-            std::fs::write(path_of(&path), nothing).unwrap();
+        for unusable in ["", "\0\0", "{", cut, damaged] {
+            std::fs::write(path_of(&path), unusable).unwrap();
             assert!(
                 Sidecar::read(&path).is_none() && is_replaceable(&path_of(&path)),
-                "{nothing:?}"
+                "{unusable:?}"
             );
         }
         let broken = sidecar_of(&json!({"etag": "a\nb", "sha256": "", "sequence": 1}));
@@ -382,10 +382,10 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_has_not_changed() {
-        let folder = tempfile::tempdir().unwrap();
+    fn an_unreadable_backup_is_not_reported_as_changed() {
+        let dir = tempfile::tempdir().unwrap();
         // Opening a directory succeeds, but reading it fails.
-        let path = folder.path().join("a.db");
+        let path = dir.path().join("a.db");
         std::fs::create_dir(&path).unwrap();
         let bytes = path.metadata().unwrap().len();
         let sidecar = sidecar_of(&json!({"bytes": bytes, "sha256": "00", "sequence": 1}));
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_have_seconds() {
+    fn times_are_formatted_in_whole_seconds() {
         let at = Timestamp::from_nanosecond(1_700_000_005_923_456_789).unwrap();
         assert_eq!(format_time(at), "2023-11-14T22:13:25Z");
     }

@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::failure::Failure;
-use super::inspect::scratch_folder;
+use super::inspect::temp_file_dir;
 use crate::os;
 use crate::os::fs::{self, File};
 
@@ -37,10 +37,10 @@ pub(super) struct Spool {
 
 impl Spool {
     pub(super) fn new() -> Self {
-        Self::of(Vec::new())
+        Self::from_bytes(Vec::new())
     }
 
-    pub(super) fn of(tail: Vec<u8>) -> Self {
+    pub(super) fn from_bytes(tail: Vec<u8>) -> Self {
         Self { file: None, blocks: 0, tail, tail_max: MEMORY_BYTES_MAX, disk_error: None }
     }
 
@@ -56,11 +56,11 @@ impl Spool {
     }
 
     /// Fails if the file cannot grow, so that further bytes would stay in memory.
-    pub(super) fn check_room(&self) -> io::Result<()> {
+    pub(super) fn check_space(&self) -> io::Result<()> {
         self.disk_error.as_ref().map_or(Ok(()), |error| {
             Err(io::Error::other(format!(
                 "cannot write a temporary file in {}: {error}; set TMPDIR to a folder with room",
-                scratch_folder().display()
+                temp_file_dir().display()
             )))
         })
     }
@@ -70,16 +70,16 @@ impl Spool {
     }
 
     fn write_blocks(&mut self) -> io::Result<()> {
-        let (folder, offset) = (scratch_folder(), self.file_bytes());
+        let (dir, offset) = (temp_file_dir(), self.file_bytes());
         let count = self.tail.len() / BLOCK_BYTES;
         let needed = (BLOCKS.load(Ordering::Relaxed) + 2 * count) as u64 * BLOCK_BYTES as u64;
-        if os::free_bytes(&folder)? < needed {
+        if os::free_bytes(&dir)? < needed {
             return Err(io::Error::other("it would take more than half of the free space"));
         }
         let file = if let Some(file) = &self.file {
             file
         } else {
-            let path = folder.join(format!("quorlite-{}", os::random_name()));
+            let path = dir.join(format!("quorlite-{}", os::random_name()));
             let file =
                 File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
             fs::remove_file(&path)?;
@@ -97,7 +97,7 @@ impl Write for Spool {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = &bytes[..bytes.len().min(BLOCK_BYTES)];
         if let Err(error) = self.tail.try_reserve(bytes.len()) {
-            return self.check_room().and(Err(error.into()));
+            return self.check_space().and(Err(error.into()));
         }
         self.tail.extend_from_slice(bytes);
         if self.tail.len() >= self.tail_max && self.disk_error.is_none() {
@@ -147,6 +147,6 @@ impl<S: Borrow<Spool>> Read for SpoolReader<S> {
 }
 
 /// Returns the failure for an I/O error of a spool that holds SQL.
-pub(super) fn not_kept(error: impl Into<io::Error>) -> Failure {
+pub(super) fn spool_failure(error: impl Into<io::Error>) -> Failure {
     Failure::local("cannot keep the input", &error.into())
 }

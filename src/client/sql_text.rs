@@ -79,13 +79,13 @@ impl<R: Read> SqlText<R> {
             self.start.extend(self.chunk.iter().take(encrypt::START_BYTES - self.start.len()));
             if let Some(kind) = backup_kind(&self.start) {
                 self.chunk.clear();
-                let what = format!("the file is {kind}");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+                let message = format!("the file is {kind}");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             if self.chunk.contains(&0) {
-                let what =
+                let message =
                     "there is a NUL in the text, where SQLite would stop reading: take it out";
-                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             if self.state != LineEndState::EndInNewline {
                 self.detect_line_ends();
@@ -98,22 +98,22 @@ impl<R: Read> SqlText<R> {
 
     /// Detects the line ending and converts CR endings to LF.
     fn detect_line_ends(&mut self) {
-        let mut looked = Vec::with_capacity(self.chunk.len() + 1);
+        let mut converted = Vec::with_capacity(self.chunk.len() + 1);
         for &byte in &self.chunk {
             let before = self.state;
             self.state = before.after(byte);
             match (before, self.state) {
-                (LineEndState::Return, LineEndState::EndInNewline) => looked.push(b'\r'),
-                (LineEndState::Return, _) => looked.push(b'\n'),
+                (LineEndState::Return, LineEndState::EndInNewline) => converted.push(b'\r'),
+                (LineEndState::Return, _) => converted.push(b'\n'),
                 _ => {}
             }
             match self.state {
                 LineEndState::Return => {}
-                LineEndState::EndInReturn if byte == b'\r' => looked.push(b'\n'),
-                _ => looked.push(byte),
+                LineEndState::EndInReturn if byte == b'\r' => converted.push(b'\n'),
+                _ => converted.push(byte),
             }
         }
-        self.chunk = looked;
+        self.chunk = converted;
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_return_alone_can_end_lines() {
+    fn a_lone_carriage_return_can_end_lines() {
         for (text, expected) in [
             ("-- it's a\rSELECT 'b\rc';\r\r", "-- it's a\nSELECT 'b\nc';\n\n"),
             ("SELECT 1 - 2;\r-- x\r", "SELECT 1 - 2;\n-- x\n"),

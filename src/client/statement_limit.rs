@@ -61,9 +61,9 @@ pub(super) fn has_memory_for(bytes: usize, copies: usize) -> bool {
 }
 
 fn too_long(bytes_max: usize, ceiling: usize) -> io::Error {
-    let why = if bytes_max < ceiling { " with this little memory" } else { "" };
+    let cause = if bytes_max < ceiling { " with this little memory" } else { "" };
     invalid(&format!(
-        "a statement is too long: the limit is {} MiB{why}; look for an unclosed quote or a \
+        "a statement is too long: the limit is {} MiB{cause}; look for an unclosed quote or a \
          missing semicolon",
         bytes_max >> 20
     ))

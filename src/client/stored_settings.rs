@@ -43,7 +43,7 @@ fn restore_command(cluster: &str, source: &Advice) -> Advice {
 impl SettingsPlan {
     /// Decides and prints which settings a restore of a state with this `ancestry` brings back.
     /// Changes nothing.
-    pub(super) fn of_restore(
+    pub(super) fn for_restore(
         origin: &ArchiveOptions,
         ancestry: &Lineage,
         session: &mut Session,
@@ -55,7 +55,7 @@ impl SettingsPlan {
         if !live_cluster::is_new(&mut session.client) {
             let name = StoredSettings { cluster: cluster.to_owned(), ..StoredSettings::default() };
             if locations.iter().any(TargetLocation::has_keys)
-                && send(&name, true, session).is_ok_and(|(it, _)| !it.is_own)
+                && send(&name, true, session).is_ok_and(|(restored, _)| !restored.is_own)
             {
                 plan.advice.push(format!(
                     "this cluster is in use, so it keeps its users and settings. To add those of \
@@ -74,22 +74,24 @@ impl SettingsPlan {
                 match (!settings.is_empty()).then(|| preview(&settings, session)) {
                     Some(Ok((restored, _))) if restored.is_own => plan.advice.clear(),
                     Some(Ok(_)) => plan.settings = Some(settings),
-                    Some(Err(why)) if origin.is_url() => plan.failure = Some(why),
+                    Some(Err(failure)) if origin.is_url() => plan.failure = Some(failure),
                     // Only warn, because existing scripts restore from a file of targets as a user
                     // who may only load data.
-                    Some(Err(why)) => warn(plan.missing(&why)),
+                    Some(Err(failure)) => warn(plan.failure_message(&failure)),
                     None => {}
                 }
             }
             // Only warn, because the key for an old state may not decrypt the newest settings file.
-            Err(why) if why.is_locked() && !origin.is_url() => warn(plan.missing(&why.into())),
-            Err(why) => plan.failure = Some(why.into()),
+            Err(error) if error.is_locked() && !origin.is_url() => {
+                warn(plan.failure_message(&error.into()))
+            }
+            Err(error) => plan.failure = Some(error.into()),
         }
         Ok(plan)
     }
 
-    pub(super) fn brings_foreign_keys(&self) -> bool {
-        self.settings.as_ref().is_some_and(|it| it.foreign_keys)
+    pub(super) fn enables_foreign_keys(&self) -> bool {
+        self.settings.as_ref().is_some_and(|settings| settings.foreign_keys)
     }
 
     pub(super) fn finish(mut self, is_dry_run: bool, session: &mut Session) -> Result<(), Failure> {
@@ -97,12 +99,16 @@ impl SettingsPlan {
             self.failure = send(settings, false, session).err();
         }
         self.advice.iter().for_each(|line| session.terminal.remark(line));
-        self.failure.as_ref().map_or(Ok(()), |why| Err(Failure::new(why.status, self.missing(why))))
+        self.failure.as_ref().map_or(Ok(()), |failure| {
+            Err(Failure::new(failure.status, self.failure_message(failure)))
+        })
     }
 
-    fn missing(&self, why: &Failure) -> String {
+    fn failure_message(&self, failure: &Failure) -> String {
         let command = &self.command;
-        format!("only the rows come back, not users and settings: {why}. For those, run: {command}")
+        format!(
+            "only the rows come back, not users and settings: {failure}. For those, run: {command}"
+        )
     }
 }
 
@@ -114,7 +120,7 @@ pub(super) fn restore(
     is_confirmed: bool,
     session: &mut Session,
 ) -> Result<Value, Failure> {
-    let origin = ArchiveOptions::of_option(from);
+    let origin = ArchiveOptions::with_from(from);
     let mut settings = read(cluster, &origin, session)?;
     let advice = settings.take_outputs(&origin.source_options(session));
     let (restored, mut answer) = preview(&settings, session)?;
@@ -138,7 +144,7 @@ pub(super) fn targets(
     from: Option<&Path>,
     session: &mut Session,
 ) -> Result<Vec<ClusterTarget>, Failure> {
-    let stored = read(cluster, &ArchiveOptions::of_option(from), session)?.targets;
+    let stored = read(cluster, &ArchiveOptions::with_from(from), session)?.targets;
     let targets: Vec<_> = stored.into_iter().map(ClusterTarget::from).collect();
     if targets.is_empty() {
         return Err(Failure::refused(

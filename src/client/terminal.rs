@@ -29,14 +29,14 @@ pub(super) struct Terminal {
 }
 
 /// Prints a warning, even with `--quiet`.
-pub(super) fn warn(what: impl fmt::Display) {
+pub(super) fn warn(message: impl fmt::Display) {
     // An error on stderr cannot be reported.
-    writeln!(io::stderr(), "{}", screen::message(what)).ok();
+    writeln!(io::stderr(), "{}", screen::message(message)).ok();
 }
 
 /// Prints an error with the name of the program, even with `--quiet`.
-pub(super) fn print_error(what: impl fmt::Display) {
-    warn(format_args!("quorlite: {what}"));
+pub(super) fn print_error(message: impl fmt::Display) {
+    warn(format_args!("quorlite: {message}"));
 }
 
 /// Returns the running command line, quoted for a shell and without passwords.
@@ -65,14 +65,14 @@ impl Terminal {
     }
 
     /// Prints a message on standard error, unless `--quiet` is set.
-    pub(super) fn remark(self, what: impl fmt::Display) {
+    pub(super) fn remark(self, message: impl fmt::Display) {
         if !self.is_quiet {
-            warn(what);
+            warn(message);
         }
     }
 
     /// Returns a progress bar, or a counter if `bytes` is unknown. It appears after a second.
-    pub(super) fn progress(self, what: &'static str, bytes: Option<u64>) -> ProgressMeter {
+    pub(super) fn progress(self, label: &'static str, bytes: Option<u64>) -> ProgressMeter {
         let is_shown = io::stderr().is_terminal() && !self.is_quiet;
         if !is_shown {
             return ProgressMeter(None);
@@ -84,13 +84,13 @@ impl Terminal {
         };
         let style = ProgressStyle::with_template(form).expect("the template is right");
         bar.set_style(style.progress_chars("##-").tick_chars(SPINNER));
-        bar.set_message(what);
+        bar.set_message(label);
         ProgressMeter(Some(bar))
     }
 
     /// Shows a spinner with the elapsed time, under the same conditions as `progress`.
-    pub(super) fn spinner(self, what: &'static str) -> Spinner {
-        let progress = self.progress(what, None);
+    pub(super) fn spinner(self, label: &'static str) -> Spinner {
+        let progress = self.progress(label, None);
         let Some(bar) = progress.0.clone() else { return Spinner { _drawing: None, bar: None } };
         let style = ProgressStyle::with_template("{msg} {spinner} {elapsed}");
         bar.set_style(style.expect("the template is right").tick_chars(SPINNER));

@@ -50,7 +50,7 @@ impl UrlOptions {
             let text = "that option needs a URL, such as file:///FOLDER. A file has its own fields";
             return Err(Failure::usage(text));
         }
-        let refused = |why: UrlError| Failure::usage(format!("nothing was changed: {why}"));
+        let refused = |error: UrlError| Failure::usage(format!("nothing was changed: {error}"));
         let mut url = TargetUrl::parse(source).map_err(refused)?;
         for (name, value) in self.parameters() {
             url.add(name, value.to_owned()).map_err(refused)?;

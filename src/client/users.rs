@@ -98,7 +98,7 @@ impl UsersCommand {
     fn check(&self) -> Result<(), Failure> {
         use UserAction::{Add, List, Password, Perms, Token};
         let action = self.action;
-        let why = if self.name.is_some() && action == List {
+        let reason = if self.name.is_some() && action == List {
             "list takes no name: it shows all users"
         } else if self.name.is_none() && action != List {
             "this action needs the name of a user"
@@ -117,13 +117,13 @@ impl UsersCommand {
         } else {
             return Ok(());
         };
-        Err(Failure::usage(why))
+        Err(Failure::usage(reason))
     }
 
     fn permissions(&self) -> Option<Vec<String>> {
         let mut lists = self.perms.iter().chain(&self.listed_perms).peekable();
         lists.peek()?;
-        let words = lists.flat_map(|it| it.split([',', ' '])).filter(|it| !it.is_empty());
+        let words = lists.flat_map(|list| list.split([',', ' '])).filter(|word| !word.is_empty());
         Some(words.map(str::to_owned).collect())
     }
 
@@ -141,16 +141,16 @@ impl UsersCommand {
         }
         if let Some(path) = &self.new_password_file {
             let hash = hash_chosen(&read_password(path)?);
-            body.hash = Some(hash.map_err(|why| Failure::usage(why.to_string()))?);
+            body.hash = Some(hash.map_err(|error| Failure::usage(error.to_string()))?);
             return Ok((body, None));
         }
-        let made = match self.action {
+        let secret = match self.action {
             UserAction::Add | UserAction::Password => NewSecret::password(),
             UserAction::Token => NewSecret::token(),
             UserAction::List | UserAction::Perms | UserAction::Remove => return Ok((body, None)),
         };
-        body.hash = Some(made.hash);
-        Ok((body, Some(made.text)))
+        body.hash = Some(secret.hash);
+        Ok((body, Some(secret.text)))
     }
 
     fn report(
@@ -196,7 +196,7 @@ impl UsersCommand {
 
 fn read_password(path: &Path) -> Result<String, Failure> {
     if path == Path::new("-") {
-        return secrets::ask();
+        return secrets::read_new_password();
     }
     let read = File::open(path).and_then(first_line);
     read.map_err(|error| Failure::unreadable(path.display(), &error))

@@ -43,8 +43,8 @@ pub(super) const PARAMETERS: &str = "parameters";
 
 /// Prefixed to a negative number so that `clap` does not parse it as an option. No real argument
 /// can contain a NUL.
-pub(super) const NUMBER_MARK: char = '\0';
+pub(super) const NUMBER_MARKER: char = '\0';
 
 pub(super) fn read_parameter(text: &str) -> Result<String, &'static str> {
-    Ok(text.trim_start_matches(NUMBER_MARK).to_owned())
+    Ok(text.trim_start_matches(NUMBER_MARKER).to_owned())
 }

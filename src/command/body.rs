@@ -62,7 +62,7 @@ pub fn parse_statements(body: &[u8]) -> Result<(Vec<Statement>, usize), BadBody>
 /// Parses a log entry in the same way as the release that wrote it. That release ignored all
 /// parameters after an object of named parameters.
 pub(super) fn parse_entry(payload: &[u8]) -> Result<Vec<Statement>, BadBody> {
-    parse(payload, ParseOptions { statements_max: usize::MAX, ends_with_names: true })
+    parse(payload, ParseOptions { statements_max: usize::MAX, stops_after_names: true })
         .map(|(statements, _)| statements)
 }
 
@@ -72,14 +72,14 @@ pub fn parse_statements_up_to(
     body: &[u8],
     statements_max: usize,
 ) -> Result<(Vec<Statement>, usize), BadBody> {
-    parse(body, ParseOptions { statements_max, ends_with_names: false })
+    parse(body, ParseOptions { statements_max, stops_after_names: false })
 }
 
 #[derive(Clone, Copy)]
 struct ParseOptions {
     statements_max: usize,
     /// Whether to ignore a statement's parameters after its first object.
-    ends_with_names: bool,
+    stops_after_names: bool,
 }
 
 fn parse(body: &[u8], options: ParseOptions) -> Result<(Vec<Statement>, usize), BadBody> {
@@ -100,7 +100,7 @@ fn parse(body: &[u8], options: ParseOptions) -> Result<(Vec<Statement>, usize), 
 /// parser that reads the whole body first.
 fn classify_error(body: &[u8], failure: &ParseFailure, error: &serde_json::Error) -> BadBody {
     let number = number_at(body, error.line(), error.column());
-    let verdict = match (error.classify(), failure) {
+    let rejection = match (error.classify(), failure) {
         (Category::Data, ParseFailure::Body) => return BadBody::InvalidJson,
         (Category::Data, ParseFailure::Request) => BadBody::InvalidRequest,
         (Category::Data, ParseFailure::Type(name)) => BadBody::UnsupportedType((*name).to_owned()),
@@ -114,7 +114,7 @@ fn classify_error(body: &[u8], failure: &ParseFailure, error: &serde_json::Error
     };
     let mut values = serde_json::Deserializer::from_slice(body).into_iter();
     let is_json = matches!(values.next(), Some(Ok(IgnoredAny)));
-    if is_json { verdict } else { BadBody::InvalidJson }
+    if is_json { rejection } else { BadBody::InvalidJson }
 }
 
 /// The number that ends at or spans this position. Lines and columns count from 1.
@@ -163,11 +163,12 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Request, A::Error> {
         *self.failure = ParseFailure::Request;
-        let ParseOptions { statements_max, ends_with_names } = self.options;
+        let ParseOptions { statements_max, stops_after_names: ends_with_names } = self.options;
         let (mut statements, mut elements) = (Vec::new(), 0);
-        while let Some(statement) = array
-            .next_element_seed(Any(StatementSeed { failure: self.failure, ends_with_names }))?
-        {
+        while let Some(statement) = array.next_element_seed(Any(StatementSeed {
+            failure: self.failure,
+            stops_after_names: ends_with_names,
+        }))? {
             elements += 1;
             if elements > statements_max {
                 return refuse(self.failure, ParseFailure::TooMany(statements_max));
@@ -183,7 +184,7 @@ impl<'de> Visitor<'de> for RequestSeed<'_> {
 /// Parses one statement with its parameters.
 struct StatementSeed<'s> {
     failure: &'s mut ParseFailure,
-    ends_with_names: bool,
+    stops_after_names: bool,
 }
 
 impl<'de> Visitor<'de> for StatementSeed<'_> {
@@ -212,7 +213,7 @@ impl<'de> Visitor<'de> for StatementSeed<'_> {
                     objects += 1;
                     // If a name occurs twice, the last value wins.
                     names.extend(more);
-                    if self.ends_with_names {
+                    if self.stops_after_names {
                         while array.next_element::<IgnoredAny>()?.is_some() {}
                         break;
                     }
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn statements_come_as_strings_and_arrays() {
+    fn statements_may_be_strings_or_arrays() {
         let body = br#" ["a", "", ["b", 1, "x"], [""], ["c", {"n": 1, "m": null, "n": 2}]] tail"#;
         let (statements, used) = parse_statements(body).unwrap();
         assert_eq!(&body[used..], b" tail");
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn names_may_stand_in_several_objects_and_beside_values() {
+    fn named_and_positional_parameters_can_be_mixed() {
         let name = |name: &str, value| (name.to_owned(), Value::Integer(value));
         let mixed = |names, values: &[i64]| Parameters::Mixed {
             names,
@@ -298,7 +299,7 @@ mod tests {
 
     /// Old log entries must keep their original meaning.
     #[test]
-    fn an_entry_of_the_first_releases_means_what_it_did() {
+    fn old_entries_ignore_parameters_after_named_ones() {
         let entry = parse_entry(br#"[["c", {"n": 1}, 9, {"m": 2}]]"#).unwrap();
         let names = vec![("n".to_owned(), Value::Integer(1))];
         assert_eq!(entry[0].parameters, Parameters::Named(names));
@@ -333,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_bodies_get_the_texts_that_clients_know() {
+    fn bad_bodies_get_rqlite_error_messages() {
         for (body, text) in [
             ("", "no statements"),
             ("[]", "no statements"),
@@ -370,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_and_long_bodies_are_only_bodies() {
+    fn deep_and_long_bodies_do_not_crash_the_parser() {
         let deep = format!("{}{}", "[".repeat(10_000), "]".repeat(10_000));
         assert_eq!(error(&deep), "invalid request");
         assert_eq!(error(&"[".repeat(1_000_000)), "invalid JSON body");

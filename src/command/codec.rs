@@ -111,7 +111,7 @@ impl Command {
 
     /// Returns the command and the encoded entry for a change of the cluster state (users, backup
     /// targets, settings and locks). The command is a read, because the database does not change.
-    pub(crate) fn of_state_change(change: &StateChange) -> (Self, Vec<u8>) {
+    pub(crate) fn for_state_change(change: &StateChange) -> (Self, Vec<u8>) {
         let stamp = Stamp::default();
         (
             Self { stamp, work: Work::Read },
@@ -147,9 +147,9 @@ impl Command {
             KIND_READ => "read",
             KIND_PAGES | KIND_PAGES_IN_BODY => {
                 let (_, end) = pages::decode(head, payload)?;
-                let asked = pages::take_bytes(&mut &payload[end..]).unwrap_or_default();
+                let request = pages::take_bytes(&mut &payload[end..]).unwrap_or_default();
                 let kind = if head[2] & FLAG_RETURNS_ROWS == 0 { "execute" } else { "request" };
-                let payload = pages::split_user(asked).0;
+                let payload = pages::split_user(request).0;
                 return Ok(Outline { kind, stamp: stamp(head), transaction: false, payload });
             }
             KIND_BEGIN | KIND_STATE => {
@@ -191,11 +191,14 @@ impl Command {
     pub(crate) fn load_sender(bytes: &[u8]) -> WriteSender {
         let fields = load_fields(bytes);
         let text = |key: &str| fields[key].as_str().map(str::to_owned);
-        WriteSender { name: text("user"), marks: text("sender") }
+        WriteSender { name: text("user"), caller_ids: text("sender") }
     }
 
     /// Adds the sender to an encoded load. Older releases ignore these keys.
-    pub(crate) fn set_load_sender(bytes: &mut Vec<u8>, WriteSender { name, marks }: &WriteSender) {
+    pub(crate) fn set_load_sender(
+        bytes: &mut Vec<u8>,
+        WriteSender { name, caller_ids: marks }: &WriteSender,
+    ) {
         let mut fields = load_fields(bytes);
         for (key, value) in [("user", name), ("sender", marks)] {
             if let Some(value) = value {
@@ -323,7 +326,7 @@ mod tests {
         Stamp { unix_milliseconds: -5, seed: u64::MAX - 1, database_blocks_max: 0x12_3456_789a };
 
     #[test]
-    fn commands_survive_the_way_to_bytes_and_back() {
+    fn commands_round_trip() {
         let payload = br#"["a",["b",1]]"#;
         let (statements, _) = parse_statements(payload).unwrap();
         let sha256 = "0123456789abcdef".repeat(4);
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_are_refused() {
+    fn invalid_entries_are_rejected() {
         let command = Command {
             stamp: STAMP,
             work: Work::Load { sha256: "../x".to_owned(), only_if_empty: false },

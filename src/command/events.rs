@@ -16,7 +16,7 @@ const GROUP_BYTES: usize = 256 << 10;
 pub fn split(
     (index, unix_milliseconds): (u64, i64),
     lines: &mut dyn BufRead,
-    mut take: impl FnMut(u32, String) -> io::Result<()>,
+    mut emit: impl FnMut(u32, String) -> io::Result<()>,
 ) -> io::Result<()> {
     let (mut events, mut part) = (String::new(), 0);
     while lines.read_line(&mut events)? > 0 {
@@ -31,7 +31,7 @@ pub fn split(
             group += &format!(r#""part":{part},"more":{has_more},"#);
         }
         group.extend([r#""events":["#, &events, "]}"]);
-        take(part, group)?;
+        emit(part, group)?;
         events.clear();
         part += 1;
     }
@@ -39,8 +39,8 @@ pub fn split(
 }
 
 /// Builds the group that informs the endpoint that the events of an entry are missing.
-pub fn notice((index, unix_milliseconds): (u64, i64), why: &str) -> String {
-    let event = json!({ "op": "UNKNOWN", "error": why });
+pub fn notice((index, unix_milliseconds): (u64, i64), reason: &str) -> String {
+    let event = json!({ "op": "UNKNOWN", "error": reason });
     json!({ "index": index, "commit_timestamp": unix_milliseconds, "events": [event] }).to_string()
 }
 
@@ -50,11 +50,11 @@ mod tests {
 
     fn groups(lines: &str) -> Vec<String> {
         let mut groups = Vec::new();
-        let take = |_, group: String| {
+        let emit = |_, group: String| {
             groups.push(group.replace(' ', ""));
             Ok(())
         };
-        split((7, 9), &mut lines.as_bytes(), take).unwrap();
+        split((7, 9), &mut lines.as_bytes(), emit).unwrap();
         groups
     }
 

@@ -13,12 +13,12 @@ pub(crate) fn entry(data: &[u8]) {
     let Ok(command) = Command::decode(data) else { return };
     let outline = outline.expect("what is read can be outlined");
     assert_eq!(outline.stamp, command.stamp, "the stamps of one entry");
-    let named = match &command.work {
+    let expected_body = match &command.work {
         Work::Load { sha256, .. } | Work::Script { sha256 } => Some(sha256.clone()),
         Work::Pages(Pages { changes: Changes::InBody(sha256), .. }) => Some(sha256.clone()),
         Work::Pages(_) | Work::Batch(_) | Work::Read | Work::Begin { .. } => None,
     };
-    assert_eq!(body, Ok(named), "the body that is named");
+    assert_eq!(body, Ok(expected_body), "the body that is named");
     if matches!(command.work, Work::Pages(_)) {
         // The pages can be applied without the recorded requests, so a decoding error is tolerated.
         drop(Command::requests(data));
@@ -29,7 +29,7 @@ pub(crate) fn entry(data: &[u8]) {
         assert_eq!(statements, batch.statements, "the statements of one payload");
     }
 
-    let mut again = command.encode(&data[HEAD_BYTES..]);
-    restamp(&mut again, command.stamp);
-    assert_eq!(Command::decode(&again).as_ref(), Ok(&command), "written and read again");
+    let mut encoded = command.encode(&data[HEAD_BYTES..]);
+    restamp(&mut encoded, command.stamp);
+    assert_eq!(Command::decode(&encoded).as_ref(), Ok(&command), "written and read again");
 }

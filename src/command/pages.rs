@@ -46,7 +46,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Separates the JSON of a truncated request from the summary of its statements. Valid JSON never
 /// contains this byte.
-pub(crate) const SUMMARY_MARK: u8 = 1;
+pub(crate) const SUMMARY_SEPARATOR: u8 = 1;
 
 /// Where the changed pages of an entry are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,7 +189,7 @@ pub fn split_user(payload: &[u8]) -> (&[u8], Option<&[u8]>) {
 
 /// Splits a recorded request into its JSON and the remainder, which holds its summary and sender.
 pub(crate) fn split_json(payload: &[u8]) -> (&[u8], &[u8]) {
-    payload.split_at(memchr::memchr2(0, SUMMARY_MARK, payload).unwrap_or(payload.len()))
+    payload.split_at(memchr::memchr2(0, SUMMARY_SEPARATOR, payload).unwrap_or(payload.len()))
 }
 
 fn put_length(bytes: &mut Vec<u8>, length: usize) {
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_survive_the_way_to_bytes_and_back() {
+    fn page_entries_round_trip() {
         let stamp = Stamp { unix_milliseconds: 5, seed: 6, database_blocks_max: 0 };
         let sha256 = "0123456789abcdef".repeat(4);
         let requests = [
@@ -280,11 +280,11 @@ mod tests {
                 Changes::Here(range) => assert_eq!(Ok(&bytes[range]), changes),
                 Changes::InBody(name) => assert_eq!(Err(name.as_str()), changes),
             }
-            let named = Command::body_named_by(&bytes).unwrap();
-            assert_eq!(named.as_deref(), changes.err());
-            let found = Command::requests(&bytes).unwrap();
-            assert_eq!(found[0], requests[0]);
-            assert_eq!(found[1].payload.len(), REQUEST_BYTES_MAX);
+            let body_name = Command::body_named_by(&bytes).unwrap();
+            assert_eq!(body_name.as_deref(), changes.err());
+            let decoded = Command::requests(&bytes).unwrap();
+            assert_eq!(decoded[0], requests[0]);
+            assert_eq!(decoded[1].payload.len(), REQUEST_BYTES_MAX);
             let outline = Command::outline(&bytes).unwrap();
             assert_eq!(outline.payload, b"[\"a\"]");
             assert_eq!(outline.kind, if changes.is_ok() { "execute" } else { "request" });

@@ -124,7 +124,7 @@ pub(crate) struct StatementRecord {
 pub(crate) struct RequestRecord {
     pub(crate) origin: WriteOrigin,
     /// Whether the entry holds only the beginning of the script.
-    pub(crate) is_script_cut: bool,
+    pub(crate) is_script_truncated: bool,
     /// The statements of the texts that are not ordinary, by the position of the text.
     pub(crate) texts: BTreeMap<usize, Vec<StatementRecord>>,
     /// Set if the request ended with a failure or a rollback. No text from this position on has a
@@ -137,7 +137,7 @@ impl RequestRecord {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_prefix(VERSION)?.split(' ');
         let (origin, is_script_cut) = value_for(&ORIGIN_LETTERS, parts.next()?.parse().ok()?)?;
-        let mut record = Self { origin, is_script_cut, ..Self::default() };
+        let mut record = Self { origin, is_script_truncated: is_script_cut, ..Self::default() };
         for part in parts {
             if let Some(end) = part.strip_prefix('!') {
                 record.undone_from = Some(end.parse().ok()?);
@@ -159,22 +159,22 @@ fn parse_statement(text: &str) -> Option<StatementRecord> {
 }
 
 fn value_for<T: Copy>(table: &[(T, char)], letter: char) -> Option<T> {
-    table.iter().find(|(_, own)| *own == letter).map(|(value, _)| *value)
+    table.iter().find(|(_, candidate)| *candidate == letter).map(|(value, _)| *value)
 }
 
 /// Returns `?` for a value without a letter, which makes the whole record unparsable.
 fn letter_for<T: PartialEq>(table: &[(T, char)], value: &T) -> char {
-    table.iter().find(|(own, _)| own == value).map_or('?', |(_, letter)| *letter)
+    table.iter().find(|(candidate, _)| candidate == value).map_or('?', |(_, letter)| *letter)
 }
 
 impl fmt::Display for RequestRecord {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let origin = letter_for(&ORIGIN_LETTERS, &(self.origin, self.is_script_cut));
+        let origin = letter_for(&ORIGIN_LETTERS, &(self.origin, self.is_script_truncated));
         write!(out, "{VERSION}{origin}")?;
         for (position, statements) in &self.texts {
             write!(out, " {position}:")?;
-            for (place, StatementRecord { outcome, rows }) in statements.iter().enumerate() {
-                out.write_str(if place == 0 { "" } else { "," })?;
+            for (index, StatementRecord { outcome, rows }) in statements.iter().enumerate() {
+                out.write_str(if index == 0 { "" } else { "," })?;
                 out.write_char(letter_for(&OUTCOME_LETTERS, outcome))?;
                 rows.map_or(Ok(()), |rows| write!(out, "{rows}"))?;
             }
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_as_it_was_written() {
+    fn records_round_trip() {
         let record = RequestRecord::parse("v1q 0:u 2:c3,r !3").unwrap();
         assert_eq!((record.origin, record.undone_from), (WriteOrigin::Queue, Some(3)));
         let changed = StatementRecord { outcome: StatementOutcome::Changed, rows: Some(3) };
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_or_damaged_record_is_not_read() {
+    fn unknown_or_damaged_records_are_rejected() {
         for text in ["", "v2r", "v10r", "v1", "v1x", "v1r 0", "v1r 0:z", "v1r 0:c-1", "v1r !"] {
             assert_eq!(RequestRecord::parse(text), None, "{text}");
         }

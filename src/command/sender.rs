@@ -21,7 +21,7 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use super::pages::{SUMMARY_MARK, with_user};
+use super::pages::{SUMMARY_SEPARATOR, with_user};
 use super::record;
 
 /// Carries a caller id. A batch of the write queue has one id per request, separated by commas.
@@ -34,10 +34,10 @@ pub(crate) const JOBS_HEADER: &str = "X-QUORLITE-JOBS";
 pub(crate) const JOBS_MAX: usize = 32;
 
 /// Enough for a hundred queued requests, and far below the size limit of a request's headers.
-pub(crate) const MARKS_BYTES_MAX: usize = 2048;
+pub(crate) const CALLER_IDS_BYTES_MAX: usize = 2048;
 
 /// Older releases mistake what follows these bytes for an unreadable summary, and ignore it.
-const MARKS_START: [u8; 2] = [SUMMARY_MARK, b'@'];
+const TRAILER_START: [u8; 2] = [SUMMARY_SEPARATOR, b'@'];
 
 /// Length of the caller's hash. With 200,000 other sessions in the log, about one search in five
 /// million meets a collision.
@@ -59,7 +59,7 @@ pub(crate) struct WriteSender {
     /// The user's name. Empty if the `quorlite` client sent the write without a user.
     pub(crate) name: Option<String>,
     /// The comma-separated caller ids, as received in `SENDER_HEADER`.
-    pub(crate) marks: Option<String>,
+    pub(crate) caller_ids: Option<String>,
 }
 
 impl WriteSender {
@@ -70,9 +70,9 @@ impl WriteSender {
     /// Appends the trailer to `payload`. `baton` is the nonce of a request that continues a
     /// transaction.
     pub(crate) fn append_with(&self, baton: Option<u64>, payload: &mut Vec<u8>) {
-        if self.marks.is_some() || baton.is_some() {
-            payload.extend(MARKS_START);
-            payload.extend(self.marks.as_deref().unwrap_or_default().bytes());
+        if self.caller_ids.is_some() || baton.is_some() {
+            payload.extend(TRAILER_START);
+            payload.extend(self.caller_ids.as_deref().unwrap_or_default().bytes());
             payload.extend(baton.map(recorded_baton).unwrap_or_default().bytes());
         }
         if let Some(name) = &self.name {
@@ -83,15 +83,15 @@ impl WriteSender {
 
 /// A parsed caller id. The module comment describes its parts.
 #[derive(Clone, Debug)]
-pub(crate) struct SenderMark {
+pub(crate) struct CallerId {
     session: u64,
-    processes: Vec<MarkedProcess>,
+    processes: Vec<CallerProcess>,
     /// Clients up to 0.6.0 send none.
-    command: Option<MarkedCommand>,
+    command: Option<CallerCommand>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MarkedCommand {
+pub(crate) struct CallerCommand {
     /// Identifies the command together with the rest of the caller id. All requests of one command
     /// have the same value.
     pub(crate) id: u64,
@@ -105,7 +105,7 @@ pub(crate) struct CommandId(u64);
 
 /// One process in the chain from the session down to the client.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MarkedProcess {
+pub(crate) struct CallerProcess {
     /// Clock ticks between its parent's start and its own.
     pub(crate) delay: u64,
     /// The low byte of the process id, which orders processes that started in the same tick.
@@ -113,8 +113,8 @@ pub(crate) struct MarkedProcess {
     pub(crate) is_background: bool,
 }
 
-impl SenderMark {
-    pub(crate) fn new(session_hash: &[u8], processes: impl Iterator<Item = MarkedProcess>) -> Self {
+impl CallerId {
+    pub(crate) fn new(session_hash: &[u8], processes: impl Iterator<Item = CallerProcess>) -> Self {
         let bytes = session_hash.iter().take(SESSION_BYTES);
         let session = bytes.fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
         Self { session, processes: processes.take(PROCESSES_MAX).collect(), command: None }
@@ -135,7 +135,7 @@ impl SenderMark {
         !self.is_named() && self.processes.len() < PROCESSES_MAX
     }
 
-    pub(crate) fn with_command(self, command: MarkedCommand) -> Self {
+    pub(crate) fn with_command(self, command: CallerCommand) -> Self {
         Self { command: Some(command), ..self }
     }
 
@@ -155,15 +155,15 @@ impl SenderMark {
         let (text, command) = match text.split_once(".+") {
             Some((caller, command)) => {
                 let number = u64::from_str_radix(command, 16).ok()? >> PROCESS_BITS;
-                (caller, Some(MarkedCommand { id: number >> 1, continues: number & 1 == 1 }))
+                (caller, Some(CallerCommand { id: number >> 1, continues: number & 1 == 1 }))
             }
             None => (text, None),
         };
-        let mut numbers = text.split('.').map(|it| u64::from_str_radix(it, 16).ok());
+        let mut numbers = text.split('.').map(|part| u64::from_str_radix(part, 16).ok());
         let session = numbers.next()??;
         let processes = numbers.map(|number| {
             let (id, rest) = (number?.to_le_bytes()[0], number? >> 8);
-            Some(MarkedProcess { delay: rest >> 1, id, is_background: rest & 1 == 1 })
+            Some(CallerProcess { delay: rest >> 1, id, is_background: rest & 1 == 1 })
         });
         Some(Self { session, processes: processes.collect::<Option<_>>()?, command })
     }
@@ -184,8 +184,8 @@ impl SenderMark {
     /// differ.
     pub(crate) fn shared_with(&self, other: &Self) -> Option<usize> {
         let pairs = self.processes.iter().zip(&other.processes);
-        let shared =
-            pairs.take_while(|(own, other)| (own.delay, own.id) == (other.delay, other.id));
+        let shared = pairs
+            .take_while(|(process, other)| (process.delay, process.id) == (other.delay, other.id));
         (self.session == other.session).then(|| shared.count())
     }
 
@@ -194,8 +194,8 @@ impl SenderMark {
     pub(crate) fn began_after(&self, other: &Self) -> bool {
         let shared = self.shared_with(other);
         let commands = shared.and_then(|at| self.processes.get(at).zip(other.processes.get(at)));
-        commands.is_some_and(|(own, other)| {
-            (own.delay, own.id.wrapping_sub(other.id).cast_signed()) > (other.delay, 0)
+        commands.is_some_and(|(process, other)| {
+            (process.delay, process.id.wrapping_sub(other.id).cast_signed()) > (other.delay, 0)
         })
     }
 
@@ -203,7 +203,8 @@ impl SenderMark {
     /// client of `other`. A job whose parent has exited appears directly under the session,
     /// whichever script started it.
     pub(crate) fn is_job_since(&self, other: &Self) -> bool {
-        let began = other.processes.iter().fold(0, |sum, it| it.delay.saturating_add(sum));
+        let began =
+            other.processes.iter().fold(0, |sum, process| process.delay.saturating_add(sum));
         self.shared_with(other) == Some(0)
             && self.processes.first().zip(other.processes.last()).is_some_and(|(job, client)| {
                 job.is_background
@@ -214,19 +215,22 @@ impl SenderMark {
     /// Whether both callers are in the same session, and every background job that contains this
     /// caller also contains `other`.
     pub(crate) fn is_foreground_for(&self, other: &Self) -> bool {
-        self.shared_with(other)
-            .is_some_and(|shared| !self.processes[shared..].iter().any(|it| it.is_background))
+        self.shared_with(other).is_some_and(|shared| {
+            !self.processes[shared..].iter().any(|process| process.is_background)
+        })
     }
 }
 
-impl fmt::Display for SenderMark {
+impl fmt::Display for CallerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.session)?;
-        self.processes.iter().try_for_each(|it| {
-            let number = (it.delay << 9) | (u64::from(it.is_background) << 8) | u64::from(it.id);
+        self.processes.iter().try_for_each(|process| {
+            let number = (process.delay << 9)
+                | (u64::from(process.is_background) << 8)
+                | u64::from(process.id);
             write!(f, ".{number:x}")
         })?;
-        self.command.map_or(Ok(()), |MarkedCommand { id, continues }| {
+        self.command.map_or(Ok(()), |CallerCommand { id, continues }| {
             write!(f, ".+{:x}", ((id << 1) | u64::from(continues)) << PROCESS_BITS)
         })
     }
@@ -238,17 +242,17 @@ pub(crate) fn recorded_baton(nonce: u64) -> String {
 }
 
 /// Whether the value of a [`SENDER_HEADER`] is valid and may be stored in the log.
-pub(crate) fn are_marks(text: &str) -> bool {
-    (1..=MARKS_BYTES_MAX).contains(&text.len())
-        && text.split(',').all(|it| it.is_empty() || SenderMark::parse(it).is_some())
+pub(crate) fn are_caller_ids(text: &str) -> bool {
+    (1..=CALLER_IDS_BYTES_MAX).contains(&text.len())
+        && text.split(',').all(|id| id.is_empty() || CallerId::parse(id).is_some())
 }
 
 /// Splits a recorded request into its JSON (including any summary), its caller ids and its user's
 /// name.
 pub(crate) fn split_sender(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]>) {
     let (request, fields, name) = split_trailer(payload);
-    let marks = fields.and_then(|fields| fields.split('#').next());
-    (request, marks.filter(|marks| !marks.is_empty()), name)
+    let caller_ids = fields.and_then(|fields| fields.split('#').next());
+    (request, caller_ids.filter(|caller_ids| !caller_ids.is_empty()), name)
 }
 
 /// The text of a recorded request's [`record::RequestRecord`], if it has one.
@@ -260,7 +264,7 @@ pub(crate) fn find_record(payload: &[u8]) -> Option<&str> {
 /// Adds a record or a receipt to a recorded request, before the name of its user.
 pub(crate) fn insert_record(payload: &mut Vec<u8>, record: &impl fmt::Display) {
     let (_, fields, name) = split_trailer(payload);
-    let start: &[u8] = if fields.is_some() { &[] } else { &MARKS_START };
+    let start: &[u8] = if fields.is_some() { &[] } else { &TRAILER_START };
     let end = payload.len() - name.map_or(0, |name| name.len() + 1);
     payload.splice(end..end, [start, format!("#{record}").as_bytes()].concat());
 }
@@ -269,8 +273,8 @@ pub(crate) fn insert_record(payload: &mut Vec<u8>, record: &impl fmt::Display) {
 fn split_trailer(payload: &[u8]) -> (&[u8], Option<&str>, Option<&[u8]>) {
     let (request, name) = memchr::memchr(0, payload)
         .map_or((payload, None), |at| (&payload[..at], Some(&payload[at + 1..])));
-    let start = memchr::memrchr(SUMMARY_MARK, request).unwrap_or(request.len());
-    match request[start..].strip_prefix(&MARKS_START) {
+    let start = memchr::memrchr(SUMMARY_SEPARATOR, request).unwrap_or(request.len());
+    match request[start..].strip_prefix(&TRAILER_START) {
         Some(text) => (&request[..start], Some(str::from_utf8(text).unwrap_or_default()), name),
         None => (request, None, name),
     }
@@ -282,26 +286,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sender_is_found_behind_any_request() {
+    fn the_sender_is_found_after_any_request() {
         for request in [&b"[\"@\"]"[..], b"[\"cut\x01[0,[]]"] {
-            for (name, marks) in
+            for (name, caller_ids) in
                 [(None, Some("a.1,")), (Some("\u{1}@"), None), (Some(""), Some("a"))]
             {
                 let mut payload = request.to_vec();
-                WriteSender { name: name.map(From::from), marks: marks.map(From::from) }
+                WriteSender { name: name.map(From::from), caller_ids: caller_ids.map(From::from) }
                     .append_with(name.and(Some(7)), &mut payload);
                 assert_eq!(find_record(&payload), None);
                 insert_record(&mut payload, &RequestRecord::parse("v1q 0:u").unwrap());
                 assert_eq!(find_record(&payload), Some("v1q 0:u"));
-                assert_eq!(split_sender(&payload), (request, marks, name.map(str::as_bytes)));
+                assert_eq!(split_sender(&payload), (request, caller_ids, name.map(str::as_bytes)));
             }
         }
-        assert!(are_marks(",a.1,") && !are_marks("a\0ann") && !are_marks(&"a,".repeat(2000)));
+        assert!(
+            are_caller_ids(",a.1,")
+                && !are_caller_ids("a\0ann")
+                && !are_caller_ids(&"a,".repeat(2000))
+        );
     }
 
     #[test]
     fn all_requests_of_a_command_have_its_id() {
-        let parse = |text| SenderMark::parse(text).unwrap();
+        let parse = |text| CallerId::parse(text).unwrap();
         let [first, second] = ["a.301.+400", "a.301.+600"].map(parse);
         assert!(first.command() == second.command() && second.continues() && !first.continues());
         assert_eq!(second.to_string(), "a.301.+600");
@@ -312,8 +320,12 @@ mod tests {
 
     #[test]
     fn commands_are_ordered_by_their_tick_and_then_by_their_id() {
-        let marks = ["a.2ff.e00", "a.301", "a.400"].map(|it| SenderMark::parse(it).unwrap());
-        assert!(marks.is_sorted_by(|one, next| next.began_after(one) && !one.began_after(next)));
-        assert_eq!(marks[1].to_string(), "a.301");
+        let caller_ids = ["a.2ff.e00", "a.301", "a.400"].map(|text| CallerId::parse(text).unwrap());
+        assert!(
+            caller_ids.is_sorted_by(
+                |earlier, next| next.began_after(earlier) && !earlier.began_after(next)
+            )
+        );
+        assert_eq!(caller_ids[1].to_string(), "a.301");
     }
 }

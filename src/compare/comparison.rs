@@ -65,7 +65,7 @@ pub(crate) struct RestoreDecisions {
     /// The indexes that are copied completely from the second file.
     pub(crate) copied: BTreeSet<String>,
     /// The tables and indexes that triggers keep up to date during the restore.
-    pub(crate) followed: BTreeSet<String>,
+    pub(crate) maintained: BTreeSet<String>,
     /// The reason why the restore must not run, if there is one.
     pub(crate) refusal: Option<String>,
 }
@@ -175,9 +175,9 @@ impl Comparison {
 
     /// Compares `tables` with their indexes and triggers, or the whole files if `tables` is empty.
     pub(crate) fn exact(files: [&Path; 2], tables: &[String]) -> Result<Self, DiffError> {
-        let mut all = Self::open(files, tables, Purpose::Exact)?;
-        all.differences = all.compare_elements(tables)?;
-        Ok(all)
+        let mut comparison = Self::open(files, tables, Purpose::Exact)?;
+        comparison.differences = comparison.compare_elements(tables)?;
+        Ok(comparison)
     }
 
     /// Whether nothing differs.
@@ -191,17 +191,18 @@ impl Comparison {
         };
         let mut seen = BTreeSet::new();
         let both = self.new.objects.iter().chain(&self.old.objects).filter(is_selected);
-        let mut elements: Vec<_> =
-            both.filter(|one| seen.insert((&one.kind, one.name.to_ascii_lowercase()))).collect();
-        sort::by_key(&mut elements, |one| {
-            let rank = if one.kind == "table" { ListRank::Table } else { ListRank::Dependent };
-            (&one.owner, rank, &one.name)
+        let mut elements: Vec<_> = both
+            .filter(|object| seen.insert((&object.kind, object.name.to_ascii_lowercase())))
+            .collect();
+        sort::by_key(&mut elements, |object| {
+            let rank = if object.kind == "table" { ListRank::Table } else { ListRank::Dependent };
+            (&object.owner, rank, &object.name)
         });
         let mut differences = Vec::new();
         for object in elements {
-            let sides = self.sides(&object.kind, &object.name).map(|it| it.filter(is_selected));
-            let found = self.compare(object, sides);
-            differences.extend(found.map_err(|error| error.at(&object.name))?);
+            let sides = self.sides(&object.kind, &object.name).map(|side| side.filter(is_selected));
+            let difference = self.compare(object, sides);
+            differences.extend(difference.map_err(|error| error.in_table(&object.name))?);
         }
         Ok(differences)
     }
@@ -252,7 +253,7 @@ impl Comparison {
         match index.storage() {
             RowStorage::Contentless => true,
             RowStorage::External(_) => self.restore.copied.contains(&index.owner),
-            RowStorage::Own | RowStorage::None | RowStorage::Unknown => false,
+            RowStorage::Internal | RowStorage::None | RowStorage::Unknown => false,
         }
     }
 
@@ -261,11 +262,12 @@ impl Comparison {
     /// rows.
     fn read_pair(&self, [old, new]: ObjectPair<'_>) -> Result<TablePair<'_>, DiffError> {
         let read = |schema, side: Option<&SchemaObject>, is_second| -> Result<_, DiffError> {
-            let Some(side) = side.filter(|side| side.storage() == RowStorage::Own) else {
+            let Some(side) = side.filter(|side| side.storage() == RowStorage::Internal) else {
                 return Ok(None);
             };
             let mut table = TableInfo::read(schema, side)?;
-            table.row_pairs = self.restore.row_pairs.get(&side.owner).map(|all| (all, is_second));
+            table.row_pairs =
+                self.restore.row_pairs.get(&side.owner).map(|pairs| (pairs, is_second));
             if table.rowid.is_some() && self.restore.by_rowid.contains(&side.owner) {
                 table.key.clear();
             }
@@ -295,18 +297,19 @@ impl Comparison {
     }
 
     pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Difference> {
-        let is_it = |one: &&Difference| one.kind == kind && one.name.eq_ignore_ascii_case(name);
-        self.differences.iter().find(is_it)
+        let is_match =
+            |diff: &&Difference| diff.kind == kind && diff.name.eq_ignore_ascii_case(name);
+        self.differences.iter().find(is_match)
     }
 
     /// Whether this element is added, removed or redefined.
     pub(crate) fn replaces(&self, kind: &str, name: &str) -> bool {
-        self.find(kind, name).is_some_and(|one| one.change() != Change::Changed)
+        self.find(kind, name).is_some_and(|diff| diff.change() != Change::Changed)
     }
 
     /// How the rows of a table differ.
     pub(crate) fn counts(&self, table: &str) -> Counts {
-        self.find("table", table).and_then(|one| one.rows.clone()).unwrap_or_default()
+        self.find("table", table).and_then(|diff| diff.rows.clone()).unwrap_or_default()
     }
 
     /// Writes the SQL that turns the first file into the second. After an error, the output has
@@ -320,7 +323,7 @@ impl Comparison {
             }
         }
         for table in self.tables() {
-            self.write_table(table, out).map_err(|error| error.at(&table.name))?;
+            self.write_table(table, out).map_err(|error| error.in_table(&table.name))?;
         }
         for kind in ["index", "view", "trigger"] {
             let elements = self.new.objects.iter().filter(|object| object.kind == kind);
@@ -339,10 +342,10 @@ impl Comparison {
 
     /// Whether the script drops this element of the first file (`change` is `Removed`), or creates
     /// this element of the second file (`change` is `Added`).
-    fn recreates(&self, object: &SchemaObject, way: Change) -> bool {
+    fn recreates(&self, object: &SchemaObject, change: Change) -> bool {
         let is_replaced = |kind: &str, name: &str| {
             self.find(kind, name)
-                .is_some_and(|one| [way, Change::Redefined].contains(&one.change()))
+                .is_some_and(|diff| [change, Change::Redefined].contains(&diff.change()))
         };
         is_replaced(&object.kind, &object.name)
             || is_replaced("table", &object.owner)
@@ -352,8 +355,9 @@ impl Comparison {
 
     /// The elements that exist after the script.
     fn resulting(&self) -> impl Iterator<Item = &SchemaObject> {
-        let kept = self.old.objects.iter().filter(|one| !self.recreates(one, Change::Removed));
-        kept.chain(self.new.objects.iter().filter(|one| self.recreates(one, Change::Added)))
+        let kept =
+            self.old.objects.iter().filter(|object| !self.recreates(object, Change::Removed));
+        kept.chain(self.new.objects.iter().filter(|object| self.recreates(object, Change::Added)))
     }
 
     fn write_table(&self, table: &Difference, out: &mut dyn Write) -> Result<(), DiffError> {
@@ -364,14 +368,14 @@ impl Comparison {
         }
         let has_rows = format!("SELECT EXISTS(SELECT 1 FROM {})", quote_name(&new.name));
         match new.storage() {
-            RowStorage::Own => {
+            RowStorage::Internal => {
                 if let (old, Some(new)) = self.read_pair([kept, Some(new)])? {
                     rows::write(old.as_ref(), &new, out)?;
                 }
             }
             RowStorage::Contentless if kept.is_some() || self.new.number(&has_rows)? != 0 => {
-                let why = "it is an index without content, so its rows cannot be written as SQL";
-                return Err(DiffError::Unreadable(why.to_owned()));
+                let reason = "it is an index without content, so its rows cannot be written as SQL";
+                return Err(DiffError::Unreadable(reason.to_owned()));
             }
             RowStorage::Unknown => {
                 return Err(DiffError::Unreadable("its module is not built in".to_owned()));
@@ -395,8 +399,9 @@ impl Comparison {
     fn is_outdated(&self, index: &SchemaObject) -> bool {
         let RowStorage::External(content) = index.storage() else { return false };
         let is_touched = |table: &str| self.find("table", table).is_some();
-        let mut named = self.resulting().filter(|one| one.name.eq_ignore_ascii_case(&content));
-        named.any(|source| match source.kind.as_str() {
+        let mut sources =
+            self.resulting().filter(|object| object.name.eq_ignore_ascii_case(&content));
+        sources.any(|source| match source.kind.as_str() {
             "table" => is_touched(&content) || is_touched(&index.name),
             "view" => !self.differences.is_empty(),
             _ => false,

@@ -47,9 +47,9 @@ pub enum DiffError {
 
 impl DiffError {
     /// Adds the name of the table to an `Unreadable` error. Other errors are returned unchanged.
-    pub(crate) fn at(self, table: &str) -> Self {
-        let Self::Unreadable(why) = self else { return self };
-        Self::Unreadable(format!("table {table}: {why}; name the other tables with --table"))
+    pub(crate) fn in_table(self, table: &str) -> Self {
+        let Self::Unreadable(reason) = self else { return self };
+        Self::Unreadable(format!("table {table}: {reason}; name the other tables with --table"))
     }
 }
 

@@ -24,19 +24,19 @@ pub(super) fn find_filters(
     let Some(RelatedStates { states, changed }) = virtual_file::related(files) else {
         return Ok(filters);
     };
-    let found = RowFinder::default().compare(states.each_ref(), &changed, &|_| true);
-    let found = found.map_err(|error| DiffError::Unreadable(error.to_string()))?;
-    for (table, filter) in found.filters() {
-        if let TableRows::Only(rows) = found.of(table)
+    let diff = RowFinder::default().compare(states.each_ref(), &changed, &|_| true);
+    let diff = diff.map_err(|error| DiffError::Unreadable(error.to_string()))?;
+    for (table, filter) in diff.filters() {
+        if let TableRows::Only(rows) = diff.for_table(table)
             && finds_all(schemas, table, &filter, rows)
         {
             filters.insert(table, filter);
         }
     }
-    for table in schemas[0].objects.iter().filter(|it| it.module.is_some()) {
-        if table.storage() == RowStorage::Own
-            && schemas[1].find("table", &table.name).is_some_and(|it| it.sql == table.sql)
-            && let Some(filter) = of_virtual(schemas[0], table, &filters)
+    for table in schemas[0].objects.iter().filter(|object| object.module.is_some()) {
+        if table.storage() == RowStorage::Internal
+            && schemas[1].find("table", &table.name).is_some_and(|object| object.sql == table.sql)
+            && let Some(filter) = virtual_table_filter(schemas[0], table, &filters)
         {
             filters.insert(&table.name, filter);
         }
@@ -53,7 +53,8 @@ fn finds_all(
     rows: &[ChangedRow],
 ) -> bool {
     let Some(ChangedRow { key: RowKey::Primary(_), .. }) = rows.first() else { return true };
-    let sql = format!("SELECT count(*) FROM main.{} WHERE {}", quote_name(table), filter.on(""));
+    let sql =
+        format!("SELECT count(*) FROM main.{} WHERE {}", quote_name(table), filter.condition(""));
     schemas.iter().zip([Presence::First, Presence::Second]).all(|(schema, side)| {
         let expected = rows.iter().filter(|row| row.presence.includes(side)).count();
         schema.number(&sql).is_ok_and(|count| usize::try_from(count) == Ok(expected))
@@ -65,12 +66,12 @@ fn finds_all(
 /// A full-text table stores its rows in one shadow table under the same row ids, so that table's
 /// filter applies. For other virtual tables, the shadow tables show only whether nothing has
 /// changed. Returns `None` if the table must be compared in full.
-fn of_virtual(
+fn virtual_table_filter(
     schema: &FileSchema,
     table: &SchemaObject,
     filters: &TableFilters,
 ) -> Option<RowFilter> {
-    if table.is_of_module("fts") {
+    if table.uses_module("fts") {
         let hides_rowid = !schema.columns(&table.name, "lower(name) = 'rowid'").ok()?.is_empty();
         let content = filters.get(&format!("{}_content", table.name))?;
         return (!hides_rowid).then(|| content.clone());

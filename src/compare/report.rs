@@ -67,7 +67,7 @@ pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<
             writeln!(out, "  AUTOINCREMENT: {} -> {}", counter.old, counter.new)?;
         }
     }
-    let followed = comparison.restore.followed.iter();
+    let followed = comparison.restore.maintained.iter();
     let followed = followed.filter_map(|name| comparison.old.find("table", name));
     for table in followed.filter(|table| table.module.is_none()) {
         writeln!(out, "table {}: its data from triggers follows these rows", visible(&table.name))?;
@@ -81,9 +81,9 @@ pub(crate) fn write(comparison: &Comparison, out: &mut dyn Write) -> io::Result<
 /// Prints the old and the new definition of a schema object. Invisible characters are escaped in
 /// the lines that differ.
 fn write_definitions(old: &str, new: &str, out: &mut dyn Write) -> io::Result<()> {
-    for (sign, own, other) in [('-', old, new), ('+', new, old)] {
+    for (sign, sql, other) in [('-', old, new), ('+', new, old)] {
         let mut others = other.split('\n');
-        for line in own.split('\n') {
+        for line in sql.split('\n') {
             if others.next() == Some(line) {
                 writeln!(out, "  {sign} {}", line.trim_end())?;
             } else {

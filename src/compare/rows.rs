@@ -72,9 +72,9 @@ pub(crate) fn count(
     if let Some(scan) = old.map(|old| DiffScan::new(old, new)) {
         scan.run(|row, pair| {
             match pair {
-                None => scan.note(row, &mut counts.removed),
+                None => scan.count_row(row, &mut counts.removed),
                 Some(pair) if scan.changes(row, pair).next().is_some() => {
-                    scan.note(row, &mut counts.changed);
+                    scan.count_row(row, &mut counts.changed);
                 }
                 Some(_) => {}
             }
@@ -84,7 +84,7 @@ pub(crate) fn count(
     if let Some(scan) = new.map(|new| DiffScan::new(new, old)) {
         scan.run(|row, pair| {
             if pair.is_none() {
-                scan.note(row, &mut counts.added);
+                scan.count_row(row, &mut counts.added);
             }
             Ok(())
         })?;
@@ -130,18 +130,19 @@ pub(crate) fn visit(
     mut visit: impl FnMut(Vec<ValueRef<'_>>, Option<&Row<'_>>) -> Result<(), DiffError>,
 ) -> Result<(), DiffError> {
     let scan = DiffScan { extra: list, ..DiffScan::new(table, other) };
-    let places = scan.key.len() + scan.columns.len() + 1..;
+    let positions = scan.key.len() + scan.columns.len() + 1..;
     scan.run(|row, pair| match pair {
         Some(pair) if scan.changes(row, pair).next().is_none() => Ok(()),
-        _ => {
-            visit(places.clone().take(list.len()).map(|at| row.get_ref_unwrap(at)).collect(), pair)
-        }
+        _ => visit(
+            positions.clone().take(list.len()).map(|at| row.get_ref_unwrap(at)).collect(),
+            pair,
+        ),
     })
 }
 
 /// Returns the key of the first changed row after the last unchanged row of `new`, as an SQL
 /// literal. Added rows are ignored. A table restore uses this to detect reused row ids.
-pub(crate) fn first_of_last_changes(
+pub(crate) fn first_trailing_change(
     old: &TableInfo<'_>,
     new: &TableInfo<'_>,
 ) -> Result<Option<String>, DiffError> {
@@ -163,9 +164,10 @@ impl<'t> DiffScan<'t> {
         let towards = other.unwrap_or(table);
         let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
         // A filter is valid only between the two tables for which it was computed.
-        let theirs = other.and_then(|other| other.changed);
-        let only = table.changed.filter(|own| {
-            table.row_pairs.is_none() && theirs.is_some_and(|theirs| std::ptr::eq(*own, theirs))
+        let other_filter = other.and_then(|other| other.changed);
+        let only = table.changed.filter(|filter| {
+            table.row_pairs.is_none()
+                && other_filter.is_some_and(|other| std::ptr::eq(*filter, other))
         });
         Self { table, other, key: table.key_towards(towards), columns, extra: &[], only }
     }
@@ -183,10 +185,10 @@ impl<'t> DiffScan<'t> {
         let mut lookup = lookup.transpose()?;
         let mut sql = self.select(self.table, &self.key, self.extra) + " NOT INDEXED";
         if let Some(only) = self.only {
-            sql += &format!(" WHERE {}", only.on(""));
+            sql += &format!(" WHERE {}", only.condition(""));
         }
-        let mut all = self.table.connection.prepare(&sql)?;
-        let mut rows = all.query([])?;
+        let mut statement = self.table.connection.prepare(&sql)?;
+        let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             let Some(lookup) = &mut lookup else {
                 visit(row, None)?;
@@ -223,7 +225,8 @@ impl<'t> DiffScan<'t> {
     /// two files must reach the same decision, so the unique indexes of both files count.
     fn can_update(&self, row: &Row<'_>, pair: &Row<'_>) -> bool {
         let tables = || self.other.into_iter().chain([self.table]);
-        self.changes(row, pair).all(|(_, column)| !tables().any(|one| one.unique.contains(column)))
+        self.changes(row, pair)
+            .all(|(_, column)| !tables().any(|info| info.unique.contains(column)))
     }
 
     fn insert(&self, row: &Row<'_>) -> String {
@@ -249,7 +252,7 @@ impl<'t> DiffScan<'t> {
         format!("{verb} INTO {name}({}) VALUES({})", columns.join(","), values.join(","))
     }
 
-    fn note(&self, row: &Row<'_>, tally: &mut Tally) {
+    fn count_row(&self, row: &Row<'_>, tally: &mut Tally) {
         tally.rows += 1;
         if tally.keys.len() == KEYS_MAX || self.key.is_empty() {
             return;
@@ -275,8 +278,8 @@ fn filter(key: &[KeyPart], value: impl Fn(usize) -> String) -> String {
 
 fn is_same(row: &Row<'_>, pair: &Row<'_>, at: usize) -> bool {
     match (row.get_ref_unwrap(at), pair.get_ref_unwrap(at)) {
-        (ValueRef::Real(one), ValueRef::Real(other)) => one.to_bits() == other.to_bits(),
-        (one, other) => one == other,
+        (ValueRef::Real(a), ValueRef::Real(b)) => a.to_bits() == b.to_bits(),
+        (a, b) => a == b,
     }
 }
 

@@ -101,16 +101,16 @@ fn listing(path: &Path) -> Vec<String> {
 struct Files {
     old: PathBuf,
     new: PathBuf,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Files {
-    fn of(both: &str, only_new: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (folder.path().join("old"), folder.path().join("new"));
+    fn new(both: &str, only_new: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
         open(&old).execute_batch(both).unwrap();
         open(&new).execute_batch(&format!("{both};{only_new}")).unwrap();
-        Self { old, new, _folder: folder }
+        Self { old, new, _dir: dir }
     }
 
     fn compare(&self) -> Comparison {
@@ -133,7 +133,7 @@ impl Files {
 fn the_first_file_plus_the_sql_equals_the_second() {
     let mut dice = Dice(1);
     for &table in TABLES.iter().cycle().take(TABLES.len() * 12) {
-        let files = Files::of("CREATE TABLE log(what)", "");
+        let files = Files::new("CREATE TABLE log(what)", "");
         let (shared, other) = (dice.statements(20), dice.pick(TABLES));
         let other = dice.pick(&[table, table, other]);
         for (path, table) in [(&files.old, table), (&files.new, other)] {
@@ -163,7 +163,7 @@ fn rows_are_counted_by_their_key() {
         ("k, a", "DROP TABLE t", [0, 2, 0]),
     ] {
         let both = format!("CREATE TABLE t({columns}); INSERT INTO t VALUES('x', 1), ('y', 2)");
-        let files = Files::of(&both, change);
+        let files = Files::new(&both, change);
         let rows = files.compare().differences.remove(0).rows.unwrap();
         assert_eq!([rows.added.rows, rows.removed.rows, rows.changed.rows], expected, "{change}");
         files.apply();
@@ -177,15 +177,17 @@ fn an_index_of_changed_content_is_rebuilt() {
             "CREATE TABLE log(what); CREATE VIEW v AS SELECT rowid, what FROM log;
              CREATE VIRTUAL TABLE t USING fts5(what, content={content})"
         );
-        Files::of(&both, "INSERT INTO log VALUES('a'); INSERT INTO t(t) VALUES('rebuild')").apply();
+        Files::new(&both, "INSERT INTO log VALUES('a'); INSERT INTO t(t) VALUES('rebuild')")
+            .apply();
     }
 }
 
 #[test]
 fn an_index_without_content_is_compared_but_not_written() {
     let both = "CREATE VIRTUAL TABLE t USING fts5(a, content=''); INSERT INTO t VALUES('a')";
-    assert!(Files::of(both, "").compare().is_empty());
-    let written = Files::of(both, "INSERT INTO t VALUES('b')").compare().write_sql(&mut Vec::new());
+    assert!(Files::new(both, "").compare().is_empty());
+    let written =
+        Files::new(both, "INSERT INTO t VALUES('b')").compare().write_sql(&mut Vec::new());
     assert!(written.unwrap_err().to_string().starts_with("table t: it is an index without"));
 }
 
@@ -193,13 +195,13 @@ fn an_index_without_content_is_compared_but_not_written() {
 fn text_after_a_definition_is_refused() {
     let change = "CREATE TABLE t(a); PRAGMA writable_schema=ON;
                   UPDATE sqlite_schema SET sql = sql || '; DROP TABLE log' WHERE name = 't'";
-    let files = Files::of("CREATE TABLE log(what)", change);
+    let files = Files::new("CREATE TABLE log(what)", change);
     assert!(Comparison::of([&files.old, &files.new], &[], Purpose::Exact).is_err());
 }
 
 #[test]
-fn the_encoding_is_no_difference() {
-    let files = Files::of("", "");
+fn text_encoding_is_not_a_difference() {
+    let files = Files::new("", "");
     let sql = "CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES('a'), (char(256, 128512))";
     open(&files.old).execute_batch(&format!("PRAGMA encoding='UTF-16le'; {sql}")).unwrap();
     open(&files.new).execute_batch(sql).unwrap();

@@ -52,8 +52,8 @@ impl FromStr for Address {
             None if host.contains(':') => return Err(InvalidAddress::Shape),
             None => host,
         };
-        let is_strange = |c: char| matches!(c, '[' | ']' | '/' | '@') || c.is_whitespace();
-        if host.contains(is_strange) {
+        let is_invalid = |c: char| matches!(c, '[' | ']' | '/' | '@') || c.is_whitespace();
+        if host.contains(is_invalid) {
             return Err(InvalidAddress::Shape);
         }
         if port.is_empty() || !port.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_addresses_are_rejected() {
         let table: &[(&str, InvalidAddress)] = &[
             ("", InvalidAddress::Shape),
             ("localhost", InvalidAddress::Shape),

@@ -31,7 +31,7 @@ pub(super) fn fatal(text: impl Display) -> Failure {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum FlagValue {
     Switch(bool),
-    Whole(i64),
+    Int(i64),
     Count(u64),
     Span(Span),
     Text(String),
@@ -59,7 +59,7 @@ impl ServerArguments {
         let mut arguments = Self::default();
         let mut given = given.peekable();
         while let Some(argument) = given.next_if(is_flag) {
-            let bad_syntax = || misuse(&format!("bad flag syntax: {}", argument.display()));
+            let bad_syntax = || usage_error(&format!("bad flag syntax: {}", argument.display()));
             let text = argument.to_str().ok_or_else(bad_syntax)?;
             let name = text.strip_prefix("--").unwrap_or(&text[1..]);
             if name.is_empty() {
@@ -68,7 +68,8 @@ impl ServerArguments {
             if name.starts_with(['-', '=']) {
                 return Err(bad_syntax());
             }
-            let (name, inline) = name.split_once('=').map_or((name, None), |it| (it.0, Some(it.1)));
+            let (name, inline) =
+                name.split_once('=').map_or((name, None), |pair| (pair.0, Some(pair.1)));
             if matches!(name, "h" | "help") {
                 arguments.wants_help = true;
                 return Ok(arguments);
@@ -97,7 +98,7 @@ fn find(name: &str) -> Result<&'static Flag, Failure> {
     let name = if name == "otlp-metrics-interval" { "otlp-interval" } else { name };
     flags::all().find(|flag| flag.0 == name).ok_or_else(|| {
         let hint = nearest(name).map(|flag| format!("\nDid you mean -{flag}?")).unwrap_or_default();
-        misuse(&format!("flag provided but not defined: -{name}{hint}"))
+        usage_error(&format!("flag provided but not defined: -{name}{hint}"))
     })
 }
 
@@ -107,22 +108,23 @@ fn nearest(name: &str) -> Option<&'static str> {
 }
 
 fn next_text(given: &mut impl Iterator<Item = OsString>, name: &str) -> Result<String, Failure> {
-    let value = given.next().ok_or_else(|| misuse(&format!("flag needs an argument: -{name}")))?;
+    let value =
+        given.next().ok_or_else(|| usage_error(&format!("flag needs an argument: -{name}")))?;
     value
         .into_string()
-        .map_err(|bad| misuse(&format!("value of -{name} is not UTF-8: {}", bad.display())))
+        .map_err(|bad| usage_error(&format!("value of -{name} is not UTF-8: {}", bad.display())))
 }
 
 fn parse(flag: &Flag, text: &str) -> Result<FlagValue, Failure> {
     let value = match flag.1 {
         FlagKind::Switch(_) => parse_switch(text).map(FlagValue::Switch),
-        FlagKind::Whole(_) => text.parse().ok().map(FlagValue::Whole),
+        FlagKind::Int(_) => text.parse().ok().map(FlagValue::Int),
         FlagKind::Count(_) => text.parse().ok().map(FlagValue::Count),
         FlagKind::Bytes(_) => size::parse(text).map(FlagValue::Count),
         FlagKind::Span(_) => text.parse().ok().map(FlagValue::Span),
         FlagKind::Text(_) | FlagKind::File => Some(FlagValue::Text(text.to_owned())),
     };
-    let what = if matches!(flag.1, FlagKind::Switch(_)) { "boolean value" } else { "value" };
+    let noun = if matches!(flag.1, FlagKind::Switch(_)) { "boolean value" } else { "value" };
     let for_flag = if matches!(flag.1, FlagKind::Switch(_)) { "for" } else { "for flag" };
     let example = match flag.1 {
         FlagKind::Bytes(_) => "\nA size is written as 4096, 64K, 48M or 2G.",
@@ -130,7 +132,10 @@ fn parse(flag: &Flag, text: &str) -> Result<FlagValue, Failure> {
         _ => "",
     };
     value.ok_or_else(|| {
-        misuse(&format!("invalid {what} {text:?} {for_flag} -{}: parse error{example}", flag.0))
+        usage_error(&format!(
+            "invalid {noun} {text:?} {for_flag} -{}: parse error{example}",
+            flag.0
+        ))
     })
 }
 
@@ -144,7 +149,7 @@ fn parse_switch(text: &str) -> Option<bool> {
 
 /// Builds a syntax error with exit status 2. It omits the list of flags, which would push the
 /// message off the screen.
-fn misuse(message: &str) -> Failure {
+fn usage_error(message: &str) -> Failure {
     let text = format!("{message}\nUsage: quorlited [flags] DIR (quorlited -h lists the flags)\n");
     Failure { code: 2, text }
 }
@@ -170,8 +175,8 @@ impl FlagValues {
         *value
     }
 
-    pub(super) fn whole(&self, name: &str) -> i64 {
-        let FlagValue::Whole(value) = &self.all[name] else { panic!("-{name} is no whole number") };
+    pub(super) fn int(&self, name: &str) -> i64 {
+        let FlagValue::Int(value) = &self.all[name] else { panic!("-{name} is no whole number") };
         *value
     }
 
@@ -209,7 +214,7 @@ impl FlagValues {
 fn default(flag: &Flag) -> FlagValue {
     match flag.1 {
         FlagKind::Switch(value) => FlagValue::Switch(value),
-        FlagKind::Whole(value) => FlagValue::Whole(value),
+        FlagKind::Int(value) => FlagValue::Int(value),
         FlagKind::Count(value) | FlagKind::Bytes(value) => FlagValue::Count(value),
         FlagKind::Span(text) => {
             FlagValue::Span(text.parse().expect("the table's durations are valid"))
@@ -228,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn all_spellings_of_go_are_taken() {
+    fn all_go_flag_spellings_are_accepted() {
         for line in ["-node-id 7 d", "-node-id=7 d", "--node-id 7 d", "--node-id=7 d"] {
             let arguments = read(line).unwrap();
             assert_eq!(arguments.values.text("node-id"), "7", "{line}");
@@ -255,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn syntax_errors_identify_the_flag() {
         for (line, message) in [
             ("-x", "flag provided but not defined: -x"),
             ("--on-disk=true d", "flag provided but not defined: -on-disk"),
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_default_is_readable_and_no_change() {
+    fn defaults_parse_and_do_not_count_as_changed() {
         assert_eq!(read("d").unwrap().values.changed().count(), 0, "nothing was changed");
         let changed = read("-fk -raft-snap-int=10s d").unwrap();
         assert_eq!(changed.values.changed().count(), 1, "a default given by hand is none");

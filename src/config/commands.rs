@@ -48,8 +48,8 @@ pub(crate) fn parse(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure>
     let is_data = || Path::new("help/identity").exists();
     let command = match (given.first().and_then(|word| word.to_str()), given.get(1..)) {
         (Some("log"), Some(rest @ [_, ..])) => read_log_command(rest)?,
-        (Some("forget"), Some([folder])) if !is_option(folder) => {
-            Parsed::Forget { folder: absolute(folder)? }
+        (Some("forget"), Some([dir])) if !is_option(dir) => {
+            Parsed::Forget { folder: absolute(dir)? }
         }
         (Some("rescue"), Some(rest @ [_, ..])) => read_rescue_command(rest)?,
         (Some("help"), Some(rest)) if !rest.is_empty() || !is_data() => read_help_command(rest)?,
@@ -72,7 +72,7 @@ fn read_flags(given: &[OsString]) -> Result<(Parsed, FlagValues), Failure> {
 }
 
 fn data_directory(rest: &[OsString]) -> Result<PathBuf, Failure> {
-    let [folder, more @ ..] = rest else {
+    let [dir, more @ ..] = rest else {
         let text = "failed to parse command-line flags: missing required argument: DataPath \
                     (the data directory; -h shows the usage)\n";
         return Err(Failure { code: 1, text: text.to_owned() });
@@ -81,42 +81,42 @@ fn data_directory(rest: &[OsString]) -> Result<PathBuf, Failure> {
         let has_flag = more.iter().any(|word| is_option(word));
         let hint = if has_flag { ": flags must come before it" } else { "" };
         let more: Vec<_> = more.iter().map(|word| word.to_string_lossy()).collect();
-        let (folder, more) = (folder.display(), more.join(" "));
+        let (dir, more) = (dir.display(), more.join(" "));
         return Err(fatal(format!(
-            "arguments after data directory ({folder}) are not accepted ([{more}]){hint}"
+            "arguments after data directory ({dir}) are not accepted ([{more}]){hint}"
         )));
     }
-    if folder.is_empty() {
+    if dir.is_empty() {
         return Err(fatal("data directory path is required"));
     }
-    let folder = absolute(folder)?;
-    if folder.exists() && !folder.is_dir() {
-        return Err(fatal(format!("{} is not a directory", folder.display())));
+    let dir = absolute(dir)?;
+    if dir.exists() && !dir.is_dir() {
+        return Err(fatal(format!("{} is not a directory", dir.display())));
     }
-    Ok(folder)
+    Ok(dir)
 }
 
 fn read_log_command(given: &[OsString]) -> Result<Parsed, Failure> {
-    let (flags, folders): (Vec<_>, Vec<_>) = given.iter().partition(|word| is_option(word));
+    let (flags, dirs): (Vec<_>, Vec<_>) = given.iter().partition(|word| is_option(word));
     let mut json = false;
     for flag in flags {
         match flag.to_str() {
             Some("--json" | "-json") => json = true,
             Some("-h" | "-help" | "--help") => return Ok(Parsed::Help(help::usage())),
-            _ => return Err(log_misuse(&format!("unknown option {}", flag.display()))),
+            _ => return Err(log_usage_error(&format!("unknown option {}", flag.display()))),
         }
     }
-    match folders.as_slice() {
-        [folder] => Ok(Parsed::Log { folder: absolute(folder)?, json }),
-        _ => Err(log_misuse("exactly one data directory is expected")),
+    match dirs.as_slice() {
+        [dir] => Ok(Parsed::Log { folder: absolute(dir)?, json }),
+        _ => Err(log_usage_error("exactly one data directory is expected")),
     }
 }
 
 fn read_rescue_command(given: &[OsString]) -> Result<Parsed, Failure> {
     match given {
         [word] if is_help(word) => Ok(Parsed::Help(help::usage())),
-        [folder, file] if is_path(folder) && is_path(file) => {
-            Ok(Parsed::Rescue { folder: absolute(folder)?, file: absolute(file)? })
+        [dir, file] if is_path(dir) && is_path(file) => {
+            Ok(Parsed::Rescue { folder: absolute(dir)?, file: absolute(file)? })
         }
         _ => {
             let text = "a data directory and the name of a new file are expected\n\
@@ -137,13 +137,13 @@ fn read_help_command(topics: &[OsString]) -> Result<Parsed, Failure> {
     }
 }
 
-fn log_misuse(what: &str) -> Failure {
-    Failure { code: 2, text: format!("{what}\nUsage: quorlited log DIR [--json]\n") }
+fn log_usage_error(problem: &str) -> Failure {
+    Failure { code: 2, text: format!("{problem}\nUsage: quorlited log DIR [--json]\n") }
 }
 
-pub(super) fn absolute(folder: &OsString) -> Result<PathBuf, Failure> {
-    std::path::absolute(Path::new(folder))
-        .map_err(|error| fatal(format!("cannot make {} absolute: {error}", folder.display())))
+pub(super) fn absolute(dir: &OsString) -> Result<PathBuf, Failure> {
+    std::path::absolute(Path::new(dir))
+        .map_err(|error| fatal(format!("cannot make {} absolute: {error}", dir.display())))
 }
 
 fn is_option(word: &OsStr) -> bool {

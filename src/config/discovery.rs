@@ -37,7 +37,7 @@ pub enum DiscoveryMode {
 impl DiscoveryConfig {
     pub(super) fn new(values: &FlagValues) -> Option<Self> {
         let (key, config) = (values.text("disco-key"), values.text("disco-config"));
-        let mode = DiscoveryMode::named(values.text("disco-mode"))?;
+        let mode = DiscoveryMode::from_name(values.text("disco-mode"))?;
         Some(Self { mode, key: key.to_owned(), config: config.to_owned() })
     }
 }
@@ -49,7 +49,7 @@ impl fmt::Debug for DiscoveryConfig {
 }
 
 impl DiscoveryMode {
-    fn named(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         let all = [Self::Consul, Self::Etcd, Self::Dns, Self::DnsSrv, Self::Lan];
         all.into_iter().find(|mode| mode.name() == name)
     }
@@ -71,7 +71,7 @@ pub(super) fn is_lan(values: &FlagValues) -> bool {
 }
 
 pub(super) fn bootstrap_expect(values: &FlagValues) -> i64 {
-    match values.whole("bootstrap-expect") {
+    match values.int("bootstrap-expect") {
         0 if is_lan(values) && !values.switch("raft-non-voter") => LAN_NODES,
         given => given,
     }

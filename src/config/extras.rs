@@ -19,7 +19,7 @@ pub(crate) struct ExtraConfig {
     /// The memory budget; `None` derives it from the machine.
     pub(crate) memory_bytes_max: Option<u64>,
     /// Whether `-http-max-conns` was given. Otherwise that limit is derived from the memory budget.
-    pub(crate) names_connections: bool,
+    pub(crate) has_connection_limit: bool,
     /// How much this node is preferred as the leader.
     pub(crate) priority: u32,
     pub(crate) query_log: Option<QueryLogConfig>,
@@ -51,24 +51,24 @@ impl ExtraConfig {
             socket: path.map(|path| SocketFlags { path, mode, user }),
             named: named_values(values),
             memory_bytes_max: values.limit("memory-max"),
-            names_connections: values.is_given("http-max-conns"),
-            priority: u32::try_from(values.whole("raft-priority")).unwrap_or(u32::MAX),
+            has_connection_limit: values.is_given("http-max-conns"),
+            priority: u32::try_from(values.int("raft-priority")).unwrap_or(u32::MAX),
             query_log: query_log.as_deref().map(QueryLogConfig::read).transpose()?,
-            queue_retries: u64::try_from(values.whole("write-queue-retry")).ok(),
+            queue_retries: u64::try_from(values.int("write-queue-retry")).ok(),
             cdc_as: values.optional("cdc-as"),
         })
     }
 }
 
 fn named_values(values: &FlagValues) -> NamedValues {
-    let given = Setting::ALL.iter().filter(|it| values.is_given(it.name));
-    given.map(|it| (it.name.to_owned(), as_setting(&values.all[it.name]))).collect()
+    let given = Setting::ALL.iter().filter(|setting| values.is_given(setting.name));
+    given.map(|setting| (setting.name.to_owned(), as_setting(&values.all[setting.name]))).collect()
 }
 
 fn as_setting(value: &FlagValue) -> Value {
     match value {
         FlagValue::Switch(is_on) => json!(is_on),
-        FlagValue::Whole(number) => json!(number),
+        FlagValue::Int(number) => json!(number),
         FlagValue::Count(number) => json!(number),
         FlagValue::Span(span) => json!(duration::print(span.or_zero())),
         // The only text setting is `-cdc-config`. Unless it is empty, the server replaces this
@@ -84,8 +84,9 @@ mod tests {
     #[test]
     fn a_setting_has_the_default_of_its_flag() {
         let flags = FlagValues::default();
-        let has_flag =
-            |it: &&Setting| **it != Setting::SESSION_FOREIGN_KEYS && !it.name.starts_with("past-");
+        let has_flag = |setting: &&Setting| {
+            **setting != Setting::SESSION_FOREIGN_KEYS && !setting.name.starts_with("past-")
+        };
         for setting in Setting::ALL.iter().filter(has_flag) {
             assert_eq!(
                 as_setting(&flags.all[setting.name]),

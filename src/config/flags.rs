@@ -4,7 +4,7 @@
 //! flags are rqlite's, so that its command lines work unchanged. Of those, only
 //! `-write-queue-retry` has a different default.
 
-use FlagKind::{Bytes, Count, File, Span, Switch, Text, Whole};
+use FlagKind::{Bytes, Count, File, Int, Span, Switch, Text};
 
 /// A flag's type and default.
 #[derive(Clone, Copy, Debug)]
@@ -12,7 +12,7 @@ pub(super) enum FlagKind {
     /// A boolean. The bare flag means true.
     Switch(bool),
     /// A signed integer.
-    Whole(i64),
+    Int(i64),
     /// An unsigned integer.
     Count(u64),
     /// A number of bytes; may end in K, M, G or T (powers of 1024).
@@ -30,7 +30,7 @@ pub(super) struct Flag(pub(super) &'static str, pub(super) FlagKind, pub(super) 
 
 impl Flag {
     /// If the flag is accepted but has no effect, returns the reason, which is logged at startup.
-    pub(super) fn why_ignored(&self) -> Option<&'static str> {
+    pub(super) fn ignored_reason(&self) -> Option<&'static str> {
         match self.0 {
             "raft-leader-lease-timeout" => {
                 Some("a quorum confirms reads, and a leader without a quorum steps down")
@@ -98,11 +98,11 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         page: Some("cluster"),
         flags: &[
             Flag("join", Text(""), "Comma-separated Raft addresses of nodes to join"),
-            Flag("join-attempts", Whole(5), "Number of join attempts per address"),
+            Flag("join-attempts", Int(5), "Number of join attempts per address"),
             Flag("join-interval", Span("3s"), "Time between attempts to join"),
             Flag(
                 "bootstrap-expect",
-                Whole(0),
+                Int(0),
                 "Nodes needed to form a new cluster; 1: this node alone",
             ),
             Flag(
@@ -113,7 +113,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
             Flag("raft-non-voter", Switch(false), "Join as a non-voting read replica"),
             Flag(
                 "raft-priority",
-                Whole(1),
+                Int(1),
                 "The voter with the highest leads; 0: only if no other can",
             ),
             Flag("raft-shutdown-stepdown", Switch(true), "Hand over leadership before stopping"),
@@ -287,7 +287,7 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
                 "Maximum total size of concurrent SQL request bodies; 0: as -memory-max allows",
             ),
             Flag("http-max-statements", Count(1_000_000), "Maximum statements per request"),
-            Flag("db-max-ro-conns", Whole(256), "Maximum SQLite read connections; 0: no limit"),
+            Flag("db-max-ro-conns", Int(256), "Maximum SQLite read connections; 0: no limit"),
             Flag("db-query-timeout", Span("10m"), "Time limit for a read statement; 0: no limit"),
             Flag(
                 "db-write-timeout",
@@ -350,13 +350,13 @@ pub(super) const FLAG_GROUPS: &[FlagGroup] = &[
         flags: &[
             Flag(
                 "write-queue-capacity",
-                Whole(1024),
+                Int(1024),
                 "Requests the write queue holds before clients must wait",
             ),
-            Flag("write-queue-batch-size", Whole(128), "Queued statements per batch"),
+            Flag("write-queue-batch-size", Int(128), "Queued statements per batch"),
             Flag("write-queue-timeout", Span("50ms"), "Maximum wait for a queued batch to fill"),
             Flag("write-queue-tx", Switch(false), "Write each batch of the queue in a transaction"),
-            Flag("write-queue-retry", Whole(-1), "Retries before a batch is dropped; -1: no limit"),
+            Flag("write-queue-retry", Int(-1), "Retries before a batch is dropped; -1: no limit"),
         ],
     },
     FlagGroup {
@@ -410,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_holds_the_72_and_those_of_our_own_once_each() {
+    fn table_lists_each_flag_once() {
         let mut names: Vec<_> = all().map(|flag| flag.0).collect();
         assert_eq!(names.len(), 72 + 29, "flags");
         names.sort_unstable();

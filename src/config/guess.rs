@@ -103,7 +103,8 @@ impl Program for Server {
     }
 
     fn read(&self, kind: &str, word: &str) -> Option<String> {
-        let each = |port| word.split(',').map(|it| address(it, port)).collect::<Vec<_>>().join(",");
+        let each =
+            |port| word.split(',').map(|item| address(item, port)).collect::<Vec<_>>().join(",");
         match kind {
             "address" => (word.contains(':') && !word.starts_with(TOKEN_START)).then(|| each(4002)),
             "directory" if word == "-" || word.starts_with(TOKEN_START) => None,
@@ -121,12 +122,12 @@ impl Program for Server {
 
 /// Converts a URL, a host or a port to `HOST:PORT`. `port` is the default.
 fn address(word: &str, port: u16) -> String {
-    let place = word.rsplit('@').next().unwrap_or(word);
-    let place = place.split_once("://").map_or(place, |it| it.1).trim_end_matches('/');
-    match place.parse::<u16>() {
+    let host = word.rsplit('@').next().unwrap_or(word);
+    let host = host.split_once("://").map_or(host, |parts| parts.1).trim_end_matches('/');
+    match host.parse::<u16>() {
         Ok(port) => format!("localhost:{port}"),
-        Err(_) if place.is_empty() || place.contains(':') => place.to_owned(),
-        Err(_) => format!("{place}:{port}"),
+        Err(_) if host.is_empty() || host.contains(':') => host.to_owned(),
+        Err(_) => format!("{host}:{port}"),
     }
 }
 
@@ -135,8 +136,10 @@ fn address(word: &str, port: u16) -> String {
 pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
     let hint = |mut line: CommandLine| {
         let words = arguments(&mut line)?;
-        let typed = ServerArguments::read(given.iter().skip(start(given)).map(OsString::from));
-        let is_well_formed = typed.is_ok_and(|it| it.rest.len() + start(given) == line.words.len());
+        let typed =
+            ServerArguments::read(given.iter().skip(flags_start(given)).map(OsString::from));
+        let is_well_formed =
+            typed.is_ok_and(|parsed| parsed.rest.len() + flags_start(given) == line.words.len());
         if is_well_formed && !line.is_rewritten && !is_misdirected {
             return None;
         }
@@ -149,20 +152,20 @@ pub(crate) fn hints(given: &[String], is_misdirected: bool) -> Vec<Hint> {
 pub(crate) fn flag_named(name: &str) -> Option<Hint> {
     let line = guess::rewrite(&Server, &[format!("-{name}=1")]).pop()?;
     let [flag] = line.options.as_slice() else { return None };
-    let (name, takes_value) = Server.options("").into_iter().find(|it| it.0 == flag.name)?;
+    let (name, takes_value) = Server.options("").into_iter().find(|entry| entry.0 == flag.name)?;
     let words = [Some(name), takes_value.then(|| "VALUE".into()), Some("DIR".into())];
     Some(line.hint("quorlited", &words.into_iter().flatten().collect::<Vec<_>>()))
 }
 
 /// The index of the first flag: 1 if the line starts with a command, otherwise 0.
-fn start(words: &[String]) -> usize {
-    usize::from(words.first().is_some_and(|first| COMMANDS.iter().any(|it| it.0 == first)))
+fn flags_start(words: &[String]) -> usize {
+    usize::from(words.first().is_some_and(|first| COMMANDS.iter().any(|entry| entry.0 == first)))
 }
 
 /// Adjusts a line that assumes a single port, as other servers have. Our nodes communicate on a
 /// second port, which is usually the HTTP port plus one.
 fn complete_ports(line: &mut CommandLine) {
-    let value = |name: &str| line.options.iter().find(|it| it.name == name)?.value.clone();
+    let value = |name: &str| line.options.iter().find(|option| option.name == name)?.value.clone();
     let next = |address: String| {
         let (host, port) = address.rsplit_once(':')?;
         let port = port.parse::<u16>().ok().filter(|port| *port != 4001)?.checked_add(1)?;
@@ -170,16 +173,17 @@ fn complete_ports(line: &mut CommandLine) {
     };
     // Do this only for a local address, because any other would expose the second port to the
     // network.
-    let is_local = |it: &String| it.starts_with("localhost:") || it.starts_with("127.");
+    let is_local = |addr: &String| addr.starts_with("localhost:") || addr.starts_with("127.");
     if value("-raft-addr").is_none()
         && let Some(raft) = value("-http-addr").filter(is_local).and_then(next)
     {
         line.options.push(LineOption::new("-raft-addr", raft));
     }
-    let of_raft = |it: &str| it.strip_suffix(":4001").map_or(it.into(), |it| format!("{it}:4002"));
-    for option in line.options.iter_mut().filter(|it| it.name == "-join") {
+    let to_raft =
+        |addr: &str| addr.strip_suffix(":4001").map_or(addr.into(), |host| format!("{host}:4002"));
+    for option in line.options.iter_mut().filter(|option| option.name == "-join") {
         let all = option.value.take().unwrap_or_default();
-        option.value = Some(all.split(',').map(of_raft).collect::<Vec<String>>().join(","));
+        option.value = Some(all.split(',').map(to_raft).collect::<Vec<String>>().join(","));
     }
 }
 
@@ -187,10 +191,10 @@ fn complete_ports(line: &mut CommandLine) {
 /// result.
 fn arguments(line: &mut CommandLine) -> Option<Vec<String>> {
     for option in &mut line.options {
-        let kind = ADDRESSES.iter().find(|it| it.0 == option.name);
+        let kind = ADDRESSES.iter().find(|entry| entry.0 == option.name);
         if let (Some((_, kind)), Some(value)) = (kind, &mut option.value) {
-            let mended = Server.read(kind, value)?;
-            line.is_rewritten |= std::mem::replace(value, mended) != *value;
+            let fixed = Server.read(kind, value)?;
+            line.is_rewritten |= std::mem::replace(value, fixed) != *value;
         }
     }
     if line.is_rewritten {
@@ -200,19 +204,20 @@ fn arguments(line: &mut CommandLine) -> Option<Vec<String>> {
     if flags == ["-version"] && line.words.is_empty() {
         return Some(flags);
     }
-    let wanted = COMMANDS.iter().find(|it| it.0 == line.command()).map_or(1, |it| it.1 + 1);
+    let wanted =
+        COMMANDS.iter().find(|entry| entry.0 == line.command()).map_or(1, |entry| entry.1 + 1);
     if line.words.len() + 1 == wanted && line.command() != "rescue" {
         line.words.push("DIR".to_owned());
     }
     let read = || ServerArguments::read(flags.iter().map(OsString::from));
-    let are_right = match line.command() {
+    let are_valid = match line.command() {
         "rekey" => line.is_rewritten,
         "help" => false,
         "log" | "forget" | "rescue" | "adopt" => flags.is_empty(),
-        _ => read().is_ok_and(|it| it.rest.is_empty() && !it.wants_help),
+        _ => read().is_ok_and(|parsed| parsed.rest.is_empty() && !parsed.wants_help),
     };
-    let (command, operands) = line.words.split_at(start(&line.words));
-    (are_right && line.words.len() == wanted).then(|| [command, &flags, operands].concat())
+    let (command, operands) = line.words.split_at(flags_start(&line.words));
+    (are_valid && line.words.len() == wanted).then(|| [command, &flags, operands].concat())
 }
 
 #[cfg(test)]
@@ -256,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn right_and_hopeless_lines_get_none() {
+    fn correct_and_unrecognised_lines_get_no_hint() {
         for line in ["d", "-fk d", "init d", "join t d", "log d", "a b", "-nonsense d", "help x"] {
             assert_eq!(meant(line), "", "{line}");
         }

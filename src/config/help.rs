@@ -64,7 +64,7 @@ pub(super) fn no_such_page(topic: &str) -> String {
 fn synopsis(Flag(name, kind, _): &Flag) -> String {
     let takes = match kind {
         FlagKind::Switch(_) => "",
-        FlagKind::Whole(_) => " int",
+        FlagKind::Int(_) => " int",
         FlagKind::Count(_) => " uint",
         FlagKind::Bytes(_) => " bytes",
         FlagKind::Span(_) => " duration",
@@ -79,7 +79,7 @@ fn description(flag: &Flag) -> impl Iterator<Item = String> {
     let Flag(_, kind, meaning) = flag;
     let default = match *kind {
         FlagKind::Switch(on) => on.then(|| "true".to_owned()),
-        FlagKind::Whole(value) => (value != 0).then(|| value.to_string()),
+        FlagKind::Int(value) => (value != 0).then(|| value.to_string()),
         FlagKind::Count(value) => (value != 0).then(|| value.to_string()),
         FlagKind::Bytes(value) => Some(value.to_string()),
         FlagKind::Span(value) => Some(value.to_owned()),
@@ -87,7 +87,7 @@ fn description(flag: &Flag) -> impl Iterator<Item = String> {
         FlagKind::File => None,
     };
     let default = default.map(|default| format!(" (default {default})")).unwrap_or_default();
-    let ignored = flag.why_ignored().map(|why| format!("Has no effect: {why}"));
+    let ignored = flag.ignored_reason().map(|reason| format!("Has no effect: {reason}"));
     [format!("{meaning}{default}")].into_iter().chain(ignored)
 }
 

@@ -63,7 +63,7 @@ pub struct DiskLimits {
 
 impl DiskLimits {
     /// Lowers any value that is still the default to what suits a disk of this size.
-    pub(crate) fn on_disk_of(self, disk_bytes: u64) -> Self {
+    pub(crate) fn for_disk_size(self, disk_bytes: u64) -> Self {
         let fit = |bytes| {
             if bytes == DEFAULT_BYTES { (disk_bytes / SHARE_OF_DISK).min(bytes) } else { bytes }
         };

@@ -62,7 +62,8 @@ impl LogQueue {
         let mut state = os::lock(&self.state);
         let (wanted, began) = (state.queued, Instant::now());
         while state.written < wanted {
-            let taken = state.writing_since.map_or(Duration::ZERO, |it| it.max(began).elapsed());
+            let taken =
+                state.writing_since.map_or(Duration::ZERO, |since| since.max(began).elapsed());
             let Some(left) = write_time_max.checked_sub(taken) else {
                 state.is_behind = true;
                 return;
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blocked_output_holds_up_nobody_and_its_losses_are_counted() {
+    fn blocked_output_does_not_block_callers_and_drops_are_counted() {
         let (queue, (unblock, blocked)) = (LogQueue::default(), crossbeam_channel::bounded(0));
         let line = |number: usize| format!("{number:01024}");
         std::thread::scope(|scope| {

@@ -59,7 +59,7 @@ pub fn start(raft: LevelFilter, clock: Clock) {
 }
 
 fn write_lines(queue: &LogQueue, clock: Clock) {
-    let output = WriteLogger::new(LevelFilter::Trace, bare(), io::stderr());
+    let output = WriteLogger::new(LevelFilter::Trace, message_only_config(), io::stderr());
     let write = |text: &str| output.log(&Record::builder().args(format_args!("{text}")).build());
     loop {
         queue.write_next(|text, dropped| {
@@ -82,7 +82,7 @@ struct LineLogger {
 }
 
 /// A `simplelog` configuration that prints only the message.
-fn bare() -> simplelog::Config {
+fn message_only_config() -> simplelog::Config {
     ConfigBuilder::new()
         .set_max_level(LevelFilter::Off)
         .set_time_level(LevelFilter::Off)
@@ -135,7 +135,7 @@ fn line(record: &Record<'_>, now: Duration) -> String {
 fn module(target: &str) -> Option<&'static str> {
     let mut parts = target.split("::");
     let first = parts.next().unwrap_or_default();
-    let name = |folder: &str| MODULES.iter().find(|(from, _)| *from == folder).map(|(_, to)| *to);
+    let name = |source: &str| MODULES.iter().find(|(from, _)| *from == source).map(|(_, to)| *to);
     match first {
         "quorlite" | "quorlited" => Some(parts.next().and_then(name).unwrap_or("quorlited")),
         _ => name(first),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_is_that_of_raft_and_start_up_lines_always_show() {
+    fn level_applies_to_raft_and_startup_lines_always_show() {
         let shows = |raft, target, level| {
             let queue = Arc::default();
             let lines =

@@ -209,7 +209,7 @@ impl Otlp {
         }
         let tls = (!values.switch("otlp-insecure")).then(|| Tls {
             trusts_any_server: values.switch("otlp-no-verify"),
-            ..Tls::of_files("otlp", values)
+            ..Tls::from_file_flags("otlp", values)
         });
         Some(Self { endpoint, interval: values.span("otlp-interval").or_zero(), tls })
     }
@@ -227,14 +227,14 @@ impl Config {
         resolved
     }
 
-    fn new(folder: PathBuf, values: &FlagValues) -> Result<Self, Failure> {
+    fn new(data_dir: PathBuf, values: &FlagValues) -> Result<Self, Failure> {
         let addresses = rules::check(values)?;
         let read = |path: PathBuf| Secret::read(&path, values.text("cluster-secret-also"));
         let cluster = cluster(values, values.optional("cluster-secret").map(read).transpose()?);
         let notices = notices(values, &addresses);
         let allowed_hosts = rules::join_list(values.text("http-allow-host"));
         Ok(Self {
-            folder,
+            folder: data_dir,
             node_id: values.optional("node-id"),
             http_address: addresses.http,
             http_advertised: addresses.http_advertised,
@@ -245,7 +245,7 @@ impl Config {
             foreign_keys: values.switch("fk"),
             extensions: rules::extensions(values).map(PathBuf::from).collect(),
             cdc: values.optional("cdc-config"),
-            readers_max: Some(size(values.whole("db-max-ro-conns"))).filter(|max| *max > 0),
+            readers_max: Some(size(values.int("db-max-ro-conns"))).filter(|max| *max > 0),
             auto_vacuum_interval: values.span("auto-vacuum-int").if_positive(),
             auto_optimize_interval: values.span("auto-optimize-int").if_positive(),
             raft_log_level: level(values.text("raft-log-level")),
@@ -257,8 +257,8 @@ impl Config {
             },
             cluster,
             queue: Queue {
-                capacity: size(values.whole("write-queue-capacity")),
-                batch_size: size(values.whole("write-queue-batch-size")),
+                capacity: size(values.int("write-queue-capacity")),
+                batch_size: size(values.int("write-queue-batch-size")),
                 timeout: values.span("write-queue-timeout").or_zero(),
                 transaction: values.switch("write-queue-tx"),
             },
@@ -278,11 +278,11 @@ impl Config {
                 reserve_bytes: values.count("disk-reserve"),
             },
             users: Users { file: values.optional("auth"), join_as: values.optional("join-as") },
-            http_tls: Tls::of("http", values),
+            http_tls: Tls::for_listener("http", values),
             node_tls: Tls {
                 trusts_any_server: values.switch("node-no-verify"),
                 server_name: values.optional("node-verify-server-name"),
-                ..Tls::of("node", values)
+                ..Tls::for_listener("node", values)
             },
             auto_backup: values.optional("auto-backup"),
             auto_restore: values.optional("auto-restore"),
@@ -307,7 +307,7 @@ fn cluster(values: &FlagValues, secret: Option<Secret>) -> ClusterConfig {
         discovery: DiscoveryConfig::new(values),
         join_urls: rules::join_urls(values).map(str::to_owned).collect(),
         waits_for_names: values.changed().all(|flag| flag.0 != "join-attempts"),
-        join_attempts: u32::try_from(values.whole("join-attempts")).unwrap_or(u32::MAX),
+        join_attempts: u32::try_from(values.int("join-attempts")).unwrap_or(u32::MAX),
         join_interval: values.span("join-interval").or_zero(),
         bootstrap_expect: size(discovery::bootstrap_expect(values)),
         bootstrap_expect_timeout: values.span("bootstrap-expect-timeout").if_positive(),
@@ -350,7 +350,7 @@ fn notices(values: &FlagValues, addresses: &rules::Addresses) -> Vec<String> {
 pub(crate) fn unused_flags(values: &FlagValues) -> Vec<String> {
     let without_effect = values
         .changed()
-        .filter_map(|flag| Some(format!("-{} has no effect: {}", flag.0, flag.why_ignored()?)));
+        .filter_map(|flag| Some(format!("-{} has no effect: {}", flag.0, flag.ignored_reason()?)));
     let urls = rules::join_urls(values)
         .map(|url| format!("-join {url} names no node: give a Raft address, such as host:4002"));
     without_effect.chain(urls).chain(discovery::notices(values)).collect()

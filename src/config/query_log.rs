@@ -24,11 +24,12 @@ impl QueryLogConfig {
         if let Some(duration_min) = threshold(if flag == "stderr" { "0s" } else { flag }) {
             return Ok(Self { duration_min, shows_values: false });
         }
-        let parsed =
-            text::read(Path::new(flag)).map_err(ConfigError::rule).and_then(|it| Self::parse(&it));
-        parsed.map_err(|why| {
+        let parsed = text::read(Path::new(flag))
+            .map_err(ConfigError::rule)
+            .and_then(|json| Self::parse(&json));
+        parsed.map_err(|error| {
             fatal(format!(
-                "-query-log {flag}: {why}; give a duration such as 200ms, the word stderr, or a \
+                "-query-log {flag}: {error}; give a duration such as 200ms, the word stderr, or a \
                  JSON file with min_duration and no_expanded_sql"
             ))
         })
@@ -38,8 +39,8 @@ impl QueryLogConfig {
         let mut fields =
             Fields::new("in the file", serde_json::from_str(text).map_err(ConfigError::rule)?)?;
         let wrong = || ConfigError::wrong("min_duration", "in the file", "a duration of 0 or more");
-        let duration_min = fields.take("min_duration").map_or(Some(DURATION_DEFAULT), |it| {
-            it.as_u64().map(Duration::from_nanos).or_else(|| threshold(it.as_str()?))
+        let duration_min = fields.take("min_duration").map_or(Some(DURATION_DEFAULT), |value| {
+            value.as_u64().map(Duration::from_nanos).or_else(|| threshold(value.as_str()?))
         });
         let duration_min = duration_min.ok_or_else(wrong)?;
         let shows_values = fields.flag("no_expanded_sql")? == Some(false);

@@ -29,7 +29,7 @@ pub(crate) const CLIENT: &str = "client.conf";
 
 /// The flags that secure a node that was set up. Only an explicit value turns such a flag off,
 /// never its absence.
-const SECURING: [&str; 7] = [
+const SECURITY_FLAGS: [&str; 7] = [
     "auth",
     "http-cert",
     "http-key",
@@ -64,22 +64,24 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         return Ok(given);
     };
     let [directory] = rest.as_slice() else { return Ok(given) };
-    let folder = super::commands::absolute(directory)?.join(SETUP);
-    let Some(text) = read(&folder.join(FLAGS))? else {
-        return check_never_set_up(&folder, &values).map(|()| given);
+    let setup_dir = super::commands::absolute(directory)?.join(SETUP);
+    let Some(text) = read(&setup_dir.join(FLAGS))? else {
+        return check_never_set_up(&setup_dir, &values).map(|()| given);
     };
-    if let Some(flag) = lacking(&text).iter().find(|flag| !values.is_given(flag)) {
+    if let Some(flag) = missing_security_flags(&text).iter().find(|flag| !values.is_given(flag)) {
         return Err(fatal(format!(
             "{} lacks -{flag}, so it may have been cut short, and the node would be open to \
              others. {REPAIR}. To do without that flag, add it with an empty value or false",
-            folder.join(FLAGS).display()
+            setup_dir.join(FLAGS).display()
         )));
     }
-    let mut all: Vec<OsString> = lines(&text).map(|line| anchored(line, &folder)).collect();
-    let bad = |why: &str| fatal(format!("{}: {}", folder.join(FLAGS).display(), why.trim_end()));
-    if lines(&text).any(is_for_shell)
-        || !ServerArguments::read(all.iter().cloned())
-            .map_err(|why| bad(&why.text))?
+    let mut arguments: Vec<OsString> =
+        lines(&text).map(|line| anchored(line, &setup_dir)).collect();
+    let bad =
+        |reason: &str| fatal(format!("{}: {}", setup_dir.join(FLAGS).display(), reason.trim_end()));
+    if lines(&text).any(has_shell_syntax)
+        || !ServerArguments::read(arguments.iter().cloned())
+            .map_err(|error| bad(&error.text))?
             .rest
             .is_empty()
     {
@@ -87,36 +89,39 @@ pub(crate) fn expand(given: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     }
     if values.is_given("auth") {
         // The remembered `-join-as` user belongs to the remembered users file, so clear it.
-        all.push("-join-as=".into());
+        arguments.push("-join-as=".into());
     }
-    let ServerArguments { values, .. } = ServerArguments::read(all.iter().chain(&given).cloned())?;
-    let members = match read(&folder.join(MEMBERS)) {
+    let ServerArguments { values, .. } =
+        ServerArguments::read(arguments.iter().chain(&given).cloned())?;
+    let members = match read(&setup_dir.join(MEMBERS)) {
         // A node that has run before does not need the list, and rewrites a damaged one.
-        read if folder.with_file_name("identity").exists() => {
+        read if setup_dir.with_file_name("identity").exists() => {
             read.ok().flatten().filter(|text| !text.contains('\0')).unwrap_or_default()
         }
         read => read?.unwrap_or_default(),
     };
     let others: Vec<_> = lines(&members).filter_map(|line| line.split(' ').next()).collect();
-    let flags_end = all.len() + given.len() - 1;
-    all.extend(given);
-    let is_told = values.is_given("join") || !values.text("disco-mode").is_empty();
+    let flags_end = arguments.len() + given.len() - 1;
+    arguments.extend(given);
+    let has_peer_flags = values.is_given("join") || !values.text("disco-mode").is_empty();
     // Other nodes may join before the first node has loaded its backup, in which case that node
     // still needs `-auto-restore`.
-    let restores = ["identity", "restore"].iter().all(|name| folder.with_file_name(name).exists());
-    if !others.is_empty() && !is_told && !restores {
+    let restores =
+        ["identity", "restore"].iter().all(|name| setup_dir.with_file_name(name).exists());
+    if !others.is_empty() && !has_peer_flags && !restores {
         // A member gets its data from the others, and must not start a cluster from a backup.
-        let end = flags_end - usize::from(all[..flags_end].last().is_some_and(|word| word == "--"));
+        let end =
+            flags_end - usize::from(arguments[..flags_end].last().is_some_and(|word| word == "--"));
         let join = format!("-join={}", others.join(","));
-        all.splice(end..end, [join.into(), "-auto-restore=".into()]);
+        arguments.splice(end..end, [join.into(), "-auto-restore=".into()]);
     }
-    Ok(all)
+    Ok(arguments)
 }
 
 /// Fails if the client's file shows that the node was set up, although the set-up directory is
 /// gone.
-fn check_never_set_up(folder: &Path, given: &FlagValues) -> Result<(), Failure> {
-    let client = folder.with_file_name(CLIENT);
+fn check_never_set_up(setup_dir: &Path, given: &FlagValues) -> Result<(), Failure> {
+    let client = setup_dir.with_file_name(CLIENT);
     let text = fs::read_to_string(&client).unwrap_or_default();
     if given.is_given("auth") || !text.contains(&format!("--ca-cert={SETUP}/")) {
         return Ok(());
@@ -124,7 +129,7 @@ fn check_never_set_up(folder: &Path, given: &FlagValues) -> Result<(), Failure> 
     Err(fatal(format!(
         "{} is missing, so the node would run without TLS and passwords. Put that folder back, or \
          run quorlited join TOKEN DIR. If the node shall be open, remove {}",
-        folder.display(),
+        setup_dir.display(),
         client.display()
     )))
 }
@@ -148,19 +153,19 @@ fn spaced(line: &str) -> Option<(&str, &str)> {
 
 /// Whether the line looks like a pasted shell command, whose quotes, comment or second flag would
 /// become part of the value.
-fn is_for_shell(line: &str) -> bool {
+fn has_shell_syntax(line: &str) -> bool {
     spaced(line).is_some_and(|(_, value)| {
         let mut later_words = value.split_whitespace().skip(1);
         value.starts_with(['"', '\'', '#'])
-            || later_words.any(|it| it.starts_with(['-', '#', '\\']))
+            || later_words.any(|word| word.starts_with(['-', '#', '\\']))
     })
 }
 
 /// Returns the security flags that a file does not set. If the file ends with `=`, its last value
 /// is assumed to have been cut off.
-pub(crate) fn lacking(text: &str) -> Vec<&'static str> {
+pub(crate) fn missing_security_flags(text: &str) -> Vec<&'static str> {
     let text = if text.ends_with('=') { whole_lines(text) } else { text };
-    SECURING.into_iter().filter(|flag| !sets(text, flag)).collect()
+    SECURITY_FLAGS.into_iter().filter(|flag| !sets(text, flag)).collect()
 }
 
 fn sets(text: &str, flag: &str) -> bool {
@@ -173,21 +178,22 @@ fn whole_lines(text: &str) -> &str {
 
 /// If security flags are missing from `text`, returns the flags in `base` overridden by the intact
 /// lines of `text`. Otherwise returns `text` unchanged.
-pub(crate) fn repaired(text: &str, first: &str) -> String {
-    if lacking(text).is_empty() {
+pub(crate) fn repaired(text: &str, base: &str) -> String {
+    if missing_security_flags(text).is_empty() {
         return text.to_owned();
     }
-    let is_sound = |line: &&str| line.starts_with('-') && !line.contains(['\0', '\u{fffd}']);
+    let is_intact = |line: &&str| line.starts_with('-') && !line.contains(['\0', '\u{fffd}']);
     lines(whole_lines(text))
-        .filter(is_sound)
-        .fold(first.to_owned(), |all, line| with_line(&all, line))
+        .filter(is_intact)
+        .fold(base.to_owned(), |all, line| with_line(&all, line))
 }
 
 /// Returns `text` with the line `new` added, replacing any line for the same flag. The security
 /// flags are put last, so that a truncated file is missing one of them.
 pub(crate) fn with_line(text: &str, new: &str) -> String {
     let all = text.lines().filter(|line| name_of(line) != name_of(new)).chain([new]);
-    let (last, first): (Vec<_>, Vec<_>) = all.partition(|line| SECURING.contains(&name_of(line)));
+    let (last, first): (Vec<_>, Vec<_>) =
+        all.partition(|line| SECURITY_FLAGS.contains(&name_of(line)));
     first.into_iter().chain(last).flat_map(|line| [line, "\n"]).collect()
 }
 
@@ -195,13 +201,13 @@ pub(crate) fn with_line(text: &str, new: &str) -> String {
 pub(crate) fn overridden(text: &str, given: &[OsString]) -> Vec<String> {
     let (given, _) = split(given).ok().flatten().unwrap_or_default();
     let differs = |line: &&String| {
-        sets(text, name_of(line)) && !lines(text).any(|it| normalised(it) == **line)
+        sets(text, name_of(line)) && !lines(text).any(|stored| normalised(stored) == **line)
     };
     given.iter().filter(differs).map(|line| name_of(line).to_owned()).collect()
 }
 
 /// Returns each flag whose value may be a file that is read only at startup, with that value.
-pub(crate) fn files_of_a_start(
+pub(crate) fn files_read_at_start(
     values: &FlagValues,
 ) -> impl Iterator<Item = (&'static str, PathBuf)> {
     READ_AT_START.into_iter().filter_map(|flag| Some((flag, values.optional(flag)?)))
@@ -217,13 +223,15 @@ pub(crate) fn split(given: &[OsString]) -> Result<Option<SplitArguments>, Failur
         ServerArguments::read(given.iter().cloned())?;
     let line = |(name, text): (&str, String)| {
         let absolute = |path: &str| match std::path::absolute(path) {
-            Ok(found) if found.exists() || is_file(name) => found.display().to_string(),
+            Ok(full) if full.exists() || is_file(name) => full.display().to_string(),
             Ok(_) | Err(_) => path.to_owned(),
         };
         let text = match name {
             _ if flags::is_target_url(name, &text) => text,
             _ if is_file(name) => absolute(&text),
-            "http-socket" => std::path::absolute(&text).map_or(text, |it| it.display().to_string()),
+            "http-socket" => {
+                std::path::absolute(&text).map_or(text, |full| full.display().to_string())
+            }
             _ if MAY_NAME_FILES.contains(&name) => {
                 text.split(',').map(absolute).collect::<Vec<_>>().join(",")
             }
@@ -244,13 +252,13 @@ pub(crate) fn lines(text: &str) -> impl Iterator<Item = &str> {
 
 /// Resolves a relative path in a line against the set-up directory, so that a data directory can be
 /// moved.
-pub(crate) fn anchored(line: &str, folder: &Path) -> OsString {
+pub(crate) fn anchored(line: &str, setup_dir: &Path) -> OsString {
     let line = &normalised(line);
     match line.split_once('=') {
         Some((flag, url)) if flags::is_target_url(name_of(flag), url) => line.into(),
         Some((flag, path)) if !path.is_empty() && is_file(flag.trim_start_matches('-')) => {
             let mut whole = OsString::from(format!("{flag}="));
-            whole.push(folder.join(path));
+            whole.push(setup_dir.join(path));
             whole
         }
         _ => line.into(),
@@ -262,13 +270,13 @@ fn is_file(name: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<Option<String>, Failure> {
-    let folder = path.parent().unwrap_or(path);
+    let setup_dir = path.parent().unwrap_or(path);
     let is_needed = |kind| path.ends_with(FLAGS) || kind != io::ErrorKind::NotFound;
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         // Fail, because without its flags a node that was set up would start open to everybody.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && folder.exists() => {
-            let directory = folder.parent().unwrap_or(folder).display();
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && setup_dir.exists() => {
+            let directory = setup_dir.parent().unwrap_or(setup_dir).display();
             Err(fatal(format!(
                 "cannot read {}: {error}; give all files to the node's user: chown -R USER: \
                  {directory}",
@@ -289,10 +297,10 @@ mod tests {
 
     fn expanded(lines: &str) -> Result<FlagValues, Failure> {
         let directory = tempfile::tempdir().unwrap();
-        let folder = directory.path().join(SETUP);
-        fs::create_dir(&folder).unwrap();
-        let securing = SECURING.map(|flag| format!("-{flag} false\n")).concat();
-        fs::write(folder.join(FLAGS), securing + lines).unwrap();
+        let setup_dir = directory.path().join(SETUP);
+        fs::create_dir(&setup_dir).unwrap();
+        let securing = SECURITY_FLAGS.map(|flag| format!("-{flag} false\n")).concat();
+        fs::write(setup_dir.join(FLAGS), securing + lines).unwrap();
         Ok(ServerArguments::read(expand(vec![directory.path().into()])?.into_iter())?.values)
     }
 
@@ -306,7 +314,7 @@ mod tests {
         assert!(values.text("auth").ends_with("/setup/my.json") && values.switch("fk"));
         assert!(overridden("-node-id a", &["-node-id=a".into()]).is_empty());
         for line in ["-node-id a -fk", "-node-id 'a'", "-node-id a # b", "-node-id a \\"] {
-            assert!(expanded(line).is_err_and(|why| why.text.contains(ONE_FLAG)), "{line}");
+            assert!(expanded(line).is_err_and(|error| error.text.contains(ONE_FLAG)), "{line}");
         }
     }
 }

@@ -87,7 +87,7 @@ fn check_files(values: &FlagValues) -> Checked<()> {
     for flag in flags::all().filter(|flag| matches!(flag.1, FlagKind::File)) {
         let path = values.text(flag.0);
         if flags::is_target_url(flag.0, path) {
-            TargetUrl::parse(path).map_err(|why| fatal(format!("-{}: {why}", flag.0)))?;
+            TargetUrl::parse(path).map_err(|error| fatal(format!("-{}: {error}", flag.0)))?;
             continue;
         }
         ensure(path.is_empty() || Path::new(path).exists(), format!("{path} does not exist"))?;
@@ -99,13 +99,13 @@ fn check_files(values: &FlagValues) -> Checked<()> {
 }
 
 fn check_pairs(values: &FlagValues) -> Checked<()> {
-    for (one, other) in PAIRS {
-        let both = format!("either both -{one} and -{other} must be set, or neither");
-        ensure(values.has(one) == values.has(other), both)?;
+    for (first, second) in PAIRS {
+        let both = format!("either both -{first} and -{second} must be set, or neither");
+        ensure(values.has(first) == values.has(second), both)?;
     }
     let is_set = |name: &str| values.changed().any(|flag| flag.0 == name);
-    for (flag, needed, why) in NEEDS {
-        ensure(!is_set(flag) || is_set(needed), format!("-{flag} requires -{needed}{why}"))?;
+    for (flag, needed, reason) in NEEDS {
+        ensure(!is_set(flag) || is_set(needed), format!("-{flag} requires -{needed}{reason}"))?;
     }
     Ok(())
 }
@@ -171,7 +171,7 @@ fn parse(text: &str, bad_shape: &str, bad_port: &str) -> Checked<Address> {
 }
 
 fn check_cluster(values: &FlagValues) -> Checked<()> {
-    let bootstraps = values.whole("bootstrap-expect") > 0;
+    let bootstraps = values.int("bootstrap-expect") > 0;
     let votes = !values.switch("raft-non-voter");
     let (join, mode) = (values.text("join"), values.text("disco-mode"));
     ensure(!bootstraps || votes, "bootstrapping only applicable to voting nodes")?;
@@ -244,13 +244,13 @@ fn check_otlp(values: &FlagValues) -> Checked<()> {
 
 fn check_numbers(values: &FlagValues) -> Checked<()> {
     for name in ["write-queue-capacity", "write-queue-batch-size", "join-attempts"] {
-        ensure(values.whole(name) > 0, format!("-{name} must be at least 1"))?;
+        ensure(values.int(name) > 0, format!("-{name} must be at least 1"))?;
     }
     for name in ["write-queue-timeout", "join-interval"] {
         ensure(values.span(name) >= Span::default(), format!("-{name} must not be negative"))?;
     }
     for (name, max) in [("raft-priority", u32::MAX.into()), ("bootstrap-expect", BOOTSTRAP_MAX)] {
-        let is_in = (0..=max).contains(&values.whole(name));
+        let is_in = (0..=max).contains(&values.int(name));
         ensure(is_in, format!("-{name} must be from 0 to {max}"))?;
     }
     for name in ["raft-heartbeat-timeout", "raft-election-timeout"] {
@@ -284,8 +284,8 @@ fn or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
     if text.is_empty() { otherwise } else { text }
 }
 
-fn ensure(holds: bool, otherwise: impl Display) -> Checked<()> {
-    if holds { Ok(()) } else { Err(fatal(otherwise)) }
+fn ensure(condition: bool, message: impl Display) -> Checked<()> {
+    if condition { Ok(()) } else { Err(fatal(message)) }
 }
 
 #[cfg(test)]
@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_is_advertised_as_a_host_that_others_know() {
+    fn wildcard_is_advertised_as_a_reachable_host() {
         assert_eq!(public_host("db1:4002", "pi").as_deref(), Some("db1"));
         assert_eq!(public_host("localhost:4002", "pi").as_deref(), Some("pi"));
         for machine in ["", "(none)", "localhost"] {

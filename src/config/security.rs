@@ -64,17 +64,17 @@ impl Tls {
 
     /// Reads the flags that both listeners have. `listener` is the prefix of their names: `http` or
     /// `node`.
-    pub(super) fn of(listener: &str, values: &FlagValues) -> Self {
+    pub(super) fn for_listener(listener: &str, values: &FlagValues) -> Self {
         Self {
             verifies_clients: values.switch(&format!("{listener}-verify-client")),
             client_common_name: values.optional(&format!("{listener}-verify-common-name")),
-            ..Self::of_files(listener, values)
+            ..Self::from_file_flags(listener, values)
         }
     }
 
     /// Reads the three flags for certificate files whose names begin with `prefix`.
-    pub(super) fn of_files(user: &str, values: &FlagValues) -> Self {
-        let file = |name| values.optional(&format!("{user}-{name}"));
+    pub(super) fn from_file_flags(prefix: &str, values: &FlagValues) -> Self {
+        let file = |name| values.optional(&format!("{prefix}-{name}"));
         let identity =
             file("cert").zip(file("key")).map(|(certificate, key)| Identity { certificate, key });
         Self { identity, authorities: file("ca-cert"), ..Self::default() }
@@ -84,9 +84,9 @@ impl Tls {
 /// Returns startup warnings about unprotected addresses that other machines can reach.
 pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> Vec<String> {
     let Addresses { http, raft, .. } = addresses;
-    let knows_nodes = values.has("cluster-secret") || values.switch("node-verify-client");
-    let knows_clients = values.has("auth") || values.switch("http-verify-client");
-    let is_raft_open = !raft.is_loopback() && !knows_nodes;
+    let authenticates_nodes = values.has("cluster-secret") || values.switch("node-verify-client");
+    let authenticates_clients = values.has("auth") || values.switch("http-verify-client");
+    let is_raft_open = !raft.is_loopback() && !authenticates_nodes;
     let mut warnings = Vec::new();
     if is_raft_open && values.has("auth") {
         warnings.push(format!(
@@ -100,7 +100,7 @@ pub(super) fn exposure_warnings(values: &FlagValues, addresses: &Addresses) -> V
              address {raft}): set -node-cert and -node-key"
         ));
     }
-    if !http.is_loopback() && !knows_clients {
+    if !http.is_loopback() && !authenticates_clients {
         warnings.push(unprotected(http, "-auth unless `quorlite users` has closed the cluster"));
     }
     if is_raft_open && !values.has("auth") {
@@ -183,9 +183,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_secret_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("secret");
+    fn invalid_secret_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("secret");
         for (bytes, is_good) in [
             (&b""[..], false),
             (b"   too short   \n\n", false),
@@ -195,7 +195,7 @@ mod tests {
             std::fs::write(&file, bytes).unwrap();
             assert_eq!(Secret::read(&file, "").is_ok(), is_good, "{} bytes", bytes.len());
         }
-        assert!(Secret::read(folder.path(), "").is_err(), "a folder");
+        assert!(Secret::read(dir.path(), "").is_err(), "a folder");
         assert!(Secret::read(&file, NONE).unwrap().also() == Some(&Also::Nothing));
         let other = file.display().to_string();
         assert!(matches!(Secret::read(&file, &other).unwrap().also(), Some(Also::Other(_))));

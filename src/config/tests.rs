@@ -84,7 +84,7 @@ fn flags_reach_their_settings() {
 }
 
 #[test]
-fn inconsistent_flags_of_the_cluster_end_the_start() {
+fn inconsistent_cluster_flags_are_rejected() {
     for (flags, text) in [
         ("-bootstrap-expect 3 -raft-non-voter", "bootstrapping only applicable to voting nodes"),
         ("-join a:1,b", "b is an invalid join address"),
@@ -119,9 +119,9 @@ fn inconsistent_flags_of_the_cluster_end_the_start() {
 }
 
 #[test]
-fn flags_of_the_cluster_reach_their_settings() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("secret");
+fn cluster_flags_reach_their_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secret");
     fs::write(&file, "0123456789abcdef\n").unwrap();
     let cluster = config(&format!(
         "-join a:1,[::1]:4002 -join-attempts 2 -join-interval 0s -raft-shutdown-stepdown=f \
@@ -143,12 +143,16 @@ fn flags_of_the_cluster_reach_their_settings() {
     let secret = cluster.secret.unwrap();
     assert_eq!(secret.bytes(), b"0123456789abcdef", "without the line's end");
     assert!(!format!("{secret:?}").contains("0123"), "never printed");
-    let own = config("-join localhost:4002,b:4002 -bootstrap-expect 2 data").cluster;
-    assert_eq!((own.join.len(), own.bootstrap_expect), (2, 2), "the same list on all nodes");
+    let with_self = config("-join localhost:4002,b:4002 -bootstrap-expect 2 data").cluster;
+    assert_eq!(
+        (with_self.join.len(), with_self.bootstrap_expect),
+        (2, 2),
+        "the same list on all nodes"
+    );
 }
 
 #[test]
-fn flags_without_effect_are_said_to_have_none() {
+fn flags_without_effect_cause_a_warning() {
     let notices = config("-compress-snap-transport -raft-commit-timeout 1ms data").notices;
     let expected = [
         "-raft-commit-timeout has no effect: commits are announced at once",
@@ -158,9 +162,9 @@ fn flags_without_effect_are_said_to_have_none() {
 }
 
 #[test]
-fn users_and_https_that_the_address_for_nodes_undoes_are_warned_of() {
-    let folder = tempfile::tempdir().unwrap();
-    let secret = folder.path().join("secret");
+fn unprotected_addresses_cause_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
     fs::write(&secret, "0123456789abcdef").unwrap();
     let secret = format!("-cluster-secret {}", secret.display());
     let (users, https) = ("-auth Cargo.toml", "-http-cert Cargo.toml -http-key Cargo.toml");
@@ -190,7 +194,7 @@ fn users_and_https_that_the_address_for_nodes_undoes_are_warned_of() {
 }
 
 #[test]
-fn inconsistent_flags_end_the_start() {
+fn inconsistent_flags_are_rejected() {
     for (flags, text) in [
         (
             "-http-verify-client",
@@ -256,7 +260,7 @@ fn inconsistent_flags_end_the_start() {
 }
 
 #[test]
-fn the_data_directory_is_one_and_last() {
+fn exactly_one_data_directory_must_come_last() {
     let missing = "failed to parse command-line flags: missing required argument: DataPath (the \
                    data directory; -h shows the usage)\n";
     refused("", 1, missing);
@@ -268,8 +272,8 @@ fn the_data_directory_is_one_and_last() {
         "fatal: arguments after data directory (a) are not accepted ([-fk]): flags must come \
          before it\n",
     );
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
     let file = file.display();
     refused(&file.to_string(), 1, &format!("fatal: {file} is not a directory\n"));

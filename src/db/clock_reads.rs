@@ -29,7 +29,7 @@ const VFS_NAME: &CStr = c"quorlite-clock-probe";
 const VALUE_BYTES_MAX: i32 = 4096;
 
 /// The memory limit for cached results. An application repeats a few expressions many times.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const CACHE_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
     static WAS_READ: Cell<bool> = const { Cell::new(false) };
@@ -40,8 +40,8 @@ static PROBE: Mutex<Option<ClockProbe>> = Mutex::new(None);
 /// An empty database in which expressions are evaluated, with a cache of the results by query.
 struct ClockProbe {
     connection: Connection,
-    answers: BTreeMap<String, bool>,
-    answer_bytes: usize,
+    cache: BTreeMap<String, bool>,
+    cache_bytes: usize,
 }
 
 /// Runs `work`, and also returns whether it has read the clock. Only connections whose VFS has
@@ -99,21 +99,21 @@ impl ClockProbe {
         let connection =
             Connection::open_in_memory_with_flags_and_vfs(OpenFlags::default(), VFS_NAME)?;
         connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)?;
-        Ok(Self { connection, answers: BTreeMap::new(), answer_bytes: 0 })
+        Ok(Self { connection, cache: BTreeMap::new(), cache_bytes: 0 })
     }
 
     fn is_read_by(&mut self, term: &[Token<'_>]) -> bool {
         let query = query_for(term);
-        if let Some(answer) = self.answers.get(&query) {
-            return *answer;
+        if let Some(was_read) = self.cache.get(&query) {
+            return *was_read;
         }
         // Errors are ignored, because many terms, such as a lone `CASE`, are not valid expressions.
         let (_, was_read) = observe(|| self.run(&query));
-        self.answer_bytes += size_of::<String>() + query.len();
-        if self.answer_bytes > ANSWER_BYTES_MAX {
-            (self.answers, self.answer_bytes) = Default::default();
+        self.cache_bytes += size_of::<String>() + query.len();
+        if self.cache_bytes > CACHE_BYTES_MAX {
+            (self.cache, self.cache_bytes) = Default::default();
         } else {
-            self.answers.insert(query, was_read);
+            self.cache.insert(query, was_read);
         }
         was_read
     }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_to_ask_for_the_time_is_seen() {
+    fn every_form_of_clock_read_is_detected() {
         for expression in [
             "current_timestamp",
             "datetime()",

@@ -24,13 +24,13 @@ use super::sql::splitter::{Splitter, Statements};
 use super::write::apply::{Applier, Task};
 use crate::command::{Batch, Stamp, Statement};
 use crate::raft::EntryId;
-use crate::storage::fuzz::FuzzFolder;
+use crate::storage::fuzz::FuzzDir;
 use crate::text::Utf8;
 
 /// Checks that the applied state (`Standing`) and the checkpoint record survive a round trip.
 pub(crate) fn mark(data: &[u8]) {
-    if let Some(standing) = Standing::decode(data) {
-        let sent = Standing { begins_log: false, ..standing };
+    if let Some(state) = Standing::decode(data) {
+        let sent = Standing { begins_log: false, ..state };
         assert_eq!(Standing::decode(&sent.encode()), Some(sent), "as another node takes it");
     }
     Mark::from_text(data).ok();
@@ -60,8 +60,8 @@ pub(crate) fn sql(data: &[u8]) {
         // Invalid text must be rejected, not truncated.
         let mut source = data;
         let mut statements = Statements::new(&mut source);
-        while let Some(found) = statements.next().transpose() {
-            if found.is_err() {
+        while let Some(statement) = statements.next().transpose() {
+            if statement.is_err() {
                 return;
             }
         }
@@ -85,17 +85,17 @@ pub(crate) fn sql(data: &[u8]) {
     let connection = Connection::open_in_memory().expect("there is memory");
     for piece in pieces {
         assert!(!scan::is_blank(piece), "{piece:?}");
-        ScriptStatement::of(piece);
+        ScriptStatement::classify(piece);
         // Compile without running. SQLite must see only one statement in each piece.
         let compiled = connection.prepare(piece);
-        let is_cut = !matches!(compiled, Err(Error::MultipleStatement));
-        assert!(is_cut, "SQLite sees several statements in {piece:?}");
+        let is_single = !matches!(compiled, Err(Error::MultipleStatement));
+        assert!(is_single, "SQLite sees several statements in {piece:?}");
     }
 }
 
 /// Reads a whole upload and returns its kind and bytes.
-fn unpack(source: impl Read, room: &Room) -> Result<(Kind, Vec<u8>), LoadError> {
-    let mut upload = Upload::new(source, room.clone())?;
+fn unpack(source: impl Read, space: &Room) -> Result<(Kind, Vec<u8>), LoadError> {
+    let mut upload = Upload::new(source, space.clone())?;
     let mut staged = Vec::new();
     upload.read_to_end(&mut staged).map_err(LoadError::from)?;
     Ok((upload.kind(), staged))
@@ -104,33 +104,34 @@ fn unpack(source: impl Read, room: &Room) -> Result<(Kind, Vec<u8>), LoadError> 
 /// Checks that an upload's result does not depend on read sizes or compression, and that an
 /// accepted database is usable.
 pub(crate) fn upload(data: &[u8]) {
-    let folder = FuzzFolder::new();
-    let room = Room { folder: folder.path().to_owned(), reserve: 0 };
-    let is_packed = may_be_file(data) && !data.starts_with(MAGIC_PREFIX);
+    let dir = FuzzDir::new();
+    let space = Room { folder: dir.path().to_owned(), reserve: 0 };
+    let is_compressed = may_be_file(data) && !data.starts_with(MAGIC_PREFIX);
     // With several defects in a compressed file, read sizes decide which is found first.
     let explain = |error: LoadError| match error {
         LoadError::NoSpace { .. } => "no space".to_owned(),
-        _ if is_packed => "packed".to_owned(),
+        _ if is_compressed => "packed".to_owned(),
         error => error.to_string(),
     };
-    let at_once = unpack(data, &room).map_err(explain);
-    let slowly = unpack(OneByteReader(data), &room).map_err(explain);
-    assert!(at_once == slowly, "it depends on how the file comes: {at_once:?}, {slowly:?}");
-    let Ok((kind, staged)) = at_once else { return };
-    if !is_packed {
-        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
-        packed.write_all(data).expect("memory takes everything");
-        let packed = packed.finish().expect("memory takes everything");
-        let found = unpack(packed.as_slice(), &room).expect("what is taken is taken packed");
-        assert!((found.0, &found.1) == (kind, &staged), "packed or not is the same");
+    let whole = unpack(data, &space).map_err(explain);
+    let bytewise = unpack(OneByteReader(data), &space).map_err(explain);
+    assert!(whole == bytewise, "it depends on how the file comes: {whole:?}, {bytewise:?}");
+    let Ok((kind, staged)) = whole else { return };
+    if !is_compressed {
+        let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
+        compressed.write_all(data).expect("memory takes everything");
+        let compressed = compressed.finish().expect("memory takes everything");
+        let unpacked =
+            unpack(compressed.as_slice(), &space).expect("what is taken is taken packed");
+        assert!((unpacked.0, &unpacked.1) == (kind, &staged), "packed or not is the same");
     }
     if kind == Kind::Database {
-        let path = folder.path().join("database-1.sqlite");
+        let path = dir.path().join("database-1.sqlite");
         fs::write(&path, &staged).expect("there is room for a file");
         let is_accepted = load::check(&path, || true).is_ok() && load::check_opens(&path).is_ok();
         if is_accepted {
             assert_usable(&path, DROPS);
-            let copy = folder.path().join("database-2.sqlite");
+            let copy = dir.path().join("database-2.sqlite");
             fs::write(&copy, &staged).expect("there is room for a file");
             assert_usable(&copy, CHANGES);
         }

@@ -77,7 +77,7 @@ impl StepCondition {
     fn holds(&self, succeeded: &[bool], is_autocommit: bool) -> bool {
         let holds = |inner: &Self| inner.holds(succeeded, is_autocommit);
         match self {
-            Self::Succeeded(place) => succeeded.get(*place) == Some(&true),
+            Self::Succeeded(position) => succeeded.get(*position) == Some(&true),
             Self::Not(inner) => !holds(inner),
             Self::All(inner) => inner.iter().all(holds),
             Self::Any(inner) => inner.iter().any(holds),
@@ -89,18 +89,18 @@ impl StepCondition {
 impl SessionStep {
     /// Whether the step looks like the work of a migration tool, because it is part of a script or
     /// empties a whole table. See `api::hrana::lost_pragmas`.
-    pub(in crate::db) fn is_of_tool(&self) -> bool {
+    pub(in crate::db) fn is_from_tool(&self) -> bool {
         let has = |word| scan::has_word(&self.statement.sql, word);
         !self.wants_rows || has("DELETE") && !has("WHERE")
     }
 
     /// Makes a step that always runs and returns its rows.
     pub(crate) fn new(mut statement: Statement) -> Self {
-        let mut kind = StepAction::of(&statement.sql);
+        let mut kind = StepAction::from_sql(&statement.sql);
         if kind == StepAction::Run(StatementClass::Pragma)
-            && let Some(sql) = Pragma::of(&statement.sql).and_then(Pragma::without_tuning)
+            && let Some(sql) = Pragma::parse(&statement.sql).and_then(Pragma::without_tuning)
         {
-            (kind, statement.sql) = (StepAction::of(&sql), sql);
+            (kind, statement.sql) = (StepAction::from_sql(&sql), sql);
         }
         if kind == StepAction::Run(StatementClass::BeginToRead) {
             "BEGIN".clone_into(&mut statement.sql);
@@ -126,20 +126,22 @@ impl SessionStep {
 
     /// Whether the step runs, given which earlier steps have succeeded.
     pub(crate) fn is_due(&self, succeeded: &[bool], is_autocommit: bool) -> bool {
-        self.condition.as_ref().is_none_or(|it| it.holds(succeeded, is_autocommit))
+        self.condition.as_ref().is_none_or(|test| test.holds(succeeded, is_autocommit))
     }
 
     /// Whether the step only describes a statement, and does so without the session's connection. A
     /// pragma takes effect while it is compiled, so it must not be compiled on that connection.
     pub(crate) fn is_described_apart(&self) -> bool {
         let sql = &self.statement.sql;
-        let is_pragma = || scan::words(sql, 4).iter().any(|it| it.eq_ignore_ascii_case("PRAGMA"));
-        self.kind == StepAction::Describe && (is_pragma() || StatementClass::of(sql).is_control())
+        let is_pragma =
+            || scan::words(sql, 4).iter().any(|word| word.eq_ignore_ascii_case("PRAGMA"));
+        self.kind == StepAction::Describe
+            && (is_pragma() || StatementClass::from_sql(sql).is_control())
     }
 }
 
 impl StepAction {
-    pub(crate) fn of(sql: &str) -> Self {
+    pub(crate) fn from_sql(sql: &str) -> Self {
         if scan::is_blank(sql) {
             return Self::invalid("SQL_NO_STATEMENT", "the SQL holds no statement");
         }
@@ -147,7 +149,7 @@ impl StepAction {
             let message = "the SQL holds more than one statement: send them as a batch or a script";
             return Self::invalid("SQL_MANY_STATEMENTS", message);
         }
-        Self::Run(StatementClass::of(sql))
+        Self::Run(StatementClass::from_sql(sql))
     }
 
     pub(crate) fn invalid(code: &'static str, message: &str) -> Self {
@@ -216,7 +218,7 @@ impl StepError {
         Self { code, extended_code: None, message: message.to_owned(), inserts_done: 0 }
     }
 
-    pub(in crate::db) fn of_sqlite(code: i32, message: String) -> Self {
+    pub(in crate::db) fn from_sqlite(code: i32, message: String) -> Self {
         let (primary, extended) = (codes::name(code & 0xff), codes::name(code));
         Self {
             code: primary,
@@ -305,7 +307,7 @@ impl SessionContext {
     /// `foreign_keys`.
     pub(crate) fn follow_pragma(&mut self, step: &SessionStep) {
         use KeysOrigin as O;
-        let shows = || Pragma::of(&step.statement.sql).is_some_and(Pragma::shows_foreign_keys);
+        let shows = || Pragma::parse(&step.statement.sql).is_some_and(Pragma::shows_foreign_keys);
         self.keys_origin = match (step.class(), self.keys_origin) {
             (StatementClass::Pragma, O::Default) if shows() => O::Seen,
             (StatementClass::ForeignKeys(false), O::Seen | O::Suspended) => O::Suspended,
@@ -342,8 +344,8 @@ impl SessionContext {
         if failure.extended_code != Some("SQLITE_CONSTRAINT_FOREIGNKEY")
             || self.keys_origin == KeysOrigin::Chosen
             || step.class() != StatementClass::Insert
-            || !tokens().any(|it| it.is_word("FROM"))
-            || tokens().any(|it| it.is_word("VALUES"))
+            || !tokens().any(|token| token.is_word("FROM"))
+            || tokens().any(|token| token.is_word("VALUES"))
         {
             return failure;
         }
@@ -352,7 +354,7 @@ impl SessionContext {
                             quorlite settings set session-foreign-keys false";
         // The migration tool Alembic has committed its empty copy, and would fail on it at the next
         // try.
-        if let Some(copy) = tokens().find(|it| it.text.contains("_alembic_tmp_")) {
+        if let Some(copy) = tokens().find(|token| token.text.contains("_alembic_tmp_")) {
             let sql = format!("DROP TABLE IF EXISTS {}", copy.text);
             let command = advice!("quorlite execute {}", sql);
             failure.message += &format!(". Before the next try, also run: {command}");
@@ -363,7 +365,7 @@ impl SessionContext {
     /// The context after a statement that has failed before its first change.
     pub(crate) fn after_failure(&self, sql: &str) -> Self {
         Self {
-            changes: if StatementClass::of(sql).changes_rows() { 0 } else { self.changes },
+            changes: if StatementClass::from_sql(sql).changes_rows() { 0 } else { self.changes },
             ..self.clone()
         }
     }
@@ -385,7 +387,7 @@ pub(in crate::db) struct TempDatabase(Mutex<Connection>);
 
 impl TempDatabase {
     /// Copies the temporary objects, if there are any. No transaction may be open.
-    pub(in crate::db) fn of(connection: &Connection) -> Result<Option<Arc<Self>>> {
+    pub(in crate::db) fn copy_from(connection: &Connection) -> Result<Option<Arc<Self>>> {
         let sql = "SELECT EXISTS(SELECT 1 FROM temp.sqlite_schema WHERE name!='sqlite_sequence')";
         if !connection.query_row(sql, [], |row| row.get::<_, bool>(0))? {
             return Ok(None);
@@ -398,7 +400,7 @@ impl TempDatabase {
     }
 
     /// Copies the temporary objects into the connection's database `temp`.
-    pub(in crate::db) fn put_on(&self, connection: &mut Connection) -> Result<()> {
+    pub(in crate::db) fn copy_to(&self, connection: &mut Connection) -> Result<()> {
         copy_all(&Backup::new_with_names(&os::lock(&self.0), "main", connection, "temp")?)
     }
 }
@@ -417,10 +419,10 @@ mod tests {
     #[test]
     fn a_step_is_exactly_one_statement() {
         let trigger = "CREATE TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END; -- one";
-        assert_eq!(StepAction::of(trigger), StepAction::Run(StatementClass::Create));
+        assert_eq!(StepAction::from_sql(trigger), StepAction::Run(StatementClass::Create));
         for (sql, code) in [("; -- ", "SQL_NO_STATEMENT"), ("BEGIN; END", "SQL_MANY_STATEMENTS")] {
             assert!(
-                matches!(StepAction::of(sql), StepAction::Invalid(it) if it.code == code),
+                matches!(StepAction::from_sql(sql), StepAction::Invalid(error) if error.code == code),
                 "{sql}"
             );
         }

@@ -65,7 +65,7 @@ impl StateMachine {
     pub fn shrink_wal(&mut self) -> Result<(), Fault> {
         self.finish_write_back()?;
         self.base.reserved_bytes = 0;
-        self.base.with_connection(checkpoint::shrink).map_err(|error| Fault::of(&error))
+        self.base.with_connection(checkpoint::shrink).map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Frees the part of the WAL file after its last commit. A failed transaction can leave so much
@@ -81,7 +81,7 @@ impl StateMachine {
 
     /// Bytes that the WAL file occupies on the disk, used or not.
     pub(crate) fn wal_file_bytes(&self) -> u64 {
-        fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |found| found.len())
+        fs::metadata(wal::path_of(&self.marked.database())).map_or(0, |meta| meta.len())
     }
 
     /// Bytes of the database.
@@ -96,7 +96,7 @@ impl StateMachine {
     }
 
     /// The last entry that is durable in the database files.
-    pub(crate) fn marked(&self) -> EntryId {
+    pub(crate) fn checkpointed(&self) -> EntryId {
         self.marked.mark().standing.applied
     }
 
@@ -131,7 +131,7 @@ impl StateMachine {
     /// After pending growth, it may use half of the free space above `free_bytes_min`, because new
     /// data goes to the WAL first. It also gets some of that reserve, as deletes can add pages.
     pub fn bytes_max(&mut self, free_bytes_min: u64) -> Option<u64> {
-        let free = os::free_bytes(self.marked.folder()).ok()?.saturating_add(self.past.log.bytes());
+        let free = os::free_bytes(self.marked.folder()).ok()?.saturating_add(self.undo.log.bytes());
         let (bytes, main) = self.sizes()?;
         let free = free.saturating_sub(bytes.saturating_sub(main));
         // Below `free_bytes_min`, allow little growth, because writes that only reuse free pages

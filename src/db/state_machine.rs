@@ -73,7 +73,7 @@ pub struct StateMachine {
     /// The committed database.
     pub(super) base: BaseDatabase,
     pub(super) write_back: WriteBack,
-    pub(super) past: UndoRecorder,
+    pub(super) undo: UndoRecorder,
     /// The draft in which SQL runs, created on demand.
     pub(super) drafting: Option<OpenDraft>,
     /// The changes that drafts record for change data capture.
@@ -81,7 +81,7 @@ pub struct StateMachine {
     /// The database files and their checkpoint record.
     pub(super) marked: Marked,
     /// The applied state, as of the last applied entry.
-    pub(super) standing: Standing,
+    pub(super) state: Standing,
     pub(super) readers: Arc<Readers>,
     /// The snapshots that running backups hold.
     pub(super) pins: Pins,
@@ -118,23 +118,23 @@ impl StateMachine {
     /// Completes the recovery, and opens the database.
     pub(crate) fn open_examined(marked: Marked, options: &Options) -> Result<Self, OpenError> {
         let marked = recovery::finish(marked)?;
-        let standing = marked.mark().standing.clone();
+        let state = marked.mark().standing.clone();
         let database = marked.database();
         let base = BaseDatabase::open(marked.sums())
             .map_err(|fault| OpenError::Fault { database: database.clone(), fault })?;
-        base.cache.publish(|version| version.last_change = standing.changed.index);
+        base.cache.publish(|version| version.last_change = state.changed.index);
         marked.sums().healer().set_source(None);
         let readers = Arc::new(Readers::new(&database, options.readers_max));
         readers.switch_to(&database, Some(base.cache.clone()));
-        readers.set_foreign_keys(standing.settings.foreign_keys);
+        readers.set_foreign_keys(state.settings.foreign_keys);
         Ok(Self {
             base,
             write_back: WriteBack::default(),
-            past: UndoRecorder::default(),
+            undo: UndoRecorder::default(),
             drafting: None,
             capture_options: None,
             marked,
-            standing,
+            state,
             readers,
             pins: Pins::new(options.backup_limits),
             interrupter: Interrupter::default(),
@@ -146,7 +146,9 @@ impl StateMachine {
     pub fn is_empty(&mut self) -> Result<bool, Fault> {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
         let reader = cache::open_connection(&self.base.cache, &self.marked.database(), flags);
-        reader.and_then(|reader| schema::is_empty(&reader)).map_err(|error| Fault::of(&error))
+        reader
+            .and_then(|reader| schema::is_empty(&reader))
+            .map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Replaces the database with `file`. The inner error means that every node rejects the file.
@@ -162,7 +164,7 @@ impl StateMachine {
         stamp: Stamp,
         file: &Path,
     ) -> Result<Result<(), String>, Fault> {
-        self.replace_next(self.standing_after(id, stamp), stamp, file, &WriteSender::default())
+        self.replace_next(self.state_after(id, stamp), stamp, file, &WriteSender::default())
     }
 
     /// Like `replace`, but accepts the applied state `after` the entry, which must be the next one.
@@ -195,8 +197,8 @@ impl StateMachine {
         let old = self.checkpoint(UNDO_TIMEOUT)?;
         self.record_load(file, &after, sender);
         let replaced = replace::replace(&mut self.marked, Some(&old), file, after.clone());
-        if replaced.is_err() && self.past.is_on() {
-            self.settle_past();
+        if replaced.is_err() && self.undo.is_on() {
+            self.align_undo_log();
         }
         match replaced {
             Ok(path) => self.switch_to(&path, after).map(Ok),
@@ -206,35 +208,35 @@ impl StateMachine {
     }
 
     /// The applied state after an entry that changes data.
-    pub(crate) fn standing_after(&self, id: EntryId, stamp: Stamp) -> Standing {
-        self.standing.clone().after_change(id, stamp)
+    pub(crate) fn state_after(&self, id: EntryId, stamp: Stamp) -> Standing {
+        self.state.clone().after_change(id, stamp)
     }
 
     /// Installs a snapshot of another node's database and deletes the outdated local one.
     ///
     /// # Errors
     /// Unless the fault needs a restart, the old database is in place and the caller may retry.
-    pub fn install(&mut self, file: &Path, standing: Standing) -> Result<(), Fault> {
+    pub fn install(&mut self, file: &Path, state: Standing) -> Result<(), Fault> {
         self.cut_write_back()?;
         // Save the undo log, which stays valid if the snapshot is a repair at the same entry.
-        self.save_past();
-        let path = replace::replace(&mut self.marked, None, file, standing.clone())
+        self.flush_undo_log();
+        let path = replace::replace(&mut self.marked, None, file, state.clone())
             .map_err(|error| error.fault())?;
-        self.switch_to(&path, standing)
+        self.switch_to(&path, state)
     }
 
     /// Switches to the file that the checkpoint record now refers to.
-    pub(super) fn switch_to(&mut self, path: &Path, standing: Standing) -> Result<(), Fault> {
-        (self.standing, self.drafting, self.write_back.pending_mark) = (standing, None, None);
+    pub(super) fn switch_to(&mut self, path: &Path, state: Standing) -> Result<(), Fault> {
+        (self.state, self.drafting, self.write_back.pending_mark) = (state, None, None);
         // The checkpoint record no longer refers to the old database, so a failure here needs a
         // restart.
         let base = BaseDatabase::open(self.marked.sums())
             .map_err(|fault| Fault { needs_restart: true, ..fault })?;
-        base.cache.publish(|version| version.last_change = self.standing.changed.index);
+        base.cache.publish(|version| version.last_change = self.state.changed.index);
         self.readers.switch_to(path, Some(base.cache.clone()));
         self.base = base;
-        self.settle_past();
-        self.readers.set_foreign_keys(self.standing.settings.foreign_keys);
+        self.align_undo_log();
+        self.readers.set_foreign_keys(self.state.settings.foreign_keys);
         Ok(())
     }
 
@@ -250,7 +252,7 @@ impl StateMachine {
     /// Sets the membership as of the next entry.
     #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn set_membership(&mut self, membership: String) {
-        self.standing.set_membership(&membership);
+        self.state.set_membership(&membership);
     }
 
     /// Records the id of the leadership that starts with the next entry.
@@ -259,16 +261,16 @@ impl StateMachine {
         noop: EntryId,
         leadership: crate::raft::LeadershipId,
     ) {
-        self.standing.begin_leadership(noop, leadership);
+        self.state.begin_leadership(noop, leadership);
     }
 
     pub(crate) fn change_cluster_state(&mut self, change: crate::settings::StateChange) {
-        self.standing.change_cluster_state(change);
+        self.state.change_cluster_state(change);
     }
 
     /// Records that the log has reached the database's position, so it needs no reset.
     pub fn note_log_begun(&mut self) {
-        self.standing.begins_log = false;
+        self.state.begins_log = false;
     }
 
     /// Copies all changes into the main file as far as readers allow, and updates the checkpoint
@@ -282,7 +284,7 @@ impl StateMachine {
     pub fn pin(&mut self, connection: Unpinned) -> Result<Snapshot, Fault> {
         // Historical states are built from a snapshot and the undo log, so write out the pending
         // undo records.
-        self.past.end_block();
+        self.undo.end_block();
         Ok(self.pin_version(connection))
     }
 
@@ -293,7 +295,7 @@ impl StateMachine {
 
     fn pin_version(&mut self, connection: Unpinned) -> Snapshot {
         let version = self.base.unflushed_pins.pin(self.base.cache.version());
-        connection.pin_version(version, self.standing.clone(), &self.pins)
+        connection.pin_version(version, self.state.clone(), &self.pins)
     }
 
     /// Whether a read has found a damaged page since the last call.
@@ -310,12 +312,12 @@ impl StateMachine {
 
     /// The last entry applied.
     pub fn applied(&self) -> EntryId {
-        self.standing.applied
+        self.state.applied
     }
 
     /// The database's position in the log.
     pub fn standing(&self) -> &Standing {
-        &self.standing
+        &self.state
     }
 
     /// Returns the write connection's settings.
@@ -365,25 +367,25 @@ impl StateMachine {
         if self.cached_bytes() > 0 {
             self.flush()?;
         }
-        self.base.with_connection(work).map_err(|error| Fault::of(&error))
+        self.base.with_connection(work).map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Asserts that `id` is exactly `offset` entries after the last applied one.
-    pub(super) fn assert_follows(&self, id: EntryId, place: u64) {
-        let applied = self.standing.applied.index;
+    pub(super) fn assert_follows(&self, id: EntryId, offset: u64) {
+        let applied = self.state.applied.index;
         assert!(
-            id.index == applied + place,
-            "entry {} cannot be applied {place} behind entry {applied}: entries are missing",
+            id.index == applied + offset,
+            "entry {} cannot be applied {offset} behind entry {applied}: entries are missing",
             id.index
         );
     }
 
     /// Advances the applied state and the undo log past an entry that holds no pages.
     pub(super) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
-        self.standing.advance(id, stamp, changes);
-        self.past.begin_entries(self.standing.clock);
-        self.past.note_entry(&self.standing, None);
-        self.settle_past();
+        self.state.advance(id, stamp, changes);
+        self.undo.begin_entries(self.state.clock);
+        self.undo.note_entry(&self.state, None);
+        self.align_undo_log();
     }
 }
 
@@ -392,7 +394,7 @@ impl Standing {
     pub(crate) fn advance(&mut self, id: EntryId, stamp: Option<Stamp>, changes: bool) {
         self.applied = id;
         if changes {
-            self.note_change(id, stamp.map_or(0, |stamp| stamp.seed));
+            self.record_change(id, stamp.map_or(0, |stamp| stamp.seed));
         }
         if let Some(stamp) = stamp {
             // Follow the leader's clock, which may be set back.
@@ -456,10 +458,10 @@ mod tests {
     use crate::db::run::vfs;
     use crate::db::write::apply::Task;
 
-    fn options(folder: &Path) -> Options {
+    fn options(dir: &Path) -> Options {
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-        Options { directory: folder.to_owned(), readers_max: 0, backup_limits }
+        Options { directory: dir.to_owned(), readers_max: 0, backup_limits }
     }
 
     fn batch(sql: &str) -> Batch {
@@ -490,7 +492,7 @@ mod tests {
     /// A checkpoint may run on a full disk to free space. Its checkpoint record must match the
     /// files exactly.
     #[test]
-    fn a_checkpoint_amid_a_fault_does_not_have_entries_applied_twice() {
+    fn a_checkpoint_after_a_fault_never_applies_entries_twice() {
         let batches = [
             batch("CREATE TABLE t(a)"),
             batch("INSERT INTO t VALUES(1)"),
@@ -499,8 +501,8 @@ mod tests {
             batch("INSERT INTO t VALUES(zeroblob(100000))"),
         ];
         for writes in 0..40 {
-            let folder = tempfile::tempdir().unwrap();
-            let mut machine = StateMachine::open(&options(folder.path())).unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            let mut machine = StateMachine::open(&options(dir.path())).unwrap();
             apply_all(&mut machine, &batches[..1]).unwrap();
             vfs::fail_after(writes, ffi::SQLITE_FULL);
             let faulty = apply_all(&mut machine, &batches).is_err();
@@ -508,7 +510,7 @@ mod tests {
             machine.checkpoint(Duration::ZERO).unwrap();
             drop(machine);
 
-            let mut machine = StateMachine::open(&options(folder.path())).unwrap();
+            let mut machine = StateMachine::open(&options(dir.path())).unwrap();
             while usize::try_from(machine.applied().index).unwrap() < batches.len() {
                 apply_all(&mut machine, &batches).unwrap();
             }

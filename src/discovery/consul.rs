@@ -51,9 +51,9 @@ impl Consul {
         let (token, login) = (ConsulToken::new(fields, lookup)?, login(fields, lookup)?);
         let address = fields.non_empty_text("address")?.or_else(|| lookup("CONSUL_HTTP_ADDR"));
         let address = address.as_deref().unwrap_or("127.0.0.1:8500");
-        let usual =
+        let default_scheme =
             if web::switch(lookup, "CONSUL_HTTP_SSL") == Some(true) { "https" } else { "http" };
-        let scheme = fields.non_empty_text("scheme")?.unwrap_or_else(|| usual.to_owned());
+        let scheme = fields.non_empty_text("scheme")?.unwrap_or_else(|| default_scheme.to_owned());
         let tls = KvTls::read(fields, lookup)?;
         let endpoint = KvEndpoint::new(address, &scheme, &tls, web::REQUEST_MAX)?;
         Ok(Self { endpoint, key, target, token, login, _tls: tls })
@@ -76,7 +76,7 @@ impl Register for Consul {
         let response = self.endpoint.send("GET", &target, &self.headers()?, b"")?;
         let pair = &response.json()[0];
         match (response.status, pair["ModifyIndex"].as_u64().zip(web::decode(&pair["Value"]))) {
-            (200, Some(found)) => Ok(Some(found)),
+            (200, Some(entry)) => Ok(Some(entry)),
             // A 404 from a wrong server is harmless, because a node creates a cluster only after it
             // has read back its own key.
             (404, _) => Ok(None),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
-use super::{CONFIG_LOCATION, variable};
+use super::{CONFIG_LOCATION, env_var};
 use crate::config::Address;
 use crate::fields::{ConfigError, Fields};
 use crate::node::List;
@@ -27,7 +27,7 @@ const OVERRIDE: &str = "RQLITE_DISCO_DNS_HOSTS";
 const PORT: u16 = 53;
 
 /// The timeout for one name server, as in the C library.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A datagram has 512 bytes at most (RFC 1035, 4.2.1), but some servers send more.
 const DATAGRAM_BYTES_MAX: usize = 4096;
@@ -51,9 +51,9 @@ impl DnsHosts {
             port.map_err(|_| ConfigError::wrong("port", CONFIG_LOCATION, "at most 65535"))?;
         status["name"] = json!(name);
         status["port"] = json!(port);
-        let Some(list) = variable(OVERRIDE) else { return Ok(Self::Named(name, port)) };
+        let Some(list) = env_var(OVERRIDE) else { return Ok(Self::Named(name, port)) };
         let address = |text: &str| {
-            let invalid = |why| format!("{OVERRIDE} holds the invalid address {text:?}: {why}");
+            let invalid = |error| format!("{OVERRIDE} holds the invalid address {text:?}: {error}");
             text.trim().parse::<Address>().map(|address| address.to_string()).map_err(invalid)
         };
         let addresses: Result<_, _> = list.split(',').map(address).collect();
@@ -87,8 +87,8 @@ impl SrvRecords {
 
 impl List for SrvRecords {
     fn addresses(&self) -> Result<Vec<String>, String> {
-        let targets = Resolver::of_system().services(&self.0);
-        let targets = targets.map_err(|why| format!("cannot look up {}: {why}", self.0))?;
+        let targets = Resolver::from_system().services(&self.0);
+        let targets = targets.map_err(|error| format!("cannot look up {}: {error}", self.0))?;
         // A target that does not resolve stays in the list, where it counts as a node that does not
         // respond.
         let addresses = targets.into_iter().flat_map(|(host, port)| {
@@ -126,7 +126,7 @@ pub(super) enum SrvLookupError {
 impl Resolver {
     /// Reads `/etc/resolv.conf`. This is done for each lookup, because DHCP may write the file
     /// after the node has started.
-    fn of_system() -> Self {
+    fn from_system() -> Self {
         Self::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
     }
 
@@ -157,7 +157,7 @@ impl Resolver {
         let mut failure = SrvLookupError::NoRecords;
         for name in self.candidates(name) {
             for server in &self.servers {
-                match ask(SocketAddr::new(*server, PORT), &name) {
+                match query_srv(SocketAddr::new(*server, PORT), &name) {
                     Ok(targets) if targets.is_empty() => break,
                     Ok(targets) => return Ok(targets),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -182,7 +182,7 @@ impl Resolver {
     }
 }
 
-fn ask(server: SocketAddr, name: &str) -> io::Result<SrvTargets> {
+fn query_srv(server: SocketAddr, name: &str) -> io::Result<SrvTargets> {
     let mut id = [0; 2];
     os::fill_random(&mut id);
     let mut query = Packet::new_query(u16::from_be_bytes(id));
@@ -201,8 +201,8 @@ fn ask(server: SocketAddr, name: &str) -> io::Result<SrvTargets> {
     }
     let targets = reply.answers.iter().filter_map(|record| match &record.rdata {
         // A target of "." means that the service is not available (RFC 2782).
-        RData::SRV(found) if !found.target.get_labels().is_empty() => {
-            Some((found.target.to_string(), found.port))
+        RData::SRV(srv) if !srv.target.get_labels().is_empty() => {
+            Some((srv.target.to_string(), srv.port))
         }
         _ => None,
     });
@@ -214,7 +214,7 @@ fn by_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(ANSWER_MAX))?;
+    socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
     socket.send(query)?;
     let mut reply = vec![0; DATAGRAM_BYTES_MAX];
     let length = socket.recv(&mut reply)?;
@@ -223,8 +223,8 @@ fn by_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn by_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&server, ANSWER_MAX)?;
-    stream.set_read_timeout(Some(ANSWER_MAX))?;
+    let mut stream = TcpStream::connect_timeout(&server, QUERY_TIMEOUT)?;
+    stream.set_read_timeout(Some(QUERY_TIMEOUT))?;
     let mut length = u16::try_from(query.len()).map_err(io::Error::other)?.to_be_bytes();
     stream.write_all(&[&length, query].concat())?;
     stream.read_exact(&mut length)?;
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_searched_as_the_file_says() {
+    fn search_order_follows_resolv_conf() {
         let text = "#nameserver ::2\nnameserver ::1\nsearch x y # z\noptions rotate ndots:2";
         let resolver = Resolver::parse(text);
         assert_eq!(resolver.servers, [Ipv6Addr::LOCALHOST]);

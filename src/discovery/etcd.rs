@@ -64,7 +64,8 @@ impl Etcd {
             fields.duration("dial-timeout")?
         };
         let timeout = web::REQUEST_MAX.max(dial.unwrap_or_default());
-        let endpoints = addresses.iter().map(|one| KvEndpoint::new(one, scheme, &tls, timeout));
+        let endpoints =
+            addresses.iter().map(|address| KvEndpoint::new(address, scheme, &tls, timeout));
         let endpoints = endpoints.collect::<Result<_, _>>()?;
         let password = fields.text("password")?.unwrap_or_default();
         let login = fields
@@ -99,7 +100,7 @@ impl Etcd {
             });
             match tried {
                 Ok(answer) => return Ok(answer),
-                Err(why) => failures.push(why),
+                Err(error) => failures.push(error),
             }
         }
         Err(KvRequestError::All(failures))
@@ -110,7 +111,7 @@ impl Etcd {
         match post(endpoint, "/v3/auth/authenticate", None, login) {
             Ok(answer) => Ok(answer["token"].as_str().map(str::to_owned)),
             Err(KvRequestError::Unexpected { text, .. }) if text.contains(NO_LOGIN) => Ok(None),
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         }
     }
 }
@@ -123,8 +124,8 @@ impl Register for Etcd {
     fn read(&self) -> Result<Option<(u64, Vec<u8>)>, String> {
         let answer = self.call("/v3/kv/range", &json!({ "key": STANDARD.encode(&self.key) }))?;
         let Some(pair) = answer["kvs"].get(0) else { return Ok(None) };
-        let found = whole(&pair["mod_revision"]).zip(web::decode(&pair["value"]));
-        found.map(Some).ok_or_else(|| "the response is invalid".to_owned())
+        let entry = whole(&pair["mod_revision"]).zip(web::decode(&pair["value"]));
+        entry.map(Some).ok_or_else(|| "the response is invalid".to_owned())
     }
 
     fn swap(&self, revision: u64, value: &[u8]) -> Result<(), String> {

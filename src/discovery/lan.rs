@@ -110,22 +110,22 @@ impl Lan {
         }
         let link = LanLink { ip: interface.into(), interface: 0, address };
         link.open()
-            .and_then(|_| Self::on(Arc::new(move || vec![link.clone()]), &secrets, name))
+            .and_then(|_| Self::start_on(Arc::new(move || vec![link.clone()]), &secrets, name))
             .map_err(|error| NoMulticast(interface.into(), error).into())
     }
 
     /// Starts the thread that answers queries. The thread owns nothing durable and ends with the
     /// process. Our own queries use the first of `secrets`, and answers accept any of them.
-    pub(crate) fn on(links: LanLinks, secrets: &[&[u8]], name: &str) -> io::Result<Self> {
+    pub(crate) fn start_on(links: LanLinks, secrets: &[&[u8]], name: &str) -> io::Result<Self> {
         let keys: Vec<_> = secrets.iter().map(|secret| LanKey::new(secret, name)).collect();
         let lan = Self { key: LanKey::new(secrets[0], name), links: Arc::clone(&links) };
-        os::spawn("lan", move || answer(&links, &keys)).map(|_| lan)
+        os::spawn("lan", move || answer_queries(&links, &keys)).map(|_| lan)
     }
 }
 
 impl List for Lan {
     fn addresses(&self) -> Result<Vec<String>, String> {
-        let (query, mut found, mut sockets) = (self.key.query(), Vec::new(), Vec::new());
+        let (query, mut addresses, mut sockets) = (self.key.query(), Vec::new(), Vec::new());
         let mut failure = None;
         for wait in LISTEN_FOR {
             failure = open_all(&self.links, &mut sockets);
@@ -135,12 +135,12 @@ impl List for Lan {
             }
             receive(&sockets, wait, &mut |_, packet| {
                 let address = self.key.address(&query, packet);
-                found.extend(address.filter(|address| !found.contains(address)));
+                addresses.extend(address.filter(|address| !addresses.contains(address)));
             });
         }
         match failure {
-            _ if !found.is_empty() => Ok(found),
-            Some(why) => Err(why.to_string()),
+            _ if !addresses.is_empty() => Ok(addresses),
+            Some(error) => Err(error.to_string()),
             None => Err("this node does not even hear itself: allow UDP port 5353".to_owned()),
         }
     }
@@ -148,7 +148,7 @@ impl List for Lan {
 
 type OpenLink = (LanLink, UdpSocket);
 
-fn answer(links: &LanLinks, keys: &[LanKey]) {
+fn answer_queries(links: &LanLinks, keys: &[LanKey]) {
     let mut sockets = Vec::new();
     loop {
         // A link that fails to open is retried in the next round.
@@ -178,16 +178,17 @@ fn open_all(links: &LanLinks, sockets: &mut Vec<OpenLink>) -> Option<NoMulticast
 }
 
 /// Calls `handle` for every packet that arrives within `time`.
-fn receive(sockets: &[OpenLink], time: Duration, take: &mut dyn FnMut(&OpenLink, &[u8])) {
+fn receive(sockets: &[OpenLink], time: Duration, handle: &mut dyn FnMut(&OpenLink, &[u8])) {
     let (end, mut buffer) = (Instant::now() + time, [0; MESSAGE_BYTES_MAX]);
-    let mut polled: Vec<_> = sockets.iter().map(|it| PollFd::new(&it.1, PollFlags::IN)).collect();
+    let mut polled: Vec<_> =
+        sockets.iter().map(|link| PollFd::new(&link.1, PollFlags::IN)).collect();
     while let Some(left) = end.checked_duration_since(Instant::now()) {
         if poll(&mut polled, Some(&Timespec::try_from(left).expect("it is seconds"))).is_err() {
             std::thread::sleep(PAUSE);
         }
         for open in sockets {
             if let Ok(length) = open.1.recv(&mut buffer) {
-                take(open, &buffer[..length]);
+                handle(open, &buffer[..length]);
             }
         }
     }
@@ -229,15 +230,15 @@ pub(super) fn interface(
     fields: &mut Fields,
     config: &Config,
 ) -> Result<Option<Ipv4Addr>, DiscoveryError> {
-    let all = if_addrs::get_if_addrs().map_err(DiscoveryError::Interfaces)?;
+    let interfaces = if_addrs::get_if_addrs().map_err(DiscoveryError::Interfaces)?;
     let first = |fits: &dyn Fn(&if_addrs::Interface) -> bool| {
-        all.iter().filter(|one| fits(one)).find_map(|one| match one.ip() {
+        interfaces.iter().filter(|iface| fits(iface)).find_map(|iface| match iface.ip() {
             IpAddr::V4(ip) => Some(ip),
             IpAddr::V6(_) => None,
         })
     };
     if let Some(name) = fields.non_empty_text("interface")? {
-        return Ok(first(&|one| one.name == name));
+        return Ok(first(&|iface| iface.name == name));
     }
     if config.raft_address.is_loopback() {
         return Ok(Some(Ipv4Addr::LOCALHOST));
@@ -247,10 +248,10 @@ pub(super) fn interface(
     // Connecting a UDP socket sends nothing.
     let routed = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
         .and_then(|socket| socket.connect(GROUP).and_then(|()| socket.local_addr()));
-    let is_lan = |one: &if_addrs::Interface| !one.is_loopback() && !one.is_p2p();
+    let is_lan = |iface: &if_addrs::Interface| !iface.is_loopback() && !iface.is_p2p();
     let preferred =
-        given.chain(routed).find_map(|to| first(&|one| is_lan(one) && one.ip() == to.ip()));
-    Ok(preferred.or_else(|| first(&|one| is_lan(one) && one.is_oper_up())))
+        given.chain(routed).find_map(|to| first(&|iface| is_lan(iface) && iface.ip() == to.ip()));
+    Ok(preferred.or_else(|| first(&|iface| is_lan(iface) && iface.is_oper_up())))
 }
 
 struct LanKey(LessSafeKey);
@@ -274,16 +275,16 @@ impl LanKey {
         let challenge = self.seal(SERVICE, Vec::new());
         let name = hex::encode(&challenge) + SERVICE;
         let mut packet = Packet::new_query(0);
-        let asked = Name::new_unchecked(&name);
-        packet.questions.push(Question::new(asked, TYPE::TXT.into(), CLASS::IN.into(), false));
+        let qname = Name::new_unchecked(&name);
+        packet.questions.push(Question::new(qname, TYPE::TXT.into(), CLASS::IN.into(), false));
         let packet = packet.build_bytes_vec().expect("a Vec takes everything");
         LanQuery { name, packet }
     }
 
     /// Returns the answer packet if `packet` is a query that was created with this key.
     fn answer(&self, packet: &[u8], address: &str) -> Option<Vec<u8>> {
-        let asked = Packet::parse(packet).ok()?.questions.pop()?.qname;
-        let digits = str::from_utf8(asked.as_bytes().next()?).ok()?;
+        let qname = Packet::parse(packet).ok()?.questions.pop()?.qname;
+        let digits = str::from_utf8(qname.as_bytes().next()?).ok()?;
         self.open(SERVICE, hex::decode(digits)?)?;
         let name = format!("{digits}{SERVICE}");
         let sealed = self.seal(&name, format!("{address:ADDRESS_BYTES_MAX$}").into_bytes());

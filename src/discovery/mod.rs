@@ -64,14 +64,14 @@ pub(crate) enum DiscoveryError {
 }
 
 impl DiscoveryClient {
-    pub(crate) fn new(wanted: &DiscoveryConfig, config: &Config) -> Result<Self, DiscoveryError> {
-        let mut read = read_fields(&wanted.config)?;
-        let (fields, key) = (&mut read, wanted.key.as_str());
-        let status = Arc::new(Mutex::new(json!({ "mode": wanted.mode.name() })));
+    pub(crate) fn new(settings: &DiscoveryConfig, config: &Config) -> Result<Self, DiscoveryError> {
+        let mut read = read_fields(&settings.config)?;
+        let (fields, key) = (&mut read, settings.key.as_str());
+        let status = Arc::new(Mutex::new(json!({ "mode": settings.mode.name() })));
         let list = |client: Box<dyn List>| Discovery::List(WithStatus::new(client, &status));
         let register =
             |client: Box<dyn Register>| Discovery::Register(WithStatus::new(client, &status));
-        let discovery = match wanted.mode {
+        let discovery = match settings.mode {
             DiscoveryMode::Dns => {
                 let port = config.raft_address.port;
                 list(Box::new(dns::DnsHosts::new(fields, port, &mut os::lock(&status))?))
@@ -81,7 +81,7 @@ impl DiscoveryClient {
             }
             DiscoveryMode::Lan => list(Box::new(Lan::start(fields, key, config)?)),
             DiscoveryMode::Consul => {
-                register(Box::new(consul::Consul::new(fields, key, &variable)?))
+                register(Box::new(consul::Consul::new(fields, key, &env_var)?))
             }
             DiscoveryMode::Etcd => register(Box::new(etcd::Etcd::new(fields, key)?)),
         };
@@ -92,10 +92,10 @@ impl DiscoveryClient {
 
 /// Returns this machine's address for the mode `lan`, or `None` while it has none.
 pub(crate) fn lan_address(
-    wanted: &DiscoveryConfig,
+    settings: &DiscoveryConfig,
     config: &Config,
 ) -> Result<Option<Ipv4Addr>, DiscoveryError> {
-    lan::interface(&mut read_fields(&wanted.config)?, config)
+    lan::interface(&mut read_fields(&settings.config)?, config)
 }
 
 /// A client whose results appear in `/status`.
@@ -110,10 +110,10 @@ impl<C> WithStatus<C> {
     }
 
     /// Records the error, or the time of the last successful contact, in the status.
-    fn note<T, E: serde::Serialize>(&self, result: Result<T, E>) -> Result<T, E> {
+    fn record<T, E: serde::Serialize>(&self, result: Result<T, E>) -> Result<T, E> {
         let mut status = os::lock(&self.status);
-        if let Err(why) = &result {
-            status["last_error"] = json!(why);
+        if let Err(error) = &result {
+            status["last_error"] = json!(error);
         } else {
             let now = Timestamp::UNIX_EPOCH.checked_add(os::wall_clock()).unwrap_or_default();
             status["last_contact"] = json!(now.to_string());
@@ -125,7 +125,7 @@ impl<C> WithStatus<C> {
 
 impl List for WithStatus<Box<dyn List>> {
     fn addresses(&self) -> Result<Vec<String>, String> {
-        let mut addresses = self.note(self.client.addresses())?;
+        let mut addresses = self.record(self.client.addresses())?;
         addresses.sort();
         addresses.dedup();
         os::lock(&self.status)["last_addresses"] = json!(addresses);
@@ -139,12 +139,14 @@ impl Register for WithStatus<Box<dyn Register>> {
     }
 
     fn read(&self) -> Result<Option<(u64, Vec<u8>)>, String> {
-        self.note(self.client.read().map_err(|why| format!("cannot read {}: {why}", self.name())))
+        self.record(
+            self.client.read().map_err(|error| format!("cannot read {}: {error}", self.name())),
+        )
     }
 
     fn swap(&self, revision: u64, value: &[u8]) -> Result<(), String> {
         let result = self.client.swap(revision, value);
-        self.note(result.map_err(|why| format!("cannot write {}: {why}", self.name())))
+        self.record(result.map_err(|error| format!("cannot write {}: {error}", self.name())))
     }
 }
 
@@ -155,15 +157,15 @@ fn read_fields(given: &str) -> Result<Fields, DiscoveryError> {
         literal if literal.starts_with('{') => literal.to_owned(),
         _ => text::read(Path::new(given)).map_err(DiscoveryError::Unreadable)?,
     };
-    let value = expand::parse(&text, &variable).map_err(DiscoveryError::Syntax)?;
+    let value = expand::parse(&text, &env_var).map_err(DiscoveryError::Syntax)?;
     Ok(Fields::new(CONFIG_LOCATION, value)?)
 }
 
 /// Warns about unknown fields. They are not an error, because rqlite starts with them.
 fn finish(fields: Fields) {
-    fields.finish().unwrap_or_else(|why| log::warn!("{why} has no effect"));
+    fields.finish().unwrap_or_else(|error| log::warn!("{error} has no effect"));
 }
 
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -88,7 +88,7 @@ impl KvEndpoint {
             .input_buffer_size(BUFFER_BYTES)
             .output_buffer_size(BUFFER_BYTES);
         let agent = outbound::agent(config.build(), &tls.trust)
-            .map_err(|why| ConfigError::rule(tls.explain(why.to_string())))?;
+            .map_err(|error| ConfigError::rule(tls.explain(error.to_string())))?;
         Ok(Self { url, agent })
     }
 
@@ -138,7 +138,7 @@ pub(super) struct KvTls {
     pub(super) trust: Trust,
     /// In-memory files with the PEM that was given directly in a field, each with the field's name.
     /// [`Trust`] accepts only files, and this way no key reaches a disk.
-    held: Vec<(&'static str, File)>,
+    memory_files: Vec<(&'static str, File)>,
 }
 
 impl KvTls {
@@ -153,18 +153,19 @@ impl KvTls {
                 return Ok(file.map(PathBuf::from));
             };
             // Go reads these fields as base64.
-            tls.hold(pem, &STANDARD.decode(&text).unwrap_or_else(|_| text.into_bytes())).map(Some)
+            tls.store_in_memory(pem, &STANDARD.decode(&text).unwrap_or_else(|_| text.into_bytes()))
+                .map(Some)
         };
         let mut authorities = source("ca_pem", "ca_file", "CONSUL_CACERT")?;
         let certificate = source("cert_pem", "cert_file", "CONSUL_CLIENT_CERT")?;
         let key = source("key_pem", "key_file", "CONSUL_CLIENT_KEY")?;
         let rule = "tls_config needs both a certificate and its key, or neither";
         forbid(certificate.is_some() != key.is_some(), rule)?;
-        let folder = fields.non_empty_text("ca_path")?.or_else(|| lookup("CONSUL_CAPATH"));
-        if let (None, Some(folder)) = (&authorities, folder) {
-            let all = read_all(&folder)
-                .map_err(|error| ConfigError::rule(format!("cannot read {folder}: {error}")))?;
-            authorities = Some(tls.hold("ca_path", &all)?);
+        let dir = fields.non_empty_text("ca_path")?.or_else(|| lookup("CONSUL_CAPATH"));
+        if let (None, Some(dir)) = (&authorities, dir) {
+            let all = read_all(&dir)
+                .map_err(|error| ConfigError::rule(format!("cannot read {dir}: {error}")))?;
+            authorities = Some(tls.store_in_memory("ca_path", &all)?);
         }
         let name = fields.non_empty_text("address")?.or_else(|| lookup("CONSUL_TLS_SERVER_NAME"));
         let skips = fields.flag("insecure_skip_verify")?;
@@ -172,13 +173,14 @@ impl KvTls {
             trusts_any: skips.unwrap_or(switch(lookup, "CONSUL_HTTP_SSL_VERIFY") == Some(false)),
             authorities,
             identity: certificate.zip(key),
-            server_name: name.map(|name| name.parse::<Address>().map_or(name, |found| found.host)),
+            server_name: name
+                .map(|name| name.parse::<Address>().map_or(name, |address| address.host)),
         };
         finish(fields);
         Ok(tls)
     }
 
-    fn hold(&mut self, field: &'static str, pem: &[u8]) -> Result<PathBuf, ConfigError> {
+    fn store_in_memory(&mut self, field: &'static str, pem: &[u8]) -> Result<PathBuf, ConfigError> {
         let create = || -> io::Result<File> {
             let mut file = File::from(memfd_create(field, MemfdFlags::CLOEXEC)?);
             file.write_all(pem).map(|()| file)
@@ -187,13 +189,15 @@ impl KvTls {
             ConfigError::rule(format!("cannot keep {field} in memory: {error}"))
         })?;
         let path = path_of(&file);
-        self.held.push((field, file));
+        self.memory_files.push((field, file));
         Ok(path.into())
     }
 
     /// Replaces the paths of in-memory files in an error message with the names of their fields.
-    fn explain(&self, why: String) -> String {
-        self.held.iter().fold(why, |why, (field, file)| why.replace(&path_of(file), field))
+    fn explain(&self, message: String) -> String {
+        self.memory_files
+            .iter()
+            .fold(message, |text, (field, file)| text.replace(&path_of(file), field))
     }
 }
 
@@ -210,8 +214,8 @@ fn path_of(file: &File) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
-fn read_all(folder: &str) -> io::Result<Vec<u8>> {
-    let paths = fs::read_dir(folder)?.flatten().map(|entry| entry.path());
+fn read_all(dir: &str) -> io::Result<Vec<u8>> {
+    let paths = fs::read_dir(dir)?.flatten().map(|entry| entry.path());
     let texts: io::Result<Vec<_>> = paths.filter(|path| path.is_file()).map(fs::read).collect();
     Ok(texts?.join(&b'\n'))
 }

@@ -106,7 +106,7 @@ impl EncryptionKeys {
     }
 
     /// Whether new files are encrypted but there is no secret key to read them back.
-    pub(crate) fn lack_identity(&self) -> bool {
+    pub(crate) fn is_missing_identity(&self) -> bool {
         self.recipients.is_some() && self.identities.is_empty()
     }
 
@@ -126,26 +126,26 @@ impl Recipients {
     /// keys.
     pub(crate) fn read(given: &[String]) -> Result<Self, KeyError> {
         let mut keys = Vec::new();
-        for one in given.iter().map(|one| one.trim()) {
-            if !Path::new(one).is_file() {
-                refuse_foreign(one, || "a recipient".to_owned())?;
+        for item in given.iter().map(|item| item.trim()) {
+            if !Path::new(item).is_file() {
+                reject_unsupported(item, || "a recipient".to_owned())?;
             }
-            let is_key = one.starts_with(PUBLIC_PREFIX) || one.starts_with(SECRET_PREFIX);
-            if one.is_empty() || (is_key && !Path::new(one).is_file()) {
-                keys.push(recipient(one, || format!("\"{one}\""))?);
+            let is_key = item.starts_with(PUBLIC_PREFIX) || item.starts_with(SECRET_PREFIX);
+            if item.is_empty() || (is_key && !Path::new(item).is_file()) {
+                keys.push(recipient(item, || format!("\"{item}\""))?);
                 continue;
             }
-            for (number, line) in lines(&read(Path::new(one))?) {
-                let name = || format!("line {number} of {one}");
-                refuse_foreign(line, name)?;
+            for (number, line) in lines(&read(Path::new(item))?) {
+                let name = || format!("line {number} of {item}");
+                reject_unsupported(line, name)?;
                 keys.push(recipient(line, name)?);
             }
         }
-        sort::by(&mut keys, |one, other| one.public.cmp(&other.public));
-        keys.dedup_by(|one, other| one.public == other.public);
-        let is_strong = |key: &AgeKey<_>| key.public.starts_with(POST_QUANTUM_PREFIX);
-        let first = keys.first().map(is_strong).ok_or(KeyError::NoRecipient)?;
-        if keys.iter().any(|key| is_strong(key) != first) {
+        sort::by(&mut keys, |left, right| left.public.cmp(&right.public));
+        keys.dedup_by(|left, right| left.public == right.public);
+        let is_post_quantum = |key: &AgeKey<_>| key.public.starts_with(POST_QUANTUM_PREFIX);
+        let first = keys.first().map(is_post_quantum).ok_or(KeyError::NoRecipient)?;
+        if keys.iter().any(|key| is_post_quantum(key) != first) {
             return Err(KeyError::Mixed);
         }
         Ok(Self(keys.into()))
@@ -153,7 +153,7 @@ impl Recipients {
 
     /// Whether this text has the form of a public key, as opposed to a path.
     pub(crate) fn is_like_key(given: &str) -> bool {
-        given.starts_with(PUBLIC_PREFIX) && given.bytes().all(|it| it.is_ascii_alphanumeric())
+        given.starts_with(PUBLIC_PREFIX) && given.bytes().all(|byte| byte.is_ascii_alphanumeric())
     }
 
     pub(crate) fn public_keys(&self) -> Vec<&str> {
@@ -190,7 +190,7 @@ impl Identities {
             }
             if keys.len() == before {
                 let name = || path.display().to_string();
-                lines(&text).try_for_each(|(_, line)| refuse_foreign(line, name))?;
+                lines(&text).try_for_each(|(_, line)| reject_unsupported(line, name))?;
                 return Err(KeyError::NoIdentity(path.to_owned()));
             }
         }
@@ -203,7 +203,9 @@ impl Identities {
 
     /// Whether one of these keys decrypts files that are encrypted to `recipients`.
     pub(crate) fn belong_to(&self, recipients: &Recipients) -> bool {
-        self.0.iter().any(|own| recipients.0.iter().any(|other| other.public == own.public))
+        self.0.iter().any(|identity| {
+            recipients.0.iter().any(|recipient| recipient.public == identity.public)
+        })
     }
 }
 
@@ -232,11 +234,13 @@ fn read(path: &Path) -> Result<String, KeyError> {
 
 /// The lines that hold a key, with their numbers.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    (1..).zip(text.lines().map(str::trim)).filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
+    (1..)
+        .zip(text.lines().map(str::trim))
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Fails for a key that only the program `age` can use.
-fn refuse_foreign(text: &str, name: impl FnOnce() -> String) -> Result<(), KeyError> {
+fn reject_unsupported(text: &str, name: impl FnOnce() -> String) -> Result<(), KeyError> {
     // In a plug-in's key, a `1` follows the plug-in's name. In a key of the usual length, a `1` is
     // more likely a mistyped `l`.
     let is_named = text.strip_prefix(PUBLIC_PREFIX).is_some_and(|rest| rest.contains('1'));

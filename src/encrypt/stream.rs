@@ -65,7 +65,7 @@ impl Recipients {
     /// Returns a writer that encrypts into `output`. The caller must call its `finish`, or the file
     /// cannot be decrypted.
     pub(crate) fn encrypt_into<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
-        let keys = self.0.iter().map(|it| &*it.key as &dyn age::Recipient);
+        let keys = self.0.iter().map(|recipient| &*recipient.key as &dyn age::Recipient);
         let unusable = |_| io::Error::other("cannot encrypt to these recipients: make new keys");
         Encryptor::with_recipients(keys).map_err(unusable)?.wrap_output(output)
     }
@@ -74,7 +74,13 @@ impl Recipients {
     pub(crate) fn encrypt<R: Read>(&self, source: R) -> io::Result<EncryptingReader<R>> {
         let (sender, chunks) = unbounded();
         let writer = Some(self.encrypt_into(ChunkSender(sender))?);
-        Ok(EncryptingReader { source, clear: Vec::new(), writer, chunks, chunk: Cursor::default() })
+        Ok(EncryptingReader {
+            source,
+            plaintext: Vec::new(),
+            writer,
+            chunks,
+            chunk: Cursor::default(),
+        })
     }
 }
 
@@ -95,7 +101,7 @@ impl Write for ChunkSender {
 
 pub(crate) struct EncryptingReader<R> {
     source: R,
-    clear: Vec<u8>,
+    plaintext: Vec<u8>,
     /// `None` after the end of the source.
     writer: Option<StreamWriter<ChunkSender>>,
     chunks: Receiver<Vec<u8>>,
@@ -110,10 +116,10 @@ impl<R: Read> Read for EncryptingReader<R> {
                 continue;
             }
             let Some(writer) = &mut self.writer else { break };
-            self.clear.resize(CHUNK_BYTES, 0);
-            match self.source.read(&mut self.clear)? {
+            self.plaintext.resize(CHUNK_BYTES, 0);
+            match self.source.read(&mut self.plaintext)? {
                 0 => drop(self.writer.take().map(StreamWriter::finish).transpose()?),
-                count => writer.write_all(&self.clear[..count])?,
+                count => writer.write_all(&self.plaintext[..count])?,
             }
         }
         self.chunk.read(buffer)
@@ -127,10 +133,10 @@ type DecryptingReader<R> = StreamReader<TaggedSource<Peeked<BufReader<R>>>>;
 
 /// Reads the plaintext of a file that may or may not be encrypted.
 pub(crate) enum PlaintextReader<R> {
-    Clear(Peeked<R>),
+    Unencrypted(Peeked<R>),
     /// Becomes `None` after damage, so that every later read fails too. The crate `age` would
     /// report the damage only once.
-    EncryptingReader(Option<Box<DecryptingReader<R>>>),
+    Decrypting(Option<Box<DecryptingReader<R>>>),
 }
 
 impl Identities {
@@ -141,13 +147,13 @@ impl Identities {
         &self,
         mut source: R,
     ) -> Result<PlaintextReader<R>, DecryptionError> {
-        let start = crate::util::streams::start(&mut source, START_BYTES as u64);
+        let start = crate::util::streams::read_prefix(&mut source, START_BYTES as u64);
         let mut head = start.map_err(DecryptionError::Unreadable)?;
         if head.starts_with(ARMOR) {
             return Err(DecryptionError::Foreign);
         }
         if !is_encrypted(&head) {
-            return Ok(PlaintextReader::Clear(Cursor::new(head).chain(source)));
+            return Ok(PlaintextReader::Unencrypted(Cursor::new(head).chain(source)));
         }
         let mut rest = BufReader::new(source).take(HEADER_BYTES_MAX);
         let mut line = 0;
@@ -162,9 +168,9 @@ impl Identities {
         if file.is_scrypt() {
             return Err(DecryptionError::Foreign);
         }
-        let keys = self.0.iter().map(|it| &*it.key as &dyn age::Identity);
-        let clear = file.decrypt(keys).map_err(|error| self.explain(error))?;
-        Ok(PlaintextReader::EncryptingReader(Some(Box::new(clear))))
+        let keys = self.0.iter().map(|identity| &*identity.key as &dyn age::Identity);
+        let plaintext = file.decrypt(keys).map_err(|error| self.explain(error))?;
+        Ok(PlaintextReader::Decrypting(Some(Box::new(plaintext))))
     }
 
     fn explain(&self, error: DecryptError) -> DecryptionError {
@@ -172,7 +178,7 @@ impl Identities {
             DecryptError::NoMatchingKeys if self.is_empty() => DecryptionError::NoIdentity,
             DecryptError::NoMatchingKeys => DecryptionError::WrongIdentity,
             DecryptError::Io(error) => {
-                of_source(error).map_or(DecryptionError::Damaged, DecryptionError::Unreadable)
+                source_error(error).map_or(DecryptionError::Damaged, DecryptionError::Unreadable)
             }
             _ => DecryptionError::Damaged,
         }
@@ -183,11 +189,11 @@ impl<R: Read> Read for PlaintextReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let damage = || io::Error::new(io::ErrorKind::InvalidData, CorruptCiphertext);
         match self {
-            Self::Clear(source) => source.read(buffer),
-            Self::EncryptingReader(reader) => {
+            Self::Unencrypted(source) => source.read(buffer),
+            Self::Decrypting(reader) => {
                 let read = reader.as_mut().ok_or_else(damage)?.read(buffer);
                 read.map_err(|error| {
-                    of_source(error).unwrap_or_else(|| {
+                    source_error(error).unwrap_or_else(|| {
                         *reader = None;
                         damage()
                     })
@@ -210,8 +216,8 @@ fn tag_error(error: io::Error) -> io::Error {
 
 /// Returns the original error if `error` came from the source, and `None` if it came from
 /// decryption.
-fn of_source(error: io::Error) -> Option<io::Error> {
-    error.downcast::<TaggedSourceError>().ok().map(|marked| marked.0)
+fn source_error(error: io::Error) -> Option<io::Error> {
+    error.downcast::<TaggedSourceError>().ok().map(|tagged| tagged.0)
 }
 
 impl<R: Read> Read for TaggedSource<R> {

@@ -12,37 +12,37 @@ fn pair(is_post_quantum: bool) -> (Recipients, Identities) {
     (Recipients::read(&[keys.public]).unwrap(), Identities::read(&[file]).unwrap())
 }
 
-fn encrypted(recipients: &Recipients, clear: &[u8]) -> Vec<u8> {
+fn encrypted(recipients: &Recipients, plaintext: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    recipients.encrypt(clear).unwrap().read_to_end(&mut bytes).unwrap();
+    recipients.encrypt(plaintext).unwrap().read_to_end(&mut bytes).unwrap();
     bytes
 }
 
 fn opened(identities: &Identities, source: impl Read) -> Result<Vec<u8>, DecryptionError> {
-    let mut clear = Vec::new();
-    match identities.open(source)?.read_to_end(&mut clear) {
-        Ok(_) => Ok(clear),
+    let mut plaintext = Vec::new();
+    match identities.open(source)?.read_to_end(&mut plaintext) {
+        Ok(_) => Ok(plaintext),
         Err(error) if DecryptionError::is_damage(&error) => Err(DecryptionError::Damaged),
         Err(error) => Err(DecryptionError::Unreadable(error)),
     }
 }
 
 #[test]
-fn every_length_comes_back_with_both_kinds_of_keys() {
+fn every_length_round_trips_with_both_kinds_of_keys() {
     for (recipients, identities) in [pair(false), pair(true)] {
         assert!(identities.belong_to(&recipients));
         for length in [0, 1, 65_535, 65_536, 65_537, 131_072, 200_000] {
-            let clear: Vec<u8> = (0..=250).cycle().take(length).collect();
-            let bytes = encrypted(&recipients, &clear);
+            let plaintext: Vec<u8> = (0..=250).cycle().take(length).collect();
+            let bytes = encrypted(&recipients, &plaintext);
             assert!(is_encrypted(&bytes));
-            assert_eq!(opened(&identities, &bytes[..]).unwrap(), clear);
-            assert_eq!(opened(&identities, &clear[..]).unwrap(), clear);
+            assert_eq!(opened(&identities, &bytes[..]).unwrap(), plaintext);
+            assert_eq!(opened(&identities, &plaintext[..]).unwrap(), plaintext);
         }
     }
 }
 
 #[test]
-fn no_cut_and_no_changed_bit_passes() {
+fn truncation_and_flipped_bits_are_detected() {
     let (recipients, identities) = pair(false);
     let bytes = encrypted(&recipients, &vec![7; 70_000]);
     let end_of_chunk = bytes.len() - (70_000 - 65_536) - 16;
@@ -59,7 +59,7 @@ fn no_cut_and_no_changed_bit_passes() {
 }
 
 #[test]
-fn a_failing_source_is_no_damage() {
+fn a_source_error_is_not_reported_as_damage() {
     struct Broken;
     impl Read for Broken {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
@@ -87,7 +87,7 @@ fn a_missing_key_and_a_wrong_one_are_told_apart() {
 fn bad_keys_are_refused_without_showing_a_secret() {
     let keys = generate(false);
     let refusal = |given: &[&str]| {
-        let given: Vec<String> = given.iter().map(|&one| one.to_owned()).collect();
+        let given: Vec<String> = given.iter().map(|&key| key.to_owned()).collect();
         Recipients::read(&given).err().unwrap()
     };
     assert!(matches!(refusal(&[]), KeyError::NoRecipient));
@@ -105,7 +105,7 @@ fn bad_keys_are_refused_without_showing_a_secret() {
 }
 
 #[test]
-fn keys_of_ssh_and_of_plug_ins_are_called_so() {
+fn ssh_and_plug_in_keys_are_identified_in_the_error() {
     let (file, public) = (tempfile::NamedTempFile::new().unwrap(), generate(false).public);
     let path = file.path().display().to_string();
     for (key, kind) in [
@@ -115,12 +115,12 @@ fn keys_of_ssh_and_of_plug_ins_are_called_so() {
         ("AGE-PLUGIN-YUBIKEY-1AAAA", "a plug-in"),
     ] {
         fs::write(&file, format!("# a comment\n{key}\n")).unwrap();
-        let given = [key.to_owned(), path.clone()].map(|one| Recipients::read(&[one]).err());
+        let given = [key.to_owned(), path.clone()].map(|key| Recipients::read(&[key]).err());
         for error in given.into_iter().chain([Identities::read(&[&file]).err()]) {
-            let said = error.unwrap().to_string();
+            let message = error.unwrap().to_string();
             assert!(
-                said.contains(&format!("is a key of {kind}")) && !said.contains("AAAA"),
-                "{said}"
+                message.contains(&format!("is a key of {kind}")) && !message.contains("AAAA"),
+                "{message}"
             );
         }
     }

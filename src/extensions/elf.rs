@@ -17,7 +17,7 @@ pub(super) enum BadLibrary {
     #[error("it is no library for Linux: get the build for Linux")]
     NotElf,
     #[error("it is cut short: copy it again")]
-    CutShort,
+    Truncated,
     #[error("it is built for the processor {other}: get the build for {own}")]
     Processor { other: &'static str, own: &'static str },
 }
@@ -28,11 +28,11 @@ pub(super) fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result
         return Err(BadLibrary::NotElf);
     }
     let number = |at: usize, bytes: usize| {
-        let mut digits = header.get(at..at + bytes).ok_or(BadLibrary::CutShort)?.to_vec();
+        let mut digits = header.get(at..at + bytes).ok_or(BadLibrary::Truncated)?.to_vec();
         if header.get(5) == Some(&1) {
             digits.reverse();
         }
-        Ok::<_, BadLibrary>(digits.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
+        Ok::<_, BadLibrary>(digits.iter().fold(0, |value, byte| value << 8 | u64::from(*byte)))
     };
     let machine = number(18, 2)?;
     if let Some((_, other)) = MACHINES.iter().find(|known| known.0 == machine && known.1 != own) {
@@ -40,5 +40,5 @@ pub(super) fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result
     }
     // The section table is at the end of the file.
     let sections = if number(4, 1)? == 1 { number(32, 4)? } else { number(40, 8)? };
-    if sections > length { Err(BadLibrary::CutShort) } else { Ok(()) }
+    if sections > length { Err(BadLibrary::Truncated) } else { Ok(()) }
 }

@@ -19,7 +19,7 @@ pub(crate) use monitor::ExtensionMonitor;
 
 /// The directory for extensions within the data directory. We write only to its subdirectory
 /// `unpacked`.
-pub(crate) const FOLDER: &str = "extensions";
+pub(crate) const EXTENSIONS_DIR: &str = "extensions";
 
 /// Why the program cannot start with its extensions.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub(crate) fn load(paths: &[PathBuf], directory: &Path) -> Result<(), ExtensionL
     }
     // Lock the data directory first, because a running node may be using the unpacked files.
     let _lock = DirectoryLock::take(directory)?;
-    enable(paths, Some(&directory.join(FOLDER).join("unpacked")))?;
+    enable(paths, Some(&directory.join(EXTENSIONS_DIR).join("unpacked")))?;
     log::info!("loaded extensions: {}", db::extensions::names().join(", "));
     Ok(())
 }

@@ -38,15 +38,15 @@ impl ExtensionMonitor {
         let worker = Worker::spawn("extensions", Duration::ZERO, move |sleeper| {
             while sleeper.sleep(os::backoff(PAUSE_MIN, PAUSE_MAX, rounds)) {
                 rounds += 1;
-                let found = compare(&node, &info);
+                let current = compare(&node, &info);
                 let mut known = os::lock(&shared);
-                for (id, names) in found.iter().filter(|(id, _)| !known.contains_key(*id)) {
+                for (id, names) in current.iter().filter(|(id, _)| !known.contains_key(*id)) {
                     log::warn!(
                         "node {id} has other extensions than this node, namely {names}: give all \
                          nodes the same -extensions-path"
                     );
                 }
-                *known = found;
+                *known = current;
             }
         })?;
         Ok(Self { differing, _worker: worker })
@@ -54,12 +54,12 @@ impl ExtensionMonitor {
 }
 
 fn compare(node: &Handle, info: &impl Fn(&str) -> Option<Value>) -> BTreeMap<String, Value> {
-    let (cluster, own) = (node.cluster(), json!(db::extensions::names()));
+    let (cluster, local) = (node.cluster(), json!(db::extensions::names()));
     let others = cluster.members.into_values().filter(|member| member.id != cluster.id);
     others
         .filter_map(|member| {
             let names = info(&member.raft_address)?.get("extensions").cloned().unwrap_or(json!([]));
-            (names != own).then_some((member.id, names))
+            (names != local).then_some((member.id, names))
         })
         .collect()
 }

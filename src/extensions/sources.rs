@@ -41,33 +41,34 @@ pub(super) fn libraries(
     paths: &[PathBuf],
     unpacked: Option<&Path>,
 ) -> Result<Vec<PathBuf>, BadSource> {
-    if let Some(folder) = unpacked {
-        fs::remove_dir_all(folder).ok();
+    if let Some(dir) = unpacked {
+        fs::remove_dir_all(dir).ok();
     }
-    let (mut all, mut names) = (Vec::new(), BTreeSet::new());
+    let (mut libraries, mut names) = (Vec::new(), BTreeSet::new());
     for path in paths {
-        let mut found = find(path, unpacked).map_err(|why| BadSource::Read(path.clone(), why))?;
-        found.sort();
-        if is_empty_folder(path) {
+        let mut in_path =
+            find(path, unpacked).map_err(|error| BadSource::Read(path.clone(), error))?;
+        in_path.sort();
+        if is_empty_dir(path) {
             log::warn!("the folder {} has no extensions", path.display());
-        } else if found.is_empty() {
+        } else if in_path.is_empty() {
             return Err(BadSource::Empty(path.clone()));
         }
-        for library in found {
+        for library in in_path {
             let name = library.file_name().unwrap_or_default().to_owned();
             let twice = || io::Error::other("two libraries have this name: remove one");
             let checked = if names.insert(name.clone()) { check(&library) } else { Err(twice()) };
             let (name, path) = (name.into(), path.clone());
-            checked.map_err(|why| BadSource::Library { name, path, why })?;
-            all.push(library);
+            checked.map_err(|error| BadSource::Library { name, path, why: error })?;
+            libraries.push(library);
         }
     }
-    Ok(all)
+    Ok(libraries)
 }
 
 /// Whether `path` is a directory with only hidden files. That is no error, because container images
 /// configure such a directory for the user to fill.
-fn is_empty_folder(path: &Path) -> bool {
+fn is_empty_dir(path: &Path) -> bool {
     let is_hidden = |entry: fs::DirEntry| entry.file_name().as_bytes().starts_with(b".");
     fs::read_dir(path).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
 }
@@ -83,7 +84,7 @@ fn find(path: &Path, unpacked: Option<&Path>) -> io::Result<Vec<PathBuf>> {
     // a slash.
     let path = std::path::absolute(path)?;
     if path.is_dir() {
-        return from_folder(&path);
+        return from_dir(&path);
     }
     let unpacked = unpacked.ok_or_else(|| io::Error::other("unpack it and name the folder"));
     match header(File::open(&path)?)?.as_slice() {
@@ -93,20 +94,20 @@ fn find(path: &Path, unpacked: Option<&Path>) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-fn from_folder(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+fn from_dir(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut libraries = Vec::new();
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_file() && is_library(&path, &header(File::open(&path)?)?) {
-            found.push(path);
+            libraries.push(path);
         }
     }
-    Ok(found)
+    Ok(libraries)
 }
 
-fn from_zip(bytes: &[u8], folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn from_zip(bytes: &[u8], dir: &Path) -> io::Result<Vec<PathBuf>> {
     let archive = ZipArchive::from_slice(bytes).map_err(io::Error::other)?;
-    let (mut entries, mut found) = (archive.entries(), Vec::new());
+    let (mut entries, mut libraries) = (archive.entries(), Vec::new());
     while let Some(entry) = entries.next_entry().map_err(io::Error::other)? {
         let stored = archive.get_entry(entry.wayfinder()).map_err(io::Error::other)?;
         let content: Box<dyn Read> = match entry.compression_method() {
@@ -115,33 +116,33 @@ fn from_zip(bytes: &[u8], folder: &Path) -> io::Result<Vec<PathBuf>> {
             _ => return Err(io::Error::other(UNKNOWN_COMPRESSION)),
         };
         let name = Path::new(OsStr::from_bytes(entry.file_path().as_bytes()));
-        found.extend(unpack(name, &mut stored.verifying_reader(content), folder)?);
+        libraries.extend(unpack(name, &mut stored.verifying_reader(content), dir)?);
     }
-    Ok(found)
+    Ok(libraries)
 }
 
-fn from_tar(file: File, folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut archive, mut found) = (tar::Archive::new(GzDecoder::new(file)), Vec::new());
+fn from_tar(file: File, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let (mut archive, mut libraries) = (tar::Archive::new(GzDecoder::new(file)), Vec::new());
     for entry in archive.entries()? {
         let mut entry = entry?;
         if entry.header().entry_type().is_file() {
             let name = entry.path()?.into_owned();
-            found.extend(unpack(&name, &mut entry, folder)?);
+            libraries.extend(unpack(&name, &mut entry, dir)?);
         }
     }
     // Read to the end, where gzip's checksum is.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    Ok(found)
+    Ok(libraries)
 }
 
-fn unpack(name: &Path, content: &mut dyn Read, folder: &Path) -> io::Result<Option<PathBuf>> {
+fn unpack(name: &Path, content: &mut dyn Read, dir: &Path) -> io::Result<Option<PathBuf>> {
     let start = header(&mut *content)?;
     if !is_library(name, &start) {
         return Ok(None);
     }
     let Some(name) = name.file_name() else { return Ok(None) };
-    fs::create_dir_all(folder)?;
-    let path = folder.join(name);
+    fs::create_dir_all(dir)?;
+    let path = dir.join(name);
     let mut whole = start.chain(content).take(LIBRARY_BYTES_MAX + 1);
     if io::copy(&mut whole, &mut File::create(&path)?)? > LIBRARY_BYTES_MAX {
         return Err(io::Error::other(format!("a library has more than {LIBRARY_BYTES_MAX} bytes")));
@@ -157,5 +158,5 @@ fn is_library(path: &Path, header: &[u8]) -> bool {
 }
 
 fn header(content: impl Read) -> io::Result<Vec<u8>> {
-    crate::util::streams::start(content, HEADER_BYTES)
+    crate::util::streams::read_prefix(content, HEADER_BYTES)
 }

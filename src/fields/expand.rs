@@ -28,10 +28,10 @@ enum UnsetVariable {
 pub(crate) fn parse(text: &str, lookup: EnvLookup<'_>) -> Result<Value, ConfigError> {
     let mut value = match serde_json::from_str(text) {
         Ok(value) => value,
-        Err(_) => serde_json::from_str(&expand_between_texts(text, lookup))
+        Err(_) => serde_json::from_str(&expand_outside_strings(text, lookup))
             .map_err(|error| ConfigError::Syntax(explain(text, &error)))?,
     };
-    expand_texts(&mut value, lookup, UnsetVariable::IsNothing);
+    expand_strings(&mut value, lookup, UnsetVariable::IsNothing);
     Ok(value)
 }
 
@@ -41,7 +41,7 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
         return "it is empty".to_owned();
     }
     let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default().trim_start();
-    let cause = if ["//", "/*", "#"].iter().any(|mark| line.starts_with(mark)) {
+    let cause = if ["//", "/*", "#"].iter().any(|prefix| line.starts_with(prefix)) {
         "; remove the comment: JSON has none"
     } else if line.starts_with("```") {
         "; remove this line, which is no JSON"
@@ -53,7 +53,7 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
 
 /// Expands variables outside strings only, because it is not known before parsing which strings are
 /// commands.
-fn expand_between_texts(json: &str, lookup: EnvLookup<'_>) -> String {
+fn expand_outside_strings(json: &str, lookup: EnvLookup<'_>) -> String {
     let mut expanded = String::with_capacity(json.len());
     let (mut from, mut is_text, mut is_escaped) = (0, false, false);
     for (at, letter) in json.char_indices() {
@@ -68,19 +68,19 @@ fn expand_between_texts(json: &str, lookup: EnvLookup<'_>) -> String {
     expanded + &expand(&json[from..], lookup, UnsetVariable::IsNothing)
 }
 
-fn expand_texts(value: &mut Value, lookup: EnvLookup<'_>, unset: UnsetVariable) {
+fn expand_strings(value: &mut Value, lookup: EnvLookup<'_>, unset: UnsetVariable) {
     match value {
         Value::String(text) => *text = expand(text, lookup, unset),
         Value::Array(values) => {
-            values.iter_mut().for_each(|value| expand_texts(value, lookup, unset));
+            values.iter_mut().for_each(|value| expand_strings(value, lookup, unset));
         }
         Value::Object(fields) => {
             for (name, value) in fields {
                 let is_command = COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command));
                 if !is_command {
-                    expand_texts(value, lookup, unset);
+                    expand_strings(value, lookup, unset);
                 } else if !value.is_string() {
-                    expand_texts(value, lookup, UnsetVariable::Stays);
+                    expand_strings(value, lookup, UnsetVariable::Stays);
                 }
             }
         }
@@ -94,25 +94,25 @@ fn expand(text: &str, lookup: EnvLookup<'_>, unset: UnsetVariable) -> String {
     while let Some(at) = rest.find('$') {
         expanded.push_str(&rest[..at]);
         rest = &rest[at + 1..];
-        let braced = rest.strip_prefix('{').and_then(|behind| behind.split_once('}'));
-        if let Some((name, behind)) = braced
+        let braced = rest.strip_prefix('{').and_then(|after| after.split_once('}'));
+        if let Some((name, after)) = braced
             && name_length(name) == name.len()
             && !name.is_empty()
         {
             match lookup(name) {
-                Some(held) => expanded.push_str(&held),
+                Some(value) => expanded.push_str(&value),
                 None if unset == UnsetVariable::Stays => expanded.push_str(&format!("${{{name}}}")),
                 None => {}
             }
-            rest = behind;
+            rest = after;
             continue;
         }
-        let (name, behind) = rest.split_at(name_length(rest));
+        let (name, after) = rest.split_at(name_length(rest));
         let value = if name.is_empty() { None } else { lookup(name) };
         match value {
-            Some(held) => {
-                expanded.push_str(&held);
-                rest = behind;
+            Some(value) => {
+                expanded.push_str(&value);
+                rest = after;
             }
             None => expanded.push('$'),
         }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_replaced_where_they_are_meant() {
+    fn only_valid_variable_names_are_expanded() {
         for (text, expected) in [
             ("$KEY", "a\"b\\c$KEY"),
             ("x${KEY}y", "xa\"b\\c$KEYy"),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn names_may_stand_for_more_than_texts() {
+    fn variables_are_expanded_outside_strings_too() {
         let value = parse("{\"a\": $FLAG, \"b\": \"$FLAG\"}", &lookup).unwrap();
         assert_eq!(value, serde_json::json!({"a": true, "b": "true"}));
         let value = parse("{\"a\": [\"$KEY\"]}", &lookup).unwrap();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_explained() {
+    fn syntax_errors_are_explained() {
         for (text, expected) in [
             ("", "it is empty"),
             ("# mine\n{}", "at line 1 column 1; remove the comment: JSON has none"),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_left_to_those_who_run_them() {
+    fn commands_keep_their_run_time_variables() {
         let shell = "cat > /b/${BACKUP}.gz $FLAG ${FLAG}";
         for timestamp in ["true", "$FLAG"] {
             let text = format!(

@@ -63,26 +63,26 @@ pub(crate) fn forbid(is_broken: bool, rule: &str) -> Result<(), ConfigError> {
 pub(crate) struct Fields {
     /// The object's location for error messages, such as "in sub".
     place: &'static str,
-    left: Map<String, Value>,
+    unread: Map<String, Value>,
 }
 
 impl Fields {
     pub(crate) fn new(place: &'static str, value: Value) -> Result<Self, ConfigError> {
         match value {
-            Value::Object(left) => Ok(Self { place, left }),
+            Value::Object(left) => Ok(Self { place, unread: left }),
             _ => Err(ConfigError::NotAnObject(place)),
         }
     }
 
     /// Removes a field and returns its raw value. `null` counts as absent.
     pub(crate) fn take(&mut self, name: &str) -> Option<Value> {
-        let key = self.left.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
-        self.left.remove(&key).filter(|value| !value.is_null())
+        let key = self.unread.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
+        self.unread.remove(&key).filter(|value| !value.is_null())
     }
 
     pub(crate) fn set(&mut self, name: &str, value: Value) {
         self.take(name);
-        self.left.insert(name.to_owned(), value);
+        self.unread.insert(name.to_owned(), value);
     }
 
     /// Returns a field without removing it.
@@ -168,7 +168,7 @@ impl Fields {
 
     /// Fails if an unknown field is left.
     pub(crate) fn finish(self) -> Result<(), ConfigError> {
-        match self.left.into_iter().find(|(_, value)| !value.is_null()) {
+        match self.unread.into_iter().find(|(_, value)| !value.is_null()) {
             None => Ok(()),
             Some((name, _)) => Err(ConfigError::Unknown { name, place: self.place }),
         }
@@ -184,7 +184,7 @@ impl Fields {
 /// that it still compares as equal.
 pub(crate) fn use_older_units(object: &mut Value, times: &[&str], sizes: &[&str]) {
     for (name, value) in object.as_object_mut().into_iter().flatten() {
-        let is_among = |names: &[&str]| names.iter().any(|it| it.eq_ignore_ascii_case(name));
+        let is_among = |names: &[&str]| names.iter().any(|field| field.eq_ignore_ascii_case(name));
         let older = match value.as_str().map(str::trim) {
             Some(text) if is_among(times) => duration::without_days(text).map(Value::from),
             Some(text) if is_among(sizes) && text.ends_with(['B', 'b']) => {

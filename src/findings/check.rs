@@ -13,7 +13,7 @@ use super::{AcceptedFindings, Finding, FindingKind, Probe, Tone};
 
 /// The response body of `/doctor`. Release 0.5.0 sends neither notes nor acceptances.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Judgement {
+pub(crate) struct DoctorReport {
     pub(crate) ok: bool,
     #[serde(skip_deserializing)]
     pub(crate) tone: Tone,
@@ -105,14 +105,15 @@ impl HealthCheck {
         self.push(Finding::new(kind, text, fix));
     }
 
-    pub(crate) fn push(&mut self, found: Finding) {
-        self.found.push(found);
+    pub(crate) fn push(&mut self, finding: Finding) {
+        self.found.push(finding);
     }
 
     /// Sets the problems, the tone and the state. Returns the findings of all levels.
     pub(crate) fn conclude(&mut self, accepted: &AcceptedFindings) -> Vec<ListedFinding> {
-        let found = std::mem::take(&mut self.found);
-        let all: Vec<_> = found.into_iter().map(|it| self.list(it, accepted)).collect();
+        let findings = std::mem::take(&mut self.found);
+        let all: Vec<_> =
+            findings.into_iter().map(|finding| self.list(finding, accepted)).collect();
         for listed in &all {
             if listed.level == FindingLevel::Problem {
                 if listed.tone > self.tone {
@@ -126,9 +127,9 @@ impl HealthCheck {
         all
     }
 
-    fn list(&self, found: Finding, accepted: &AcceptedFindings) -> ListedFinding {
-        let id = found.id(&self.subject);
-        let Finding { kind, text, fix, .. } = found;
+    fn list(&self, finding: Finding, accepted: &AcceptedFindings) -> ListedFinding {
+        let id = finding.id(&self.subject);
+        let Finding { kind, text, fix, .. } = finding;
         let (row, can_accept) = (kind.row(), kind.can_be_accepted());
         let level = if can_accept && accepted.contains_key(&id) {
             FindingLevel::Accepted
@@ -159,12 +160,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_judgement_of_release_0_5_0_is_read() {
+    fn a_report_from_release_0_5_0_is_parsed() {
         let problem = json!({"check": "Majority", "tone": "bad", "state": "lost", "text": "so", "fix": "thus"});
         let check = json!({"name": "Majority", "tone": "bad", "state": "lost", "detail": "", "problems": [problem]});
         let body = json!({"ok": false, "tone": "bad", "title": "There is no leader",
             "problems": [problem], "checks": [check], "members": {"1": check}});
-        let Judgement { problems, .. } = Judgement::deserialize(body).unwrap();
+        let DoctorReport { problems, .. } = DoctorReport::deserialize(body).unwrap();
         assert_eq!((problems[0].fix.as_str(), problems[0].can_accept), ("thus", false));
     }
 }

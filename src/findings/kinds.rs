@@ -34,7 +34,7 @@ pub(crate) enum Tone {
 /// finding.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Remedy {
-    Mend,
+    Fix,
     Accept,
 }
 
@@ -70,24 +70,24 @@ macro_rules! kinds {
 
 kinds! {
     // Backups.
-    NotRestorable = "not-restorable", "not restorable", Bad, [Doctor Sync BackupAge Heartbeat], Mend;
-    LogNotStored = "log-not-stored", "failing", Bad, [Doctor Sync BackupAge Heartbeat], Mend;
-    BackupInDoubt = "backup-in-doubt", "in doubt", Bad, [Doctor Sync BackupAge Heartbeat], Mend;
-    LostMoments = "lost-moments", "failing", Bad, [Doctor BackupAge Heartbeat], Mend;
-    NotVerified = "not-verified", "not verified", Warn, [Doctor Sync Heartbeat], Mend;
+    NotRestorable = "not-restorable", "not restorable", Bad, [Doctor Sync BackupAge Heartbeat], Fix;
+    LogNotStored = "log-not-stored", "failing", Bad, [Doctor Sync BackupAge Heartbeat], Fix;
+    BackupInDoubt = "backup-in-doubt", "in doubt", Bad, [Doctor Sync BackupAge Heartbeat], Fix;
+    LostMoments = "lost-moments", "failing", Bad, [Doctor BackupAge Heartbeat], Fix;
+    NotVerified = "not-verified", "not verified", Warn, [Doctor Sync Heartbeat], Fix;
     // The cluster cannot see backups that a cron job takes with the client, so the operator may
     // accept this.
     NoBackups = "no-backups", "off", Warn, [Doctor Sync BackupAge], Accept;
-    BackupsStopped = "backups-stopped", "stopped", Bad, [Doctor Sync BackupAge], Mend;
-    TargetNotRun = "target-not-run", "file not in effect", Warn, [Doctor Sync BackupAge], Mend;
-    NoBackupYet = "no-backup-yet", "none yet", Warn, [Doctor BackupAge], Mend;
-    FewerBackups = "fewer-backups", "different", Warn, [Doctor BackupAge], Mend;
-    SettingsNotStored = "settings-not-stored", "warning", Warn, [Doctor Sync], Mend;
-    BackupFailed = "backup-failed", "failing", Bad, [Doctor], Mend;
-    BackupLate = "backup-late", "late", Warn, [Doctor], Mend;
-    ArchiveStarting = "archive-starting", "starting", Warn, [Doctor], Mend;
-    HeartbeatFailed = "heartbeat-failed", "warning", Warn, [Doctor], Mend;
-    TargetWarning = "target-warning", "warning", Warn, [Doctor], Mend;
+    BackupsStopped = "backups-stopped", "stopped", Bad, [Doctor Sync BackupAge], Fix;
+    TargetNotRun = "target-not-run", "file not in effect", Warn, [Doctor Sync BackupAge], Fix;
+    NoBackupYet = "no-backup-yet", "none yet", Warn, [Doctor BackupAge], Fix;
+    FewerBackups = "fewer-backups", "different", Warn, [Doctor BackupAge], Fix;
+    SettingsNotStored = "settings-not-stored", "warning", Warn, [Doctor Sync], Fix;
+    BackupFailed = "backup-failed", "failing", Bad, [Doctor], Fix;
+    BackupLate = "backup-late", "late", Warn, [Doctor], Fix;
+    ArchiveStarting = "archive-starting", "starting", Warn, [Doctor], Fix;
+    HeartbeatFailed = "heartbeat-failed", "warning", Warn, [Doctor], Fix;
+    TargetWarning = "target-warning", "warning", Warn, [Doctor], Fix;
     OutOfReach = "out-of-reach", "target out of reach", Warn, [Doctor], Accept;
     OtherDisk = "other-disk", "other disk", Warn, [Doctor], Accept;
     PinnedDisk = "pinned-disk", "unmounted disk", Bad, [Doctor], Accept;
@@ -105,30 +105,30 @@ kinds! {
     SameDisk = "same-disk", "same disk", Neutral, [], Accept;
     FolderNotSynced = "folder-not-synced", "not synced", Neutral, [], Accept;
     // The cluster.
-    Superseded = "superseded", "left out", Bad, [Doctor Ready BackupAge], Mend;
-    NoMajority = "no-majority", "lost", Bad, [Doctor Ready BackupAge], Mend;
-    NoLeader = "no-leader", "no leader", Bad, [Doctor Ready BackupAge], Mend;
-    VoterMissing = "voter-missing", "survives no failure", Warn, [Doctor], Mend;
-    NotMember = "not-member", "not a member", Warn, [Doctor], Mend;
-    RemovedBox = "removed-box", "second cluster", Bad, [Doctor], Mend;
-    Unknown = "unknown", "unknown", Warn, [Doctor], Mend;
-    LocksHidden = "locks-hidden", "hidden", Bad, [Doctor], Mend;
-    CdcFailing = "cdc-failing", "failing", Bad, [Doctor], Mend;
-    CdcDropping = "cdc-dropping", "dropping", Bad, [Doctor], Mend;
-    CdcStopped = "cdc-stopped", "stopped", Bad, [Doctor], Mend;
+    Superseded = "superseded", "left out", Bad, [Doctor Ready BackupAge], Fix;
+    NoMajority = "no-majority", "lost", Bad, [Doctor Ready BackupAge], Fix;
+    NoLeader = "no-leader", "no leader", Bad, [Doctor Ready BackupAge], Fix;
+    VoterMissing = "voter-missing", "survives no failure", Warn, [Doctor], Fix;
+    NotMember = "not-member", "not a member", Warn, [Doctor], Fix;
+    RemovedBox = "removed-box", "second cluster", Bad, [Doctor], Fix;
+    Unknown = "unknown", "unknown", Warn, [Doctor], Fix;
+    LocksHidden = "locks-hidden", "hidden", Bad, [Doctor], Fix;
+    CdcFailing = "cdc-failing", "failing", Bad, [Doctor], Fix;
+    CdcDropping = "cdc-dropping", "dropping", Bad, [Doctor], Fix;
+    CdcStopped = "cdc-stopped", "stopped", Bad, [Doctor], Fix;
     CdcPartial = "cdc-partial", "not everywhere", Warn, [Doctor], Accept;
     FewVoters = "few-voters", "survives no failure", Warn, [Doctor], Accept;
     SettingsDiffer = "settings-differ", "different", Warn, [Doctor], Accept;
     MixedReleases = "mixed-releases", "mixed", Warn, [Doctor], Accept;
     // A member.
-    NotReady = "not-ready", "not ready", Warn, [Doctor Ready BackupAge], Mend;
-    Unreachable = "unreachable", "unreachable", Bad, [Doctor], Mend;
-    WritesHeldUp = "writes-held-up", "writes wait", Bad, [Doctor], Mend;
-    Behind = "behind", "behind", Warn, [Doctor], Mend;
-    RescuedWrites = "rescued-writes", "lost writes", Bad, [Doctor], Mend;
-    ReadOnlyDisk = "read-only-disk", "read-only disk", Bad, [Doctor], Mend;
-    FileDeleted = "file-deleted", "file deleted", Bad, [Doctor], Mend;
-    NotInEffect = "not-in-effect", "file not in effect", Warn, [Doctor], Mend;
+    NotReady = "not-ready", "not ready", Warn, [Doctor Ready BackupAge], Fix;
+    Unreachable = "unreachable", "unreachable", Bad, [Doctor], Fix;
+    WritesHeldUp = "writes-held-up", "writes wait", Bad, [Doctor], Fix;
+    Behind = "behind", "behind", Warn, [Doctor], Fix;
+    RescuedWrites = "rescued-writes", "lost writes", Bad, [Doctor], Fix;
+    ReadOnlyDisk = "read-only-disk", "read-only disk", Bad, [Doctor], Fix;
+    FileDeleted = "file-deleted", "file deleted", Bad, [Doctor], Fix;
+    NotInEffect = "not-in-effect", "file not in effect", Warn, [Doctor], Fix;
     ReplicaAway = "replica-away", "unreachable", Bad, [Doctor], Accept;
     DiskFillsUp = "disk-fills-up", "disk fills up", Warn, [Doctor], Accept;
     FewInodes = "few-inodes", "few inodes", Warn, [Doctor], Accept;
@@ -182,12 +182,14 @@ mod tests {
     #[test]
     fn the_manual_has_the_same_table() {
         let page = include_str!("../manual/operations.md");
-        let section = page.split("\n### ").find(|it| it.starts_with("The kinds")).unwrap();
+        let section =
+            page.split("\n### ").find(|section| section.starts_with("The kinds")).unwrap();
         let cells = |line: &str| line.split('|').take(4).map(str::trim).collect::<String>();
         let listed: Vec<_> =
-            section.lines().filter(|it| it.starts_with("| `")).map(cells).collect();
+            section.lines().filter(|line| line.starts_with("| `")).map(cells).collect();
         let wanted = ROWS.iter().map(|row| {
-            let letters: String = row.fails.iter().map(|it| format!("{it:?}").remove(0)).collect();
+            let letters: String =
+                row.fails.iter().map(|probe| format!("{probe:?}").remove(0)).collect();
             let accept = if row.kind.can_be_accepted() { "yes" } else { "" };
             format!("`{}`{letters}{accept}", row.name)
         });
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn doctor_is_never_quiet_about_what_fails_another_probe() {
+    fn a_kind_that_fails_any_probe_also_fails_doctor() {
         for KindRow { kind, fails, tone, .. } in ROWS {
             if fails.iter().any(|probe| *probe != Probe::Doctor) {
                 // A cluster without a backup target has no use for the other backup probes.

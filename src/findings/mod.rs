@@ -57,7 +57,7 @@ impl Finding {
 
     /// Computes the id from `essence` instead of the text. Use this if the text changes while the
     /// risk stays the same, or the other way round.
-    pub(crate) fn same_while(self, essence: impl Display) -> Self {
+    pub(crate) fn identified_by(self, essence: impl Display) -> Self {
         Self { essence: Some(essence.to_string()), ..self }
     }
 
@@ -92,10 +92,10 @@ pub(crate) type AcceptedFindings = BTreeMap<String, AcceptedFinding>;
 pub(crate) fn warn_until_restart(text: &str, fix: &str) {
     log::warn!("{text}: {fix}");
     let fix = format!("{fix}; then restart the node");
-    let found = Finding::new(FindingKind::StartWarning, text, &fix);
-    let mut all = os::lock(&START_WARNINGS);
-    if !all.contains(&found) {
-        all.push(found);
+    let finding = Finding::new(FindingKind::StartWarning, text, &fix);
+    let mut warnings = os::lock(&START_WARNINGS);
+    if !warnings.contains(&finding) {
+        warnings.push(finding);
     }
 }
 

@@ -96,7 +96,7 @@ impl RequestReader {
     }
 
     /// Discards buffered body bytes without blocking, and reports how much remains.
-    pub(super) fn rest(&mut self, drain_bytes_max: u64) -> UnreadBody {
+    pub(super) fn discard_buffered(&mut self, drain_bytes_max: u64) -> UnreadBody {
         if !self.is_finished() && !self.expects_continue && self.failed.is_none() {
             self.timeout.may_wait = false;
             self.drain(drain_bytes_max);
@@ -114,10 +114,10 @@ impl RequestReader {
 
     /// Discards the rest of the body. Returns false if it exceeds `bytes_max` or reading fails.
     pub(super) fn drain(&mut self, bytes_max: u64) -> bool {
-        let mut dropped = [0; 4096];
+        let mut discarded = [0; 4096];
         let mut left = bytes_max;
         while left > 0 && !self.is_finished() {
-            let Ok(count @ 1..) = self.read(&mut dropped[..at_most(4096, left)]) else { break };
+            let Ok(count @ 1..) = self.read(&mut discarded[..at_most(4096, left)]) else { break };
             left -= count as u64;
         }
         self.is_finished()
@@ -142,7 +142,7 @@ impl RequestReader {
             && error.kind() != ErrorKind::WouldBlock
         {
             self.failed = Some(error.kind());
-            self.stream.link.tally.one(Count::BadBodies);
+            self.stream.socket.tally.increment(Count::BadBodies);
         }
         result
     }
@@ -152,23 +152,23 @@ impl RequestReader {
             match self.framing {
                 Framing::Done | Framing::Sized { left: 0 } => return Ok(0),
                 Framing::Sized { left } => {
-                    let count = self.take(buffer, left)?;
+                    let count = self.read_data(buffer, left)?;
                     self.framing = Framing::Sized { left: left - count as u64 };
                     return Ok(count);
                 }
                 Framing::ChunkData { left: 0 } => self.framing = Framing::ChunkEnd,
                 Framing::ChunkData { left } => {
-                    let count = self.take(buffer, left)?;
+                    let count = self.read_data(buffer, left)?;
                     self.framing = Framing::ChunkData { left: left - count as u64 };
                     return Ok(count);
                 }
                 Framing::ChunkEnd => {
-                    self.line(2)?;
+                    self.buffer_line(2)?;
                     self.input.consume(2);
                     self.framing = Framing::ChunkSize;
                 }
                 Framing::ChunkSize => {
-                    let length = self.line(CHUNK_LINE_BYTES_MAX)?;
+                    let length = self.buffer_line(CHUNK_LINE_BYTES_MAX)?;
                     let size = chunk_size(&self.input.pending()[..length]);
                     self.input.consume(length + 2);
                     self.framing = match size {
@@ -178,7 +178,7 @@ impl RequestReader {
                     };
                 }
                 Framing::Trailers { left } => {
-                    let length = self.line(left)?;
+                    let length = self.buffer_line(left)?;
                     let is_valid = is_trailer(&self.input.pending()[..length]);
                     self.input.consume(length + 2);
                     self.framing = match length {
@@ -192,7 +192,7 @@ impl RequestReader {
     }
 
     /// Reads up to `left` body bytes. Large reads bypass the input buffer.
-    fn take(&mut self, buffer: &mut [u8], left: u64) -> io::Result<usize> {
+    fn read_data(&mut self, buffer: &mut [u8], left: u64) -> io::Result<usize> {
         let wanted = at_most(buffer.len(), left);
         let buffer = &mut buffer[..wanted];
         if self.input.is_empty() {
@@ -208,15 +208,15 @@ impl RequestReader {
     }
 
     /// Buffers a line of up to `bytes_max` bytes including CRLF. Returns its length without CRLF.
-    fn line(&mut self, bytes_max: usize) -> io::Result<usize> {
+    fn buffer_line(&mut self, bytes_max: usize) -> io::Result<usize> {
         loop {
             let pending = self.input.pending();
-            let seen = &pending[..pending.len().min(bytes_max)];
-            if let Some(end) = seen.iter().position(|byte| *byte == b'\n') {
-                let line = seen[..end].strip_suffix(b"\r");
+            let window = &pending[..pending.len().min(bytes_max)];
+            if let Some(end) = window.iter().position(|byte| *byte == b'\n') {
+                let line = window[..end].strip_suffix(b"\r");
                 return line.map(<[u8]>::len).ok_or_else(|| invalid("a line does not end in CRLF"));
             }
-            if seen.len() == bytes_max {
+            if window.len() == bytes_max {
                 return Err(invalid("a line between chunks is too long"));
             }
             self.fill()?;
@@ -268,14 +268,14 @@ impl BodyTimeout {
                 Err(error) => return Err(error),
             }
             let start = Instant::now();
-            stream.link.wait(self.left())?;
+            stream.socket.wait(self.next_timeout())?;
             self.waited += start.elapsed();
         }
     }
 
     /// Returns the timeout for the next wait. Every `rate_min` bytes received add one second to the
     /// total allowance, but a single wait never exceeds `stall_max`.
-    fn left(&self) -> Duration {
+    fn next_timeout(&self) -> Duration {
         let earned = Duration::from_secs(self.received / self.rate_min);
         (self.stall_max + earned).saturating_sub(self.waited).min(self.stall_max)
     }
@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_size_is_hex_digits_and_perhaps_an_extension() {
+    fn chunk_size_is_hex_digits_with_optional_extension() {
         assert_eq!(chunk_size(b"1aF"), Some(0x1af));
         assert_eq!(chunk_size(b"5;a=b"), Some(5));
         for line in [&b""[..], b" 5", b"5 ", b"+5", b"0x5", b"-1", b"5_0", b";a", b"5;a\x01"] {
@@ -329,13 +329,13 @@ mod tests {
     }
 
     #[test]
-    fn patience_grows_with_what_came_but_never_beyond_one_stand_still() {
+    fn timeout_grows_with_bytes_received_up_to_stall_limit() {
         let mut timeout = BodyTimeout::new(&Limits::default());
-        assert_eq!(timeout.left(), Duration::from_secs(10));
+        assert_eq!(timeout.next_timeout(), Duration::from_secs(10));
         timeout.waited = Duration::from_secs(12);
         timeout.received = 4 * 1024;
-        assert_eq!(timeout.left(), Duration::from_secs(2));
+        assert_eq!(timeout.next_timeout(), Duration::from_secs(2));
         timeout.received = 1 << 30;
-        assert_eq!(timeout.left(), Duration::from_secs(10));
+        assert_eq!(timeout.next_timeout(), Duration::from_secs(10));
     }
 }

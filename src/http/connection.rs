@@ -29,7 +29,7 @@ pub(super) struct ListenerState {
     pub(super) registry: SocketRegistry,
     pub(super) tally: Arc<Tally>,
     /// The TLS acceptor; `None` for plain HTTP.
-    pub(super) doorkeeper: Option<Arc<Doorkeeper>>,
+    pub(super) tls_acceptor: Option<Arc<Doorkeeper>>,
     /// Whether responses are paced by a [`SendWindow`], so that they do not congest a slow link.
     pub(super) is_paced: bool,
 }
@@ -46,27 +46,28 @@ enum CloseMode {
 }
 
 /// Serves one connection to its end. Never panics.
-pub(super) fn serve(shared: &ListenerState, link: &Arc<ClientSocket>) {
+pub(super) fn serve(shared: &ListenerState, socket: &Arc<ClientSocket>) {
     let served = catch_unwind(AssertUnwindSafe(|| {
         // Setting up the stream fails if the client has already reset the connection.
-        let Ok(mut stream) = ClientStream::new(Arc::clone(link), &shared.limits) else { return };
+        let Ok(mut stream) = ClientStream::new(Arc::clone(socket), &shared.limits) else { return };
         stream.window = shared.is_paced.then(SendWindow::default);
-        if let Some(doorkeeper) = &shared.doorkeeper
-            && !stream.encrypt(doorkeeper, &shared.limits)
+        if let Some(acceptor) = &shared.tls_acceptor
+            && !stream.encrypt(acceptor, &shared.limits)
         {
             return;
         }
-        let (incoming, fields, scratch) =
+        let (incoming, fields, head_buffer) =
             (RequestReader::new(stream), HeadFields::default(), Vec::new());
-        let mut connection = HttpConnection { shared, incoming, fields, scratch, is_fresh: true };
+        let mut connection =
+            HttpConnection { shared, incoming, fields, head_buffer, is_fresh: true };
         let close_mode = connection.run();
         connection.end(close_mode);
     }));
     if served.is_err() {
-        shared.tally.one(Count::Panics);
-        link.reset();
+        shared.tally.increment(Count::Panics);
+        socket.reset();
     }
-    shared.registry.remove(link);
+    shared.registry.remove(socket);
 }
 
 struct HttpConnection<'s> {
@@ -74,7 +75,7 @@ struct HttpConnection<'s> {
     incoming: RequestReader,
     /// Reused across requests to avoid allocations, as is `head_buffer` for response heads.
     fields: HeadFields,
-    scratch: Vec<u8>,
+    head_buffer: Vec<u8>,
     /// Whether no request has been answered yet.
     is_fresh: bool,
 }
@@ -97,10 +98,10 @@ impl HttpConnection<'_> {
         let stream = &mut self.incoming.stream;
         match close_mode {
             CloseMode::Close => stream.close(),
-            CloseMode::Reset => stream.link.reset(),
+            CloseMode::Reset => stream.socket.reset(),
             CloseMode::Linger => {
                 // Mark the connection idle, so that eviction or shutdown can close it.
-                if self.shared.registry.mark_idle(&stream.link) {
+                if self.shared.registry.mark_idle(&stream.socket) {
                     stream.close_lingering(self.shared.limits.linger);
                 } else {
                     stream.close_lingering(self.shared.limits.linger / 8);
@@ -138,11 +139,11 @@ impl HttpConnection<'_> {
             match read.map_err(|error| error.kind()) {
                 Ok(count @ 1..) => input.filled(count),
                 Err(ErrorKind::TimedOut) if input.is_empty() => {
-                    self.shared.tally.one(Count::IdleTimeouts);
+                    self.shared.tally.increment(Count::IdleTimeouts);
                     return Ok(None);
                 }
                 Err(ErrorKind::TimedOut) => {
-                    self.shared.tally.one(Count::HeadTimeouts);
+                    self.shared.tally.increment(Count::HeadTimeouts);
                     return Err(HeadError { status: 408, reason: "the head took too long" });
                 }
                 Ok(0) | Err(_) => return Ok(None),
@@ -151,13 +152,13 @@ impl HttpConnection<'_> {
     }
 
     fn refuse(&mut self, refusal: HeadError) -> CloseMode {
-        self.shared.tally.one(Count::BadRequests);
-        if !self.shared.registry.mark_busy(&self.incoming.stream.link) {
+        self.shared.tally.increment(Count::BadRequests);
+        if !self.shared.registry.mark_busy(&self.incoming.stream.socket) {
             return CloseMode::Close;
         }
         let reply = reply::text(refusal.status, refusal.reason);
         let options = SendOptions { is_head: false, is_http_1_0: false, keeps_alive: false };
-        match reply::send(&mut self.incoming.stream, &mut self.scratch, reply, options) {
+        match reply::send(&mut self.incoming.stream, &mut self.head_buffer, reply, options) {
             Ok(_) => CloseMode::Linger,
             Err(_) => CloseMode::Reset,
         }
@@ -166,54 +167,54 @@ impl HttpConnection<'_> {
     /// Handles one request. `Err` means that the connection must end, and specifies how.
     fn answer(&mut self, head: RequestHead) -> Result<(), CloseMode> {
         let ListenerState { registry, limits, tally, .. } = self.shared;
-        if !registry.mark_busy(&self.incoming.stream.link) {
+        if !registry.mark_busy(&self.incoming.stream.socket) {
             return Err(CloseMode::Close);
         }
-        tally.one(Count::Requests);
+        tally.increment(Count::Requests);
         self.incoming.begin(head.framing, head.expects_continue, limits);
         let is_head = head.method == Method::Head;
         let (is_http_1_0, keeps_alive) = (head.is_http_1_0, head.keeps_alive);
-        let may_change = !matches!(head.method, Method::Get | Method::Head);
-        self.incoming.stream.link.is_http_1_0.store(head.is_http_1_0, Ordering::Relaxed);
-        let answered = self.ask_handler(head.method);
+        let may_write = !matches!(head.method, Method::Get | Method::Head);
+        self.incoming.stream.socket.is_http_1_0.store(head.is_http_1_0, Ordering::Relaxed);
+        let reply = self.call_handler(head.method);
 
-        let rest = self.incoming.rest(limits.drain_bytes_max);
-        let is_sane = answered.is_some();
-        let reply = answered.unwrap_or_else(|| internal_error(may_change));
+        let unread = self.incoming.discard_buffered(limits.drain_bytes_max);
+        let handler_ok = reply.is_some();
+        let reply = reply.unwrap_or_else(|| internal_error(may_write));
         let keeps_alive =
-            keeps_alive && is_sane && rest != UnreadBody::Much && !registry.is_closing();
+            keeps_alive && handler_ok && unread != UnreadBody::Much && !registry.is_closing();
         let options = SendOptions { is_head, is_http_1_0, keeps_alive };
         let keeps_alive = self.send(reply, options)?;
 
         if !keeps_alive {
-            let is_clean = rest == UnreadBody::Nothing && self.incoming.input.is_empty();
+            let is_clean = unread == UnreadBody::Nothing && self.incoming.input.is_empty();
             return Err(if is_clean { CloseMode::Close } else { CloseMode::Linger });
         }
-        if !registry.mark_idle(&self.incoming.stream.link) {
+        if !registry.mark_idle(&self.incoming.stream.socket) {
             return Err(CloseMode::Linger);
         }
-        if rest == UnreadBody::Little && !self.incoming.drain(limits.drain_bytes_max) {
+        if unread == UnreadBody::Little && !self.incoming.drain(limits.drain_bytes_max) {
             return Err(CloseMode::Linger);
         }
         self.become_idle()
     }
 
     /// Calls the handler. Returns `None` if it panicked.
-    fn ask_handler(&mut self, method: Method) -> Option<super::Reply> {
+    fn call_handler(&mut self, method: Method) -> Option<super::Reply> {
         let HeadFields { path, query, headers } = mem::take(&mut self.fields);
-        let link = Arc::clone(&self.incoming.stream.link);
-        let (peer, body) = (link.peer, Body { incoming: &mut self.incoming });
-        let client = Client { link };
+        let socket = Arc::clone(&self.incoming.stream.socket);
+        let (peer, body) = (socket.peer, Body { incoming: &mut self.incoming });
+        let client = Client { socket };
         let mut request = Request { method, path, query, headers, peer, body, client };
         let handler = &self.shared.handler;
-        let answered = catch_unwind(AssertUnwindSafe(|| handler.answer(&mut request)));
-        if answered.is_err() {
-            self.shared.tally.one(Count::Panics);
+        let reply = catch_unwind(AssertUnwindSafe(|| handler.answer(&mut request)));
+        if reply.is_err() {
+            self.shared.tally.increment(Count::Panics);
             log::error!("the handler of {} {:?} panicked", request.method, request.path);
         }
         let Request { path, query, headers, .. } = request;
         self.fields = HeadFields { path, query, headers };
-        answered.ok()
+        reply.ok()
     }
 
     /// Sends a response. Returns whether the connection can be kept alive.
@@ -224,15 +225,15 @@ impl HttpConnection<'_> {
         let ends_by_close = options.is_http_1_0
             && matches!(reply.content, Content::Stream { length: None, .. } | Content::Pushed(_));
         if ends_by_close {
-            stream.link.reset_on_close(true).map_err(|_| CloseMode::Reset)?;
+            stream.socket.reset_on_close(true).map_err(|_| CloseMode::Reset)?;
         }
-        let sent = reply::send(stream, &mut self.scratch, reply, options);
+        let sent = reply::send(stream, &mut self.head_buffer, reply, options);
         if ends_by_close && sent.is_ok() {
-            stream.link.reset_on_close(false).map_err(|_| CloseMode::Reset)?;
+            stream.socket.reset_on_close(false).map_err(|_| CloseMode::Reset)?;
         }
         sent.map_err(|error| {
             if let SendError::Source(error) = error {
-                self.shared.tally.one(Count::BrokenReplies);
+                self.shared.tally.increment(Count::BrokenReplies);
                 log::warn!("a response was aborted because its source failed: {error}");
             }
             CloseMode::Reset
@@ -242,13 +243,13 @@ impl HttpConnection<'_> {
     /// Frees oversized buffers, and switches to the idle timeout after the first response.
     fn become_idle(&mut self) -> Result<(), CloseMode> {
         self.incoming.input.shrink();
-        if self.scratch.capacity() > INPUT_BYTES {
-            self.scratch = Vec::new();
+        if self.head_buffer.capacity() > INPUT_BYTES {
+            self.head_buffer = Vec::new();
         }
         let HeadFields { path, query, headers } = &self.fields;
-        let kept = path.capacity() + query.capacity();
-        let kept = headers.iter().fold(kept, |sum, (_, value)| sum + value.capacity());
-        if kept > INPUT_BYTES {
+        let capacity = path.capacity() + query.capacity();
+        let capacity = headers.iter().fold(capacity, |sum, (_, value)| sum + value.capacity());
+        if capacity > INPUT_BYTES {
             self.fields = HeadFields::default();
         }
         if mem::take(&mut self.is_fresh) {
@@ -261,7 +262,7 @@ impl HttpConnection<'_> {
 
 /// Returns the response to send after a handler panic. A request that can write may have been
 /// partly executed, so its outcome is reported as unknown.
-fn internal_error(may_change: bool) -> super::Reply {
+fn internal_error(may_write: bool) -> super::Reply {
     let reply = reply::text(500, "the request could not be answered: internal error");
-    if may_change { reply.of_unknown_outcome() } else { reply }
+    if may_write { reply.of_unknown_outcome() } else { reply }
 }

@@ -139,18 +139,18 @@ impl Tally {
         self.0[count as usize].fetch_add(amount, Ordering::Relaxed);
     }
 
-    pub(super) fn one(&self, count: Count) {
+    pub(super) fn increment(&self, count: Count) {
         self.add(count, 1);
     }
 
     /// Decrements a gauge.
-    pub(super) fn one_less(&self, count: Count) {
+    pub(super) fn decrement(&self, count: Count) {
         self.0[count as usize].fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Returns the current values.
     pub fn snapshot(&self) -> Counters {
-        Counters(std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed)))
+        Counters(std::array::from_fn(|index| self.0[index].load(Ordering::Relaxed)))
     }
 }
 
@@ -159,9 +159,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_stand_in_the_order_of_their_counts() {
-        for (at, row) in TABLE.iter().enumerate() {
-            assert_eq!(row.count as usize, at, "{}", row.name);
+    fn table_is_in_enum_order() {
+        for (index, row) in TABLE.iter().enumerate() {
+            assert_eq!(row.count as usize, index, "{}", row.name);
         }
         let tally = Tally::default();
         tally.add(Count::BytesOut, 7);

@@ -41,20 +41,20 @@ impl From<io::Error> for TlsAcceptError {
 /// Completes the handshake before `deadline`.
 pub(super) fn handshake(
     mut session: Session,
-    mut link: &ClientSocket,
+    mut socket: &ClientSocket,
     deadline: Instant,
 ) -> Result<Session, TlsAcceptError> {
-    wait_for_first(link, deadline)?;
+    peek_first_byte(socket, deadline)?;
     while session.is_shaking_hands() {
-        match session.receive(&mut link) {
+        match session.receive(&mut socket) {
             Ok(0) => return Err(io::Error::from(ErrorKind::UnexpectedEof).into()),
-            Ok(_) => send(&mut session, &mut link)?,
+            Ok(_) => send(&mut session, &mut socket)?,
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                link.wait(deadline.saturating_duration_since(Instant::now()))?;
+                socket.wait(deadline.saturating_duration_since(Instant::now()))?;
             }
             Err(error) => {
                 // Try to send the alert that explains the failure.
-                send(&mut session, &mut link).ok();
+                send(&mut session, &mut socket).ok();
                 return Err(error.into());
             }
         }
@@ -65,17 +65,17 @@ pub(super) fn handshake(
 /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
 pub(super) fn read(
     session: &mut Session,
-    mut link: &ClientSocket,
-    into: &mut [u8],
+    mut socket: &ClientSocket,
+    buffer: &mut [u8],
 ) -> io::Result<usize> {
     loop {
-        match session.read(into) {
+        match session.read(buffer) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            done => return done,
+            result => return result,
         }
-        let received = session.receive(&mut link);
+        let received = session.receive(&mut socket);
         // Send any alert or key update response.
-        send(session, &mut link)?;
+        send(session, &mut socket)?;
         received?;
     }
 }
@@ -92,12 +92,12 @@ pub(super) fn send(session: &mut Session, socket: &mut dyn Write) -> io::Result<
 
 /// Waits for the client's first byte and peeks at it. A letter means plain HTTP, because a TLS
 /// handshake begins with the byte 22.
-fn wait_for_first(link: &ClientSocket, deadline: Instant) -> Result<(), TlsAcceptError> {
+fn peek_first_byte(socket: &ClientSocket, deadline: Instant) -> Result<(), TlsAcceptError> {
     let mut first = [0];
     loop {
-        link.wait(deadline.saturating_duration_since(Instant::now()))?;
+        socket.wait(deadline.saturating_duration_since(Instant::now()))?;
         let flags = RecvFlags::DONTWAIT | RecvFlags::PEEK;
-        match rustix::net::recv(&link.socket, &mut first[..], flags) {
+        match rustix::net::recv(&socket.tcp, &mut first[..], flags) {
             Ok((0, _)) => return Err(TlsAcceptError::PortProbe),
             Ok(_) if first[0].is_ascii_alphabetic() => return Err(TlsAcceptError::PlainHttp),
             Ok(_) => return Ok(()),
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_to_plain_http_announces_its_own_length() {
+    fn plain_http_reply_has_correct_content_length() {
         let text = str::from_utf8(PLAIN_HTTP_REPLY).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{}", body.len());

@@ -41,7 +41,7 @@ const fn refusal(status: u16, reason: &'static str) -> HeadError {
     HeadError { status, reason }
 }
 
-const fn bad(reason: &'static str) -> HeadError {
+const fn bad_request(reason: &'static str) -> HeadError {
     refusal(400, reason)
 }
 
@@ -50,7 +50,7 @@ const fn bad(reason: &'static str) -> HeadError {
 #[derive(Default)]
 pub(super) struct HeadScanner {
     /// Offset of the first byte that has not been scanned yet.
-    at: usize,
+    scanned: usize,
     line_start: usize,
     /// Length of the request line including CRLF, once it is complete.
     request_line: Option<usize>,
@@ -64,30 +64,32 @@ impl HeadScanner {
         limits: &Limits,
     ) -> Result<Option<usize>, HeadError> {
         if bytes.first().is_some_and(|byte| !byte.is_ascii_graphic() && *byte != b'\r') {
-            return Err(bad("this is not HTTP (a TLS handshake on a plain port looks like this)"));
+            return Err(bad_request(
+                "this is not HTTP (a TLS handshake on a plain port looks like this)",
+            ));
         }
         let mut end = None;
-        while let Some(offset) = bytes[self.at..].iter().position(|byte| *byte == b'\n') {
-            let line_end = self.at + offset;
+        while let Some(offset) = bytes[self.scanned..].iter().position(|byte| *byte == b'\n') {
+            let line_end = self.scanned + offset;
             if line_end == self.line_start || bytes[line_end - 1] != b'\r' {
-                return Err(bad("a line of the head ends without a carriage return"));
+                return Err(bad_request("a line of the head ends without a carriage return"));
             }
             let is_blank = line_end - 1 == self.line_start;
-            self.at = line_end + 1;
-            self.line_start = self.at;
+            self.scanned = line_end + 1;
+            self.line_start = self.scanned;
             if is_blank {
-                end = Some(self.at);
+                end = Some(self.scanned);
                 break;
             }
-            self.request_line.get_or_insert(self.at);
+            self.request_line.get_or_insert(self.scanned);
         }
-        let seen = end.unwrap_or(bytes.len());
-        self.at = seen;
+        let length = end.unwrap_or(bytes.len());
+        self.scanned = length;
         match self.request_line {
-            None if end.is_some() => Err(bad("the request line is empty")),
-            None if seen > limits.request_line_bytes_max => Err(LINE_TOO_LONG),
+            None if end.is_some() => Err(bad_request("the request line is empty")),
+            None if length > limits.request_line_bytes_max => Err(LINE_TOO_LONG),
             Some(line) if line > limits.request_line_bytes_max => Err(LINE_TOO_LONG),
-            Some(line) if seen - line > limits.headers_bytes_max => Err(HEADERS_TOO_LONG),
+            Some(line) if length - line > limits.headers_bytes_max => Err(HEADERS_TOO_LONG),
             None | Some(_) => Ok(end),
         }
     }
@@ -102,47 +104,49 @@ pub(super) fn parse(head: &[u8], fields: &mut HeadFields) -> Result<RequestHead,
     let mut parsed = httparse::Request::new(&mut []);
     match parsed.parse_with_uninit_headers(head, &mut headers) {
         Ok(httparse::Status::Complete(length)) if length == head.len() => {}
-        Ok(_) => return Err(bad("the head does not end where its blank line is")),
-        Err(error) => return Err(explain(error, head)),
+        Ok(_) => return Err(bad_request("the head does not end where its blank line is")),
+        Err(error) => return Err(to_head_error(error, head)),
     }
     let (Some(method), Some(target)) = (parsed.method, parsed.path) else {
-        return Err(bad("the request line is not complete"));
+        return Err(bad_request("the request line is not complete"));
     };
-    let method: Method = method.parse().map_err(|()| bad("the method is not ASCII"))?;
+    let method: Method = method.parse().map_err(|()| bad_request("the method is not ASCII"))?;
     let (path, query) = split_target(&method, target)?;
-    refill(&mut fields.path, path);
-    refill(&mut fields.query, query);
+    overwrite(&mut fields.path, path);
+    overwrite(&mut fields.query, query);
 
     let is_http_1_0 = parsed.version == Some(0);
-    let mut special = ControlHeaders::default();
+    let mut control = ControlHeaders::default();
     fields.headers.truncate(parsed.headers.len());
-    for (at, header) in parsed.headers.iter().enumerate() {
+    for (index, header) in parsed.headers.iter().enumerate() {
         let value = match str::from_utf8(header.value) {
             Ok(value) if value.is_ascii() => {
-                special.note(header.name, value.trim())?;
+                control.record(header.name, value.trim())?;
                 Cow::Borrowed(value)
             }
-            _ if ControlHeaders::is_one(header.name) => return Err(bad("a header is not ASCII")),
+            _ if ControlHeaders::includes(header.name) => {
+                return Err(bad_request("a header is not ASCII"));
+            }
             _ => String::from_utf8_lossy(header.value),
         };
         let value = value.trim_matches([' ', '\t']);
-        match fields.headers.get_mut(at) {
+        match fields.headers.get_mut(index) {
             Some((old_name, old_value)) => {
-                refill(old_name, header.name);
-                refill(old_value, value);
+                overwrite(old_name, header.name);
+                overwrite(old_value, value);
             }
             None => fields.headers.push((header.name.to_owned(), value.to_owned())),
         }
     }
-    if special.hosts == 0 && !is_http_1_0 {
-        return Err(bad("the request needs a Host header"));
+    if control.hosts == 0 && !is_http_1_0 {
+        return Err(bad_request("the request needs a Host header"));
     }
     Ok(RequestHead {
         method,
         is_http_1_0,
-        keeps_alive: !special.closes && (!is_http_1_0 || special.keeps_alive),
-        framing: special.framing(is_http_1_0)?,
-        expects_continue: special.expects_continue && !is_http_1_0,
+        keeps_alive: !control.closes && (!is_http_1_0 || control.keeps_alive),
+        framing: control.framing(is_http_1_0)?,
+        expects_continue: control.expects_continue && !is_http_1_0,
     })
 }
 
@@ -161,24 +165,24 @@ impl ControlHeaders {
     const NAMES: [&str; 5] =
         ["host", "content-length", "transfer-encoding", "connection", "expect"];
 
-    fn is_one(name: &str) -> bool {
-        Self::NAMES.iter().any(|special| name.eq_ignore_ascii_case(special))
+    fn includes(name: &str) -> bool {
+        Self::NAMES.iter().any(|control| name.eq_ignore_ascii_case(control))
     }
 
-    fn note(&mut self, name: &str, value: &str) -> Result<(), HeadError> {
+    fn record(&mut self, name: &str, value: &str) -> Result<(), HeadError> {
         if name.eq_ignore_ascii_case("host") {
             self.hosts += 1;
             if self.hosts > 1 || !is_host(value) {
-                return Err(bad("there must be one Host header, with a host"));
+                return Err(bad_request("there must be one Host header, with a host"));
             }
         } else if name.eq_ignore_ascii_case("content-length") {
             if self.length.is_some() {
-                return Err(bad("there is more than one Content-Length"));
+                return Err(bad_request("there is more than one Content-Length"));
             }
             self.length = Some(parse_length(value)?);
         } else if name.eq_ignore_ascii_case("transfer-encoding") {
             if self.is_chunked {
-                return Err(bad("there is more than one Transfer-Encoding"));
+                return Err(bad_request("there is more than one Transfer-Encoding"));
             }
             check_coding(value)?;
             self.is_chunked = true;
@@ -200,32 +204,32 @@ impl ControlHeaders {
         if !self.is_chunked {
             Ok(Framing::Sized { left: self.length.unwrap_or(0) })
         } else if self.length.is_some() {
-            Err(bad("there are both Content-Length and Transfer-Encoding"))
+            Err(bad_request("there are both Content-Length and Transfer-Encoding"))
         } else if is_http_1_0 {
-            Err(bad("HTTP/1.0 has no Transfer-Encoding"))
+            Err(bad_request("HTTP/1.0 has no Transfer-Encoding"))
         } else {
             Ok(Framing::ChunkSize)
         }
     }
 }
 
-fn explain(error: httparse::Error, head: &[u8]) -> HeadError {
+fn to_head_error(error: httparse::Error, head: &[u8]) -> HeadError {
     match error {
         httparse::Error::TooManyHeaders => refusal(431, "there are too many headers"),
-        httparse::Error::Version if names_other_version(head) => {
+        httparse::Error::Version if has_other_version(head) => {
             refusal(505, "only HTTP/1.0 and HTTP/1.1 are supported")
         }
-        httparse::Error::Version => bad("the request line does not end with HTTP/1.1"),
-        httparse::Error::HeaderName => bad("a header has no valid name"),
-        httparse::Error::HeaderValue => bad("a header holds a control character"),
+        httparse::Error::Version => bad_request("the request line does not end with HTTP/1.1"),
+        httparse::Error::HeaderName => bad_request("a header has no valid name"),
+        httparse::Error::HeaderValue => bad_request("a header holds a control character"),
         httparse::Error::NewLine | httparse::Error::Status | httparse::Error::Token => {
-            bad("the request line is not valid")
+            bad_request("the request line is not valid")
         }
     }
 }
 
 /// Whether the request line is valid except for its version number.
-fn names_other_version(head: &[u8]) -> bool {
+fn has_other_version(head: &[u8]) -> bool {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let mut words = line.split(|byte| *byte == b' ').skip(2);
     let (version, more) = (words.next().unwrap_or_default(), words.next());
@@ -238,9 +242,11 @@ fn names_other_version(head: &[u8]) -> bool {
 fn split_target<'t>(method: &Method, target: &'t str) -> Result<(&'t str, &'t str), HeadError> {
     // Allow raw UTF-8 in the query. The grammar forbids it, but hand-typed queries contain it.
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let is_fine = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
-    if !path.bytes().all(is_fine) || !query.bytes().all(|byte| is_fine(byte) || !byte.is_ascii()) {
-        return Err(bad("the target holds a character that must be percent-encoded"));
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
+    if !path.bytes().all(is_allowed)
+        || !query.bytes().all(|byte| is_allowed(byte) || !byte.is_ascii())
+    {
+        return Err(bad_request("the target holds a character that must be percent-encoded"));
     }
     if *method == Method::Connect {
         return Err(refusal(501, "this is not a proxy"));
@@ -259,7 +265,7 @@ fn strip_authority(target: &str) -> Result<&str, HeadError> {
     let end = rest.find(['/', '?']).unwrap_or(rest.len());
     let is_http = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
     if !is_http || end == 0 || !is_host(&rest[..end]) {
-        return Err(bad("the target is neither a path nor a URL"));
+        return Err(bad_request("the target is neither a path nor a URL"));
     }
     Ok(&rest[end..])
 }
@@ -270,7 +276,7 @@ fn is_host(value: &str) -> bool {
 
 fn parse_length(value: &str) -> Result<u64, HeadError> {
     if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(bad("Content-Length is not a number"));
+        return Err(bad_request("Content-Length is not a number"));
     }
     value.parse().map_err(|_| refusal(413, "Content-Length is too large"))
 }
@@ -289,11 +295,11 @@ fn check_coding(value: &str) -> Result<(), HeadError> {
     if is_framed && codings.all(is_known) {
         return Err(refusal(501, "the only supported Transfer-Encoding is chunked"));
     }
-    Err(bad("Transfer-Encoding is not chunked"))
+    Err(bad_request("Transfer-Encoding is not chunked"))
 }
 
 /// Replaces the contents of `string`, reusing its allocation.
-fn refill(string: &mut String, text: &str) {
+fn overwrite(string: &mut String, text: &str) {
     string.clear();
     string.push_str(text);
 }
@@ -312,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_in_pieces_is_found_like_one() {
+    fn scanner_finds_head_that_arrives_bytewise() {
         let head = b"GET / HTTP/1.1\r\nHost: a\r\n\r\nrest";
         let mut scan = HeadScanner::default();
         for cut in 0..27 {
@@ -322,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_of_the_last_head_do_not_show_in_the_next() {
+    fn reused_fields_keep_nothing_from_previous_head() {
         let mut fields = HeadFields::default();
         parse(b"GET /long/path?q=1 HTTP/1.1\r\nHost: a\r\nX: yes\r\n\r\n", &mut fields).unwrap();
         parse(b"GET / HTTP/1.0\r\nY: n\r\n\r\n", &mut fields).unwrap();
@@ -331,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_frames_a_request_must_be_ascii() {
+    fn only_control_headers_must_be_ascii() {
         let mut fields = HeadFields::default();
         let head =
             b"GET / HTTP/1.1\r\nHost: a\r\nX-City: Z\xc3\xbcrich \r\nX-Old: Z\xfcrich\r\n\r\n";
@@ -351,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_told_from_rubbish() {
+    fn unsupported_version_differs_from_malformed_line() {
         assert_eq!(status("PRI * HTTP/2.0\r\n\r\n"), 505);
         assert_eq!(status("GET / HTTP/1.2\r\nHost: a\r\n\r\n"), 505);
         assert_eq!(status("GET / HTTP/1.1 x\r\nHost: a\r\n\r\n"), 400);
@@ -359,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn codings_and_lengths_are_exact() {
+    fn codings_and_lengths_are_parsed_strictly() {
         assert_eq!(check_coding("Chunked"), Ok(()));
         for (value, status) in [("gzip, chunked", 501), ("chunked, gzip", 400), ("xchunked", 400)] {
             assert_eq!(check_coding(value).unwrap_err().status, status, "{value}");

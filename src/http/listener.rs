@@ -45,7 +45,7 @@ const SLOT_POLL: Duration = Duration::from_millis(1);
 const NO_WAIT_FOR: Duration = Duration::from_secs(30);
 
 /// The placeholder address for a Unix socket and its clients.
-const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// A bound socket that is not serving yet.
 pub struct Listener {
@@ -53,7 +53,7 @@ pub struct Listener {
     address: SocketAddr,
     limits: Limits,
     tally: Arc<Tally>,
-    doorkeeper: Option<Arc<Doorkeeper>>,
+    tls_acceptor: Option<Arc<Doorkeeper>>,
 }
 
 impl Listener {
@@ -65,18 +65,18 @@ impl Listener {
 
     /// Like `bind`. With `may_be_absent`, the address need not be assigned to this host yet.
     pub(crate) fn bind_tcp(address: &str, limits: Limits, may_be_absent: bool) -> io::Result<Self> {
-        let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");
-        for candidate in resolve(address).map_err(|error| at(address, &error))? {
+        let mut last_error = io::Error::new(ErrorKind::NotFound, "the name has no address");
+        for candidate in resolve(address).map_err(|error| listen_error(address, &error))? {
             match bind(candidate, may_be_absent) {
                 Ok(socket) => {
                     let address = socket.local_addr()?.as_socket().unwrap_or(candidate);
                     let (sockets, tally) = (vec![socket], Arc::default());
-                    return Ok(Self { sockets, address, limits, tally, doorkeeper: None });
+                    return Ok(Self { sockets, address, limits, tally, tls_acceptor: None });
                 }
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(at(address, &last))
+        Err(listen_error(address, &last_error))
     }
 
     /// Binds a Unix socket. Its clients have the address 0.0.0.0, which no other client has.
@@ -86,7 +86,13 @@ impl Listener {
         socket.bind(&SockAddr::unix(path)?)?;
         socket.listen(BACKLOG)?;
         let sockets = vec![socket];
-        Ok(Self { sockets, address: LOCAL, limits, tally: Arc::default(), doorkeeper: None })
+        Ok(Self {
+            sockets,
+            address: UNIX_ADDRESS,
+            limits,
+            tally: Arc::default(),
+            tls_acceptor: None,
+        })
     }
 
     /// Also listens on 127.0.0.1, unless the bound address is a loopback or wildcard address.
@@ -101,7 +107,7 @@ impl Listener {
     /// Enables TLS for all connections.
     #[must_use]
     pub fn encrypted(self, doorkeeper: Arc<Doorkeeper>) -> Self {
-        Self { doorkeeper: Some(doorkeeper), ..self }
+        Self { tls_acceptor: Some(doorkeeper), ..self }
     }
 
     /// Returns the bound address, with the actual port if 0 was requested.
@@ -125,22 +131,22 @@ impl Listener {
     }
 
     fn serve(self, name: &str, handler: Arc<dyn Handler>, is_paced: bool) -> io::Result<Server> {
-        let Self { sockets, limits, tally, doorkeeper, .. } = self;
+        let Self { sockets, limits, tally, tls_acceptor, .. } = self;
         let registry = SocketRegistry::new(Arc::clone(&tally));
         let shared =
-            Arc::new(ListenerState { handler, limits, registry, tally, doorkeeper, is_paced });
+            Arc::new(ListenerState { handler, limits, registry, tally, tls_acceptor, is_paced });
         let worker = Arc::clone(&shared);
         let threads_max = shared.limits.connections_max + THREADS_SPARE;
         let work = Box::new(move |link| connection::serve(&worker, &link));
         let pool = ThreadPool::new(name, threads_max, Arc::clone(&shared.tally), work);
-        let (waker, woken) = UnixStream::pair()?;
+        let (waker, stop_signal) = UnixStream::pair()?;
         let acceptor = Acceptor {
             listeners: sockets,
-            woken,
+            stop_signal,
             shared: Arc::clone(&shared),
             pool: Arc::clone(&pool),
             spare: File::open("/dev/null").ok(),
-            waited_in_vain_at: None,
+            wait_timed_out_at: None,
         };
         let thread = os::spawn(&format!("{name}-accept"), move || acceptor.run())?;
         Ok(Server { shared, pool, running: Some((thread, waker)) })
@@ -188,14 +194,14 @@ impl Drop for Server {
 struct Acceptor {
     listeners: Vec<Socket>,
     /// Reaches EOF when the server stops.
-    woken: UnixStream,
+    stop_signal: UnixStream,
     shared: Arc<ListenerState>,
     pool: Arc<ThreadPool>,
     /// A reserved file descriptor. It is released when the process runs out of descriptors, so that
     /// clients can still get a 503.
     spare: Option<File>,
     /// When a wait for a connection slot last timed out.
-    waited_in_vain_at: Option<Instant>,
+    wait_timed_out_at: Option<Instant>,
 }
 
 impl Acceptor {
@@ -214,14 +220,14 @@ impl Acceptor {
             match self.listeners[turn].accept() {
                 Ok((socket, peer)) => {
                     failures = 0;
-                    self.shared.tally.one(Count::Accepted);
+                    self.shared.tally.increment(Count::Accepted);
                     // A Unix socket supports the same calls as a TCP socket, so both use
                     // `TcpStream`.
-                    self.admit(socket.into(), peer.as_socket().unwrap_or(LOCAL));
+                    self.admit(socket.into(), peer.as_socket().unwrap_or(UNIX_ADDRESS));
                 }
                 Err(error) if is_transient(error.kind()) => {}
                 Err(error) => {
-                    self.shared.tally.one(Count::AcceptErrors);
+                    self.shared.tally.increment(Count::AcceptErrors);
                     if failures == 0 {
                         log::warn!("cannot accept connections: {error}");
                     }
@@ -245,7 +251,7 @@ impl Acceptor {
         match registered {
             Ok(link) => {
                 if let Err(link) = self.pool.serve(link) {
-                    self.refuse(&link.socket);
+                    self.refuse(&link.tcp);
                     registry.remove(&link);
                     // Free the thread of an idle connection for the client's next attempt.
                     registry.evict_idle();
@@ -264,14 +270,14 @@ impl Acceptor {
     ) -> Result<Arc<ClientSocket>, TcpStream> {
         let ListenerState { registry, limits, .. } = &*self.shared;
         let began = Instant::now();
-        let may_wait = self.waited_in_vain_at.is_none_or(|at| began - at >= NO_WAIT_FOR);
+        let may_wait = self.wait_timed_out_at.is_none_or(|at| began - at >= NO_WAIT_FOR);
         loop {
             socket = match registry.admit(socket, peer, limits) {
                 Err(socket) if may_wait => socket,
                 registered => return registered,
             };
             if began.elapsed() >= SLOT_WAIT_MAX || self.is_stopped_within(SLOT_POLL) {
-                self.waited_in_vain_at = Some(Instant::now());
+                self.wait_timed_out_at = Some(Instant::now());
                 return Err(socket);
             }
         }
@@ -279,12 +285,12 @@ impl Acceptor {
 
     /// Sends a 503 without blocking. Sends nothing on a TLS listener, which would need a handshake.
     fn refuse(&self, mut socket: &TcpStream) {
-        self.shared.tally.one(Count::Refused);
-        if self.shared.doorkeeper.is_some() {
+        self.shared.tally.increment(Count::Refused);
+        if self.shared.tls_acceptor.is_some() {
             return;
         }
-        let told = socket.set_nonblocking(true).and_then(|()| socket.write_all(TOO_MANY));
-        if told.is_ok() {
+        let written = socket.set_nonblocking(true).and_then(|()| socket.write_all(TOO_MANY));
+        if written.is_ok() {
             // Read pending input, because closing with unread bytes sends a reset that may overtake
             // the response. Errors do not matter here.
             let _discarded = socket.read(&mut [0; 4096]);
@@ -297,7 +303,7 @@ impl Acceptor {
     fn refuse_with_spare(&mut self) {
         self.spare = None;
         for _ in 0..BACKLOG {
-            let waiting = self.listeners.iter().find_map(|it| it.accept().ok());
+            let waiting = self.listeners.iter().find_map(|listener| listener.accept().ok());
             let Some((socket, _)) = waiting else { break };
             self.refuse(&socket.into());
         }
@@ -306,14 +312,14 @@ impl Acceptor {
 
     /// Waits for a connection. Returns false when the server stops.
     fn wait_for_client(&self) -> bool {
-        let mut polled = vec![PollFd::new(&self.woken, PollFlags::IN)];
-        polled.extend(self.listeners.iter().map(|it| PollFd::new(it, PollFlags::IN)));
+        let mut polled = vec![PollFd::new(&self.stop_signal, PollFlags::IN)];
+        polled.extend(self.listeners.iter().map(|listener| PollFd::new(listener, PollFlags::IN)));
         // If `poll` is interrupted or out of memory, continue and let `accept` report the error.
         rustix::event::poll(&mut polled, None).is_err() || polled[0].revents().is_empty()
     }
 
     fn is_stopped_within(&self, pause: Duration) -> bool {
-        let mut polled = [PollFd::new(&self.woken, PollFlags::IN)];
+        let mut polled = [PollFd::new(&self.stop_signal, PollFlags::IN)];
         let pause = Timespec::try_from(pause).expect("a pause is under a second");
         rustix::event::poll(&mut polled, Some(&pause)).is_ok_and(|ready| ready > 0)
     }
@@ -337,9 +343,9 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         let all = [IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED)];
         return Ok(all.map(|host| SocketAddr::new(host, port)).to_vec());
     }
-    let mut found: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    sort::by_key(&mut found, SocketAddr::is_ipv6);
-    Ok(found)
+    let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    sort::by_key(&mut addresses, SocketAddr::is_ipv6);
+    Ok(addresses)
 }
 
 /// Creates the listening socket. Accepted sockets inherit its options on Linux and the BSDs.
@@ -361,7 +367,7 @@ fn bind(address: SocketAddr, may_be_absent: bool) -> io::Result<Socket> {
     Ok(socket)
 }
 
-fn at(address: &str, error: &io::Error) -> io::Error {
+fn listen_error(address: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
 }
 
@@ -370,17 +376,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_without_a_host_means_all_of_them() {
-        let found = resolve(":4001").unwrap();
-        assert_eq!(found[0].to_string(), "[::]:4001");
-        assert_eq!(found[1].to_string(), "0.0.0.0:4001");
+    fn empty_host_means_all_interfaces() {
+        let addresses = resolve(":4001").unwrap();
+        assert_eq!(addresses[0].to_string(), "[::]:4001");
+        assert_eq!(addresses[1].to_string(), "0.0.0.0:4001");
         assert_eq!(resolve("[::1]:4001").unwrap()[0].to_string(), "[::1]:4001");
         assert!(resolve("4001").is_err());
         assert!(resolve(":x").is_err());
     }
 
     #[test]
-    fn the_refusal_announces_its_own_length() {
+    fn overload_reply_has_correct_content_length() {
         let text = str::from_utf8(TOO_MANY).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{}", body.len());

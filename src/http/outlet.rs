@@ -47,11 +47,11 @@ impl Outlet<'_> {
         if part.is_empty() {
             return Ok(()); // An empty chunk would be the end.
         }
-        let ending = self.options.open_end();
-        if self.state == OutletState::NotBegun && self.print_head(&ending).is_none() {
+        let framing = self.options.streamed_framing();
+        if self.state == OutletState::NotBegun && self.print_head(&framing).is_none() {
             return Err(ErrorKind::InvalidInput.into());
         }
-        let sent = reply::write_part(self.stream, self.head, part, &ending, is_wanted);
+        let sent = reply::write_part(self.stream, self.head, part, &framing, is_wanted);
         self.state = match &sent {
             Ok(()) => OutletState::Begun,
             Err(error) if error.kind() == ErrorKind::Interrupted => OutletState::Broken,
@@ -78,16 +78,16 @@ impl Outlet<'_> {
     }
 
     /// Runs `producer` and returns whether the connection can be kept alive.
-    pub(super) fn run(mut self, make: Push) -> Result<bool, SendError> {
-        let made = catch_unwind(AssertUnwindSafe(|| make(&mut self)));
-        match made {
+    pub(super) fn run(mut self, producer: Push) -> Result<bool, SendError> {
+        let result = catch_unwind(AssertUnwindSafe(|| producer(&mut self)));
+        match result {
             Ok(Ok(rest)) if self.has_begun() => self.finish(&rest),
-            Ok(Ok(all)) => self.send_whole(&all),
+            Ok(Ok(body)) => self.send_whole(&body),
             Ok(Err(_)) if self.state == OutletState::Gone => Err(SendError::Client),
             Ok(Err(error)) if self.has_begun() => Err(SendError::Source(error)),
             Ok(Err(error)) => self.send_internal_error(&error.to_string()),
             Err(_) => {
-                self.stream.link.tally.one(Count::Panics);
+                self.stream.socket.tally.increment(Count::Panics);
                 if self.has_begun() {
                     return Err(SendError::Source(io::Error::other("the body producer panicked")));
                 }
@@ -96,16 +96,16 @@ impl Outlet<'_> {
         }
     }
 
-    fn send_whole(mut self, all: &[u8]) -> Result<bool, SendError> {
-        if self.print_head(&ReplyFraming::Length(all.len() as u64)).is_none() {
+    fn send_whole(mut self, body: &[u8]) -> Result<bool, SendError> {
+        if self.print_head(&ReplyFraming::Length(body.len() as u64)).is_none() {
             return self.send_internal_error("a header or the status is not valid");
         }
-        reply::write(self.stream, &[self.head, all])?;
+        reply::write(self.stream, &[self.head, body])?;
         Ok(self.options.keeps_alive)
     }
 
     fn finish(self, rest: &[u8]) -> Result<bool, SendError> {
-        if matches!(self.options.open_end(), ReplyFraming::Close) {
+        if matches!(self.options.streamed_framing(), ReplyFraming::Close) {
             reply::write(self.stream, &[rest])?;
             return Ok(false);
         }
@@ -118,8 +118,8 @@ impl Outlet<'_> {
         Ok(self.options.keeps_alive)
     }
 
-    fn send_internal_error(self, why: &str) -> Result<bool, SendError> {
-        log::error!("a reply was not sent: {why}");
+    fn send_internal_error(self, reason: &str) -> Result<bool, SendError> {
+        log::error!("a reply was not sent: {reason}");
         let options = SendOptions { keeps_alive: false, ..self.options };
         let reply = reply::text(500, "the request could not be answered: internal error");
         reply::send(self.stream, self.head, reply, options)
@@ -127,9 +127,9 @@ impl Outlet<'_> {
 
     /// Formats the response head into `self.head`. Returns `None` if the status or a header is
     /// invalid.
-    fn print_head(&mut self, ending: &ReplyFraming) -> Option<()> {
-        let keeps_alive = self.options.keeps_alive && !matches!(ending, ReplyFraming::Close);
+    fn print_head(&mut self, framing: &ReplyFraming) -> Option<()> {
+        let keeps_alive = self.options.keeps_alive && !matches!(framing, ReplyFraming::Close);
         let options = SendOptions { keeps_alive, ..self.options };
-        reply::print_head(self.head, self.status, &self.headers, ending, options)
+        reply::print_head(self.head, self.status, &self.headers, framing, options)
     }
 }

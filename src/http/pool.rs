@@ -46,7 +46,7 @@ struct ThreadPoolState {
     waiting: usize,
     threads: usize,
     /// Threads spawned so far, used to name the next one.
-    made: u64,
+    spawned: u64,
     is_closed: bool,
 }
 
@@ -66,32 +66,32 @@ impl ThreadPool {
     /// started.
     pub(super) fn serve(
         self: &Arc<Self>,
-        link: Arc<ClientSocket>,
+        socket: Arc<ClientSocket>,
     ) -> Result<(), Arc<ClientSocket>> {
         let mut state = os::lock(&self.state);
         if state.queue.len() < state.waiting || state.threads >= self.threads_max {
-            state.queue.push_back(link);
+            state.queue.push_back(socket);
             self.wake.notify_one();
             return Ok(());
         }
-        let all = TOTAL_THREADS.load(Ordering::Relaxed);
+        let total = TOTAL_THREADS.load(Ordering::Relaxed);
         if state.threads >= THREADS_GUARANTEED
-            && TOTAL_THREADS_MAX.get().is_some_and(|max| all >= *max)
+            && TOTAL_THREADS_MAX.get().is_some_and(|max| total >= *max)
         {
-            return Err(link);
+            return Err(socket);
         }
-        state.queue.push_back(Arc::clone(&link));
+        state.queue.push_back(Arc::clone(&socket));
         let pool = Arc::clone(self);
-        let name = format!("{}-{}", self.name, state.made);
+        let name = format!("{}-{}", self.name, state.spawned);
         if let Err(error) = os::spawn_with_stack(&name, STACK_BYTES, move || pool.run()) {
             log::warn!("cannot start thread {name}: {error}");
             state.queue.pop_back();
-            return Err(link);
+            return Err(socket);
         }
-        state.made += 1;
+        state.spawned += 1;
         state.threads += 1;
         TOTAL_THREADS.fetch_add(1, Ordering::Relaxed);
-        self.tally.one(Count::Threads);
+        self.tally.increment(Count::Threads);
         Ok(())
     }
 
@@ -103,11 +103,11 @@ impl ThreadPool {
 
     fn run(&self) {
         let _memory = memory::claim_connection();
-        while let Some(link) = self.next() {
-            (self.work)(link);
+        while let Some(socket) = self.next() {
+            (self.work)(socket);
         }
         TOTAL_THREADS.fetch_sub(1, Ordering::Relaxed);
-        self.tally.one_less(Count::Threads);
+        self.tally.decrement(Count::Threads);
     }
 
     /// The next connection to serve; `None` when the thread is no longer needed.

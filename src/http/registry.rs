@@ -33,14 +33,14 @@ const NEW_FOR_MILLISECONDS: u64 = 100;
 
 /// A connection's socket and state, shared between threads.
 pub(super) struct ClientSocket {
-    pub(super) socket: TcpStream,
+    pub(super) tcp: TcpStream,
     pub(super) peer: SocketAddr,
     /// Whether the current request uses HTTP/1.0.
     pub(super) is_http_1_0: AtomicBool,
     /// A value that a handler has attached with `Client::keep`. It is dropped with the connection.
     pub(super) attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
     pub(super) tally: Arc<Tally>,
-    number: u64,
+    id: u64,
     /// When the connection was accepted, in milliseconds since the server started.
     opened: u64,
     state: AtomicU64,
@@ -55,7 +55,7 @@ impl ClientSocket {
 
     /// Whether bytes have arrived that the connection's thread has yet to read.
     fn has_input(&self) -> bool {
-        rustix::io::ioctl_fionread(&self.socket).is_ok_and(|bytes| bytes > 0)
+        rustix::io::ioctl_fionread(&self.tcp).is_ok_and(|bytes| bytes > 0)
     }
 
     /// Waits up to `time` for the socket to become readable, or fails with `TimedOut`. A signal
@@ -74,46 +74,46 @@ impl ClientSocket {
     /// Polls the socket for events. The timeout is capped at one day, which no caller reaches.
     fn poll(&self, wanted: PollFlags, time: Duration) -> rustix::io::Result<PollFlags> {
         let time = Timespec::try_from(time.min(Duration::from_secs(86_400))).expect("a day fits");
-        let mut polled = [PollFd::new(&self.socket, wanted)];
+        let mut polled = [PollFd::new(&self.tcp, wanted)];
         rustix::event::poll(&mut polled, Some(&time)).map(|_| polled[0].revents())
     }
 
     /// Shuts down both directions, which wakes any blocked reader or writer.
     pub(super) fn shutdown(&self) {
         // This fails harmlessly if the client has already closed.
-        self.socket.shutdown(Shutdown::Both).ok();
+        self.tcp.shutdown(Shutdown::Both).ok();
     }
 
     /// Sends a TCP reset, which clients cannot mistake for the end of a message.
     pub(super) fn reset(&self) {
-        if rustix::net::connect_unspec(&self.socket).is_err() {
+        if rustix::net::connect_unspec(&self.tcp).is_err() {
             // The reset then follows when the socket is dropped.
             self.reset_on_close(true).ok();
-            self.socket.shutdown(Shutdown::Read).ok();
+            self.tcp.shutdown(Shutdown::Read).ok();
         }
     }
 
     /// Sets whether closing the socket sends a reset. This also applies if the process is killed.
     pub(super) fn reset_on_close(&self, resets: bool) -> io::Result<()> {
-        Ok(set_socket_linger(&self.socket, resets.then_some(Duration::ZERO))?)
+        Ok(set_socket_linger(&self.tcp, resets.then_some(Duration::ZERO))?)
     }
 
     /// Closes the connection if it has stayed idle since `since`, and returns whether it was
     /// closed. A request that races with the close is not executed.
     fn close_if_idle(&self, since: u64) -> bool {
         let state = &self.state;
-        let free = state.compare_exchange(since, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
-        if free.is_ok() {
+        let swapped = state.compare_exchange(since, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
+        if swapped.is_ok() {
             self.shutdown();
         }
-        free.is_ok()
+        swapped.is_ok()
     }
 }
 
 /// Reads never block.
 impl Read for &ClientSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (count, _) = rustix::net::recv(&self.socket, buffer, RecvFlags::DONTWAIT)?;
+        let (count, _) = rustix::net::recv(&self.tcp, buffer, RecvFlags::DONTWAIT)?;
         self.tally.add(Count::BytesIn, count as u64);
         Ok(count)
     }
@@ -128,9 +128,9 @@ impl Write for &ClientSocket {
 
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let count = loop {
-            match (&self.socket).write_vectored(parts) {
+            match (&self.tcp).write_vectored(parts) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                done => break done?,
+                result => break result?,
             }
         };
         self.tally.add(Count::BytesOut, count as u64);
@@ -153,10 +153,10 @@ pub(super) struct SocketRegistry {
 
 #[derive(Default)]
 struct OpenSockets {
-    links: BTreeMap<u64, Arc<ClientSocket>>,
+    sockets: BTreeMap<u64, Arc<ClientSocket>>,
     /// The number of connections for each `address_group`.
     by_origin: BTreeMap<IpAddr, usize>,
-    next: u64,
+    next_id: u64,
 }
 
 impl SocketRegistry {
@@ -180,32 +180,32 @@ impl SocketRegistry {
     ) -> Result<Arc<ClientSocket>, TcpStream> {
         let origin = address_group(peer.ip());
         let mut open = os::lock(&self.open);
-        let of_origin = open.by_origin.get(&origin).copied().unwrap_or(0);
-        let has_capacity = if of_origin >= limits.connections_per_address_max {
+        let origin_count = open.by_origin.get(&origin).copied().unwrap_or(0);
+        let has_capacity = if origin_count >= limits.connections_per_address_max {
             self.evict(&mut open, Some(origin))
         } else {
-            open.links.len() < limits.connections_max || self.evict(&mut open, None)
+            open.sockets.len() < limits.connections_max || self.evict(&mut open, None)
         };
         if !has_capacity {
             return Err(socket);
         }
-        let number = open.next;
-        open.next += 1;
+        let id = open.next_id;
+        open.next_id += 1;
         let opened = self.now();
         let (attachment, state) = (OnceLock::new(), AtomicU64::new(opened));
         let link = Arc::new(ClientSocket {
-            socket,
+            tcp: socket,
             peer,
             is_http_1_0: AtomicBool::new(false),
             attachment,
             tally: Arc::clone(&self.tally),
-            number,
+            id,
             opened,
             state,
         });
-        open.links.insert(number, Arc::clone(&link));
+        open.sockets.insert(id, Arc::clone(&link));
         *open.by_origin.entry(origin).or_default() += 1;
-        self.tally.one(Count::Open);
+        self.tally.increment(Count::Open);
         Ok(link)
     }
 
@@ -217,22 +217,22 @@ impl SocketRegistry {
 
     fn evict(&self, open: &mut OpenSockets, origin_wanted: Option<IpAddr>) -> bool {
         let mut idle: Vec<(u64, u64)> = open
-            .links
+            .sockets
             .values()
-            .filter(|link| {
-                origin_wanted.is_none_or(|wanted| address_group(link.peer.ip()) == wanted)
+            .filter(|socket| {
+                origin_wanted.is_none_or(|wanted| address_group(socket.peer.ip()) == wanted)
             })
-            .map(|link| (link.state.load(Ordering::SeqCst), link.number))
+            .map(|socket| (socket.state.load(Ordering::SeqCst), socket.id))
             .filter(|&(since, _)| since < CLOSED)
             .collect();
         idle.sort();
         let now = self.now();
-        for (since, number) in idle {
-            let link = &open.links[&number];
-            let is_new = since == link.opened && now - since < NEW_FOR_MILLISECONDS;
-            if !is_new && !link.has_input() && link.close_if_idle(since) {
-                self.tally.one(Count::Evicted);
-                self.forget(open, number);
+        for (since, id) in idle {
+            let socket = &open.sockets[&id];
+            let is_new = since == socket.opened && now - since < NEW_FOR_MILLISECONDS;
+            if !is_new && !socket.has_input() && socket.close_if_idle(since) {
+                self.tally.increment(Count::Evicted);
+                self.forget(open, id);
                 return true;
             }
         }
@@ -240,27 +240,27 @@ impl SocketRegistry {
     }
 
     /// Unregisters a connection. Its own thread calls this, even after an eviction.
-    pub(super) fn remove(&self, link: &ClientSocket) {
-        self.forget(&mut os::lock(&self.open), link.number);
+    pub(super) fn remove(&self, socket: &ClientSocket) {
+        self.forget(&mut os::lock(&self.open), socket.id);
     }
 
-    fn forget(&self, open: &mut OpenSockets, number: u64) {
-        let Some(link) = open.links.remove(&number) else { return };
-        let origin = address_group(link.peer.ip());
+    fn forget(&self, open: &mut OpenSockets, id: u64) {
+        let Some(socket) = open.sockets.remove(&id) else { return };
+        let origin = address_group(socket.peer.ip());
         let left = open.by_origin.get(&origin).map_or(0, |count| count - 1);
         if left == 0 {
             open.by_origin.remove(&origin);
         } else {
             open.by_origin.insert(origin, left);
         }
-        self.tally.one_less(Count::Open);
+        self.tally.decrement(Count::Open);
         self.changed.notify_all();
     }
 
     /// Marks a connection busy. Returns false if it was already closed.
-    pub(super) fn mark_busy(&self, link: &ClientSocket) -> bool {
-        if link.state.swap(BUSY, Ordering::SeqCst) == CLOSED {
-            link.state.store(CLOSED, Ordering::SeqCst);
+    pub(super) fn mark_busy(&self, socket: &ClientSocket) -> bool {
+        if socket.state.swap(BUSY, Ordering::SeqCst) == CLOSED {
+            socket.state.store(CLOSED, Ordering::SeqCst);
             return false;
         }
         true
@@ -268,8 +268,8 @@ impl SocketRegistry {
 
     /// Marks a connection idle. Returns false during shutdown. The state is stored before `closing`
     /// is read, so a shutdown that is missed here sees the connection as idle.
-    pub(super) fn mark_idle(&self, link: &ClientSocket) -> bool {
-        link.state.store(self.now(), Ordering::SeqCst);
+    pub(super) fn mark_idle(&self, socket: &ClientSocket) -> bool {
+        socket.state.store(self.now(), Ordering::SeqCst);
         !self.is_closing()
     }
 
@@ -283,16 +283,20 @@ impl SocketRegistry {
     pub(super) fn close(&self, grace: Duration) {
         self.closing.store(true, Ordering::SeqCst);
         let open = os::lock(&self.open);
-        for link in open.links.values() {
-            let since = link.state.load(Ordering::SeqCst);
+        for socket in open.sockets.values() {
+            let since = socket.state.load(Ordering::SeqCst);
             if since < CLOSED {
-                link.close_if_idle(since);
+                socket.close_if_idle(since);
             }
         }
-        let waited = self.changed.wait_timeout_while(open, grace, |open| !open.links.is_empty());
+        let waited = self.changed.wait_timeout_while(open, grace, |open| !open.sockets.is_empty());
         let (open, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        for link in open.links.values() {
-            if link.state.load(Ordering::SeqCst) == BUSY { link.reset() } else { link.shutdown() }
+        for socket in open.sockets.values() {
+            if socket.state.load(Ordering::SeqCst) == BUSY {
+                socket.reset()
+            } else {
+                socket.shutdown()
+            }
         }
     }
 
@@ -315,10 +319,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_an_ipv4_address_or_an_ipv6_network() {
-        let of = |text: &str| address_group(text.parse().unwrap()).to_string();
-        assert_eq!(of("10.1.2.3"), "10.1.2.3");
-        assert_eq!(of("::ffff:10.1.2.3"), "10.1.2.3");
-        assert_eq!(of("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
+    fn address_group_is_ipv4_address_or_ipv6_network() {
+        let group = |text: &str| address_group(text.parse().unwrap()).to_string();
+        assert_eq!(group("10.1.2.3"), "10.1.2.3");
+        assert_eq!(group("::ffff:10.1.2.3"), "10.1.2.3");
+        assert_eq!(group("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
     }
 }

@@ -38,7 +38,7 @@ const RESERVED: [&str; 8] = [
 const PRINTED_END: &[u8] = b"Content-Length: 0\r\n\r\n";
 
 /// Size limit for a cached head. Longer heads are unusual, and every connection would keep one.
-const KEPT_BYTES_MAX: usize = 512;
+const CACHED_BYTES_MAX: usize = 512;
 
 /// The last response head that this thread formatted. The next head is usually identical until the
 /// `Date` header changes, which happens once a second.
@@ -66,7 +66,7 @@ pub(super) struct SendOptions {
 
 impl SendOptions {
     /// Returns the framing for a body of unknown length.
-    pub(super) fn open_end(self) -> ReplyFraming {
+    pub(super) fn streamed_framing(self) -> ReplyFraming {
         if self.is_http_1_0 { ReplyFraming::Close } else { ReplyFraming::Chunks }
     }
 }
@@ -94,50 +94,50 @@ pub(super) enum ReplyFraming {
 /// formatted in `head_buffer`.
 pub(super) fn send(
     stream: &mut ClientStream,
-    scratch: &mut Vec<u8>,
+    head_buffer: &mut Vec<u8>,
     reply: Reply,
     options: SendOptions,
 ) -> Result<bool, SendError> {
     let Reply { status, headers, content } = reply;
     stream.begin_reply();
-    let ending = match content {
+    let framing = match content {
         _ if matches!(status, 204 | 304) => ReplyFraming::NoBody,
-        Content::Pushed(make) if !options.is_head => {
-            let (head, headers, state) = (scratch, headers.as_slice(), OutletState::NotBegun);
+        Content::Pushed(producer) if !options.is_head => {
+            let (head, headers, state) = (head_buffer, headers.as_slice(), OutletState::NotBegun);
             return Outlet { stream, head, status, headers: headers.into(), options, state }
-                .run(make);
+                .run(producer);
         }
         Content::Empty => ReplyFraming::Length(0),
         Content::Bytes(ref bytes) => ReplyFraming::Length(bytes.len() as u64),
         Content::Stream { length: Some(length), .. } => ReplyFraming::Length(length),
-        Content::Stream { length: None, .. } | Content::Pushed(_) => options.open_end(),
+        Content::Stream { length: None, .. } | Content::Pushed(_) => options.streamed_framing(),
     };
-    let keeps_alive = options.keeps_alive && !matches!(ending, ReplyFraming::Close);
+    let keeps_alive = options.keeps_alive && !matches!(framing, ReplyFraming::Close);
     let options = SendOptions { keeps_alive, ..options };
-    let Some(()) = print_head(scratch, status, &headers, &ending, options) else {
+    let Some(()) = print_head(head_buffer, status, &headers, &framing, options) else {
         log::error!("a reply was not sent: a header or the status ({status}) is not valid");
         let reply = text(500, "the reply has an invalid header").of_unknown_outcome();
-        return send(stream, scratch, reply, options);
+        return send(stream, head_buffer, reply, options);
     };
-    let is_bare = options.is_head || matches!(ending, ReplyFraming::NoBody);
+    let omits_body = options.is_head || matches!(framing, ReplyFraming::NoBody);
     match content {
-        Content::Stream { mut source, .. } if !is_bare => {
-            copy(stream, scratch, &mut source, &ending)?;
+        Content::Stream { mut source, .. } if !omits_body => {
+            copy(stream, head_buffer, &mut source, &framing)?;
         }
-        Content::Bytes(bytes) if !is_bare => write(stream, &[scratch, &bytes])?,
+        Content::Bytes(bytes) if !omits_body => write(stream, &[head_buffer, &bytes])?,
         Content::Empty | Content::Bytes(_) | Content::Stream { .. } | Content::Pushed(_) => {
-            write(stream, &[scratch])?;
+            write(stream, &[head_buffer])?;
         }
     }
     Ok(keeps_alive)
 }
 
 /// A plain-text response.
-pub(super) fn text(status: u16, sentence: &str) -> Reply {
+pub(super) fn text(status: u16, message: &str) -> Reply {
     Reply {
         status,
         headers: vec![("Content-Type", "text/plain; charset=utf-8".into())],
-        content: Content::Bytes(format!("{sentence}\n").into_bytes()),
+        content: Content::Bytes(format!("{message}\n").into_bytes()),
     }
 }
 
@@ -146,7 +146,7 @@ pub(super) fn print_head(
     out: &mut Vec<u8>,
     status: u16,
     headers: &[Header],
-    ending: &ReplyFraming,
+    framing: &ReplyFraming,
     options: SendOptions,
 ) -> Option<()> {
     out.clear();
@@ -160,12 +160,12 @@ pub(super) fn print_head(
             return Some(());
         }
         print_fields(out, status, headers)?;
-        if out.len() <= KEPT_BYTES_MAX {
+        if out.len() <= CACHED_BYTES_MAX {
             *last = CachedHead { second, status, headers: headers.to_vec(), printed: out.clone() };
         }
         Some(())
     })?;
-    match ending {
+    match framing {
         ReplyFraming::Length(length) => write!(out, "Content-Length: {length}\r\n").ok()?,
         ReplyFraming::Chunks => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
         ReplyFraming::NoBody | ReplyFraming::Close => {}
@@ -198,12 +198,13 @@ fn print_fields(out: &mut Vec<u8>, status: u16, headers: &[Header]) -> Option<()
 /// Builds a header, rejecting characters that would allow header injection.
 fn header(name: &str, value: &str) -> Option<tiny_http::Header> {
     // `fold` has no early exit, unlike `all`, so the compiler can vectorise the check.
-    let all =
-        |text: &str, is_fine: fn(u8) -> bool| text.bytes().fold(true, |all, it| all & is_fine(it));
-    let is_sound = !name.is_empty()
+    let all = |text: &str, is_allowed: fn(u8) -> bool| {
+        text.bytes().fold(true, |all, byte| all & is_allowed(byte))
+    };
+    let is_valid = !name.is_empty()
         && all(name, |byte| byte.is_ascii_graphic() & (byte != b':'))
         && all(value, |byte| (byte == b'\t') | (b' '..=b'~').contains(&byte));
-    if is_sound { tiny_http::Header::from_bytes(name, value).ok() } else { None }
+    if is_valid { tiny_http::Header::from_bytes(name, value).ok() } else { None }
 }
 
 /// Copies a body from its source to the client. The head is sent with the first bytes.
@@ -211,19 +212,19 @@ fn copy(
     stream: &mut ClientStream,
     head: &mut Vec<u8>,
     source: &mut dyn Read,
-    ending: &ReplyFraming,
+    framing: &ReplyFraming,
 ) -> Result<(), SendError> {
     let mut buffer = vec![0; STREAM_BYTES];
-    let mut left = if let ReplyFraming::Length(length) = ending { *length } else { u64::MAX };
+    let mut left = if let ReplyFraming::Length(length) = framing { *length } else { u64::MAX };
     while left > 0 {
-        let room = &mut buffer[..at_most(STREAM_BYTES, left)];
-        let read = catch_unwind(AssertUnwindSafe(|| streams::read(source, room)));
+        let chunk = &mut buffer[..at_most(STREAM_BYTES, left)];
+        let read = catch_unwind(AssertUnwindSafe(|| streams::read(source, chunk)));
         let read = read.unwrap_or_else(|_| Err(io::Error::other("the source panicked")));
         let count @ 1.. = read.map_err(SendError::Source)? else { break };
-        write_part(stream, head, &room[..count], ending, &|| true).or(Err(SendError::Client))?;
+        write_part(stream, head, &chunk[..count], framing, &|| true).or(Err(SendError::Client))?;
         left -= count as u64;
     }
-    match ending {
+    match framing {
         ReplyFraming::Length(_) if left > 0 => {
             Err(SendError::Source(ErrorKind::UnexpectedEof.into()))
         }
@@ -239,10 +240,10 @@ pub(super) fn write_part(
     stream: &mut ClientStream,
     head: &mut Vec<u8>,
     part: &[u8],
-    ending: &ReplyFraming,
+    framing: &ReplyFraming,
     is_wanted: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let sent = if matches!(ending, ReplyFraming::Chunks) {
+    let sent = if matches!(framing, ReplyFraming::Chunks) {
         let size = format!("{:x}\r\n", part.len());
         stream.write_all(&[head, size.as_bytes(), part, b"\r\n"], is_wanted)
     } else {
@@ -260,9 +261,9 @@ pub(super) fn write(stream: &mut ClientStream, parts: &[&[u8]]) -> Result<(), Se
 mod tests {
     use super::*;
 
-    fn head(headers: &[Header], ending: &ReplyFraming, options: SendOptions) -> Option<String> {
+    fn head(headers: &[Header], framing: &ReplyFraming, options: SendOptions) -> Option<String> {
         let mut out = b"old".to_vec();
-        print_head(&mut out, 200, headers, ending, options)?;
+        print_head(&mut out, 200, headers, framing, options)?;
         Some(String::from_utf8(out).unwrap())
     }
 
@@ -270,7 +271,7 @@ mod tests {
         SendOptions { is_head: false, is_http_1_0: false, keeps_alive: true };
 
     #[test]
-    fn a_head_carries_our_framing_and_no_library_name() {
+    fn head_has_our_framing_and_no_library_name() {
         let printed = head(&[("X-A", "b".into())], &ReplyFraming::Length(7), PLAIN).unwrap();
         assert!(printed.starts_with("HTTP/1.1 200 OK\r\n"), "{printed}");
         assert!(printed.contains("Server: quorlite\r\n"), "{printed}");
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_cannot_become_two() {
+    fn invalid_and_reserved_headers_are_not_sent() {
         for value in ["a\r\nX: y", "a\nb", "a\rb", "\0", "\u{e9}"] {
             assert!(head(&[("Location", value.into())], &ReplyFraming::NoBody, PLAIN).is_none());
         }

@@ -23,7 +23,7 @@ const PARTS_MAX: usize = 4;
 
 /// Reads and writes of one connection.
 pub(super) struct ClientStream {
-    pub(super) link: Arc<ClientSocket>,
+    pub(super) socket: Arc<ClientSocket>,
     write_timeout: WriteTimeout,
     /// Paces responses, if the listener was started with pacing.
     pub(super) window: Option<SendWindow>,
@@ -35,12 +35,12 @@ pub(super) struct ClientStream {
 
 impl ClientStream {
     /// Sets the socket timeouts. A new connection may stay silent for `head_timeout`.
-    pub(super) fn new(link: Arc<ClientSocket>, limits: &Limits) -> io::Result<Self> {
-        link.socket.set_read_timeout(Some(limits.head_timeout))?;
-        link.socket.set_write_timeout(Some(WRITE_POLL_EVERY.min(limits.write_timeout)))?;
+    pub(super) fn new(socket: Arc<ClientSocket>, limits: &Limits) -> io::Result<Self> {
+        socket.tcp.set_read_timeout(Some(limits.head_timeout))?;
+        socket.tcp.set_write_timeout(Some(WRITE_POLL_EVERY.min(limits.write_timeout)))?;
         let write_timeout = WriteTimeout::new(limits);
         Ok(Self {
-            link,
+            socket,
             write_timeout,
             window: None,
             idle_timeout: limits.head_timeout,
@@ -50,41 +50,41 @@ impl ClientStream {
     }
 
     /// Performs the TLS handshake. Returns false if it failed, which ends the connection.
-    pub(super) fn encrypt(&mut self, doorkeeper: &Doorkeeper, limits: &Limits) -> bool {
-        let link = &self.link;
+    pub(super) fn encrypt(&mut self, acceptor: &Doorkeeper, limits: &Limits) -> bool {
+        let socket = &self.socket;
         let deadline = Instant::now() + limits.handshake_timeout;
-        let session = doorkeeper.welcome().map_err(TlsAcceptError::Broken);
-        match session.and_then(|session| encrypted::handshake(session, link, deadline)) {
+        let session = acceptor.welcome().map_err(TlsAcceptError::Broken);
+        match session.and_then(|session| encrypted::handshake(session, socket, deadline)) {
             Ok(session) => {
-                link.tally.one(Count::Handshakes);
+                socket.tally.increment(Count::Handshakes);
                 self.session = Some(Box::new(session));
                 return true;
             }
             Err(TlsAcceptError::PortProbe) => {
-                link.shutdown();
+                socket.shutdown();
                 return false;
             }
             Err(TlsAcceptError::PlainHttp) => {
-                doorkeeper.note_refusal(link.peer, "it speaks plain HTTP");
+                acceptor.note_refusal(socket.peer, "it speaks plain HTTP");
                 if self.write_all(&[PLAIN_HTTP_REPLY], &|| true).is_ok() {
                     self.close_lingering(limits.linger);
                 }
             }
             Err(TlsAcceptError::Broken(error)) => {
-                doorkeeper.note_refusal(link.peer, &tls::describe(&error));
+                acceptor.note_refusal(socket.peer, &tls::describe(&error));
                 // Linger, or data in flight could trigger a reset that discards our alert.
-                let is_told = error.kind() == ErrorKind::InvalidData;
-                self.close_lingering(if is_told { limits.linger / 8 } else { Duration::ZERO });
+                let sent_alert = error.kind() == ErrorKind::InvalidData;
+                self.close_lingering(if sent_alert { limits.linger / 8 } else { Duration::ZERO });
             }
         }
-        self.link.tally.one(Count::FailedHandshakes);
+        self.socket.tally.increment(Count::FailedHandshakes);
         false
     }
 
     /// Sets the timeout of `read_idle`.
     pub(super) fn set_idle_timeout(&mut self, idle_timeout: Duration) -> io::Result<()> {
         self.idle_timeout = idle_timeout;
-        self.link.socket.set_read_timeout(Some(idle_timeout))
+        self.socket.tcp.set_read_timeout(Some(idle_timeout))
     }
 
     /// Reads with the idle timeout. Returns 0 at EOF, and `TimedOut` on timeout.
@@ -93,9 +93,9 @@ impl ClientStream {
             return self.read_until(buffer, Instant::now() + self.idle_timeout);
         }
         loop {
-            match self.spin.read(&self.link.socket, buffer) {
+            match self.spin.read(&self.socket.tcp, buffer) {
                 Ok(count) => {
-                    self.link.tally.add(Count::BytesIn, count as u64);
+                    self.socket.tally.add(Count::BytesIn, count as u64);
                     return Ok(count);
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -110,8 +110,8 @@ impl ClientStream {
     /// Reads without blocking. Returns `WouldBlock` if no data is available, and 0 at EOF.
     pub(super) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &mut self.session {
-            Some(session) => encrypted::read(session, &self.link, buffer),
-            None => (&*self.link).read(buffer),
+            Some(session) => encrypted::read(session, &self.socket, buffer),
+            None => (&*self.socket).read(buffer),
         }
     }
 
@@ -121,9 +121,9 @@ impl ClientStream {
             match self.try_read(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                done => return done,
+                result => return result,
             }
-            self.link.wait(deadline.saturating_duration_since(Instant::now()))?;
+            self.socket.wait(deadline.saturating_duration_since(Instant::now()))?;
         }
     }
 
@@ -145,8 +145,8 @@ impl ClientStream {
             *slice = IoSlice::new(part);
         }
         let mut parts = &mut slices[..parts.len()];
-        let mut writing = TimedWriter {
-            link: &self.link,
+        let mut writer = TimedWriter {
+            socket: &self.socket,
             timeout: &mut self.write_timeout,
             window: self.window.as_mut(),
             is_wanted,
@@ -156,10 +156,10 @@ impl ClientStream {
             let count = match &mut self.session {
                 Some(session) => {
                     let count = session.write(parts)?;
-                    encrypted::send(session, &mut writing)?;
+                    encrypted::send(session, &mut writer)?;
                     count
                 }
-                None => writing.write_vectored(parts)?,
+                None => writer.write_vectored(parts)?,
             };
             IoSlice::advance_slices(&mut parts, count);
         }
@@ -171,29 +171,29 @@ impl ClientStream {
         if let Some(mut session) = self.session.take() {
             session.close();
             // The client may already be gone.
-            encrypted::send(&mut session, &mut &*self.link).ok();
+            encrypted::send(&mut session, &mut &*self.socket).ok();
         }
     }
 
     /// Closes the connection cleanly.
     pub(super) fn close(&mut self) {
         self.end_session();
-        self.link.shutdown();
+        self.socket.shutdown();
     }
 
     /// Shuts down the write side, then discards input for up to `linger`, so that the client can
     /// still read the response.
     pub(super) fn close_lingering(&mut self, linger: Duration) {
         self.end_session();
-        if self.link.socket.shutdown(Shutdown::Write).is_ok() {
+        if self.socket.tcp.shutdown(Shutdown::Write).is_ok() {
             let deadline = Instant::now() + linger;
             let mut left = LINGER_BYTES_MAX;
-            let mut dropped = [0; 16 * 1024];
+            let mut discarded = [0; 16 * 1024];
             while left > 0 && Instant::now() < deadline {
-                let Ok(count @ 1..) = self.read_until(&mut dropped, deadline) else { break };
+                let Ok(count @ 1..) = self.read_until(&mut discarded, deadline) else { break };
                 left = left.saturating_sub(count);
             }
         }
-        self.link.shutdown();
+        self.socket.shutdown();
     }
 }

@@ -40,31 +40,32 @@ impl Request<'_> {
 
     /// All headers of this name, in order.
     pub fn headers_named(&self, name: &str) -> impl Iterator<Item = &str> {
-        let named = self.headers.iter().filter(move |(field, _)| field.eq_ignore_ascii_case(name));
-        named.map(|(_, value)| value.as_str())
+        let matching =
+            self.headers.iter().filter(move |(field, _)| field.eq_ignore_ascii_case(name));
+        matching.map(|(_, value)| value.as_str())
     }
 
     /// Whether the request comes from a program on this host and shows no sign of having been
     /// relayed for someone else, as a proxy or a browser would do.
     pub(crate) fn is_from_this_machine(&self) -> bool {
-        let (link, peer) = (&self.client.link, self.peer.ip().to_canonical());
+        let (socket, peer) = (&self.client.socket, self.peer.ip().to_canonical());
         // The client of a Unix socket has the unspecified address.
         let is_local = peer.is_loopback()
             || peer.is_unspecified()
-            || link.socket.local_addr().is_ok_and(|own| own.ip().to_canonical() == peer);
+            || socket.tcp.local_addr().is_ok_and(|local| local.ip().to_canonical() == peer);
         let is_relayed = self.headers.iter().any(|(name, _)| {
             let name = name.to_ascii_lowercase();
             name.contains("forwarded") || name.ends_with("-ip") || name == "via" || name == "origin"
         });
         // By default, nginx adds no forwarding header, but it does use HTTP/1.0.
-        is_local && !is_relayed && !link.is_http_1_0.load(Ordering::Relaxed)
+        is_local && !is_relayed && !socket.is_http_1_0.load(Ordering::Relaxed)
     }
 }
 
 /// A cheap handle for checking the connection from any thread.
 #[derive(Clone)]
 pub struct Client {
-    pub(super) link: Arc<ClientSocket>,
+    pub(super) socket: Arc<ClientSocket>,
 }
 
 impl Client {
@@ -75,17 +76,17 @@ impl Client {
     /// must stop when their client leaves. No HTTP library half-closes before it has the response.
     /// A response that is already complete is still sent to such a client.
     pub fn is_gone(&self) -> bool {
-        self.link.is_gone()
+        self.socket.is_gone()
     }
 
     /// Interrupts a read that is waiting for more of the request. The response can still be sent.
     pub(crate) fn stop_reading(&self) {
-        self.link.socket.shutdown(std::net::Shutdown::Read).ok();
+        self.socket.tcp.shutdown(std::net::Shutdown::Read).ok();
     }
 
     /// Resets the connection, which interrupts a write that is waiting for the client.
     pub(crate) fn reset(&self) {
-        self.link.reset();
+        self.socket.reset();
     }
 
     /// Attaches a value to the connection, which keeps it alive until the connection ends. Only the
@@ -94,7 +95,7 @@ impl Client {
         &self,
         make: impl FnOnce() -> Arc<dyn Any + Send + Sync>,
     ) -> Weak<dyn Any + Send + Sync> {
-        Arc::downgrade(self.link.attachment.get_or_init(make))
+        Arc::downgrade(self.socket.attachment.get_or_init(make))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::os::SendWindow;
 
 /// A short-lived writer for one connection.
 pub(super) struct TimedWriter<'s> {
-    pub(super) link: &'s ClientSocket,
+    pub(super) socket: &'s ClientSocket,
     pub(super) timeout: &'s mut WriteTimeout,
     pub(super) window: Option<&'s mut SendWindow>,
     /// Polled after each incomplete write. Returning false cancels the write.
@@ -22,12 +22,13 @@ pub(super) struct TimedWriter<'s> {
 }
 
 impl TimedWriter<'_> {
-    fn write_within_window(&mut self, parts: &[IoSlice<'_>], all: usize) -> io::Result<usize> {
-        let mut socket = &self.link.socket;
+    fn write_within_window(&mut self, parts: &[IoSlice<'_>], total: usize) -> io::Result<usize> {
+        let mut socket = &self.socket.tcp;
         let Some(window) = &mut self.window else { return socket.write_vectored(parts) };
-        let allowed = window.reserve(socket, all, WRITE_POLL_EVERY).ok_or(ErrorKind::WouldBlock)?;
+        let allowed =
+            window.reserve(socket, total, WRITE_POLL_EVERY).ok_or(ErrorKind::WouldBlock)?;
         match parts.iter().find(|part| !part.is_empty()) {
-            Some(first) if allowed < all => socket.write(&first[..allowed.min(first.len())]),
+            Some(first) if allowed < total => socket.write(&first[..allowed.min(first.len())]),
             Some(_) | None => socket.write_vectored(parts),
         }
     }
@@ -41,23 +42,23 @@ impl Write for TimedWriter<'_> {
     /// Sends at least one byte. Fails with `TimedOut` for a slow client, `Interrupted` if
     /// cancelled.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        let all: usize = parts.iter().map(|part| part.len()).sum();
+        let total: usize = parts.iter().map(|part| part.len()).sum();
         loop {
             let began = Instant::now();
-            let count = match self.write_within_window(parts, all) {
+            let count = match self.write_within_window(parts, total) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
                 Err(error) => return Err(error),
             };
-            self.link.tally.add(Count::BytesOut, count as u64);
+            self.socket.tally.add(Count::BytesOut, count as u64);
             let keeps_up = self.timeout.keeps_up(began.elapsed(), count);
-            if count == all {
+            if count == total {
                 return Ok(count);
             }
             if !keeps_up {
-                self.link.tally.one(Count::WriteTimeouts);
+                self.socket.tally.increment(Count::WriteTimeouts);
                 return Err(ErrorKind::TimedOut.into());
             }
             if !(self.is_wanted)() {
@@ -101,8 +102,8 @@ impl WriteTimeout {
         self.bytes += bytes as u64;
         self.waited += time;
         self.stalled = if bytes > 0 { Duration::ZERO } else { self.stalled + time };
-        let due = self.stall_max + Duration::from_secs(self.bytes / self.rate_min);
-        self.stalled < self.stall_max && self.waited < due
+        let allowed = self.stall_max + Duration::from_secs(self.bytes / self.rate_min);
+        self.stalled < self.stall_max && self.waited < allowed
     }
 }
 
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_may_stand_still_for_a_while() {
+    fn client_may_stall_until_the_timeout() {
         let mut pace = timeout();
         assert!((0..9).all(|_| pace.keeps_up(SECOND, 0)));
         assert!(!pace.keeps_up(SECOND, 0));
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_must_not_trickle() {
+    fn client_below_minimum_rate_times_out() {
         let mut pace = timeout();
         assert!((0..1000).all(|_| pace.keeps_up(SECOND, 1000)), "the least speed");
         pace.begin();

@@ -87,12 +87,12 @@ pages![
 /// The page with this name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Page> {
-    position(name).map(|at| &PAGES[at])
+    position(name).map(|index| &PAGES[index])
 }
 
 /// The text of the page with this name.
 pub(crate) fn text(name: &str) -> Option<String> {
-    position(name).map(|at| PACKED_PAGES[at].text.unpack())
+    position(name).map(|index| PACKED_PAGES[index].text.unpack())
 }
 
 fn position(name: &str) -> Option<usize> {

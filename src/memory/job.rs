@@ -78,7 +78,7 @@ impl MemoryJob {
     }
 
     /// Starts the writer thread's job for a batch of `requests` requests. This job never waits.
-    pub(crate) fn of_writer(allowance: u64, requests: usize) -> Self {
+    pub(crate) fn for_writer(allowance: u64, requests: usize) -> Self {
         let writer = Some(WriterAllowance { allowance, has_one_request: requests == 1 });
         Self(Some(JobAccount {
             writer,
@@ -129,25 +129,26 @@ impl JobAccount {
     }
 
     /// Returns the size that the reservation must have for the job to use `more` additional bytes.
-    fn needs(&self, more: u64) -> u64 {
+    fn required_bytes(&self, more: u64) -> u64 {
         let used = self.used.saturating_add(more);
-        let own = self.borrowed.as_ref().map_or(0, Reservation::bytes) + super::shares().job_bytes;
-        let Some(writer) = self.writer else { return used.saturating_sub(own) };
+        let outside_pool =
+            self.borrowed.as_ref().map_or(0, Reservation::bytes) + super::shares().job_bytes;
+        let Some(writer) = self.writer else { return used.saturating_sub(outside_pool) };
         used.saturating_sub(writer.allowance) + self.kept.saturating_sub(RESULT_BYTES_FREE)
     }
 
     fn charge(&mut self, bytes: u64) -> Result<(), MemoryShortage> {
-        let needs = self.needs(bytes);
-        if needs > self.held.bytes()
-            && let Err(short) = self.cover(needs, bytes)
+        let required = self.required_bytes(bytes);
+        if required > self.held.bytes()
+            && let Err(shortage) = self.cover(required, bytes)
         {
             // `MemoryShortage::Busy` fails the whole request, so a later refusal must not replace
             // it.
             if self.shortage != Some(MemoryShortage::Busy) {
-                self.shortage = Some(short);
+                self.shortage = Some(shortage);
             }
             self.is_refused = true;
-            return Err(short);
+            return Err(shortage);
         }
         self.used += bytes;
         Ok(())
@@ -155,18 +156,18 @@ impl JobAccount {
 
     /// Grows the reservation to at least `required` for an allocation of `bytes`, unless the
     /// allowed overdraft or the memory lent to the writer covers it.
-    fn cover(&mut self, needs: u64, bytes: u64) -> Result<(), MemoryShortage> {
+    fn cover(&mut self, required: u64, bytes: u64) -> Result<(), MemoryShortage> {
         let lent = if self.writer.is_some() { LENT.load(Ordering::Relaxed) } else { 0 };
         let debt_max = match self.shortage {
             Some(_) => ROLLBACK_BYTES,
             None if bytes < TINY_BYTES => TINY_DEBT_BYTES,
             None => 0,
         };
-        if needs <= self.held.bytes().max(lent) + debt_max {
+        if required <= self.held.bytes().max(lent) + debt_max {
             return Ok(());
         }
-        let most = self.held.pool().size_for_one();
-        let ahead = (needs + STEP_BYTES.max(needs / 8)).min(most);
+        let max = self.held.pool().size_for_one();
+        let with_headroom = (required + STEP_BYTES.max(required / 8)).min(max);
         // A job whose wait has timed out does not wait again, or it could exceed its time limit.
         let timeout = if self.shortage == Some(MemoryShortage::Busy) {
             &MemoryTimeout::NONE
@@ -174,13 +175,13 @@ impl JobAccount {
             &self.timeout
         };
         let is_shared = self.writer.is_some_and(|writer| !writer.has_one_request);
-        let grown = self.held.grow_to(needs.max(ahead), timeout);
-        grown.map_err(|short| if is_shared { MemoryShortage::Busy } else { short })
+        let grown = self.held.grow_to(required.max(with_headroom), timeout);
+        grown.map_err(|shortage| if is_shared { MemoryShortage::Busy } else { shortage })
     }
 
     fn refund(&mut self, bytes: u64) {
         self.used = self.used.saturating_sub(bytes).max(self.base);
-        let enough = self.needs(0) + 2 * STEP_BYTES;
+        let enough = self.required_bytes(0) + 2 * STEP_BYTES;
         if self.held.bytes() > 2 * enough {
             self.held.shrink_to(enough);
         }
@@ -252,12 +253,12 @@ pub(crate) fn next_statement() {
 /// Waits for the most memory that one job can have, and lends it to the writer thread while `write`
 /// runs.
 pub(crate) fn lend_to_writer<T>(write: impl FnOnce() -> T) -> Result<T, MemoryShortage> {
-    let most = super::work().size_for_one();
-    let _held = match with_account(|account| account.held.grow_to(most, &account.timeout)) {
+    let max = super::work().size_for_one();
+    let _held = match with_account(|account| account.held.grow_to(max, &account.timeout)) {
         Some(grown) => grown.map(|()| None)?,
-        None => Some(super::work().take_up_to(most)?),
+        None => Some(super::work().take_up_to(max)?),
     };
-    LENT.store(most, Ordering::Relaxed);
+    LENT.store(max, Ordering::Relaxed);
     let written = write();
     LENT.store(0, Ordering::Relaxed);
     Ok(written)
@@ -272,7 +273,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn a_job_draws_what_it_uses_and_may_roll_back_after_a_refusal() {
+    fn job_reserves_what_it_uses_and_can_roll_back_after_refusal() {
         let pool = MemoryPool::new(PoolSize { common: 1 << 20, largest: 4 << 20 });
         let mut job = MemoryJob(Some(JobAccount::new(pool.hold(), MemoryTimeout::NONE)));
         job.run(|| {

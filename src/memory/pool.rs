@@ -22,7 +22,7 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// The writer thread's ticket, which comes before those of all clients.
-const FIRST: QueueTicket = 0;
+const WRITER_TICKET: QueueTicket = 0;
 
 /// Why memory could not be reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,10 +43,10 @@ impl MemoryShortage {
     }
 
     pub(crate) fn message(self) -> &'static str {
-        static NEVER: LazyLock<String> =
+        static LIMIT_MESSAGE: LazyLock<String> =
             LazyLock::new(|| format!("{MEMORY_LIMIT}: do less at a time, or raise -memory-max"));
         match self {
-            Self::ExceedsLimit => &NEVER,
+            Self::ExceedsLimit => &LIMIT_MESSAGE,
             Self::Busy => MEMORY_BUSY,
         }
     }
@@ -99,7 +99,8 @@ impl MemoryPool {
     /// Creates a pool in which new holders wait while the total reserved would exceed
     /// `admitted_max`.
     pub(crate) fn admitting(size: PoolSize, admitted_max: u64) -> Arc<Self> {
-        let (queue, tickets) = (Mutex::new(WaitQueue::new(size, admitted_max)), (FIRST + 1).into());
+        let (queue, tickets) =
+            (Mutex::new(WaitQueue::new(size, admitted_max)), (WRITER_TICKET + 1).into());
         let [waits, timeouts, refusals] = Default::default();
         Arc::new(Self { size, queue, tickets, waits, timeouts, refusals })
     }
@@ -112,7 +113,7 @@ impl MemoryPool {
 
     /// Creates an empty reservation for the writer thread, at the front of the queue.
     pub(super) fn hold_first(self: &Arc<Self>) -> Reservation {
-        Reservation { pool: Arc::clone(self), ticket: FIRST, bytes: 0 }
+        Reservation { pool: Arc::clone(self), ticket: WRITER_TICKET, bytes: 0 }
     }
 
     /// Waits for `bytes`, or for the most that one holder can get if that is less. This is meant
@@ -175,14 +176,14 @@ impl MemoryPool {
         if !queue.withdraw(ticket) {
             return Ok(());
         }
-        serve(queue);
+        wake_waiters(queue);
         self.timeouts.fetch_add(1, Ordering::Relaxed);
         Err(MemoryShortage::Busy)
     }
 }
 
 /// Grants the waiting requests that now fit, and wakes their threads after releasing the lock.
-fn serve(mut queue: MutexGuard<'_, WaitQueue<Thread>>) {
+fn wake_waiters(mut queue: MutexGuard<'_, WaitQueue<Thread>>) {
     let served = queue.serve();
     drop(queue);
     served.iter().for_each(Thread::unpark);
@@ -251,7 +252,7 @@ impl Reservation {
         let mut queue = lock(&self.pool.queue);
         queue.set(ResizeRequest { ticket: self.ticket, from: self.bytes, to: bytes });
         self.bytes = bytes;
-        serve(queue);
+        wake_waiters(queue);
     }
 }
 
@@ -266,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_waiter_gets_what_is_given_back_or_gives_up() {
+    fn waiter_gets_released_memory_or_gives_up() {
         let pool = MemoryPool::new(PoolSize { common: 10, largest: 100 });
         let first = pool.take_up_to(1000).unwrap();
         assert_eq!(
@@ -274,8 +275,9 @@ mod tests {
             Err(MemoryShortage::ExceedsLimit)
         );
         assert_eq!(pool.hold().grow_to(11, &MemoryTimeout::NONE), Err(MemoryShortage::Busy));
-        let gone = MemoryTimeout { time_max: Duration::MAX, is_wanted: Some(Arc::new(|| false)) };
-        assert_eq!(pool.hold().grow_to(11, &gone), Err(MemoryShortage::Busy));
+        let cancelled =
+            MemoryTimeout { time_max: Duration::MAX, is_wanted: Some(Arc::new(|| false)) };
+        assert_eq!(pool.hold().grow_to(11, &cancelled), Err(MemoryShortage::Busy));
         thread::scope(|scope| {
             let second = scope.spawn(|| pool.take_up_to(50).map(|held| held.bytes()));
             while pool.stats().waiting == 0 {

@@ -78,14 +78,14 @@ impl<W> WaitQueue<W> {
     /// Grants a request if it is its turn and it fits. Returns whether it was granted.
     pub(super) fn grant(&mut self, request: ResizeRequest) -> bool {
         let earlier = self.waiting.range(..request.ticket).map(|(_, (request, _))| *request);
-        let may = self.may_grant(
+        let is_granted = self.may_grant(
             request,
-            earlier.fold(WaitersAhead::default(), |ahead, it| self.with(ahead, it)),
+            earlier.fold(WaitersAhead::default(), |ahead, waiter| self.add_waiter(ahead, waiter)),
         );
-        if may {
+        if is_granted {
             self.set(request);
         }
-        may
+        is_granted
     }
 
     pub(super) fn wait(&mut self, request: ResizeRequest, waker: W) {
@@ -125,7 +125,7 @@ impl<W> WaitQueue<W> {
                 self.set(request);
                 served.extend(self.waiting.remove(&request.ticket).map(|(_, waker)| waker));
             } else {
-                ahead = self.with(ahead, request);
+                ahead = self.add_waiter(ahead, request);
             }
         }
         served
@@ -140,7 +140,7 @@ impl<W> WaitQueue<W> {
         request.from == 0 && (is_full || ahead.unadmitted)
     }
 
-    const fn with(&self, ahead: WaitersAhead, request: ResizeRequest) -> WaitersAhead {
+    const fn add_waiter(&self, ahead: WaitersAhead, request: ResizeRequest) -> WaitersAhead {
         if self.is_unadmitted(request, ahead) {
             WaitersAhead { unadmitted: true, ..ahead }
         } else if self.is_large(request.to) {
@@ -169,14 +169,14 @@ impl<W> WaitQueue<W> {
             return false;
         }
         // The bytes in the largest holder's part do not count for the common part.
-        let apart = if !ahead.large {
+        let in_own_part = if !ahead.large {
             largest_bytes.max(request.to)
         } else if uses_own_part {
             largest_bytes
         } else {
             0
         };
-        sum - apart <= self.size.common
+        sum - in_own_part <= self.size.common
     }
 }
 
@@ -208,17 +208,18 @@ mod tests {
 
     /// Holders grow in steps, shrink, give up and leave in any order.
     #[test]
-    fn the_sum_is_bounded_and_somebody_can_always_go_on() {
+    fn total_is_bounded_and_holders_never_deadlock() {
         for seed in 0..300 {
             let admitted_max = if seed % 3 == 0 { 80 } else { u64::MAX };
             let (mut random, mut queue) = (Random::new(seed), WaitQueue::new(SIZE, admitted_max));
             let mut holders: BTreeMap<QueueTicket, u64> =
                 (0..20).map(|ticket| (ticket, 0)).collect();
             while !holders.is_empty() {
-                let awake: Vec<_> = holders.keys().filter(|it| !queue.is_waiting(**it)).collect();
+                let awake: Vec<_> =
+                    holders.keys().filter(|ticket| !queue.is_waiting(**ticket)).collect();
                 assert!(!awake.is_empty(), "seed {seed}: all wait: {queue:?}");
-                let place = usize::try_from(random.below(awake.len() as u64)).unwrap();
-                let (ticket, from) = (*awake[place], holders[awake[place]]);
+                let index = usize::try_from(random.below(awake.len() as u64)).unwrap();
+                let (ticket, from) = (*awake[index], holders[awake[index]]);
                 let step = if random.below(8) == 0 { 200 } else { 30 };
                 let to = match random.below(6) {
                     0 => 0,

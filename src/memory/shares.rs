@@ -74,7 +74,7 @@ const NODE_CONNECTIONS_MIN: usize = 192;
 const VALUE_COPIES: u64 = 4;
 
 /// The memory for buffers and the cache that is needed in addition to the copies of a value.
-const BESIDE_VALUE_BYTES: u64 = MIB;
+const VALUE_OVERHEAD_BYTES: u64 = MIB;
 
 /// What a job may use without reserving from its pool, if memory is plentiful. It covers an
 /// ordinary read.
@@ -88,7 +88,7 @@ pub(crate) struct BudgetOptions {
     /// Whether clients use TLS.
     pub(crate) is_encrypted: bool,
     /// The buffers that CDC and the archive hold permanently.
-    pub(crate) standing_bytes: u64,
+    pub(crate) permanent_bytes: u64,
     /// The largest buffer that cannot be made smaller: a password hash or a part of an upload.
     pub(crate) block_bytes: u64,
 }
@@ -147,14 +147,14 @@ impl MemoryShares {
 
     /// Divides the configured budget, which defaults to three quarters of the machine's memory. The
     /// last quarter is for the kernel's sockets and file cache, and for other programs.
-    pub(crate) fn of(machine: &MachineMemory, needs: BudgetOptions) -> Self {
-        let mut aside = 0;
+    pub(crate) fn new(machine: &MachineMemory, options: BudgetOptions) -> Self {
+        let mut reserved = 0;
         loop {
-            let shares = Self::beside(aside, machine, needs);
-            if shares.block_bytes_max >= needs.block_bytes {
+            let shares = Self::divide(reserved, machine, options);
+            if shares.block_bytes_max >= options.block_bytes {
                 return shares;
             }
-            aside += (needs.block_bytes - shares.block_bytes_max).next_multiple_of(MIB);
+            reserved += (options.block_bytes - shares.block_bytes_max).next_multiple_of(MIB);
         }
     }
 
@@ -169,26 +169,28 @@ impl MemoryShares {
 
     /// Divides the budget after setting `reserved` bytes aside for a block (see `block_bytes`) that
     /// the work pool is too small for.
-    fn beside(aside: u64, machine: &MachineMemory, needs: BudgetOptions) -> Self {
-        let fixed = machine.program_bytes + IDLE_BYTES + needs.standing_bytes + aside;
+    fn divide(reserved: u64, machine: &MachineMemory, options: BudgetOptions) -> Self {
+        let fixed = machine.program_bytes + IDLE_BYTES + options.permanent_bytes + reserved;
         let bytes_min = (fixed + FREE_BYTES_MIN).next_multiple_of(MIB);
         let usual = (machine.bytes / 4 * 3).min(Self::bytes_max(machine));
-        let bytes = needs.bytes.unwrap_or(usual).max(bytes_min);
+        let bytes = options.bytes.unwrap_or(usual).max(bytes_min);
         let free = bytes - fixed;
         let buffers = (free / 4).min(BUFFERS_BYTES);
-        let each = if needs.is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
+        let per_connection =
+            if options.is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
         let addressable = machine.address_bytes.map_or(u64::MAX, |limit| {
             limit.saturating_sub(OWN_ADDRESS_BYTES).saturating_sub(bytes) / CONNECTION_ADDRESS_BYTES
         });
         let wanted = (free / BYTES_PER_CONNECTION).clamp(CONNECTIONS_USUAL, CONNECTIONS_MAX);
-        let connections = wanted.min(free / 3 / each).min(addressable).max(CONNECTIONS_MIN);
+        let connections =
+            wanted.min(free / 3 / per_connection).min(addressable).max(CONNECTIONS_MIN);
         let stacks = addressable.max(connections).saturating_add(STACKS_SPARE);
         let is_small = buffers < BUFFERS_BYTES;
         let job_bytes = if is_small { 0 } else { (free / 16 / connections).min(JOB_BYTES_MAX) };
         let cache = ((free - 4 * buffers) / 8).min(CACHE_BYTES_MAX);
-        let rest = free - buffers - 2 * cache - connections * (each + job_bytes);
+        let rest = free - buffers - 2 * cache - connections * (per_connection + job_bytes);
         let half = (rest - rest / 16) / 2;
-        let unused = (connections * each + 2 * half).saturating_sub(NEVER_LENT_BYTES);
+        let unused = (connections * per_connection + 2 * half).saturating_sub(NEVER_LENT_BYTES);
         // Malloc keeps the address space of memory that clients have freed, so nothing can be lent
         // if the address space is limited.
         let lendable = if machine.address_bytes.is_some() { 0 } else { unused };
@@ -198,14 +200,14 @@ impl MemoryShares {
             buffers,
             cache,
             connections: usize::try_from(connections).unwrap_or(usize::MAX),
-            connection_bytes: each,
+            connection_bytes: per_connection,
             lendable,
             stacks: usize::try_from(stacks).unwrap_or(usize::MAX),
             idle_readers: rest / 16,
             job_bytes,
             requests: PoolSize { common: half / 4, largest: half - half / 4 },
             work: PoolSize { common: half / 3, largest: half - half / 3 },
-            block_bytes_max: aside + half - half / 3,
+            block_bytes_max: reserved + half - half / 3,
         }
     }
 
@@ -257,7 +259,7 @@ impl MemoryShares {
 
     /// The largest value or row that may be written, chosen so that it can also be read and dumped.
     pub(crate) const fn value_bytes_max(&self) -> u64 {
-        self.work.largest.saturating_sub(BESIDE_VALUE_BYTES) / VALUE_COPIES
+        self.work.largest.saturating_sub(VALUE_OVERHEAD_BYTES) / VALUE_COPIES
     }
 }
 
@@ -273,61 +275,66 @@ mod tests {
     fn the_shares_stay_within_the_budget() {
         for mib in [31, 48, 64, 128, 256, 1000, 1 << 20] {
             for is_encrypted in [false, true] {
-                let needs = BudgetOptions {
+                let options = BudgetOptions {
                     bytes: Some(mib * MIB),
                     is_encrypted,
                     ..BudgetOptions::default()
                 };
-                let shares = MemoryShares::of(&machine(64), needs);
-                let each = if is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
-                let each = each + shares.job_bytes;
+                let shares = MemoryShares::new(&machine(64), options);
+                let per_connection =
+                    if is_encrypted { ENCRYPTED_CONNECTION_BYTES } else { CONNECTION_BYTES };
+                let per_connection = per_connection + shares.job_bytes;
                 let pools = shares.requests.bytes() + shares.work.bytes() + shares.idle_readers;
-                let own = 16 * MIB + IDLE_BYTES + shares.buffers + 2 * shares.cache;
-                assert!(pools + own + shares.connections as u64 * each <= mib * MIB, "{shares:?}");
+                let node_bytes = 16 * MIB + IDLE_BYTES + shares.buffers + 2 * shares.cache;
+                assert!(
+                    pools + node_bytes + shares.connections as u64 * per_connection <= mib * MIB,
+                    "{shares:?}"
+                );
                 assert!(mib < 48 || is_encrypted || shares.connections > 300, "{shares:?}");
             }
         }
     }
 
     #[test]
-    fn the_default_leaves_room_and_always_starts() {
-        assert_eq!(MemoryShares::of(&machine(128), BudgetOptions::default()).bytes, 96 * MIB);
-        assert_eq!(MemoryShares::of(&machine(32), BudgetOptions::default()).bytes, 31 * MIB);
-        let large = MemoryShares::of(&machine(8192), BudgetOptions::default());
+    fn default_budget_leaves_headroom_and_meets_the_minimum() {
+        assert_eq!(MemoryShares::new(&machine(128), BudgetOptions::default()).bytes, 96 * MIB);
+        assert_eq!(MemoryShares::new(&machine(32), BudgetOptions::default()).bytes, 31 * MIB);
+        let large = MemoryShares::new(&machine(8192), BudgetOptions::default());
         assert_eq!((large.connections, large.scaled(4 << 20)), (1024, 4 << 20));
         assert!(large.value_bytes_max() > 256 * MIB);
     }
 
     #[test]
-    fn a_block_gets_what_the_pool_lacks_and_no_more() {
-        let needs = BudgetOptions { block_bytes: 19 * MIB, ..BudgetOptions::default() };
+    fn only_the_shortfall_is_reserved_for_a_large_block() {
+        let options = BudgetOptions { block_bytes: 19 * MIB, ..BudgetOptions::default() };
         for mib in [32, 64, 96, 128] {
-            let shares = MemoryShares::of(&machine(mib), needs);
+            let shares = MemoryShares::new(&machine(mib), options);
             assert!((19 * MIB..20 * MIB).contains(&shares.block_bytes_max), "{shares:?}");
             let pools = shares.requests.bytes() + shares.work.common + shares.block_bytes_max;
             assert!(16 * MIB + IDLE_BYTES + shares.buffers + pools < shares.bytes, "{shares:?}");
         }
         assert_eq!(
-            MemoryShares::of(&machine(256), needs),
-            MemoryShares::of(&machine(256), BudgetOptions::default())
+            MemoryShares::new(&machine(256), options),
+            MemoryShares::new(&machine(256), BudgetOptions::default())
         );
     }
 
     #[test]
-    fn a_small_leader_takes_fewer_connections_from_its_followers() {
-        let of = |mib| MemoryShares::of(&machine(mib), BudgetOptions::default()).node_connections();
-        assert_eq!([64, 256, 1024].map(of), [192, 461, 1024]);
+    fn small_budget_allows_fewer_node_connections() {
+        let connections =
+            |mib| MemoryShares::new(&machine(mib), BudgetOptions::default()).node_connections();
+        assert_eq!([64, 256, 1024].map(connections), [192, 461, 1024]);
     }
 
     #[test]
     fn stacks_fit_into_a_limited_address_space() {
         let machine = MachineMemory { address_bytes: Some(256 * MIB), ..machine(256) };
         assert!(
-            (64..128).contains(&MemoryShares::of(&machine, BudgetOptions::default()).connections)
+            (64..128).contains(&MemoryShares::new(&machine, BudgetOptions::default()).connections)
         );
         for limit in [128, 192, 256, 1024, 8192].map(|mib| mib * MIB) {
             let machine = MachineMemory { bytes: limit, address_bytes: Some(limit), ..machine };
-            let shares = MemoryShares::of(&machine, BudgetOptions::default());
+            let shares = MemoryShares::new(&machine, BudgetOptions::default());
             let stacks = OWN_ADDRESS_BYTES + shares.connections as u64 * CONNECTION_ADDRESS_BYTES;
             assert!(shares.bytes + stacks <= limit, "{shares:?}");
             assert_eq!(shares.lendable, 0);

@@ -51,13 +51,13 @@ impl RefCounts {
 
     /// Whether the body has a reference other than a peer's.
     fn has_local_ref(&self, sha256: &str) -> bool {
-        let of_peers = usize::from(self.peer_refs.iter().any(|(_, refs)| refs == sha256));
-        self.counts.get(sha256).is_some_and(|count| *count > of_peers)
+        let peer_count = usize::from(self.peer_refs.iter().any(|(_, name)| name == sha256));
+        self.counts.get(sha256).is_some_and(|count| *count > peer_count)
     }
 
     /// Removes a body from `peer_refs` but keeps its count. Returns false if it was not there.
     fn take_peer_ref(&mut self, sha256: &str) -> bool {
-        let position = self.peer_refs.iter().position(|(_, refs)| refs == sha256);
+        let position = self.peer_refs.iter().position(|(_, name)| name == sha256);
         position.and_then(|position| self.peer_refs.remove(position)).is_some()
     }
 }
@@ -65,10 +65,13 @@ impl RefCounts {
 impl BodyRefs {
     /// Takes a reference for each SHA-256 in `referenced`, which comes from the log's entries.
     /// Deletes all other bodies, because they are leftovers of a crash.
-    pub(super) fn open(folder: &Path, named: impl IntoIterator<Item = String>) -> io::Result<Self> {
-        let bodies = Bodies::open(folder)?;
+    pub(super) fn open(
+        dir: &Path,
+        referenced: impl IntoIterator<Item = String>,
+    ) -> io::Result<Self> {
+        let bodies = Bodies::open(dir)?;
         let mut refs = RefCounts::default();
-        for sha256 in named {
+        for sha256 in referenced {
             refs.acquire(&sha256);
         }
         bodies.sweep(|sha256| refs.counts.contains_key(sha256))?;
@@ -96,8 +99,8 @@ impl BodyRefs {
     ) -> io::Result<Option<Body>> {
         staging.sync()?;
         let sha256 = staging.sha256();
-        let others = |refs: &mut RefCounts| refs.has_local_ref(&sha256);
-        let waited = self.free.wait_timeout_while(self.lock(), wait_max, others);
+        let is_in_use = |refs: &mut RefCounts| refs.has_local_ref(&sha256);
+        let waited = self.free.wait_timeout_while(self.lock(), wait_max, is_in_use);
         let (mut refs, waited) = waited.unwrap_or_else(PoisonError::into_inner);
         if waited.timed_out() {
             return Ok(None);
@@ -122,16 +125,16 @@ impl BodyRefs {
 
     /// Releases a reference, and deletes the body if that was the last one.
     pub(super) fn release(&self, sha256: &str) {
-        self.release_by(&mut self.lock(), sha256);
+        self.release_locked(&mut self.lock(), sha256);
     }
 
     /// Releases under the lock, so that no new reference can race with the deletion.
-    fn release_by(&self, refs: &mut RefCounts, sha256: &str) {
-        let left = refs.counts.get_mut(sha256).map_or(0, |count| {
+    fn release_locked(&self, refs: &mut RefCounts, sha256: &str) {
+        let remaining = refs.counts.get_mut(sha256).map_or(0, |count| {
             *count -= 1;
             *count
         });
-        if left == 0 {
+        if remaining == 0 {
             refs.counts.remove(sha256);
             refs.checked.remove(sha256);
             if let Err(error) = self.bodies.remove(sha256) {
@@ -169,7 +172,7 @@ impl BodyRefs {
         while let Some((_, sha256)) =
             refs.peer_refs.pop_front_if(|(at, _)| os::since(*at) > PEER_REF_LIFETIME)
         {
-            self.release_by(&mut refs, &sha256);
+            self.release_locked(&mut refs, &sha256);
         }
     }
 
@@ -197,7 +200,7 @@ impl BodyRefs {
         refs.checked.remove(sha256);
         self.bodies.remove(sha256)?;
         if refs.take_peer_ref(sha256) {
-            self.release_by(&mut refs, sha256);
+            self.release_locked(&mut refs, sha256);
         }
         Ok(())
     }
@@ -238,14 +241,14 @@ mod tests {
 
     /// A follower receives a body, appends its entry, makes it the database and writes to it.
     #[test]
-    fn what_has_become_the_database_is_a_body_no_longer() {
-        let folder = tempfile::tempdir().unwrap();
-        let body_refs = BodyRefs::open(folder.path(), []).unwrap();
+    fn a_consumed_body_must_be_transferred_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let body_refs = BodyRefs::open(dir.path(), []).unwrap();
         let Body { sha256, path, .. } = staged(&body_refs).finish().unwrap();
         body_refs.receive(&sha256, &path).unwrap();
         assert!(body_refs.acquire(&sha256), "its entry is in the log");
         let used = body_refs.path_to_use(&sha256).unwrap().unwrap();
-        let database = folder.path().join("database");
+        let database = dir.path().join("database");
         fs::hard_link(used, &database).unwrap();
         body_refs.consume(&sha256).unwrap();
         fs::write(&database, "changed").unwrap();
@@ -260,9 +263,9 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_came_ahead_of_its_entry_goes_with_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let body_refs = BodyRefs::open(folder.path(), []).unwrap();
+    fn a_received_body_is_deleted_with_its_entry() {
+        let dir = tempfile::tempdir().unwrap();
+        let body_refs = BodyRefs::open(dir.path(), []).unwrap();
         let Body { sha256, path, .. } = staged(&body_refs).finish().unwrap();
         body_refs.receive(&sha256, &path).unwrap();
         assert!(body_refs.acquire(&sha256));
@@ -271,9 +274,9 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_has_changed_is_found_out_when_it_is_used() {
-        let folder = tempfile::tempdir().unwrap();
-        let body_refs = BodyRefs::open(folder.path(), []).unwrap();
+    fn a_corrupt_body_is_detected_on_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let body_refs = BodyRefs::open(dir.path(), []).unwrap();
         let body = body_refs.finish(staged(&body_refs)).unwrap();
         assert!(body_refs.path_to_use(&body.sha256).unwrap().is_some());
         fs::write(&body.path, "abcd").unwrap();

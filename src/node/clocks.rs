@@ -41,12 +41,12 @@ pub(super) fn is_set_back(from: i64, to: i64) -> bool {
 }
 
 /// Whether two times differ by at most `SKEW_MAX`.
-pub(super) fn agree(one: i64, other: i64) -> bool {
-    !is_set_back(one, other) && !is_set_back(other, one)
+pub(super) fn agree(first: i64, second: i64) -> bool {
+    !is_set_back(first, second) && !is_set_back(second, first)
 }
 
 /// Returns the local Unix time in milliseconds.
-pub(super) fn own() -> i64 {
+pub(super) fn local_time() -> i64 {
     os::unix_milliseconds()
 }
 
@@ -60,9 +60,9 @@ pub(super) fn is_due(last: &mut Option<Instant>, every: Duration) -> bool {
 }
 
 /// Returns a warning if the time in SQL differs noticeably from the local clock.
-pub(super) fn warning(in_sql: i64, own: i64) -> Option<String> {
-    let side = if in_sql > own { "ahead of" } else { "behind" };
-    let milliseconds = in_sql.saturating_sub(own).saturating_abs();
+pub(super) fn warning(in_sql: i64, local: i64) -> Option<String> {
+    let side = if in_sql > local { "ahead of" } else { "behind" };
+    let milliseconds = in_sql.saturating_sub(local).saturating_abs();
     (milliseconds > SKEW_IGNORED).then(|| {
         let seconds = milliseconds / 1000;
         format!("time in SQL is {seconds} s {side} the clock of this machine: check that clock")
@@ -77,14 +77,14 @@ pub(super) struct SqlTime {
     /// A reference time and the instant at which it applied. While the clock is unset, time is
     /// extrapolated from this pair, because adding up short intervals would lose their fractions of
     /// a millisecond.
-    known: Option<(i64, Instant)>,
+    reference: Option<(i64, Instant)>,
     has_logged_unset: bool,
 }
 
 impl SqlTime {
     /// Returns the time for SQL, given that the clock shows `clock` at the instant `at`.
     pub(super) fn next(&mut self, clock: i64, at: Instant) -> i64 {
-        if let Some((time, since)) = self.known
+        if let Some((time, since)) = self.reference
             && clock < self.last.min(SET_SINCE)
         {
             if !std::mem::replace(&mut self.has_logged_unset, true) {
@@ -114,7 +114,7 @@ impl SqlTime {
 
     /// Continues from `time` unconditionally, and returns the previous time.
     pub(super) fn set(&mut self, time: i64, at: Instant) -> i64 {
-        self.known = Some((time, at));
+        self.reference = Some((time, at));
         std::mem::replace(&mut self.last, time)
     }
 }
@@ -133,38 +133,38 @@ impl SkewReading {
     /// Compares the local time with the peers' times. The local clock counts as wrong if a majority
     /// of all clocks differs from it in the same direction. `stamped` is the latest time in the
     /// log, which breaks ties.
-    pub(super) fn of(own: i64, others: &[i64], stamped: i64) -> Self {
-        let later = others.iter().filter(|other| **other - own > SKEW_MAX).count();
-        let earlier = others.iter().filter(|other| own - **other > SKEW_MAX).count();
+    pub(super) fn new(local: i64, others: &[i64], stamped: i64) -> Self {
+        let later = others.iter().filter(|other| **other - local > SKEW_MAX).count();
+        let earlier = others.iter().filter(|other| local - **other > SKEW_MAX).count();
         let (all, agreeing) = (others.len() + 1, others.len() - later - earlier + 1);
         // In a tie the later clock is wrong, unless the earlier one is behind the log.
         let is_tie_lost = earlier * 2 == all
             && others
                 .iter()
-                .filter(|other| own - **other > SKEW_MAX)
+                .filter(|other| local - **other > SKEW_MAX)
                 .all(|other| *other + SKEW_MAX >= stamped);
         let is_ahead = earlier * 2 > all || is_tie_lost;
-        let is_behind = later * 2 > all || (later * 2 == all && is_set_back(stamped, own));
+        let is_behind = later * 2 > all || (later * 2 == all && is_set_back(stamped, local));
         let mut sorted = others.to_vec();
         sorted.sort_unstable();
-        let middle = sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or(own);
+        let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or(local);
         let is_off = (is_ahead || is_behind) && agreeing * 2 <= all;
-        let time = if is_off { middle } else { own };
-        Self { at: Instant::now(), time, ahead: own - time }
+        let time = if is_off { median } else { local };
+        Self { at: Instant::now(), time, ahead: local - time }
     }
 
     /// Returns the corrected value of the `local` time. A jump of the clock is not trusted until
     /// the next comparison.
-    pub(super) fn correct(&self, own: i64) -> i64 {
+    pub(super) fn correct(&self, local: i64) -> i64 {
         let passed = i64::try_from(self.at.elapsed().as_millis()).unwrap_or(i64::MAX);
         let expected = self.time.saturating_add(passed);
-        if (own - expected).abs() > SKEW_MAX { expected } else { own }
+        if (local - expected).abs() > SKEW_MAX { expected } else { local }
     }
 
     /// Whether the local clock was right a short time ago, and has not jumped since.
     pub(super) fn is_current(&self) -> bool {
-        let own = own();
-        self.ahead == 0 && self.at.elapsed() < READING_LIFETIME && self.correct(own) == own
+        let local = local_time();
+        self.ahead == 0 && self.at.elapsed() < READING_LIFETIME && self.correct(local) == local
     }
 
     /// Describes the clock skew, or returns `None` if the clock is trusted.
@@ -187,9 +187,9 @@ mod tests {
     const YEARS: i64 = 10 * 365 * 86_400_000;
 
     #[test]
-    fn a_clock_is_wrong_when_most_say_so() {
+    fn a_clock_is_wrong_if_a_majority_disagrees() {
         let now = 1_800_000_000_000;
-        let ahead = |own, others: &[i64]| SkewReading::of(own, others, now - 1000).ahead;
+        let ahead = |local, others: &[i64]| SkewReading::new(local, others, now - 1000).ahead;
         assert_eq!(ahead(now, &[]), 0, "alone");
         assert_eq!(ahead(now, &[now + 5000, now - 5000]), 0, "seconds");
         assert_eq!(ahead(now + YEARS, &[now, now + 7]), YEARS);
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_under_a_clock_that_was_never_set() {
+    fn time_advances_if_the_clock_was_never_set() {
         let at = Instant::now();
         for (logged, clock) in [(1_800_000_000_000, 7), (1_800_000_000_000, 3 * YEARS), (900, 7)] {
             let mut time = SqlTime::default();
@@ -231,15 +231,15 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_is_not_believed_before_it_is_compared() {
+    fn a_clock_jump_is_ignored_until_the_next_comparison() {
         let now = 1_800_000_000_000;
-        let reading = SkewReading::of(now, &[now], now);
+        let reading = SkewReading::new(now, &[now], now);
         assert_eq!(reading.correct(now + 3), now + 3);
         assert!(
             (reading.correct(now + YEARS) - now).abs() < SKEW_MAX,
             "time has not passed like that"
         );
-        let wrong = SkewReading::of(now + YEARS, &[now, now], now);
+        let wrong = SkewReading::new(now + YEARS, &[now, now], now);
         assert!((wrong.correct(now + YEARS) - now).abs() < SKEW_MAX, "the others' time");
         assert!(wrong.fault().unwrap().contains("315360000 s ahead"));
         assert_eq!(reading.fault(), None);

@@ -13,7 +13,7 @@ use super::joining::calls::{self, JoinHost, JoinState};
 use super::joining::error::JoinError;
 use super::joining::permissions::{self, Reach};
 use super::requests::MemberError;
-use crate::storage::fuzz::FuzzFolder;
+use crate::storage::fuzz::FuzzDir;
 
 fn member(id: &str, is_voter: bool) -> Member {
     Member {
@@ -28,7 +28,7 @@ fn member(id: &str, is_voter: bool) -> Member {
 }
 
 /// Two voters and a replica.
-fn known() -> Membership {
+fn sample_members() -> Membership {
     let members = [("1", true), ("2", true), ("3", false)];
     let members = members.map(|(id, is_voter)| (id.to_owned(), member(id, is_voter)));
     Membership { cluster: "c".to_owned(), members: members.into(), ..Membership::default() }
@@ -37,7 +37,9 @@ fn known() -> Membership {
 /// Fuzzes the parsers of `peers.json`, the membership and the identity file. Whatever they accept
 /// must survive being encoded and parsed again.
 pub(crate) fn members(data: &[u8]) {
-    if let Ok(forced) = peers_file::membership(data, &known(), &member("1", true), 7) {
+    if let Ok(forced) =
+        peers_file::forced_membership(data, &sample_members(), &member("1", true), 7)
+    {
         assert!(forced.voters() > 0 && forced.members.contains_key("1"), "{forced:?}");
         let mut members = forced.members.values();
         assert!(members.all(|member| is_address(&member.raft_address)), "{forced:?}");
@@ -50,11 +52,11 @@ pub(crate) fn members(data: &[u8]) {
     }
     let Ok(line) = std::str::from_utf8(data) else { return };
     let path = Path::new("identity");
-    let text = format!("{line}\n{}", identity_file::sum_of(line));
-    if let Ok(found) = identity_file::parse(path, text.as_bytes()) {
+    let text = format!("{line}\n{}", identity_file::checksum_line(line));
+    if let Ok(parsed) = identity_file::parse(path, text.as_bytes()) {
         assert_eq!(
-            identity_file::parse(path, found.text().as_bytes()),
-            Ok(found),
+            identity_file::parse(path, parsed.text().as_bytes()),
+            Ok(parsed),
             "as it is written"
         );
     }
@@ -65,7 +67,7 @@ struct RecordingHost(RefCell<Vec<ChangeRequest>>);
 
 impl JoinHost for RecordingHost {
     fn membership(&self) -> Membership {
-        known()
+        sample_members()
     }
 
     fn leader(&self) -> Option<String> {
@@ -88,19 +90,19 @@ impl JoinHost for RecordingHost {
 
 /// Fuzzes a JSON call from another node. The input is the call's name on the first line, followed
 /// by its JSON.
-pub(crate) fn question(data: &[u8]) {
+pub(crate) fn node_call(data: &[u8]) {
     let Some(end) = data.iter().position(|byte| *byte == b'\n') else { return };
-    let (Ok(name), Ok(question)) =
+    let (Ok(name), Ok(request_json)) =
         (std::str::from_utf8(&data[..end]), serde_json::from_slice::<Value>(&data[end..]))
     else {
         return;
     };
-    let reach = permissions::reach(name, &question, &known());
-    let folder = FuzzFolder::new();
-    let identity = IdentityFile::create(folder.path(), "1".to_owned(), Some("i1".to_owned()));
+    let reach = permissions::reach(name, &request_json, &sample_members());
+    let dir = FuzzDir::new();
+    let identity = IdentityFile::create(dir.path(), "1".to_owned(), Some("i1".to_owned()));
     let join_state = JoinState::new(member("1", true), identity.expect("there is room for it"));
     let host = RecordingHost(RefCell::default());
-    calls::answer(name, &question, &join_state, &host).ok();
+    calls::answer(name, &request_json, &join_state, &host).ok();
 
     // A call must not change more than its permission check covered.
     let voters = |members: &Membership| {
@@ -109,13 +111,13 @@ pub(crate) fn question(data: &[u8]) {
         voters
     };
     for request in host.0.into_inner() {
-        let change = changes::next(&known(), &request, |_| false);
+        let change = changes::next_change(&sample_members(), &request, |_| false);
         let Ok(NextChange::Propose(after)) = change else { continue };
         assert_eq!(Membership::decode(after.encode().as_bytes()).as_ref(), Some(&after), "written");
         match reach {
             Reach::Voters | Reach::LeavingVoter => {}
             Reach::Replicas | Reach::LeavingReplica => {
-                assert_eq!(voters(&after), voters(&known()), "{request:?} changes voters");
+                assert_eq!(voters(&after), voters(&sample_members()), "{request:?} changes voters");
             }
             Reach::Nobody => panic!("{request:?} changes members"),
         }

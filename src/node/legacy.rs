@@ -42,7 +42,7 @@ pub(super) fn is_legacy(shared: &SharedState) -> bool {
 /// Chooses the route. `is_free` means that the writer may base new work on its database now.
 pub(super) fn route(
     shared: &SharedState,
-    standing: &Standing,
+    applied_state: &Standing,
     has_requests: bool,
     is_free: bool,
 ) -> WriteRoute {
@@ -51,10 +51,10 @@ pub(super) fn route(
     if is_legacy(shared) {
         return WriteRoute::LogSql;
     }
-    if !standing.is_legacy() {
+    if !applied_state.is_legacy() {
         return WriteRoute::Run;
     }
-    let has_data = standing.changed.index > 0;
+    let has_data = applied_state.changed.index > 0;
     if !(is_free && (has_data || has_requests)) {
         return WriteRoute::Wait;
     }
@@ -77,27 +77,27 @@ pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<
     shared.remove_in_flight(bytes);
     let (work, staged) = match job {
         WriteJob::Batch(_) if options.key.is_some() => {
-            let why = format!(
+            let reason = format!(
                 "nothing was written: a write cannot have a key until all nodes of the cluster are \
                  {NOT_UPGRADED}"
             );
-            drop(reply.send(Err(ProposeError::Refused(why))));
+            drop(reply.send(Err(ProposeError::Refused(reason))));
             return None;
         }
         WriteJob::Batch(batch) => (Work::Batch(Arc::unwrap_or_clone(batch)), None),
         WriteJob::Script(staged) => (staged.work(Replaces::Anything), Some(staged)),
         WriteJob::State(_) => {
-            let why =
+            let reason =
                 format!("settings cannot change until all nodes of the cluster are {NOT_UPGRADED}");
-            drop(reply.send(Err(ProposeError::Refused(why))));
+            drop(reply.send(Err(ProposeError::Refused(reason))));
             return None;
         }
         WriteJob::Call(_) => {
-            let why = format!(
+            let reason = format!(
                 "a session cannot write until all nodes of the cluster are {NOT_UPGRADED}; \
                  /db/execute works meanwhile"
             );
-            drop(reply.send(Err(ProposeError::Refused(why))));
+            drop(reply.send(Err(ProposeError::Refused(reason))));
             return None;
         }
     };
@@ -129,14 +129,14 @@ mod tests {
     const WAIT: Duration = Duration::from_secs(30);
 
     /// Starts a sole voter whose replica runs release 0.1.0 and is down.
-    fn beside_old_replica(folder: &std::path::Path) -> Node {
-        let settings = Settings { checkpoint_entries: 1000, ..settings(folder) };
+    fn start_with_old_replica(dir: &std::path::Path) -> Node {
+        let settings = Settings { checkpoint_entries: 1000, ..settings(dir) };
         let mut directory = DataDirectory::open(&settings).unwrap();
-        let own = settings.own_member(&directory.identity);
-        directory.bootstrap(own.clone()).unwrap();
+        let local = settings.local_member(&directory.identity);
+        directory.bootstrap(local.clone()).unwrap();
         let mut members = directory.membership().unwrap().1.clone();
         let (id, raft_address) = ("old".to_owned(), "127.0.0.1:0".to_owned());
-        let old = Member { id, raft_address, is_voter: false, writes_pages: false, ..own };
+        let old = Member { id, raft_address, is_voter: false, writes_pages: false, ..local };
         members.members.insert(old.id.clone(), old);
         let (id, body) = (EntryId { term: 1, index: 2 }, members.encode().into_bytes().into());
         directory.log.append(&Entry { id, kind: EntryKind::Membership, body });
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn the_log_holds_sql_until_the_old_member_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let node = beside_old_replica(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let node = start_with_old_replica(dir.path());
         let handle = node.handle();
         assert!(matches!(write(&handle, "CREATE TABLE t(a)"), Work::Batch(_)));
 

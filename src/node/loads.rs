@@ -42,7 +42,7 @@ const SAME_FILE_WAIT_MAX: Duration = Duration::from_secs(30);
 pub(super) struct UploadStore {
     pub(super) body_refs: Arc<BodyRefs>,
     /// Where uploads are stored.
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 /// A complete, synced and validated upload. Dropping it releases its reference to the body.
@@ -58,7 +58,7 @@ pub(super) struct StagedBody {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Replaces {
     Anything,
-    Nothing,
+    OnlyEmpty,
 }
 
 impl Drop for StagedBody {
@@ -69,7 +69,7 @@ impl Drop for StagedBody {
 
 impl StagedBody {
     /// Stores changes that are too large for a log entry as a detached body.
-    pub(super) fn of_changes(
+    pub(super) fn from_changes(
         body_refs: &Arc<BodyRefs>,
         changes: &mut dyn Read,
     ) -> io::Result<Self> {
@@ -103,7 +103,7 @@ impl StagedBody {
     pub(super) fn work(&self, replaces: Replaces) -> Work {
         let sha256 = self.body.sha256.clone();
         match self.kind {
-            Kind::Database => Work::Load { sha256, only_if_empty: replaces == Replaces::Nothing },
+            Kind::Database => Work::Load { sha256, only_if_empty: replaces == Replaces::OnlyEmpty },
             Kind::Script | Kind::Empty => Work::Script { sha256 },
         }
     }
@@ -115,11 +115,11 @@ impl UploadStore {
         &self,
         upload: &mut dyn Read,
         accept: Accept,
-        past_use: os::PastUse,
+        undo_use: os::UndoTrimming,
     ) -> Result<Option<StagedBody>, LoadError> {
-        self.store(&mut running::receiving(upload), accept, past_use).map_err(|error| {
-            let LoadError::NoSpace(why) = error else { return error };
-            LoadError::NoSpace(format!("{why}. {}", os::room_advice(&self.folder, os::MOVE_DATA)))
+        self.store(&mut running::receiving(upload), accept, undo_use).map_err(|error| {
+            let LoadError::NoSpace(reason) = error else { return error };
+            LoadError::NoSpace(format!("{reason}. {}", os::space_advice(&self.dir, os::MOVE_DATA)))
         })
     }
 
@@ -127,17 +127,17 @@ impl UploadStore {
         &self,
         upload: &mut dyn Read,
         accept: Accept,
-        past_use: os::PastUse,
+        undo_use: os::UndoTrimming,
     ) -> Result<Option<StagedBody>, LoadError> {
-        let margin = os::margin(&self.folder, FREE_BYTES_MIN);
+        let margin = os::margin(&self.dir, FREE_BYTES_MIN);
         // The log can obtain most of that margin by trimming the undo log. A revert, which must not
         // trim the undo log, has to work on a nearly full disk too, so it also gets a reduced
         // margin.
-        let is_way_back = past_use == os::PastUse::Keep && matches!(accept, Accept::FileOrText);
-        let waived = if is_way_back { margin } else { os::past_bytes(&self.folder) };
+        let is_revert = undo_use == os::UndoTrimming::Keep && matches!(accept, Accept::FileOrText);
+        let waived = if is_revert { margin } else { os::undo_log_bytes(&self.dir) };
         let reserve = margin.saturating_sub(waived).max(margin / 8);
-        let room = Room { folder: self.folder.clone(), reserve };
-        let mut upload = Upload::new(upload, room).map_err(refuse)?;
+        let capacity = Room { folder: self.dir.clone(), reserve };
+        let mut upload = Upload::new(upload, capacity).map_err(upload_error)?;
         let kind = upload.kind();
         match (kind, accept) {
             (Kind::Empty, _) => return Ok(None),
@@ -146,14 +146,14 @@ impl UploadStore {
             }
             (Kind::Database | Kind::Script, Accept::FileOrText | Accept::File) => {}
         }
-        let mut staging = self.body_refs.stage().map_err(disk)?;
-        copy(&mut upload, &mut staging, |error| refuse(error.into()), disk)?;
+        let mut staging = self.body_refs.stage().map_err(disk_error)?;
+        copy(&mut upload, &mut staging, |error| upload_error(error.into()), disk_error)?;
         let body = match kind {
             Kind::Database => self
                 .body_refs
                 .finish_exclusive(staging, os::patience(SAME_FILE_WAIT_MAX))
-                .map_err(disk)?,
-            Kind::Script | Kind::Empty => Some(self.body_refs.finish(staging).map_err(disk)?),
+                .map_err(disk_error)?,
+            Kind::Script | Kind::Empty => Some(self.body_refs.finish(staging).map_err(disk_error)?),
         };
         let Some(body) = body else {
             let text = "the same file is being loaded already; wait until that is done";
@@ -162,10 +162,12 @@ impl UploadStore {
         let staged =
             StagedBody { body_refs: Arc::clone(&self.body_refs), body, kind, follows: None };
         if kind == Kind::Database {
-            for warning in load::check(&staged.body.path, running::goes_on()).map_err(refuse)? {
+            for warning in
+                load::check(&staged.body.path, running::not_killed_check()).map_err(upload_error)?
+            {
                 log::warn!("the database that is loaded is sound, but: {warning}");
             }
-            if let Some(large) = load::large_schema(&staged.body.path).map_err(refuse)? {
+            if let Some(large) = load::large_schema(&staged.body.path).map_err(upload_error)? {
                 return Err(LoadError::Propose(ProposeError::Refused(large.to_string())));
             }
         }
@@ -178,22 +180,22 @@ impl UploadStore {
 fn copy<E>(
     source: &mut dyn Read,
     staging: &mut Staging,
-    unread: fn(io::Error) -> E,
-    unwritten: fn(io::Error) -> E,
+    read_error: fn(io::Error) -> E,
+    write_error: fn(io::Error) -> E,
 ) -> Result<(), E> {
     let mut buffer = vec![0; COPY_BYTES];
     let mut synced = 0;
-    while let count @ 1.. = streams::read(source, &mut buffer).map_err(unread)? {
-        staging.write_all(&buffer[..count]).map_err(unwritten)?;
+    while let count @ 1.. = streams::read(source, &mut buffer).map_err(read_error)? {
+        staging.write_all(&buffer[..count]).map_err(write_error)?;
         if staging.bytes() - synced >= SYNC_BYTES {
             synced = staging.bytes();
-            staging.sync_behind().map_err(unwritten)?;
+            staging.sync_behind().map_err(write_error)?;
         }
     }
     Ok(())
 }
 
-fn refuse(error: FileError) -> LoadError {
+fn upload_error(error: FileError) -> LoadError {
     match error {
         FileError::Read(error) => LoadError::Upload(error.to_string()),
         FileError::NoSpace { .. } => LoadError::NoSpace(error.to_string()),
@@ -214,7 +216,7 @@ fn refuse(error: FileError) -> LoadError {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn disk(error: io::Error) -> LoadError {
+fn disk_error(error: io::Error) -> LoadError {
     let text = format!("the upload cannot be stored: {error}");
     if os::is_no_room(&error) { LoadError::NoSpace(text) } else { LoadError::Failed(text) }
 }

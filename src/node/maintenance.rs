@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use super::handle::Handle;
 use super::past_terms;
-use super::proposals::own_statement;
+use super::proposals::internal_statement;
 use super::requests::ProposeError;
 use super::settings::Settings;
 use crate::db::outcome::StatementResult;
-use crate::os::PastUse;
+use crate::os::UndoTrimming;
 use crate::os::Worker;
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// How often the thread checks for a changed interval setting. This is slow because the intervals
 /// are hours long, and an idle node should rarely wake up.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// A periodic statement.
 struct MaintenanceJob {
@@ -50,7 +50,7 @@ const OPTIMIZE: MaintenanceJob = MaintenanceJob {
 };
 
 pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> {
-    let all = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
+    let jobs = [(VACUUM, settings.vacuum_interval), (OPTIMIZE, settings.optimize_interval)];
     let handle = handle.clone();
     Worker::spawn("maintenance", Duration::MAX, move |sleeper| {
         // For each job, its current interval and when that interval began.
@@ -58,9 +58,12 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
         let mut wake_at = Instant::now();
         while sleeper.sleep(wake_at.saturating_duration_since(Instant::now())) {
             let (values, now) = (handle.setting_values(), Instant::now());
-            wake_at = now + LOOK_EVERY;
-            for ((job, own), (every, since)) in all.iter().zip(&mut schedule) {
-                let wanted = values.time_or(job.interval, Some(*own).filter(|it| !it.is_zero()));
+            wake_at = now + CHECK_EVERY;
+            for ((job, configured), (every, since)) in jobs.iter().zip(&mut schedule) {
+                let wanted = values.time_or(
+                    job.interval,
+                    Some(*configured).filter(|interval| !interval.is_zero()),
+                );
                 if wanted != *every {
                     (*every, *since) = (wanted, now);
                 } else if every.is_some_and(|every| *since + every <= now) {
@@ -74,10 +77,11 @@ pub(super) fn start(handle: &Handle, settings: &Settings) -> io::Result<Worker> 
 }
 
 fn perform(handle: &Handle, job: &MaintenanceJob) {
-    let (batch, payload) = own_statement(job.sql);
+    let (batch, payload) = internal_statement(job.sql);
     let began = Instant::now();
-    let (done, _) = past_terms::run(PastUse::Keep, || handle.execute(batch, &payload, WAIT_MAX));
-    let failure = match done {
+    let (result, _) =
+        past_terms::run(UndoTrimming::Keep, || handle.execute(batch, &payload, WAIT_MAX));
+    let failure = match result {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
             StatementResult::Failed(text) => Some(text),
             StatementResult::Written { .. } | StatementResult::Rows(_) => None,

@@ -29,7 +29,7 @@ use crate::db::mark::Standing;
 use crate::db::running::CurrentWork;
 use crate::db::scrub::Slice;
 use crate::db::snapshot::{Snapshot, Unpinned};
-use crate::os::PastUse;
+use crate::os::UndoTrimming;
 use crate::raft::{EntryId, HardState, HistoryTag, Index, Message, NodeId, Term};
 use crate::storage::Entry;
 use crate::transport::ReplySlot;
@@ -125,11 +125,11 @@ pub(super) struct IncomingMessage {
 /// A database received from a leader. Its file is complete and synced, and is removed after use.
 pub(super) struct LeaderSnapshot {
     pub(super) file: PathBuf,
-    pub(super) standing: Standing,
+    pub(super) applied_state: Standing,
 }
 
 /// An input to the writer thread.
-pub(super) enum WriterOrder {
+pub(super) enum WriterMessage {
     /// Save entries and apply the committed ones.
     AppendBatch(AppendBatch),
     /// Run a request and propose its changes.
@@ -154,19 +154,19 @@ pub(super) enum WriterOrder {
     /// Make a checkpoint now, keeping `trailing` entries in the log.
     Checkpoint { trailing: u64, reply: oneshot::Sender<Result<bool, Fault>> },
     /// Pause the writes of clients.
-    HoldWrites(WriteHoldOrder),
+    HoldWrites(WriteHoldRequest),
     /// A liveness check.
     Ping { reply: Sender<()> },
     /// Release the disk reserve if the next write may need it.
     OpenReserve { reply: oneshot::Sender<()> },
     /// Try to make this many bytes free on the disk.
-    MakeRoom { needed: u64, past_use: PastUse, reply: oneshot::Sender<()> },
+    FreeDiskSpace { needed: u64, undo_use: UndoTrimming, reply: oneshot::Sender<()> },
     /// Make a final checkpoint and exit.
     Stop,
 }
 
 /// A request to pause the writes of clients.
-pub(super) struct WriteHoldOrder {
+pub(super) struct WriteHoldRequest {
     /// The hold ends when the requester drops its strong reference.
     pub(super) holder: std::sync::Weak<()>,
     /// Receives a message once all earlier writes are applied.
@@ -174,7 +174,7 @@ pub(super) struct WriteHoldOrder {
     pub(super) work: CurrentWork,
 }
 
-impl WriteHoldOrder {
+impl WriteHoldRequest {
     pub(super) fn is_over(&self) -> bool {
         self.holder.strong_count() == 0 || self.work.as_ref().is_some_and(|work| work.is_killed())
     }
@@ -242,7 +242,7 @@ pub(super) type TaskReply<E> = oneshot::Sender<Result<(), E>>;
 /// The queues of the node's threads, and the state that they share.
 pub(super) struct NodeChannels {
     pub(super) events: Sender<ConsensusEvent>,
-    pub(super) orders: Sender<WriterOrder>,
+    pub(super) writer_queue: Sender<WriterMessage>,
     pub(super) tasks: Sender<ScrubTask>,
     pub(super) shared: Arc<SharedState>,
     pub(super) sessions: Arc<Sessions>,

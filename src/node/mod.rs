@@ -129,7 +129,7 @@ pub(crate) use cluster::membership::Fork;
 pub use cluster::membership::Member;
 pub(crate) use cluster::ranking::PRIORITY_DEFAULT;
 pub(crate) use cluster::routes::{PeerRoute, PeerRoutes};
-pub(crate) use directory::archive_recovery::{ArchiveSource, ArchivedTimeline, TakeEntries};
+pub(crate) use directory::archive_recovery::{ArchiveSource, ArchivedTimeline, EntrySink};
 pub(crate) use directory::forget::EMPTY_BYTES_MAX;
 #[cfg(test)]
 pub(crate) use directory::tests::settings as test_settings;
@@ -159,7 +159,7 @@ pub(crate) use sessions::receipt::{ActiveTicket, CommitReceipt, TicketOutcome};
 pub(crate) use sessions::request::{LOST, SessionClient, lost};
 pub(crate) use sessions::session::{ClientRequestState, Session, SessionError};
 pub(crate) use sessions::table::SessionKey;
-pub(crate) use settings::BoxSettings;
+pub(crate) use settings::HostSettings;
 pub use settings::{Capture, ClusterSettings, DiskLimits, JoinAs, ScrubSettings, Settings};
 pub(crate) use shared::Admission;
 pub use snapshot_transfers::IncomingCopy;

@@ -20,18 +20,18 @@ use crate::transport::{self, Way};
 
 /// How long to wait for a silent peer. The waiting thread may be the writer, so the timeout is
 /// shorter than the time after which a leader is replaced.
-const ASK_MAX: Duration = Duration::from_millis(800);
+const PEER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The request of the node-to-node call `page`: a page number and its expected checksum.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct PageQuestion {
+pub(super) struct PageRequest {
     pub(super) page: Option<u32>,
     pub(super) sum: Option<u32>,
 }
 
 /// The response to the call `page`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct PageAnswer {
+pub(super) struct PageResponse {
     /// The page's content in Base64.
     pub(super) bytes: String,
 }
@@ -42,24 +42,26 @@ pub(super) fn peers(
     own_address: &str,
     members: impl Fn() -> Option<Membership> + Send + Sync + 'static,
 ) -> PageSource {
-    let (secret, tls, own) =
+    let (secret, tls, local_address) =
         (settings.secret.clone(), settings.tls.clone(), own_address.to_owned());
     // Start with the peer that supplied the previous page, so that a hanging peer delays few reads.
     let first = AtomicUsize::new(0);
-    Arc::new(move |PageId { page, sum }, takes| {
+    Arc::new(move |PageId { page, sum }, accept| {
         let peers: Vec<Member> = members().unwrap_or_default().members.into_values().collect();
-        let way = Way { secret: secret.as_ref(), tls: tls.as_ref(), user: None };
-        let question = json!(PageQuestion { page: Some(page), sum: Some(sum) });
-        let ask = |peer: &Member| {
-            let answer = transport::call(&peer.raft_address, "page", &question, way, ASK_MAX);
-            STANDARD.decode(PageAnswer::deserialize(answer.ok()?).ok()?.bytes).ok()
+        let options = Way { secret: secret.as_ref(), tls: tls.as_ref(), user: None };
+        let request = json!(PageRequest { page: Some(page), sum: Some(sum) });
+        let fetch = |peer: &Member| {
+            let response =
+                transport::call(&peer.raft_address, "page", &request, options, PEER_TIMEOUT);
+            STANDARD.decode(PageResponse::deserialize(response.ok()?).ok()?.bytes).ok()
         };
         let in_turn = peers.iter().enumerate().cycle().skip(first.load(Ordering::Relaxed));
-        let mut others = in_turn.take(peers.len()).filter(|(_, peer)| peer.raft_address != own);
-        let has_it = |(_, peer): &(usize, &Member)| {
-            ask(peer).is_some_and(|bytes| takes(bytes, &format!("node {}", peer.id)))
+        let mut others =
+            in_turn.take(peers.len()).filter(|(_, peer)| peer.raft_address != local_address);
+        let has_page = |(_, peer): &(usize, &Member)| {
+            fetch(peer).is_some_and(|bytes| accept(bytes, &format!("node {}", peer.id)))
         };
-        if let Some((position, _)) = others.find(has_it) {
+        if let Some((position, _)) = others.find(has_page) {
             first.store(position, Ordering::Relaxed);
         }
     })

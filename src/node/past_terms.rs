@@ -13,30 +13,30 @@ use std::sync::atomic::Ordering;
 
 use super::requests::{Answer, ProposeError};
 use super::shared::SharedState;
-use crate::os::PastUse;
+use crate::os::UndoTrimming;
 
 thread_local! {
-    static PAST_USE: Cell<PastUse> = const { Cell::new(PastUse::MayShorten) };
+    static PAST_USE: Cell<UndoTrimming> = const { Cell::new(UndoTrimming::MayShorten) };
     static HAS_LOSS: Cell<bool> = const { Cell::new(false) };
     static HAS_SHRUNK: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `work` under the given policy. Returns its result, and whether it made a write that the
 /// undo log could not keep.
-pub(crate) fn run<T>(past_use: PastUse, work: impl FnOnce() -> T) -> (T, bool) {
-    let (outer_use, outer_loss) = (PAST_USE.replace(past_use), HAS_LOSS.replace(false));
-    let done = work();
+pub(crate) fn run<T>(policy: UndoTrimming, work: impl FnOnce() -> T) -> (T, bool) {
+    let (outer_use, outer_loss) = (PAST_USE.replace(policy), HAS_LOSS.replace(false));
+    let result = work();
     PAST_USE.set(outer_use);
-    (done, HAS_LOSS.replace(outer_loss))
+    (result, HAS_LOSS.replace(outer_loss))
 }
 
 /// Returns the policy of the request that runs on this thread.
-pub(super) fn past_use() -> PastUse {
+pub(super) fn undo_use() -> UndoTrimming {
     PAST_USE.get()
 }
 
 /// Records that the undo log could not keep a write of the current request.
-pub(crate) fn note_loss() {
+pub(crate) fn record_loss() {
     HAS_LOSS.set(true);
 }
 
@@ -48,13 +48,13 @@ pub(crate) fn take_shrunk() -> bool {
 
 /// Returns the result of a write unchanged. Records for this thread whether the undo log could not
 /// keep the write, and whether the write shrank the database substantially.
-pub(super) fn noted(
+pub(super) fn record_result(
     shared: &SharedState,
     result: Result<Answer, ProposeError>,
 ) -> Result<Answer, ProposeError> {
-    let unkept = 1..=shared.writer.last_unkept.load(Ordering::Acquire);
+    let unkept = 1..=shared.writer.last_unrecorded.load(Ordering::Acquire);
     if result.as_ref().is_ok_and(|answer| unkept.contains(&answer.index)) {
-        note_loss();
+        record_loss();
     }
     let shrunk = shared.writer.last_shrunk.load(Ordering::Acquire);
     if shrunk > 0 && result.as_ref().is_ok_and(|answer| answer.index == shrunk) {

@@ -16,7 +16,7 @@ use super::bodies::BodyRefs;
 use super::cluster::membership::Membership;
 use super::consensus::EventSender;
 use super::handle::backups;
-use super::messages::{ConsensusEvent, IncomingMessage, LeaderSnapshot, WriterOrder};
+use super::messages::{ConsensusEvent, IncomingMessage, LeaderSnapshot, WriterMessage};
 use super::shared::SharedState;
 use crate::db::mark::Standing;
 use crate::db::pages::{Journal, Pages};
@@ -79,18 +79,18 @@ impl Events for PeerInbox {
 impl Inbox for PeerInbox {
     fn knows(&self, sender: &NodeId, membership_index: Index) -> Known {
         self.shared.consensus.with_raft(|view| {
-            let knows = view.membership.find(sender).is_some();
+            let is_member = view.membership.find(sender).is_some();
             // A member from before a takeover (a manual failover) is not informed that it was
             // removed. Instead it discovers the successor cluster and waits for a rejoin.
-            let mut former = view.membership.takeover.iter().flat_map(|it| &it.former);
-            if former.any(|one| one.node_id() == *sender) {
+            let mut former = view.membership.takeover.iter().flat_map(|takeover| &takeover.former);
+            if former.any(|member| member.node_id() == *sender) {
                 return Known::Stranger;
             }
             // A sender with a newer membership may have been added by that membership, so only a
             // sender that is behind counts as removed. Body transfers carry no index.
             let is_behind = (1..view.membership_index).contains(&membership_index);
             let is_committed = view.membership_index <= view.commit;
-            if !knows && is_behind && is_committed {
+            if !is_member && is_behind && is_committed {
                 Known::Removed { index: view.membership_index }
             } else {
                 Known::Member
@@ -151,8 +151,8 @@ impl Inbox for PeerInbox {
         self.shared.snapshot_transfers.set_incoming(from, received, bytes);
     }
 
-    fn transfer_refused(&self, why: &str) {
-        self.shared.snapshot_transfers.set_refusal(why);
+    fn transfer_refused(&self, reason: &str) {
+        self.shared.snapshot_transfers.set_refusal(reason);
     }
 
     fn snapshot_received(
@@ -174,12 +174,12 @@ impl Inbox for PeerInbox {
         reply: ReplySlot,
     ) {
         match Standing::decode(&snapshot.settings) {
-            Some(standing) if standing.applied == snapshot.last => {
-                let copy = LeaderSnapshot { file: snapshot.path, standing };
+            Some(applied_state) if applied_state.applied == snapshot.last => {
+                let received = LeaderSnapshot { file: snapshot.path, applied_state };
                 self.events.send(ConsensusEvent::LeaderSnapshot {
                     from,
                     term,
-                    snapshot: copy,
+                    snapshot: received,
                     tag,
                     reply,
                 });
@@ -202,7 +202,7 @@ impl BodySource for BodyRefs {
 
 /// Provides snapshots of the local database to the transport.
 pub(super) struct SnapshotProvider {
-    pub(super) orders: Sender<WriterOrder>,
+    pub(super) writer_queue: Sender<WriterMessage>,
     pub(super) readers: Arc<Readers>,
     pub(super) shared: Arc<SharedState>,
 }
@@ -221,14 +221,15 @@ impl SnapshotSource for SnapshotProvider {
             return Err(io::Error::other(text));
         }
         // A pin for a member is cancelled only if the disk is nearly full.
-        let order = |it: Unpinned, reply| WriterOrder::Pin { connection: it.for_member(), reply };
-        let pinned = backups::pin_by(&self.readers, &self.orders, order);
+        let message =
+            |pin: Unpinned, reply| WriterMessage::Pin { connection: pin.for_member(), reply };
+        let pinned = backups::pin_by(&self.readers, &self.writer_queue, message);
         let snapshot = pinned.map_err(io::Error::other)?;
-        let (bytes, standing) = (snapshot.bytes(), snapshot.standing());
+        let (bytes, applied_state) = (snapshot.bytes(), snapshot.standing());
         Ok(SnapshotStream {
-            last: standing.applied,
-            membership: standing.membership.clone(),
-            settings: standing.encode(),
+            last: applied_state.applied,
+            membership: applied_state.membership.clone(),
+            settings: applied_state.encode(),
             bytes,
             reader: Box::new(Pages::new(snapshot, Journal::Wal)?),
         })

@@ -28,7 +28,7 @@ use crate::db::readers::Gone;
 use crate::db::report::RequestReport;
 use crate::db::running::{self, CurrentWork, WorkKind, WorkPhase, WorkSql};
 use crate::memory::{self, Reservation};
-use crate::os::{self, PastUse};
+use crate::os::{self, UndoTrimming};
 use crate::raft::{EntryId, Term};
 use crate::settings::StateChange;
 use crate::stats::{self, Stat};
@@ -108,7 +108,7 @@ pub(super) struct WriterRequest {
     pub(super) bytes: u64,
     pub(super) allowance: Allowance,
     /// Whether the request may trim the undo log to obtain disk space.
-    pub(super) past_use: PastUse,
+    pub(super) undo_use: UndoTrimming,
     pub(super) options: WriteOptions,
     /// The request's item in the list of running work, through which it can be killed.
     pub(super) work: CurrentWork,
@@ -178,13 +178,13 @@ impl WriterRequest {
             reply,
             bytes,
             allowance,
-            past_use: past_terms::past_use(),
+            undo_use: past_terms::undo_use(),
             options,
             work,
         }
     }
 
-    pub(super) fn of_session(session_request: Arc<SessionRequest>, reply: AnswerSender) -> Self {
+    pub(super) fn for_session(session_request: Arc<SessionRequest>, reply: AnswerSender) -> Self {
         let (job, stamp, allowance) =
             (WriteJob::Call(session_request), Stamp::default(), Allowance::Usual);
         let (payload, options, work) = (Vec::new(), WriteOptions::default(), waiting_work(&job));
@@ -195,13 +195,13 @@ impl WriterRequest {
             reply,
             bytes: 0,
             allowance,
-            past_use: past_terms::past_use(),
+            undo_use: past_terms::undo_use(),
             options,
             work,
         }
     }
 
-    pub(super) fn of_state(
+    pub(super) fn for_state_change(
         change: StateChange,
         reply: AnswerSender,
         options: WriteOptions,
@@ -214,7 +214,7 @@ impl WriterRequest {
             reply,
             bytes: 0,
             allowance,
-            past_use: PastUse::MayShorten,
+            undo_use: UndoTrimming::MayShorten,
             options,
             work: None,
         }
@@ -237,7 +237,7 @@ impl WriterRequest {
 
     pub(super) fn user(&self) -> Option<String> {
         let name = split_user(&self.payload).1.filter(|name| !name.is_empty());
-        let recorded = || name.map(|it| String::from_utf8_lossy(it).into());
+        let recorded = || name.map(|bytes| String::from_utf8_lossy(bytes).into());
         self.session_request()
             .map_or_else(recorded, |session_request| session_request.token.sender.user.clone())
     }
@@ -261,8 +261,8 @@ impl WriterRequest {
     }
 
     pub(super) fn refuse_killed(self, shared: &SharedState) {
-        let why = self.work.as_ref().and_then(|work| work.refusal());
-        self.refuse(shared, ProposeError::Refused(why.unwrap_or_default()));
+        let reason = self.work.as_ref().and_then(|work| work.refusal());
+        self.refuse(shared, ProposeError::Refused(reason.unwrap_or_default()));
     }
 
     /// Responds to a request that has committed nothing.
@@ -288,7 +288,9 @@ fn waiting_work(job: &WriteJob) -> CurrentWork {
         (WriteJob::Batch(batch), WorkKind::Write) => {
             facts.sql = WorkSql::Batch(Arc::downgrade(batch));
         }
-        (WriteJob::Call(request), _) if request.opens() => facts.kind = WorkKind::Transaction,
+        (WriteJob::Call(request), _) if request.opens_transaction() => {
+            facts.kind = WorkKind::Transaction
+        }
         (WriteJob::Call(_), WorkKind::Query) => facts.kind = WorkKind::Write,
         _ => {}
     }
@@ -305,8 +307,8 @@ pub(super) struct ExecutedRequest {
 impl ExecutedRequest {
     /// Returns the memory that the results occupy, in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        let of_batch = || self.outcomes.iter().map(Outcome::bytes).sum();
-        self.request.session_request().map_or_else(of_batch, SessionRequest::result_bytes)
+        let batch_bytes = || self.outcomes.iter().map(Outcome::bytes).sum();
+        self.request.session_request().map_or_else(batch_bytes, SessionRequest::result_bytes)
     }
 }
 
@@ -335,8 +337,8 @@ impl ExecutedBatch {
     /// Sends each caller its own outcomes, or the error.
     pub(super) fn answer(self, result: &Result<Answer, ProposeError>) {
         for ExecutedRequest { request, outcomes } in self.ran {
-            let own = result.as_ref().map(|answer| Answer { index: answer.index, outcomes });
-            drop(request.reply.send(own.map_err(ProposeError::clone)));
+            let response = result.as_ref().map(|answer| Answer { index: answer.index, outcomes });
+            drop(request.reply.send(response.map_err(ProposeError::clone)));
         }
     }
 }
@@ -345,41 +347,42 @@ impl ExecutedBatch {
 pub(super) struct NewEntry {
     pub(super) entry: Entry,
     /// Whether this node proposed the entry. If so, it counts as in flight until `end_in_flight`.
-    pub(super) is_own: bool,
+    pub(super) is_local: bool,
     /// Set on the leader while a caller waits for the outcome.
     pub(super) waiting: Option<PendingReply>,
 }
 
 impl NewEntry {
     /// Fails an entry that was not written locally. Peers may already have received it.
-    pub(super) fn refuse(self, shared: &SharedState, why: &str) {
+    pub(super) fn refuse(self, shared: &SharedState, reason: &str) {
         self.end_in_flight(shared);
         if let Some(waiting) = self.waiting {
             waiting.answer(Err(if shared.consensus.replication.get().has_others {
-                let text = format!("{why}; other nodes may have written it, so it may be done yet");
+                let text =
+                    format!("{reason}; other nodes may have written it, so it may be done yet");
                 ProposeError::OutcomeUnknown(text)
             } else {
-                ProposeError::NoRoom(why.to_owned())
+                ProposeError::NoRoom(reason.to_owned())
             }));
         }
     }
 
     /// Drops the entry and reports an unknown outcome.
-    pub(super) fn give_up(mut self, shared: &SharedState, why: &str) {
+    pub(super) fn give_up(mut self, shared: &SharedState, reason: &str) {
         self.end_in_flight(shared);
-        self.stop_waiting(why);
+        self.stop_waiting(reason);
     }
 
     /// Reports an unknown outcome but keeps the entry, which may still be applied.
-    pub(super) fn stop_waiting(&mut self, why: &str) {
+    pub(super) fn stop_waiting(&mut self, reason: &str) {
         if let Some(waiting) = self.waiting.take() {
-            waiting.answer(Err(ProposeError::OutcomeUnknown(why.to_owned())));
+            waiting.answer(Err(ProposeError::OutcomeUnknown(reason.to_owned())));
         }
     }
 
     /// Stops counting the entry as in flight.
     pub(super) fn end_in_flight(&self, shared: &SharedState) {
-        if self.is_own {
+        if self.is_local {
             shared.remove_in_flight(self.entry.body.len() as u64);
         }
     }
@@ -413,7 +416,7 @@ impl ReplyTo {
     pub(super) fn send(self, result: Result<Answer, ProposeError>) {
         match self {
             Self::One(reply) => drop(reply.send(result)),
-            Self::Each(runs) => runs.answer(&result),
+            Self::Each(batch) => batch.answer(&result),
         }
     }
 }
@@ -440,27 +443,31 @@ impl SharedState {
     /// Checks whether a write of `write_bytes` may be accepted now. Fails during a rebuild of the
     /// database, if too many bytes are in flight, or if the leader's disk space is low even without
     /// the undo log.
-    pub(super) fn admit_bytes(&self, own: u64, allowance: Allowance) -> Result<(), ProposeError> {
+    pub(super) fn admit_bytes(
+        &self,
+        write_bytes: u64,
+        allowance: Allowance,
+    ) -> Result<(), ProposeError> {
         if self.rebuild.get().is_running {
             let text = "this node rebuilds its database after damage; try again later";
             return Err(ProposeError::NotReady(text.to_owned()));
         }
-        let bytes = self.bytes_in_flight() + own;
+        let bytes = self.bytes_in_flight() + write_bytes;
         // A separate limit is needed because writes whose callers have given up no longer hold any
         // of the memory budget.
         let bytes_max = BYTES_IN_FLIGHT_MAX.min(memory::shares().requests.bytes());
-        if bytes > bytes_max && bytes > own || bytes > BYTES_IN_FLIGHT_MAX {
+        if bytes > bytes_max && bytes > write_bytes || bytes > BYTES_IN_FLIGHT_MAX {
             return Err(ProposeError::Refused(format!(
                 "more than {bytes_max} bytes of writes wait for the disk; try again later"
             )));
         }
         if allowance == Allowance::Usual
             && self.consensus.is_leading()
-            && let Some(why) = self.writer.disk_space().refusal(bytes)
-            && self.writer.disk_space_without_past().refusal(bytes).is_some()
+            && let Some(reason) = self.writer.disk_space().refusal(bytes)
+            && self.writer.disk_space_without_undo().refusal(bytes).is_some()
         {
             stats::add(Stat::NoRoom, 1);
-            return Err(ProposeError::NoRoom(why));
+            return Err(ProposeError::NoRoom(reason));
         }
         Ok(())
     }
@@ -477,7 +484,7 @@ impl AnswerQueue {
     /// Starts the thread. If no thread can be used, the writer responds to all callers itself.
     pub(super) fn start() -> Self {
         let (queue, queued) = unbounded::<(ExecutedBatch, Answer)>();
-        let answer = move || queued.iter().for_each(|(runs, answer)| runs.answer(&Ok(answer)));
+        let answer = move || queued.iter().for_each(|(batch, answer)| batch.answer(&Ok(answer)));
         let may_wait = !os::patience(Duration::MAX).is_zero();
         Self((may_wait && os::spawn("answers", answer).is_ok()).then_some(queue))
     }
@@ -485,12 +492,12 @@ impl AnswerQueue {
     /// Responds to the callers of an entry whose size is `bytes`.
     pub(super) fn send(&self, waiting: PendingReply, answer: Answer, bytes: usize) {
         match (&self.0, waiting) {
-            (Some(queue), PendingReply { reply: ReplyTo::Each(mut runs), staged: None, .. })
-                if (CALLERS_MIN..=bytes / BYTES_PER_CALLER_MIN).contains(&runs.ran.len()) =>
+            (Some(queue), PendingReply { reply: ReplyTo::Each(mut batch), staged: None, .. })
+                if (CALLERS_MIN..=bytes / BYTES_PER_CALLER_MIN).contains(&batch.ran.len()) =>
             {
-                runs.under_way = None;
-                if let Err(SendError((runs, answer))) = queue.send((runs, answer)) {
-                    runs.answer(&Ok(answer));
+                batch.under_way = None;
+                if let Err(SendError((batch, answer))) = queue.send((batch, answer)) {
+                    batch.answer(&Ok(answer));
                 }
             }
             (_, waiting) => waiting.answer(Ok(answer)),
@@ -500,7 +507,7 @@ impl AnswerQueue {
 
 /// Returns the batch and the log payload for a statement that the node itself issues. `sql` must
 /// not need escaping in JSON.
-pub(super) fn own_statement(sql: &str) -> (Batch, Vec<u8>) {
+pub(super) fn internal_statement(sql: &str) -> (Batch, Vec<u8>) {
     let batch = Batch { statements: vec![Statement::plain(sql)], ..Batch::default() };
     (batch, format!("[\"{sql}\"]").into_bytes())
 }

@@ -15,7 +15,7 @@ const NAME: &str = "queued";
 
 pub(crate) struct QueueLosses {
     path: PathBuf,
-    is_marked: bool,
+    has_marker: bool,
     /// The sequence number of the last loss, counted from 1; 0 if there was none.
     last: u64,
     /// The sequence number of the last loss that has been reported.
@@ -26,28 +26,28 @@ impl QueueLosses {
     pub(crate) fn open(directory: &Path) -> Self {
         let path = directory.join(NAME);
         let is_marked = fs::is_present(&path);
-        Self { path, is_marked, last: is_marked.into(), reported: 0 }
+        Self { path, has_marker: is_marked, last: is_marked.into(), reported: 0 }
     }
 
     /// Creates the marker file. Must be called before a queued write is acknowledged. A failure is
     /// ignored, so that a node with a full disk still queues writes.
-    pub(crate) fn mark(&mut self) {
-        self.is_marked = self.is_marked
+    pub(crate) fn create_marker(&mut self) {
+        self.has_marker = self.has_marker
             || File::create(&self.path).and_then(|_| durable::sync_folder_of(&self.path)).is_ok();
     }
 
-    pub(crate) fn note_loss(&mut self) {
+    pub(crate) fn record_loss(&mut self) {
         self.last += 1;
     }
 
-    pub(crate) fn note_reported(&mut self, loss: u64) {
+    pub(crate) fn record_reported(&mut self, loss: u64) {
         self.reported = loss.clamp(self.reported, self.last);
     }
 
     /// Records that the queue is empty. Removes the marker file unless a loss is still to be
     /// reported.
-    pub(crate) fn note_empty(&mut self) {
-        if self.unreported().is_none() && std::mem::take(&mut self.is_marked) {
+    pub(crate) fn record_empty(&mut self) {
+        if self.unreported().is_none() && std::mem::take(&mut self.has_marker) {
             // A leftover marker only causes a needless report.
             durable::remove(&self.path).ok();
         }

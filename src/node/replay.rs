@@ -52,10 +52,10 @@ pub struct Replay {
 
 impl Replay {
     /// Opens the database in `dir`, or creates an empty database there.
-    pub fn open(folder: &Path) -> Result<Self, String> {
+    pub fn open(dir: &Path) -> Result<Self, String> {
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-        let options = Options { directory: folder.to_owned(), readers_max: 0, backup_limits };
+        let options = Options { directory: dir.to_owned(), readers_max: 0, backup_limits };
         let machine = StateMachine::open(&options).map_err(|error| error.to_string())?;
         Ok(Self { machine, skipped: BTreeSet::new() })
     }
@@ -83,11 +83,12 @@ impl Replay {
     }
 
     /// Reads every page, and returns whether all pages match their checksums.
-    pub(crate) fn is_sound(&mut self) -> bool {
+    pub(crate) fn is_intact(&mut self) -> bool {
         let readers = self.machine.readers();
-        let slice = snapshot::connect(&readers.path()).and_then(|it| self.machine.pin_slice(it));
+        let slice =
+            snapshot::connect(&readers.path()).and_then(|reader| self.machine.pin_slice(reader));
         let read = slice.map_err(io::Error::other).and_then(|slice| slice.read(1, u64::MAX));
-        !readers.is_unproven() && read.is_ok_and(|read| read.findings.is_empty())
+        !readers.has_unlocated_damage() && read.is_ok_and(|read| read.findings.is_empty())
     }
 
     /// Closes the database and returns the path of its file, which then needs no WAL.
@@ -105,7 +106,8 @@ impl Replay {
     /// Applies the leading entries that hold their pages inline, in one transaction. Returns their
     /// number.
     fn write_together(&mut self, entries: &[Entry]) -> Result<usize, Unapplied> {
-        let mut run: Vec<_> = entries.iter().take(ENTRIES_AT_ONCE).map_while(own_pages).collect();
+        let mut run: Vec<_> =
+            entries.iter().take(ENTRIES_AT_ONCE).map_while(inline_pages).collect();
         let mut tasks: Vec<PagesTask<'_>> = run
             .iter_mut()
             .map(|(id, stamp, pages, changes)| PagesTask { id: *id, stamp: *stamp, pages, changes })
@@ -124,7 +126,7 @@ impl Replay {
             Command::decode(&entry.body).map_err(|error| Unapplied::Entry(error.to_string()))?;
         let body_of = |sha256: &str| body_of(sha256).map_err(Unapplied::Entry);
         match &work {
-            _ if skipped::names(&self.skipped, id.index, &work) => {
+            _ if skipped::should_skip(&self.skipped, id.index, &work) => {
                 self.machine.skip(id, Some(stamp));
             }
             Work::Read => self.machine.skip(id, Some(stamp)),
@@ -163,7 +165,7 @@ impl Replay {
 }
 
 /// Decodes an entry that holds its changed pages inline. Returns `None` for any other entry.
-fn own_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
+fn inline_pages(entry: &Entry) -> Option<(EntryId, Stamp, Pages, &[u8])> {
     let command = Command::decode(entry.command()?).ok()?;
     let Work::Pages(pages) = command.work else { return None };
     let Changes::Here(range) = pages.changes.clone() else { return None };
@@ -183,7 +185,7 @@ impl Unapplied {
 
 impl From<Fault> for Unapplied {
     fn from(fault: Fault) -> Self {
-        let is_of_disk = fault.kind == FaultKind::DiskFull || fault.needs_restart;
-        if is_of_disk { Self::Disk(fault.to_string()) } else { Self::Entry(fault.to_string()) }
+        let is_disk = fault.kind == FaultKind::DiskFull || fault.needs_restart;
+        if is_disk { Self::Disk(fault.to_string()) } else { Self::Entry(fault.to_string()) }
     }
 }

@@ -13,7 +13,7 @@ use crate::db::snapshot::Snapshot;
 use crate::raft::{EntryId, Index};
 use crate::util::error_code::ErrorCode;
 
-pub(super) const HANDING_OVER: &str = "leadership is being handed over; try again";
+pub(super) const TRANSFERRING_LEADERSHIP: &str = "leadership is being handed over; try again";
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ pub enum ProposeError {
 impl ProposeError {
     /// The cause of a refusal, if it has a code.
     pub(crate) fn code(&self) -> Option<ErrorCode> {
-        if let Self::Refused(why) = self { ErrorCode::of_message(why) } else { None }
+        if let Self::Refused(message) = self { ErrorCode::from_message(message) } else { None }
     }
 }
 
@@ -127,7 +127,7 @@ pub enum ReadError {
 impl ReadError {
     /// Why the database cannot be read, if that has a code.
     pub(crate) fn code(&self) -> Option<ErrorCode> {
-        if let Self::Unavailable(why) = self { ErrorCode::of_message(why) } else { None }
+        if let Self::Unavailable(message) = self { ErrorCode::from_message(message) } else { None }
     }
 }
 
@@ -209,7 +209,7 @@ pub enum BackupError {
 impl BackupError {
     /// The cause of a failure, if it has a code.
     pub(crate) fn code(&self) -> Option<ErrorCode> {
-        if let Self::Failed(why) = self { ErrorCode::of_message(why) } else { None }
+        if let Self::Failed(message) = self { ErrorCode::from_message(message) } else { None }
     }
 }
 
@@ -254,12 +254,12 @@ pub enum MemberError {
 impl MemberError {
     /// Returns the error for a leadership transfer whose successor did not begin its election
     /// within an election timeout.
-    pub(super) fn late_hand_over() -> Self {
+    pub(super) fn transfer_timeout() -> Self {
         Self::Refused("leadership was not taken over in time; this node goes on leading".to_owned())
     }
 
-    pub(crate) fn is_late_hand_over(&self) -> bool {
-        *self == Self::late_hand_over()
+    pub(crate) fn is_transfer_timeout(&self) -> bool {
+        *self == Self::transfer_timeout()
     }
 }
 

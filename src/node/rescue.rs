@@ -21,7 +21,7 @@ use super::replay::{Replay, Unapplied};
 use super::salvage::{RemainsReplay, ReplayStart};
 use crate::db::load;
 use crate::db::mark::Mark;
-use crate::db::remains::{DatabaseRemains, PageProof};
+use crate::db::remains::{DatabaseRemains, PageStatus};
 use crate::db::state_pages::StatePages;
 use crate::db::wal_state::UnmarkedFrames;
 use crate::os;
@@ -41,12 +41,12 @@ const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
 const DAMAGED_PAGES: &str = "A backup or an archive may have what is lost. If the node starts, \
      `quorlite repair --from BACKUP` puts damaged pages back and keeps all writes";
 
-const UNPROVED_FRAMES: &str = "The WAL has transactions that no checksum in db/mark.spare proves, \
+const UNVERIFIED_FRAMES: &str = "The WAL has transactions that no checksum in db/mark.spare proves, \
      and they are left out. They may be older or newer. To compare, copy the folder db, and open the \
      copy with sqlite3";
 
 /// Maximum number of page numbers in a report. More would fill the screen.
-const NAMED_MAX: usize = 10;
+const LISTED_PAGES_MAX: usize = 10;
 
 /// The granularity at which the kernel reports read errors.
 const BLOCK_BYTES: usize = 4096;
@@ -58,7 +58,7 @@ const DATABASE: &str = "db";
 const LOG: &str = "raft";
 
 /// Suffix of the temporary directory's name.
-const ENDING: &str = ".rescue";
+const TEMP_SUFFIX: &str = ".rescue";
 
 /// The result of a rescue.
 pub struct Rescued {
@@ -78,38 +78,37 @@ pub fn rescue(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
 /// Like [`rescue`], for a `file` in the data directory. The caller holds that directory's lock.
 pub(super) fn in_place(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
     // A crash may have left the temporary directory behind.
-    fs::remove_dir_all(RescueScratch::folder_for(file)).ok();
+    fs::remove_dir_all(RescueTempDir::path_for(file)).ok();
     export(directory, file)
 }
 
 fn export(directory: &Path, file: &Path) -> Result<Rescued, StartError> {
-    let scratch = RescueScratch::create(file)?;
-    let rescued = write(directory, file, &scratch);
+    let temp = RescueTempDir::create(file)?;
+    let rescued = write(directory, file, &temp);
     // Report the original paths, not those of the copies.
-    rescued.map_err(|error| StartError(scratch.with_original_paths(directory, &error.to_string())))
+    rescued.map_err(|error| StartError(temp.with_original_paths(directory, &error.to_string())))
 }
 
 fn check_target(directory: &Path, file: &Path) -> Result<(), StartError> {
     let refuse = |text: String| Err(StartError(text));
-    if !fs::is_folder(directory) {
+    if !fs::is_dir(directory) {
         return refuse(format!("{} is not a directory", directory.display()));
     }
     if fs::symlink_metadata(file).is_ok() {
         return refuse(format!("{} exists already: give a new name", file.display()));
     }
-    for ending in COMPANIONS {
-        let mut beside = file.to_owned();
-        beside.as_mut_os_string().push(ending);
-        if fs::is_present(&beside) {
+    for suffix in COMPANIONS {
+        let mut companion = file.to_owned();
+        companion.as_mut_os_string().push(suffix);
+        if fs::is_present(&companion) {
             let text = "SQLite would take it for a part of the new file. Give another name";
-            return refuse(format!("{} exists: {text}", beside.display()));
+            return refuse(format!("{} exists: {text}", companion.display()));
         }
     }
-    let folder = file.parent().unwrap_or(Path::new("/"));
-    let folder =
-        fs::canonicalize(folder).map_err(|error| start_error(durable::at(folder, &error)))?;
+    let dir = file.parent().unwrap_or(Path::new("/"));
+    let dir = fs::canonicalize(dir).map_err(|error| start_error(durable::at(dir, &error)))?;
     let source = fs::canonicalize(directory).map_err(start_error)?;
-    if folder.starts_with(&source) {
+    if dir.starts_with(&source) {
         let text = "the data directory stays as it is. Give a file elsewhere";
         return refuse(format!("{} is in {}: {text}", file.display(), directory.display()));
     }
@@ -131,38 +130,38 @@ struct RescuedState {
 }
 
 /// Builds the output file from the temporary copy.
-fn write(directory: &Path, file: &Path, scratch: &RescueScratch) -> Result<Rescued, StartError> {
-    let frames = scratch.fill(directory, file, 1)?;
-    let mut state = match replay_sound(directory, scratch)? {
+fn write(directory: &Path, file: &Path, temp: &RescueTempDir) -> Result<Rescued, StartError> {
+    let frames = temp.fill(directory, file, 1)?;
+    let mut state = match replay_intact(directory, temp)? {
         Some(state) => state,
-        None => salvage_damaged(directory, file, scratch)?,
+        None => salvage_damaged(directory, file, temp)?,
     };
-    if frames.has_unproved && !state.problems.is_empty() {
-        state.losses.push(UNPROVED_FRAMES.to_owned());
+    if frames.has_unverified && !state.problems.is_empty() {
+        state.losses.push(UNVERIFIED_FRAMES.to_owned());
     }
     finish(&state.database, file)?;
-    let text = scratch.with_original_paths(directory, &report(directory, file, &state));
+    let text = temp.with_original_paths(directory, &report(directory, file, &state));
     let is_whole = state.problems.is_empty() && state.losses.is_empty();
     Ok(Rescued { text: text + forget::settings_warning(directory), is_whole })
 }
 
 /// Applies the log to an intact database. Returns `None` if the database is damaged.
-fn replay_sound(
+fn replay_intact(
     directory: &Path,
-    scratch: &RescueScratch,
+    temp: &RescueTempDir,
 ) -> Result<Option<RescuedState>, StartError> {
-    let Ok(mut replay) = Replay::open(&scratch.database()) else { return Ok(None) };
+    let Ok(mut replay) = Replay::open(&temp.database()) else { return Ok(None) };
     let checkpoint = replay.machine().applied();
-    let found = scratch.read_log(directory, checkpoint)?;
-    let log_damage = damage_of(&found, replay.machine().standing().begins_log);
-    let stopped = apply_all(&mut replay, &found.log, directory);
-    if !replay.is_sound() {
+    let salvaged = temp.read_log(directory, checkpoint)?;
+    let log_damage = describe_log_damage(&salvaged, replay.machine().standing().begins_log);
+    let stopped = apply_all(&mut replay, &salvaged.log, directory);
+    if !replay.is_intact() {
         return Ok(None);
     }
     let problems = stopped?.into_iter().chain(log_damage).collect();
     let entries = Some((checkpoint.index, replay.machine().applied().index));
     let database = replay.finish().map_err(StartError)?;
-    let Ok(notes) = warnings_of(&database) else { return Ok(None) };
+    let Ok(notes) = integrity_warnings(&database) else { return Ok(None) };
     Ok(Some(RescuedState { database, entries, problems, losses: Vec::new(), notes }))
 }
 
@@ -171,30 +170,32 @@ fn replay_sound(
 fn salvage_damaged(
     directory: &Path,
     file: &Path,
-    scratch: &RescueScratch,
+    temp: &RescueTempDir,
 ) -> Result<RescuedState, StartError> {
     // Copy again, because the first attempt has modified the copies. Both the surviving pages and
     // the new file need space.
-    scratch.fill(directory, file, 2)?;
-    let mut remains = DatabaseRemains::of_folder(&scratch.database()).map_err(start_error)?;
-    durable::remove_folder(&scratch.database()).map_err(start_error)?;
-    let standing = remains.standing.clone();
-    let (found, start) = log_for(&remains, directory, scratch)?;
-    let (log, body_of) = (found.log.reader(), |sha256: &str| body_in(directory, sha256));
+    temp.fill(directory, file, 2)?;
+    let mut remains = DatabaseRemains::from_dir(&temp.database()).map_err(start_error)?;
+    durable::remove_dir_tree(&temp.database()).map_err(start_error)?;
+    let applied_state = remains.standing.clone();
+    let (salvaged, start) = log_for(&remains, directory, temp)?;
+    let (log, body_of) = (salvaged.log.reader(), |sha256: &str| body_in(directory, sha256));
     let mut replay = RemainsReplay::new(&mut remains, &body_of, start, log.start().index);
-    let ran = replay.run(&log, log.last().index);
+    let result = replay.run(&log, log.last().index);
     let applied = replay.applied;
-    let stopped = ran.err().map(|why| stopped_at(applied + 1, why)).transpose()?;
-    let log_damage = damage_of(&found, standing.as_ref().is_some_and(|it| it.begins_log));
+    let stopped = result.err().map(|error| stopped_at(applied + 1, error)).transpose()?;
+    let log_damage = describe_log_damage(
+        &salvaged,
+        applied_state.as_ref().is_some_and(|state| state.begins_log),
+    );
     let problems = stopped.into_iter().chain(log_damage).collect();
-    let entries = standing.map(|standing| (standing.applied.index, applied));
+    let entries = applied_state.map(|applied_state| (applied_state.applied.index, applied));
     let (mut notes, mut losses) = describe_pages(&remains);
-    let (state, database): (Arc<dyn StatePages>, _) =
-        (Arc::new(remains), scratch.folder.join("rows"));
+    let (state, database): (Arc<dyn StatePages>, _) = (Arc::new(remains), temp.dir.join("rows"));
     losses.extend(salvage::copy_rows(&state, &database, Box::new(|| true)).map_err(start_error)?);
-    match warnings_of(&database) {
+    match integrity_warnings(&database) {
         Ok(warnings) => notes.extend(warnings),
-        Err(why) => losses.push(format!("Mend the file with sqlite3 before a restore: {why}")),
+        Err(error) => losses.push(format!("Mend the file with sqlite3 before a restore: {error}")),
     }
     if losses.is_empty() {
         notes.push(
@@ -213,49 +214,51 @@ fn salvage_damaged(
 fn log_for(
     remains: &DatabaseRemains,
     directory: &Path,
-    scratch: &RescueScratch,
+    temp: &RescueTempDir,
 ) -> Result<(Salvage, ReplayStart), StartError> {
-    let checkpoint = remains.standing.as_ref().map(|standing| standing.applied);
+    let checkpoint = remains.standing.as_ref().map(|applied_state| applied_state.applied);
     let starts = Salvage::starts(&directory.join(LOG));
     if let Some(&first) = starts.first()
-        && !remains.is_of_one_state
+        && !remains.is_consistent
     {
-        let found = scratch.read_log(directory, first)?;
+        let salvaged = temp.read_log(directory, first)?;
         let is_whole =
-            found.loss.is_none() && (found.garbled.is_none() || found.known_end.is_some());
-        if checkpoint.map_or(is_whole, |it| found.log.term_at(it.index) == Some(it.term)) {
-            return Ok((found, ReplayStart::Early));
+            salvaged.loss.is_none() && (salvaged.garbled.is_none() || salvaged.known_end.is_some());
+        if checkpoint.map_or(is_whole, |id| salvaged.log.term_at(id.index) == Some(id.term)) {
+            return Ok((salvaged, ReplayStart::Early));
         }
     }
     let start = if checkpoint.is_some() { ReplayStart::Exact } else { ReplayStart::Unknown };
     let after = checkpoint.or(starts.first().copied()).unwrap_or_default();
-    Ok((scratch.read_log(directory, after)?, start))
+    Ok((temp.read_log(directory, after)?, start))
 }
 
 /// Returns the report lines about lost pages, and the lines about pages that may be wrong or
 /// outdated.
 fn describe_pages(remains: &DatabaseRemains) -> (Vec<String>, Vec<String>) {
-    let describe = |proof, what: &str| {
-        let named = remains.pages_with(proof).take(NAMED_MAX).map(|page| page.to_string());
-        let (count, named) = (remains.pages_with(proof).count(), Vec::from_iter(named).join(", "));
-        Vec::from_iter((count > 0).then(|| format!("Pages {what}: {count} (page {named})")))
+    let describe = |status, what: &str| {
+        let listed = remains.pages_with(status).take(LISTED_PAGES_MAX).map(|page| page.to_string());
+        let (count, listed) =
+            (remains.pages_with(status).count(), Vec::from_iter(listed).join(", "));
+        Vec::from_iter((count > 0).then(|| format!("Pages {what}: {count} (page {listed})")))
     };
-    let unproved =
+    let unverified =
         "whose checksums are lost or in doubt, so that their rows may be wrong or outdated";
-    let mut doubts = describe(PageProof::Unproved, unproved);
-    if !remains.is_of_one_state {
+    let mut warnings = describe(PageStatus::Unverified, unverified);
+    if !remains.is_consistent {
         let what = if remains.standing.is_some() { "The WAL" } else { "db/mark" };
-        doubts.push(format!("{what} is damaged or missing, so rows may be missing or outdated"));
+        warnings.push(format!("{what} is damaged or missing, so rows may be missing or outdated"));
     }
-    (describe(PageProof::Lost, "that fail their checksums"), doubts)
+    (describe(PageStatus::Lost, "that fail their checksums"), warnings)
 }
 
 /// Describes the damage to the log, if there is any.
-fn damage_of(found: &Salvage, begins_log: bool) -> Option<String> {
+fn describe_log_damage(salvaged: &Salvage, begins_log: bool) -> Option<String> {
     // A snapshot from the leader may have replaced the whole log, which then need not contain the
     // checkpoint's entry.
-    let loss = if found.misses_checkpoint() && begins_log { None } else { found.loss.clone() };
-    loss.or_else(|| found.garbled.clone())
+    let loss =
+        if salvaged.misses_checkpoint() && begins_log { None } else { salvaged.loss.clone() };
+    loss.or_else(|| salvaged.garbled.clone())
 }
 
 /// Applies entries until one fails, and returns the reason for that failure. Returns `Err` if the
@@ -270,8 +273,8 @@ fn apply_all(
     let next = |replay: &mut Replay| replay.machine().applied().index + 1;
     while next(replay) <= log.last().index {
         let entries = log.entries(next(replay), READ_BYTES).map_err(start_error)?;
-        if let Err(why) = replay.apply(&entries, &body_of) {
-            return stopped_at(next(replay), why).map(Some);
+        if let Err(error) = replay.apply(&entries, &body_of) {
+            return stopped_at(next(replay), error).map(Some);
         }
     }
     Ok(None)
@@ -279,28 +282,28 @@ fn apply_all(
 
 /// Describes why the entry at `index` cannot be applied. Returns `Err` if the cause is the local
 /// disk.
-fn stopped_at(index: Index, why: Unapplied) -> Result<String, StartError> {
-    match why {
-        Unapplied::Disk(why) => Err(StartError(why)),
-        Unapplied::Entry(why) => Ok(format!("Entry {index} cannot be applied: {why}")),
+fn stopped_at(index: Index, error: Unapplied) -> Result<String, StartError> {
+    match error {
+        Unapplied::Disk(reason) => Err(StartError(reason)),
+        Unapplied::Entry(reason) => Ok(format!("Entry {index} cannot be applied: {reason}")),
     }
 }
 
 fn body_in(directory: &Path, sha256: &str) -> Result<PathBuf, String> {
-    let folder = directory.join("bodies");
+    let dir = directory.join("bodies");
     // `Bodies::open` would create a missing directory.
-    let bodies = fs::is_folder(&folder).then(|| Bodies::open(&folder).ok()).flatten();
+    let bodies = fs::is_dir(&dir).then(|| Bodies::open(&dir).ok()).flatten();
     let bodies = bodies.filter(|bodies| bodies.is_whole(sha256).unwrap_or(false));
     let path = bodies.and_then(|bodies| bodies.path_of(sha256));
     path.ok_or_else(|| format!("the file bodies/{sha256} that it needs is missing or damaged"))
 }
 
 /// Checks the database's integrity and returns the warnings. Fails if it is damaged.
-fn warnings_of(database: &Path) -> Result<Vec<String>, load::LoadError> {
+fn integrity_warnings(database: &Path) -> Result<Vec<String>, load::LoadError> {
     let verdict = load::examine(database, || true)?;
     // Damage to an index is only a warning, because all rows are present, which is the goal of a
     // rescue.
-    let broken = verdict.index_damage.as_deref().map(load::broken_index);
+    let broken = verdict.index_damage.as_deref().map(load::broken_index_message);
     let warnings = verdict.warnings.into_iter().chain(broken);
     Ok(warnings.map(|warning| format!("The database is sound, but: {warning}")).collect())
 }
@@ -344,36 +347,36 @@ fn report(directory: &Path, file: &Path, state: &RescuedState) -> String {
 }
 
 /// A temporary copy of a stopped node's files, next to the output file. It is deleted on drop.
-struct RescueScratch {
-    folder: PathBuf,
+struct RescueTempDir {
+    dir: PathBuf,
 }
 
-impl Drop for RescueScratch {
+impl Drop for RescueTempDir {
     fn drop(&mut self) {
         // The next run reports a leftover directory.
-        fs::remove_dir_all(&self.folder).ok();
+        fs::remove_dir_all(&self.dir).ok();
     }
 }
 
-impl RescueScratch {
-    fn folder_for(file: &Path) -> PathBuf {
+impl RescueTempDir {
+    fn path_for(file: &Path) -> PathBuf {
         let mut name = OsString::from(".");
         name.push(file.file_name().unwrap_or_default());
-        name.push(ENDING);
+        name.push(TEMP_SUFFIX);
         file.with_file_name(name)
     }
 
     fn create(file: &Path) -> Result<Self, StartError> {
-        let folder = Self::folder_for(file);
-        DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
+        let dir = Self::path_for(file);
+        DirBuilder::new().mode(0o700).create(&dir).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => StartError(format!(
                 "{} is there already, from another run for {}: remove it if that has ended",
-                folder.display(),
+                dir.display(),
                 file.display()
             )),
-            _ => start_error(durable::at(&folder, &error)),
+            _ => start_error(durable::at(&dir, &error)),
         })?;
-        Ok(Self { folder })
+        Ok(Self { dir })
     }
 
     /// Makes fresh copies of the database files, if there is space for the log and for `databases`
@@ -385,52 +388,52 @@ impl RescueScratch {
         file: &Path,
         databases: u64,
     ) -> Result<UnmarkedFrames, StartError> {
-        durable::remove_folder(&self.database()).map_err(start_error)?;
-        let files = files_of(directory)?;
+        durable::remove_dir_tree(&self.database()).map_err(start_error)?;
+        let files = list_files(directory)?;
         check_disk_space(directory, file, &files, databases)?;
         durable::create_folder(&self.database()).map_err(start_error)?;
         for (name, _) in files.iter().filter(|(name, _)| name.starts_with(DATABASE)) {
-            let (from, to) = (directory.join(name), self.folder.join(name));
+            let (from, to) = (directory.join(name), self.dir.join(name));
             copy_with_time(&from, &to).map_err(|error| start_error(durable::at(&from, &error)))?;
         }
         UnmarkedFrames::mark_in_copy(&self.database()).map_err(start_error)
     }
 
     fn read_log(&self, directory: &Path, after: EntryId) -> Result<Salvage, StartError> {
-        durable::remove_folder(&self.folder.join(LOG)).map_err(start_error)?;
-        Salvage::read(&directory.join(LOG), &self.folder.join(LOG), after).map_err(start_error)
+        durable::remove_dir_tree(&self.dir.join(LOG)).map_err(start_error)?;
+        Salvage::read(&directory.join(LOG), &self.dir.join(LOG), after).map_err(start_error)
     }
 
     fn database(&self) -> PathBuf {
-        self.folder.join(DATABASE)
+        self.dir.join(DATABASE)
     }
 
     /// Replaces temporary paths in a message with the original paths.
     fn with_original_paths(&self, directory: &Path, text: &str) -> String {
-        text.replace(&self.folder.display().to_string(), &directory.display().to_string())
+        text.replace(&self.dir.display().to_string(), &directory.display().to_string())
     }
 }
 
 /// Lists the files to copy, relative to the data directory, with their sizes.
-fn files_of(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
+fn list_files(directory: &Path) -> Result<Vec<(PathBuf, u64)>, StartError> {
     // Skip the old database that a load has replaced.
     let undo = Mark::read(&directory.join(DATABASE)).ok().and_then(|mark| mark.undo);
     let is_undone = |name: &str| undo.as_ref().is_some_and(|undo| name.starts_with(undo));
     let mut files = Vec::new();
     for part in [DATABASE, LOG] {
-        let folder = directory.join(part);
-        if !fs::is_folder(&folder) {
+        let dir = directory.join(part);
+        if !fs::is_dir(&dir) {
             continue;
         }
-        let at = |error: io::Error| start_error(durable::at(&folder, &error));
-        for found in fs::read_dir(&folder).map_err(at)? {
-            let found = found.map_err(at)?;
-            let metadata = match found.metadata() {
+        let at = |error: io::Error| start_error(durable::at(&dir, &error));
+        for dir_entry in fs::read_dir(&dir).map_err(at)? {
+            let dir_entry = dir_entry.map_err(at)?;
+            let metadata = match dir_entry.metadata() {
                 Err(error) if durable::is_bad_block(&error) => continue,
                 metadata => metadata.map_err(at)?,
             };
-            if metadata.is_file() && !is_undone(&found.file_name().to_string_lossy()) {
-                files.push((Path::new(part).join(found.file_name()), metadata.len()));
+            if metadata.is_file() && !is_undone(&dir_entry.file_name().to_string_lossy()) {
+                files.push((Path::new(part).join(dir_entry.file_name()), metadata.len()));
             }
         }
     }
@@ -452,29 +455,29 @@ fn check_disk_space(
     let needed = databases * database
         + 2 * (all - database)
         + 2 * os::folder_bytes(&directory.join("bodies"));
-    let folder = file.parent().unwrap_or(Path::new("/"));
-    let free = os::free_bytes(folder).map_err(|error| start_error(durable::at(folder, &error)))?;
+    let dir = file.parent().unwrap_or(Path::new("/"));
+    let free = os::free_bytes(dir).map_err(|error| start_error(durable::at(dir, &error)))?;
     if free >= needed {
         return Ok(());
     }
     Err(StartError(format!(
         "{} has {free} bytes free, and {needed} are needed for the file",
-        folder.display()
+        dir.display()
     )))
 }
 
 /// Copies a file with its modification time, because the database's checkpoint record stores that
 /// time. Unreadable blocks become zeros.
 fn copy_with_time(from: &Path, to: &Path) -> io::Result<()> {
-    let (found, copy) = (fs::metadata(from)?, File::create(to)?);
-    let modified = found.modified()?;
+    let (metadata, copy) = (fs::metadata(from)?, File::create(to)?);
+    let modified = metadata.modified()?;
     let from = match File::open(from) {
         Err(error) if durable::is_bad_block(&error) => return Ok(()),
         opened => opened?,
     };
     let mut block = [0; BLOCK_BYTES];
-    for at in (0..found.len()).step_by(BLOCK_BYTES) {
-        let left = usize::try_from(found.len() - at).unwrap_or(BLOCK_BYTES);
+    for at in (0..metadata.len()).step_by(BLOCK_BYTES) {
+        let left = usize::try_from(metadata.len() - at).unwrap_or(BLOCK_BYTES);
         let block = &mut block[..left.min(BLOCK_BYTES)];
         match from.read_exact_at(block, at) {
             Err(error) if durable::is_bad_block(&error) => block.fill(0),

@@ -48,8 +48,8 @@ impl<'r> RemainsReplay<'r> {
         start: ReplayStart,
         applied: Index,
     ) -> Self {
-        let known = remains.standing.as_ref().filter(|it| it.applied.index == applied);
-        Self { chain: known.and_then(|it| it.chain), remains, body_of, start, applied }
+        let known = remains.standing.as_ref().filter(|state| state.applied.index == applied);
+        Self { chain: known.and_then(|state| state.chain), remains, body_of, start, applied }
     }
 
     /// Applies the entries up to `last`. After an error, all entries before the failing entry are
@@ -77,7 +77,7 @@ impl<'r> RemainsReplay<'r> {
 
     /// Whether the entry can be applied to pages that may already include it.
     fn can_repeat(&self, entry: &Entry) -> bool {
-        work_of(entry).is_ok_and(|work| match work {
+        decode_work(entry).is_ok_and(|work| match work {
             Work::Read | Work::Begin { .. } => true,
             Work::Pages(pages) => self.changes(entry, &pages).is_ok(),
             Work::Load { .. } | Work::Batch(_) | Work::Script { .. } => false,
@@ -85,12 +85,12 @@ impl<'r> RemainsReplay<'r> {
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), Unapplied> {
-        match work_of(entry)? {
+        match decode_work(entry)? {
             Work::Read | Work::Begin { .. } => {}
             Work::Load { only_if_empty: true, .. } if self.remains.pages() > 1 => {}
             Work::Load { sha256, .. } => {
                 let body = (self.body_of)(&sha256).map_err(Unapplied::Entry)?;
-                self.chain = Some(self.remains.load(entry.id, &body).map_err(of_disk)?);
+                self.chain = Some(self.remains.load(entry.id, &body).map_err(disk_error)?);
                 self.start = ReplayStart::Exact;
             }
             Work::Batch(_) | Work::Script { .. } => {
@@ -104,7 +104,7 @@ impl<'r> RemainsReplay<'r> {
     }
 
     fn patch(&mut self, entry: &Entry, pages: &Pages) -> Result<(), Unapplied> {
-        let fit = self.remains.fit(pages, &mut self.changes(entry, pages)?).map_err(of_disk)?;
+        let fit = self.remains.fit(pages, &mut self.changes(entry, pages)?).map_err(disk_error)?;
         match self.start {
             ReplayStart::Unknown if fit == EntryFit::Fits && pages.has_changes => {
                 self.start = ReplayStart::Exact;
@@ -117,7 +117,7 @@ impl<'r> RemainsReplay<'r> {
             ReplayStart::Exact | ReplayStart::Early => {}
         }
         self.chain = Some(pages.to);
-        self.remains.patch(&mut self.changes(entry, pages)?, fit).map_err(of_disk)
+        self.remains.patch(&mut self.changes(entry, pages)?, fit).map_err(disk_error)
     }
 
     fn changes<'e>(
@@ -129,7 +129,7 @@ impl<'r> RemainsReplay<'r> {
             Changes::Here(range) => Box::new(&entry.body[range.clone()]),
             Changes::InBody(sha256) => {
                 let path = (self.body_of)(sha256).map_err(Unapplied::Entry)?;
-                Box::new(BufReader::new(File::open(path).map_err(of_disk)?))
+                Box::new(BufReader::new(File::open(path).map_err(disk_error)?))
             }
         })
     }
@@ -142,7 +142,7 @@ fn each_entry(
 ) -> Result<(), Unapplied> {
     while after < last {
         let entries =
-            log.entries(after + 1, READ_BYTES).map_err(io::Error::other).map_err(of_disk)?;
+            log.entries(after + 1, READ_BYTES).map_err(io::Error::other).map_err(disk_error)?;
         let cut = || Unapplied::Entry("the log has become shorter".to_owned());
         after = entries.last().ok_or_else(cut)?.id.index;
         entries.iter().filter(|entry| entry.id.index <= last).try_for_each(&mut *visit)?;
@@ -150,12 +150,14 @@ fn each_entry(
     Ok(())
 }
 
-fn work_of(entry: &Entry) -> Result<Work, Unapplied> {
+fn decode_work(entry: &Entry) -> Result<Work, Unapplied> {
     let command = entry.command().map(Command::decode).transpose();
-    Ok(command.map_err(|it| Unapplied::Entry(it.to_string()))?.map_or(Work::Read, |it| it.work))
+    Ok(command
+        .map_err(|error| Unapplied::Entry(error.to_string()))?
+        .map_or(Work::Read, |cmd| cmd.work))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn of_disk(error: io::Error) -> Unapplied {
+fn disk_error(error: io::Error) -> Unapplied {
     Unapplied::Disk(error.to_string())
 }

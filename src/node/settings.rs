@@ -106,7 +106,7 @@ impl std::fmt::Debug for JoinAs {
 
 impl Settings {
     /// Returns the directory of the outbox, which holds undelivered change data capture events.
-    pub(super) fn outbox_folder(&self) -> PathBuf {
+    pub(super) fn outbox_dir(&self) -> PathBuf {
         self.directory.join("cdc")
     }
 
@@ -121,7 +121,7 @@ impl Settings {
     }
 
     /// Describes this node as a member, using the current settings.
-    pub(super) fn own_member(&self, identity: &IdentityFile) -> Member {
+    pub(super) fn local_member(&self, identity: &IdentityFile) -> Member {
         Member {
             id: identity.id.clone(),
             incarnation: identity.incarnation.clone(),
@@ -141,10 +141,10 @@ pub(super) const TICKS_PER_ELECTION: u32 = 20;
 pub(super) const TICKS_PER_HEARTBEAT: u32 = 2;
 
 /// Ticks between two heartbeats in an idle cluster. Two such pauses fit into an election timeout.
-pub(super) const TICKS_PER_REST: u32 = 9;
+pub(super) const TICKS_PER_IDLE_HEARTBEAT: u32 = 9;
 
 /// Ticks of silence after which a heartbeat or its reply is missing, even in an idle cluster.
-pub(super) const TICKS_TO_MISS_REST: u32 = TICKS_PER_REST + TICKS_PER_HEARTBEAT;
+pub(super) const TICKS_TO_MISS_HEARTBEAT: u32 = TICKS_PER_IDLE_HEARTBEAT + TICKS_PER_HEARTBEAT;
 
 /// Settings for change data capture.
 pub struct Capture {
@@ -157,13 +157,13 @@ pub struct Capture {
 /// Host-specific input from the server, which the writer needs to apply the cluster's named
 /// settings.
 #[derive(Default)]
-pub(crate) struct BoxSettings {
+pub(crate) struct HostSettings {
     /// The values of named settings that were given as flags on this host.
     pub(crate) flags: crate::settings::NamedValues,
     /// Whether this is the host on which `init` created the cluster.
     pub(crate) is_founder: bool,
     /// Parses a value of the setting `cdc-config`.
-    pub(crate) capture_of: Option<fn(&serde_json::Value) -> Option<Capture>>,
+    pub(crate) parse_capture: Option<fn(&serde_json::Value) -> Option<Capture>>,
 }
 
 /// Disk space limits. The default sets none.

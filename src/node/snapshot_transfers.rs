@@ -109,8 +109,8 @@ impl SnapshotTransfers {
     }
 
     pub(super) fn set_incoming(&self, from: &NodeId, received: u64, bytes: u64) {
-        let copy = IncomingCopy { from: id_of(from).to_owned(), received, bytes };
-        *lock(&self.incoming) = Some((os::now(), copy));
+        let progress = IncomingCopy { from: id_of(from).to_owned(), received, bytes };
+        *lock(&self.incoming) = Some((os::now(), progress));
     }
 
     /// Clears the incoming snapshot once it is installed or abandoned.
@@ -121,21 +121,21 @@ impl SnapshotTransfers {
     pub(super) fn incoming(&self) -> Option<IncomingCopy> {
         let mut incoming = lock(&self.incoming);
         incoming.take_if(|(at, _)| os::since(*at) >= INCOMING_SHOWN);
-        incoming.as_ref().map(|(_, copy)| copy.clone())
+        incoming.as_ref().map(|(_, progress)| progress.clone())
     }
 
-    pub(super) fn set_refusal(&self, why: &str) {
+    pub(super) fn set_refusal(&self, reason: &str) {
         if self.refusal().is_none() {
-            log::error!("this node cannot take the leader's data, and falls behind: {why}");
+            log::error!("this node cannot take the leader's data, and falls behind: {reason}");
         }
-        *lock(&self.refusal) = Some((os::now(), why.to_owned()));
+        *lock(&self.refusal) = Some((os::now(), reason.to_owned()));
     }
 
     /// Returns the reason if this node has recently refused a transfer from the leader.
     pub(super) fn refusal(&self) -> Option<String> {
         let mut refusal = lock(&self.refusal);
         refusal.take_if(|(at, _)| os::since(*at) >= REFUSAL_SHOWN);
-        refusal.as_ref().map(|(_, why)| format!("cannot take the leader's data: {why}"))
+        refusal.as_ref().map(|(_, reason)| format!("cannot take the leader's data: {reason}"))
     }
 
     pub(super) fn has(&self, id: &NodeId) -> bool {
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_stays_from_the_copy_on_until_the_member_has_caught_up() {
+    fn the_log_is_kept_until_the_member_has_caught_up() {
         let snapshot_transfers = SnapshotTransfers::default();
         let (slow, quick) = (NodeId::from("slow/1"), NodeId::from("quick/1"));
         assert_eq!(snapshot_transfers.kept_from(), None);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_begins_anew_needs_less_of_the_log() {
+    fn a_restarted_transfer_keeps_less_of_the_log() {
         let snapshot_transfers = SnapshotTransfers::default();
         let member = NodeId::from("slow/1");
         snapshot_transfers.begin(&member, 10);

@@ -29,7 +29,7 @@ use super::joining::neighbours::Neighbours;
 use super::loads::UploadStore;
 use super::messages::{ConsensusEvent, NodeChannels, ScrubTask};
 use super::peer_requests::{PeerInbox, SnapshotProvider};
-use super::settings::{BoxSettings, Capture, ClusterSettings, Settings};
+use super::settings::{Capture, ClusterSettings, HostSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
@@ -58,7 +58,7 @@ const LEAD_POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// How long a former leader keeps running for requests that are already in transit to it: one long
 /// round trip. Their senders can safely retry after a refusal, but not after a closed connection.
-const HAND_OVER_LINGER: Duration = Duration::from_millis(300);
+const TRANSFER_LINGER: Duration = Duration::from_millis(300);
 
 /// How long a statement may keep running once shutdown begins.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -104,7 +104,7 @@ impl Node {
 
     /// Carries out a takeover (a manual failover to this node) or a rejoin that an earlier run of
     /// the process has accepted. Returns `None` if there is none.
-    pub(crate) fn run_recovery_order(
+    pub(crate) fn run_pending_recovery(
         settings: &Settings,
     ) -> Result<Option<RecoveryOutcome>, StartError> {
         startup::run_recovery_order(settings, &settings.cluster)
@@ -115,7 +115,7 @@ impl Node {
         settings: &Settings,
         capture: Option<&Capture>,
     ) -> Result<Self, StartError> {
-        Self::start_with(settings, capture, None, BoxSettings::default())
+        Self::start_with(settings, capture, None, HostSettings::default())
     }
 
     /// Like [`Self::start_capturing`]. A sole voter first compares its log with `archives`.
@@ -123,10 +123,10 @@ impl Node {
         settings: &Settings,
         capture: Option<&Capture>,
         archives: Option<&dyn ArchiveSource>,
-        box_settings: BoxSettings,
+        host_settings: HostSettings,
     ) -> Result<Self, StartError> {
         let mut directory = startup::open(settings, &settings.cluster, archives)?;
-        directory.box_settings = box_settings;
+        directory.host_settings = host_settings;
         if let Some(capture) = capture {
             directory.capture(settings, capture)?;
         }
@@ -169,9 +169,9 @@ impl Node {
         let has_led = self.handle.is_leader();
         self.leave_or_step_down();
         // The new role is published after the reply, and before the request gate opens.
-        self.handle.await_hand_over();
+        self.handle.await_leader_transfer();
         if has_led && !self.handle.is_leader() {
-            std::thread::sleep(HAND_OVER_LINGER);
+            std::thread::sleep(TRANSFER_LINGER);
         }
     }
 
@@ -181,7 +181,7 @@ impl Node {
         if flags.leaves_on_stop && has_others {
             match self.neighbours.leave() {
                 Ok(()) => log::info!("this node has left its cluster"),
-                Err(why) => log::error!("this node has not left its cluster: {why}"),
+                Err(error) => log::error!("this node has not left its cluster: {error}"),
             }
             return;
         }
@@ -190,7 +190,7 @@ impl Node {
         }
         // A busy successor may need more than one election timeout.
         let result = self.handle.step_down(None).or_else(|error| {
-            if error.is_late_hand_over() { self.handle.step_down(None) } else { Err(error) }
+            if error.is_transfer_timeout() { self.handle.step_down(None) } else { Err(error) }
         });
         match result {
             Ok(()) => log::info!("leadership was handed over before stopping"),
@@ -248,12 +248,12 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
         move || Some(shared.upgrade()?.consensus.with_raft(|view| view.membership.clone()));
     let peers = page_source::peers(&settings.cluster, &settings.raft_address, members);
     handle.inner.readers.healer().set_source(Some(peers));
-    os::keep_room(&settings.directory, Arc::<HandleInner>::downgrade(&handle.inner));
-    let (ends, writer_ended) = bounded(0);
+    os::register_space_manager(&settings.directory, Arc::<HandleInner>::downgrade(&handle.inner));
+    let (writer_alive, writer_ended) = bounded(0);
     let consensus = move || consensus.run();
     let writer = move || {
         writer.run();
-        drop(ends);
+        drop(writer_alive);
     };
     let threads = vec![
         os::spawn_owner("consensus", CONSENSUS_STACK_BYTES, consensus).map_err(start_error)?,
@@ -276,12 +276,12 @@ fn run(directory: DataDirectory, settings: &Settings) -> Result<Node, StartError
 }
 
 /// Creates the outbound and inbound sides of the transport.
-fn connect(ends: TransportParts) -> (Box<dyn Outbound>, Inbound) {
-    let TransportParts { own, log, inbox, snapshots, body_refs } = ends;
-    let folder = body_refs.bodies.clone();
+fn connect(parts: TransportParts) -> (Box<dyn Outbound>, Inbound) {
+    let TransportParts { own: local, log, inbox, snapshots, body_refs } = parts;
+    let bodies = body_refs.bodies.clone();
     let events = Arc::clone(&inbox);
-    let links = Links::new(Arc::clone(&own), log.clone(), snapshots, body_refs, events);
-    (Box::new(links), Inbound::new(own, log, inbox, folder))
+    let links = Links::new(Arc::clone(&local), log.clone(), snapshots, body_refs, events);
+    (Box::new(links), Inbound::new(local, log, inbox, bodies))
 }
 
 /// Waits until this node leads and has applied its log, including its first entries as leader.
@@ -291,9 +291,9 @@ fn await_lead(handle: &Handle) {
     while !shared.consensus.is_leading() && Instant::now() < deadline {
         std::thread::sleep(LEAD_POLL_EVERY);
     }
-    let left = deadline.saturating_duration_since(Instant::now());
+    let remaining = deadline.saturating_duration_since(Instant::now());
     let is_ready = shared.consensus.is_leading()
-        && shared.wait_applied(shared.consensus.raft().last.index, left).is_ok();
+        && shared.wait_applied(shared.consensus.raft().last.index, remaining).is_ok();
     if !is_ready {
         log::info!("applying the log; the node is ready when that is done");
     }
@@ -331,32 +331,40 @@ pub(super) fn assemble<T>(
     stopped::clear(directory.machine.folder()).map_err(start_error)?;
     directory.log.keep_watermark(directory.committed, directory.changed).map_err(start_error)?;
     let (identity, body_refs) = (directory.identity.clone(), Arc::clone(&directory.body_refs));
-    let own = own_of(&identity, &settings.cluster, directory.keeps_voters);
+    let local = peer_identity(&identity, &settings.cluster, directory.keeps_voters);
     let (events, event_queue) = bounded(EVENTS_MAX);
     // This queue can be unbounded because `SharedState::admit` limits the writes in it, and every
     // other sender waits for its reply.
-    let (orders, order_queue) = unbounded();
+    let (writer_queue, writer_inbox) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
-    let channels =
-        NodeChannels { events, orders, tasks, shared: Arc::default(), sessions: Arc::default() };
+    let channels = NodeChannels {
+        events,
+        writer_queue,
+        tasks,
+        shared: Arc::default(),
+        sessions: Arc::default(),
+    };
     let shared = || Arc::clone(&channels.shared);
     publish_restrictions(&channels.shared, settings)?;
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
     share_with_reads(&readers, &channels.shared);
-    channels.shared.writer.undo_log.set(machine.open_past(settings.directory.join(past::FOLDER)));
+    channels
+        .shared
+        .writer
+        .undo_log
+        .set(machine.open_undo_log(settings.directory.join(past::DIR_NAME)));
     let backups = BackupTracker::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.writer.cluster_state.set(machine.standing().cluster_state());
     let logged = state_at_end(machine.standing(), &directory.log);
     channels.shared.writer.cluster_state.set_logged(logged, directory.log.last());
     channels.shared.set_start(machine.applied(), directory.log.last());
-    let loads =
-        UploadStore { body_refs: Arc::clone(&body_refs), folder: settings.directory.clone() };
+    let loads = UploadStore { body_refs: Arc::clone(&body_refs), dir: settings.directory.clone() };
 
     let snapshots = SnapshotProvider {
-        orders: channels.orders.clone(),
+        writer_queue: channels.writer_queue.clone(),
         readers: Arc::clone(&readers),
         shared: shared(),
     };
@@ -365,25 +373,25 @@ pub(super) fn assemble<T>(
     let inbox = PeerInbox { events, shared: shared(), body_refs: Arc::clone(&body_refs) };
     let log = directory.log.reader();
     let (links, inbound) = connect(TransportParts {
-        own: Arc::clone(&own),
+        own: Arc::clone(&local),
         log: log.clone(),
         inbox: Arc::new(inbox),
         snapshots: Arc::new(snapshots),
         body_refs,
     });
-    let network = (Arc::clone(&own), links);
+    let network = (Arc::clone(&local), links);
     consensus.init(&mut directory, settings, &channels, event_queue, network);
     let (writer, lock) =
-        Writer::new(directory, settings, &channels, order_queue, consensus.clone());
+        Writer::new(directory, settings, &channels, writer_inbox, consensus.clone());
 
-    let monitored = (shared(), Arc::clone(&readers), Arc::clone(&own));
+    let monitored = (shared(), Arc::clone(&readers), Arc::clone(&local));
     let monitor = IdentityMonitor::new(settings.clone(), identity, caller, monitored);
-    let NodeChannels { events, orders, tasks, shared, sessions } = channels;
+    let NodeChannels { events, writer_queue, tasks, shared, sessions } = channels;
     publish_known_damage(&shared, &readers, &settings.directory);
     let inner = HandleInner {
         consensus: consensus.sender(&events),
         events,
-        orders,
+        writer: writer_queue,
         shared,
         readers,
         sessions,
@@ -395,7 +403,7 @@ pub(super) fn assemble<T>(
         scrub: Mutex::default(),
         monitor,
         writer_pragmas,
-        own,
+        transport: local,
         tick: settings.tick(),
     };
     let handle = Handle { inner: Arc::new(inner) };
@@ -407,7 +415,7 @@ pub(super) fn assemble<T>(
 /// another node.
 fn publish_restrictions(shared: &SharedState, settings: &Settings) -> Result<(), StartError> {
     shared.set_restoring(settings.restores);
-    if let Some(successor) = files::successor(&settings.directory).map_err(start_error)? {
+    if let Some(successor) = files::read_successor(&settings.directory).map_err(start_error)? {
         shared.supersede(successor);
     }
     Ok(())
@@ -419,21 +427,27 @@ fn share_with_reads(readers: &Readers, shared: &Arc<SharedState>) {
     // Use a weak reference, because threads keep the last clock that they used, which must not keep
     // the shared state alive.
     let clock = Arc::downgrade(shared);
-    readers.set_clock(move || clock.upgrade().map_or_else(clocks::own, |shared| shared.sql_time()));
+    readers.set_clock(move || {
+        clock.upgrade().map_or_else(clocks::local_time, |shared| shared.sql_time())
+    });
 }
 
 /// Builds the identity that this node presents to its peers.
-fn own_of(identity: &IdentityFile, settings: &ClusterSettings, keeps_voters: bool) -> Arc<Own> {
-    let own = Own::new(identity.node_id(), settings.secret.clone());
-    let own = own.encrypted(settings.tls.clone());
+fn peer_identity(
+    identity: &IdentityFile,
+    settings: &ClusterSettings,
+    keeps_voters: bool,
+) -> Arc<Own> {
+    let local = Own::new(identity.node_id(), settings.secret.clone());
+    let local = local.encrypted(settings.tls.clone());
     if let Some(cluster) = identity.cluster() {
-        own.set_cluster(cluster);
+        local.set_cluster(cluster);
     }
-    own.set_recovery(identity.forced().map_or(0, |forced| forced.since));
+    local.set_recovery(identity.forced().map_or(0, |forced| forced.since));
     if keeps_voters {
-        own.waive_recovery();
+        local.waive_recovery();
     }
-    Arc::new(own)
+    Arc::new(local)
 }
 
 /// Publishes any damage that an earlier run recorded for this database file.
@@ -443,7 +457,7 @@ fn publish_known_damage(shared: &SharedState, readers: &Readers, directory: &Pat
     let damage = scrub::known_damage(directory, &name).or_else(|| {
         let what = "its pages do not give the checksum in db/mark, and db/sums does not tell which \
                     one has changed";
-        readers.is_unproven().then(|| what.to_owned())
+        readers.has_unlocated_damage().then(|| what.to_owned())
     });
     if let Some(damage) = &damage {
         log::error!("the database is known to be damaged since before the start: {damage}");

@@ -142,7 +142,7 @@ impl Cluster {
 }
 
 /// Disk bytes needed per byte of an entry, which is stored in the log, the WAL and the database.
-pub(super) const BYTES_EACH: u64 = 3;
+pub(super) const DISK_BYTES_PER_BYTE: u64 = 3;
 
 /// The disk space status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -164,7 +164,7 @@ pub struct DiskStatus {
 impl DiskStatus {
     /// Returns an error message if there is no space for `bytes` of in-flight entries.
     pub(super) fn refusal(&self, bytes: u64) -> Option<String> {
-        let needed = self.needed().saturating_add(bytes.saturating_mul(BYTES_EACH));
+        let needed = self.needed().saturating_add(bytes.saturating_mul(DISK_BYTES_PER_BYTE));
         (self.is_short || (self.free_bytes_min > 0 && self.free_bytes < needed)).then(|| {
             format!(
                 "no room: {} bytes are free on the disk, and writes need {needed} (see \
@@ -177,7 +177,7 @@ impl DiskStatus {
 
     /// Whether a follower must refuse `bytes` of entries from its leader.
     pub(super) fn lacks_space_to_follow(&self, bytes: u64) -> bool {
-        let needed = self.free_bytes_min / 2 + bytes.saturating_mul(BYTES_EACH);
+        let needed = self.free_bytes_min / 2 + bytes.saturating_mul(DISK_BYTES_PER_BYTE);
         self.free_bytes_min > 0 && self.free_bytes < needed
     }
 
@@ -185,8 +185,8 @@ impl DiskStatus {
     /// quarter higher, as hysteresis. Free pages in the database lower the threshold, but only to
     /// half of the limit, which the log and the WAL need.
     pub(crate) fn needed(&self) -> u64 {
-        let again = if self.is_short { self.free_bytes_min / 4 } else { 0 };
-        let limit = self.free_bytes_min.saturating_add(again);
+        let hysteresis = if self.is_short { self.free_bytes_min / 4 } else { 0 };
+        let limit = self.free_bytes_min.saturating_add(hysteresis);
         limit.saturating_sub(self.spare_bytes).max(self.free_bytes_min / 2)
     }
 

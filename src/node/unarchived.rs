@@ -66,14 +66,14 @@ struct ArchiveBacklog {
 /// refer to by SHA-256) are in the same directory.
 #[derive(Debug)]
 struct SavedLog {
-    folder: PathBuf,
+    dir: PathBuf,
     log: Reader,
     bytes: u64,
 }
 
 impl SavedLog {
-    fn of(folder: &Path, log: &Log) -> Self {
-        Self { folder: folder.to_owned(), log: log.reader(), bytes: log.bytes_on_disk() }
+    fn new(dir: &Path, log: &Log) -> Self {
+        Self { dir: dir.to_owned(), log: log.reader(), bytes: log.bytes_on_disk() }
     }
 }
 
@@ -86,15 +86,15 @@ impl Unarchived {
     /// archive.
     pub(super) fn recover(&self, bodies: &Bodies, archives: usize) {
         lock(&self.0).more_archives = archives.saturating_sub(1);
-        let Ok(found) = fs::read_dir(saved_logs_folder(bodies)) else { return };
-        for folder in found.flatten().map(|found| found.path()) {
+        let Ok(entries) = fs::read_dir(saved_logs_dir(bodies)) else { return };
+        for dir in entries.flatten().map(|entry| entry.path()) {
             if archives == 0 {
-                remove(&folder);
-            } else if let Ok((log, _)) = Log::open(&folder, OPTIONS) {
-                lock(&self.0).saved.push(SavedLog::of(&folder, &log));
+                remove(&dir);
+            } else if let Ok((log, _)) = Log::open(&dir, OPTIONS) {
+                lock(&self.0).saved.push(SavedLog::new(&dir, &log));
             } else {
-                log::warn!("{} is unreadable: the archive gets a gap", folder.display());
-                remove(&folder);
+                log::warn!("{} is unreadable: the archive gets a gap", dir.display());
+                remove(&dir);
             }
         }
         sort::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
@@ -109,21 +109,21 @@ impl Unarchived {
         state.loaded.clear();
         drop(state);
         if archives == 0 {
-            self.give_up(Index::MAX);
+            self.remove_up_to(Index::MAX);
         }
     }
 
     pub(super) fn set_archived(&self, index: Index) {
         lock(&self.0).archived = Some(index);
-        self.give_up(index);
+        self.remove_up_to(index);
     }
 
     /// Removes the saved logs that end at or before `last`.
-    pub(super) fn give_up(&self, last: Index) {
-        let is_over = |saved: &mut SavedLog| saved.log.last().index <= last;
-        let over: Vec<SavedLog> = lock(&self.0).saved.extract_if(.., is_over).collect();
-        for saved in over {
-            remove(&saved.folder);
+    pub(super) fn remove_up_to(&self, last: Index) {
+        let is_obsolete = |saved: &mut SavedLog| saved.log.last().index <= last;
+        let obsolete: Vec<SavedLog> = lock(&self.0).saved.extract_if(.., is_obsolete).collect();
+        for saved in obsolete {
+            remove(&saved.dir);
         }
     }
 
@@ -142,15 +142,15 @@ impl Unarchived {
             return;
         }
         let Some(term) = log.term_at(index) else { return };
-        let (folder, space) = (
-            saved_logs_folder(bodies).join(last.to_string()),
+        let (dir, space) = (
+            saved_logs_dir(bodies).join(last.to_string()),
             space.min(BYTES_MAX.saturating_sub(held)),
         );
-        match copy(log, (EntryId { term, index }, last), bodies, &folder, space) {
-            Ok(copied) => lock(&self.0).saved.push(SavedLog::of(&folder, &copied)),
+        match copy(log, (EntryId { term, index }, last), bodies, &dir, space) {
+            Ok(copied) => lock(&self.0).saved.push(SavedLog::new(&dir, &copied)),
             Err(error) => {
                 log::warn!("cannot keep the log before the load for the archive: {error}");
-                remove(&folder);
+                remove(&dir);
             }
         }
     }
@@ -162,7 +162,7 @@ impl Unarchived {
 
     /// Opens the detached body of a saved entry.
     pub(super) fn saved_body(&self, sha256: &str) -> Option<File> {
-        lock(&self.0).saved.iter().find_map(|saved| File::open(saved.folder.join(sha256)).ok())
+        lock(&self.0).saved.iter().find_map(|saved| File::open(saved.dir.join(sha256)).ok())
     }
 
     /// Returns the first saved entries at or after `from`. Unreadable entries are skipped, and
@@ -200,7 +200,7 @@ impl Unarchived {
 
 /// Returns the directory of the saved logs. It is inside the log's directory, so that it is set
 /// aside together with the log.
-fn saved_logs_folder(bodies: &Bodies) -> PathBuf {
+fn saved_logs_dir(bodies: &Bodies) -> PathBuf {
     bodies.folder().with_file_name("raft").join("unarchived")
 }
 
@@ -209,10 +209,10 @@ fn copy(
     log: &Reader,
     (start, last): (EntryId, Index),
     bodies: &Bodies,
-    folder: &Path,
+    dir: &Path,
     space: u64,
 ) -> io::Result<Log> {
-    let (mut copied, _) = Log::open(folder, OPTIONS).map_err(io::Error::other)?;
+    let (mut copied, _) = Log::open(dir, OPTIONS).map_err(io::Error::other)?;
     copied.reset(start).map_err(io::Error::other)?;
     while copied.last().index < last && copied.bytes_on_disk() < space {
         let entries = log
@@ -224,7 +224,7 @@ fn copy(
         for entry in entries.iter().take_while(|entry| entry.id.index <= last) {
             if let Some(sha256) = body_of(entry)
                 && let Some(path) = bodies.path_of(&sha256)
-                && let link = folder.join(sha256)
+                && let link = dir.join(sha256)
                 && !fs::is_present(&link)
             {
                 // Not every file system supports hard links.
@@ -235,7 +235,7 @@ fn copy(
         }
         copied.sync().map_err(io::Error::other)?;
     }
-    durable::sync_folder(folder).map(|()| copied)
+    durable::sync_folder(dir).map(|()| copied)
 }
 
 /// Returns the SHA-256 of the detached body that the archive needs for an entry. Returns `None` for
@@ -246,8 +246,8 @@ pub(crate) fn body_of(entry: &Entry) -> Option<String> {
     (Command::outline(body).ok()?.kind != "load").then_some(name)
 }
 
-fn remove(folder: &Path) {
-    if let Err(error) = fs::remove_dir_all(folder) {
-        log::warn!("cannot remove {}; the next start retries: {error}", folder.display());
+fn remove(dir: &Path) {
+    if let Err(error) = fs::remove_dir_all(dir) {
+        log::warn!("cannot remove {}; the next start retries: {error}", dir.display());
     }
 }

@@ -70,41 +70,42 @@ impl SessionProcess {
 /// Returns this process and its ancestors in the same session, oldest first. The result is empty if
 /// `/proc` is not available.
 pub(crate) fn in_session() -> Vec<SessionProcess> {
-    let mut all = Vec::from_iter(SessionProcess::read("self"));
-    while let Some(child) = all.first()
-        && all.len() < ANCESTORS_MAX
+    let mut chain = Vec::from_iter(SessionProcess::read("self"));
+    while let Some(child) = chain.first()
+        && chain.len() < ANCESTORS_MAX
         && let Some(parent) = SessionProcess::read(&child.parent.to_string())
         && (parent.session == child.session || USER_SWITCHES.contains(&parent.name.as_str()))
     {
         let is_job = parent.ignores(STOP_SIGNAL) && child.group != parent.group;
         // A nested shell passes the terminal on to its own command, so check the descendants too.
-        let lacks_terminal =
-            child.foreground.is_some_and(|group| all.iter().all(|it| it.group != group));
-        all[0].is_background = is_job && lacks_terminal
+        let is_off_terminal = child
+            .foreground
+            .is_some_and(|group| chain.iter().all(|process| process.group != group));
+        chain[0].is_background = is_job && is_off_terminal
             || child.ignores(KEYBOARD_SIGNALS) && !parent.ignores(KEYBOARD_SIGNALS);
-        all.insert(0, parent);
+        chain.insert(0, parent);
     }
     // If the chain does not reach the session leader, a wrapper started its oldest process with `&`
     // and has since exited.
-    if let Some(orphan) = all.first_mut().filter(|it| it.id != it.session)
+    if let Some(orphan) = chain.first_mut().filter(|process| process.id != process.session)
         && let Some(leader) = SessionProcess::read(&orphan.session.to_string())
     {
         orphan.is_background = true;
-        all.insert(0, leader);
+        chain.insert(0, leader);
     }
-    all
+    chain
 }
 
 /// Returns the other running children of the processes in `in_session`. Each is returned as a
 /// chain: its ancestors, oldest first, and then the child.
 pub(crate) fn running_jobs() -> Vec<Vec<SessionProcess>> {
-    let own = in_session();
+    let ancestors = in_session();
     let jobs = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| {
         let id: u64 = entry.file_name().to_str()?.parse().ok()?;
         let job = SessionProcess::read(&id.to_string())?;
-        let parent = own.iter().position(|it| it.id == job.parent)?;
-        let is_beside = job.is_running && own.iter().all(|it| it.id != id);
-        is_beside.then(|| [&own[..=parent], &[job]].concat())
+        let parent = ancestors.iter().position(|process| process.id == job.parent)?;
+        let is_other_job = job.is_running && ancestors.iter().all(|process| process.id != id);
+        is_other_job.then(|| [&ancestors[..=parent], &[job]].concat())
     });
     jobs.collect()
 }

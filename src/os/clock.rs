@@ -66,6 +66,6 @@ pub fn patience(usual: Duration) -> Duration {
 
 /// Exponential backoff: returns the next pause after `retries` earlier pauses. The pause doubles
 /// from `first` up to `max`.
-pub(crate) fn backoff(first: Duration, most: Duration, earlier: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(earlier)).min(most)
+pub(crate) fn backoff(first: Duration, max: Duration, retries: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(retries)).min(max)
 }

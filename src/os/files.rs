@@ -15,35 +15,36 @@ use super::simulated;
 /// Takes a shared lock on a byte range of a file, without waiting. This is an open file description
 /// lock, which belongs to `file`. A POSIX lock would be released when the process closes any
 /// descriptor of the same file.
-pub(crate) fn lock_shared(file: &File, part: Range<i32>) -> io::Result<()> {
-    lock_part(file, libc::F_OFD_SETLK, libc::F_RDLCK, part).map(drop)
+pub(crate) fn lock_shared(file: &File, range: Range<i32>) -> io::Result<()> {
+    lock_range(file, libc::F_OFD_SETLK, libc::F_RDLCK, range).map(drop)
 }
 
 /// Releases a [`lock_shared`], even if a child process has inherited the descriptor.
-pub(crate) fn unlock(file: &File, part: Range<i32>) -> io::Result<()> {
-    lock_part(file, libc::F_OFD_SETLK, libc::F_UNLCK, part).map(drop)
+pub(crate) fn unlock(file: &File, range: Range<i32>) -> io::Result<()> {
+    lock_range(file, libc::F_OFD_SETLK, libc::F_UNLCK, range).map(drop)
 }
 
 /// Takes an exclusive POSIX lock on the first `bytes` bytes, without waiting. The lock excludes
 /// only other processes.
 pub(crate) fn lock_first(file: &File, bytes: u64) -> io::Result<()> {
-    lock_part(file, libc::F_SETLK, libc::F_WRLCK, 0..bytes.try_into().unwrap_or(i32::MAX)).map(drop)
+    lock_range(file, libc::F_SETLK, libc::F_WRLCK, 0..bytes.try_into().unwrap_or(i32::MAX))
+        .map(drop)
 }
 
 /// Whether another process has a lock on this byte.
 pub(crate) fn is_locked(file: &File, byte: i32) -> bool {
-    let found = lock_part(file, libc::F_GETLK, libc::F_WRLCK, byte..byte + 1);
-    found.is_ok_and(|kind| kind != libc::F_UNLCK)
+    let result = lock_range(file, libc::F_GETLK, libc::F_WRLCK, byte..byte + 1);
+    result.is_ok_and(|kind| kind != libc::F_UNLCK)
 }
 
 /// Runs an `fcntl` lock command on a byte range, and returns the lock type that the kernel reports.
 #[expect(unsafe_code, reason = "rustix locks only whole files")]
-fn lock_part(file: &File, command: i32, kind: i32, part: Range<i32>) -> io::Result<i32> {
+fn lock_range(file: &File, command: i32, kind: i32, range: Range<i32>) -> io::Result<i32> {
     // SAFETY: the structure contains only integers, and it outlives the call.
     let (code, lock) = unsafe {
         let mut lock: libc::flock = std::mem::zeroed();
         lock.l_type = kind.try_into().expect("it is small");
-        (lock.l_start, lock.l_len) = (part.start.into(), (part.end - part.start).into());
+        (lock.l_start, lock.l_len) = (range.start.into(), (range.end - range.start).into());
         (libc::fcntl(std::os::fd::AsRawFd::as_raw_fd(file), command, &raw mut lock), lock)
     };
     if code == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }
@@ -51,9 +52,10 @@ fn lock_part(file: &File, command: i32, kind: i32, part: Range<i32>) -> io::Resu
 
 /// Allocates disk space for a byte range of a file. Returns false if the file system does not
 /// support that.
-pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<bool> {
+pub(crate) fn allocate(file: &File, range: Range<u64>) -> io::Result<bool> {
     let flags = rustix::fs::FallocateFlags::empty();
-    match file.call(|file| rustix::fs::fallocate(file, flags, part.start, part.end - part.start)) {
+    match file.call(|file| rustix::fs::fallocate(file, flags, range.start, range.end - range.start))
+    {
         Ok(()) => Ok(true),
         Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(false),
         Err(error) => Err(error.into()),
@@ -63,11 +65,11 @@ pub(crate) fn allocate(file: &File, part: Range<u64>) -> io::Result<bool> {
 /// Writes a byte range of a file to the device and waits for it, if the system supports that. This
 /// does not make the data durable. After an error the kernel may have dropped the pages, and a
 /// later sync does not report the error again.
-pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<()> {
+pub(crate) fn write_out(file: &File, range: Range<u64>) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
         let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-        let (start, length) = (part.start.cast_signed(), (part.end - part.start).cast_signed());
+        let (start, length) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
         #[expect(unsafe_code, reason = "rustix has no wrapper (sync_file_range(2))")]
         // SAFETY: the call takes only numbers, and the file is open.
@@ -75,8 +77,8 @@ pub(crate) fn write_out(file: &File, part: Range<u64>) -> io::Result<()> {
             != 0
         {
             let error = io::Error::last_os_error();
-            let is_unknown = matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM));
-            return if is_unknown { Ok(()) } else { Err(error) };
+            let is_unsupported = matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM));
+            return if is_unsupported { Ok(()) } else { Err(error) };
         }
     }
     Ok(())
@@ -95,9 +97,8 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 /// The size of the file system that holds `path`, or would hold it. Returns `u64::MAX` if the size
 /// is unknown.
 pub(crate) fn disk_bytes(path: &Path) -> u64 {
-    let mut folders = path.ancestors().chain([Path::new(".")]);
-    let status =
-        folders.find_map(|folder| fs::on_path(folder, || rustix::fs::statvfs(folder)).ok());
+    let mut dirs = path.ancestors().chain([Path::new(".")]);
+    let status = dirs.find_map(|dir| fs::on_path(dir, || rustix::fs::statvfs(dir)).ok());
     let bytes = status.map(|status| status.f_blocks.saturating_mul(status.f_frsize));
     bytes.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
 }
@@ -159,7 +160,7 @@ pub fn folder_bytes(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return 0 };
     let bytes = |entry: fs::DirEntry| match fs::symlink_metadata(entry.path()) {
         Ok(metadata) if metadata.is_dir() => folder_bytes(&entry.path()),
-        found => found.map_or(0, |metadata| metadata.len()),
+        result => result.map_or(0, |metadata| metadata.len()),
     };
     entries.flatten().map(bytes).sum()
 }

@@ -16,9 +16,9 @@ impl Guest {
     /// Registers an embedded node and its `stop` callback. Returns `None` if this process already
     /// has an embedded node.
     pub(crate) fn enter(stop: impl Fn() + Send + 'static) -> Option<Self> {
-        let mut known = lock(&STOP);
-        known.is_none().then(|| {
-            *known = Some(Box::new(stop));
+        let mut registered = lock(&STOP);
+        registered.is_none().then(|| {
+            *registered = Some(Box::new(stop));
             Self(())
         })
     }

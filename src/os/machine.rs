@@ -53,11 +53,11 @@ impl MachineMemory {
         let limit = |resource| getrlimit(resource).current;
         let address_bytes = limit(Resource::As).into_iter().chain(limit(Resource::Data)).min();
         let bytes = limit(Resource::Rss).map_or(physical, |resident| resident.min(physical));
-        Self::under(Path::new("/"), bytes, address_bytes)
+        Self::read_under(Path::new("/"), bytes, address_bytes)
     }
 
     /// Reads `proc` and `sys` under `root`.
-    fn under(root: &Path, bytes: u64, address_bytes: Option<u64>) -> Self {
+    fn read_under(root: &Path, bytes: u64, address_bytes: Option<u64>) -> Self {
         let read = |name: &str| fs::read_to_string(root.join(name)).unwrap_or_default();
         let groups = read("proc/self/cgroup");
         let limits = groups.lines().flat_map(|line| group_limits(root, line));
@@ -65,10 +65,11 @@ impl MachineMemory {
         let limits = limits.chain(total_bytes(&read("proc/meminfo")));
         let bytes = limits.chain(address_bytes).chain([ADDRESSABLE_BYTES]).fold(bytes, u64::min);
         let (maps, program) = (read("proc/self/maps"), root.join("proc/self/exe").read_link());
-        let is_own =
-            |line: &&str| program.as_ref().is_ok_and(|it| line.ends_with(&*it.to_string_lossy()));
-        let own: u64 = maps.lines().filter(is_own).filter_map(file_bytes).sum();
-        let unread = own * UNREAD_PERCENT / 100;
+        let is_program = |line: &&str| {
+            program.as_ref().is_ok_and(|path| line.ends_with(&*path.to_string_lossy()))
+        };
+        let executable: u64 = maps.lines().filter(is_program).filter_map(file_bytes).sum();
+        let unread = executable * UNREAD_PERCENT / 100;
         let mapped: u64 = maps.lines().filter_map(file_bytes).sum();
         Self {
             bytes,
@@ -82,18 +83,18 @@ impl MachineMemory {
 fn group_limits(root: &Path, line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { return Vec::new() };
-    let (folder, files): (_, &[&str]) = match controllers {
+    let (dir, files): (_, &[&str]) = match controllers {
         "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
         "memory" => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
         _ => return Vec::new(),
     };
     let limit = |(group, file): (&Path, &&str)| {
-        let path = root.join(folder).join(group.strip_prefix("/").ok()?).join(file);
+        let path = root.join(dir).join(group.strip_prefix("/").ok()?).join(file);
         // "max" means no limit, and fails to parse.
         fs::read_to_string(path).ok()?.trim().parse().ok()
     };
-    let places = Path::new(group).ancestors();
-    places.flat_map(|group| files.iter().map(move |file| (group, file))).filter_map(limit).collect()
+    let groups = Path::new(group).ancestors();
+    groups.flat_map(|group| files.iter().map(move |file| (group, file))).filter_map(limit).collect()
 }
 
 /// The machine's memory, given the text of `/proc/meminfo`.
@@ -107,8 +108,8 @@ fn total_bytes(info: &str) -> Option<u64> {
 fn file_bytes(line: &str) -> Option<u64> {
     let mut fields = line.split_whitespace();
     let (start, end) = fields.next()?.split_once('-')?;
-    let is_read = fields.next()?.starts_with('r') && fields.nth(3)?.starts_with('/');
-    if !is_read {
+    let is_readable_file = fields.next()?.starts_with('r') && fields.nth(3)?.starts_with('/');
+    if !is_readable_file {
         return None;
     }
     let number = |text| u64::from_str_radix(text, 16).ok();
@@ -128,37 +129,37 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        MachineMemory::under(root.path(), 512 * MIB, address_bytes)
+        MachineMemory::read_under(root.path(), 512 * MIB, address_bytes)
     }
 
     #[test]
-    fn the_least_limit_counts() {
-        let second = [
+    fn smallest_limit_applies() {
+        let cgroup_v2 = [
             ("proc/self/cgroup", "0::/system.slice/quorlited.service\n"),
             ("sys/fs/cgroup/system.slice/quorlited.service/memory.max", "max\n"),
             ("sys/fs/cgroup/system.slice/memory.max", "134217728\n"),
         ];
-        assert_eq!(machine(&second, None).bytes, 128 * MIB);
-        assert_eq!(machine(&second, Some(100 * MIB)).bytes, 100 * MIB);
+        assert_eq!(machine(&cgroup_v2, None).bytes, 128 * MIB);
+        assert_eq!(machine(&cgroup_v2, Some(100 * MIB)).bytes, 100 * MIB);
         let high = ("sys/fs/cgroup/system.slice/quorlited.service/memory.high", "67108864\n");
-        assert_eq!(machine(&[second[0], second[2], high], None).bytes, 64 * MIB);
+        assert_eq!(machine(&[cgroup_v2[0], cgroup_v2[2], high], None).bytes, 64 * MIB);
         let container = [("proc/self/cgroup", "0::/\n"), ("sys/fs/cgroup/memory.max", "67108864")];
         assert_eq!(machine(&container, None).bytes, 64 * MIB);
-        let first = [
+        let cgroup_v1 = [
             ("proc/self/cgroup", "5:cpu:/a\n4:memory:/docker/b\n"),
             ("sys/fs/cgroup/memory/docker/b/memory.limit_in_bytes", "268435456\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
         ];
-        assert_eq!(machine(&first, None).bytes, 256 * MIB);
-        assert_eq!(machine(&second[..2], None).bytes, 512 * MIB);
+        assert_eq!(machine(&cgroup_v1, None).bytes, 256 * MIB);
+        assert_eq!(machine(&cgroup_v2[..2], None).bytes, 512 * MIB);
         assert_eq!(machine(&[], None).bytes, 512 * MIB);
         let lxc = ("proc/meminfo", "MemTotal:         262144 kB\nMemFree:            1024 kB\n");
         assert_eq!(machine(&[lxc], None).bytes, 256 * MIB);
-        assert_eq!(machine(&[lxc, second[0], second[2]], None).bytes, 128 * MIB);
+        assert_eq!(machine(&[lxc, cgroup_v2[0], cgroup_v2[2]], None).bytes, 128 * MIB);
     }
 
     #[test]
-    fn the_program_is_the_files_that_are_mapped() {
+    fn program_size_is_the_sum_of_mapped_files() {
         let maps = "1000-3000 r-xp 00000000 fe:00 7 /usr/bin/quorlited\n\
                     3000-9000 ---p 00002000 fe:00 7 /usr/bin/quorlited\n\
                     9000-a000 rw-p 00000000 00:00 0 [heap]\n\
@@ -168,15 +169,15 @@ mod tests {
     }
 
     #[test]
-    fn the_client_takes_address_space_and_no_memory() {
+    fn unread_code_takes_address_space_but_no_memory() {
         let root = tempfile::tempdir().unwrap();
-        let own = root.path().join("proc/self");
-        fs::create_dir_all(&own).unwrap();
+        let proc_self = root.path().join("proc/self");
+        fs::create_dir_all(&proc_self).unwrap();
         let maps = "1000-2000 r-xp 00000000 fe:00 8 /lib/libc.so.6\n\
                     2000-8000 r-xp 00000000 fe:00 7 /usr/bin/quorlited\n";
-        fs::write(own.join("maps"), maps).unwrap();
-        std::os::unix::fs::symlink("/usr/bin/quorlited", own.join("exe")).unwrap();
-        let machine = MachineMemory::under(root.path(), MIB, Some(MIB));
+        fs::write(proc_self.join("maps"), maps).unwrap();
+        std::os::unix::fs::symlink("/usr/bin/quorlited", proc_self.join("exe")).unwrap();
+        let machine = MachineMemory::read_under(root.path(), MIB, Some(MIB));
         let unread = 0x6000 * UNREAD_PERCENT / 100;
         assert_eq!(
             (machine.program_bytes, machine.address_bytes),

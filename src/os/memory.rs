@@ -8,7 +8,7 @@ use std::ptr;
 use super::machine::MachineMemory;
 
 /// With less memory than this, all threads share one malloc arena.
-const MEMORY_FOR_POOLS: u64 = 2 << 30;
+const SINGLE_ARENA_BELOW_BYTES: u64 = 2 << 30;
 
 /// The size up to which malloc keeps freed blocks for reuse. It covers the buffers of backups and
 /// ordinary requests.
@@ -29,13 +29,13 @@ pub fn memory_bytes() -> u64 {
 /// spawning threads.
 pub fn share_memory_if_little() {
     let machine = MachineMemory::read();
-    share_memory_of(machine.bytes, &machine);
+    limit_arenas_for(machine.bytes, &machine);
 }
 
 /// Like [`share_memory_if_little`], for a process that may use `bytes`.
-pub(crate) fn share_memory_of(bytes: u64, machine: &MachineMemory) {
+pub(crate) fn limit_arenas_for(bytes: u64, machine: &MachineMemory) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    if bytes < MEMORY_FOR_POOLS || machine.address_bytes.is_some() {
+    if bytes < SINGLE_ARENA_BELOW_BYTES || machine.address_bytes.is_some() {
         #[expect(unsafe_code, reason = "glibc's only way but for the environment (mallopt(3))")]
         // SAFETY: the call takes only two integers, and no other thread allocates yet.
         unsafe {

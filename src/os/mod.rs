@@ -36,14 +36,14 @@ pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise
 pub(crate) use guest::Guest;
 pub(crate) use machine::MachineMemory;
 pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
-pub(crate) use memory::{release_unused_stack, reuse_blocks_up_to, share_memory_of};
+pub(crate) use memory::{limit_arenas_for, release_unused_stack, reuse_blocks_up_to};
 pub(crate) use mounts::{MountTable, is_unmounted};
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
 pub(crate) use room::{
-    PastUse, RoomKeeper, check_unclaimed, keep_room, make_room, make_room_with, past_advice,
-    past_bytes, room_advice, unnamed_bytes,
+    SpaceManager, UndoTrimming, check_unclaimed, reclaim_space, reclaim_space_with,
+    register_space_manager, space_advice, undo_log_advice, undo_log_bytes, unnamed_bytes,
 };
 pub(crate) use send_window::SendWindow;
 pub(crate) use spin::SpinWait;

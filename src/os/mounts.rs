@@ -71,17 +71,17 @@ impl MountTable {
 
     /// The mounts at `dir` and its ancestors, except those hidden by another mount at the same
     /// point.
-    fn around<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = &'a Mount> {
+    fn enclosing<'a>(&'a self, dir: &'a Path) -> impl Iterator<Item = &'a Mount> {
         let is_covered = |mount: &Mount| {
             let covers = |top: &Mount| top.parent == mount.id && top.id != mount.id;
             self.0.iter().any(|top| covers(top) && top.point == mount.point)
         };
-        self.0.iter().filter(move |mount| folder.starts_with(&mount.point) && !is_covered(mount))
+        self.0.iter().filter(move |mount| dir.starts_with(&mount.point) && !is_covered(mount))
     }
 
     /// Returns the mount point of systemd's `PrivateTmp` if `dir` is inside it.
-    pub(crate) fn private_tmp<'a>(&'a self, folder: &'a Path) -> Option<&'a Path> {
-        let mount = self.around(folder).max_by_key(|mount| &mount.point)?;
+    pub(crate) fn private_tmp<'a>(&'a self, dir: &'a Path) -> Option<&'a Path> {
+        let mount = self.enclosing(dir).max_by_key(|mount| &mount.point)?;
         mount.root.to_string_lossy().contains("/systemd-private-").then_some(&mount.point)
     }
 
@@ -91,11 +91,11 @@ impl MountTable {
     /// The host's unmount leaves our copy of the mount without a master. A mount that was never
     /// shared has no master either, so this check also requires a self-bind on the disk and an
     /// enclosing mount that has a master.
-    pub(crate) fn pin(&self, folder: &Path) -> Option<&Path> {
+    pub(crate) fn pinning_bind(&self, dir: &Path) -> Option<&Path> {
         let follows_host = |disk: &Mount| {
             self.0.iter().any(|outer| outer.has_master && disk.point.starts_with(&outer.point))
         };
-        let orphans = self.0.iter().filter(|disk| folder.starts_with(&disk.point));
+        let orphans = self.0.iter().filter(|disk| dir.starts_with(&disk.point));
         orphans.filter(|disk| !disk.has_master && follows_host(disk)).find_map(|disk| {
             let pins = |bind: &&Mount| bind.parent == disk.id && bind.is_self_bind_in(disk);
             self.0.iter().find(pins).map(|bind| bind.point.as_path())
@@ -103,7 +103,7 @@ impl MountTable {
     }
 
     /// Whether `fstab` lists a mount point at or above `dir` that is deeper than all mounted disks.
-    fn lacks_disk(&self, folder: &Path, fstab: &str) -> bool {
+    fn is_disk_missing(&self, dir: &Path, fstab: &str) -> bool {
         let is_self_bind = |mount: &Mount| self.0.iter().any(|outer| mount.is_self_bind_in(outer));
         fstab.lines().filter(|line| !line.trim_start().starts_with('#')).any(|line| {
             let mut fields = line.split_whitespace();
@@ -114,29 +114,29 @@ impl MountTable {
             let serves = |mount: &Mount| {
                 mount.point.starts_with(&point) && (may_bind || !is_self_bind(mount))
             };
-            point.parent().is_some()
-                && folder.starts_with(&point)
-                && !self.around(folder).any(serves)
+            point.parent().is_some() && dir.starts_with(&point) && !self.enclosing(dir).any(serves)
         })
     }
 
     /// If `path` leads into a file system that may block, returns it with the symbolic links
     /// before that file system resolved. Otherwise, the caller can resolve all of it.
     pub(crate) fn resolve_up_to_blocking(&self, path: &Path) -> Option<PathBuf> {
-        let (mut done, mut rest, mut links) = (PathBuf::new(), std::path::absolute(path).ok()?, 0);
+        let (mut resolved, mut rest, mut links) =
+            (PathBuf::new(), std::path::absolute(path).ok()?, 0);
         while links <= LINKS_MAX {
             let mut components = rest.components();
             match components.next()? {
-                Component::ParentDir => drop(done.pop()),
-                next => done.push(next),
+                Component::ParentDir => drop(resolved.pop()),
+                next => resolved.push(next),
             }
             rest = components.as_path().to_owned();
-            let blocks = |mount: &Mount| mount.point == done && MAY_BLOCK.contains(&&*mount.kind);
-            if done.parent().is_some() && self.around(&done).any(blocks) {
-                return Some(done.join(rest).components().collect());
+            let blocks =
+                |mount: &Mount| mount.point == resolved && MAY_BLOCK.contains(&&*mount.kind);
+            if resolved.parent().is_some() && self.enclosing(&resolved).any(blocks) {
+                return Some(resolved.join(rest).components().collect());
             }
-            if let Ok(target) = fs::read_link(&done) {
-                done.pop();
+            if let Ok(target) = fs::read_link(&resolved) {
+                resolved.pop();
                 (rest, links) = (target.join(rest), links + 1);
             }
         }
@@ -152,15 +152,15 @@ fn unescape(field: &str) -> PathBuf {
 
 /// Whether `dir`, which need not exist, is below a mount point in `/etc/fstab` whose disk is not
 /// mounted.
-pub(crate) fn is_unmounted(folder: &Path) -> bool {
+pub(crate) fn is_unmounted(dir: &Path) -> bool {
     // The kernel lists mount points with symbolic links resolved.
-    let folder = std::path::absolute(folder).unwrap_or_default();
-    let real = folder.ancestors().find_map(|above| {
-        Some(fs::canonicalize(above).ok()?.join(folder.strip_prefix(above).ok()?))
-    });
+    let dir = std::path::absolute(dir).unwrap_or_default();
+    let real = dir
+        .ancestors()
+        .find_map(|above| Some(fs::canonicalize(above).ok()?.join(dir.strip_prefix(above).ok()?)));
     let mounts = MountTable::read();
     match (real, fs::read_to_string("/etc/fstab")) {
-        (Some(real), Ok(fstab)) if !mounts.0.is_empty() => mounts.lacks_disk(&real, &fstab),
+        (Some(real), Ok(fstab)) if !mounts.0.is_empty() => mounts.is_disk_missing(&real, &fstab),
         _ => false,
     }
 }
@@ -178,54 +178,54 @@ mod tests {
     fn a_mount_point_without_its_disk_is_noticed() {
         let fstab = "a / ext4\n#b /srv ext4\nc /mnt/my\\040nas/ nfs\nd none swap\n";
         let nas = table(&["2 1 0:9 / /mnt/my\\040nas rw - nfs c rw"]);
-        assert!(table(&[]).lacks_disk("/mnt/my nas".as_ref(), fstab));
-        assert!(!nas.lacks_disk("/mnt/my nas/db".as_ref(), fstab));
-        assert!(!table(&[]).lacks_disk("/srv/db".as_ref(), fstab));
+        assert!(table(&[]).is_disk_missing("/mnt/my nas".as_ref(), fstab));
+        assert!(!nas.is_disk_missing("/mnt/my nas/db".as_ref(), fstab));
+        assert!(!table(&[]).is_disk_missing("/srv/db".as_ref(), fstab));
     }
 
     #[test]
     fn a_self_bind_of_the_bare_mount_point_is_no_disk() {
-        let (folder, fstab) = (Path::new("/mnt/usb/db"), "b /mnt/usb ext4 nofail");
+        let (dir, fstab) = (Path::new("/mnt/usb/db"), "b /mnt/usb ext4 nofail");
         let bare = table(&["2 1 8:1 /mnt/usb /mnt/usb rw master:1 - ext4 a rw"]);
-        assert!(bare.lacks_disk(folder, fstab));
-        assert!(!bare.lacks_disk(folder, "/mnt/usb /mnt/usb none bind"));
-        assert!(!bare.lacks_disk(folder, "a /mnt/usb btrfs subvol=mnt/usb"));
+        assert!(bare.is_disk_missing(dir, fstab));
+        assert!(!bare.is_disk_missing(dir, "/mnt/usb /mnt/usb none bind"));
+        assert!(!bare.is_disk_missing(dir, "a /mnt/usb btrfs subvol=mnt/usb"));
         // The kernel puts a disk that is mounted later underneath the self-bind.
         let disk = "3 1 8:17 / /mnt/usb rw master:2 - ext4 b rw";
         let hidden = table(&[disk, "2 3 8:1 /mnt/usb /mnt/usb rw master:1 - ext4 a rw"]);
-        assert!(hidden.lacks_disk(folder, fstab));
+        assert!(hidden.is_disk_missing(dir, fstab));
         let mounted = table(&[disk, "4 3 8:17 /db /mnt/usb/db rw master:2 - ext4 b rw"]);
-        assert!(!mounted.lacks_disk(folder, fstab));
+        assert!(!mounted.is_disk_missing(dir, fstab));
     }
 
     #[test]
     fn a_disk_is_pinned_only_after_the_host_has_unmounted_it() {
-        let (folder, bind) = (Path::new("/mnt/usb/db"), "3 2 8:17 /db /mnt/usb/db rw - ext4 b rw");
+        let (dir, bind) = (Path::new("/mnt/usb/db"), "3 2 8:17 /db /mnt/usb/db rw - ext4 b rw");
         let orphan = "2 1 8:17 / /mnt/usb rw shared:7 - ext4 b rw";
-        assert_eq!(table(&[orphan, bind]).pin(folder), Some(folder));
-        assert_eq!(table(&[orphan, bind]).pin("/mnt/nas/db".as_ref()), None);
-        assert_eq!(table(&[orphan]).pin(folder), None);
+        assert_eq!(table(&[orphan, bind]).pinning_bind(dir), Some(dir));
+        assert_eq!(table(&[orphan, bind]).pinning_bind("/mnt/nas/db".as_ref()), None);
+        assert_eq!(table(&[orphan]).pinning_bind(dir), None);
         let mounted = "2 1 8:17 / /mnt/usb rw shared:7 master:2 - ext4 b rw";
-        assert_eq!(table(&[mounted, bind]).pin(folder), None);
+        assert_eq!(table(&[mounted, bind]).pinning_bind(dir), None);
         let on_host = MountTable::parse(&format!("1 0 8:1 / / rw - ext4 a rw\n{orphan}\n{bind}"));
-        assert_eq!(on_host.pin(folder), None);
+        assert_eq!(on_host.pinning_bind(dir), None);
     }
 
     #[test]
-    fn only_the_innermost_mount_makes_a_folder_private() {
+    fn only_the_innermost_mount_makes_a_directory_private() {
         let mounts = table(&[
             "2 1 8:1 /tmp/systemd-private-1f-quorlite.service-a/tmp /tmp rw - ext4 a rw",
             "3 2 8:17 / /tmp/usb rw - ext4 b rw",
         ]);
-        let found =
+        let points =
             ["/tmp/db", "/tmp/usb/db", "/tmp2"].map(|path| mounts.private_tmp(Path::new(path)));
-        assert_eq!(found, [Some(Path::new("/tmp")), None, None]);
+        assert_eq!(points, [Some(Path::new("/tmp")), None, None]);
     }
 
     #[test]
     fn links_are_not_followed_inside_a_file_system_that_may_block() {
-        let scratch = tempfile::tempdir().unwrap();
-        let root = scratch.path().canonicalize().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let root = temp_dir.path().canonicalize().unwrap();
         fs::create_dir(root.join("usb")).unwrap();
         for (target, link) in [("usb", "link"), ("/", "usb/inner"), ("loop", "loop")] {
             std::os::unix::fs::symlink(target, root.join(link)).unwrap();

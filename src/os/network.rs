@@ -30,27 +30,30 @@ impl LocalAddress {
     /// in the order of their interfaces.
     pub(crate) fn all() -> Vec<Self> {
         let unstable = unstable_addresses();
-        let found = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
-        let usable =
-            found.filter(|it| it.is_oper_up() && !it.is_loopback() && !unstable.contains(&it.ip()));
-        let mut all = Vec::from_iter(usable.map(|it| {
-            let prefix_bits = u32::from(match &it.addr {
+        let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+        let usable = interfaces.filter(|interface| {
+            interface.is_oper_up()
+                && !interface.is_loopback()
+                && !unstable.contains(&interface.ip())
+        });
+        let mut addresses = Vec::from_iter(usable.map(|interface| {
+            let prefix_bits = u32::from(match &interface.addr {
                 IfAddr::V4(address) => address.prefixlen,
                 IfAddr::V6(address) => address.prefixlen,
             });
-            Self { ip: it.ip(), interface: it.index.unwrap_or(0), prefix_bits }
+            Self { ip: interface.ip(), interface: interface.index.unwrap_or(0), prefix_bits }
         }));
-        sort::by_key(&mut all, |it| (it.ip.is_ipv6(), it.interface));
-        all
+        sort::by_key(&mut addresses, |address| (address.ip.is_ipv6(), address.interface));
+        addresses
     }
 
     pub(crate) fn shares_subnet(&self, other: IpAddr) -> bool {
         let equal_bits = match (self.ip, other) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            (IpAddr::V4(local), IpAddr::V4(other)) => {
+                (local.to_bits() ^ other.to_bits()).leading_zeros()
             }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            (IpAddr::V6(local), IpAddr::V6(other)) => {
+                (local.to_bits() ^ other.to_bits()).leading_zeros()
             }
             _ => return false,
         };
@@ -60,7 +63,7 @@ impl LocalAddress {
     /// Whether packets sent from `source` show that this address works. For IPv6 the subnet is
     /// compared, because connections originate from a temporary address in the same subnet (RFC
     /// 8981).
-    pub(crate) fn stands_for(&self, source: IpAddr) -> bool {
+    pub(crate) fn matches_source(&self, source: IpAddr) -> bool {
         self.ip == source || (source.is_ipv6() && self.shares_subnet(source))
     }
 }
@@ -77,9 +80,11 @@ pub(crate) fn source_towards(target: IpAddr) -> Option<IpAddr> {
 
 /// Returns the one of `addresses` that is used to reach the first of `targets` with a route, or
 /// else the one that a default route uses.
-pub(crate) fn routed(own: &[LocalAddress], targets: &[IpAddr]) -> Option<IpAddr> {
+pub(crate) fn routed_address(addresses: &[LocalAddress], targets: &[IpAddr]) -> Option<IpAddr> {
     let mut sources = targets.iter().chain(&UNASSIGNED).filter_map(|to| source_towards(*to));
-    sources.find_map(|source| Some(own.iter().find(|it| it.stands_for(source))?.ip))
+    sources.find_map(|source| {
+        Some(addresses.iter().find(|address| address.matches_source(source))?.ip)
+    })
 }
 
 fn unstable_addresses() -> Vec<IpAddr> {

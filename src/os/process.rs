@@ -11,38 +11,38 @@ use std::ptr;
 use super::simulated;
 
 /// Exit code after a fatal internal error.
-const DIED: i32 = 70;
+const EXIT_FATAL: i32 = 70;
 
 /// Exit code of a process whose disk failed.
-const DIED_OF_DISK: i32 = 74;
+const EXIT_DISK_FAILURE: i32 = 74;
 
 /// Logs the reason and exits immediately, like a crash. The next start recovers.
-pub fn die(why: &str) -> ! {
-    log::error!("{why}");
+pub fn die(reason: &str) -> ! {
+    log::error!("{reason}");
     #[cfg(test)]
-    assert!(!simulated::is_set(), "{why}");
+    assert!(!simulated::is_set(), "{reason}");
     log::logger().flush();
     #[expect(clippy::exit, reason = "the one place that ends the process without unwinding")]
-    std::process::exit(DIED)
+    std::process::exit(EXIT_FATAL)
 }
 
 /// Like `die`, for a disk failure. Adds advice for the operator.
-pub fn die_of_disk(why: &str) -> ! {
+pub fn die_of_disk(reason: &str) -> ! {
     die_of_directory(&format!(
-        "{why}: stopping because the disk can no longer be relied on (is it failing, or mounted \
+        "{reason}: stopping because the disk can no longer be relied on (is it failing, or mounted \
          read-only?); check the system log, then start this node again: it \
          resumes from the data that was synced"
     ))
 }
 
 /// Like `die_of_disk`, for a `reason` that already includes advice for the operator.
-pub(super) fn die_of_directory(why: &str) -> ! {
+pub(super) fn die_of_directory(reason: &str) -> ! {
     #[cfg(test)]
-    assert!(!simulated::is_set(), "{why}");
-    log::error!("{why}");
+    assert!(!simulated::is_set(), "{reason}");
+    log::error!("{reason}");
     log::logger().flush();
     #[expect(clippy::exit, reason = "as above, with a code of its own")]
-    std::process::exit(DIED_OF_DISK)
+    std::process::exit(EXIT_DISK_FAILURE)
 }
 
 /// Starts a graceful shutdown by raising SIGTERM. If the node is embedded in another program, which
@@ -96,8 +96,9 @@ fn supplementary_groups(user: u32) -> Option<Vec<u32>> {
     let id = |line: &str| line.split(':').nth(2)?.parse::<u32>().ok();
     let users = std::fs::read_to_string("/etc/passwd").ok()?;
     let name = users.lines().find(|line| id(line) == Some(user))?.split(':').next()?;
-    let has_user =
-        |line: &&str| line.split(':').nth(3).is_some_and(|all| all.split(',').any(|it| it == name));
+    let has_user = |line: &&str| {
+        line.split(':').nth(3).is_some_and(|all| all.split(',').any(|member| member == name))
+    };
     let groups = std::fs::read_to_string("/etc/group").ok()?;
     Some(groups.lines().filter(has_user).filter_map(id).collect())
 }

@@ -40,9 +40,9 @@ pub(crate) fn inherited(number: RawFd) -> io::Result<OwnedFd> {
 /// Makes the kernel kill the command when the calling thread ends.
 #[expect(unsafe_code, reason = "only the child itself can ask for that")]
 pub(crate) fn die_with_parent(command: &mut Command) {
-    let ask = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);
+    let set_signal = || Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?);
     // SAFETY: the closure makes one system call and does not allocate.
-    unsafe { command.pre_exec(ask) };
+    unsafe { command.pre_exec(set_signal) };
 }
 
 /// Makes this process the parent of any orphans among its descendants, so that none can escape
@@ -54,7 +54,7 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
 /// Sends SIGTERM to each child, and SIGKILL once [`uptime`] reaches `kill_at`. Returns when no
 /// descendant is left.
 pub(crate) fn end_descendants(kill_at: Duration) {
-    let mut asked = BTreeSet::new();
+    let mut signalled = BTreeSet::new();
     let mut pause = POLL_PAUSE_MIN;
     loop {
         match process::wait(WaitOptions::NOHANG) {
@@ -66,7 +66,7 @@ pub(crate) fn end_descendants(kill_at: Duration) {
             // Errors are ignored, because the child may have exited in the meantime.
             if uptime() >= kill_at {
                 process::kill_process(child, Signal::KILL).ok();
-            } else if asked.insert(child.as_raw_pid()) {
+            } else if signalled.insert(child.as_raw_pid()) {
                 process::kill_process(child, Signal::TERM).ok();
                 pause = POLL_PAUSE_MIN;
             }
@@ -77,13 +77,13 @@ pub(crate) fn end_descendants(kill_at: Duration) {
 }
 
 fn children() -> impl Iterator<Item = Pid> {
-    let own = std::process::id().to_string();
+    let own_pid = std::process::id().to_string();
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(move |entry| {
         let process = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let status = fs::read(entry.path().join("stat")).ok()?;
         // The parent's id follows the process name, which is in parentheses and may contain any
         // character.
         let after_name = status.rsplit(|byte| *byte == b')').next()?;
-        (after_name.split(|byte| *byte == b' ').nth(2)? == own.as_bytes()).then_some(process)
+        (after_name.split(|byte| *byte == b' ').nth(2)? == own_pid.as_bytes()).then_some(process)
     })
 }

@@ -32,7 +32,7 @@ pub(crate) struct CallingScript {
     /// This process and its ancestors in the same session, nearest first.
     processes: Vec<SessionProcess>,
     /// The index of the script in `processes`.
-    place: usize,
+    index: usize,
 }
 
 impl CallingScript {
@@ -55,35 +55,38 @@ impl CallingScript {
                 || lines[at] == lines[at + 1]
                 || is_shell_line && SHELL_STARTERS.contains(&parent.name.as_str())
         };
-        let place = (0..processes.len()).find(|at| !belongs_to_parent(*at))?;
-        Some(Self { processes, place })
+        let index = (0..processes.len()).find(|at| !belongs_to_parent(*at))?;
+        Some(Self { processes, index })
     }
 
     /// Returns an id for this run of the script, which is unique within an [`ancestors::id_space`].
-    pub(crate) fn run(&self) -> String {
-        run_of(&self.processes[self.place])
+    pub(crate) fn run_id(&self) -> String {
+        format_run_id(&self.processes[self.index])
     }
 
     /// Returns the ids of all runs that this process is part of, nearest first. This process is
     /// included, because a shell can `exec` its last command, so that it may itself have been a
     /// script.
     pub(crate) fn enclosing_runs(&self) -> impl Iterator<Item = String> {
-        let (own, outer) = self.processes.split_at(self.place + 1);
-        own.iter().chain(outer.iter().take_while(|it| !it.ignores(STOP_SIGNAL))).map(run_of)
+        let (inner, outer) = self.processes.split_at(self.index + 1);
+        inner
+            .iter()
+            .chain(outer.iter().take_while(|process| !process.ignores(STOP_SIGNAL)))
+            .map(format_run_id)
     }
 
     /// The working directory in which the script was started, if its caller passed `PWD`.
-    pub(crate) fn first_folder(&self) -> Option<PathBuf> {
-        let variables = entries(&self.processes[self.place], "environ");
-        let folder = variables.iter().find_map(|it| it.strip_prefix(b"PWD="))?;
-        Some(OsStr::from_bytes(folder).into())
+    pub(crate) fn initial_dir(&self) -> Option<PathBuf> {
+        let variables = entries(&self.processes[self.index], "environ");
+        let dir = variables.iter().find_map(|variable| variable.strip_prefix(b"PWD="))?;
+        Some(OsStr::from_bytes(dir).into())
     }
 
     /// Returns the candidates for the script's text: the small files that its shell has open for
     /// reading, and the argument of `-c`.
     pub(crate) fn texts(&self) -> impl Iterator<Item = String> {
-        let open = fs::read_dir(format!("/proc/{}/fd", self.processes[self.place].id));
-        let command = match command_line(&self.processes[self.place]).as_slice() {
+        let open = fs::read_dir(format!("/proc/{}/fd", self.processes[self.index].id));
+        let command = match command_line(&self.processes[self.index]).as_slice() {
             [_, option, text, ..] if option.starts_with('-') && option.ends_with('c') => {
                 Some(text.clone())
             }
@@ -94,10 +97,14 @@ impl CallingScript {
             let path = (number >= SCRIPT_DESCRIPTOR_MIN).then(|| entry.path())?;
             // The link's permissions reflect the descriptor's access mode. Skip writable files,
             // because a shell also keeps a script's log file at a high descriptor.
-            fs::symlink_metadata(&path).ok().filter(|it| it.permissions().readonly())?;
+            fs::symlink_metadata(&path)
+                .ok()
+                .filter(|metadata| metadata.permissions().readonly())?;
             // Read by path, because the descriptor may refer to a pipe by the time of the read.
             let path = fs::read_link(path).ok()?;
-            fs::metadata(&path).ok().filter(|it| it.is_file() && it.len() <= SCRIPT_BYTES_MAX)?;
+            fs::metadata(&path)
+                .ok()
+                .filter(|metadata| metadata.is_file() && metadata.len() <= SCRIPT_BYTES_MAX)?;
             Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
         });
         files.chain(command)
@@ -105,7 +112,7 @@ impl CallingScript {
 
     /// How long the session (the terminal, cron job or service) has been running.
     pub(crate) fn session_age(&self) -> Duration {
-        let ticks = self.processes.last().map_or(0, |it| it.started);
+        let ticks = self.processes.last().map_or(0, |process| process.started);
         let started = ticks / rustix::param::clock_ticks_per_second();
         uptime().saturating_sub(Duration::from_secs(started))
     }
@@ -114,19 +121,19 @@ impl CallingScript {
 /// Whether the process identified by a [`CallingScript::run`] still exists.
 pub(crate) fn is_running(run: &str) -> bool {
     let process = run.split_once('-').and_then(|(id, _)| SessionProcess::read(id));
-    process.is_some_and(|it| run_of(&it) == run)
+    process.is_some_and(|process| format_run_id(&process) == run)
 }
 
-fn run_of(process: &SessionProcess) -> String {
+fn format_run_id(process: &SessionProcess) -> String {
     format!("{}-{}", process.id, process.started)
 }
 
 fn command_line(process: &SessionProcess) -> Vec<String> {
-    entries(process, "cmdline").iter().map(|it| String::from_utf8_lossy(it).into()).collect()
+    entries(process, "cmdline").iter().map(|word| String::from_utf8_lossy(word).into()).collect()
 }
 
 /// Reads a file of NUL-separated entries from the process's directory in `/proc`.
 fn entries(process: &SessionProcess, file: &str) -> Vec<Vec<u8>> {
     let bytes = fs::read(format!("/proc/{}/{file}", process.id)).unwrap_or_default();
-    bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|it| *it == 0).map(Vec::from).collect()
+    bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|byte| *byte == 0).map(Vec::from).collect()
 }

@@ -63,7 +63,7 @@ impl SendWindow {
         loop {
             // Allow everything: the write will report a closed connection, and other kinds of
             // socket have no limit.
-            let Some(sample) = TcpSample::of(socket) else {
+            let Some(sample) = TcpSample::for_socket(socket) else {
                 self.allowed = usize::MAX;
                 return Some(wanted);
             };
@@ -93,9 +93,10 @@ impl SendWindow {
         self.recent = sum.saturating_mul(target) / target.saturating_add(microseconds(elapsed));
         self.recent_peak = self.recent_peak.max(self.recent);
         let is_idle = sample.unacknowledged < sample.segment_bytes;
-        let most = if is_idle { SEGMENTS_AFTER_IDLE } else { SEGMENTS_MIN } * sample.segment_bytes;
-        let least = self.recent_peak.clamp(SEGMENTS_MIN * sample.segment_bytes, most);
-        self.recent.max(least).saturating_sub(sample.unacknowledged)
+        let floor_max =
+            if is_idle { SEGMENTS_AFTER_IDLE } else { SEGMENTS_MIN } * sample.segment_bytes;
+        let floor = self.recent_peak.clamp(SEGMENTS_MIN * sample.segment_bytes, floor_max);
+        self.recent.max(floor).saturating_sub(sample.unacknowledged)
     }
 }
 
@@ -125,7 +126,7 @@ struct TcpInfo {
 
 impl TcpSample {
     /// Returns `None` unless this is an established TCP connection.
-    fn of(socket: &TcpStream) -> Option<Self> {
+    fn for_socket(socket: &TcpStream) -> Option<Self> {
         const ESTABLISHED: u8 = 1;
         let size = libc::socklen_t::try_from(size_of::<TcpInfo>()).ok()?;
         let (mut info, mut filled, mut queued) = (TcpInfo::default(), size, 0_u32);
@@ -163,15 +164,15 @@ mod tests {
         let round_trip_min = u64::from(round_trip) * 1000;
         let mut sample =
             TcpSample { segment_bytes: 1448, acknowledged: 0, unacknowledged: 0, round_trip_min };
-        let mut under_way = VecDeque::from(vec![0; round_trip.into()]);
+        let mut in_flight = VecDeque::from(vec![0; round_trip.into()]);
         let (mut window, mut queued, mut longest) = (SendWindow::default(), 0, 0);
         for _ in 0..60_000 {
             let sent = window.update(&sample, Duration::from_millis(1));
             queued += sent;
             longest = longest.max(queued / rate);
-            under_way.push_back(queued.min(rate));
+            in_flight.push_back(queued.min(rate));
             queued = queued.saturating_sub(rate);
-            let arrived = under_way.pop_front().unwrap();
+            let arrived = in_flight.pop_front().unwrap();
             sample.acknowledged += arrived;
             sample.unacknowledged = sample.unacknowledged + sent - arrived;
         }

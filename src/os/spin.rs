@@ -39,17 +39,17 @@ pub(crate) struct SpinWait {
 impl SpinWait {
     /// Records that a request has arrived on the connection that owns this value.
     pub(crate) fn note_request(&self) {
-        let own = std::ptr::from_ref(self).addr();
-        IS_ALONE.store(LAST_CLIENT.swap(own, Ordering::Relaxed) == own, Ordering::Relaxed);
+        let address = std::ptr::from_ref(self).addr();
+        IS_ALONE.store(LAST_CLIENT.swap(address, Ordering::Relaxed) == address, Ordering::Relaxed);
     }
 
     /// Reads like `Read::read`.
-    pub(crate) fn read(&mut self, socket: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
-        let poll = |into: &mut [u8]| match recv(socket, into, RecvFlags::DONTWAIT) {
+    pub(crate) fn read(&mut self, socket: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+        let poll = |buffer: &mut [u8]| match recv(socket, buffer, RecvFlags::DONTWAIT) {
             Err(Errno::AGAIN) => None,
             received => Some(received.map(|(count, _)| count).map_err(Into::into)),
         };
-        self.wait(into, poll, |into| { socket }.read(into))
+        self.wait(buffer, poll, |buffer| { socket }.read(buffer))
     }
 
     /// Receives like `Receiver::recv_timeout`.
@@ -71,14 +71,14 @@ impl SpinWait {
         let began = Instant::now();
         let polls = self.was_short && IS_ALONE.load(Ordering::Relaxed) && *HAS_CORES;
         while polls && began.elapsed() < POLL_MAX {
-            if let Some(found) = poll(state) {
-                return found;
+            if let Some(result) = poll(state) {
+                return result;
             }
             std::thread::yield_now();
         }
-        let found = sleep(state);
+        let result = sleep(state);
         self.was_short = began.elapsed() < POLL_MAX;
-        found
+        result
     }
 }
 

@@ -112,14 +112,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_thread_waits_for() {
-        let (tell, told) = mpsc::channel();
-        let (go_on, wait) = mpsc::channel::<()>();
+    fn activity_distinguishes_blocked_and_running_threads() {
+        let (id_sender, id_receiver) = mpsc::channel();
+        let (release, wait) = mpsc::channel::<()>();
         let thread = spawn("waiting", move || {
-            tell.send(thread_id()).unwrap();
+            id_sender.send(thread_id()).unwrap();
             wait.recv().ok();
         });
-        let id = told.recv().unwrap();
+        let id = id_receiver.recv().unwrap();
         assert!(id > 0 && id != thread_id());
         while !Activity::of(id).unwrap().waits_for_thread {
             std::thread::sleep(Duration::from_millis(1));
@@ -129,7 +129,7 @@ mod tests {
         let before = Activity::of(thread_id()).unwrap();
         assert!(!before.waits_for_thread);
         while Activity::of(thread_id()).unwrap().ran == before.ran {}
-        drop(go_on);
+        drop(release);
         thread.unwrap().join().unwrap();
     }
 }

@@ -116,12 +116,14 @@ impl Collector {
             match path.map_or_else(|| self.call(request), |path| self.post(path, request)) {
                 Ok(response) => {
                     self.first = index;
-                    let Some((count, why)) = message::rejected(&response) else { return Ok(name) };
-                    return Err(PushError::Rejected { count, why: quote(why) });
+                    let Some((count, reason)) = message::rejected(&response) else {
+                        return Ok(name);
+                    };
+                    return Err(PushError::Rejected { count, why: quote(reason) });
                 }
-                Err(ProtocolFailure::Refused(why)) => return Err(PushError::Refused(why)),
-                Err(ProtocolFailure::NotDelivered(why)) if reasons.contains(&why) => {}
-                Err(ProtocolFailure::NotDelivered(why)) => reasons.push(why),
+                Err(ProtocolFailure::Refused(reason)) => return Err(PushError::Refused(reason)),
+                Err(ProtocolFailure::NotDelivered(reason)) if reasons.contains(&reason) => {}
+                Err(ProtocolFailure::NotDelivered(reason)) => reasons.push(reason),
             }
         }
         let advice = match self.caller {
@@ -139,15 +141,15 @@ impl Collector {
             ureq::Error::Protocol(_) => io::Error::other("its response is not HTTP/1"),
             other => other.into_io(),
         })?;
-        let body = streams::start(response.body_mut().as_reader(), RESPONSE_BYTES_MAX)?;
+        let body = streams::read_prefix(response.body_mut().as_reader(), RESPONSE_BYTES_MAX)?;
         let status = response.status().as_u16();
-        let why = format!("{path} answers {status} \"{}\"", quote(&body));
+        let reason = format!("{path} answers {status} \"{}\"", quote(&body));
         match status {
             // Some web applications respond to every path with their home page.
             200..300 if response.body().mime_type() != Some("text/html") => Ok(body),
-            401 | 429 => Err(ProtocolFailure::Refused(why)),
+            401 | 429 => Err(ProtocolFailure::Refused(reason)),
             // A gateway in front of a gRPC port may answer with any other status.
-            _ => Err(ProtocolFailure::NotDelivered(why)),
+            _ => Err(ProtocolFailure::NotDelivered(reason)),
         }
     }
 

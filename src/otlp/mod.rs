@@ -52,14 +52,14 @@ impl MetricsPusher {
         let mut push = move || {
             let request = message::request(&node_id, started..os::wall_clock(), &samples());
             let result = collector.send(&request);
-            let is_news = os::lock(&shared).note(result.clone());
-            if !is_news {
+            let has_changed = os::lock(&shared).record(result.clone());
+            if !has_changed {
                 return;
             }
             let endpoint = &collector.endpoint;
             match result {
-                Ok(how) => log::info!("metrics reach {endpoint} ({how})"),
-                Err(why) => log::warn!("cannot push metrics to {endpoint}: {why}"),
+                Ok(protocol) => log::info!("metrics reach {endpoint} ({protocol})"),
+                Err(error) => log::warn!("cannot push metrics to {endpoint}: {error}"),
             }
         };
         let worker = Worker::spawn("otlp", LAST_PUSH_MAX, move |sleeper| {
@@ -90,7 +90,7 @@ struct PushStatus {
 
 impl PushStatus {
     /// Records a push. Returns whether it is the first, or begins or ends an outage.
-    fn note(&mut self, result: Result<&'static str, PushError>) -> bool {
+    fn record(&mut self, result: Result<&'static str, PushError>) -> bool {
         let is_ok = result.is_ok();
         self.pushes += u64::from(is_ok);
         self.failures += u64::from(!is_ok);
@@ -98,15 +98,15 @@ impl PushStatus {
     }
 
     fn to_json(&self) -> Value {
-        let mut all = self.settings.clone();
-        all["running"] = json!(true);
-        all["pushes"] = json!(self.pushes);
-        all["failures"] = json!(self.failures);
+        let mut status = self.settings.clone();
+        status["running"] = json!(true);
+        status["pushes"] = json!(self.pushes);
+        status["failures"] = json!(self.failures);
         match &self.last {
-            Some(Ok(protocol)) => all["protocol"] = json!(protocol),
-            Some(Err(why)) => all["error"] = json!(why.to_string()),
+            Some(Ok(protocol)) => status["protocol"] = json!(protocol),
+            Some(Err(error)) => status["error"] = json!(error.to_string()),
             None => {}
         }
-        all
+        status
     }
 }

@@ -77,7 +77,7 @@ fn the_protocol_is_found_and_remembered() {
 }
 
 #[test]
-fn failures_say_why() {
+fn push_errors_give_the_reason() {
     let partial = [OK, b"\x0a\x07\x08\x02\x12\x03old"].concat();
     let page = b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n\r\n<p>";
     for (responses, start) in [
@@ -86,13 +86,13 @@ fn failures_say_why() {
         (&[&page[..]; 3], "/v1/metrics answers 200 \"<p>\""),
         (&[SETTINGS, TRAILERS], "it refuses the gRPC call"),
     ] {
-        let why = collector(responses).0.send(b"x").unwrap_err().to_string();
-        assert!(why.starts_with(start), "{why}");
+        let message = collector(responses).0.send(b"x").unwrap_err().to_string();
+        assert!(message.starts_with(start), "{message}");
     }
 }
 
 #[test]
-fn the_start_and_the_stop_each_push() {
+fn metrics_are_pushed_at_start_and_at_stop() {
     let (collector, _) = collector(&[OK, OK]);
     // The channel closes when the thread ends, which may be after `drop` has stopped waiting for
     // it.

@@ -57,8 +57,8 @@ impl Configuration {
     }
 
     /// Whether `agrees` is true for more than half of the voters. False if there are no voters.
-    pub fn is_majority(&self, is_one: impl Fn(&NodeId) -> bool) -> bool {
-        self.counted().filter(|id| is_one(id)).count() * 2 > self.counted().count()
+    pub fn is_majority(&self, agrees: impl Fn(&NodeId) -> bool) -> bool {
+        self.counted().filter(|id| agrees(id)).count() * 2 > self.counted().count()
     }
 
     /// Returns the highest index or round that a majority of the voters has reached, given each
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_majority_has_reached_is_what_counting_says() {
+    fn reached_by_majority_matches_brute_force() {
         // Compares with brute force for up to five voters that hold up to four entries each.
         for count in 1..=5_usize {
             let ids: Vec<String> = (0..count).map(|n| n.to_string()).collect();
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_is_in_force_until_it_leaves_the_log() {
+    fn the_latest_configuration_is_in_force_until_it_is_truncated() {
         let mut all = Configurations::new(1, voters(&["a"]));
         all.push(5, voters(&["a", "b"]));
         all.push(9, voters(&["a", "b", "c"]));

@@ -99,7 +99,7 @@ pub(super) struct LeaderTransfer {
     pub(super) ticks: u32,
     /// Whether `TimeoutNow` has been sent. It is reset periodically, so that the message is
     /// repeated.
-    pub(super) is_asked: bool,
+    pub(super) is_sent: bool,
 }
 
 /// The Raft state machine of one node. Invariants:
@@ -250,7 +250,7 @@ impl Core {
             return;
         }
         if message.payload.is_from_leader() {
-            self.note_leadership(provenance);
+            self.record_leadership(provenance);
         }
         match message.payload {
             Payload::PreVote { last } => self.handle_pre_vote(from, message.term, last),
@@ -278,12 +278,12 @@ impl Core {
     /// Applies the term rules for all servers (Raft paper, figure 2). Returns false if the message
     /// needs no further handling.
     fn accepts(&mut self, from: &NodeId, message: &Message) -> bool {
-        let own = self.hard_state.term;
+        let own_term = self.hard_state.term;
         match &message.payload {
             // A pre-vote carries a proposed term, not the sender's current term.
             Payload::PreVote { .. } | Payload::PreVoteReply { granted: true } => return true,
             Payload::Vote { is_transfer, .. }
-                if message.term > own
+                if message.term > own_term
                 // A node that hears from its leader ignores vote requests (thesis, 4.2.3).
                 && !is_transfer && self.has_live_leader() =>
             {
@@ -291,22 +291,22 @@ impl Core {
             }
             _ => {}
         }
-        if message.term > own {
+        if message.term > own_term {
             let leader = message.payload.is_from_leader().then(|| from.clone());
             self.become_follower(message.term, leader);
             return true;
         }
-        if message.term < own && planted(RaftBug::OlderTermsCount) {
+        if message.term < own_term && planted(RaftBug::OlderTermsCount) {
             return !message.payload.is_from_leader();
         }
-        if message.term < own {
+        if message.term < own_term {
             // Reply, so that a stale leader or candidate learns the current term.
             self.answer_stale(from, &message.payload);
             return false;
         }
         if message.payload.is_from_leader() {
-            assert!(!self.is_leader(), "two leaders in term {own}: {from} and this node");
-            self.note_leader(from);
+            assert!(!self.is_leader(), "two leaders in term {own_term}: {from} and this node");
+            self.record_leader(from);
         }
         true
     }
@@ -357,7 +357,7 @@ impl Core {
 
     /// Takes the driver's work that has accumulated since the last call, if there is any.
     pub fn take_ready(&mut self) -> Option<Ready> {
-        self.resolve_doubt();
+        self.restore_trust_if_safe();
         self.start_round_if_due();
         self.replicate();
         self.check_invariants();

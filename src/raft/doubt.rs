@@ -44,13 +44,13 @@ pub(super) struct PeerLogs {
 impl Core {
     /// Whether this node may have lost entries or its vote, and has not yet recovered from the
     /// loss.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        self.hard_state.is_in_doubt()
+    pub(crate) fn distrusts_log(&self) -> bool {
+        self.hard_state.distrusts_log()
     }
 
     /// Records the commit index that a leader has announced. `entry` is any entry of that leader's
     /// log.
-    pub(super) fn note_commit(&mut self, commit: Index, entry: EntryId) {
+    pub(super) fn record_commit(&mut self, commit: Index, entry: EntryId) {
         self.peer_logs.commit = self.peer_logs.commit.max(commit);
         if entry.index <= commit {
             self.peer_logs.committed = self.peer_logs.committed.max(entry);
@@ -72,21 +72,21 @@ impl Core {
     /// Records the commit index of a matching append as the catch-up target for this term. At this
     /// point the leader no longer relies on any lost entry, because an append begins after
     /// everything that the leader believes this node to hold.
-    pub(super) fn note_matching_append(&mut self, commit: Index) {
+    pub(super) fn record_matching_append(&mut self, commit: Index) {
         if self.peer_logs.target.0 < self.term() {
             self.peer_logs.target = (self.term(), commit);
         }
     }
 
     /// Records the last entry of a node that requests a pre-vote for `term`.
-    pub(super) fn note_peer_log(&mut self, from: &NodeId, term: Term, last: EntryId) {
+    pub(super) fn record_peer_log(&mut self, from: &NodeId, term: Term, last: EntryId) {
         // A request for an older term may be outdated: its sender may have been leader since.
-        if self.is_in_doubt() && term > self.term() && self.configuration().is_voter(from) {
+        if self.distrusts_log() && term > self.term() && self.configuration().is_voter(from) {
             self.peer_logs.logs.insert(from.clone(), (term - 1, last));
         }
     }
 
-    pub(super) fn note_vote_in_doubt(&mut self) {
+    pub(super) fn record_unsaved_vote(&mut self) {
         self.peer_logs.voted = self.term();
     }
 
@@ -97,11 +97,11 @@ impl Core {
         let is_newest =
             || self.newest_of_voters().is_some_and(|(used, newest)| term > used && last >= newest);
         (has_committed || planted(RaftBug::VotesForOlderLogs))
-            && (!self.is_in_doubt() || is_newest() || planted(RaftBug::VotesInDoubt))
+            && (!self.distrusts_log() || is_newest() || planted(RaftBug::VotesAfterLoss))
     }
 
     pub(super) fn may_campaign(&self) -> bool {
-        !self.is_in_doubt() && self.may_support(self.term() + 1, self.log.last())
+        !self.distrusts_log() && self.may_support(self.term() + 1, self.log.last())
     }
 
     /// Returns the last term in which this node can have voted, and the last entry of the newest
@@ -110,19 +110,19 @@ impl Core {
     /// Returns `None` until all other voters have reported their logs. It also returns `None` if no
     /// other voter is known, because a lost entry may have added voters.
     fn newest_of_voters(&self) -> Option<(Term, EntryId)> {
-        let mut found = None;
+        let mut summary = None;
         for voter in self.configuration().voters().iter().filter(|id| **id != self.id) {
             let (term, last) = *self.peer_logs.logs.get(voter)?;
-            let (used, newest) = found.unwrap_or((self.peer_logs.voted, last));
-            found = Some((used.max(term), newest.max(last)));
+            let (used, newest) = summary.unwrap_or((self.peer_logs.voted, last));
+            summary = Some((used.max(term), newest.max(last)));
         }
-        found
+        summary
     }
 
     /// Trusts the log again if its saved part is known to be complete. The node then records a vote
     /// for itself, because it may already have voted in this term.
-    pub(super) fn resolve_doubt(&mut self) {
-        if !self.is_in_doubt() {
+    pub(super) fn restore_trust_if_safe(&mut self) {
+        if !self.distrusts_log() {
             return;
         }
         let (term, held) = (self.term(), self.agreed.min(self.saved));
@@ -132,7 +132,7 @@ impl Core {
         let has_caught_up = term > 0
             && target_term == term
             && ((held >= target && self.log.term_at(held) == Some(term))
-                || planted(RaftBug::DoubtEndsEarly));
+                || planted(RaftBug::TrustsLogTooEarly));
         let saved = EntryId { term: self.log.term_at(self.saved).unwrap_or(0), index: self.saved };
         if let Some((used, newest)) = self.newest_of_voters()
             && saved >= newest
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commit_index_of_a_rejected_leader_keeps_no_log_from_a_vote() {
+    fn the_commit_index_of_a_rejected_leader_does_not_restrict_votes() {
         let mut core = voter(&[1, 1, 5]);
         let payload = Payload::Heartbeat { commit: 8, round: 0 };
         core.step(&"c".to_owned(), Message { term: 9, payload });
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_does_not_count_on_a_voter_in_doubt() {
+    fn a_leader_does_not_count_on_a_voter_that_distrusts_its_log() {
         let mut core = voter(&[]);
         core.role = Role::Leader { first: 1 };
         core.refresh_peers();

@@ -118,7 +118,7 @@ impl Core {
 
     /// False except when a test injects the bug that a sole voter stays in its term.
     fn keeps_term(&self) -> bool {
-        planted(RaftBug::PlaceGivenAgain) && self.configuration().is_only_voter(&self.id)
+        planted(RaftBug::ReusesEntryId) && self.configuration().is_only_voter(&self.id)
     }
 
     /// Restores the log from before the first unsaved snapshot. Only its committed part is known to

@@ -100,11 +100,11 @@ impl Core {
     /// Whether this node is the leader, and the other voters could form a majority without it. Only
     /// voters that respond and have saved what they received count. A voter that distrusts its log
     /// (may have lost entries) does not count, because it would not elect a successor.
-    pub(crate) fn can_others_commit(&self, is_in_doubt: impl Fn(&NodeId) -> bool) -> bool {
+    pub(crate) fn can_others_commit(&self, distrusts: impl Fn(&NodeId) -> bool) -> bool {
         let is_able = |peer: &PeerProgress| {
             peer.silent_ticks < self.election_ticks && peer.matched >= peer.received
         };
-        let counts = |id: &NodeId| self.peers.get(id).is_some_and(is_able) && !is_in_doubt(id);
+        let counts = |id: &NodeId| self.peers.get(id).is_some_and(is_able) && !distrusts(id);
         self.is_leader() && self.configuration().is_majority(counts)
     }
 
@@ -128,7 +128,7 @@ impl Core {
         self.is_leader() || (self.leader().is_some() && self.elapsed_ticks < self.election_ticks)
     }
 
-    pub(super) fn note_leader(&mut self, from: &NodeId) {
+    pub(super) fn record_leader(&mut self, from: &NodeId) {
         if let Role::Follower { leader: Some(leader) } = &self.role {
             assert!(leader == from, "two leaders in one term: {leader} and {from}");
         } else {
@@ -203,24 +203,24 @@ impl Core {
         if planted(RaftBug::PreVoteBumpsTerm) && term > self.hard_state.term {
             self.become_follower(term, None);
         }
-        let own = self.hard_state.term;
+        let own_term = self.hard_state.term;
         let is_free = !self.is_removed && !self.has_live_leader();
-        self.note_peer_log(from, term, last);
+        self.record_peer_log(from, term, last);
         let is_fit = self.is_up_to_date(last) && self.may_support(term, last);
-        let granted = term > own && is_free && is_fit;
+        let granted = term > own_term && is_free && is_fit;
         self.has_newer_log |= is_free && !self.is_up_to_date(last);
         let payload = Payload::PreVoteReply { granted };
         // A refusal carries this node's term, because a sender with an older term must learn it in
         // order to ever win.
-        let message = Message { term: if granted { term } else { own }, payload };
+        let message = Message { term: if granted { term } else { own_term }, payload };
         self.send_message(from, message, 0);
     }
 
     pub(super) fn handle_pre_vote_reply(&mut self, from: &NodeId, term: Term, is_granted: bool) {
-        let asked = self.hard_state.term + 1;
+        let proposed = self.hard_state.term + 1;
         if let Role::PreCandidate { granted } = &mut self.role
             && is_granted
-            && term == asked
+            && term == proposed
         {
             granted.insert(from.clone());
             self.count_pre_votes();
@@ -251,7 +251,7 @@ impl Core {
 
     /// Starts an election. Vote requests go out only after this node's own vote is saved.
     fn campaign(&mut self, is_transfer: bool) {
-        debug_assert!(!self.is_in_doubt(), "a node that may have lost entries does not campaign");
+        debug_assert!(!self.distrusts_log(), "a node that may have lost entries does not campaign");
         let term = self.hard_state.term + 1;
         self.enter_term(HardState { term, vote: Some(self.id.clone()) });
         self.role = Role::Candidate { granted: BTreeSet::new(), is_transfer };
@@ -267,20 +267,20 @@ impl Core {
     pub(super) fn count_own_vote(&mut self) {
         let is_saved = self.hard_state_number <= self.saved_number;
         if is_saved && matches!(self.role, Role::Candidate { .. }) {
-            let own = self.id.clone();
-            self.handle_vote_reply(&own, true);
+            let own_id = self.id.clone();
+            self.handle_vote_reply(&own_id, true);
         }
     }
 
     pub(super) fn handle_vote(&mut self, from: &NodeId, last: EntryId) {
         let is_free = self.hard_state.vote.as_ref().is_none_or(|vote| vote == from);
-        let is_free = is_free || self.is_in_doubt() || planted(RaftBug::TwoVotesATerm);
+        let is_free = is_free || self.distrusts_log() || planted(RaftBug::TwoVotesATerm);
         let may_lead = matches!(self.role, Role::Follower { leader: None }) && !self.is_removed;
         let is_fit = self.is_up_to_date(last) && self.may_support(self.term(), last);
         let granted = is_free && may_lead && is_fit;
         if granted {
-            if self.is_in_doubt() {
-                self.note_vote_in_doubt();
+            if self.distrusts_log() {
+                self.record_unsaved_vote();
             } else if self.hard_state.vote.is_none() {
                 self.hard_state.vote = Some(from.clone());
                 self.save_hard_state();
@@ -388,7 +388,7 @@ impl Core {
         if term > self.hard_state.term {
             // The marker for a distrusted log is stored as the vote, and must survive the term
             // change.
-            let vote = if self.is_in_doubt() { self.hard_state.vote.clone() } else { None };
+            let vote = if self.distrusts_log() { self.hard_state.vote.clone() } else { None };
             self.enter_term(HardState { term, vote });
         }
         if leader.is_some() {

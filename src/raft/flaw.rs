@@ -65,15 +65,15 @@ pub(super) enum RaftBug {
     /// Commands are accepted during a leadership transfer.
     TransferKeepsProposing,
     /// A sole voter with a full disk reuses an entry ID that a learner may already hold.
-    PlaceGivenAgain,
+    ReusesEntryId,
     /// A restarted follower is not probed, so it does not learn how far its log matches.
     RestartNotProbed,
     /// A leader keeps counting entries that a follower has lost.
-    LossNotBelieved,
+    IgnoresLostEntries,
     /// A node that has lost entries judges candidates by its remaining log.
-    VotesInDoubt,
+    VotesAfterLoss,
     /// A node that has lost entries trusts its log again as soon as it has a leader.
-    DoubtEndsEarly,
+    TrustsLogTooEarly,
     /// Leadership ids are ignored, so a term that was used twice goes unnoticed.
     MatchesByTerm,
     /// Votes and acknowledgements count even if their sender has committed other entries.
@@ -114,12 +114,12 @@ mod planting {
     }
 
     /// Whether `bug` is injected in this thread.
-    pub(in crate::raft) fn planted(flaw: RaftBug) -> bool {
-        PLANTED.get() == Some(flaw)
+    pub(in crate::raft) fn planted(bug: RaftBug) -> bool {
+        PLANTED.get() == Some(bug)
     }
 
     /// Sets or clears the injected bug for this thread.
-    pub(in crate::raft) fn plant(flaw: Option<RaftBug>) {
-        PLANTED.set(flaw);
+    pub(in crate::raft) fn plant(bug: Option<RaftBug>) {
+        PLANTED.set(bug);
     }
 }

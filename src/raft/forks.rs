@@ -37,7 +37,7 @@ use super::validation::is_in_order;
 impl Core {
     /// Supplies a new core with the leadership ids of its log, which are otherwise unknown.
     /// `applied_before_start` is the last index that the node applied before its restart.
-    pub(crate) fn recall_history(&mut self, history: History, applied_before_start: Index) {
+    pub(crate) fn restore_history(&mut self, history: History, applied_before_start: Index) {
         assert_eq!(history.last(), self.log.last(), "the history belongs to this log");
         let last = history.point_at(history.last().index);
         self.forks.leadership =
@@ -105,7 +105,7 @@ impl Core {
     ) -> bool {
         let tag = provenance.tag;
         if self.configuration().contains(from) {
-            self.note_report(from, tag);
+            self.record_peer_commit(from, tag);
         }
         match message.payload {
             _ if tag.is_none() && self.forks.tagging.contains(from) => false,
@@ -129,7 +129,7 @@ impl Core {
         }
     }
 
-    fn note_report(&mut self, from: &NodeId, tag: Option<HistoryTag>) {
+    fn record_peer_commit(&mut self, from: &NodeId, tag: Option<HistoryTag>) {
         let committed = tag.map(|tag| tag.committed);
         if let Some(known) = self.forks.reported.get_mut(from) {
             *known = committed;
@@ -145,9 +145,9 @@ impl Core {
             || planted(RaftBug::CountsForkedMembers)
     }
 
-    fn names_other_leadership(&self, tag: Option<HistoryTag>) -> bool {
+    fn has_other_leadership(&self, tag: Option<HistoryTag>) -> bool {
         let ids = self.forks.leadership.zip(tag.and_then(|tag| tag.leadership));
-        ids.is_some_and(|(known, named)| known != named) && !planted(RaftBug::MatchesByTerm)
+        ids.is_some_and(|(known, sent)| known != sent) && !planted(RaftBug::MatchesByTerm)
     }
 
     fn admit_leader(&mut self, from: &NodeId, message: &Message, provenance: &Provenance) -> bool {
@@ -164,7 +164,7 @@ impl Core {
             }
             return false;
         }
-        if message.term == self.term() && self.names_other_leadership(provenance.tag) {
+        if message.term == self.term() && self.has_other_leadership(provenance.tag) {
             // This makes the message stale, so the core replies to it with the new term.
             self.become_follower(message.term + 1, None);
         }
@@ -174,10 +174,10 @@ impl Core {
     /// Whether a leader's message shows that its log is missing an entry that this node has
     /// committed.
     fn shows_fork(&self, message: &Message, provenance: &Provenance) -> bool {
-        let (own, committed) = (self.history(), self.committed_point());
+        let (local, committed) = (self.history(), self.committed_point());
         let is_committed = |point: Point| point.entry.index <= committed.entry.index;
-        let conflicts = |point: Point| is_committed(point) && own.lacks(point);
-        let is_held = |point: Point| is_committed(point) && own.contains(point) == Some(true);
+        let conflicts = |point: Point| is_committed(point) && local.lacks(point);
+        let is_held = |point: Point| is_committed(point) && local.contains(point) == Some(true);
         let shown_by_tag = provenance
             .tag
             .is_some_and(|tag| conflicts(tag.committed) || tag.lacks.is_some_and(is_held));
@@ -191,9 +191,9 @@ impl Core {
                         || provenance.points(*prev, entries).into_iter().any(conflicts)
                 }
                 Payload::Snapshot { last, .. } => {
-                    let theirs = provenance.snapshot_history(*last);
-                    theirs.point_at(last.index).is_some_and(conflicts)
-                        || (last.index > committed.entry.index && theirs.lacks(committed))
+                    let remote = provenance.snapshot_history(*last);
+                    remote.point_at(last.index).is_some_and(conflicts)
+                        || (last.index > committed.entry.index && remote.lacks(committed))
                 }
                 _ => false,
             }
@@ -218,7 +218,7 @@ impl Core {
     }
 
     /// Records the leadership id of the current term, from an accepted message of its leader.
-    pub(super) fn note_leadership(&mut self, provenance: &Provenance) {
+    pub(super) fn record_leadership(&mut self, provenance: &Provenance) {
         self.forks.leadership.get_or_insert(provenance.leadership());
     }
 
@@ -248,7 +248,7 @@ mod tests {
             heartbeat_ticks: 1,
             seed: 0,
         });
-        core.recall_history(History::parse("0::0,1:0:1,3:aa:2", core.last()).unwrap(), 0);
+        core.restore_history(History::parse("0::0,1:0:1,3:aa:2", core.last()).unwrap(), 0);
         core
     }
 
@@ -271,7 +271,7 @@ mod tests {
     const HEARTBEAT: Payload = Payload::Heartbeat { commit: 0, round: 0 };
 
     #[test]
-    fn a_leader_that_lacks_a_committed_entry_is_ignored() {
+    fn a_leader_that_is_missing_a_committed_entry_is_ignored() {
         for (payload, tag, is_fork) in [
             (append(3, 3), "c=1:0:1 l=cc p=aa", false),
             (append(3, 3), "c=1:0:1 l=cc p=bb", true),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_leadership_ends_its_term() {
+    fn a_second_leadership_id_in_a_term_starts_a_new_term() {
         let mut core = member();
         deliver(&mut core, 3, HEARTBEAT, "c=1:0:1 l=bb");
         assert_eq!((core.term(), core.leader(), core.fork()), (4, None, None));
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_may_grow_in_later_releases() {
+    fn unknown_words_in_a_tag_are_ignored() {
         let text = "c=3::7 l=aa p=0 x=2:bb:5";
         assert_eq!(HistoryTag::parse(&format!("new {text} y=1")).unwrap().to_string(), text);
     }

@@ -46,11 +46,11 @@ impl RaftInput<'_> {
     /// Reads one bit mask of voters and one of learners.
     fn configuration(&mut self) -> Configuration {
         let (voters, learners) = (self.byte(), self.byte() & !self.0.first().unwrap_or(&0));
-        let named = |bits: u8| {
-            let places = (0..NAMES.len()).filter(move |place| bits >> place & 1 == 1);
-            places.map(|place| NAMES[place].to_owned())
+        let names = |bits: u8| {
+            let set = (0..NAMES.len()).filter(move |bit| bits >> bit & 1 == 1);
+            set.map(|bit| NAMES[bit].to_owned())
         };
-        Configuration::new(named(voters), named(learners & !voters))
+        Configuration::new(names(voters), names(learners & !voters))
     }
 
     fn entries(&mut self) -> Vec<Head> {

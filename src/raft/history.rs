@@ -60,7 +60,7 @@ impl Point {
     fn has_same_leader(self, other: Self) -> bool {
         let ids = self.leadership.zip(other.leadership);
         self.entry.term == other.entry.term
-            && (ids.is_none_or(|(own, other)| own == other) || planted(RaftBug::MatchesByTerm))
+            && (ids.is_none_or(|(id, other)| id == other) || planted(RaftBug::MatchesByTerm))
     }
 }
 
@@ -174,8 +174,8 @@ impl History {
     /// Whether the log contains `point`, or has compacted it. Returns `None` if the point is older
     /// than this history.
     pub(crate) fn contains(&self, point: Point) -> Option<bool> {
-        if let Some(own) = self.point_at(point.entry.index) {
-            return Some(own.has_same_leader(point));
+        if let Some(local) = self.point_at(point.entry.index) {
+            return Some(local.has_same_leader(point));
         }
         let oldest = self.runs[0];
         let may_be_older = point.entry.term < oldest.entry.term || oldest.has_same_leader(point);
@@ -229,10 +229,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elections_are_told_from_other_entries() {
+    fn noops_are_distinguished_from_other_entries() {
         let history = History::parse("1:a:1,2:b:4,3:c:5", EntryId { term: 3, index: 5 }).unwrap();
-        let found = [0, 2, 3, 4, 5].map(|index| history.has_only_noops_after(index));
-        assert_eq!(found, [false, false, true, true, true]);
+        let actual = [0, 2, 3, 4, 5].map(|index| history.has_only_noops_after(index));
+        assert_eq!(actual, [false, false, true, true, true]);
     }
 
     fn history(text: &str, term: Term, index: Index) -> History {
@@ -270,8 +270,8 @@ mod tests {
     }
 
     #[test]
-    fn the_last_shared_index_is_where_two_logs_part() {
-        let own = history("2:a:2,3:b:10", 3, 30);
+    fn the_last_shared_index_is_where_two_logs_diverge() {
+        let local = history("2:a:2,3:b:10", 3, 30);
         for (other, shared) in [
             (history("2:a:2,3:c:10", 3, 40), 9),
             (history("2:a:2,3:c:7", 3, 40), 6),
@@ -279,8 +279,8 @@ mod tests {
             (history("2:a:2,3:b:10", 3, 15), 15),
             (history("8:d:50", 8, 60), 0),
         ] {
-            assert_eq!(own.last_shared_with(&other), shared, "{other}");
-            assert_eq!(other.last_shared_with(&own), shared, "{other}");
+            assert_eq!(local.last_shared_with(&other), shared, "{other}");
+            assert_eq!(other.last_shared_with(&local), shared, "{other}");
         }
     }
 
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_noop_may_grow_in_later_releases() {
+    fn extra_bytes_in_a_noop_are_ignored() {
         assert_eq!(leadership_in(&[noop_body(7), vec![1, 2]].concat()), 7);
         assert_eq!((noop_body(NO_ID).len(), leadership_in(&[])), (0, NO_ID));
     }

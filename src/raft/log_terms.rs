@@ -80,8 +80,8 @@ impl LogTerms {
     /// The last entry at or before `index` whose term is at most `term`, or else the start. No
     /// later entry can match a log that ends at that index and term.
     pub(super) fn last_common(&self, index: Index, term: Term) -> EntryId {
-        let found = self.history.last_up_to(index, term);
-        found.filter(|entry| entry.index > self.start.index).unwrap_or(self.start)
+        let last = self.history.last_up_to(index, term);
+        last.filter(|entry| entry.index > self.start.index).unwrap_or(self.start)
     }
 
     /// Whether the log has an entry with this index and term, or starts at it.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_give_the_terms_that_were_pushed() {
+    fn term_at_returns_the_terms_that_were_pushed() {
         let log = LogTerms::new(EntryId::default(), [1, 1, 2, 4, 4]);
         assert_eq!(terms(&log), [Some(0), Some(1), Some(1), Some(2), Some(4), Some(4), None]);
         assert_eq!(log.last(), EntryId { term: 4, index: 5 });

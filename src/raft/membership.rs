@@ -60,8 +60,8 @@ impl Core {
         if *to == self.id || !self.configuration().is_voter(to) || self.is_outdated(to) {
             return Err(Refusal::NoSuchVoter);
         }
-        self.transfer = Some(LeaderTransfer { to: to.clone(), ticks: 0, is_asked: false });
-        self.hand_over_if_ready();
+        self.transfer = Some(LeaderTransfer { to: to.clone(), ticks: 0, is_sent: false });
+        self.transfer_if_caught_up();
         Ok(())
     }
 
@@ -75,19 +75,19 @@ impl Core {
         transfer.ticks += 1;
         // Resend `TimeoutNow` after each heartbeat interval, because the message may be lost, and
         // because a node that has just started briefly ignores it.
-        transfer.is_asked &= transfer.ticks % self.heartbeat_ticks != 0;
+        transfer.is_sent &= transfer.ticks % self.heartbeat_ticks != 0;
         let (is_late, to) = (transfer.ticks >= self.election_ticks, transfer.to.clone());
         if is_late || !self.configuration().is_voter(&to) {
             self.transfer = None;
         }
     }
 
-    pub(super) fn hand_over_if_ready(&mut self) {
+    pub(super) fn transfer_if_caught_up(&mut self) {
         let last = self.log.last().index;
         let Some(transfer) = &mut self.transfer else { return };
         let progress = self.peers.get(&transfer.to);
-        if !transfer.is_asked && progress.is_some_and(|progress| progress.matched == last) {
-            transfer.is_asked = true;
+        if !transfer.is_sent && progress.is_some_and(|progress| progress.matched == last) {
+            transfer.is_sent = true;
             let to = transfer.to.clone();
             self.send(&to, Payload::TimeoutNow);
         }
@@ -122,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reluctant_voter_campaigns_late_unless_its_log_is_needed() {
-        let ticks_to_campaign = |is_asked_with_older_log| {
+    fn a_low_priority_voter_campaigns_late_unless_its_log_is_newer() {
+        let ticks_to_campaign = |sees_older_log| {
             let mut a = core("a");
             a.found(Configuration::new(["a", "b", "c"].map(str::to_owned), [])).unwrap();
             a.set_low_priority(true);
-            if is_asked_with_older_log {
+            if sees_older_log {
                 let payload = Payload::PreVote { last: EntryId::default() };
                 a.step(&"b".to_owned(), super::super::Message { term: 2, payload });
             }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_leads_once_a_majority_of_those_it_names_has_voted() {
+    fn the_bootstrapping_node_leads_once_a_majority_has_voted() {
         let voters = Configuration::new(["a", "b", "c"].map(str::to_owned), []);
         let (mut a, mut b) = (core("a"), core("b"));
         for _ in 0..100 {

@@ -77,7 +77,7 @@ impl PeerProgress {
         }
     }
 
-    pub(super) fn note_reply(&mut self, round: u64) {
+    pub(super) fn record_reply(&mut self, round: u64) {
         self.silent_ticks = 0;
         self.round = self.round.max(round);
     }
@@ -108,11 +108,11 @@ impl PeerProgress {
     pub(super) fn reported(&mut self, matched: Index, last: Index, timeout: u32) {
         let has_arrived = self.in_flight.is_some_and(|sent| sent.prev < last && last <= sent.last);
         self.received = if has_arrived { last } else { 0 };
-        let knows_less = matched < self.matched;
+        let has_regressed = matched < self.matched;
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched + 1);
         let Some(sent) = self.in_flight else {
-            if knows_less
+            if has_regressed
                 && self.mode == ReplicationMode::Replicate
                 && !planted(RaftBug::RestartNotProbed)
             {
@@ -140,9 +140,9 @@ impl PeerProgress {
 
     /// Handles an append rejected at `prev`; `common` is the last index that may match.
     pub(super) fn refused(&mut self, prev: Index, common: Index) {
-        let is_about_this = self.in_flight.is_some_and(|sent| sent.prev == prev);
+        let is_current = self.in_flight.is_some_and(|sent| sent.prev == prev);
         // Ignore replies to older appends.
-        if is_about_this && prev > self.matched && self.mode != ReplicationMode::Snapshot {
+        if is_current && prev > self.matched && self.mode != ReplicationMode::Snapshot {
             self.mode = ReplicationMode::Probe;
             self.in_flight = None;
             self.next = common.min(prev - 1).max(self.matched) + 1;

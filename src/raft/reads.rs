@@ -25,7 +25,7 @@ pub(super) struct PendingReads {
     /// The names of the reads that wait for an entry of this term to be committed.
     early: Vec<u64>,
     /// The reads that wait for a round: name, read index and required round, by ascending round.
-    noted: VecDeque<(u64, Index, u64)>,
+    waiting: VecDeque<(u64, Index, u64)>,
 }
 
 impl PendingReads {
@@ -35,8 +35,8 @@ impl PendingReads {
 
     /// Removes and returns all pending reads, which must be retried on the new leader.
     pub(super) fn refuse_all(&mut self) -> Vec<u64> {
-        let noted = self.noted.drain(..).map(|(name, ..)| name);
-        self.early.drain(..).chain(noted).collect()
+        let waiting = self.waiting.drain(..).map(|(name, ..)| name);
+        self.early.drain(..).chain(waiting).collect()
     }
 }
 
@@ -48,17 +48,17 @@ impl Core {
         } else if planted(RaftBug::ReadWithoutRound) && self.is_established() {
             self.ready.reads.push((name, self.commit));
         } else if self.is_established() || planted(RaftBug::ReadBeforeNoop) {
-            self.note_read(name);
+            self.register_read(name);
             self.confirm_reads();
         } else {
             self.reads.early.push(name);
         }
     }
 
-    fn note_read(&mut self, name: u64) {
+    fn register_read(&mut self, name: u64) {
         debug_assert!(self.is_leader(), "only a leader gives a read its index");
         let later = u64::from(!planted(RaftBug::ReadWithOldRound));
-        self.reads.noted.push_back((name, self.commit, self.reads.round + later));
+        self.reads.waiting.push_back((name, self.commit, self.reads.round + later));
     }
 
     /// Assigns a read index to the reads that arrived before the leader knew the commit index
@@ -66,7 +66,7 @@ impl Core {
     pub(super) fn register_early_reads(&mut self) {
         if self.is_established() {
             for name in std::mem::take(&mut self.reads.early) {
-                self.note_read(name);
+                self.register_read(name);
             }
         }
     }
@@ -75,12 +75,12 @@ impl Core {
     /// frequent, so heartbeats go only to as many voters as a majority needs, preferring those that
     /// replied most recently.
     pub(super) fn start_round_if_due(&mut self) {
-        if self.reads.noted.is_empty() || self.reads.confirmed < self.reads.round {
+        if self.reads.waiting.is_empty() || self.reads.confirmed < self.reads.round {
             return;
         }
         let configuration = self.configurations.latest();
-        let own = usize::from(configuration.is_voter(&self.id));
-        let enough = configuration.voters().len() / 2 + 1 - own;
+        let own_vote = usize::from(configuration.is_voter(&self.id));
+        let enough = configuration.voters().len() / 2 + 1 - own_vote;
         let voters = self.peers.iter().filter(|(id, _)| configuration.is_voter(id));
         let mut voters: Vec<_> = voters.map(|(id, peer)| (peer.silent_ticks, id)).collect();
         voters.sort_unstable();
@@ -91,7 +91,7 @@ impl Core {
     /// Called on each tick. If reads are still waiting for a round, starts a new round with all
     /// peers.
     pub(super) fn widen_round(&mut self) {
-        if !self.reads.noted.is_empty() && self.reads.confirmed < self.reads.round {
+        if !self.reads.waiting.is_empty() && self.reads.confirmed < self.reads.round {
             self.start_round();
         }
     }
@@ -116,14 +116,14 @@ impl Core {
         if !matches!(self.role, Role::Leader { .. }) {
             return;
         }
-        let own = self.reads.round;
+        let last = self.reads.round;
         let answered = self.configuration().reached_by_majority(|id| {
-            if *id == self.id { own } else { self.peers.get(id).map_or(0, |peer| peer.round) }
+            if *id == self.id { last } else { self.peers.get(id).map_or(0, |peer| peer.round) }
         });
         self.reads.confirmed = self.reads.confirmed.max(answered);
         let confirmed = self.reads.confirmed;
         while let Some((name, index, _)) =
-            self.reads.noted.pop_front_if(|(_, _, round)| *round <= confirmed)
+            self.reads.waiting.pop_front_if(|(_, _, round)| *round <= confirmed)
         {
             self.ready.reads.push((name, index));
         }

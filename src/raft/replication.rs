@@ -124,7 +124,7 @@ impl Core {
     ) {
         let end = prev.index + entries.len() as u64;
         let start = self.log.start().index;
-        self.note_commit(commit, prev);
+        self.record_commit(commit, prev);
         if prev.index > start && !self.log.holds_point(provenance.prev_point(prev)) {
             // If the term matches but the leadership id does not, no entry of that term can match,
             // so the hint skips the whole term.
@@ -145,7 +145,7 @@ impl Core {
         if end >= self.committed_point().entry.index {
             self.end_fork();
         }
-        self.note_matching_append(commit);
+        self.record_matching_append(commit);
         let matched = end.max(start);
         self.agreed = self.agreed.max(matched);
         self.leader_commit = self.leader_commit.max(commit.min(matched));
@@ -169,12 +169,12 @@ impl Core {
     /// Advances to the leader's commit index, as far as the local log matches and is durable.
     pub(super) fn follow_commit(&mut self) {
         let durable = if planted(RaftBug::CommitsUnsynced) { Index::MAX } else { self.saved };
-        self.commit = self.commit.max(self.followed().min(durable));
+        self.commit = self.commit.max(self.followable_commit().min(durable));
     }
 
     /// The leader's commit index, limited to the part of the log that is known to match the
     /// leader's.
-    fn followed(&self) -> Index {
+    fn followable_commit(&self) -> Index {
         self.leader_commit.min(self.agreed)
     }
 
@@ -182,7 +182,7 @@ impl Core {
         if planted(RaftBug::HeartbeatBeyondMatched) {
             self.agreed = self.agreed.max(commit.min(self.log.last().index));
         }
-        self.note_commit(commit, EntryId::default());
+        self.record_commit(commit, EntryId::default());
         // The entries after `agreed` may conflict with the leader's.
         self.leader_commit = self.leader_commit.max(commit.min(self.agreed));
         self.follow_commit();
@@ -200,7 +200,7 @@ impl Core {
     ) {
         let timeout = 2 * self.heartbeat_ticks;
         let Some(progress) = self.peers.get_mut(from) else { return };
-        progress.note_reply(round);
+        progress.record_reply(round);
         if matched > progress.matched {
             progress.matched_round = self.reads.round();
         }
@@ -210,48 +210,48 @@ impl Core {
             // probe starts at the end of the peer's log.
             progress.next = progress.next.max(last + 1);
         }
-        self.note_missing_entry(from, last.saturating_add(1), last, round);
+        self.handle_missing_entry(from, last.saturating_add(1), last, round);
         self.advance_commit();
         self.confirm_reads();
-        self.hand_over_if_ready();
+        self.transfer_if_caught_up();
     }
 
     pub(super) fn handle_appended(&mut self, from: &NodeId, matched: Index, round: u64) {
         let last = self.log.last().index;
         let Some(progress) = self.peers.get_mut(from) else { return };
         assert!(matched <= last, "{from} holds entry {matched} of this term, which ends at {last}");
-        progress.note_reply(round);
+        progress.record_reply(round);
         if matched > progress.matched {
             progress.matched_round = self.reads.round();
         }
         progress.appended(matched);
         self.advance_commit();
         self.confirm_reads();
-        self.hand_over_if_ready();
+        self.transfer_if_caught_up();
     }
 
     pub(super) fn handle_refused(&mut self, from: &NodeId, prev: Index, hint: EntryId, round: u64) {
         let Some(progress) = self.peers.get_mut(from) else { return };
-        progress.note_reply(round);
+        progress.record_reply(round);
         let common = self.log.last_common(hint.index, hint.term).index;
         // A hint before the log's start is used unchanged, so that the peer gets a snapshot.
         let common = if hint.index < self.log.start().index { hint.index } else { common };
         progress.refused(prev, common);
-        self.note_missing_entry(from, prev, common, round);
+        self.handle_missing_entry(from, prev, common, round);
         self.confirm_reads();
     }
 
     /// Handles a reply to `round` which shows that a peer does not have the entry `missing`. If the
     /// peer had acknowledged that entry before the round began, its disk has lost the entry, and
     /// replication restarts from `common`.
-    fn note_missing_entry(&mut self, from: &NodeId, lacked: Index, common: Index, round: u64) {
+    fn handle_missing_entry(&mut self, from: &NodeId, missing: Index, common: Index, round: u64) {
         let Some(progress) = self.peers.get_mut(from) else { return };
-        let is_lost = (1..=progress.matched).contains(&lacked) && round > progress.matched_round;
+        let is_lost = (1..=progress.matched).contains(&missing) && round > progress.matched_round;
         // Wait while a promised commit (`released`) depends on the lost entries, because the next
         // append must carry a commit index that covers it.
         let is_counted_on = self.commit < self.released.min(progress.matched);
-        if is_lost && !is_counted_on && !planted(RaftBug::LossNotBelieved) {
-            progress.start_over(common.min(lacked - 1), self.election_ticks);
+        if is_lost && !is_counted_on && !planted(RaftBug::IgnoresLostEntries) {
+            progress.start_over(common.min(missing - 1), self.election_ticks);
         }
     }
 
@@ -315,10 +315,10 @@ impl Core {
     /// 5.4.2). The entry must also be durable on this node, which could not apply it otherwise.
     pub(super) fn advance_commit(&mut self) {
         let skips_sync = planted(RaftBug::CountsItselfUnsynced);
-        let own = if skips_sync { self.log.last().index } else { self.saved };
-        let held = self.held_by_majority(own).min(own);
-        let is_own = self.log.term_at(held) == Some(self.hard_state.term);
-        let counted = if is_own || planted(RaftBug::CommitsOldTerms) { held } else { 0 };
+        let local = if skips_sync { self.log.last().index } else { self.saved };
+        let held = self.held_by_majority(local).min(local);
+        let is_current = self.log.term_at(held) == Some(self.hard_state.term);
+        let counted = if is_current || planted(RaftBug::CommitsOldTerms) { held } else { 0 };
         // An earlier `commit_once_durable` stays valid even if the membership has changed.
         let promised = if self.saved >= self.released { self.released } else { 0 };
         let commit = counted.max(promised);
@@ -340,19 +340,19 @@ impl Core {
             let held = self.held_by_majority(self.log.last().index).min(self.log.last().index);
             if self.log.term_at(held) == Some(self.hard_state.term) { held } else { 0 }
         } else {
-            self.followed()
+            self.followable_commit()
         };
         held.max(self.commit)
     }
 
     /// Returns the last index that a majority holds, assuming that this node holds the entries up
     /// to `local`. Returns 0 on a follower.
-    fn held_by_majority(&self, own: Index) -> Index {
+    fn held_by_majority(&self, local: Index) -> Index {
         if !self.is_leader() {
             return 0;
         }
         self.configuration().reached_by_majority(|id| {
-            if *id == self.id { own } else { self.peers.get(id).map_or(0, |peer| peer.matched) }
+            if *id == self.id { local } else { self.peers.get(id).map_or(0, |peer| peer.matched) }
         })
     }
 }

@@ -50,7 +50,7 @@ impl LogSummary {
 pub(crate) struct Elector {
     pub(crate) log: LogSummary,
     /// Whether the voter may have lost entries. Such a voter supports only the newest log.
-    pub(crate) is_in_doubt: bool,
+    pub(crate) distrusts_log: bool,
 }
 
 impl Elector {
@@ -60,7 +60,7 @@ impl Elector {
         let last = self.log.history.last();
         let is_newest = electors.iter().all(|other| other.log.history.last() <= last);
         let votes =
-            |voter: &Self| voter.log.supports(&self.log) && (is_newest || !voter.is_in_doubt);
+            |voter: &Self| voter.log.supports(&self.log) && (is_newest || !voter.distrusts_log);
         votes(self) && electors.iter().filter(|voter| votes(voter)).count() * 2 > voters
     }
 }

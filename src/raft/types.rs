@@ -28,11 +28,11 @@ const UNKNOWN_VOTE: &str = "?";
 impl HardState {
     /// Returns the state of a node that may have lost entries or its vote, and therefore distrusts
     /// its log; see `log_loss`.
-    pub(crate) fn in_doubt(term: Term) -> Self {
+    pub(crate) fn after_loss(term: Term) -> Self {
         Self { term, vote: Some(UNKNOWN_VOTE.to_owned()) }
     }
 
-    pub(crate) fn is_in_doubt(&self) -> bool {
+    pub(crate) fn distrusts_log(&self) -> bool {
         self.vote.as_deref() == Some(UNKNOWN_VOTE)
     }
 }

@@ -26,17 +26,17 @@ impl Core {
     ///
     /// Drop such a message, because [`Core::step`] may panic on it.
     pub fn is_impossible(&self, from: &NodeId, message: &Message) -> bool {
-        let own = self.hard_state.term;
-        if message.term < own {
+        let own_term = self.hard_state.term;
+        if message.term < own_term {
             return false;
         }
-        let ahead_max = if own == 0 { TERM_MAX } else { TERMS_AHEAD_MAX };
-        if message.term - own > ahead_max {
+        let ahead_max = if own_term == 0 { TERM_MAX } else { TERMS_AHEAD_MAX };
+        if message.term - own_term > ahead_max {
             return true;
         }
-        let is_answer = message.term == own && self.peers.contains_key(from);
+        let is_answer = message.term == own_term && self.peers.contains_key(from);
         let is_second_leader = message.payload.is_from_leader()
-            && message.term == own
+            && message.term == own_term
             && self.leader().is_some_and(|leader| leader != from);
         let is_inconsistent = match &message.payload {
             Payload::Append { prev, entries, .. } => {
@@ -105,8 +105,8 @@ mod tests {
 
     /// Checks `is_impossible` for each `(sender, term, payload, expected)`, and passes the possible
     /// messages to the core.
-    fn check(core: &mut Core, said: Vec<(&str, Term, Payload, bool)>) {
-        for (from, term, payload, is_impossible) in said {
+    fn check(core: &mut Core, cases: Vec<(&str, Term, Payload, bool)>) {
+        for (from, term, payload, is_impossible) in cases {
             let message = Message { term, payload };
             let from = from.to_owned();
             assert_eq!(core.is_impossible(&from, &message), is_impossible, "{from}: {message:?}");
@@ -117,9 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_believes_one_leader_a_term_and_nothing_against_what_is_committed() {
+    fn a_follower_rejects_a_second_leader_and_conflicts_with_committed_entries() {
         let heartbeat = || Payload::Heartbeat { commit: 0, round: 0 };
-        let said = vec![
+        let cases = vec![
             ("b", 3, heartbeat(), false),
             ("c", 3, heartbeat(), true),
             ("c", 3, append(id(5, 2), &[]), true),
@@ -138,7 +138,7 @@ mod tests {
             ("c", 4, heartbeat(), false),
             ("b", 4, heartbeat(), true),
         ];
-        check(&mut Core::new(member()), said);
+        check(&mut Core::new(member()), cases);
     }
 
     #[test]
@@ -152,16 +152,16 @@ mod tests {
             ..member()
         };
         let heartbeat = || Payload::Heartbeat { commit: 0, round: 0 };
-        let said = vec![
+        let cases = vec![
             ("b", Term::MAX, heartbeat(), true),
             ("b", 5 * TERMS_AHEAD_MAX, heartbeat(), false),
             ("b", 7 * TERMS_AHEAD_MAX, heartbeat(), true),
         ];
-        check(&mut Core::new(new), said);
+        check(&mut Core::new(new), cases);
     }
 
     #[test]
-    fn a_leader_is_told_of_no_other_and_of_nothing_that_it_has_not_sent() {
+    fn a_leader_rejects_a_second_leader_and_replies_to_unsent_messages() {
         let mut core = Core::new(member());
         let last = id(5, 2);
         while core.term() == 3 {
@@ -176,7 +176,7 @@ mod tests {
         }
         let appended = |matched, round| Payload::Appended { matched, round };
         let beat = |matched, round| Payload::HeartbeatReply { round, matched, last: matched };
-        let said = vec![
+        let cases = vec![
             ("b", 4, Payload::VoteReply { granted: true }, false),
             ("c", 4, append(last, &[]), true),
             ("b", 4, appended(7, 0), true),
@@ -186,7 +186,7 @@ mod tests {
             ("b", 4, Payload::Refused { prev: 5, hint: id(3, 1), round: 1000 }, true),
             ("b", 4, appended(6, 0), false),
         ];
-        check(&mut core, said);
+        check(&mut core, cases);
         assert!(core.is_leader());
     }
 }

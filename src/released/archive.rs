@@ -39,20 +39,20 @@ impl Archive {
     /// Opens the archive that a configuration file for `-auto-backup` or `-auto-restore` specifies.
     /// Without a `timeline`, it chooses the one that was being written at `moment`.
     pub fn open(file: &Path, timeline: Option<&str>, moment: Moment) -> Result<Self, ArchiveError> {
-        let targets = TargetSpec::read(file).map_err(released)?;
-        let locations: Vec<_> = targets.into_iter().map(|it| it.location).collect();
+        let targets = TargetSpec::read(file).map_err(to_released_error)?;
+        let locations: Vec<_> = targets.into_iter().map(|target| target.location).collect();
         let warn = &mut |text| log::warn!("{text}");
         let options =
             TimelineOptions { timeline: timeline.map(str::to_owned), ..TimelineOptions::default() };
-        let archives =
-            ArchiveSet::open(&locations, options, &Stop::default(), warn).map_err(released)?;
-        archives.pick(moment, warn).map_err(released)
+        let archives = ArchiveSet::open(&locations, options, &Stop::default(), warn)
+            .map_err(to_released_error)?;
+        archives.pick(moment, warn).map_err(to_released_error)
     }
 
     /// Returns the state at `moment`, and whether the archive ends there. Fails for a time after
     /// that end, because later writes may be missing from the archive.
     pub fn locate(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
-        self.locate_confirmed(moment, |_, _| false).map_err(released)
+        self.locate_confirmed(moment, |_, _| false).map_err(to_released_error)
     }
 
     /// Passes the archived statements to `visit`, newest first, until it returns false. Where
@@ -70,8 +70,8 @@ impl Archive {
         last: Option<u64>,
         visit: &mut dyn FnMut(Result<Value, String>) -> bool,
     ) -> Result<(), ArchiveError> {
-        self.visit_statements(last, &mut |change| visit(change.map(|it| json!(it))))
-            .map_err(released)
+        self.visit_statements(last, &mut |change| visit(change.map(|statement| json!(statement))))
+            .map_err(to_released_error)
     }
 
     /// Builds, checks and syncs the database as of `entry` in the empty directory `temp_dir`, and
@@ -79,26 +79,26 @@ impl Archive {
     pub fn rebuild(
         &self,
         entry: u64,
-        scratch: &Path,
-        tell: &mut dyn FnMut(Step),
+        temp_dir: &Path,
+        on_step: &mut dyn FnMut(Step),
     ) -> Result<PathBuf, ArchiveError> {
-        self.build(entry, scratch, tell).map_err(released)
+        self.build(entry, temp_dir, on_step).map_err(to_released_error)
     }
 }
 
 impl Board {
     /// The name of the timeline that this node writes, once it has a backup.
     pub fn timeline(&self) -> Result<String, ArchiveError> {
-        self.own_timeline().map_err(released)
+        self.own_timeline().map_err(to_released_error)
     }
 
     /// Reads a timeline from the configured target. `stop` ends all work on the result.
     pub fn open_archive(&self, timeline: &str, stop: &Stop) -> Result<Archive, ArchiveError> {
-        self.archive_of(timeline, stop).map_err(released)
+        self.archive_of(timeline, stop).map_err(to_released_error)
     }
 }
 
-fn released(error: impl Into<restore::ArchiveError>) -> ArchiveError {
+fn to_released_error(error: impl Into<restore::ArchiveError>) -> ArchiveError {
     use restore::ArchiveError as Inner;
     match error.into() {
         Inner::Usage(text) | Inner::Locked(text) => ArchiveError::Usage(text),

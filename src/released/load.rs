@@ -7,7 +7,7 @@ use crate::db::load::{LoadError, check};
 /// The same as [`check`].
 pub fn check_stranger(
     path: &Path,
-    goes_on: impl FnMut() -> bool + Send + 'static,
+    should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> Result<Vec<String>, LoadError> {
-    check(path, goes_on)
+    check(path, should_continue)
 }

@@ -60,7 +60,7 @@ impl Restore {
 impl Api {
     /// Sends `POST /node/<name>` to another node and returns its JSON response.
     pub fn ask_node(&self, address: &str, name: &str, question: &Value) -> Result<Value, String> {
-        self.ask(address, name, question).map_err(|why| why.to_string())
+        self.ask(address, name, question).map_err(|error| error.to_string())
     }
 }
 

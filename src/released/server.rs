@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use crate::config::{self, Config, Failure, Parsed, ServerArguments};
 use crate::os;
-use crate::server::{self, Host, ServerError};
+use crate::server::{self, RunMode, ServerError};
 
 /// The last command line that was parsed for each data directory. `Config` has no fields for the
 /// newer flags, and adding one would break the programs that construct it.
@@ -40,7 +40,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     let given = os::lock(&COMMAND_LINES).get(&config.folder).cloned().unwrap_or_default();
     let arguments =
         ServerArguments::read(given.into_iter()).map_err(|failure| ServerError(failure.text))?;
-    server::serve(config, &arguments.values, Host::Caller).map(drop)
+    server::serve(config, &arguments.values, RunMode::Foreground).map(drop)
 }
 
 /// Like [`run`], but reads the flags that `Config` has no field for from `arguments`. The node may

@@ -26,7 +26,7 @@ type MayReplace<'a> = &'a mut dyn FnMut() -> TextResult<()>;
 pub fn open_target(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn Target>, String> {
     let target = Fields::new("in sub", sub)
         .and_then(|sub| target::BackupTarget::new(&BackendConfig::new(kind, sub), context));
-    Ok(Box::new(Adapter(text(target)?)))
+    Ok(Box::new(Adapter(stringify_error(target)?)))
 }
 
 /// Builds a restore source from the `type` and `sub` fields of a configuration.
@@ -38,7 +38,7 @@ pub fn open_source(kind: &str, sub: Value, context: &Context) -> Result<Box<dyn 
             &context.stop,
         )
     };
-    let listing = text(Fields::new("in sub", sub).and_then(open))?;
+    let listing = stringify_error(Fields::new("in sub", sub).and_then(open))?;
     Ok(Box::new(Adapter(BackupCandidates::new(
         vec![listing],
         TimelineOptions::default(),
@@ -143,7 +143,10 @@ pub trait Target: Send {
         source: &mut dyn Read,
         may_replace: &mut dyn FnMut() -> Result<(), String>,
     ) -> Result<(), String> {
-        self.put(copy, &mut GuardedReader { source, may_replace: &mut typed(may_replace) })
+        self.put(
+            copy,
+            &mut GuardedReader { source, may_replace: &mut with_backend_error(may_replace) },
+        )
     }
 
     /// Like [`Self::put_if`], but also fails if the name no longer holds what the caller has
@@ -207,35 +210,35 @@ impl Target for Adapter<target::BackupTarget> {
     }
 
     fn probe(&mut self) -> TextResult<()> {
-        text(self.0.backend.probe())
+        stringify_error(self.0.backend.probe())
     }
 
     fn check(&mut self) -> TextResult<()> {
-        text(self.0.backend.check())
+        stringify_error(self.0.backend.check())
     }
 
     fn find(&mut self, name: &str) -> TextResult<Found> {
-        text(self.0.find(name))
+        stringify_error(self.0.find(name))
     }
 
     fn discard(&mut self, name: &str) -> TextResult<()> {
-        text(self.0.backend.discard(name))
+        stringify_error(self.0.backend.discard(name))
     }
 
     fn mark(&mut self, name: &str) -> TextResult<Option<String>> {
-        text(self.0.version(name))
+        stringify_error(self.0.version(name))
     }
 
     fn digest(&mut self, name: &str) -> TextResult<Option<String>> {
-        text(self.0.backend.digest(name))
+        stringify_error(self.0.backend.digest(name))
     }
 
     fn set_aside(&mut self, name: &str, kept_as: &str) -> TextResult<()> {
-        text(self.0.backend.set_aside(name, kept_as))
+        stringify_error(self.0.backend.set_aside(name, kept_as))
     }
 
     fn catalogue(&mut self) -> TextResult<Option<Vec<u8>>> {
-        text(self.0.catalogue())
+        stringify_error(self.0.catalogue())
     }
 
     fn hides_catalogue(&self) -> bool {
@@ -250,8 +253,12 @@ impl Target for Adapter<target::BackupTarget> {
         self.save_catalogue_if(catalogue, &mut || Ok(()))
     }
 
-    fn save_catalogue_if(&mut self, catalogue: &[u8], may: MayReplace<'_>) -> TextResult<()> {
-        text(self.0.save_catalogue(catalogue, &mut typed(may)))
+    fn save_catalogue_if(
+        &mut self,
+        catalogue: &[u8],
+        may_replace: MayReplace<'_>,
+    ) -> TextResult<()> {
+        stringify_error(self.0.save_catalogue(catalogue, &mut with_backend_error(may_replace)))
     }
 
     fn put(&mut self, copy: &Copy, source: &mut dyn Read) -> TextResult<()> {
@@ -265,7 +272,7 @@ impl Target for Adapter<target::BackupTarget> {
         &mut self,
         copy: &Copy,
         source: &mut dyn Read,
-        may: MayReplace<'_>,
+        may_replace: MayReplace<'_>,
     ) -> TextResult<()> {
         let seen = match self.0.backend.version(&copy.name) {
             Ok(Some(version)) => Seen::Marked(version),
@@ -274,7 +281,7 @@ impl Target for Adapter<target::BackupTarget> {
             Ok(None) | Err(BackendError::Denied(_)) => Seen::Unknown,
             Err(error) => return Err(error.to_string()),
         };
-        self.put_over(&seen, copy, source, may)
+        self.put_over(&seen, copy, source, may_replace)
     }
 
     fn put_over(
@@ -282,13 +289,13 @@ impl Target for Adapter<target::BackupTarget> {
         seen: &Seen,
         copy: &Copy,
         source: &mut dyn Read,
-        may: MayReplace<'_>,
+        may_replace: MayReplace<'_>,
     ) -> TextResult<()> {
-        text(self.0.put(copy, seen, source, &mut typed(may)))
+        stringify_error(self.0.put(copy, seen, source, &mut with_backend_error(may_replace)))
     }
 
     fn remove(&mut self, name: &str) -> TextResult<()> {
-        text(self.0.backend.remove(name))
+        stringify_error(self.0.backend.remove(name))
     }
 }
 
@@ -298,7 +305,7 @@ impl Source for Adapter<BackupCandidates> {
     }
 
     fn open(&mut self) -> TextResult<Option<Box<dyn Read + Send>>> {
-        text(self.0.open())
+        stringify_error(self.0.open())
     }
 
     fn sha256(&self) -> Option<String> {
@@ -310,10 +317,10 @@ impl Source for Adapter<BackupCandidates> {
     }
 }
 
-fn text<T>(result: Result<T, impl ToString>) -> TextResult<T> {
+fn stringify_error<T>(result: Result<T, impl ToString>) -> TextResult<T> {
     result.map_err(|error| error.to_string())
 }
 
-fn typed(may_replace: MayReplace<'_>) -> impl FnMut() -> Result<(), BackendError> {
+fn with_backend_error(may_replace: MayReplace<'_>) -> impl FnMut() -> Result<(), BackendError> {
     move || may_replace().map_err(BackendError::Changed)
 }

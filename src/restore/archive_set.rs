@@ -20,7 +20,7 @@ use super::planner::{
     SearchOutcome,
 };
 use super::reader::Archive;
-use super::rebuild::{BuiltState, Step, clear_folder};
+use super::rebuild::{BuiltState, Step, clear_dir};
 use super::store::ArchiveError;
 use super::takeover::ParentArchive;
 use crate::util::stop::Stop;
@@ -57,13 +57,13 @@ impl ArchiveSet {
         warn: WarningSink<'_>,
     ) -> Result<Self, ArchiveError> {
         let (mut targets, mut failures) = (Vec::new(), Vec::new());
-        let has_log = locations.iter().any(|location| !location.lacks_log);
+        let has_log = locations.iter().any(|location| !location.has_no_log);
         for location in locations {
             let mut archives = Vec::new();
-            if !has_log || !location.lacks_log {
+            if !has_log || !location.has_no_log {
                 match open_timelines(location, options.timeline.as_deref(), stop) {
-                    Ok(found) => archives = found,
-                    Err(why) => failures.push((&location.label, why)),
+                    Ok(opened) => archives = opened,
+                    Err(error) => failures.push((&location.label, error)),
                 }
             }
             targets.push(archives);
@@ -71,12 +71,12 @@ impl ArchiveSet {
         let fatal = if targets.iter().all(Vec::is_empty) { failures.pop() } else { None };
         // A named timeline exists at only one target, so the other targets are expected to fail.
         if options.timeline.is_none() || fatal.is_some() {
-            for (label, why) in failures {
-                warn(format!("target {label} is left out, and may have a later state: {why}"));
+            for (label, reason) in failures {
+                warn(format!("target {label} is left out, and may have a later state: {reason}"));
             }
         }
-        if let Some((_, why)) = fatal {
-            return Err(why);
+        if let Some((_, reason)) = fatal {
+            return Err(reason);
         }
         Ok(Self {
             locations: locations.to_vec(),
@@ -105,7 +105,7 @@ impl ArchiveSet {
     /// Reads the backups at the targets in addition to the archives.
     fn contents(&self) -> (Vec<BackupListing>, TargetContents) {
         let open = |(location, all): (&TargetLocation, &Vec<Archive>)| {
-            Some((BackupListing::of(location, &self.stop).ok()?, all.clone()))
+            Some((BackupListing::for_location(location, &self.stop).ok()?, all.clone()))
         };
         let (mut listings, opened): (Vec<_>, _) =
             self.locations.iter().zip(&self.targets).filter_map(open).unzip();
@@ -184,8 +184,8 @@ impl ArchiveSet {
                 });
             }
         }
-        let (named_by, takes_any) = (self.named_by(), self.options.takes_any);
-        let input = PlanInput { moment, named_by, takes_any, states, archives: facts };
+        let (named_by, accepts_any) = (self.named_by(), self.options.accepts_any);
+        let input = PlanInput { moment, named_by, accepts_any, states, archives: facts };
         // Search only the shortlisted logs, because a search downloads the whole log since a
         // backup.
         let shortlist = planner::shortlist(&input).unwrap_or_default();
@@ -223,7 +223,7 @@ impl ReadArchives<'_> {
                     SearchOutcome::Fails { error, intact_beyond: passed.collect() }
                 }
             };
-            let repeated_time = archive.unclear_time(moment);
+            let repeated_time = archive.ambiguous_time_error(moment);
             facts.search =
                 Some(LogSearch { end: archive.end(facts.target), repeated_time, outcome });
         }
@@ -300,7 +300,7 @@ impl ReadArchives<'_> {
 
     /// Builds an error that lists the timelines and gives the `reason` why the user must choose
     /// one.
-    fn ask_to_choose(&self, ids: &[usize], why: &str) -> FetchError {
+    fn ask_to_choose(&self, ids: &[usize], reason: &str) -> FetchError {
         let mut lines = String::new();
         for &id in ids {
             let from = local_time(self.archives[id].first().time);
@@ -311,7 +311,7 @@ impl ReadArchives<'_> {
             lines += &format!("\n  {}  from {from} to {to}", self.archives[id].timeline());
         }
         FetchError::Diverged(format!(
-            "several clusters have written here, {why}. Choose one with --timeline:{lines}"
+            "several clusters have written here, {reason}. Choose one with --timeline:{lines}"
         ))
     }
 }
@@ -334,8 +334,8 @@ impl Archive {
     }
 
     fn hint_for_end(&self, end: Point) -> String {
-        let (place, timeline) = (self.target_name(), self.timeline());
-        format!("{place} has the state after {end}: get it with --timeline={timeline}")
+        let (target, timeline) = (self.target_name(), self.timeline());
+        format!("{target} has the state after {end}: get it with --timeline={timeline}")
     }
 
     pub(crate) fn cluster(&self) -> Option<&str> {
@@ -347,25 +347,25 @@ impl Archive {
     pub(crate) fn rebuild_with_fallbacks(
         &self,
         point: Point,
-        scratch: &Path,
+        temp_dir: &Path,
         on_step: &mut dyn FnMut(Step),
         warn: WarningSink<'_>,
     ) -> Result<BuiltState, ArchiveError> {
-        let mut built = self.build_state(point.entry, scratch, on_step);
+        let mut built = self.build_state(point.entry, temp_dir, on_step);
         for (reached, fallback) in &self.fallbacks {
-            let why = match &built {
+            let failure = match &built {
                 Ok(_) | Err(ArchiveError::Local(_)) => break,
-                Err(why) => why,
+                Err(failure) => failure,
             };
             if *reached != point || fallback.cluster() != self.cluster() {
                 warn(fallback.hint_for_end(*reached));
                 continue;
             }
-            warn(format!("{why}; {} is tried instead", fallback.target_name()));
-            clear_folder(scratch)?;
+            warn(format!("{failure}; {} is tried instead", fallback.target_name()));
+            clear_dir(temp_dir)?;
             let fallback =
                 Self { reserve: self.reserve, reindexes: self.reindexes, ..fallback.clone() };
-            built = fallback.build_state(point.entry, scratch, on_step);
+            built = fallback.build_state(point.entry, temp_dir, on_step);
         }
         built
     }

@@ -24,8 +24,8 @@ impl Catalogue {
     /// without a catalogue.
     pub(super) fn parse_summed(bytes: &[u8]) -> Result<Self, CatalogueError> {
         if bytes.starts_with(KEY.as_bytes())
-            && let Some((found, rest)) = bytes.split_at_checked(head(&[]).len())
-            && found != head(rest).as_bytes()
+            && let Some((stored, rest)) = bytes.split_at_checked(head(&[]).len())
+            && stored != head(rest).as_bytes()
         {
             return Err(CatalogueError::Damaged("its checksum does not fit".to_owned()));
         }
@@ -38,14 +38,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_changed_bit_gives_another_catalogue() {
+    fn a_flipped_bit_never_parses_as_a_different_catalogue() {
         let catalogue = Catalogue { sequence: 7, ..Catalogue::default() };
         let bytes = catalogue.to_summed_bytes();
         assert_eq!(Catalogue::parse_summed(&bytes).as_ref(), Ok(&catalogue));
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(Catalogue::parse_summed(&changed).iter().all(|it| *it == catalogue), "{bit}");
+            assert!(
+                Catalogue::parse_summed(&changed).iter().all(|parsed| *parsed == catalogue),
+                "{bit}"
+            );
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) const SIDECAR_BYTES_MAX: u64 = 64 << 10;
 pub(crate) struct RecordedChecksum {
     pub(super) sha256: String,
     /// The name, for messages, of the file that recorded the checksum.
-    pub(crate) place: String,
+    pub(crate) origin: String,
 }
 
 /// The fields by which a sidecar is distinguished from other JSON.
@@ -41,19 +41,22 @@ struct SidecarFields {
 
 impl SidecarFields {
     fn read(backend: &dyn StorageBackend, backup: &str, name: &str) -> Option<Self> {
-        match backend.get(name).and_then(|file| Ok(streams::start(file, SIDECAR_BYTES_MAX)?)) {
+        match backend.get(name).and_then(|file| Ok(streams::read_prefix(file, SIDECAR_BYTES_MAX)?))
+        {
             Ok(text) => return serde_json::from_slice(&text).ok(),
             // The credentials may only allow reading the backup.
             Err(BackendError::Missing(_) | BackendError::Denied(_)) => {}
-            Err(why) => log::warn!("{backup} is not compared with {}: {why}", backend.locate(name)),
+            Err(error) => {
+                log::warn!("{backup} is not compared with {}: {error}", backend.locate(name))
+            }
         }
         None
     }
 }
 
 impl RecordedChecksum {
-    pub(super) fn of_catalogue(sha256: String) -> Self {
-        Self { sha256, place: "the catalogue".to_owned() }
+    pub(super) fn from_catalogue(sha256: String) -> Self {
+        Self { sha256, origin: "the catalogue".to_owned() }
     }
 
     /// Reads the sidecar of a file at a target, if it has one.
@@ -64,7 +67,7 @@ impl RecordedChecksum {
             BackendKind::Command => None,
             BackendKind::Folder => Self::in_directory(backend, backup, &visible),
             BackendKind::Bucket => SidecarFields::read(backend, backup, &visible)
-                .map(|fields| Self { sha256: fields.sha256, place: backend.locate(&visible) }),
+                .map(|fields| Self { sha256: fields.sha256, origin: backend.locate(&visible) }),
         }
     }
 
@@ -83,17 +86,17 @@ impl RecordedChecksum {
             .or_else(|| in_file(hidden_sidecar::find(&path)?.file_name()?.to_str()?))?;
         let was_written =
             modified.is_some_and(|time| time.shows_edit(&path, file.as_deref().map(Path::new)));
-        let recorded = Self { sha256, place: file.unwrap_or_else(|| "its sidecar".to_owned()) };
+        let recorded = Self { sha256, origin: file.unwrap_or_else(|| "its sidecar".to_owned()) };
         if was_written && recorded.matches(&path).is_ok_and(|is_same| !is_same) {
-            let place = recorded.place;
-            log::warn!("{backup} was edited after it was taken, so it differs from {place}");
+            let origin = recorded.origin;
+            log::warn!("{backup} was edited after it was taken, so it differs from {origin}");
             return None;
         }
         Some(recorded)
     }
 
     /// Looks up a local file in the catalogue in the same directory, if there is one.
-    pub(crate) fn in_catalogue_beside(backup: &Path) -> Option<Self> {
+    pub(crate) fn in_sibling_catalogue(backup: &Path) -> Option<Self> {
         let name = backup.file_name()?.to_str()?;
         // A timestamp and a number may precede the configured name.
         let endings = name.match_indices('_').map(|(at, _)| &name[at + 1..]);
@@ -102,7 +105,7 @@ impl RecordedChecksum {
             let text = fs::is_file(&path).then(|| fs::read(&path))?.ok()?;
             let records = Catalogue::parse(&text).ok()?.files();
             let sha256 = records.into_iter().find(|record| record.name == name)?.stored_sha256?;
-            Some(Self { sha256, place: path.display().to_string() })
+            Some(Self { sha256, origin: path.display().to_string() })
         })
     }
 

@@ -27,12 +27,12 @@ pub(crate) struct TimelineOptions {
     pub(crate) command: String,
     /// If timelines have diverged, use the one that was stored last. For callers that restore
     /// nothing.
-    pub(crate) takes_any: bool,
+    pub(crate) accepts_any: bool,
 }
 
 impl TimelineOptions {
     /// Whether the restore declares all other timelines abandoned.
-    pub(crate) fn gives_up_others(&self) -> bool {
+    pub(crate) fn abandons_others(&self) -> bool {
         self.timeline.is_some() && !self.is_old_choice
     }
 }
@@ -47,7 +47,8 @@ pub(super) fn diverged_error(
                     the others. Nothing was changed. Choose a timeline with --timeline:"
             .to_owned();
     for timeline in diverged {
-        let first = timeline.0.iter().map(|it| it.backup.taken_at).filter(|it| *it > 0).min();
+        let first =
+            timeline.0.iter().map(|state| state.backup.taken_at).filter(|time| *time > 0).min();
         let mut command = options.command.clone();
         if timeline.logs().next().is_none() {
             command = command.replace("--at latest", "--newest-copy");
@@ -71,12 +72,15 @@ pub(super) fn describe_end(timeline: &TimelineStates<'_>, archives: &[&Archive])
             local_time(end.backup.taken_at)
         );
     }
-    let backup =
-        timeline.backups().find(|it| it.data_version.changed == changed).map(|it| &it.backup);
-    let mut bytes = backup.map(|it| it.bytes).filter(|bytes| *bytes > 0);
-    let mut own =
-        archives.iter().filter(|it| timeline.logs().any(|end| end.backup.name == it.timeline()));
-    if let Some((at, after)) = own.find_map(|archive| archive.describe_write(changed.index)) {
+    let backup = timeline
+        .backups()
+        .find(|state| state.data_version.changed == changed)
+        .map(|state| &state.backup);
+    let mut bytes = backup.map(|record| record.bytes).filter(|bytes| *bytes > 0);
+    let mut matching = archives
+        .iter()
+        .filter(|archive| timeline.logs().any(|end| end.backup.name == archive.timeline()));
+    if let Some((at, after)) = matching.find_map(|archive| archive.describe_write(changed.index)) {
         (time, bytes) = (format!("at {}", local_time(at)), after.or(bytes));
     }
     let mut text = format!("last write {time} in entry {}", changed.index);
@@ -96,14 +100,14 @@ impl Archive {
         let Work::Pages(pages) = work else { return Some((stamp.unix_milliseconds, None)) };
         let bytes = match pages.changes {
             Changes::Here(range) => database_bytes_after(&entry.body[range]),
-            Changes::InBody(_) => self.bytes_by_body(index),
+            Changes::InBody(_) => self.bytes_from_body(index),
         };
         Some((stamp.unix_milliseconds, bytes))
     }
 
     /// Reads the size of the database from the start of an entry's detached body, without
     /// downloading the rest.
-    fn bytes_by_body(&self, index: u64) -> Option<u64> {
+    fn bytes_from_body(&self, index: u64) -> Option<u64> {
         let stored = self.store.open(&self.store.body_path(self.timeline(), index)).ok()??;
         let packed = self.store.keys.identities.open(stored).ok()?;
         database_bytes_after(std::io::BufReader::new(zstd::Decoder::new(packed).ok()?))

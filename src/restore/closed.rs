@@ -31,7 +31,7 @@ impl LogEnds {
     /// Lists the target. Call this before reading the logs, so that a file that arrives in between
     /// changes the digest.
     pub(super) fn list(location: &TargetLocation, stop: &Stop) -> Option<Self> {
-        if location.lacks_log {
+        if location.has_no_log {
             return None;
         }
         location.store(stop).ok()?.run_ends().ok()?.map(Self)
@@ -49,15 +49,16 @@ impl LogEnds {
     /// backups.
     pub(super) fn closed(&self, catalogue: &Catalogue) -> BTreeSet<String> {
         let unchanged =
-            noted(catalogue).into_iter().filter(|(name, digest)| self.digest(name) == *digest);
+            notes_in(catalogue).into_iter().filter(|(name, digest)| self.digest(name) == *digest);
         unchanged.map(|(name, _)| name.to_owned()).collect()
     }
 }
 
 /// Returns the timeline and the digest of each note in the catalogue.
-fn noted(catalogue: &Catalogue) -> BTreeSet<(&str, u64)> {
+fn notes_in(catalogue: &Catalogue) -> BTreeSet<(&str, u64)> {
     let backups = catalogue.taken().chain(catalogue.taken_by_others());
-    let all = backups.flat_map(|it| it.claims.ancestors.iter().chain(&it.lineage.ancestors));
+    let all =
+        backups.flat_map(|backup| backup.claims.ancestors.iter().chain(&backup.lineage.ancestors));
     all.filter_map(Ancestor::as_log_end).collect()
 }
 
@@ -67,7 +68,7 @@ pub(crate) fn closed_logs(
     catalogue: &Catalogue,
     stop: &Stop,
 ) -> BTreeSet<String> {
-    if noted(catalogue).is_empty() {
+    if notes_in(catalogue).is_empty() {
         return BTreeSet::new();
     }
     LogEnds::list(location, stop).map(|ends| ends.closed(catalogue)).unwrap_or_default()
@@ -85,7 +86,7 @@ impl TargetContents {
             .states
             .iter()
             .rev()
-            .filter(|it| it.is_log && !it.may_be_later && it.is_claimed_by(claims));
+            .filter(|state| state.is_log && !state.may_be_later && state.is_claimed_by(claims));
         ends.filter_map(|end| self.closing_note(end, listed.get(end.target)?.as_ref()?))
             .take(CLOSED_MAX)
             .collect()
@@ -94,7 +95,7 @@ impl TargetContents {
     fn closing_note(&self, end: &StoredState, listed: &LogEnds) -> Option<Ancestor> {
         let index = &self.archive_of(end)?.index;
         // Up to release 0.3.0, the name of a run did not identify its timeline.
-        let is_listed = index.runs.last().is_none_or(|run| index.has_named(&run.name));
+        let is_listed = index.runs.last().is_none_or(|run| index.owns_run(&run.name));
         is_listed.then(|| Ancestor::log_end(&index.timeline, listed.digest(&index.timeline)))
     }
 

@@ -40,15 +40,15 @@ impl TargetContents {
         opened.resize_with(listings.len(), Vec::new);
         for (target, (listing, mut archives)) in listings.iter_mut().zip(opened).enumerate() {
             let catalogue = listing.catalogue();
-            let listed = catalogue.as_ref().map_or(&[][..], |it| &it.records);
-            let has_lost_catalogue = listing.is_single && !listing.location.lacks_log;
+            let listed = catalogue.as_ref().map_or(&[][..], |catalogue| &catalogue.records);
+            let has_lost_catalogue = listing.is_single && !listing.location.has_no_log;
             if archives.is_empty()
-                && (has_lost_catalogue || listed.iter().any(|it| it.log.is_some()))
+                && (has_lost_catalogue || listed.iter().any(|record| record.log.is_some()))
             {
                 archives = open_timelines(&listing.location, None, stop).unwrap_or_default();
             }
-            let catalogue = catalogue.unwrap_or_else(|why| {
-                contents.failures.push((target, why));
+            let catalogue = catalogue.unwrap_or_else(|error| {
+                contents.failures.push((target, error));
                 Catalogue::default()
             });
             let has_failed = contents.failures.last().is_some_and(|(at, _)| *at == target);
@@ -59,22 +59,25 @@ impl TargetContents {
             for archive in &mut archives {
                 // An error is ignored, because without these backups the log leads to the same
                 // states or fails.
-                let entries = backups.iter().map(|it| &it.backup);
+                let entries = backups.iter().map(|state| &state.backup);
                 add_later_backups(&mut archive.index, entries, &archive.store).ok();
-                let mut own = backups.iter().filter(|it| it.timeline() == Some(archive.timeline()));
+                let mut in_timeline =
+                    backups.iter().filter(|state| state.timeline() == Some(archive.timeline()));
                 let mut end = archive.end(target);
-                end.backup.is_left = own.clone().any(|it| it.backup.is_left);
-                if let Some(last) =
-                    own.clone().max_by_key(|it| (it.backup.index, it.backup.sequence))
+                end.backup.is_left = in_timeline.clone().any(|state| state.backup.is_left);
+                if let Some(last) = in_timeline
+                    .clone()
+                    .max_by_key(|state| (state.backup.index, state.backup.sequence))
                 {
                     end.backup.claims.clone_from(&last.backup.claims);
                 }
-                end.is_missing = !has_failed && own.all(|it| it.is_missing);
+                end.is_missing = !has_failed && in_timeline.all(|state| state.is_missing);
                 contents.states.push(end);
             }
             for backup in &mut backups {
-                backup.may_be_later =
-                    backup.timeline().is_some_and(|it| listing.location.skipped.contains(it));
+                backup.may_be_later = backup
+                    .timeline()
+                    .is_some_and(|timeline| listing.location.skipped.contains(timeline));
             }
             contents.states.extend(backups);
             contents.archives.push(archives);
@@ -84,20 +87,21 @@ impl TargetContents {
 
     /// Like [`Self::with_logs`], but skips the targets that cannot be opened.
     pub(super) fn at(locations: &[TargetLocation], stop: &Stop) -> Self {
-        let listings =
-            locations.iter().filter_map(|location| BackupListing::of(location, stop).ok());
+        let listings = locations
+            .iter()
+            .filter_map(|location| BackupListing::for_location(location, stop).ok());
         Self::with_logs(&mut listings.collect::<Vec<_>>(), stop)
     }
 
     /// Returns the archive whose last state is `end`.
     pub(super) fn archive_of(&self, end: &StoredState) -> Option<&Archive> {
-        self.archives.get(end.target)?.iter().find(|it| it.timeline() == end.backup.name)
+        self.archives.get(end.target)?.iter().find(|archive| archive.timeline() == end.backup.name)
     }
 
     /// Reads the targets with all their timelines.
     pub(super) fn with_logs(listings: &mut [BackupListing], stop: &Stop) -> Self {
         let open = |listing: &BackupListing| {
-            if listing.location.lacks_log {
+            if listing.location.has_no_log {
                 return Vec::new();
             }
             open_timelines(&listing.location, None, stop).unwrap_or_default()
@@ -115,7 +119,7 @@ impl TargetContents {
         if let Some(name) = &options.timeline {
             return Ok(TimelineStates::named(name, &self.states));
         }
-        descent::newest(&self.states, options.takes_any).map_err(|diverged| {
+        descent::newest(&self.states, options.accepts_any).map_err(|diverged| {
             diverged_error(&diverged, &Vec::from_iter(self.archives.iter().flatten()), options)
         })
     }
@@ -125,18 +129,18 @@ impl TargetContents {
 pub(crate) fn may_be_ahead_of(
     location: &TargetLocation,
     timeline: &str,
-    own: &DataVersion,
+    current: &DataVersion,
     stop: &Stop,
 ) -> bool {
-    let outruns = |archive: &Archive| {
+    let is_ahead = |archive: &Archive| {
         let (end, files) = (archive.end(0), archive.index.file_count());
         // Without the decryption key, only the first change of each term is known.
         let is_hidden = files > 0 && archive.store.entries(&archive.index, files - 1).is_err();
-        is_hidden || !own.continues(&end.data_version, true)
+        is_hidden || !current.continues(&end.data_version, true)
     };
     match open_timelines(location, Some(timeline), stop) {
-        Ok(all) => all.iter().any(outruns),
-        Err(why) => matches!(why, ArchiveError::Target(_)),
+        Ok(all) => all.iter().any(is_ahead),
+        Err(error) => matches!(error, ArchiveError::Target(_)),
     }
 }
 

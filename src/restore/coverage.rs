@@ -38,7 +38,12 @@ impl Archive {
                     timeline: self.timeline().to_owned(),
                     start: base.start.clone(),
                 }),
-                replaces: self.index.takeover.iter().flat_map(|it| it.replaces.clone()).collect(),
+                replaces: self
+                    .index
+                    .takeover
+                    .iter()
+                    .flat_map(|takeover| takeover.replaces.clone())
+                    .collect(),
                 lineage: self.index.lineage.clone(),
                 ..BackupRecord::default()
             }
@@ -50,8 +55,9 @@ impl Archive {
     pub(super) fn end(&self, target: usize) -> StoredState {
         let backup = self.backups().last().expect("an open archive has a backup");
         let (lineage, backed_up) = (&self.index.lineage, backup.index);
-        let noted = lineage.term_ranges.last().map(|it| EntryId { term: it.term, index: it.last });
-        let mut changed = backup.data_version().changed.max(noted.unwrap_or_default());
+        let recorded =
+            lineage.term_ranges.last().map(|range| EntryId { term: range.term, index: range.last });
+        let mut changed = backup.data_version().changed.max(recorded.unwrap_or_default());
         let (mut end, mut may_be_later) = (None, false);
         for position in (0..self.index.file_count()).rev() {
             let Ok(Ok(entries)) = self.store.entries(&self.index, position) else {
@@ -68,9 +74,9 @@ impl Archive {
             };
             let last = entries.last().map_or(0, |entry| entry.id.index);
             end = end.or(entries.iter().rev().find_map(time_of).map(|time| (last, time)));
-            let found = entries.iter().rev().find_map(change_of).map(|(id, _)| id);
-            changed = changed.max(found.unwrap_or_default());
-            if found.is_some() || entries[0].id.index <= backed_up {
+            let change = entries.iter().rev().find_map(change_of).map(|(id, _)| id);
+            changed = changed.max(change.unwrap_or_default());
+            if change.is_some() || entries[0].id.index <= backed_up {
                 break;
             }
         }
@@ -87,7 +93,7 @@ impl Archive {
             replaces: backup.replaces,
             ..BackupRecord::default()
         };
-        StoredState { data_version, is_log: true, may_be_later, ..StoredState::of(target, backup) }
+        StoredState { data_version, is_log: true, may_be_later, ..StoredState::new(target, backup) }
     }
 
     /// Returns the index's lineage, extended by the terms that only the log has. A leader records a
@@ -100,7 +106,7 @@ impl Archive {
         let mut lineage = self.index.lineage.clone();
         let mut before = backup.data_version().changed;
         let known = lineage.term_ranges.last().map_or(0, |range| range.term).max(before.term);
-        let has_gap = self.index.breaks.iter().any(|it| !it.is_load && it.last > backup.index);
+        let has_gap = self.index.breaks.iter().any(|gap| !gap.is_load && gap.last > backup.index);
         if changed.term <= known || has_gap {
             return None;
         }
@@ -138,10 +144,12 @@ impl Archive {
         has_backup: impl Fn(&str) -> bool,
     ) -> Result<Vec<[Point; 2]>, ArchiveError> {
         let mut holes = self.lost_entries()?;
-        holes.extend(self.index.breaks.iter().map(|found| found.first..=found.last));
+        holes.extend(self.index.breaks.iter().map(|gap| gap.first..=gap.last));
         holes.push(0..=self.index.expired);
         let check = self.index.check.clone().unwrap_or_default();
-        holes.extend(check.losses.iter().filter(|it| !it.is_backup).map(|it| it.first..=it.last));
+        holes.extend(
+            check.losses.iter().filter(|loss| !loss.is_backup).map(|loss| loss.first..=loss.last),
+        );
         let has_backup = |name: &str| has_backup(name) && !check.has_lost(name);
         let mut spans: Vec<[Point; 2]> = Vec::new();
         for base in self.index.bases.iter().filter(|base| has_backup(&base.name)) {
@@ -159,7 +167,7 @@ impl Archive {
     fn lost_entries(&self) -> Result<Vec<RangeInclusive<u64>>, ArchiveError> {
         let (Self { store, index, .. }, mut holes) = (self, Vec::new());
         let lost = store.unlisted_files(index)?;
-        for series in lost.chunk_by(|one, next| one + 1 == *next) {
+        for series in lost.chunk_by(|previous, next| previous + 1 == *next) {
             // The leader may have merged these small files since the index was read.
             if !matches!(store.entries(index, series[0]), Ok(Err(_))) {
                 continue;

@@ -46,7 +46,7 @@ pub(crate) enum UnusableCause {
     /// The backup is encrypted in a way that Quorlite does not support, such as with a passphrase.
     Foreign,
     /// The local disk is full or has failed.
-    Node,
+    LocalDisk,
 }
 
 impl UnusableBackup {
@@ -58,7 +58,7 @@ impl UnusableBackup {
             UnusableCause::Content => ArchiveError::Damaged(text),
             UnusableCause::Key => ArchiveError::Locked(text),
             UnusableCause::Foreign => ArchiveError::Usage(text),
-            UnusableCause::Node => ArchiveError::Local(text),
+            UnusableCause::LocalDisk => ArchiveError::Local(text),
         }
     }
 }
@@ -74,18 +74,20 @@ pub(crate) fn download(
     let mut counted = MeteredReader::new(stream, stop.clone());
     counted.counter = Some(Stat::DownloadBytes);
     let unpacked = match identities.open(&mut counted) {
-        Ok(clear) => Ok(unpack(clear, path)?),
+        Ok(plaintext) => Ok(unpack(plaintext, path)?),
         // A flipped bit in the header looks like a different key. Only the checksum distinguishes
         // the two.
-        Err(why @ DecryptionError::WrongIdentity) if recorded.is_some() => Err(why),
-        Err(why) => return Err(why.into()),
+        Err(error @ DecryptionError::WrongIdentity) if recorded.is_some() => Err(error),
+        Err(error) => return Err(error.into()),
     };
-    let found = counted.drain().map_err(LoadError::from)?;
-    if let Some(RecordedChecksum { sha256, place }) = recorded.filter(|it| it.sha256 != found) {
-        let why = format!(
-            "it has changed since it was stored: its SHA-256 is {found}, and {sha256} in {place}"
+    let actual = counted.drain().map_err(LoadError::from)?;
+    if let Some(RecordedChecksum { sha256, origin: place }) =
+        recorded.filter(|checksum| checksum.sha256 != actual)
+    {
+        let reason = format!(
+            "it has changed since it was stored: its SHA-256 is {actual}, and {sha256} in {place}"
         );
-        return Err(UnusableBackup { why, cause: UnusableCause::Content });
+        return Err(UnusableBackup { why: reason, cause: UnusableCause::Content });
     }
     Ok(unpacked?)
 }
@@ -100,34 +102,36 @@ pub(super) fn download_checked(
 ) -> Result<u64, UnusableBackup> {
     let file = download(stream, path, recorded, identities, stop)?;
     file.release();
-    file.verify()
-        .map_err(|error| UnusableBackup { why: error.to_string(), cause: UnusableCause::Node })?;
-    for warning in load::check(path, stop.goes_on())? {
+    file.verify().map_err(|error| UnusableBackup {
+        why: error.to_string(),
+        cause: UnusableCause::LocalDisk,
+    })?;
+    for warning in load::check(path, stop.should_continue())? {
         log::warn!("the database to restore is intact, but: {warning}");
     }
     Ok(file.length())
 }
 
 fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup> {
-    let own = |why: String| UnusableBackup { why, cause: UnusableCause::Node };
-    let failed = |error: io::Error| own(durable::at(path, &error).to_string());
-    let folder = path.parent().map(PathBuf::from).unwrap_or_default();
-    let reserve = crate::os::margin(&folder, FREE_BYTES_MIN);
-    let mut upload = Upload::new(packed, Room { folder, reserve })?;
+    let local = |reason: String| UnusableBackup { why: reason, cause: UnusableCause::LocalDisk };
+    let failed = |error: io::Error| local(durable::at(path, &error).to_string());
+    let dir = path.parent().map(PathBuf::from).unwrap_or_default();
+    let reserve = crate::os::margin(&dir, FREE_BYTES_MIN);
+    let mut upload = Upload::new(packed, Room { folder: dir, reserve })?;
     if upload.kind() != Kind::Database {
         let detail =
             if upload.kind() == Kind::Empty { ", but empty: nothing was loaded" } else { "" };
-        let why = format!("it is no SQLite database{detail}");
-        return Err(UnusableBackup { why, cause: UnusableCause::Content });
+        let reason = format!("it is no SQLite database{detail}");
+        return Err(UnusableBackup { why: reason, cause: UnusableCause::Content });
     }
     // This may become the user's file, so the umask decides its mode.
     let plain = File::create(path).map_err(failed)?;
-    let mut file = CheckedFile::rewrite(path).map_err(|error| own(error.to_string()))?;
+    let mut file = CheckedFile::rewrite(path).map_err(|error| local(error.to_string()))?;
     let mut buffer = vec![0; COPY_BYTES];
     while let count @ 1.. = streams::read(&mut upload, &mut buffer).map_err(LoadError::from)? {
         file.write_all(&buffer[..count]).map_err(failed)?;
     }
-    durable::sync(&plain, path).map_err(|error| own(error.to_string()))?;
+    durable::sync(&plain, path).map_err(|error| local(error.to_string()))?;
     Ok(file)
 }
 
@@ -150,7 +154,7 @@ impl From<LoadError> for UnusableBackup {
                 return DecryptionError::Damaged.into();
             }
             LoadError::Read(_) => UnusableCause::Reading,
-            LoadError::NoSpace { .. } => UnusableCause::Node,
+            LoadError::NoSpace { .. } => UnusableCause::LocalDisk,
             _ => UnusableCause::Content,
         };
         Self { why: error.to_string(), cause }

@@ -45,8 +45,8 @@ struct DownloadCache {
 
 impl Downloads {
     /// Creates a cache on the disk of `dir`. If that directory is not writable, nothing is cached.
-    pub(crate) fn new(folder: &Path) -> Self {
-        Self { cache: DownloadCache::create(folder).ok().map(Arc::new), target: String::new() }
+    pub(crate) fn new(dir: &Path) -> Self {
+        Self { cache: DownloadCache::create(dir).ok().map(Arc::new), target: String::new() }
     }
 
     /// Returns a view of the same cache with a separate namespace.
@@ -70,7 +70,7 @@ impl Downloads {
         name: &str,
     ) -> Result<Vec<u8>, BackendError> {
         let file = self.open(backend, name, &|| Ok(Box::new(io::Cursor::new(backend.read(name)?))));
-        Ok(streams::start(file?, u64::MAX)?)
+        Ok(streams::read_prefix(file?, u64::MAX)?)
     }
 
     fn open(
@@ -87,7 +87,7 @@ impl Downloads {
             (BackendKind::Bucket | BackendKind::Command, None) => Some(String::new()),
             (BackendKind::Bucket, Some(_)) => match backend.stat(name) {
                 Err(error @ BackendError::Temporary(_)) => return Err(error),
-                found => found.ok().and_then(|it| it.version),
+                stat => stat.ok().and_then(|file| file.version),
             },
         };
         let Some(version) = version else { return fetch() };
@@ -110,11 +110,11 @@ impl Downloads {
         names.retain(|name| !os::lock(&cache.parts).contains_key(&self.key(name, "")));
         let count = names.len().min(REQUESTS_AT_ONCE);
         let names = Arc::new(Mutex::new(names.into_iter()));
-        let (own, backend, cache) = (self.clone(), Arc::clone(backend), Arc::clone(cache));
+        let (downloads, backend, cache) = (self.clone(), Arc::clone(backend), Arc::clone(cache));
         let work = move || -> Option<()> {
             while !cache.is_full.load(Ordering::Relaxed) {
                 let name = os::lock(&names).next()?;
-                io::copy(&mut own.get(&*backend, &name).ok()?, &mut io::sink()).ok()?;
+                io::copy(&mut downloads.get(&*backend, &name).ok()?, &mut io::sink()).ok()?;
             }
             None
         };
@@ -125,13 +125,13 @@ impl Downloads {
 }
 
 impl DownloadCache {
-    fn create(folder: &Path) -> io::Result<Self> {
-        let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
+    fn create(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(format!(".quorlite-{}.tmp", os::random_name()));
         let file =
             File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(&path)?;
         let (bytes, is_full, parts) = Default::default();
-        Ok(Self { file, bytes, bytes_max: os::free_bytes(folder)? / SHARE_OF_DISK, is_full, parts })
+        Ok(Self { file, bytes, bytes_max: os::free_bytes(dir)? / SHARE_OF_DISK, is_full, parts })
     }
 
     fn reader(self: Arc<Self>, mut parts: Vec<Range<u64>>) -> BoxedReader {
@@ -192,11 +192,9 @@ mod tests {
 
     #[test]
     fn only_whole_downloads_that_fit_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let cache = Arc::new(DownloadCache {
-            bytes_max: 12,
-            ..DownloadCache::create(folder.path()).unwrap()
-        });
+        let dir = tempfile::tempdir().unwrap();
+        let cache =
+            Arc::new(DownloadCache { bytes_max: 12, ..DownloadCache::create(dir.path()).unwrap() });
         let record =
             |key: &str, source: BoxedReader| Arc::clone(&cache).recorder(key.to_owned(), source);
         let text = |reader| io::read_to_string::<BoxedReader>(reader).unwrap();

@@ -6,7 +6,7 @@
 use crate::backends::{BackendError, BackendKind, CATALOGUE, StorageBackend, optional};
 
 /// Fails unless a bucket allows each of the requests by which backups are found.
-pub(super) fn check_answers(backend: &dyn StorageBackend) -> Result<(), BackendError> {
+pub(super) fn check_access(backend: &dyn StorageBackend) -> Result<(), BackendError> {
     if backend.kind() == BackendKind::Bucket {
         optional(backend.read(&format!("{}{CATALOGUE}", backend.name())))?;
         backend.list_first("", "", 1)?;

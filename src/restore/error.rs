@@ -49,7 +49,7 @@ impl FetchError {
     /// Whether the local disk is the cause.
     pub(crate) fn is_local(&self) -> bool {
         matches!(self, Self::Local(_) | Self::Archive(ArchiveError::Local(_)))
-            || matches!(self, Self::Unusable { unusable, .. } if unusable.cause == UnusableCause::Node)
+            || matches!(self, Self::Unusable { unusable, .. } if unusable.cause == UnusableCause::LocalDisk)
     }
 
     /// Whether the user must supply a key or choose a timeline. The backups may well be intact
@@ -69,9 +69,9 @@ impl FetchError {
 impl ArchiveError {
     /// Adds advice to a local error: that the work happens in `dir`, and the `remedy` for choosing
     /// another directory.
-    pub(crate) fn in_folder(self, folder: &Path, way: &str) -> Self {
-        let Self::Local(why) = self else { return self };
-        Self::Local(format!("{why}. {}", crate::os::room_advice(folder, way)))
+    pub(crate) fn with_dir_advice(self, dir: &Path, remedy: &str) -> Self {
+        let Self::Local(reason) = self else { return self };
+        Self::Local(format!("{reason}. {}", crate::os::space_advice(dir, remedy)))
     }
 }
 

@@ -14,7 +14,7 @@ use super::choices::TimelineOptions;
 use super::contents::TargetContents;
 use super::descent::{StoredState, TimelineStates};
 use super::download::{UnusableCause, download_checked};
-use super::emptiness::check_answers;
+use super::emptiness::check_access;
 use super::error::FetchError;
 use super::listing::BackupListing;
 use super::location::TargetLocation;
@@ -41,7 +41,7 @@ pub(crate) struct BackupCandidates {
 pub(crate) struct FetchedBackup {
     pub(crate) bytes: u64,
     /// Where the backup is stored, for messages.
-    pub(crate) place: String,
+    pub(crate) location: String,
     pub(crate) ancestry: Lineage,
     /// Set for a pinned backup, whose name has no time.
     pub(crate) taken_at: Option<i64>,
@@ -55,18 +55,20 @@ impl BackupCandidates {
 
     /// Opens the targets of a configuration file for `-auto-backup`. Fails only if none can be
     /// opened.
-    pub(crate) fn of(
+    pub(crate) fn from_locations(
         locations: &[TargetLocation],
         options: TimelineOptions,
         stop: &Stop,
     ) -> Result<Self, ArchiveError> {
         let mut listings = Vec::new();
-        for (place, location) in (1..).zip(locations) {
-            match BackupListing::of(location, stop) {
+        for (number, location) in (1..).zip(locations) {
+            match BackupListing::for_location(location, stop) {
                 Ok(listing) => listings.push(listing),
-                Err(why) if listings.is_empty() && place == locations.len() => return Err(why),
-                Err(why) => log::warn!(
-                    "target {} is left out, and may have a newer backup: {why}",
+                Err(error) if listings.is_empty() && number == locations.len() => {
+                    return Err(error);
+                }
+                Err(error) => log::warn!(
+                    "target {} is left out, and may have a newer backup: {error}",
                     location.label
                 ),
             }
@@ -78,8 +80,10 @@ impl BackupCandidates {
     pub(crate) fn describe(&self) -> String {
         let plain =
             self.listings.iter().map(|listing| listing.backend.locate(listing.backend.name()));
-        let chosen =
-            self.chosen.as_ref().map(|it| self.listings[it.target].backend.locate(&it.backup.name));
+        let chosen = self
+            .chosen
+            .as_ref()
+            .map(|state| self.listings[state.target].backend.locate(&state.backup.name));
         chosen.unwrap_or_else(|| plain.collect::<Vec<_>>().join(" or "))
     }
 
@@ -98,9 +102,9 @@ impl BackupCandidates {
         let contents = self.contents.as_mut().expect("it was just read");
         while let Some(timeline) = contents.choose(&self.options)? {
             if let Some(best) = timeline.backups().find(|backup| !backup.has_failed) {
-                let is_named = self.options.gives_up_others();
+                let is_named = self.options.abandons_others();
                 self.ancestry =
-                    ancestry::of_state(&contents.states, &timeline.name(), best, is_named);
+                    ancestry::for_state(&contents.states, &timeline.name(), best, is_named);
                 self.chosen = Some(best.clone());
                 break;
             }
@@ -120,7 +124,7 @@ impl BackupCandidates {
             if best.backup.name != listing.backend.name() {
                 log::warn!("{} is listed in the catalogue but missing", best.backup.name);
             }
-            self.give_up(false);
+            self.mark_failed(false);
         }
         Ok(None)
     }
@@ -138,7 +142,7 @@ impl BackupCandidates {
         if backup.stored_sha256.is_none() && backup.sequence == 0 && backup.tag.is_empty() {
             return RecordedChecksum::in_sidecar(&*self.listings[*target].backend, &backup.name);
         }
-        self.sha256().map(RecordedChecksum::of_catalogue)
+        self.sha256().map(RecordedChecksum::from_catalogue)
     }
 
     /// Rejects the chosen backup, and returns whether another remains. After a read error
@@ -146,84 +150,90 @@ impl BackupCandidates {
     /// well be intact.
     pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
         let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
-        self.give_up(
-            is_unreadable && listing.is_some_and(|it| it.backend.kind() == BackendKind::Bucket),
+        self.mark_failed(
+            is_unreadable
+                && listing.is_some_and(|listing| listing.backend.kind() == BackendKind::Bucket),
         )
     }
 
     /// Marks the chosen backup as failed, or all backups of its target if `is_target` is set.
     /// Returns whether anything remains to be tried.
-    fn give_up(&mut self, is_target: bool) -> bool {
+    fn mark_failed(&mut self, is_target: bool) -> bool {
         let Some(contents) = &mut self.contents else { return false };
         if let Some(chosen) = &self.chosen {
-            for state in contents.states.iter_mut().filter(|it| it.target == chosen.target) {
+            for state in contents.states.iter_mut().filter(|state| state.target == chosen.target) {
                 state.has_failed |= is_target || state.backup == chosen.backup;
             }
         }
         !contents.failures.is_empty()
-            || contents.states.iter().any(|it| !it.is_log && !it.has_failed)
+            || contents.states.iter().any(|state| !state.is_log && !state.has_failed)
     }
 
     /// Fetches the newest intact backup into `path`, in bounded memory. On failure `path` is not
     /// created.
     pub(crate) fn fetch(mut self, path: &Path) -> Result<FetchedBackup, FetchError> {
-        let (places, staged, mut first) = (self.describe(), durable::temporary_path(path), None);
+        let (locations, staged, mut first_error) =
+            (self.describe(), durable::temporary_path(path), None);
         self.warn_of_empty_targets();
         loop {
-            let why =
-                match self.open().and_then(|it| it.map(|it| self.check(it, &staged)).transpose()) {
-                    Ok(None) => break,
-                    Ok(Some(bytes)) => {
-                        let place = self.describe();
-                        log::info!("the backup at {place} passed its checks");
-                        self.warn_of_rest();
-                        durable::rename(&staged, path)?;
-                        let ancestry = self.ancestry;
-                        return Ok(FetchedBackup { bytes, place, ancestry, taken_at: None });
-                    }
-                    Err(why) => why,
-                };
+            let error = match self
+                .open()
+                .and_then(|opened| opened.map(|stream| self.check(stream, &staged)).transpose())
+            {
+                Ok(None) => break,
+                Ok(Some(bytes)) => {
+                    let location = self.describe();
+                    log::info!("the backup at {location} passed its checks");
+                    self.warn_of_omissions();
+                    durable::rename(&staged, path)?;
+                    let ancestry = self.ancestry;
+                    return Ok(FetchedBackup { bytes, location, ancestry, taken_at: None });
+                }
+                Err(error) => error,
+            };
             // Do not fall back to an older backup, which would hide that only the key of the newest
             // one is missing.
-            if why.needs_user() {
-                return Err(why);
+            if error.needs_user() {
+                return Err(error);
             }
-            let fault = if let FetchError::Unusable { unusable, .. } = &why {
+            let fault = if let FetchError::Unusable { unusable, .. } = &error {
                 Some(unusable.cause)
             } else {
                 None
             };
             let has_more = match fault {
                 Some(fault) => self.reject(fault == UnusableCause::Reading),
-                None => self.give_up(true),
+                None => self.mark_failed(true),
             };
-            if fault == Some(UnusableCause::Node) || self.stop.is_set() || !has_more {
-                return Err(first.unwrap_or(why));
+            if fault == Some(UnusableCause::LocalDisk) || self.stop.is_set() || !has_more {
+                return Err(first_error.unwrap_or(error));
             }
             match fault {
-                Some(_) => log::error!("{why}; an older one is tried"),
-                None => log::error!("{why}; that target is left out, and may have a newer backup"),
+                Some(_) => log::error!("{error}; an older one is tried"),
+                None => {
+                    log::error!("{error}; that target is left out, and may have a newer backup")
+                }
             }
-            first.get_or_insert(why);
+            first_error.get_or_insert(error);
         }
-        Err(first.unwrap_or_else(|| self.nothing_at(places)))
+        Err(first_error.unwrap_or_else(|| self.not_found_error(locations)))
     }
 
     /// The error for a search that has found no backup.
-    fn nothing_at(&self, places: String) -> FetchError {
-        let answers = self.listings.iter().try_for_each(|it| check_answers(&*it.backend));
+    fn not_found_error(&self, locations: String) -> FetchError {
+        let answers = self.listings.iter().try_for_each(|listing| check_access(&*listing.backend));
         match (answers, &self.options.timeline) {
             (Err(refusal), _) => refusal.into(),
             (Ok(()), Some(name)) => FetchError::NoTimeline(name.clone()),
-            (Ok(()), None) => FetchError::NoBackup(places),
+            (Ok(()), None) => FetchError::NoBackup(locations),
         }
     }
 
     /// Fetches the best backup into `path`, without falling back to an older one.
     pub(super) fn newest(&mut self, path: &Path) -> Result<StoredState, FetchError> {
-        let best = self.choose()?.ok_or_else(|| self.nothing_at(self.describe()))?;
+        let best = self.choose()?.ok_or_else(|| self.not_found_error(self.describe()))?;
         let opened = self.listings[best.target].open(&best.backup.name)?;
-        self.check(opened.ok_or_else(|| self.nothing_at(self.describe()))?, path)?;
+        self.check(opened.ok_or_else(|| self.not_found_error(self.describe()))?, path)?;
         Ok(best)
     }
 
@@ -244,11 +254,15 @@ impl BackupCandidates {
         }
         let Some(contents) = &self.contents else { return };
         for (target, BackupListing { backend, .. }) in self.listings.iter().enumerate() {
-            let mut own = contents.states.iter().filter(|state| state.target == target).peekable();
+            let mut states =
+                contents.states.iter().filter(|state| state.target == target).peekable();
             let is_missing = || backend.stat(backend.name()).is_err();
-            if own.peek().is_some() && own.all(|state| state.backup.taken_at == 0) && is_missing() {
-                if let Err(why) = check_answers(&**backend) {
-                    log::warn!("{why}; that target is left out, and may have a newer backup");
+            if states.peek().is_some()
+                && states.all(|state| state.backup.taken_at == 0)
+                && is_missing()
+            {
+                if let Err(error) = check_access(&**backend) {
+                    log::warn!("{error}; that target is left out, and may have a newer backup");
                     continue;
                 }
                 let backend = backend.locate(backend.name());
@@ -261,13 +275,13 @@ impl BackupCandidates {
 
     /// Warns about writes that the restored backup may not have, and about guesses made in choosing
     /// it.
-    fn warn_of_rest(&self) {
+    fn warn_of_omissions(&self) {
         let Some((contents, StoredState { backup, .. })) =
             self.contents.as_ref().zip(self.chosen.as_ref())
         else {
             return;
         };
-        if self.options.takes_any {
+        if self.options.accepts_any {
             return;
         }
         if backup.tag.is_empty()
@@ -281,15 +295,17 @@ impl BackupCandidates {
             );
         }
         let all = TimelineStates::all(&contents.states);
-        let own = all.iter().find(|history| history.0.iter().any(|it| it.backup == *backup));
-        if own.is_some_and(|own| all.iter().any(|old| own.may_be_restored_from(old))) {
+        let chosen =
+            all.iter().find(|timeline| timeline.0.iter().any(|state| state.backup == *backup));
+        if chosen.is_some_and(|chosen| all.iter().any(|old| chosen.may_be_restored_from(old))) {
             log::warn!(
                 "the backups are of several clusters, and an older release has not recorded whether \
                  the last one was restored. quorlite backups lists the others"
             );
         }
-        let is_unknown =
-            |it: &StoredState| it.data_version.cluster.is_empty() && it.backup.taken_at > 0;
+        let is_unknown = |state: &StoredState| {
+            state.data_version.cluster.is_empty() && state.backup.taken_at > 0
+        };
         if backup.lineage.is_kept_from_start
             && backup.lineage.ancestors.is_empty()
             && contents.states.iter().any(is_unknown)

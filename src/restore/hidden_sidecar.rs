@@ -34,13 +34,13 @@ pub(crate) struct FileIdentity {
 }
 
 impl FileIdentity {
-    pub(crate) fn of(path: &Path) -> Option<Self> {
-        let found = fs::symlink_metadata(path).ok()?;
-        let created = found.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-        let created = created.filter(|it| !it.is_zero());
-        let modified = created.is_none().then(|| (found.mtime(), found.mtime_nsec()));
-        let folder = fs::metadata(folder_of(path)).ok()?.ino();
-        Some(Self { folder, inode: found.ino(), created, modified })
+    pub(crate) fn read(path: &Path) -> Option<Self> {
+        let metadata = fs::symlink_metadata(path).ok()?;
+        let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let created = created.filter(|age| !age.is_zero());
+        let modified = created.is_none().then(|| (metadata.mtime(), metadata.mtime_nsec()));
+        let dir = fs::metadata(parent_dir(path)).ok()?.ino();
+        Some(Self { folder: dir, inode: metadata.ino(), created, modified })
     }
 
     /// Whether this file was created later than `earlier` in the same directory. The directory is
@@ -60,7 +60,7 @@ struct HiddenFields {
 impl HiddenFields {
     fn read(path: &Path) -> Option<Self> {
         let file = fs::is_file(path).then(|| File::open(path))?.ok()?;
-        serde_json::from_slice(&streams::start(file, SIDECAR_BYTES_MAX).ok()?).ok()
+        serde_json::from_slice(&streams::read_prefix(file, SIDECAR_BYTES_MAX).ok()?).ok()
     }
 }
 
@@ -73,45 +73,46 @@ pub(crate) fn path_for(backup: &Path) -> PathBuf {
 
 /// Returns the path of the hidden sidecar that this file must match. That sidecar may be damaged.
 pub(crate) fn find(backup: &Path) -> Option<PathBuf> {
-    let (own, identity) = (path_for(backup), FileIdentity::of(backup)?);
+    let (default_path, identity) = (path_for(backup), FileIdentity::read(backup)?);
     let describes =
-        |path: &Path| HiddenFields::read(path).is_some_and(|it| it.identity == identity);
-    if describes(&own) {
-        return Some(own);
+        |path: &Path| HiddenFields::read(path).is_some_and(|fields| fields.identity == identity);
+    if describes(&default_path) {
+        return Some(default_path);
     }
-    let mut others = entries(folder_of(backup)).filter(|it| backup_of(it).is_some());
-    others.find(|it| describes(it)).or_else(|| {
+    let mut others = entries(parent_dir(backup)).filter(|path| backup_of(path).is_some());
+    others.find(|path| describes(path)).or_else(|| {
         // `gunzip` creates a new file with the same bytes, so compare the checksum too.
-        let is_stale = HiddenFields::read(&own).is_some_and(|it| {
-            let recorded = RecordedChecksum { sha256: it.sha256, place: String::new() };
-            identity.has_replaced(it.identity) && recorded.matches(backup).is_ok_and(|same| !same)
+        let is_stale = HiddenFields::read(&default_path).is_some_and(|fields| {
+            let recorded = RecordedChecksum { sha256: fields.sha256, origin: String::new() };
+            identity.has_replaced(fields.identity)
+                && recorded.matches(backup).is_ok_and(|same| !same)
         });
-        (fs::is_file(&own) && !is_stale).then_some(own)
+        (fs::is_file(&default_path) && !is_stale).then_some(default_path)
     })
 }
 
 /// Renames the sidecars of renamed backups, and deletes those of deleted backups. A sidecar is kept
 /// while a file such as `NAME.gz` exists. A failure only leaves a sidecar where it was.
-pub(crate) fn tidy(folder: &Path) {
+pub(crate) fn tidy(dir: &Path) {
     let (sidecars, files): (Vec<_>, Vec<_>) =
-        entries(folder).partition(|it| backup_of(it).is_some());
+        entries(dir).partition(|path| backup_of(path).is_some());
     if sidecars.is_empty() {
         return;
     }
     let mut by_identity = BTreeMap::new();
-    by_identity.extend(files.iter().filter_map(|it| Some((FileIdentity::of(it)?, it))));
+    by_identity.extend(files.iter().filter_map(|path| Some((FileIdentity::read(path)?, path))));
     let mut moves = BTreeMap::new();
     for path in sidecars {
         let Some((backup, fields)) = backup_of(&path).zip(HiddenFields::read(&path)) else {
             continue;
         };
-        if FileIdentity::of(&backup) == Some(fields.identity) {
+        if FileIdentity::read(&backup) == Some(fields.identity) {
             continue;
         }
         if let Some(renamed) = by_identity.get(&fields.identity) {
             moves.insert(path, path_for(renamed));
         } else if !fs::is_present(&backup)
-            && !files.iter().any(|it| it.with_extension("") == backup)
+            && !files.iter().any(|path| path.with_extension("") == backup)
         {
             fs::remove_file(path).ok();
         }
@@ -130,10 +131,10 @@ fn backup_of(sidecar: &Path) -> Option<PathBuf> {
     Some(sidecar.with_file_name(OsStr::from_bytes(name.strip_suffix(ENDING.as_bytes())?)))
 }
 
-fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+fn parent_dir(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -27,19 +27,19 @@ impl Archive {
             let entries = match self.store.entries(&self.index, position) {
                 // The encryption keys changed here. The later statements are still useful, so do
                 // not fail.
-                Err(why) if why.is_locked() && position + 1 < end => {
-                    visit(Err(why.to_string()));
+                Err(error) if error.is_locked() && position + 1 < end => {
+                    visit(Err(error.to_string()));
                     return Ok(());
                 }
-                found => found?,
+                result => result?,
             };
             if matches!(entries, Err(ArchiveDamage::File(_, FileDefect::Missing)))
                 && self.has_shrunk()?
             {
                 return Ok(());
             }
-            let entries = entries.unwrap_or_else(|why| {
-                visit(Err(why.to_string()));
+            let entries = entries.unwrap_or_else(|damage| {
+                visit(Err(damage.to_string()));
                 Vec::new()
             });
             for entry in entries.iter().rev() {
@@ -70,7 +70,8 @@ impl Archive {
     fn has_shrunk(&self) -> Result<bool, ArchiveError> {
         let Some(oldest) = self.index.file(0) else { return Ok(false) };
         let now = self.store.stored_index(self.timeline())?;
-        let is_meant = now.is_ok_and(|now| now.expired > self.index.expired);
-        Ok((is_meant || self.store.has_versions()) && !self.store.has(&self.store.path(&oldest))?)
+        let has_expired = now.is_ok_and(|now| now.expired > self.index.expired);
+        Ok((has_expired || self.store.has_versions())
+            && !self.store.has(&self.store.path(&oldest))?)
     }
 }

@@ -79,9 +79,9 @@ pub(crate) struct LockedEntries {
 /// Serialises the parameters as text, so that 64-bit integers survive a browser's JSON parser.
 fn with_parameters_as_text<S: Serializer>(
     changes: &[LoggedStatement],
-    to: S,
+    serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    to.collect_seq(changes.iter().map(|change| {
+    serializer.collect_seq(changes.iter().map(|change| {
         let mut object = json!(change);
         object["parameters"] = change.parameters_text().into();
         object

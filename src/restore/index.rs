@@ -27,7 +27,7 @@ use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
 
 /// Small files are merged once there are this many, because a reader of the newest state must fetch
 /// each of them.
-pub(crate) const PIECES_MAX: u32 = 64;
+pub(crate) const SMALL_FILES_MAX: u32 = 64;
 
 /// Fetching a log file costs a restore about as much as this many bytes of a full backup.
 const FILE_COST: u64 = 16 << 10;
@@ -104,20 +104,20 @@ pub(crate) struct BaseBackup {
     #[serde(with = "stored_start")]
     pub(crate) start: Start,
     #[serde(flatten)]
-    pub(crate) proof: Proof,
+    pub(crate) proof: ReplayCheck,
 }
 
 /// The result of verifying a backup: whether the previous backup plus the log gave the same pages.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(from = "StoredProof", into = "StoredProof")]
-pub(crate) enum Proof {
+#[serde(from = "StoredReplayCheck", into = "StoredReplayCheck")]
+pub(crate) enum ReplayCheck {
     Untried,
     Passed,
     Failed(String),
 }
 
 #[derive(Deserialize, Serialize)]
-struct StoredProof {
+struct StoredReplayCheck {
     #[serde(default, deserialize_with = "lenient")]
     proven: Option<bool>,
     #[serde(default, deserialize_with = "lenient")]
@@ -147,7 +147,7 @@ impl BaseBackup {
     pub(crate) fn new(name: String, taken_at: i64, sha256: Option<String>, start: Start) -> Self {
         // A database that has never received a request has no clock value yet.
         let time = if start.standing.clock == 0 { taken_at } else { start.standing.clock };
-        Self { name, time, sha256, start, proof: Proof::Untried }
+        Self { name, time, sha256, start, proof: ReplayCheck::Untried }
     }
 
     pub(crate) fn entry(&self) -> u64 {
@@ -155,18 +155,18 @@ impl BaseBackup {
     }
 }
 
-impl From<StoredProof> for Proof {
-    fn from(stored: StoredProof) -> Self {
+impl From<StoredReplayCheck> for ReplayCheck {
+    fn from(stored: StoredReplayCheck) -> Self {
         stored.proven.map_or(Self::Untried, |_| stored.error.map_or(Self::Passed, Self::Failed))
     }
 }
 
-impl From<Proof> for StoredProof {
-    fn from(proof: Proof) -> Self {
-        match proof {
-            Proof::Untried => Self { proven: None, error: None },
-            Proof::Passed => Self { proven: Some(true), error: None },
-            Proof::Failed(why) => Self { proven: Some(false), error: Some(why) },
+impl From<ReplayCheck> for StoredReplayCheck {
+    fn from(check: ReplayCheck) -> Self {
+        match check {
+            ReplayCheck::Untried => Self { proven: None, error: None },
+            ReplayCheck::Passed => Self { proven: Some(true), error: None },
+            ReplayCheck::Failed(reason) => Self { proven: Some(false), error: Some(reason) },
         }
     }
 }
@@ -177,16 +177,16 @@ impl LogRun {
     }
 
     /// The name of the file into which the small file with this number is merged.
-    pub(crate) fn merged_file(&self, piece: u32) -> String {
-        format!("{}{MERGED}-{:08}", self.name, piece / PIECES_MAX)
+    pub(crate) fn merged_file(&self, number: u32) -> String {
+        format!("{}{MERGED}-{:08}", self.name, number / SMALL_FILES_MAX)
     }
 
     /// The small files from which file `number` may have been merged; `None` unless this is a run
     /// of merged files.
-    pub(crate) fn pieces_of(&self, number: u32) -> Option<Self> {
-        let first = number.checked_mul(PIECES_MAX)?;
+    pub(crate) fn small_files_of(&self, number: u32) -> Option<Self> {
+        let first = number.checked_mul(SMALL_FILES_MAX)?;
         let name = self.name.strip_suffix(MERGED)?.to_owned();
-        Some(Self { name, files: first..first.saturating_add(PIECES_MAX) })
+        Some(Self { name, files: first..first.saturating_add(SMALL_FILES_MAX) })
     }
 }
 
@@ -225,7 +225,7 @@ impl ArchiveIndex {
     }
 
     /// Whether [`Self::begin_run`] of this timeline generated this run name.
-    pub(super) fn has_named(&self, run: &str) -> bool {
+    pub(super) fn owns_run(&self, run: &str) -> bool {
         is_run_of(run, &self.timeline)
     }
 
@@ -244,7 +244,7 @@ impl ArchiveIndex {
     }
 
     /// Records whether the newest backup contains everything that the leader has `applied`.
-    pub(crate) fn note_applied(&mut self, applied: u64) {
+    pub(crate) fn record_applied(&mut self, applied: u64) {
         let entry = self.bases.last().map(BaseBackup::entry).filter(|entry| *entry >= applied);
         self.covered = entry.zip(self.last_file()).map(|(entry, file)| CoveredLog { entry, file });
     }
@@ -270,14 +270,14 @@ impl ArchiveIndex {
     }
 
     /// Replaces the small files of the last run by their merged file.
-    pub(crate) fn merge_pieces(&mut self) {
+    pub(crate) fn merge_small_files(&mut self) {
         let Some(LogRun { name, files }) = self.runs.pop() else { return };
-        let (merged, number) = (format!("{name}{MERGED}"), files.start / PIECES_MAX);
+        let (merged, number) = (format!("{name}{MERGED}"), files.start / SMALL_FILES_MAX);
         match self.runs.last_mut().filter(|run| run.name == merged) {
             Some(run) => run.files.end = number + 1,
             None => self.runs.push(LogRun { name: merged, files: number..number + 1 }),
         }
-        let next = (number + 1) * PIECES_MAX;
+        let next = (number + 1) * SMALL_FILES_MAX;
         self.runs.push(LogRun { name, files: next..next });
     }
 
@@ -299,7 +299,7 @@ impl ArchiveIndex {
             return;
         }
         self.expired = self.expired.max(self.bases.get(position).map_or(0, BaseBackup::entry));
-        self.breaks.retain(|found| found.last > self.expired);
+        self.breaks.retain(|gap| gap.last > self.expired);
         if let Some(oldest) = self.bases.first() {
             self.clock.forget_before(DatedEntry { entry: oldest.entry(), time: oldest.time });
         }
@@ -307,12 +307,12 @@ impl ArchiveIndex {
 
     /// The first break after entry `from`, up to entry `to`.
     pub(crate) fn break_between(&self, from: u64, to: u64) -> Option<&LogBreak> {
-        self.breaks.iter().find(|found| from < to && found.last > from && found.first <= to)
+        self.breaks.iter().find(|gap| from < to && gap.last > from && gap.first <= to)
     }
 
     /// Returns the pairs of consecutive backups between which the log is complete, newest first.
     /// `archived` is the last entry of the log.
-    pub(crate) fn provable(&self, archived: u64) -> impl Iterator<Item = &[BaseBackup; 2]> {
+    pub(crate) fn verifiable(&self, archived: u64) -> impl Iterator<Item = &[BaseBackup; 2]> {
         self.bases.array_windows().rev().filter(move |[old, new]| {
             old.entry() >= self.expired
                 && new.entry() <= archived
@@ -326,13 +326,13 @@ impl ArchiveIndex {
     pub(crate) fn is_redundant(&self, name: &str, archived: u64) -> bool {
         self.bases.last().is_some_and(|newest| newest.name != name)
             && self
-                .provable(archived)
-                .any(|[_, new]| new.name == name && !matches!(new.proof, Proof::Failed(_)))
+                .verifiable(archived)
+                .any(|[_, new]| new.name == name && !matches!(new.proof, ReplayCheck::Failed(_)))
     }
 
     /// The newest pair of consecutive backups whose newer one can be verified but has not been yet.
-    pub(crate) fn unproven(&self, archived: u64) -> Option<&[BaseBackup; 2]> {
-        self.provable(archived).find(|[_, new]| new.proof == Proof::Untried)
+    pub(crate) fn unverified(&self, archived: u64) -> Option<&[BaseBackup; 2]> {
+        self.verifiable(archived).find(|[_, new]| new.proof == ReplayCheck::Untried)
     }
 
     pub(crate) fn to_json(&self) -> Value {
@@ -353,8 +353,11 @@ mod pair {
 
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(range: &Range<u32>, to: S) -> Result<S::Ok, S::Error> {
-        [range.start, range.end].serialize(to)
+    pub(crate) fn serialize<S: Serializer>(
+        range: &Range<u32>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        [range.start, range.end].serialize(serializer)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Range<u32>, D::Error> {
@@ -370,8 +373,11 @@ pub(crate) mod stored_start {
 
     use crate::db::start::Start;
 
-    pub(crate) fn serialize<S: Serializer>(start: &Start, to: S) -> Result<S::Ok, S::Error> {
-        start.to_json().serialize(to)
+    pub(crate) fn serialize<S: Serializer>(
+        start: &Start,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        start.to_json().serialize(serializer)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(field: D) -> Result<Start, D::Error> {
@@ -411,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn only_checksums_and_proofs_may_be_absent_or_of_another_type() {
+    fn only_checksums_and_verification_results_are_parsed_leniently() {
         for (from, to, is_read) in [
             (r#""sha256":null,"#, "", true),
             (r#""sha256":null"#, r#""sha256":1,"new":1"#, true),

@@ -106,12 +106,12 @@ pub(crate) fn inventory(
 ) -> BackupInventory {
     let (mut listings, mut unusable) = (Vec::new(), Vec::new());
     for (location, known) in targets {
-        match BackupListing::of(&location, stop) {
-            Ok(listing) => listings.push(BackupListing { known, ..listing }),
-            Err(why) => unusable.push(ListedTarget {
+        match BackupListing::for_location(&location, stop) {
+            Ok(listing) => listings.push(BackupListing { node_catalogue: known, ..listing }),
+            Err(error) => unusable.push(ListedTarget {
                 label: location.label.clone(),
                 place: location.address.kind.clone(),
-                error: Some(why.to_string()),
+                error: Some(error.to_string()),
                 timelines: Vec::new(),
                 pins: Vec::new(),
             }),
@@ -123,13 +123,14 @@ pub(crate) fn inventory(
     let live = live();
     let targets = listings.iter().enumerate().map(|(target, listing)| {
         let failure = contents.failures.iter().find(|(at, _)| *at == target);
-        let mut error = failure.map(|(_, why)| why.to_string());
+        let mut error = failure.map(|(_, error)| error.to_string());
         let mut described = Vec::new();
         for timeline in &all {
-            let is_own = |it: &&StoredState| it.target == target;
+            let is_own = |state: &&StoredState| state.target == target;
             // A backup with the plain configured name is only assumed, so check that it exists.
-            let is_real =
-                |it: &&StoredState| it.backup.taken_at > 0 || listing.shows(&it.backup.name);
+            let is_real = |state: &&StoredState| {
+                state.backup.taken_at > 0 || listing.shows(&state.backup.name)
+            };
             let archives = &contents.archives[target];
             let backups = timeline.backups().filter(is_own).filter(is_real);
             let backups: Vec<_> =
@@ -138,7 +139,7 @@ pub(crate) fn inventory(
             for end in timeline.logs().filter(is_own) {
                 match spans(end, &contents) {
                     Ok(spans) => log.extend(spans),
-                    Err(why) => error = Some(why.to_string()),
+                    Err(failure) => error = Some(failure.to_string()),
                 }
             }
             let rank = rank_of(timeline, &top_ranked);
@@ -150,7 +151,9 @@ pub(crate) fn inventory(
                 // An earlier timeline does not count as lost, because the user has chosen against
                 // it.
                 let is_lost = rank != EARLIER
-                    && live.as_ref().is_some_and(|it| it.verdict_on(version) == CopyVerdict::Ahead);
+                    && live
+                        .as_ref()
+                        .is_some_and(|state| state.verdict_on(version) == CopyVerdict::Ahead);
                 described.push(ListedTimeline {
                     name: own.name(),
                     cluster: Some(version.cluster.clone()),
@@ -161,15 +164,16 @@ pub(crate) fn inventory(
                 });
             }
         }
-        let has_log = |it: &StoredState| it.target == target && it.backup.log.is_some();
+        let has_log = |state: &StoredState| state.target == target && state.backup.log.is_some();
         if contents.archives[target].is_empty() && contents.states.iter().any(has_log) {
-            error = error
-                .or(open_timelines(&listing.location, None, stop).err().map(|why| why.to_string()));
+            error = error.or(open_timelines(&listing.location, None, stop)
+                .err()
+                .map(|error| error.to_string()));
         }
         let pins = pins::list(&*listing.backend);
         if error.is_none() && described.is_empty() && pins.is_empty() {
-            let refusal = super::emptiness::check_answers(&*listing.backend).err();
-            error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |why| why.to_string()));
+            let refusal = super::emptiness::check_access(&*listing.backend).err();
+            error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |error| error.to_string()));
         }
         let (label, place) =
             (listing.location.label.clone(), listing.backend.locate(listing.backend.name()));
@@ -179,7 +183,7 @@ pub(crate) fn inventory(
 }
 
 fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'static str {
-    if !best.iter().any(|one| timeline.0.contains(&one.head())) {
+    if !best.iter().any(|top| timeline.0.contains(&top.head())) {
         EARLIER
     } else if best.len() == 1 {
         "newest"
@@ -192,10 +196,10 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
     let (backup, known) = (&state.backup, |number: u64| (number > 0).then_some(number));
     let size = if state.is_missing { None } else { listing.size(&backup.name) };
     let is_changed =
-        size.zip(known(backup.stored_bytes)).is_some_and(|(found, stored)| found != stored);
+        size.zip(known(backup.stored_bytes)).is_some_and(|(actual, stored)| actual != stored);
     let is_blamed = archives
         .iter()
-        .any(|archive| ArchiveDamage::has_failed_proof(&archive.index, &backup.name));
+        .any(|archive| ArchiveDamage::has_failed_verification(&archive.index, &backup.name));
     let health = if state.is_missing {
         "missing"
     } else if backup.is_broken || is_changed || is_blamed {
@@ -222,11 +226,14 @@ fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) 
 /// Returns the restorable spans of the archive whose last state is `end`, newest first.
 fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<ListedSpan>, ArchiveError> {
     let mut archives = contents.archives[end.target].iter();
-    let archive = archives.find(|it| it.timeline() == end.backup.name).expect("the end is of one");
-    let is_there =
-        |it: &StoredState| it.target == end.target && !it.is_missing && !it.backup.is_broken;
-    let has_backup =
-        |name: &str| contents.states.iter().any(|it| is_there(it) && it.backup.name == name);
+    let archive =
+        archives.find(|archive| archive.timeline() == end.backup.name).expect("the end is of one");
+    let is_there = |state: &StoredState| {
+        state.target == end.target && !state.is_missing && !state.backup.is_broken
+    };
+    let has_backup = |name: &str| {
+        contents.states.iter().any(|state| is_there(state) && state.backup.name == name)
+    };
     let spans =
         archive.spans(Point { entry: end.backup.index, time: end.backup.taken_at }, has_backup)?;
     let describe = |[first, last]: [Point; 2]| ListedSpan {
@@ -236,6 +243,6 @@ fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<ListedSpan>
         first_entry: first.entry,
         last_entry: last.entry,
     };
-    let counts = |[first, last]: &[Point; 2]| first != last || last.entry == end.backup.index;
-    Ok(spans.into_iter().rev().filter(counts).map(describe).collect())
+    let is_listed = |[first, last]: &[Point; 2]| first != last || last.entry == end.backup.index;
+    Ok(spans.into_iter().rev().filter(is_listed).map(describe).collect())
 }

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_comes_back_and_leaves_the_content_alone() {
+    fn a_label_round_trips_without_changing_the_content() {
         let backup =
             BackupRecord { name: "a".into(), tag: "c-2-7.ab".into(), ..BackupRecord::default() };
         let packed = crate::db::compress::compress(&b"content"[..]).unwrap();

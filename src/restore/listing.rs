@@ -42,7 +42,7 @@ pub(crate) struct BackupListing {
     /// the nodes, and no timestamped backups were found.
     pub(super) is_single: bool,
     /// The catalogue, if it is stored on the nodes.
-    pub(super) known: Option<Catalogue>,
+    pub(super) node_catalogue: Option<Catalogue>,
 }
 
 impl BackupListing {
@@ -52,15 +52,18 @@ impl BackupListing {
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
         let backend = location.address.open(BackendPurpose::Restore(timeout), stop)?;
-        Ok(Self { location, backend, is_single: false, known: None })
+        Ok(Self { location, backend, is_single: false, node_catalogue: None })
     }
 
     /// Opens a target that is configured for writing backups. Its `command`, if it has one, stores
     /// files and therefore must not be run.
-    pub(crate) fn of(location: &TargetLocation, stop: &Stop) -> Result<Self, ArchiveError> {
+    pub(crate) fn for_location(
+        location: &TargetLocation,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
         let readable = location.address.open(BackendPurpose::Archive, stop);
         let listing = readable.and_then(|_| Self::new(location.clone(), IDLE_TIMEOUT, stop));
-        listing.map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))
+        listing.map_err(|error| ArchiveError::Usage(format!("cannot use the target: {error}")))
     }
 
     pub(super) fn open(&self, name: &str) -> Result<Option<BoxedReader>, FetchError> {
@@ -78,19 +81,19 @@ impl BackupListing {
         let name = self.backend.name().to_owned();
         let file = format!("{name}{CATALOGUE}");
         if self.is_single {
-            return Ok(self.known.clone().unwrap_or_default());
+            return Ok(self.node_catalogue.clone().unwrap_or_default());
         }
         match self.location.downloads.read(&*self.backend, &file) {
-            Ok(bytes) => Catalogue::parse_summed(&bytes).or_else(|why| {
+            Ok(bytes) => Catalogue::parse_summed(&bytes).or_else(|error| {
                 let place = self.backend.locate(&file);
-                if why == CatalogueError::Newer || !self.can_do_without_catalogue() {
-                    return Err(FetchError::Catalogue { place, why, name });
+                if error == CatalogueError::Newer || !self.can_do_without_catalogue() {
+                    return Err(FetchError::Catalogue { place, why: error, name });
                 }
-                warn_once(&format!("{place} is not understood ({why})"));
+                warn_once(&format!("{place} is not understood ({error})"));
                 Ok(Catalogue::default())
             }),
             Err(BackendError::Missing(_) | BackendError::Denied(_)) => {
-                Ok(self.known.clone().unwrap_or_default())
+                Ok(self.node_catalogue.clone().unwrap_or_default())
             }
             Err(error) => Err(error.into()),
         }
@@ -131,7 +134,8 @@ impl BackupListing {
             for backup in archive.backups() {
                 if is_new(&backups, &backup.name) {
                     // An index does not store `claims` and `alive_at`, which the ranking needs.
-                    let is_ranked = archives.len() > 1 && backup.index == archive.last_copied();
+                    let is_ranked =
+                        archives.len() > 1 && backup.index == archive.last_backup_entry();
                     let label = if is_ranked { self.label(&backup.name) } else { None };
                     let BackupRecord { claims, alive_at, .. } = label.unwrap_or_default();
                     backups.push(BackupRecord { claims, alive_at, ..backup });
@@ -157,23 +161,23 @@ impl BackupListing {
         let is_compared = has_others || !backups.is_empty();
         if may_exist
             && is_compared
-            && let Some(found) = self.label(&plain)
+            && let Some(label) = self.label(&plain)
         {
-            relabel(&mut backups, found);
+            relabel(&mut backups, label);
         }
         let has_plain = !is_new(&backups, &plain);
         let mut all: Vec<StoredState> =
-            backups.into_iter().map(|backup| StoredState::of(target, backup)).collect();
+            backups.into_iter().map(|backup| StoredState::new(target, backup)).collect();
         let now = os::unix_milliseconds();
-        let guessed = by_name(target, &all, (&files, unlabelled), (&plain, now));
+        let guessed = states_from_names(target, &all, (&files, unlabelled), (&plain, now));
         all.extend(guessed);
         if !has_plain {
-            let mut last = StoredState::of(
+            let mut last = StoredState::new(
                 target,
                 BackupRecord { name: plain.clone(), ..BackupRecord::default() },
             );
             // Without a catalogue, an index or a label, the configured name counts as the newest.
-            let has_no_list = all.iter().all(|it| it.data_version.cluster.is_empty());
+            let has_no_list = all.iter().all(|state| state.data_version.cluster.is_empty());
             if has_no_list
                 && may_exist
                 && let Some(newest) = all.last()
@@ -215,8 +219,8 @@ impl BackupListing {
         match self.backend.list("") {
             Ok(files) => return files.unwrap_or_default(),
             // The credentials need not allow listing.
-            Err(BackendError::Denied(why)) => log::debug!("{why}"),
-            Err(why) => log::warn!("cannot look for backups that no catalogue lists: {why}"),
+            Err(BackendError::Denied(reason)) => log::debug!("{reason}"),
+            Err(error) => log::warn!("cannot look for backups that no catalogue lists: {error}"),
         }
         Vec::new()
     }
@@ -224,37 +228,37 @@ impl BackupListing {
 
 /// Corrects the record of a file name that successive backups overwrite, using the `label` of the
 /// file that is there now.
-fn relabel(backups: &mut Vec<BackupRecord>, found: BackupRecord) {
-    let Some(listed) = backups.iter_mut().find(|backup| backup.name == found.name) else {
-        return backups.push(found);
+fn relabel(backups: &mut Vec<BackupRecord>, label: BackupRecord) {
+    let Some(listed) = backups.iter_mut().find(|backup| backup.name == label.name) else {
+        return backups.push(label);
     };
-    let (new, old) = (found.data_version(), listed.data_version());
+    let (new, old) = (label.data_version(), listed.data_version());
     if new.continues(&old, false) {
-        if (found.index, found.taken_at) != (listed.index, listed.taken_at) {
-            *listed = found;
+        if (label.index, label.taken_at) != (listed.index, listed.taken_at) {
+            *listed = label;
         }
     } else if listed.stored_sha256.is_none() || !old.continues(&new, false) {
         // The listed backup may have been renamed or lost, so keep both records. An older file
         // under that name counts as damage instead.
-        backups.push(found);
+        backups.push(label);
     }
 }
 
 /// Builds states for the `unlabelled` files, which are described only by their names. Files that
 /// are later than all `known` backups are ranked after the last of those, in the same timeline.
 /// Files that are older than all known backups belong to no known cluster. The rest are ignored.
-fn by_name(
+fn states_from_names(
     target: usize,
     known: &[StoredState],
     (files, mut unlabelled): (&[ListedFile], Vec<DatedFile<'_>>),
     (plain, now): (&str, i64),
 ) -> Vec<StoredState> {
-    let last = known.iter().max_by_key(|it| (it.backup.sequence, it.backup.taken_at));
-    let last_taken = known.iter().map(|it| it.backup.taken_at).max();
-    let names: BTreeSet<&String> = known.iter().map(|it| &it.backup.name).collect();
+    let last = known.iter().max_by_key(|state| (state.backup.sequence, state.backup.taken_at));
+    let last_taken = known.iter().map(|state| state.backup.taken_at).max();
+    let names: BTreeSet<&String> = known.iter().map(|state| &state.backup.name).collect();
     let stored = files.iter().filter(|file| names.contains(&file.name));
     let last_stored = stored.filter_map(|file| file.stored_at).max();
-    let first_taken = known.iter().map(|it| it.backup.taken_at).min().unwrap_or(0);
+    let first_taken = known.iter().map(|state| state.backup.taken_at).min().unwrap_or(0);
     let older: Vec<_> = unlabelled
         .extract_if(.., |((time, _), _)| *time < first_taken - first_taken % 1000)
         .collect();
@@ -266,8 +270,8 @@ fn by_name(
             && last.is_none_or(|last| last.backup.name != plain)
     });
     sort::by_key(&mut unlabelled, |(time, _)| *time);
-    let place = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
-        let mut state = StoredState::of(
+    let to_state = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
+        let mut state = StoredState::new(
             target,
             BackupRecord { name: file.name.clone(), taken_at, ..BackupRecord::default() },
         );
@@ -284,8 +288,8 @@ fn by_name(
     // dated another timeline.
     let older = older
         .into_iter()
-        .map(|file| StoredState { data_version: DataVersion::default(), ..place(file, None) });
-    older.chain(unlabelled.into_iter().map(|file| place(file, last))).collect()
+        .map(|file| StoredState { data_version: DataVersion::default(), ..to_state(file, None) });
+    older.chain(unlabelled.into_iter().map(|file| to_state(file, last))).collect()
 }
 
 #[cfg(test)]
@@ -293,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_show_the_copies_that_a_stale_catalogue_lacks() {
+    fn backups_missing_from_a_stale_catalogue_are_found_by_name() {
         let files = [
             ("20260101000000_b", 9, "it is older"),
             ("20260102000000_b", 5, "it is listed"),
@@ -316,14 +320,14 @@ mod tests {
             taken_at: 1_767_312_000_500,
             ..BackupRecord::default()
         };
-        let found = by_name(
+        let states = states_from_names(
             0,
-            &[StoredState::of(0, known)],
+            &[StoredState::new(0, known)],
             (&listed, unlabelled),
             ("b", 1_800_000_000_000),
         );
-        let names: Vec<&str> = found.iter().map(|state| state.backup.name.as_str()).collect();
-        assert_eq!(found[0].data_version, DataVersion::default());
+        let names: Vec<&str> = states.iter().map(|state| state.backup.name.as_str()).collect();
+        assert_eq!(states[0].data_version, DataVersion::default());
         assert_eq!(names, [files[0].0, files[3].0, files[2].0]);
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct TargetLocation {
     /// The target's name in messages, if there are several targets.
     pub(crate) label: String,
     /// Whether the configuration says that the target has only backups, and no archived log.
-    pub(crate) lacks_log: bool,
+    pub(crate) has_no_log: bool,
     /// The files with the secret keys. They are read only when needed, so that a key can be removed
     /// from the machine after a restore.
     pub(crate) identity_files: Vec<PathBuf>,
@@ -51,7 +51,7 @@ pub(crate) fn parse_targets<T>(
     let parse = |(number, value)| {
         Fields::new("for the target", value)
             .and_then(|fields| parse(number, fields))
-            .map_err(|why| ConfigError::Rule(format!("target {number}: {why}")))
+            .map_err(|error| ConfigError::Rule(format!("target {number}: {error}")))
     };
     (1..).zip(list).map(parse).collect()
 }
@@ -76,7 +76,7 @@ impl TargetLocation {
         Self {
             address,
             label,
-            lacks_log: false,
+            has_no_log: false,
             identity_files,
             given_identities,
             downloads,
@@ -119,10 +119,11 @@ impl TargetLocation {
     }
 
     pub(crate) fn store(&self, stop: &Stop) -> Result<ArchiveStore, ArchiveError> {
-        let identities = self.identities().map_err(|why| ArchiveError::Usage(why.to_string()))?;
+        let identities =
+            self.identities().map_err(|error| ArchiveError::Usage(error.to_string()))?;
         let keys = EncryptionKeys { identities, ..EncryptionKeys::default() };
         let mut store = ArchiveStore::new(&self.address, keys, stop)
-            .map_err(|why| ArchiveError::Usage(format!("cannot use the target: {why}")))?;
+            .map_err(|error| ArchiveError::Usage(format!("cannot use the target: {error}")))?;
         store.downloads = self.downloads.clone();
         store.skipped.clone_from(&self.skipped);
         Ok(store)

@@ -91,14 +91,14 @@ pub(crate) fn fingerprint(entry: &Entry) -> u32 {
 /// What an envelope holds.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum EnvelopeContent<'b> {
-    Clear(&'b [u8]),
+    Unencrypted(&'b [u8]),
     Encrypted(LogFileSummary, &'b [u8]),
 }
 
 /// Puts content into an envelope.
 pub(crate) fn seal(name: &str, content: &EnvelopeContent<'_>) -> Vec<u8> {
     let (head, content) = match content {
-        EnvelopeContent::Clear(content) => (format!("{MAGIC} {VERSION} {name}\n"), content),
+        EnvelopeContent::Unencrypted(content) => (format!("{MAGIC} {VERSION} {name}\n"), content),
         EnvelopeContent::Encrypted(summary, content) => {
             let summary = serde_json::json!(summary);
             (format!("{MAGIC} {VERSION_ENCRYPTED} {name}\n{summary}\n"), content)
@@ -119,10 +119,12 @@ pub(crate) fn unseal<'b>(name: &str, bytes: &'b [u8]) -> Result<EnvelopeContent<
     let line = String::from_utf8_lossy(&sealed[..line_end]);
     let content = &sealed[line_end + 1..];
     let words: Vec<&str> = line.split(' ').collect();
-    let [MAGIC, version, ref own @ ..] = words[..] else { return Err(FileDefect::Misplaced) };
+    let [MAGIC, version, ref stored_name @ ..] = words[..] else {
+        return Err(FileDefect::Misplaced);
+    };
     match version.parse() {
-        Ok(VERSION | VERSION_ENCRYPTED) if own != [name] => Err(FileDefect::Misplaced),
-        Ok(VERSION) => Ok(EnvelopeContent::Clear(content)),
+        Ok(VERSION | VERSION_ENCRYPTED) if stored_name != [name] => Err(FileDefect::Misplaced),
+        Ok(VERSION) => Ok(EnvelopeContent::Unencrypted(content)),
         Ok(VERSION_ENCRYPTED) => {
             let end = memchr::memchr(b'\n', content).ok_or(FileDefect::Content)?;
             let summary =
@@ -149,7 +151,8 @@ pub(crate) fn push(content: &mut Vec<u8>, entry: &Entry) {
 
 /// Decodes the packed content of a log file: at least one entry, and all consecutive.
 pub(crate) fn entries(packed: impl Read) -> Option<Vec<Entry>> {
-    let content = crate::util::streams::start(zstd::Decoder::new(packed).ok()?, BYTES_MAX).ok()?;
+    let content =
+        crate::util::streams::read_prefix(zstd::Decoder::new(packed).ok()?, BYTES_MAX).ok()?;
     let (mut rest, mut entries) = (content.as_slice(), Vec::<Entry>::new());
     while !rest.is_empty() || entries.is_empty() {
         let id = EntryId { index: number(&mut rest)?, term: number(&mut rest)? };
@@ -175,17 +178,19 @@ pub(crate) fn time_of(entry: &Entry) -> Option<i64> {
 
 /// Records any step of the clock between the `last` dated entry and `entry`, and then advances
 /// `last`.
-pub(crate) fn note_time(record: &mut ClockRecord, last: &mut DatedEntry, entry: &Entry) {
+pub(crate) fn record_time(record: &mut ClockRecord, last: &mut DatedEntry, entry: &Entry) {
     if entry.id.index > last.entry
         && let Some(time) = time_of(entry)
     {
         let before = std::mem::replace(last, DatedEntry { entry: entry.id.index, time });
-        record.note(before.time, *last, clock_step::in_entry(&entry.body));
+        record.record(before.time, *last, clock_step::in_entry(&entry.body));
     }
 }
 
 pub(crate) fn is_load(entry: &Entry) -> bool {
-    entry.command().is_some_and(|body| Command::outline(body).is_ok_and(|it| it.kind == "load"))
+    entry
+        .command()
+        .is_some_and(|body| Command::outline(body).is_ok_and(|outline| outline.kind == "load"))
 }
 
 #[cfg(test)]
@@ -193,10 +198,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_change_of_an_envelope_is_noticed() {
-        let sealed = seal("a", &EnvelopeContent::Clear(b"content"));
+    fn every_change_of_an_envelope_is_detected() {
+        let sealed = seal("a", &EnvelopeContent::Unencrypted(b"content"));
         assert!(sealed.starts_with(b"quorlite-archive 1 a\ncontent\ncrc32c "));
-        assert_eq!(unseal("a", &sealed), Ok(EnvelopeContent::Clear(b"content")));
+        assert_eq!(unseal("a", &sealed), Ok(EnvelopeContent::Unencrypted(b"content")));
         assert!(unseal("b", &sealed).is_err());
         for bit in 0..8 * sealed.len() {
             let mut changed = sealed.clone();

@@ -55,8 +55,9 @@ impl ArchiveCheck {
     /// Whether a loss prevents replaying the log from this backup up to the entry `to`.
     pub(crate) fn interrupts(&self, base: &BaseBackup, to: u64) -> bool {
         let from = base.entry();
-        let is_between = |it: &ArchiveLoss| from < to && it.last > from && it.first <= to;
-        self.has_lost(&base.name) || self.losses.iter().any(|it| !it.is_backup && is_between(it))
+        let is_between = |loss: &ArchiveLoss| from < to && loss.last > from && loss.first <= to;
+        self.has_lost(&base.name)
+            || self.losses.iter().any(|loss| !loss.is_backup && is_between(loss))
     }
 
     /// Whether other files can restore every point in time that the lost file covered.
@@ -75,7 +76,7 @@ impl ArchiveCheck {
         if self.is_covered(loss, index) {
             return format!("{cause}, but other files give its moments");
         }
-        let is_next = |it: &&BaseBackup| it.entry() >= loss.last && !self.has_lost(&it.name);
+        let is_next = |base: &&BaseBackup| base.entry() >= loss.last && !self.has_lost(&base.name);
         let end = index.bases.iter().find(is_next).map_or_else(
             || "the next full backup".to_owned(),
             |base| Point { entry: base.entry(), time: base.time }.to_string(),

@@ -15,7 +15,7 @@ use std::sync::Mutex;
 
 use super::catalogue::{BackupRecord, Catalogue};
 use super::index::{
-    ArchiveIndex, BaseBackup, LogBreak, LogRun, MERGED, PIECES_MAX, TakeoverRecord, is_name,
+    ArchiveIndex, BaseBackup, LogBreak, LogRun, MERGED, SMALL_FILES_MAX, TakeoverRecord, is_name,
     is_run_of,
 };
 use super::log_file::{self, FileDefect, is_load};
@@ -39,14 +39,14 @@ pub(crate) struct DataFiles {
     /// The names of the backups without a readable label, each with the error if a key is missing.
     pub(super) unlabelled: Vec<(String, Option<ArchiveError>)>,
     /// The files of each run, grouped by the number of their merged file.
-    runs: BTreeMap<String, BTreeMap<u32, PieceGroup>>,
+    runs: BTreeMap<String, BTreeMap<u32, MergeGroup>>,
 }
 
 /// One merged log file and the small files that it replaces, as far as they exist.
 #[derive(Default)]
-struct PieceGroup {
+struct MergeGroup {
     is_merged: bool,
-    pieces: Vec<u32>,
+    small_files: Vec<u32>,
 }
 
 /// An index to which log files are added in order.
@@ -64,31 +64,33 @@ impl DataFiles {
         catalogue: Option<&Catalogue>,
         is_indexed: &dyn Fn(&str) -> bool,
     ) -> Result<Self, ArchiveError> {
-        let Some(files) = names(store.place.list(""))? else { return Ok(Self::default()) };
+        let Some(files) = names(store.storage.list(""))? else { return Ok(Self::default()) };
         let mut data = Self::default();
         let records = catalogue.map(Catalogue::files).unwrap_or_default();
         for name in files {
             if let Some(record) = records.iter().find(|record| record.name == name) {
                 data.backups.push(record.clone());
-            } else if label::time_of(&name, store.place.name()).is_some() && !is_indexed(&name) {
-                match label(store, &name) {
-                    Ok(Some(found)) => data.backups.push(BackupRecord { name, ..found }),
-                    Err(why) if !why.is_locked() => return Err(why),
+            } else if label::time_of(&name, store.storage.name()).is_some() && !is_indexed(&name) {
+                match fetch_label(store, &name) {
+                    Ok(Some(record)) => data.backups.push(BackupRecord { name, ..record }),
+                    Err(error) if !error.is_locked() => return Err(error),
                     other => data.unlabelled.push((name, other.err())),
                 }
             }
         }
         sort::by_key(&mut data.backups, |backup| backup.index);
-        let folder = store.path("");
-        for path in names(store.place.list(&folder))?.unwrap_or_default() {
-            let name = path.strip_prefix(&folder).filter(|name| is_name(name));
+        let dir = store.path("");
+        for path in names(store.storage.list(&dir))?.unwrap_or_default() {
+            let name = path.strip_prefix(&dir).filter(|name| is_name(name));
             let Some((run, number)) = name.and_then(|name| name.rsplit_once('-')) else { continue };
             let Ok(number) = number.parse::<u32>() else { continue };
             let merged = run.strip_suffix(MERGED);
             let groups = data.runs.entry(merged.unwrap_or(run).to_owned()).or_default();
             match merged {
                 Some(_) => groups.entry(number).or_default().is_merged = true,
-                None => groups.entry(number / PIECES_MAX).or_default().pieces.push(number),
+                None => {
+                    groups.entry(number / SMALL_FILES_MAX).or_default().small_files.push(number)
+                }
             }
         }
         Ok(data)
@@ -104,7 +106,7 @@ impl DataFiles {
 
     /// The backups of a timeline, oldest first.
     pub(crate) fn backups_of(&self, timeline: &str) -> Vec<&BackupRecord> {
-        let is_own = |it: &&BackupRecord| it.log.iter().any(|log| log.timeline == timeline);
+        let is_own = |backup: &&BackupRecord| backup.log.iter().any(|log| log.timeline == timeline);
         self.backups.iter().filter(is_own).collect()
     }
 
@@ -113,7 +115,9 @@ impl DataFiles {
         let mut files = Vec::new();
         for (run, groups) in self.runs.iter().filter(|(run, _)| is_run_of(run, timeline)) {
             for (number, group) in groups {
-                files.extend(group.pieces.iter().map(|piece| one_file(run, *piece).file(*piece)));
+                files.extend(
+                    group.small_files.iter().map(|small| one_file(run, *small).file(*small)),
+                );
                 let merged = one_file(&format!("{run}{MERGED}"), *number);
                 files.extend(group.is_merged.then(|| merged.file(*number)));
             }
@@ -134,7 +138,7 @@ impl DataFiles {
         for (run, groups) in self.runs.iter().filter(|(run, _)| is_run_of(run, timeline)) {
             let merged = |number: &u32| one_file(&format!("{run}{MERGED}"), *number);
             let paths = groups.keys().map(|number| store.path(&merged(number).file(*number)));
-            store.downloads.read_ahead(&store.place, paths.collect());
+            store.downloads.read_ahead(&store.storage, paths.collect());
             for (number, group) in groups {
                 let is_whole = group.is_merged && builder.add(&merged(number))?;
                 // After a failed merge, the last small files have later entries than their merged
@@ -143,9 +147,9 @@ impl DataFiles {
                     continue;
                 }
                 // Keep a damaged file in the index, or the log would seem to end before it.
-                for piece in group.pieces.iter().map(|piece| one_file(run, *piece)) {
-                    if !builder.add(&piece)? && !is_whole {
-                        builder.push(&piece);
+                for small in group.small_files.iter().map(|small| one_file(run, *small)) {
+                    if !builder.add(&small)? && !is_whole {
+                        builder.push(&small);
                     }
                 }
                 if group.is_merged && !is_whole {
@@ -176,11 +180,11 @@ impl IndexBuilder<'_> {
             self.index.check.get_or_insert_default().losses.push(loss);
         }
         let entries = match self.store.entries_in(&name) {
-            Err(why) if why.is_locked() => Vec::new(),
-            found => found?.unwrap_or_default(),
+            Err(error) if error.is_locked() => Vec::new(),
+            result => result?.unwrap_or_default(),
         };
         for entry in entries.iter().filter(|entry| entry.id.index > before.entry) {
-            log_file::note_time(&mut self.index.clock, &mut self.reached, entry);
+            log_file::record_time(&mut self.index.clock, &mut self.reached, entry);
             if is_load(entry) {
                 let at = entry.id.index;
                 self.index.breaks.push(LogBreak { first: at, last: at, is_load: true });
@@ -216,7 +220,7 @@ impl ArchiveStore {
             return Ok(Some(index));
         }
         if self.catalogue().is_some_and(|all| {
-            all.taken().all(|it| it.log.iter().all(|log| log.timeline != timeline))
+            all.taken().all(|backup| backup.log.iter().all(|log| log.timeline != timeline))
         }) {
             return Ok(None);
         }
@@ -227,8 +231,10 @@ impl ArchiveStore {
     /// exists.
     pub(super) fn index_or_rebuilt(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
         match self.index(timeline)? {
-            Err(why) if why.is_loss() => Ok(self.data_files()?.index(self, timeline)?.ok_or(why)),
-            found => Ok(found),
+            Err(error) if error.is_loss() => {
+                Ok(self.data_files()?.index(self, timeline)?.ok_or(error))
+            }
+            result => Ok(result),
         }
     }
 }
@@ -243,10 +249,10 @@ impl ArchiveDamage {
 
 /// Warns that the data files are used in place of a catalogue or an index. Each warning is logged
 /// only once, because a command opens a target several times.
-pub(super) fn warn_once(why: &str) {
+pub(super) fn warn_once(reason: &str) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if os::lock(&WARNED).insert(why.to_owned()) {
-        log::warn!("{why}; the files that the target shows are used in its place");
+    if os::lock(&WARNED).insert(reason.to_owned()) {
+        log::warn!("{reason}; the files that the target shows are used in its place");
     }
 }
 
@@ -257,7 +263,8 @@ fn one_file(run: &str, number: u32) -> LogRun {
 /// Builds the index of a timeline from its backups alone, without any log files.
 fn index_of_backups(timeline: &str, backups: &[&BackupRecord]) -> Option<ArchiveIndex> {
     let (oldest, newest) = (backups.first()?, backups.last()?);
-    let bases: Vec<BaseBackup> = backups.iter().filter_map(|it| Some(it.base()?.1)).collect();
+    let bases: Vec<BaseBackup> =
+        backups.iter().filter_map(|backup| Some(backup.base()?.1)).collect();
     let mut lineage = newest.lineage.clone();
     // If no backup has a change, the first change is in the log, and the lineage begins with it.
     lineage.is_kept_from_start |= newest.data_version().changed.index == 0;
@@ -280,18 +287,18 @@ fn index_of_backups(timeline: &str, backups: &[&BackupRecord]) -> Option<Archive
 
 /// Reads the label of a backup. A broken connection is an error and not a missing label, because
 /// that could hide a timeline.
-fn label(store: &ArchiveStore, name: &str) -> Result<Option<BackupRecord>, ArchiveError> {
+fn fetch_label(store: &ArchiveStore, name: &str) -> Result<Option<BackupRecord>, ArchiveError> {
     let Some(file) = store.open(name)? else { return Ok(None) };
     let read = match store.keys.identities.open(file) {
-        Ok(mut clear) => streams::start(&mut clear, HEAD_BYTES).and_then(|head| {
+        Ok(mut plaintext) => streams::read_prefix(&mut plaintext, HEAD_BYTES).and_then(|head| {
             if head.starts_with(&zstd_label::ZSTD_START) {
-                return zstd_label::read(io::Cursor::new(head).chain(clear));
+                return zstd_label::read(io::Cursor::new(head).chain(plaintext));
             }
             Ok(label::read_label(&head[..]))
         }),
         Err(DecryptionError::Unreadable(error)) => Err(error),
         Err(DecryptionError::Damaged | DecryptionError::Foreign) => Ok(None),
-        Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),
+        Err(error) => return Err(ArchiveError::Locked(format!("{name} {error}"))),
     };
     match read {
         Err(error) if DecryptionError::is_damage(&error) => Ok(None),

@@ -137,7 +137,7 @@ pub(crate) use planner::source::{SourceChoice, SourceFacts, choose_source};
 pub use reader::Archive;
 pub(crate) use rebuild::BuiltState;
 pub use rebuild::Step;
-pub(crate) use rivals::{LiveState, Rivals, find_rivals};
+pub(crate) use rivals::{LiveState, TimelineDivergence, find_divergence};
 pub(crate) use settings_file::{
     FOREIGN_KEYS_ARE_OFF, NO_SETTINGS, SETTINGS_FORMAT, StoredSettings, last_foreign_write,
 };

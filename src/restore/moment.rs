@@ -98,7 +98,7 @@ impl Point {
 
     /// Reads [`MOMENT_HEADER`] or [`OLDEST_HEADER`].
     pub(crate) fn from_header(value: &str) -> Option<Self> {
-        let field = |name: &str| value.split(',').find_map(|it| it.trim().strip_prefix(name));
+        let field = |name: &str| value.split(',').find_map(|part| part.trim().strip_prefix(name));
         Some(Self { entry: field("entry=")?.parse().ok()?, time: field("unix_ms=")?.parse().ok()? })
     }
 }
@@ -152,8 +152,8 @@ fn parse_time_at(
         // A bare number may be meant as an entry, and the parsers would drop an offset or a zone.
         let civil = if clock.contains(['+', '[']) {
             None
-        } else if let Some(named) = on_named_day(clock, today) {
-            Some(named?)
+        } else if let Some(result) = on_named_day(clock, today) {
+            Some(result?)
         } else if clock.contains('-') {
             clock.parse::<DateTime>().ok()
         } else {
@@ -176,8 +176,8 @@ fn parse_time_at(
 
 /// Parses `2h`, `2 hours ago` or `an hour ago`.
 fn read_span(text: &str) -> Option<Span> {
-    let one = ["a ", "an ", "one "].iter().find_map(|word| text.strip_prefix(word));
-    one.map_or_else(|| text.parse(), |rest| format!("1 {rest}").parse()).ok()
+    let after_article = ["a ", "an ", "one "].iter().find_map(|word| text.strip_prefix(word));
+    after_article.map_or_else(|| text.parse(), |rest| format!("1 {rest}").parse()).ok()
 }
 
 /// Whether the text is only the name of a day, such as `yesterday`, without a time.
@@ -213,9 +213,9 @@ fn named_days(text: &str, today: Date) -> Option<([Date; 2], &str)> {
         "yesterday" if !is_last => [1, 1],
         "night" if is_last => [1, 0],
         _ => {
-            let named = (0..).zip(WEEKDAYS).find(|(_, day)| *day == name || day[..3] == *name)?.0;
+            let weekday = (0..).zip(WEEKDAYS).find(|(_, day)| *day == name || day[..3] == *name)?.0;
             let since_monday = today.weekday().to_monday_zero_offset();
-            let back = (since_monday - named).rem_euclid(7);
+            let back = (since_monday - weekday).rem_euclid(7);
             // On a Friday, "last Monday" may be in this week or in the one before.
             match back {
                 0 if is_last => [7, 7],
@@ -236,7 +236,7 @@ pub(crate) fn time_of_day(text: &str) -> Option<Time> {
     }
     let half = [("am", 0), ("pm", 12)]
         .iter()
-        .find_map(|it| Some((text.strip_suffix(it.0)?.trim_end(), it.1)));
+        .find_map(|suffix| Some((text.strip_suffix(suffix.0)?.trim_end(), suffix.1)));
     let Some((clock, added)) = half else {
         let (hour, rest) = text.split_once(':')?;
         return format!("{hour:0>2}:{rest}").parse().ok();
@@ -256,7 +256,8 @@ fn split_zone(text: &str) -> (&str, Option<&str>) {
 
 /// Parses seconds since 1970, which may have a fraction and a leading `@`.
 fn unix_time(text: &str) -> Option<Timestamp> {
-    let is_long = |text: &&str| text.split('.').next().is_some_and(|it| it.len() == UNIX_DIGITS);
+    let is_long =
+        |text: &&str| text.split('.').next().is_some_and(|seconds| seconds.len() == UNIX_DIGITS);
     let seconds = text.strip_prefix('@').or(Some(text).filter(is_long))?;
     let is_number = seconds.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     if !is_number {
@@ -272,7 +273,7 @@ mod tests {
 
     fn parse(text: &str, local: Option<TimeZone>) -> Result<String, String> {
         parse_time_at(text, "2026-12-18T10:42:00Z".parse().unwrap(), local)
-            .map(|it| it.to_string())
+            .map(|time| time.to_string())
             .map_err(|error| error.to_string())
     }
 
@@ -298,7 +299,7 @@ mod tests {
         ] {
             match (parse(text, Some(TimeZone::UTC)), expected) {
                 (Ok(time), Ok(expected)) => assert_eq!(time, expected, "{text}"),
-                (Err(why), Err(part)) => assert!(why.contains(part), "{text}: {why}"),
+                (Err(error), Err(part)) => assert!(error.contains(part), "{text}: {error}"),
                 (other, _) => panic!("{text}: {other:?}"),
             }
         }

@@ -139,8 +139,8 @@ impl fmt::Display for PinName {
 /// Lists the pins at a target, sorted by name. A failure is only logged, because the target's other
 /// backups can still be used.
 pub(super) fn list(backend: &dyn StorageBackend) -> Vec<ListedPin> {
-    try_list(backend).unwrap_or_else(|why| {
-        log::warn!("cannot look for pinned backups: {why}");
+    try_list(backend).unwrap_or_else(|error| {
+        log::warn!("cannot look for pinned backups: {error}");
         Vec::new()
     })
 }
@@ -192,10 +192,10 @@ pub(crate) fn fetch_pin(
     path: &Path,
     stop: &Stop,
 ) -> Result<FetchedBackup, ArchiveError> {
-    let (mut found, mut failures) = (Vec::new(), Vec::new());
+    let (mut candidates, mut failures) = (Vec::new(), Vec::new());
     for location in locations {
         let look_up = || -> Result<_, ArchiveError> {
-            let listing = BackupListing::of(location, stop)?;
+            let listing = BackupListing::for_location(location, stop)?;
             if !pin.find_at(&*listing.backend)? {
                 return Ok(None);
             }
@@ -203,19 +203,19 @@ pub(crate) fn fetch_pin(
             Ok(Some((listing, record)))
         };
         match look_up() {
-            Ok(copy) => found.extend(copy),
+            Ok(candidate) => candidates.extend(candidate),
             Err(error) => failures.push(error),
         }
     }
     // The ids differ if a target was unavailable while the name was unpinned and used again.
-    let mut ids = found.iter().filter_map(|(_, record)| Some(&record.as_ref()?.id));
+    let mut ids = candidates.iter().filter_map(|(_, record)| Some(&record.as_ref()?.id));
     if ids.next().is_some_and(|first| ids.any(|id| id != first)) {
         return Err(ArchiveError::Usage(format!(
             "the targets have different backups with the pin {pin}: choose one with --from"
         )));
     }
     let mut fetched = None;
-    for (listing, record) in found {
+    for (listing, record) in candidates {
         match fetch_from(&listing, pin, record, path, stop) {
             Ok(backup) => {
                 fetched = Some(backup);
@@ -237,10 +237,10 @@ pub(crate) fn fetch_pin(
 /// pins.
 pub(crate) fn verify_pins(
     location: &TargetLocation,
-    scratch: &Path,
+    temp_dir: &Path,
 ) -> Result<usize, ArchiveError> {
-    let (stop, path) = (Stop::default(), scratch.join("pinned.db"));
-    let listing = BackupListing::of(location, &stop)?;
+    let (stop, path) = (Stop::default(), temp_dir.join("pinned.db"));
+    let listing = BackupListing::for_location(location, &stop)?;
     let pins = list(&*listing.backend);
     for pin in pins.iter().map(|listed| PinName(listed.name.clone())) {
         fetch_from(&listing, &pin, pin.read_record(&*listing.backend)?, &path, &stop)?;
@@ -257,22 +257,22 @@ fn fetch_from(
     stop: &Stop,
 ) -> Result<FetchedBackup, ArchiveError> {
     let backend = &*listing.backend;
-    let (file, record_place) =
+    let (file, record_location) =
         (pin.backup_file(backend), backend.locate(&pin.record_file(backend)));
-    let place = backend.locate(&file);
+    let location = backend.locate(&file);
     let backup = record.map(|record| record.backup);
     let sha256 = backup.as_ref().and_then(|backup| backup.stored_sha256.clone());
     if sha256.is_none() {
-        log::warn!("{record_place} is missing or damaged, so {file} has no recorded checksum");
+        log::warn!("{record_location} is missing or damaged, so {file} has no recorded checksum");
     }
-    let checksum = sha256.map(|sha256| RecordedChecksum { sha256, place: record_place });
+    let checksum = sha256.map(|sha256| RecordedChecksum { sha256, origin: record_location });
     let identities =
-        listing.location.identities().map_err(|why| ArchiveError::Usage(why.to_string()))?;
+        listing.location.identities().map_err(|error| ArchiveError::Usage(error.to_string()))?;
     let stream = optional(backend.get(&file))?;
-    let stream = stream.ok_or_else(|| ArchiveError::Damaged(format!("{place} is missing")))?;
+    let stream = stream.ok_or_else(|| ArchiveError::Damaged(format!("{location} is missing")))?;
     let staged = durable::temporary_path(path);
     let bytes = download_checked(stream, &staged, checksum, &identities, stop)
-        .map_err(|unusable| unusable.at(&place))?;
+        .map_err(|unusable| unusable.at(&location))?;
     // Set the modification time, because a dry run reports it as the time of the backup.
     let taken_at = backup.as_ref().map(|backup| backup.taken_at);
     if let Some(taken_at) = taken_at {
@@ -281,6 +281,6 @@ fn fetch_from(
     }
     durable::rename(&staged, path).map_err(|error| ArchiveError::Local(error.to_string()))?;
     let ancestry =
-        backup.map(|backup| ancestry::of_state(&[], "", &StoredState::of(0, backup), false));
-    Ok(FetchedBackup { bytes, place, ancestry: ancestry.unwrap_or_default(), taken_at })
+        backup.map(|backup| ancestry::for_state(&[], "", &StoredState::new(0, backup), false));
+    Ok(FetchedBackup { bytes, location, ancestry: ancestry.unwrap_or_default(), taken_at })
 }

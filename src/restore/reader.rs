@@ -85,7 +85,8 @@ impl Archive {
         let mut names = known.names();
         names.retain(|name| !store.skipped.contains(name));
         let indexes = known.open(&names)?;
-        let mut all: Vec<Self> = indexes.into_iter().map(|it| Self::new(store, it, stop)).collect();
+        let mut all: Vec<Self> =
+            indexes.into_iter().map(|index| Self::new(store, index, stop)).collect();
         if all.is_empty() {
             return Err(ArchiveError::Damaged(format!(
                 "the target has no archive {} with a backup. If it is a disk, mount it. Check the \
@@ -95,11 +96,13 @@ impl Archive {
                 store.path("")
             )));
         }
-        let checks = all.iter().filter_map(|it| it.index.check.as_ref());
+        let checks = all.iter().filter_map(|archive| archive.index.check.as_ref());
         let earlier: Vec<_> = checks.flat_map(|check| check.earlier.clone()).collect();
-        for found in earlier {
-            if let Some(archive) = all.iter_mut().find(|it| it.timeline() == found.timeline) {
-                archive.index.check.get_or_insert_default().losses.push(found.loss);
+        for earlier_loss in earlier {
+            if let Some(archive) =
+                all.iter_mut().find(|archive| archive.timeline() == earlier_loss.timeline)
+            {
+                archive.index.check.get_or_insert_default().losses.push(earlier_loss.loss);
             }
         }
         Ok(all)
@@ -113,13 +116,13 @@ impl Archive {
     /// Returns a warning that lists the other timelines at this target, if there are any. Each
     /// timeline numbers its entries independently, so a number alone may mean the wrong entry.
     pub fn others(&self) -> Option<String> {
-        let (own, mut others) = (self.timeline(), self.store.timelines().ok()?);
-        others.retain(|name| name != own);
+        let (current, mut others) = (self.timeline(), self.store.timelines().ok()?);
+        others.retain(|name| name != current);
         let (since, names) =
             (local_time(self.index.date_of(&self.index.bases[0])), others.join(", "));
         (!others.is_empty()).then(|| {
             format!(
-                "this is timeline {own}, since {since}. Other clusters have written here too, with \
+                "this is timeline {current}, since {since}. Other clusters have written here too, with \
                  entry numbers of their own. --timeline chooses one of: {names}"
             )
         })
@@ -158,17 +161,17 @@ impl Archive {
 
     /// Returns the state at `moment`, and whether the archive ends there.
     pub(super) fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
-        let found = match moment {
+        let crossing = match moment {
             Moment::At(time) => self.choose(time, &self.crossings(time)?)?,
             Moment::Latest | Moment::Before(_) => self.walk(moment, 0..u64::MAX)?,
         };
-        let Some(DatedEntry { entry, time }) = found.last else {
+        let Some(DatedEntry { entry, time }) = crossing.last else {
             return Err(ArchiveError::Usage(format!(
                 "that moment is before the first backup. The oldest state is {}",
                 self.hint_for(self.first())
             )));
         };
-        Ok((Point { entry, time }, found.next.is_none() && !matches!(moment, Moment::Before(_))))
+        Ok((Point { entry, time }, crossing.next.is_none() && !matches!(moment, Moment::Before(_))))
     }
 
     pub(crate) fn clock_record(&self) -> &ClockRecord {
@@ -177,7 +180,7 @@ impl Archive {
 
     /// Returns the error for a time that a step of the clock has made ambiguous, or `None` for any
     /// other `moment`.
-    pub(super) fn unclear_time(&self, moment: Moment) -> Option<ArchiveError> {
+    pub(super) fn ambiguous_time_error(&self, moment: Moment) -> Option<ArchiveError> {
         match moment {
             Moment::At(time) if self.index.clock != ClockRecord::default() => {
                 self.choose(time, &self.crossings(time).ok()?).err()
@@ -192,15 +195,15 @@ impl Archive {
 
     fn choose(&self, time: i64, all: &[TimeCrossing]) -> Result<TimeCrossing, ArchiveError> {
         let chosen = self.wanted(time).choose(all);
-        chosen.map_err(|why| ArchiveError::Usage(why.describe(self.first().entry, local_time)))
+        chosen.map_err(|error| ArchiveError::Usage(error.describe(self.first().entry, local_time)))
     }
 
     /// Returns the positions in the log at which the entries' times pass `time`. There is one
     /// between any two relevant setbacks of the clock.
     fn crossings(&self, time: i64) -> Result<Vec<TimeCrossing>, ArchiveError> {
         let (wanted, mut crossings, mut start) = (self.wanted(time), Vec::new(), 0);
-        for setback in wanted.setbacks().filter(|it| it.entry > self.first().entry) {
-            let mut found = match self.walk(Moment::At(time), start..setback.entry) {
+        for setback in wanted.setbacks().filter(|setback| setback.entry > self.first().entry) {
+            let mut crossing = match self.walk(Moment::At(time), start..setback.entry) {
                 // A lost file from the period of a fast clock must not prevent restoring later
                 // times.
                 Err(ArchiveError::Damaged(_))
@@ -211,13 +214,13 @@ impl Archive {
                     start = setback.entry;
                     continue;
                 }
-                found => found?,
+                result => result?,
             };
-            if found.last.is_some_and(|last| last.entry + 1 >= setback.entry) {
+            if crossing.last.is_some_and(|last| last.entry + 1 >= setback.entry) {
                 // Older releases also record the idle time before a step as a setback.
-                found.next = Some(DatedEntry { entry: setback.entry, time: setback.from });
+                crossing.next = Some(DatedEntry { entry: setback.entry, time: setback.from });
             }
-            crossings.push(found);
+            crossings.push(crossing);
             start = setback.entry;
             // A host without a real-time clock has a setback at each boot. The log after this one
             // need not be read.
@@ -259,9 +262,9 @@ impl Archive {
         while !is_exact(reached) {
             let entries = match cursor.next()? {
                 Some(Ok(entries)) => entries,
-                Some(Err(why)) => return Err(self.broken_log_error(&why, reached)),
+                Some(Err(damage)) => return Err(self.broken_log_error(&damage, reached)),
                 None if has_later => {
-                    return Err(self.broken_log_error(&cursor.why_missing(), reached));
+                    return Err(self.broken_log_error(&cursor.missing_reason(), reached));
                 }
                 None if matches!(moment, Moment::Before(_)) => {
                     return Err(ArchiveError::Usage(format!(
@@ -286,11 +289,11 @@ impl Archive {
 
     /// Builds the error for a log that cannot be followed beyond `reached`. It names the nearest
     /// restorable states.
-    pub(super) fn broken_log_error(&self, why: &dyn Display, reached: Point) -> ArchiveError {
+    pub(super) fn broken_log_error(&self, reason: &dyn Display, reached: Point) -> ArchiveError {
         let next = self.index.bases.iter().find(|base| base.entry() > reached.entry);
         let next = next.map(|base| format!(". The next one is {}", self.hint_for(point_of(base))));
         let (last, next) = (self.hint_for(reached), next.unwrap_or_default());
-        ArchiveError::Damaged(format!("{why}. The last good moment is {last}{next}"))
+        ArchiveError::Damaged(format!("{reason}. The last good moment is {last}{next}"))
     }
 
     /// Describes a state, with the command-line options that restore it.
@@ -328,7 +331,7 @@ impl Archive {
                 // Lifecycle rules move the oldest files to cold storage, and later states must not
                 // depend on them.
                 Err(_) if self.store.is_cold(&self.index, middle) => Some(0),
-                found => found?.ok().map(|file| file.first),
+                result => result?.ok().map(|file| file.first),
             };
             files = if is_early(first) { middle..files.end } else { files.start..middle };
         }
@@ -336,7 +339,7 @@ impl Archive {
     }
 
     /// The entry of the newest backup.
-    pub(crate) fn last_copied(&self) -> u64 {
+    pub(crate) fn last_backup_entry(&self) -> u64 {
         self.index.bases.last().map_or(0, BaseBackup::entry)
     }
 
@@ -349,8 +352,10 @@ impl Archive {
         let backed_up = self.last_backup_time();
         for position in (0..self.index.file_count()).rev() {
             let entries = match self.store.entries(&self.index, position) {
-                Err(why) if why.is_locked() || self.store.is_cold(&self.index, position) => break,
-                found => found?.unwrap_or_default(),
+                Err(error) if error.is_locked() || self.store.is_cold(&self.index, position) => {
+                    break;
+                }
+                result => result?.unwrap_or_default(),
             };
             if let Some(time) = entries.iter().rev().find_map(time_of) {
                 return Ok(time.max(backed_up));
@@ -376,7 +381,7 @@ impl Archive {
 
     /// The first archived entry from `entry` on that replaced the whole database.
     pub(crate) fn load_since(&self, entry: u64) -> Option<u64> {
-        let mut loads = self.index.breaks.iter().filter(|found| found.is_load);
+        let mut loads = self.index.breaks.iter().filter(|gap| gap.is_load);
         loads.find(|load| (entry..=self.last_shared()).contains(&load.first)).map(|load| load.first)
     }
 }
@@ -431,23 +436,23 @@ impl LogCursor<'_> {
                 let file = store.summary(index, self.position - 1);
                 matches!(file, Ok(Ok(file)) if file.last <= self.last)
             };
-            let found = match store.entries(index, self.position - 1) {
+            let result = match store.entries(index, self.position - 1) {
                 // Files from before a change of keys must not be required for the states after it.
-                Err(why) if why.is_locked() && is_behind() => continue,
-                Err(why) if self.cold.is_none() && store.is_cold(index, self.position - 1) => {
-                    self.cold = Some(why);
+                Err(error) if error.is_locked() && is_behind() => continue,
+                Err(error) if self.cold.is_none() && store.is_cold(index, self.position - 1) => {
+                    self.cold = Some(error);
                     continue;
                 }
-                found => found?,
+                result => result?,
             };
-            match found {
-                Err(ArchiveDamage::File(..)) if self.has_passed_loss(self.position - 1) => {}
-                Err(why) => self.damage = self.damage.take().or(Some(why)),
+            match result {
+                Err(ArchiveDamage::File(..)) if self.is_loss_behind_cursor(self.position - 1) => {}
+                Err(damage) => self.damage = self.damage.take().or(Some(damage)),
                 Ok(entries) if entries[0].id.index > self.last + 1 => {
                     return self
                         .cold
                         .clone()
-                        .map_or_else(|| Ok(Some(Err(self.why_missing()))), Err);
+                        .map_or_else(|| Ok(Some(Err(self.missing_reason()))), Err);
                 }
                 Ok(mut entries) => {
                     (self.damage, self.cold) = (None, None);
@@ -459,17 +464,17 @@ impl LogCursor<'_> {
                 }
             }
         }
-        if let Some(why) = self.cold.as_ref().filter(|_| !index.is_covered_at(self.last)) {
-            return Err(why.clone());
+        if let Some(error) = self.cold.as_ref().filter(|_| !index.is_covered_at(self.last)) {
+            return Err(error.clone());
         }
         let is_cut = self.damage.is_some() && !index.is_covered_at(self.last)
             || index.break_between(self.last, self.last + 1).is_some();
-        Ok(is_cut.then(|| Err(self.why_missing())))
+        Ok(is_cut.then(|| Err(self.missing_reason())))
     }
 
     /// Whether the daily check has recorded this file as lost, with no entry after the cursor's
     /// position.
-    fn has_passed_loss(&self, position: usize) -> bool {
+    fn is_loss_behind_cursor(&self, position: usize) -> bool {
         let Archive { store, index, .. } = self.archive;
         let mut losses = index.check.iter().flat_map(|check| &check.losses);
         losses.any(|loss| {
@@ -483,16 +488,16 @@ impl LogCursor<'_> {
         let Archive { store, index, .. } = self.archive;
         self.fetched.end = self.position + self.fetched.len() / READ_PER_AHEAD;
         let names = (self.position..self.fetched.end).map_while(|position| index.file(position));
-        store.downloads.read_ahead(&store.place, names.map(|name| store.path(&name)).collect());
+        store.downloads.read_ahead(&store.storage, names.map(|name| store.path(&name)).collect());
     }
 
     /// Returns the reason why the next entry is missing.
-    pub(crate) fn why_missing(&self) -> ArchiveDamage {
+    pub(crate) fn missing_reason(&self) -> ArchiveDamage {
         let index = &self.archive.index;
         if self.last < index.expired {
             return ArchiveDamage::Expired;
         }
-        match index.break_between(self.last, self.last + 1).filter(|found| !found.is_load) {
+        match index.break_between(self.last, self.last + 1).filter(|gap| !gap.is_load) {
             Some(gap) => ArchiveDamage::Gap { first: gap.first, last: gap.last },
             None => self.damage.clone().unwrap_or(ArchiveDamage::MissingEntry(self.last + 1)),
         }

@@ -59,49 +59,51 @@ impl Archive {
     pub(crate) fn build(
         &self,
         entry: u64,
-        scratch: &Path,
+        temp_dir: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<PathBuf, ArchiveError> {
-        self.build_checked(entry, scratch, on_step).map(|(path, _)| path)
+        self.build_checked(entry, temp_dir, on_step).map(|(path, _)| path)
     }
 
     /// Like [`Self::build`], for a caller that keeps the checksums.
     pub(crate) fn build_checked(
         &self,
         entry: u64,
-        scratch: &Path,
+        temp_dir: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<(PathBuf, CheckedFile), ArchiveError> {
-        self.build_state(entry, scratch, on_step).map(|built| (built.path, built.file))
+        self.build_state(entry, temp_dir, on_step).map(|built| (built.path, built.file))
     }
 
     pub(super) fn build_state(
         &self,
         entry: u64,
-        scratch: &Path,
+        temp_dir: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<BuiltState, ArchiveError> {
         // Keep a copy of the archive without the failed backups, so that errors do not recommend
         // one of them.
-        let (mut unusable, mut sound) = (None, self.clone());
+        let (mut unusable, mut usable) = (None, self.clone());
         for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
-            if let Some(why) = unusable.take() {
-                on_step(Step::Skipped(why));
+            if let Some(reason) = unusable.take() {
+                on_step(Step::Skipped(reason));
             }
-            match self.begin(base, scratch)? {
+            match self.open_backup(base, temp_dir)? {
                 Ok(mut replay) => {
-                    sound.follow(&mut replay, entry, scratch, on_step)?;
-                    self.check_disk_space(&mut replay, None, scratch)?;
+                    usable.apply_log(&mut replay, entry, temp_dir, on_step)?;
+                    self.check_disk_space(&mut replay, None, temp_dir)?;
                     return self.finish(replay);
                 }
-                Err(why) => {
-                    sound.index.bases.retain(|other| other != base);
-                    unusable = Some(why.to_string());
+                Err(damage) => {
+                    usable.index.bases.retain(|other| other != base);
+                    unusable = Some(damage.to_string());
                 }
             }
         }
-        let why = unusable.unwrap_or_else(|| "that moment has no backup".to_owned());
-        Err(ArchiveError::Damaged(format!("{why}, and there is no older one. Try a later moment")))
+        let reason = unusable.unwrap_or_else(|| "that moment has no backup".to_owned());
+        Err(ArchiveError::Damaged(format!(
+            "{reason}, and there is no older one. Try a later moment"
+        )))
     }
 
     /// Builds the newest state from the newest backup, and also verifies that backup if the log
@@ -109,22 +111,24 @@ impl Archive {
     /// the name of that older backup.
     pub(crate) fn verify(
         &self,
-        scratch: &Path,
+        temp_dir: &Path,
     ) -> Result<(String, Point, Option<String>), ArchiveError> {
         let newest = self.index.bases.last().expect("an open archive has a backup");
         let (end, _) = self.search(Moment::Latest)?;
-        clear_folder(scratch)?;
-        let mut replay = self.begin(newest, scratch)?.map_err(ArchiveDamage::fatal)?;
-        self.follow(&mut replay, end.entry, scratch, &mut drop)?;
+        clear_dir(temp_dir)?;
+        let mut replay = self.open_backup(newest, temp_dir)?.map_err(ArchiveDamage::fatal)?;
+        self.apply_log(&mut replay, end.entry, temp_dir, &mut drop)?;
         self.finish(replay)?;
-        clear_folder(scratch)?;
+        clear_dir(temp_dir)?;
         // The log that leads to the newest backup may not be uploaded yet.
         let archived = self.archived()?;
-        let pair = self.index.provable(archived).next();
-        let proven = pair.map(|pair| self.prove(pair, scratch).map(|()| pair[0].name.clone()));
+        let pair = self.index.verifiable(archived).next();
+        let verified =
+            pair.map(|pair| self.verify_replay(pair, temp_dir).map(|()| pair[0].name.clone()));
         // After a change of keys, the older backup is not needed, and its key may be gone.
-        let proven = proven.filter(|it| !it.as_ref().is_err_and(ArchiveError::is_locked));
-        Ok((newest.name.clone(), end, proven.transpose()?))
+        let verified =
+            verified.filter(|result| !result.as_ref().is_err_and(ArchiveError::is_locked));
+        Ok((newest.name.clone(), end, verified.transpose()?))
     }
 
     /// The last entry of the log files.
@@ -136,17 +140,20 @@ impl Archive {
     }
 
     /// Checks that the backup `old` plus the log gives the pages of the backup `new`.
-    pub(crate) fn prove(
+    pub(crate) fn verify_replay(
         &self,
         [old, new]: &[BaseBackup; 2],
-        scratch: &Path,
+        temp_dir: &Path,
     ) -> Result<(), ArchiveError> {
-        let mut replay = self.begin(old, scratch)?.map_err(ArchiveDamage::fatal)?;
-        self.follow(&mut replay, new.entry(), scratch, &mut drop)?;
-        let mut replay = replay.into_replay().map_err(local)?;
-        let connection = snapshot::connect(&replay.machine().readers().path()).map_err(local)?;
-        let snapshot = replay.machine().pin(connection).map_err(local)?;
-        if start::digest(&snapshot, &self.stop.goes_on()).map_err(local)? == new.start.digest {
+        let mut replay = self.open_backup(old, temp_dir)?.map_err(ArchiveDamage::fatal)?;
+        self.apply_log(&mut replay, new.entry(), temp_dir, &mut drop)?;
+        let mut replay = replay.into_replay().map_err(local_error)?;
+        let connection =
+            snapshot::connect(&replay.machine().readers().path()).map_err(local_error)?;
+        let snapshot = replay.machine().pin(connection).map_err(local_error)?;
+        if start::digest(&snapshot, &self.stop.should_continue()).map_err(local_error)?
+            == new.start.digest
+        {
             return Ok(());
         }
         let (old, new) = (&old.name, &new.name);
@@ -154,14 +161,19 @@ impl Archive {
     }
 
     /// Downloads a backup and opens it so that entries can be applied.
-    fn begin(&self, base: &BaseBackup, scratch: &Path) -> ArchiveLookup<ReplayedBackup> {
+    fn open_backup(&self, base: &BaseBackup, temp_dir: &Path) -> ArchiveLookup<ReplayedBackup> {
         let Some(stream) = self.store.open(&base.name)? else {
             return Ok(Err(ArchiveDamage::MissingBackup(base.name.clone())));
         };
-        let copy = scratch.join("copy");
+        let copy = temp_dir.join("copy");
         let (sha256, keys) = (base.sha256.clone(), &self.store.keys.identities);
-        match download(stream, &copy, sha256.map(RecordedChecksum::of_catalogue), keys, &self.stop)
-        {
+        match download(
+            stream,
+            &copy,
+            sha256.map(RecordedChecksum::from_catalogue),
+            keys,
+            &self.stop,
+        ) {
             Ok(file) => Ok(Ok(ReplayedBackup::open(&copy, file, &base.start, base.time)?)),
             Err(unusable) if unusable.cause != UnusableCause::Content => {
                 Err(unusable.at(&base.name))
@@ -173,34 +185,34 @@ impl Archive {
     }
 
     /// Applies the log up to entry `last`.
-    fn follow(
+    fn apply_log(
         &self,
         replay: &mut ReplayedBackup,
         last: u64,
-        scratch: &Path,
+        temp_dir: &Path,
         on_step: &mut dyn FnMut(Step),
     ) -> Result<(), ArchiveError> {
         let mut cursor = self.after(replay.reached().entry)?;
         while replay.reached().entry < last {
-            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
+            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.missing_reason()));
             let mut entries =
-                entries.map_err(|why| self.broken_log_error(&why, replay.reached()))?;
+                entries.map_err(|damage| self.broken_log_error(&damage, replay.reached()))?;
             entries.retain(|entry| entry.id.index <= last);
             // Split after each entry with a detached body, so that only one body at a time is on
             // the disk.
             for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
             {
-                let body = self.fetch_body(&part[part.len() - 1], scratch)?;
-                self.check_disk_space(replay, body.as_deref().ok(), scratch)?;
+                let body = self.fetch_body(&part[part.len() - 1], temp_dir)?;
+                self.check_disk_space(replay, body.as_deref().ok(), temp_dir)?;
                 let applied =
                     replay.apply(part, &|_| body.clone().map_err(|damage| damage.to_string()));
                 applied.map_err(|unapplied| match unapplied {
-                    Unapplied::Disk(why) => local(why),
-                    Unapplied::Entry(why) => {
+                    Unapplied::Disk(reason) => local_error(reason),
+                    Unapplied::Entry(reason) => {
                         let reached = replay.reached();
                         let next = reached.entry + 1;
                         self.broken_log_error(
-                            &format!("entry {next} cannot be applied: {why}"),
+                            &format!("entry {next} cannot be applied: {reason}"),
                             reached,
                         )
                     }
@@ -217,19 +229,21 @@ impl Archive {
         &self,
         replay: &mut ReplayedBackup,
         body: Option<&Path>,
-        scratch: &Path,
+        temp_dir: &Path,
     ) -> Result<(), ArchiveError> {
         let Some(reserve) = self.reserve else { return Ok(()) };
-        let body = body.and_then(|path| fs::metadata(path).ok()).map_or(0, |found| found.len());
+        let body =
+            body.and_then(|path| fs::metadata(path).ok()).map_or(0, |metadata| metadata.len());
         // A body may be written twice: into the WAL, and from there into the database.
-        let needed = reserve.saturating_add(2 * body + replay.pending_bytes().map_err(local)?);
-        let free = os::make_room(scratch, needed)?;
-        if free < needed { Err(local(LoadError::NoSpace { free, needed })) } else { Ok(()) }
+        let needed =
+            reserve.saturating_add(2 * body + replay.pending_bytes().map_err(local_error)?);
+        let free = os::reclaim_space(temp_dir, needed)?;
+        if free < needed { Err(local_error(LoadError::NoSpace { free, needed })) } else { Ok(()) }
     }
 
     /// Downloads and checks the detached body of an entry (its content, stored as a separate file),
     /// and returns its path. For an entry without one, the inner result is `ArchiveDamage::Load`.
-    pub(super) fn fetch_body(&self, entry: &Entry, scratch: &Path) -> ArchiveLookup<PathBuf> {
+    pub(super) fn fetch_body(&self, entry: &Entry, temp_dir: &Path) -> ArchiveLookup<PathBuf> {
         let Some(sha256) = body_of(entry) else { return Ok(Err(ArchiveDamage::Load)) };
         let name = self.store.body_path(self.timeline(), entry.id.index);
         let Some(mut stream) = self.store.open(&name)? else {
@@ -237,45 +251,47 @@ impl Archive {
         };
         // Download first and decompress afterwards, so that a broken connection is not mistaken for
         // damage.
-        let (packed, path) = (scratch.join("packed"), scratch.join("body"));
+        let (packed, path) = (temp_dir.join("packed"), temp_dir.join("body"));
         io::copy(&mut stream, &mut File::create(&packed)?).map_err(|error| {
-            let why = format!("cannot fetch {name}: {error}");
-            if os::is_no_room(&error) { local(why) } else { ArchiveError::Target(why) }
+            let reason = format!("cannot fetch {name}: {error}");
+            if os::is_no_room(&error) { local_error(reason) } else { ArchiveError::Target(reason) }
         })?;
-        let clear = match self.store.keys.identities.open(File::open(&packed)?) {
-            Ok(clear) => clear,
-            Err(DecryptionError::Unreadable(error)) => return Err(local(error)),
+        let plaintext = match self.store.keys.identities.open(File::open(&packed)?) {
+            Ok(plaintext) => plaintext,
+            Err(DecryptionError::Unreadable(error)) => return Err(local_error(error)),
             Err(DecryptionError::Damaged | DecryptionError::Foreign) => {
                 return Ok(Err(ArchiveDamage::File(name, FileDefect::Content)));
             }
-            Err(why) => return Err(ArchiveError::Locked(format!("{name} {why}"))),
+            Err(error) => return Err(ArchiveError::Locked(format!("{name} {error}"))),
         };
-        let unpacked = zstd::Decoder::new(clear)?;
+        let unpacked = zstd::Decoder::new(plaintext)?;
         let mut body = MeteredReader::new(unpacked, self.stop.clone());
         match io::copy(&mut body, &mut File::create(&path)?) {
-            Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => Err(local(error)),
-            Ok(_) if body.finish().is_ok_and(|(_, found)| found == sha256) => Ok(Ok(path)),
+            Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => {
+                Err(local_error(error))
+            }
+            Ok(_) if body.finish().is_ok_and(|(_, actual)| actual == sha256) => Ok(Ok(path)),
             Ok(_) | Err(_) => Ok(Err(ArchiveDamage::File(name, FileDefect::Content))),
         }
     }
 
     fn finish(&self, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
         let has_foreign_keys = replay.has_foreign_keys();
-        let (database, mut file) = replay.finish().map_err(local)?;
+        let (database, mut file) = replay.finish().map_err(local_error)?;
         file.release();
-        let verdict = load::examine(&database, self.stop.goes_on());
+        let verdict = load::examine(&database, self.stop.should_continue());
         // Check the local file first, so that a failure of this disk is not blamed on the archive.
-        file.verify().map_err(local)?;
+        file.verify().map_err(local_error)?;
         let checked = verdict.and_then(|verdict| {
             if self.reindexes && verdict.index_damage.is_some() {
-                load::reindex(&database, self.stop.goes_on())?;
+                load::reindex(&database, self.stop.should_continue())?;
                 file = CheckedFile::adopt(&database)?;
                 return Ok(());
             }
             verdict.loadable().map(drop)
         });
         checked.map_err(|error| match error {
-            LoadError::Read(_) | LoadError::Stopped => local(error),
+            LoadError::Read(_) | LoadError::Stopped => local_error(error),
             _ => ArchiveError::Damaged(format!("at that moment {error}. Try an earlier one")),
         })?;
         durable::sync_file(&database)?;
@@ -283,13 +299,13 @@ impl Archive {
     }
 }
 
-pub(super) fn clear_folder(folder: &Path) -> io::Result<()> {
-    fs::read_dir(folder)?.try_for_each(|found| {
-        let path = found?.path();
-        if fs::is_folder(&path) { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+pub(super) fn clear_dir(dir: &Path) -> io::Result<()> {
+    fs::read_dir(dir)?.try_for_each(|entry| {
+        let path = entry?.path();
+        if fs::is_dir(&path) { fs::remove_dir_all(path) } else { fs::remove_file(path) }
     })
 }
 
-fn local(error: impl Display) -> ArchiveError {
+fn local_error(error: impl Display) -> ArchiveError {
     ArchiveError::Local(error.to_string())
 }

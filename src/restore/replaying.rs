@@ -35,7 +35,7 @@ impl ReplayedBackup {
         time: i64,
     ) -> io::Result<Self> {
         let mut file = PatchedFile::open(file, start)?;
-        file.standing.clock = time;
+        file.applied_state.clock = time;
         Ok(Self { path: path.to_owned(), file, replay: None })
     }
 
@@ -55,7 +55,7 @@ impl ReplayedBackup {
         let (stamp, pages) = match entry.command().map(Command::decode).transpose() {
             Ok(Some(Command { stamp, work: Work::Pages(pages) })) => (stamp, pages),
             Ok(idle @ (None | Some(Command { work: Work::Read, .. }))) => {
-                self.file.standing.advance(entry.id, idle.map(|it| it.stamp), false);
+                self.file.applied_state.advance(entry.id, idle.map(|command| command.stamp), false);
                 return Ok(true);
             }
             Ok(Some(_)) | Err(_) => return Ok(false),
@@ -76,7 +76,7 @@ impl ReplayedBackup {
     pub(super) fn finish(self) -> io::Result<(PathBuf, CheckedFile)> {
         let Some(mut replay) = self.replay else { return Ok((self.path, self.file.finish()?)) };
         // The new checksums are computed from the file, so verify it against the old ones first.
-        if !replay.is_sound() {
+        if !replay.is_intact() {
             return Err(io::Error::other(TemporaryDamage(self.path.with_file_name(""))));
         }
         let path = replay.finish().map_err(io::Error::other)?;
@@ -94,25 +94,25 @@ impl ReplayedBackup {
         }
         self.file.release().map_err(|error| error.to_string())?;
         let mut replay = Replay::open(&self.path.with_file_name("db"))?;
-        let standing = self.file.standing.clone();
-        replay.machine().install(&self.path, standing).map_err(|fault| fault.to_string())?;
+        let state = self.file.applied_state.clone();
+        replay.machine().install(&self.path, state).map_err(|fault| fault.to_string())?;
         fs::remove_file(&self.path).map_err(|error| error.to_string())?;
         Ok(replay)
     }
 
-    fn standing(&mut self) -> &Standing {
-        self.replay.as_mut().map_or(&self.file.standing, |it| it.machine().standing())
+    fn applied_state(&mut self) -> &Standing {
+        self.replay.as_mut().map_or(&self.file.applied_state, |replay| replay.machine().standing())
     }
 
     /// The state after the last entry that was applied.
     pub(super) fn reached(&mut self) -> Point {
-        let standing = self.standing();
-        Point { entry: standing.applied.index, time: standing.clock }
+        let state = self.applied_state();
+        Point { entry: state.applied.index, time: state.clock }
     }
 
     /// Whether the cluster enforced foreign keys in that state.
     pub(super) fn has_foreign_keys(&mut self) -> bool {
-        self.standing().settings.foreign_keys
+        self.applied_state().settings.foreign_keys
     }
 
     /// The bytes that a checkpoint may add to the file.

@@ -36,14 +36,14 @@ pub(crate) struct LiveState {
 }
 
 /// Describes the timeline that keeps a plain restore from yielding the live state.
-pub(crate) struct Rivals {
+pub(crate) struct TimelineDivergence {
     /// Whether the restore would ask the user to choose. Otherwise it would use the other timeline.
     pub(crate) would_ask: bool,
     /// The name of the other timeline. If there are several, it is the one that was stored last.
     pub(crate) name: String,
     pub(crate) has_log: bool,
     /// Whether the other timeline is the cluster's own, from before its data was rolled back.
-    pub(crate) is_set_back: bool,
+    pub(crate) is_rolled_back: bool,
     /// A description of the other timeline's last write and size.
     pub(crate) end: String,
     /// A backup with these `claims` and this `alive_at` would rank as the newest.
@@ -70,17 +70,17 @@ impl LiveState {
 /// Returns `None` if a plain restore would yield the live state. `known` is the catalogue, if it is
 /// stored on the nodes. `live` is called after the target has been read, so that the target cannot
 /// hold a later write of this cluster.
-pub(crate) fn find_rivals(
+pub(crate) fn find_divergence(
     (mut location, known): (TargetLocation, Option<Catalogue>),
     live: &dyn Fn() -> LiveState,
     stop: &Stop,
-) -> Result<Option<Rivals>, ArchiveError> {
+) -> Result<Option<TimelineDivergence>, ArchiveError> {
     let catalogue = known.clone().or_else(|| location.store(stop).ok()?.catalogue());
     let mut closed = closed_logs(&location, &catalogue.unwrap_or_default(), stop);
     closed.remove(&live().timeline.unwrap_or_default());
     location.skipped.clone_from(&closed);
     let (contents, state) = read(&location, known.clone(), &closed, live, stop)?;
-    if (closed.is_empty() || contents.is_decided()) && judge(&contents, &state).is_none() {
+    if (closed.is_empty() || contents.is_decided()) && evaluate(&contents, &state).is_none() {
         return Ok(None);
     }
     // Read again without skipping any log. This also corrects for a backup that was stored during
@@ -88,11 +88,11 @@ pub(crate) fn find_rivals(
     location.skipped.clear();
     let listed = LogEnds::list(&location, stop);
     let (mut contents, state) = read(&location, known, &closed, live, stop)?;
-    let Some(mut rivals) = judge(&contents, &state) else { return Ok(None) };
+    let Some(mut divergence) = evaluate(&contents, &state) else { return Ok(None) };
     // The claims cover the entries that could not be read too.
     contents.states.iter_mut().for_each(|end| end.may_be_later = false);
-    rivals.claims.add_notes(contents.closing_notes(&rivals.claims.ancestors, &[listed]));
-    Ok(Some(rivals))
+    divergence.claims.add_notes(contents.closing_notes(&divergence.claims.ancestors, &[listed]));
+    Ok(Some(divergence))
 }
 
 fn read(
@@ -102,12 +102,13 @@ fn read(
     live: &dyn Fn() -> LiveState,
     stop: &Stop,
 ) -> Result<(TargetContents, LiveState), ArchiveError> {
-    let listing = BackupListing { known, ..BackupListing::of(location, stop)? };
+    let listing =
+        BackupListing { node_catalogue: known, ..BackupListing::for_location(location, stop)? };
     let archives =
-        if location.lacks_log { Vec::new() } else { open_timelines(location, None, stop)? };
+        if location.has_no_log { Vec::new() } else { open_timelines(location, None, stop)? };
     let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
-    if let Some((_, why)) = contents.failures.pop() {
-        return Err(ArchiveError::Target(why.to_string()));
+    if let Some((_, error)) = contents.failures.pop() {
+        return Err(ArchiveError::Target(error.to_string()));
     }
     let (live, mut states) = (live(), contents.states.clone());
     for end in states.iter_mut().filter(|state| state.is_log) {
@@ -115,7 +116,7 @@ fn read(
             (end.data_version, end.may_be_later) = (live.version.clone(), false);
         } else if end.may_be_later && !closed.contains(&end.backup.name) {
             let index = contents.archive_of(end).map_or(Ok(0), last_request)?;
-            if index > end.data_version.changed.index && !has_passed_on(&contents, end, index) {
+            if index > end.data_version.changed.index && !is_inherited(&contents, end, index) {
                 let DataVersion { cluster, changed, lineage, .. } = &end.data_version;
                 end.data_version = DataVersion::at(cluster, EntryId { index, ..*changed }, lineage);
             }
@@ -137,14 +138,15 @@ fn last_request(archive: &Archive) -> Result<u64, ArchiveError> {
 }
 
 /// Whether a restore or a takeover has received the log that ends with `end`, up to `entry`.
-fn has_passed_on(contents: &TargetContents, end: &StoredState, entry: u64) -> bool {
+fn is_inherited(contents: &TargetContents, end: &StoredState, entry: u64) -> bool {
     let version = &end.data_version;
     let mut range = version.term_range();
     range.last = entry;
     let mut takeovers =
-        contents.archives.iter().flatten().filter_map(|it| it.index.takeover.as_ref());
-    takeovers.any(|it| it.parent.as_ref() == Some(&end.backup.name) && it.last.1 >= entry)
-        || contents.states.iter().any(|it| it.data_version.has_loaded(&version.cluster, range))
+        contents.archives.iter().flatten().filter_map(|archive| archive.index.takeover.as_ref());
+    takeovers.any(|takeover| {
+        takeover.parent.as_ref() == Some(&end.backup.name) && takeover.last.1 >= entry
+    }) || contents.states.iter().any(|state| state.data_version.has_loaded(&version.cluster, range))
 }
 
 /// The state that a restore of this timeline would yield.
@@ -152,39 +154,40 @@ fn restored<'s>(timeline: &TimelineStates<'s>) -> &'s StoredState {
     timeline.0.iter().copied().find(|state| !state.is_missing).unwrap_or(timeline.head())
 }
 
-fn judge(contents: &TargetContents, live: &LiveState) -> Option<Rivals> {
+fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDivergence> {
     let top = descent::top_ranked(&contents.states);
-    let (own, others): (Vec<_>, Vec<_>) =
-        TimelineStates::all(&contents.states).into_iter().partition(|it| live.is_own(restored(it)));
+    let (own, others): (Vec<_>, Vec<_>) = TimelineStates::all(&contents.states)
+        .into_iter()
+        .partition(|timeline| live.is_own(restored(timeline)));
     if let [only] = &top[..] && live.holds(restored(only))
         // An older state of another cluster is equivalent only if this cluster has written nothing.
-        && own.iter().all(|it| live.is_own(restored(only)) || it.is_idle_restore_of(only) || it.head().data_version.changed.index == 0)
+        && own.iter().all(|timeline| live.is_own(restored(only)) || timeline.is_idle_restore_of(only) || timeline.head().data_version.changed.index == 0)
     {
         return None;
     }
-    let rival = top.iter().find(|it| !live.is_own(restored(it))).or(top.last())?;
-    let mut given_up = Vec::new();
-    for timeline in [rival].into_iter().chain(&top).chain(&others) {
+    let other = top.iter().find(|timeline| !live.is_own(restored(timeline))).or(top.last())?;
+    let mut abandoned = Vec::new();
+    for timeline in [other].into_iter().chain(&top).chain(&others) {
         let version = &timeline.head().data_version;
-        if timeline.head() == rival.head() || !live.is_own(restored(timeline)) {
-            given_up.push(Ancestor::TermRange(version.cluster.clone(), version.term_range()));
-            given_up.push(Ancestor::Alive(version.cluster.clone(), timeline.alive_at()));
+        if timeline.head() == other.head() || !live.is_own(restored(timeline)) {
+            abandoned.push(Ancestor::TermRange(version.cluster.clone(), version.term_range()));
+            abandoned.push(Ancestor::Alive(version.cluster.clone(), timeline.alive_at()));
         }
     }
     let mut claims = Lineage::default();
-    claims.add_ancestors(given_up);
-    let others = TimelineStates(others.into_iter().flat_map(|it| it.0).collect());
+    claims.add_ancestors(abandoned);
+    let others = TimelineStates(others.into_iter().flat_map(|timeline| timeline.0).collect());
     let now = os::unix_milliseconds().unsigned_abs();
-    Some(Rivals {
+    Some(TimelineDivergence {
         would_ask: top.len() > 1,
-        name: rival.name(),
-        has_log: rival.logs().next().is_some(),
-        is_set_back: rival.head().data_version.cluster == live.version.cluster,
-        end: describe_end(rival, &Vec::from_iter(contents.archives.iter().flatten())),
+        name: other.name(),
+        has_log: other.logs().next().is_some(),
+        is_rolled_back: other.head().data_version.cluster == live.version.cluster,
+        end: describe_end(other, &Vec::from_iter(contents.archives.iter().flatten())),
         claims,
         alive_at: own
             .iter()
-            .map(|it| it.next_alive_at(&others, now).unwrap_or(it.alive_at()))
+            .map(|timeline| timeline.next_alive_at(&others, now).unwrap_or(timeline.alive_at()))
             .max()
             .filter(|at| *at > 0),
     })

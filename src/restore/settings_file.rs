@@ -67,13 +67,15 @@ impl StoredSettings {
     pub(crate) fn write(&self, store: &ArchiveStore) -> Result<Option<u32>, ArchiveError> {
         assert!(store.keys.recipients.is_some(), "settings are never stored in clear");
         let path = store.path(&file_name(&self.cluster));
-        store.put_body(&path, json!(self).to_string().as_bytes()).map(|mark| mark.crc32c)
+        store
+            .put_body(&path, json!(self).to_string().as_bytes())
+            .map(|fingerprint| fingerprint.crc32c)
     }
 
     /// The checksum of a cluster's file, if it exists. This needs no decryption key.
     pub(crate) fn checksum(store: &ArchiveStore, cluster: &str) -> Option<u32> {
         let file = store.open(&store.path(&file_name(cluster))).ok()??;
-        Some(crc32c::crc32c(&streams::start(file, BYTES_MAX).ok()?))
+        Some(crc32c::crc32c(&streams::read_prefix(file, BYTES_MAX).ok()?))
     }
 
     /// The cluster whose data a restore with this `ancestry` loads.
@@ -89,20 +91,21 @@ impl StoredSettings {
         cluster: &str,
         stop: &Stop,
     ) -> Result<Option<Self>, ArchiveError> {
-        let (mut found, mut failures) = (Vec::new(), Vec::new());
-        for location in locations.iter().filter(|it| it.has_keys() && is_name(cluster)) {
+        let (mut candidates, mut failures) = (Vec::new(), Vec::new());
+        for location in locations.iter().filter(|location| location.has_keys() && is_name(cluster))
+        {
             match Self::read_at(location, cluster, stop) {
-                Ok(settings) => found.extend(settings),
-                Err(why) => failures.push(why),
+                Ok(settings) => candidates.extend(settings),
+                Err(error) => failures.push(error),
             }
         }
-        if found.is_empty() {
+        if candidates.is_empty() {
             return failures.pop().map_or(Ok(None), Err);
         }
-        for why in failures {
-            log::warn!("one target is left out, and may have newer settings: {why}");
+        for error in failures {
+            log::warn!("one target is left out, and may have newer settings: {error}");
         }
-        Ok(found.into_iter().max_by_key(|it| (it.entry, it.unix_ms)))
+        Ok(candidates.into_iter().max_by_key(|settings| (settings.entry, settings.unix_ms)))
     }
 
     /// Finds the settings for a restore with this `ancestry`. Unless the timeline `is_named` by the
@@ -122,17 +125,17 @@ impl StoredSettings {
             if newest.is_none() && source != cluster {
                 // Without the permission to list, a missing file is reported as denied.
                 newest = Self::read(locations, source, stop)
-                    .or_else(|why| if why.is_locked() { Ok(None) } else { Err(why) })?;
+                    .or_else(|error| if error.is_locked() { Ok(None) } else { Err(error) })?;
             }
         }
         if is_named || !is_name(cluster) || !locations.iter().any(TargetLocation::has_keys) {
             return Ok(newest);
         }
-        let first = newest.as_ref().map_or(cluster, |it| &it.cluster).to_owned();
+        let first = newest.as_ref().map_or(cluster, |settings| &settings.cluster).to_owned();
         for successor in successors(locations, &first, stop) {
             let Some(mut later) = Self::read(locations, &successor, stop)? else { continue };
             // The successor may have been restored without the settings, so keep the earlier users.
-            for (name, user) in newest.map(|it| it.users).unwrap_or_default() {
+            for (name, user) in newest.map(|settings| settings.users).unwrap_or_default() {
                 later.users.entry(name).or_insert(user);
             }
             newest = Some(later);
@@ -155,23 +158,26 @@ impl StoredSettings {
         let name = format!("{}{LOG}/{}", backend.name(), file_name(cluster));
         let file = match backends::optional(backend.get(&name)) {
             // Without the permission to list, a bucket also denies access to a missing file.
-            Err(BackendError::Denied(why)) => return Err(ArchiveError::Locked(why)),
+            Err(BackendError::Denied(reason)) => return Err(ArchiveError::Locked(reason)),
             file => file?,
         };
-        let (Some(file), place) = (file, backend.locate(&name)) else { return Ok(None) };
-        let bytes = streams::start(file, BYTES_MAX).map_err(BackendError::from)?;
-        let damaged =
-            || ArchiveError::Damaged(format!("{place} is damaged, or of a later release"));
-        let keys = location.identities().map_err(|why| ArchiveError::Locked(why.to_string()))?;
-        let clear = match keys.open(bytes.as_slice()) {
-            Ok(clear) if encrypt::is_encrypted(&bytes) => streams::start(clear, BYTES_MAX).ok(),
-            Err(why @ DecryptionError::WrongIdentity) => {
-                return Err(ArchiveError::Locked(format!("{place} {why}")));
+        let (Some(file), path) = (file, backend.locate(&name)) else { return Ok(None) };
+        let bytes = streams::read_prefix(file, BYTES_MAX).map_err(BackendError::from)?;
+        let damaged = || ArchiveError::Damaged(format!("{path} is damaged, or of a later release"));
+        let keys =
+            location.identities().map_err(|error| ArchiveError::Locked(error.to_string()))?;
+        let plaintext = match keys.open(bytes.as_slice()) {
+            Ok(plaintext) if encrypt::is_encrypted(&bytes) => {
+                streams::read_prefix(plaintext, BYTES_MAX).ok()
+            }
+            Err(error @ DecryptionError::WrongIdentity) => {
+                return Err(ArchiveError::Locked(format!("{path} {error}")));
             }
             Ok(_) | Err(_) => None,
         };
-        let settings = clear.and_then(|bytes| Self::parse(&bytes));
-        let settings = settings.filter(|it| it.version == SETTINGS_FORMAT && it.cluster == cluster);
+        let settings = plaintext.and_then(|bytes| Self::parse(&bytes));
+        let settings = settings
+            .filter(|settings| settings.version == SETTINGS_FORMAT && settings.cluster == cluster);
         settings.map(Some).ok_or_else(damaged)
     }
 
@@ -210,14 +216,15 @@ fn file_name(cluster: &str) -> String {
 
 fn has_archive(location: &TargetLocation, stop: &Stop) -> bool {
     let has_timelines = |store: ArchiveStore| store.timelines().is_ok_and(|all| !all.is_empty());
-    !location.lacks_log && location.store(stop).is_ok_and(has_timelines)
+    !location.has_no_log && location.store(stop).is_ok_and(has_timelines)
 }
 
 /// Returns the states at the targets, or an empty list unless a catalogue has a backup of another
 /// cluster than `cluster`.
 fn states_if_shared(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<StoredState> {
-    let mut catalogues = locations.iter().filter_map(|it| it.store(stop).ok()?.catalogue());
-    if !catalogues.any(|all| all.records.iter().any(|it| it.cluster() != cluster)) {
+    let mut catalogues =
+        locations.iter().filter_map(|location| location.store(stop).ok()?.catalogue());
+    if !catalogues.any(|all| all.records.iter().any(|record| record.cluster() != cluster)) {
         return Vec::new();
     }
     TargetContents::at(locations, stop).states
@@ -228,21 +235,23 @@ fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<S
     let states = states_if_shared(locations, cluster, stop);
     let all = TimelineStates::all(&states);
     let (mut own, mut later): (Vec<_>, Vec<_>) =
-        all.iter().partition(|it| it.head().data_version.cluster == cluster);
+        all.iter().partition(|timeline| timeline.head().data_version.cluster == cluster);
     // Any cluster outranks an empty one.
-    own.retain(|it| it.head().data_version.changed.index > 0);
-    later.retain(|it| own.iter().any(|own| it.outranks(own)));
-    sort::by_key(&mut later, |it| all.iter().filter(|other| it.outranks(other)).count());
-    later.iter().map(|it| it.head().data_version.cluster.clone()).collect()
+    own.retain(|timeline| timeline.head().data_version.changed.index > 0);
+    later.retain(|timeline| own.iter().any(|own| timeline.outranks(own)));
+    sort::by_key(&mut later, |timeline| {
+        all.iter().filter(|other| timeline.outranks(other)).count()
+    });
+    later.iter().map(|timeline| timeline.head().data_version.cluster.clone()).collect()
 }
 
 /// Returns the time at which another cluster last wrote to this target, if `cluster` has stored
 /// nothing there yet.
 pub(crate) fn last_foreign_write(location: TargetLocation, cluster: &str) -> Option<i64> {
     let states = states_if_shared(&[location], cluster, &Stop::default());
-    if states.iter().any(|it| it.data_version.cluster == cluster) {
+    if states.iter().any(|state| state.data_version.cluster == cluster) {
         return None;
     }
     let newest = descent::top_ranked(&states);
-    newest.iter().flat_map(|it| &it.0).map(|it| it.backup.taken_at).max()
+    newest.iter().flat_map(|timeline| &timeline.0).map(|state| state.backup.taken_at).max()
 }

@@ -32,14 +32,14 @@ impl TimelineOptions {
             let contents = TargetContents::at(&narrowed, stop);
             // If a log is skipped, only the choice that is recorded in a lineage shows which
             // timeline continues the named one.
-            let is_noted = self.timeline.as_deref().map(Ancestor::choice).is_none_or(|choice| {
+            let is_recorded = self.timeline.as_deref().map(Ancestor::choice).is_none_or(|choice| {
                 descent::top_ranked(&contents.states)
                     .iter()
-                    .all(|top| top.head().ancestors().any(|it| *it == choice))
+                    .all(|top| top.head().ancestors().any(|ancestor| *ancestor == choice))
             });
-            if is_noted
+            if is_recorded
                 && contents.is_decided()
-                && let Ok(plain @ Self { timeline: None, .. }) = self.follow(&contents)
+                && let Ok(plain @ Self { timeline: None, .. }) = self.resolve_name(&contents)
             {
                 locations.clone_from_slice(&narrowed);
                 return Ok(plain);
@@ -57,35 +57,36 @@ impl TimelineOptions {
         if self.timeline.is_none() {
             return Ok(self);
         }
-        self.follow(&TargetContents::at(locations, stop))
+        self.resolve_name(&TargetContents::at(locations, stop))
     }
 
-    fn follow(&self, contents: &TargetContents) -> Result<Self, FetchError> {
+    fn resolve_name(&self, contents: &TargetContents) -> Result<Self, FetchError> {
         let (Some(name), states) = (&self.timeline, &contents.states) else {
             return Ok(self.clone());
         };
-        let named = TimelineStates::named(name, states).map(|timeline| timeline.head());
-        let (mut line, top) = (descent::continuations(name, states), descent::top_ranked(states));
-        match &line[..] {
+        let named_head = TimelineStates::named(name, states).map(|timeline| timeline.head());
+        let (mut candidates, top) =
+            (descent::continuations(name, states), descent::top_ranked(states));
+        match &candidates[..] {
             [] => return Ok(self.clone()),
-            [only] if Some(only.head()) == named => {
+            [only] if Some(only.head()) == named_head => {
                 return Ok(Self { timeline: Some(only.name()), ..self.clone() });
             }
-            [only] if top.iter().any(|it| it.head() == only.head()) => {
+            [only] if top.iter().any(|timeline| timeline.head() == only.head()) => {
                 let timeline = (top.len() > 1).then(|| only.name());
                 return Ok(Self { timeline, is_old_choice: true, ..self.clone() });
             }
             // A later choice by the user has abandoned this timeline, so ask again.
-            [_] => line.extend(top),
+            [_] => candidates.extend(top),
             _ => {}
         }
         let archives: Vec<_> = contents.archives.iter().flatten().collect();
-        let exact = named.filter(|head| head.timeline().is_some()).map(|head| {
+        let exact = named_head.filter(|head| head.timeline().is_some()).map(|head| {
             format!("\nThe name {name} is not enough, because an earlier start has gone on from it. For its own end, add --before {}", head.backup.index + 1)
         });
         Err(FetchError::Diverged(format!(
             "{}{}",
-            diverged_error(&line, &archives, self),
+            diverged_error(&candidates, &archives, self),
             exact.unwrap_or_default()
         )))
     }

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::catalogue::Catalogue;
 use super::downloads::Downloads;
-use super::file_mark::{FileMark, MarkingReader};
-use super::index::{ArchiveIndex, PIECES_MAX, Proof, is_name};
+use super::file_mark::{FileFingerprint, FingerprintingReader};
+use super::index::{ArchiveIndex, ReplayCheck, SMALL_FILES_MAX, is_name};
 use super::log_file::{self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary};
 use crate::backends::{
     self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE,
@@ -88,7 +88,7 @@ pub(crate) type ArchiveLookup<T> = Result<OrDamage<T>, ArchiveError>;
 /// The archive's directory at a target.
 #[derive(Clone)]
 pub(crate) struct ArchiveStore {
-    pub(super) place: Arc<dyn StorageBackend>,
+    pub(super) storage: Arc<dyn StorageBackend>,
     pub(super) downloads: Downloads,
     /// The timelines that are not opened, because they cannot be the newest; see `closed`.
     pub(super) skipped: BTreeSet<String>,
@@ -105,10 +105,10 @@ impl ArchiveStore {
         keys: EncryptionKeys,
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
-        let place: Arc<dyn StorageBackend> = address.open(BackendPurpose::Archive, stop)?.into();
-        let (is_append_only, removes) = (address.is_append_only, place.can_remove());
+        let storage: Arc<dyn StorageBackend> = address.open(BackendPurpose::Archive, stop)?.into();
+        let (is_append_only, removes) = (address.is_append_only, storage.can_remove());
         let (downloads, skipped, removals) = Default::default();
-        Ok(Self { place, downloads, skipped, keys, is_append_only, removes, removals })
+        Ok(Self { storage, downloads, skipped, keys, is_append_only, removes, removals })
     }
 
     /// The number of files that [`Self::remove`] has removed or counted.
@@ -118,24 +118,24 @@ impl ArchiveStore {
 
     /// Whether each request may be billed, and files can be inspected without a download.
     pub(crate) fn is_bucket(&self) -> bool {
-        self.place.kind() == BackendKind::Bucket
+        self.storage.kind() == BackendKind::Bucket
     }
 
     pub(crate) fn backend(&self) -> &dyn StorageBackend {
-        &*self.place
+        &*self.storage
     }
 
     pub(crate) fn describe(&self) -> String {
-        self.place.describe()
+        self.storage.describe()
     }
 
     /// Whether the target is or was append-only, so that files may expire by its own rules.
     pub(crate) fn has_versions(&self) -> bool {
-        versions::has_versions(&*self.place)
+        versions::has_versions(&*self.storage)
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
-        format!("{}{LOG}/{name}", self.place.name())
+        format!("{}{LOG}/{name}", self.storage.name())
     }
 
     pub(crate) fn body_path(&self, timeline: &str, entry: u64) -> String {
@@ -143,15 +143,15 @@ impl ArchiveStore {
     }
 
     pub(crate) fn open(&self, path: &str) -> Result<Option<BoxedReader>, ArchiveError> {
-        Ok(backends::optional(self.downloads.get(&*self.place, path))?)
+        Ok(backends::optional(self.downloads.get(&*self.storage, path))?)
     }
 
     pub(crate) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
         if self.is_bucket() {
-            match self.place.stat(path) {
+            match self.storage.stat(path) {
                 // The response to a HEAD request has no body with the reason, so try a GET.
                 Err(BackendError::Denied(_) | BackendError::Permanent(_)) => {}
-                found => return Ok(backends::optional(found)?.is_some()),
+                result => return Ok(backends::optional(result)?.is_some()),
             }
         }
         Ok(self.open(path)?.is_some())
@@ -159,7 +159,7 @@ impl ArchiveStore {
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
         let path = self.path(name);
-        let read = self.open(&path)?.map(|file| streams::start(file, BYTES_MAX)).transpose();
+        let read = self.open(&path)?.map(|file| streams::read_prefix(file, BYTES_MAX)).transpose();
         read.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))
     }
 
@@ -169,8 +169,9 @@ impl ArchiveStore {
         parse: impl FnOnce(EnvelopeContent<'_>) -> Option<T>,
     ) -> ArchiveLookup<T> {
         let bytes = self.read(name)?;
-        let content =
-            bytes.as_deref().map_or(Err(FileDefect::Missing), |it| log_file::unseal(name, it));
+        let content = bytes
+            .as_deref()
+            .map_or(Err(FileDefect::Missing), |sealed| log_file::unseal(name, sealed));
         let parsed = content.and_then(|content| parse(content).ok_or(FileDefect::Content));
         Ok(parsed.map_err(|defect| ArchiveDamage::File(self.path(name), defect)))
     }
@@ -185,15 +186,15 @@ impl ArchiveStore {
     /// Reads an index as it is stored.
     pub(crate) fn stored_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
         self.parse(&index_name(timeline), |content| match content {
-            EnvelopeContent::Clear(bytes) => ArchiveIndex::parse(timeline, bytes),
+            EnvelopeContent::Unencrypted(bytes) => ArchiveIndex::parse(timeline, bytes),
             EnvelopeContent::Encrypted(..) => None,
         })
     }
 
     /// The catalogue, if it is at the target and can be read.
     pub(super) fn catalogue(&self) -> Option<Catalogue> {
-        let name = format!("{}{CATALOGUE}", self.place.name());
-        Catalogue::parse_summed(&self.downloads.read(&*self.place, &name).ok()?).ok()
+        let name = format!("{}{CATALOGUE}", self.storage.name());
+        Catalogue::parse_summed(&self.downloads.read(&*self.storage, &name).ok()?).ok()
     }
 
     /// Reads an index, and finds the newest small log files by trying their names. This works at
@@ -212,7 +213,7 @@ impl ArchiveStore {
                 number += 1;
                 // An append-only target keeps the small files after a merge. A listing finds their
                 // end faster.
-                if number == run.files.start.saturating_add(PIECES_MAX + MISSING_MAX + 1)
+                if number == run.files.start.saturating_add(SMALL_FILES_MAX + MISSING_MAX + 1)
                     && self.has_versions()
                 {
                     break;
@@ -235,7 +236,7 @@ impl ArchiveStore {
     /// Whether the target has exactly this index.
     pub(crate) fn has_index(&self, index: &ArchiveIndex) -> Result<bool, ArchiveError> {
         if self.is_bucket() {
-            match self.place.stat(&self.path(&index_name(&index.timeline))) {
+            match self.storage.stat(&self.path(&index_name(&index.timeline))) {
                 Ok(file) if file.confirms(&seal_index(index)) => return Ok(true),
                 Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
                 Ok(_) | Err(_) => {}
@@ -252,27 +253,27 @@ impl ArchiveStore {
         position: usize,
     ) -> ArchiveLookup<Vec<Entry>> {
         let (run, number) = index.find(position).expect("callers count the files");
-        let found = self.entries_in(&run.file(number))?;
-        if let Err(ArchiveDamage::File(_, FileDefect::Missing)) = found
+        let result = self.entries_in(&run.file(number))?;
+        if let Err(ArchiveDamage::File(_, FileDefect::Missing)) = result
             && let Ok(merged) = self.entries_in(&run.merged_file(number))?
         {
             return Ok(Ok(merged));
         }
-        Ok(found)
+        Ok(result)
     }
 
     pub(super) fn entries_in(&self, name: &str) -> ArchiveLookup<Vec<Entry>> {
         let mut locked = None;
         let entries = self.parse(name, |content| match content {
-            EnvelopeContent::Clear(packed) => log_file::entries(packed),
+            EnvelopeContent::Unencrypted(packed) => log_file::entries(packed),
             EnvelopeContent::Encrypted(_, bytes) => {
-                let packed = self.keys.identities.open(bytes).map_err(|why| locked = Some(why));
+                let packed = self.keys.identities.open(bytes).map_err(|error| locked = Some(error));
                 log_file::entries(packed.ok()?)
             }
         })?;
         match locked {
-            Some(why @ (DecryptionError::NoIdentity | DecryptionError::WrongIdentity)) => {
-                Err(ArchiveError::Locked(format!("{} {why}", self.path(name))))
+            Some(error @ (DecryptionError::NoIdentity | DecryptionError::WrongIdentity)) => {
+                Err(ArchiveError::Locked(format!("{} {error}", self.path(name))))
             }
             _ => Ok(entries),
         }
@@ -290,7 +291,7 @@ impl ArchiveStore {
     pub(crate) fn summary_of(&self, name: &str) -> ArchiveLookup<LogFileSummary> {
         self.parse(name, |content| match content {
             EnvelopeContent::Encrypted(summary, _) => Some(summary),
-            EnvelopeContent::Clear(packed) => {
+            EnvelopeContent::Unencrypted(packed) => {
                 let mut summary = LogFileSummary::default();
                 log_file::entries(packed)?.iter().for_each(|entry| summary.push(entry));
                 Some(summary)
@@ -304,11 +305,11 @@ impl ArchiveStore {
         name: &str,
         packed: &[u8],
         summary: &LogFileSummary,
-    ) -> Result<FileMark, ArchiveError> {
+    ) -> Result<FileFingerprint, ArchiveError> {
         let Some(recipients) = &self.keys.recipients else {
-            return self.put(name, &EnvelopeContent::Clear(packed));
+            return self.put(name, &EnvelopeContent::Unencrypted(packed));
         };
-        let bytes = streams::start(recipients.encrypt(packed)?, u64::MAX)?;
+        let bytes = streams::read_prefix(recipients.encrypt(packed)?, u64::MAX)?;
         self.put(name, &EnvelopeContent::Encrypted(summary.clone(), &bytes))
     }
 
@@ -317,23 +318,28 @@ impl ArchiveStore {
         &self,
         path: &str,
         mut packed: impl Read,
-    ) -> Result<FileMark, ArchiveError> {
-        let mut mark = FileMark::default();
-        let mut upload =
-            |body: &mut dyn Read| self.upload(path, &mut MarkingReader(body, &mut mark));
+    ) -> Result<FileFingerprint, ArchiveError> {
+        let mut fingerprint = FileFingerprint::default();
+        let mut upload = |body: &mut dyn Read| {
+            self.upload(path, &mut FingerprintingReader(body, &mut fingerprint))
+        };
         match &self.keys.recipients {
             Some(recipients) => upload(&mut recipients.encrypt(packed)?)?,
             None => upload(&mut packed)?,
         }
         // Ask for the ETag, because that of a multipart upload is not the MD5 of the file.
-        let version = self.place.version(path).ok().flatten().unwrap_or_default();
-        Ok(FileMark { tag: version.trim_matches('"').to_owned(), ..mark })
+        let version = self.storage.version(path).ok().flatten().unwrap_or_default();
+        Ok(FileFingerprint { tag: version.trim_matches('"').to_owned(), ..fingerprint })
     }
 
-    fn put(&self, name: &str, content: &EnvelopeContent<'_>) -> Result<FileMark, ArchiveError> {
+    fn put(
+        &self,
+        name: &str,
+        content: &EnvelopeContent<'_>,
+    ) -> Result<FileFingerprint, ArchiveError> {
         let bytes = log_file::seal(name, content);
         self.upload(&self.path(name), &mut bytes.as_slice())?;
-        Ok(FileMark::of(&bytes))
+        Ok(FileFingerprint::from_bytes(&bytes))
     }
 
     /// Stores an index, and adds its timeline to the list if necessary. With `has_new_backup`, the
@@ -368,8 +374,8 @@ impl ArchiveStore {
     pub(crate) fn remove_list(&self, name: &str) -> Result<(), ArchiveError> {
         let mut paths = vec![self.path(name)];
         if self.has_versions() {
-            let prefix = format!("{}{name}.", versions::folder(&*self.place));
-            paths.extend(self.place.list(&prefix)?.into_iter().flatten().map(|file| file.name));
+            let prefix = format!("{}{name}.", versions::directory(&*self.storage));
+            paths.extend(self.storage.list(&prefix)?.into_iter().flatten().map(|file| file.name));
         }
         self.remove_all(&paths)
     }
@@ -377,7 +383,7 @@ impl ArchiveStore {
     fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
         let put =
             PutRequest { name: path, content: FileRole::Log, source, may_replace: &mut || Ok(()) };
-        Ok(self.place.put(put)?)
+        Ok(self.storage.put(put)?)
     }
 
     /// Removes a file. If `removes` is false, because another program does the deleting, the
@@ -389,7 +395,7 @@ impl ArchiveStore {
     /// Like [`Self::remove`], in batches if the target supports them.
     pub(crate) fn remove_all(&self, paths: &[String]) -> Result<(), ArchiveError> {
         if self.removes {
-            self.place.remove_all(paths)?;
+            self.storage.remove_all(paths)?;
         }
         self.removals.fetch_add(paths.len(), Ordering::Relaxed);
         Ok(())
@@ -398,7 +404,7 @@ impl ArchiveStore {
 
 fn seal_index(index: &ArchiveIndex) -> Vec<u8> {
     let text = index.to_json().to_string();
-    log_file::seal(&index_name(&index.timeline), &EnvelopeContent::Clear(text.as_bytes()))
+    log_file::seal(&index_name(&index.timeline), &EnvelopeContent::Unencrypted(text.as_bytes()))
 }
 
 pub(crate) fn index_name(timeline: &str) -> String {
@@ -426,10 +432,12 @@ impl From<BackendError> for ArchiveError {
 impl ArchiveDamage {
     /// Whether a verification has failed because this backup is damaged. The message is matched,
     /// because the index stores nothing else.
-    pub(crate) fn has_failed_proof(index: &ArchiveIndex, backup: &str) -> bool {
+    pub(crate) fn has_failed_verification(index: &ArchiveIndex, backup: &str) -> bool {
         let start = Self::BadBackup { name: backup.to_owned(), why: String::new() }.to_string();
         let mut bases = index.bases.iter();
-        bases.any(|it| matches!(&it.proof, Proof::Failed(why) if why.starts_with(&start)))
+        bases.any(
+            |base| matches!(&base.proof, ReplayCheck::Failed(reason) if reason.starts_with(&start)),
+        )
     }
 
     /// Converts the damage into an error, for a caller that requires the missing part.

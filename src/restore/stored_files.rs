@@ -9,28 +9,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::index::{ArchiveIndex, LogRun, MERGED, PIECES_MAX, is_name};
+use super::index::{ArchiveIndex, LogRun, MERGED, SMALL_FILES_MAX, is_name};
 use super::store::{ArchiveError, ArchiveLookup, ArchiveStore};
 use crate::backends::{BackendError, BackendKind, ListedFile, series, versions};
 
 /// A key that sorts after the runs, whose names begin with a 20-digit entry number, and before the
 /// timelines.
-const BEHIND_RUNS: &str = "000000001";
+const AFTER_RUNS: &str = "000000001";
 
 impl ArchiveStore {
     /// Reads an index, and adds the files that were written after it.
     pub(crate) fn index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
-        let mut found = self.probed_index(timeline)?;
-        if let Ok(index) = &mut found {
+        let mut result = self.probed_index(timeline)?;
+        if let Ok(index) = &mut result {
             let first = index.runs.last().and_then(|run| run.name.split('-').next());
             self.listing(first.unwrap_or_default())?.extend(index, self)?;
         }
-        Ok(found)
+        Ok(result)
     }
 
     /// The timelines that have an index. There are none if the target cannot be listed.
     pub(crate) fn listed_timelines(&self) -> Result<BTreeSet<String>, ArchiveError> {
-        Ok(self.listing(BEHIND_RUNS)?.timelines)
+        Ok(self.listing(AFTER_RUNS)?.timelines)
     }
 
     /// The number of the last file of each run; `None` unless a listing shows an index.
@@ -43,9 +43,9 @@ impl ArchiveStore {
     fn listing(&self, first: &str) -> Result<ArchiveListing, ArchiveError> {
         let mut listing = ArchiveListing::default();
         let after = if self.is_bucket() { self.path(first) } else { String::new() };
-        for (folder, after) in [(self.path(""), &*after), (versions::folder(&*self.place), "")] {
-            let files = names(series::list_ends(&*self.place, &folder, after))?;
-            let files = files.iter().flatten().filter_map(|name| name.strip_prefix(&folder));
+        for (dir, after) in [(self.path(""), &*after), (versions::directory(&*self.storage), "")] {
+            let files = names(series::list_ends(&*self.storage, &dir, after))?;
+            let files = files.iter().flatten().filter_map(|name| name.strip_prefix(&dir));
             files.for_each(|name| listing.add(name));
         }
         Ok(listing)
@@ -54,10 +54,10 @@ impl ArchiveStore {
     /// Whether the target certainly has no index. An unmounted disk does not count, because it has
     /// no archive directory. Neither does a command without `list`, which may hide its errors.
     pub(crate) fn is_emptied(&self) -> Result<bool, ArchiveError> {
-        let folder = self.path("");
-        let is_mounted = || self.place.stat(folder.trim_end_matches('/')).is_ok();
-        Ok(matches!(self.place.list_first(&folder, "", 1), Ok(Some(_)))
-            && (self.place.kind() != BackendKind::Folder || is_mounted())
+        let dir = self.path("");
+        let is_mounted = || self.storage.stat(dir.trim_end_matches('/')).is_ok();
+        Ok(matches!(self.storage.list_first(&dir, "", 1), Ok(Some(_)))
+            && (self.storage.kind() != BackendKind::Folder || is_mounted())
             && self.listed_timelines()?.is_empty())
     }
 
@@ -68,20 +68,20 @@ impl ArchiveStore {
     ) -> Result<Option<BTreeSet<String>>, ArchiveError> {
         let path = |number| self.path(&run.file(number));
         let (prefix, after) = (format!("{}-", run.name), run.files.start.checked_sub(1).map(path));
-        let files = self.place.list_first(
+        let files = self.storage.list_first(
             &self.path(&prefix),
             &after.unwrap_or_default(),
             run.files.len().max(1),
         );
         Ok(names(files)?
-            .map(|all| run.files.clone().map(path).filter(|it| all.contains(it)).collect()))
+            .map(|all| run.files.clone().map(path).filter(|path| all.contains(path)).collect()))
     }
 
     /// Whether the log file at this position is known to be in cold storage. This costs requests,
     /// so call it only after the download has failed.
     pub(super) fn is_cold(&self, index: &ArchiveIndex, position: usize) -> bool {
         let is_cold =
-            |name: String| self.place.stat(&self.path(&name)).is_ok_and(|file| file.is_cold);
+            |name: String| self.storage.stat(&self.path(&name)).is_ok_and(|file| file.is_cold);
         self.is_bucket() && index.file(position).is_some_and(is_cold)
     }
 
@@ -90,7 +90,7 @@ impl ArchiveStore {
     pub(crate) fn listed_bodies(&self, timeline: &str) -> Result<Option<Vec<u64>>, ArchiveError> {
         let prefix = self.path(&format!("{timeline}."));
         let entry = |name: &String| name.strip_prefix(&prefix)?.parse().ok();
-        Ok(names(self.place.list(&prefix))?.map(|all| all.iter().filter_map(entry).collect()))
+        Ok(names(self.storage.list(&prefix))?.map(|all| all.iter().filter_map(entry).collect()))
     }
 
     /// The positions of the log files that a listing does not show.
@@ -103,10 +103,10 @@ impl ArchiveStore {
                 listed.extend(self.listed_paths(run)?.unwrap_or_default());
             }
         } else {
-            listed = names(self.place.list(&self.path("")))?.unwrap_or_default();
+            listed = names(self.storage.list(&self.path("")))?.unwrap_or_default();
         }
         let is_lost =
-            |at: &usize| index.file(*at).is_some_and(|it| !listed.contains(&self.path(&it)));
+            |at: &usize| index.file(*at).is_some_and(|name| !listed.contains(&self.path(&name)));
         Ok((0..index.file_count()).filter(is_lost).collect())
     }
 }
@@ -117,7 +117,9 @@ pub(super) fn names(
 ) -> Result<Option<BTreeSet<String>>, ArchiveError> {
     match files {
         Err(error @ BackendError::Temporary(_)) => Err(error.into()),
-        files => Ok(files.ok().flatten().map(|all| all.into_iter().map(|it| it.name).collect())),
+        files => {
+            Ok(files.ok().flatten().map(|all| all.into_iter().map(|file| file.name).collect()))
+        }
     }
 }
 
@@ -133,7 +135,7 @@ struct ArchiveListing {
 impl ArchiveListing {
     /// Adds a file. `name` does not include the directory.
     fn add(&mut self, name: &str) {
-        if let Some((timeline, _)) = name.split_once(".index").filter(|it| is_name(it.0)) {
+        if let Some((timeline, _)) = name.split_once(".index").filter(|parts| is_name(parts.0)) {
             self.timelines.insert(timeline.to_owned());
         } else if is_name(name)
             && let Some((run, number)) = name.rsplit_once('-')
@@ -148,21 +150,21 @@ impl ArchiveListing {
     fn extend(&self, index: &mut ArchiveIndex, store: &ArchiveStore) -> Result<(), ArchiveError> {
         let Some(last) = index.runs.last().map(|run| run.name.clone()) else { return Ok(()) };
         self.extend_run(index, store)?;
-        let first = |run: &str| run.split('-').next().and_then(|it| it.parse::<u64>().ok());
+        let first = |run: &str| run.split('-').next().and_then(|entry| entry.parse::<u64>().ok());
         let names = self.runs.keys().map(|name| name.strip_suffix(MERGED).unwrap_or(name));
         for name in names.filter(|name| first(name) >= first(&last)).collect::<BTreeSet<_>>() {
             let is_known =
                 |run: &LogRun| run.name.strip_suffix(MERGED).unwrap_or(&run.name) == name;
             // Up to release 0.3.0, the name of a run did not identify its timeline.
-            let may_be_own = !index.has_named(&last) && self.timelines.len() == 1;
-            if index.runs.iter().any(is_known) || !(index.has_named(name) || may_be_own) {
+            let may_be_own = !index.owns_run(&last) && self.timelines.len() == 1;
+            if index.runs.iter().any(is_known) || !(index.owns_run(name) || may_be_own) {
                 continue;
             }
             let (end, mut longer) = (last_entry(index, store)?, index.clone());
             longer.runs.push(LogRun { name: name.to_owned(), files: 0..0 });
             self.extend_run(&mut longer, store)?;
             // Ignore a run with no new entries, such as the late files of a deposed leader.
-            let fits = index.has_named(name) || first(name) <= Some(end + 1);
+            let fits = index.owns_run(name) || first(name) <= Some(end + 1);
             if fits && last_entry(&longer, store)? > end {
                 *index = longer;
             }
@@ -178,25 +180,26 @@ impl ArchiveListing {
     ) -> Result<(), ArchiveError> {
         let last = |name: &str| self.runs.get(name).copied();
         let run = index.runs.last().expect("the caller has seen it");
-        let (piece, merged) = (last(&run.name), last(&format!("{}{MERGED}", run.name)));
+        let (small, merged) = (last(&run.name), last(&format!("{}{MERGED}", run.name)));
         let group =
-            |index: &ArchiveIndex| index.runs.last().map(|run| run.files.start / PIECES_MAX);
+            |index: &ArchiveIndex| index.runs.last().map(|run| run.files.start / SMALL_FILES_MAX);
         // A stray file with a huge number must not create a run of millions of files.
         let reach = group(index).unwrap_or(0).saturating_add(u16::MAX.into());
-        let newest = piece.map(|piece| piece / PIECES_MAX).max(merged).filter(|it| *it < reach);
+        let newest =
+            small.map(|small| small / SMALL_FILES_MAX).max(merged).filter(|number| *number < reach);
         while group(index) < newest {
-            index.merge_pieces();
+            index.merge_small_files();
         }
         if newest.is_some()
-            && let Some(piece) = piece
+            && let Some(small) = small
             && let Some(run) = index.runs.last_mut()
         {
-            run.files.end = run.files.end.max(piece.saturating_add(1));
+            run.files.end = run.files.end.max(small.saturating_add(1));
         }
         if merged == group(index) {
             // After a failed merge, the small files have later entries than their merged file.
             let mut whole = index.clone();
-            whole.merge_pieces();
+            whole.merge_small_files();
             if last_entry(&whole, store)? >= last_entry(index, store)? {
                 *index = whole;
             }

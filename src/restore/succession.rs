@@ -36,13 +36,14 @@ impl TargetTimelines {
         known: Option<Catalogue>,
         stop: &Stop,
     ) -> Result<Self, ArchiveError> {
-        let listing = BackupListing { known, ..BackupListing::of(location, stop)? };
+        let listing =
+            BackupListing { node_catalogue: known, ..BackupListing::for_location(location, stop)? };
         let store = location.store(stop)?;
         let has_log = !store.timelines()?.is_empty();
         let archives = if has_log { Archive::all(&store, None, stop)? } else { Vec::new() };
         let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
-        if let Some((_, why)) = contents.failures.pop() {
-            return Err(ArchiveError::Target(why.to_string()));
+        if let Some((_, error)) = contents.failures.pop() {
+            return Err(ArchiveError::Target(error.to_string()));
         }
         let ends = contents.states.iter_mut().filter(|state| state.is_log);
         for (end, archive) in ends.zip(contents.archives.iter().flatten()) {
@@ -56,34 +57,36 @@ impl TargetTimelines {
 
     /// Returns the succession of the timeline that contains the named `backup`, or else of the
     /// newest timeline.
-    pub(crate) fn succession(&self, own: Option<&str>) -> Succession {
+    pub(crate) fn succession(&self, backup: Option<&str>) -> Succession {
         let mut rest = TimelineStates::all(&self.0);
         let newest = descent::newest(&self.0, false).ok().flatten();
-        let own = own.or(newest.map(|it| it.head().backup.name.as_str()));
-        let has_own = |it: &TimelineStates<'_>| it.0.iter().any(|it| Some(&*it.backup.name) == own);
-        let Some(position) = rest.iter().position(has_own) else { return Succession::default() };
-        let mut line = vec![rest.remove(position)];
+        let backup = backup.or(newest.map(|timeline| timeline.head().backup.name.as_str()));
+        let has_backup = |timeline: &TimelineStates<'_>| {
+            timeline.0.iter().any(|state| Some(&*state.backup.name) == backup)
+        };
+        let Some(position) = rest.iter().position(has_backup) else { return Succession::default() };
+        let mut chain = vec![rest.remove(position)];
         while let Some(position) = rest
             .iter()
-            .position(|old| line.iter().any(|new| still_has_all(new, old) && new.outranks(old)))
+            .position(|old| chain.iter().any(|new| still_has_all(new, old) && new.outranks(old)))
         {
-            line.push(rest.remove(position));
+            chain.push(rest.remove(position));
         }
-        let Some(last) = line.get(1) else { return Succession::default() };
+        let Some(last) = chain.get(1) else { return Succession::default() };
         Succession {
-            own: records(line[0].backups().filter(|backup| backup.has_all_of(last))),
-            replaced: line[1..].iter().map(|old| records(old.backups())).collect(),
+            own: records(chain[0].backups().filter(|backup| backup.has_all_of(last))),
+            replaced: chain[1..].iter().map(|old| records(old.backups())).collect(),
         }
     }
 
     /// Returns the backups that only the named timeline has. Fails for the newest timeline.
     pub(crate) fn backups_of(&self, name: &str) -> Result<Vec<BackupRecord>, ArchiveError> {
         let all = TimelineStates::all(&self.0);
-        let Some(named) = all.iter().find(|timeline| timeline.name() == name) else {
+        let Some(timeline) = all.iter().find(|timeline| timeline.name() == name) else {
             let text = format!("the target has no timeline {name}: quorlite backups lists them");
             return Err(ArchiveError::Usage(text));
         };
-        if descent::top_ranked(&self.0).iter().all(|top| top.head() == named.head()) {
+        if descent::top_ranked(&self.0).iter().all(|top| top.head() == timeline.head()) {
             return Err(ArchiveError::Usage(format!(
                 "{name} is the newest timeline, so it is not removed. Restore another by its name \
                  first"
@@ -91,11 +94,11 @@ impl TargetTimelines {
         }
         let others = all.iter().map(TimelineStates::name).filter(|other| other != name);
         let shared: Vec<_> = others
-            .filter_map(|it| TimelineStates::named(&it, &self.0))
-            .flat_map(|it| it.0)
+            .filter_map(|name| TimelineStates::named(&name, &self.0))
+            .flat_map(|timeline| timeline.0)
             .collect();
-        let own = named.backups().filter(|backup| !shared.contains(backup));
-        Ok(own.map(|state| state.backup.clone()).collect())
+        let exclusive = timeline.backups().filter(|backup| !shared.contains(backup));
+        Ok(exclusive.map(|state| state.backup.clone()).collect())
     }
 }
 
@@ -103,12 +106,12 @@ impl TargetTimelines {
 /// such as an undo, may have reverted the restore.
 fn still_has_all(new: &TimelineStates<'_>, old: &TimelineStates<'_>) -> bool {
     let cluster = &old.head().data_version.cluster;
-    let takeovers = new.0.iter().copied().filter(|it| it.backup.replaces.contains(cluster));
-    takeovers.chain([new.backups().next().unwrap_or(new.head())]).any(|it| it.has_all_of(old))
+    let takeovers = new.0.iter().copied().filter(|state| state.backup.replaces.contains(cluster));
+    takeovers.chain([new.backups().next().unwrap_or(new.head())]).any(|state| state.has_all_of(old))
 }
 
 fn records<'s>(states: impl Iterator<Item = &'s StoredState>) -> Vec<BackupRecord> {
-    let present =
-        states.filter(|it| it.backup.sequence > 0 && it.backup.is_taken && !it.is_missing);
+    let present = states
+        .filter(|state| state.backup.sequence > 0 && state.backup.is_taken && !state.is_missing);
     present.map(|state| state.backup.clone()).collect()
 }

@@ -14,7 +14,7 @@ use super::log_file::is_load;
 use super::reader::{Archive, add_later_backups};
 use super::store::{ArchiveDamage, ArchiveError};
 use crate::db::lineage::Lineage;
-use crate::node::{ArchiveSource, ArchivedTimeline, TakeEntries, body_of};
+use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink, body_of};
 use crate::os;
 use crate::raft::{EntryId, Index};
 use crate::settings::ClusterState;
@@ -34,7 +34,7 @@ pub(crate) struct ConfiguredArchives<'a>(
 struct PendingTail {
     label: String,
     stop: Stop,
-    answer: oneshot::Receiver<Result<ArchiveTail, ArchiveError>>,
+    result: oneshot::Receiver<Result<ArchiveTail, ArchiveError>>,
 }
 
 struct ArchiveTail {
@@ -52,15 +52,16 @@ impl ArchiveSource for ConfiguredArchives<'_> {
     ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
         let targets = (self.0)(state).into_iter();
         let deadline = Instant::now() + wait_max;
-        let asked: Vec<_> = targets.map(|(it, file)| PendingTail::ask(it, file, cluster)).collect();
-        asked.into_iter().map(|pending| pending?.wait(deadline)).collect()
+        let pending: Vec<_> =
+            targets.map(|(location, file)| PendingTail::ask(location, file, cluster)).collect();
+        pending.into_iter().map(|pending| pending?.wait(deadline)).collect()
     }
 }
 
 impl PendingTail {
     fn ask(location: TargetLocation, config: PathBuf, cluster: &str) -> io::Result<Self> {
-        let (reply, answer) = oneshot::channel();
-        let pending = Self { label: location.label.clone(), stop: Stop::default(), answer };
+        let (reply, result) = oneshot::channel();
+        let pending = Self { label: location.label.clone(), stop: Stop::default(), result };
         let (prefix, stop) = (format!("{cluster}-"), pending.stop.clone());
         let work = move || drop(reply.send(ArchiveTail::open(&location, &prefix, config, &stop)));
         os::spawn("archive-end", work)?;
@@ -68,13 +69,13 @@ impl PendingTail {
     }
 
     fn wait(self, deadline: Instant) -> io::Result<Box<dyn ArchivedTimeline>> {
-        let why = match self.answer.recv_deadline(deadline) {
+        let reason = match self.result.recv_deadline(deadline) {
             Ok(Ok(tail)) => return Ok(Box::new(tail)),
-            Ok(Err(why)) => why.to_string(),
+            Ok(Err(error)) => error.to_string(),
             Err(_) => "it does not answer in time".to_owned(),
         };
         self.stop.set();
-        Err(io::Error::other(format!("target {}: {why}", self.label)))
+        Err(io::Error::other(format!("target {}: {reason}", self.label)))
     }
 }
 
@@ -87,18 +88,20 @@ impl ArchiveTail {
         stop: &Stop,
     ) -> Result<Self, ArchiveError> {
         let store = location.store(stop)?;
-        let own = |names: Vec<String>| names.into_iter().rfind(|it| it.starts_with(prefix));
+        let last_matching =
+            |names: Vec<String>| names.into_iter().rfind(|name| name.starts_with(prefix));
         let unlisted = || {
             let all = Archive::all(&store, None, stop).ok()?;
-            own(all.into_iter().map(|archive| archive.index.timeline).collect())
+            last_matching(all.into_iter().map(|archive| archive.index.timeline).collect())
         };
-        let Some(name) = own(store.timelines()?).or_else(unlisted) else {
-            let why = format!("{} is away, or has no archive of this node", store.describe());
-            return Err(ArchiveError::Target(why));
+        let Some(name) = last_matching(store.timelines()?).or_else(unlisted) else {
+            let reason = format!("{} is away, or has no archive of this node", store.describe());
+            return Err(ArchiveError::Target(reason));
         };
         let mut index = store.index_or_rebuilt(&name)?.map_err(ArchiveDamage::fatal)?;
         add_later_backups(&mut index, store.catalogue().unwrap_or_default().taken(), &store)?;
-        let mut last = index.bases.last().map(|it| it.start.standing.applied).unwrap_or_default();
+        let mut last =
+            index.bases.last().map(|base| base.start.standing.applied).unwrap_or_default();
         let changed = index.lineage.term_ranges.last().map_or(0, |term_range| term_range.term);
         for position in (0..index.file_count()).rev() {
             if let Ok(file) = store.summary(&index, position)? {
@@ -112,23 +115,25 @@ impl ArchiveTail {
     fn read_entries(
         &self,
         mut reached: Index,
-        scratch: &Path,
-        take: TakeEntries<'_>,
+        temp_dir: &Path,
+        take: EntrySink<'_>,
     ) -> Result<(), ArchiveError> {
         let mut cursor = self.archive.after(reached)?;
         while reached < self.last.index {
-            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
+            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.missing_reason()));
             let entries = entries.map_err(ArchiveDamage::fatal)?;
-            for part in entries.split_inclusive(|it| body_of(it).is_some() || is_load(it)) {
+            for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
+            {
                 let last = &part[part.len() - 1];
                 reached = last.id.index;
                 if is_load(last) {
-                    let why = format!("entry {reached} loads a database, which only a backup has");
-                    return Err(ArchiveError::Damaged(why));
+                    let reason =
+                        format!("entry {reached} loads a database, which only a backup has");
+                    return Err(ArchiveError::Damaged(reason));
                 }
                 let body = match body_of(last) {
                     Some(_) => Some(
-                        self.archive.fetch_body(last, scratch)?.map_err(ArchiveDamage::fatal)?,
+                        self.archive.fetch_body(last, temp_dir)?.map_err(ArchiveDamage::fatal)?,
                     ),
                     None => None,
                 };
@@ -157,16 +162,16 @@ impl ArchivedTimeline for ArchiveTail {
             .and([advice!("-o {}", file)])
     }
 
-    fn build(&self, entry: Index, scratch: &Path) -> io::Result<PathBuf> {
-        self.archive.build(entry, scratch, &mut drop).map_err(io::Error::other)
+    fn build(&self, entry: Index, temp_dir: &Path) -> io::Result<PathBuf> {
+        self.archive.build(entry, temp_dir, &mut drop).map_err(io::Error::other)
     }
 
-    fn read(&self, after: Index, scratch: &Path, take: TakeEntries<'_>) -> io::Result<()> {
-        self.read_entries(after, scratch, take).map_err(|why| match why {
+    fn read(&self, after: Index, temp_dir: &Path, take: EntrySink<'_>) -> io::Result<()> {
+        self.read_entries(after, temp_dir, take).map_err(|error| match error {
             ArchiveError::Locked(_) => io::Error::other(
                 "it is encrypted, and needs the secret key as \"identity_file\" in \"encrypt\"",
             ),
-            why => io::Error::other(why),
+            error => io::Error::other(error),
         })
     }
 }

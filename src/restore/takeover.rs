@@ -44,10 +44,10 @@ impl Archive {
     /// Follows the takeovers backwards while `entry` is before the first backup, and returns the
     /// last archive reached. It stops at an archive that is not known to share the entry.
     pub(super) fn parent_with(&self, entry: u64) -> Result<Option<ParentArchive>, ArchiveError> {
-        let takeovers = self.index.takeover.as_ref().map_or(0, |it| it.replaces.len());
-        let mut found: Option<ParentArchive> = None;
+        let takeovers = self.index.takeover.as_ref().map_or(0, |takeover| takeover.replaces.len());
+        let mut oldest: Option<ParentArchive> = None;
         for _ in 0..takeovers {
-            let child = found.as_ref().map_or(self, |parent| &parent.archive);
+            let child = oldest.as_ref().map_or(self, |parent| &parent.archive);
             if entry >= child.first().entry || entry > child.last_shared() {
                 break;
             }
@@ -59,16 +59,18 @@ impl Archive {
             let shared = archive.shared_with(last, end)?.min(child.last_shared());
             archive.successor =
                 Some(SuccessorTimeline { timeline: self.timeline().to_owned(), shared });
-            found = Some(ParentArchive { archive, child: child.clone() });
+            oldest = Some(ParentArchive { archive, child: child.clone() });
         }
-        Ok(found)
+        Ok(oldest)
     }
 
     /// Returns the timeline from before this one's takeover, and the last entry that the survivor
     /// had.
     fn parent(&self) -> Result<Option<(Self, EntryId)>, ArchiveError> {
         let Some(takeover) = &self.index.takeover else { return Ok(None) };
-        let Some(name) = takeover.parent.as_ref().filter(|it| is_name(it)) else { return Ok(None) };
+        let Some(name) = takeover.parent.as_ref().filter(|name| is_name(name)) else {
+            return Ok(None);
+        };
         let index = self.store.index_or_rebuilt(name)?.ok().filter(|index| !index.bases.is_empty());
         let last = EntryId { term: takeover.last.0, index: takeover.last.1 };
         Ok(index.map(|index| (Self::new(&self.store, index, &self.stop), last)))
@@ -89,11 +91,11 @@ impl Archive {
     /// The timeline that was requested. It differs from [`Self::timeline`] if this archive is from
     /// before a takeover.
     pub(crate) fn stands_for(&self) -> &str {
-        self.successor.as_ref().map_or(self.timeline(), |heir| &heir.timeline)
+        self.successor.as_ref().map_or(self.timeline(), |successor| &successor.timeline)
     }
 
     /// The last entry that this archive can supply for the [requested timeline](Self::stands_for).
     pub(crate) fn last_shared(&self) -> u64 {
-        self.successor.as_ref().map_or(u64::MAX, |heir| heir.shared)
+        self.successor.as_ref().map_or(u64::MAX, |successor| successor.shared)
     }
 }

@@ -61,7 +61,9 @@ impl<'s> KnownTimelines<'s> {
 
     fn catalogued(&self) -> impl Iterator<Item = &String> {
         let backups = self.catalogue.iter().flat_map(Catalogue::taken);
-        backups.filter_map(|it| Some(&it.log.as_ref()?.timeline)).filter(|name| is_name(name))
+        backups
+            .filter_map(|backup| Some(&backup.log.as_ref()?.timeline))
+            .filter(|name| is_name(name))
     }
 
     /// Opens the given subset of its [names](Self::names), and the timelines that only the data
@@ -75,23 +77,25 @@ impl<'s> KnownTimelines<'s> {
                     add_later_backups(&mut index, backups, self.store)?;
                     all.push(index);
                 }
-                Err(why) if !why.is_loss() => return Err(self.unreadable(&why)),
-                Err(why) if self.has_expired(name, &why) => {}
-                Err(why) => lost.push((name.clone(), why)),
+                Err(damage) if !damage.is_loss() => return Err(self.unreadable(&damage)),
+                Err(damage) if self.has_expired(name, &damage) => {}
+                Err(damage) => lost.push((name.clone(), damage)),
             }
         }
         // For a command backend, the catalogue is stored on the nodes, so its absence here is
         // normal.
-        let is_at_nodes = self.store.place.kind() == BackendKind::Command && !self.lines.is_empty();
+        let is_at_nodes =
+            self.store.storage.kind() == BackendKind::Command && !self.lines.is_empty();
         if !lost.is_empty() || self.catalogue.is_none() && self.named.is_none() && !is_at_nodes {
             self.rebuild(&mut all, lost)?;
         }
         all.retain(|index| !index.bases.is_empty());
-        let line = |index: &ArchiveIndex| self.lines.iter().position(|it| *it == index.timeline);
+        let line =
+            |index: &ArchiveIndex| self.lines.iter().position(|line| *line == index.timeline);
         let unlisted: Vec<_> = all.extract_if(.., |index| line(index).is_none()).collect();
         sort::by_key(&mut all, line);
         for index in unlisted {
-            let later = all.iter().position(|it| it.bases[0].time > index.bases[0].time);
+            let later = all.iter().position(|other| other.bases[0].time > index.bases[0].time);
             all.insert(later.unwrap_or(all.len()), index);
         }
         Ok(all)
@@ -99,10 +103,10 @@ impl<'s> KnownTimelines<'s> {
 
     /// Whether the index is missing because the timeline has expired. At an append-only target, a
     /// timeline stays in the list when its files are deleted.
-    fn has_expired(&self, name: &String, why: &ArchiveDamage) -> bool {
-        matches!(why, ArchiveDamage::File(_, FileDefect::Missing))
+    fn has_expired(&self, name: &String, damage: &ArchiveDamage) -> bool {
+        matches!(damage, ArchiveDamage::File(_, FileDefect::Missing))
             && self.lines.last() != Some(name)
-            && self.catalogued().all(|it| it != name)
+            && self.catalogued().all(|other| other != name)
             && self.catalogue.is_some()
             && self.store.has_versions()
     }
@@ -115,22 +119,27 @@ impl<'s> KnownTimelines<'s> {
         mut lost: Vec<LostIndex>,
     ) -> Result<(), ArchiveError> {
         let (store, mut known) = (self.store, self.names());
-        let is_indexed = |name: &str| all.iter().flat_map(|it| &it.bases).any(|it| it.name == name);
+        let is_indexed =
+            |name: &str| all.iter().flat_map(|index| &index.bases).any(|base| base.name == name);
         let data = DataFiles::read(store, self.catalogue.as_ref(), &is_indexed)?;
         for name in data.timelines().chain(&self.indexed).filter(|name| is_name(name)) {
             if !known.contains(name) {
                 known.push(name.clone());
-                let why = ArchiveDamage::File(store.path(&index_name(name)), FileDefect::Missing);
-                lost.extend(self.named.is_none().then(|| (name.clone(), why)));
+                let damage =
+                    ArchiveDamage::File(store.path(&index_name(name)), FileDefect::Missing);
+                lost.extend(self.named.is_none().then(|| (name.clone(), damage)));
             }
         }
         // Up to release 0.3.0, the name of a run of log files did not identify its timeline.
         let has_stray_log = data.runs().any(|run| {
             !known.iter().any(|name| is_run_of(run, name))
-                && !all.iter().flat_map(|it| &it.runs).any(|it| it.name.starts_with(run))
+                && !all
+                    .iter()
+                    .flat_map(|index| &index.runs)
+                    .any(|listed| listed.name.starts_with(run))
         });
         let (lines, mut unread) = (store.timelines()?, Vec::new());
-        for (name, why) in lost {
+        for (name, damage) in lost {
             // A timeline that was deleted may have left a backup that it shares with another.
             let exists = self.indexed.contains(&name)
                 || lines.contains(&name) && (lines.last() == Some(&name) || !store.has_versions())
@@ -139,19 +148,19 @@ impl<'s> KnownTimelines<'s> {
             if (has_log || exists && !has_stray_log)
                 && let Some(index) = data.index(store, &name)?
             {
-                warn_once(&why.to_string());
+                warn_once(&damage.to_string());
                 all.push(index);
             } else if exists {
-                unread.push((name, why));
+                unread.push((name, damage));
             } else if self.named.is_some() {
                 let text = format!("{} has no timeline {name}", store.describe());
                 return Err(ArchiveError::Usage(text));
             }
         }
         unread.retain(|(name, _)| self.may_hold_data(name, &data, all));
-        let locked = data.unlabelled.iter().find_map(|(_, why)| why.clone());
-        let why = match (unread.first(), data.unlabelled.last()) {
-            (Some((_, why)), _) => self.unreadable(why),
+        let locked = data.unlabelled.iter().find_map(|(_, error)| error.clone());
+        let error = match (unread.first(), data.unlabelled.last()) {
+            (Some((_, damage)), _) => self.unreadable(damage),
             (None, Some((backup, _))) if has_stray_log && self.named.is_none() => {
                 ArchiveError::Damaged(format!(
                     "{} has log files without an index, and {backup} does not say whether they \
@@ -161,7 +170,7 @@ impl<'s> KnownTimelines<'s> {
             }
             (None, _) => return Ok(()),
         };
-        Err(locked.unwrap_or(why))
+        Err(locked.unwrap_or(error))
     }
 
     /// Whether a name that cannot be opened may belong to a timeline with a backup. It need not,
@@ -169,22 +178,22 @@ impl<'s> KnownTimelines<'s> {
     /// creates a bogus name.
     fn may_hold_data(&self, name: &String, data: &DataFiles, opened: &[ArchiveIndex]) -> bool {
         let is_listed = self.lines.contains(name);
-        if data.timelines().any(|it| it == name)
-            || is_listed && self.catalogued().any(|it| it == name)
+        if data.timelines().any(|other| other == name)
+            || is_listed && self.catalogued().any(|other| other == name)
         {
             return true;
         }
         let mut runs = data.runs().filter(|run| is_run_of(run, name));
-        let has_log = runs.any(|run| !opened.iter().any(|index| index.has_named(run)));
+        let has_log = runs.any(|run| !opened.iter().any(|index| index.owns_run(run)));
         let is_list_whole = opened.iter().all(|index| self.lines.contains(&index.timeline));
         let knows_all_backups =
             self.catalogue.is_some() && data.unlabelled.is_empty() && !self.indexed.is_empty();
         !knows_all_backups && (has_log || is_listed && is_list_whole)
     }
 
-    fn unreadable(&self, why: &ArchiveDamage) -> ArchiveError {
+    fn unreadable(&self, damage: &ArchiveDamage) -> ArchiveError {
         ArchiveError::Damaged(format!(
-            "{why}. Name another timeline of {} with --timeline, or give one of the backups to quorlite \
+            "{damage}. Name another timeline of {} with --timeline, or give one of the backups to quorlite \
              restore",
             self.store.path(TIMELINES)
         ))

@@ -24,7 +24,7 @@ pub(crate) struct VerifiedBackup {
     /// The end of the log, if there is an archive.
     pub(crate) end: Option<Point>,
     /// The older backup from which the log was shown to reproduce the newest one.
-    pub(crate) proven_from: Option<String>,
+    pub(crate) verified_from: Option<String>,
     /// If timelines have diverged, the message with which a restore would ask the user to choose.
     /// The timeline that was stored last is verified in that case.
     pub(crate) question: Option<String>,
@@ -37,31 +37,32 @@ pub(crate) fn verify(
     location: &TargetLocation,
     has_log: bool,
     command: &str,
-    scratch: &Path,
+    temp_dir: &Path,
 ) -> Result<VerifiedBackup, ArchiveError> {
     let (stop, locations) = (Stop::default(), std::slice::from_ref(location));
-    let verify = |takes_any| -> Result<VerifiedBackup, FetchError> {
-        let way = if has_log { "--at latest" } else { "--newest-copy" };
+    let verify = |accepts_any| -> Result<VerifiedBackup, FetchError> {
+        let flag = if has_log { "--at latest" } else { "--newest-copy" };
         let options = TimelineOptions {
-            command: format!("{command} {way}"),
-            takes_any,
+            command: format!("{command} {flag}"),
+            accepts_any,
             ..TimelineOptions::default()
         };
         if has_log {
             let archive = ArchiveSet::open(locations, options, &stop, &mut drop)?
                 .pick(Moment::Latest, &mut drop)?;
-            let (backup, end, proven_from) = archive.verify(scratch)?;
+            let (backup, end, verified_from) = archive.verify(temp_dir)?;
             let (time, end) = (Some(end.time), Some(end));
-            return Ok(VerifiedBackup { backup, time, end, proven_from, question: None });
+            return Ok(VerifiedBackup { backup, time, end, verified_from, question: None });
         }
-        let backup =
-            BackupCandidates::of(locations, options, &stop)?.newest(&scratch.join("copy"))?.backup;
+        let backup = BackupCandidates::from_locations(locations, options, &stop)?
+            .newest(&temp_dir.join("copy"))?
+            .backup;
         let time = Some(backup.taken_at).filter(|time| *time > 0);
         Ok(VerifiedBackup {
             backup: backup.name,
             time,
             end: None,
-            proven_from: None,
+            verified_from: None,
             question: None,
         })
     };

@@ -30,7 +30,7 @@ pub(crate) fn attach<R: Read>(packed: R, backup: &BackupRecord) -> io::Result<im
 /// label.
 pub(super) fn read(mut backup: impl Read) -> io::Result<Option<BackupRecord>> {
     let mut end = Vec::new();
-    while let more @ [_, ..] = &streams::start(&mut backup, END_BYTES as u64)?[..] {
+    while let more @ [_, ..] = &streams::read_prefix(&mut backup, END_BYTES as u64)?[..] {
         end.drain(..end.len().saturating_sub(END_BYTES));
         end.extend_from_slice(more);
     }

@@ -19,7 +19,7 @@
 
 use super::other_sessions::OtherSessions;
 use super::sql::RevertTarget;
-use crate::command::sender::{CommandId, SenderMark};
+use crate::command::sender::{CallerId, CommandId};
 
 /// The maximum number of candidates listed for an ambiguous choice, so that they fit on a screen
 /// together with their commands.
@@ -34,7 +34,7 @@ const NONE_IS_OWN: &str = "no write is known to be the last one of this terminal
 
 /// A request from the history that may have changed data and does not belong to another user.
 #[derive(Clone, Default)]
-pub(super) struct FoundWrite {
+pub(super) struct CandidateWrite {
     pub(super) target: RevertTarget,
     pub(super) time: i64,
     pub(super) line: String,
@@ -44,7 +44,7 @@ pub(super) struct FoundWrite {
     pub(super) is_load: bool,
     /// The target that this request reverted, if the request is itself a revert.
     pub(super) reverted: Option<RevertTarget>,
-    pub(super) mark: Option<SenderMark>,
+    pub(super) sender: Option<CallerId>,
     /// Whether the caller's user sent the request or, without users, the `quorlite` client did.
     pub(super) has_callers_name: bool,
 }
@@ -52,79 +52,80 @@ pub(super) struct FoundWrite {
 /// Accumulates the writes that may be the caller's last one. They must be added newest first.
 #[derive(Default)]
 pub(super) struct WriteCandidates {
-    caller: Option<SenderMark>,
+    caller: Option<CallerId>,
     /// The newest foreground write of the innermost script that encloses the caller and has such a
     /// write.
-    pub(super) own: Option<FoundWrite>,
+    pub(super) callers_write: Option<CandidateWrite>,
     /// The newest write of the most recently started command, within the innermost enclosing script
     /// that has written.
-    begun_last: Option<FoundWrite>,
+    begun_last: Option<CandidateWrite>,
     /// Writes that may or may not be the caller's.
-    uncertain: Vec<FoundWrite>,
+    uncertain: Vec<CandidateWrite>,
     pub(super) other_sessions: OtherSessions,
     /// Writes by background jobs of the caller's session.
-    jobs: Vec<FoundWrite>,
+    jobs: Vec<CandidateWrite>,
     /// The `nearness` of the innermost enclosing script that has attempted a write.
     attempted: Option<usize>,
     /// The last write of each sender.
-    of_each: Vec<FoundWrite>,
+    last_per_sender: Vec<CandidateWrite>,
     pub(super) may_have_several_senders: bool,
 }
 
 impl WriteCandidates {
-    pub(super) fn new(caller: Option<SenderMark>) -> Self {
+    pub(super) fn new(caller: Option<CallerId>) -> Self {
         Self { caller, ..Self::default() }
     }
 
-    pub(super) fn note(&mut self, found: &FoundWrite, is_reverted: bool) {
+    pub(super) fn record(&mut self, write: &CandidateWrite, is_reverted: bool) {
         if self.is_named() {
-            if self.own.is_none() && (self.may_be_own(found) || found.is_load) {
-                self.own = Some(found.clone());
-            } else if self.own.is_none() && found.has_callers_name && !is_reverted {
+            if self.callers_write.is_none() && (self.may_be_own(write) || write.is_load) {
+                self.callers_write = Some(write.clone());
+            } else if self.callers_write.is_none() && write.has_callers_name && !is_reverted {
                 // This write is reported to the user, because `sudo` and `ssh` drop
                 // `QUORLITE_CALLER`.
-                self.other_sessions.note(found);
+                self.other_sessions.record(write);
             }
             return;
         }
-        if !self.of_each.iter().any(|newer| newer.follows(found)) {
-            self.may_have_several_senders |= !self.of_each.is_empty();
-            list(&mut self.of_each, found);
+        if !self.last_per_sender.iter().any(|newer| newer.follows(write)) {
+            self.may_have_several_senders |= !self.last_per_sender.is_empty();
+            push_distinct(&mut self.last_per_sender, write);
         }
-        let nearness = self.nearness(found);
-        match (&self.caller, &found.mark) {
+        let nearness = self.nearness(write);
+        match (&self.caller, &write.sender) {
             (Some(_), Some(_)) if nearness.is_none() => {
-                if found.has_callers_name && !is_reverted {
-                    self.other_sessions.note(found);
+                if write.has_callers_name && !is_reverted {
+                    self.other_sessions.record(write);
                 }
             }
-            (Some(caller), Some(mark)) => {
-                if !mark.is_foreground_for(caller) {
-                    list(&mut self.jobs, found);
+            (Some(caller), Some(sender)) => {
+                if !sender.is_foreground_for(caller) {
+                    push_distinct(&mut self.jobs, write);
                 }
-                let is_nearer = self.own.as_ref().is_none_or(|it| nearness > self.nearness(it));
-                if is_nearer && mark.is_foreground_for(caller) {
-                    self.own = Some(found.clone());
+                let is_nearer =
+                    self.callers_write.as_ref().is_none_or(|best| nearness > self.nearness(best));
+                if is_nearer && sender.is_foreground_for(caller) {
+                    self.callers_write = Some(write.clone());
                 }
-                if self.begun_last.as_ref().is_none_or(|it| self.outranks(found, it)) {
-                    self.begun_last = Some(found.clone());
+                if self.begun_last.as_ref().is_none_or(|best| self.outranks(write, best)) {
+                    self.begun_last = Some(write.clone());
                 }
             }
             // A client that sends no caller id can only be recognised by its name.
-            (None, None) if found.has_callers_name => {
-                self.own.get_or_insert_with(|| found.clone());
+            (None, None) if write.has_callers_name => {
+                self.callers_write.get_or_insert_with(|| write.clone());
             }
-            _ => self.note_uncertain(found),
+            _ => self.record_uncertain(write),
         }
     }
 
-    pub(super) fn note_attempt(&mut self, mark: &SenderMark) {
-        let caller = self.caller.as_ref().filter(|caller| mark.is_foreground_for(caller));
-        self.attempted = self.attempted.max(caller.and_then(|caller| mark.shared_with(caller)));
+    pub(super) fn record_attempt(&mut self, sender: &CallerId) {
+        let caller = self.caller.as_ref().filter(|caller| sender.is_foreground_for(caller));
+        self.attempted = self.attempted.max(caller.and_then(|caller| sender.shared_with(caller)));
     }
 
-    pub(super) fn note_uncertain(&mut self, found: &FoundWrite) {
-        list(&mut self.uncertain, found);
+    pub(super) fn record_uncertain(&mut self, write: &CandidateWrite) {
+        push_distinct(&mut self.uncertain, write);
     }
 
     /// Returns the candidates, the likeliest first, and the reason if the choice is ambiguous.
@@ -132,85 +133,98 @@ impl WriteCandidates {
     /// caller's and changed nothing.
     pub(super) fn choose(
         &self,
-        passed: Option<&FoundWrite>,
-    ) -> Option<(Vec<&FoundWrite>, Option<&'static str>)> {
-        let named = self.of_each.iter().find(|it| it.has_callers_name);
-        let chosen = self.own.as_ref().or(named).or(self.of_each.first())?;
-        let later = self.uncertain.iter().filter(|it| it.is_after(chosen));
-        let mut all = vec![chosen];
-        if self.own.is_none() && self.may_have_several_senders {
-            all.extend(self.of_each.iter().filter(|it| it.target != chosen.target));
-            return Some((all, Some(NONE_IS_OWN)));
+        skipped: Option<&CandidateWrite>,
+    ) -> Option<(Vec<&CandidateWrite>, Option<&'static str>)> {
+        let same_name = self.last_per_sender.iter().find(|candidate| candidate.has_callers_name);
+        let chosen = self.callers_write.as_ref().or(same_name).or(self.last_per_sender.first())?;
+        let later = self.uncertain.iter().filter(|candidate| candidate.is_after(chosen));
+        let mut candidates = vec![chosen];
+        if self.callers_write.is_none() && self.may_have_several_senders {
+            candidates.extend(
+                self.last_per_sender.iter().filter(|candidate| candidate.target != chosen.target),
+            );
+            return Some((candidates, Some(NONE_IS_OWN)));
         }
-        all.extend(self.begun_last.iter().filter(|it| self.outranks(it, chosen)).chain(later));
+        candidates.extend(
+            self.begun_last
+                .iter()
+                .filter(|candidate| self.outranks(candidate, chosen))
+                .chain(later),
+        );
         for other in self.unusual_writes_after(chosen) {
-            let is_new = all.iter().all(|listed| !listed.has_same_command(other));
-            if is_new && all.len() < LISTED_MAX {
-                all.push(other);
+            let is_new = candidates.iter().all(|listed| !listed.has_same_command(other));
+            if is_new && candidates.len() < LISTED_MAX {
+                candidates.push(other);
             }
         }
         for job in &self.jobs {
-            let marks = job.mark.as_ref().zip(chosen.mark.as_ref());
-            if marks.is_some_and(|(job, own)| job.is_job_since(own))
-                && all.iter().all(|it| it.target != job.target)
+            let senders = job.sender.as_ref().zip(chosen.sender.as_ref());
+            if senders.is_some_and(|(job, chosen_sender)| job.is_job_since(chosen_sender))
+                && candidates.iter().all(|listed| listed.target != job.target)
             {
-                all.push(job);
+                candidates.push(job);
             }
         }
-        let is_of_outer =
-            passed.and_then(|it| self.nearness(it)).max(self.attempted) > self.nearness(chosen);
-        let doubt = (all.len() > 1).then_some(MAY_BE_OWN).or(is_of_outer.then_some(OWN_HAS_FAILED));
-        Some((all, doubt))
+        let skips_nearer_attempt =
+            skipped.and_then(|candidate| self.nearness(candidate)).max(self.attempted)
+                > self.nearness(chosen);
+        let ambiguity = (candidates.len() > 1)
+            .then_some(MAY_BE_OWN)
+            .or(skips_nearer_attempt.then_some(OWN_HAS_FAILED));
+        Some((candidates, ambiguity))
     }
 
-    pub(super) fn may_be_own(&self, found: &FoundWrite) -> bool {
-        match &found.mark {
-            Some(mark) => self.caller.is_none() || self.is_in_foreground(mark),
+    pub(super) fn may_be_own(&self, write: &CandidateWrite) -> bool {
+        match &write.sender {
+            Some(sender) => self.caller.is_none() || self.is_in_foreground(sender),
             None => !self.is_named(),
         }
     }
 
     /// Whether `sender` belongs to the caller's session and is not a background job.
-    pub(super) fn is_in_foreground(&self, mark: &SenderMark) -> bool {
-        self.caller.as_ref().is_some_and(|caller| mark.is_foreground_for(caller))
+    pub(super) fn is_in_foreground(&self, sender: &CallerId) -> bool {
+        self.caller.as_ref().is_some_and(|caller| sender.is_foreground_for(caller))
     }
 
     /// Returns the non-routine writes of other sessions after `callers_write`, which the caller may
     /// have sent.
-    pub(super) fn unusual_writes_after(&self, own: &FoundWrite) -> Vec<&FoundWrite> {
-        let later = self.other_sessions.after(own).into_iter();
+    pub(super) fn unusual_writes_after(
+        &self,
+        callers_write: &CandidateWrite,
+    ) -> Vec<&CandidateWrite> {
+        let later = self.other_sessions.after(callers_write).into_iter();
         later
             .filter(|(_, is_routine)| !is_routine && !self.is_named())
-            .map(|(found, _)| found)
+            .map(|(write, _)| write)
             .collect()
     }
 
     /// Whether the caller has set `QUORLITE_CALLER`.
     pub(super) fn is_named(&self) -> bool {
-        self.caller.as_ref().is_some_and(SenderMark::is_named)
+        self.caller.as_ref().is_some_and(CallerId::is_named)
     }
 
     /// Returns how many ancestor processes the write's sender shares with the caller, or `None`
     /// unless the write belongs to the caller's session.
-    pub(super) fn nearness(&self, found: &FoundWrite) -> Option<usize> {
-        found.mark.as_ref()?.shared_with(self.caller.as_ref()?)
+    pub(super) fn nearness(&self, write: &CandidateWrite) -> Option<usize> {
+        write.sender.as_ref()?.shared_with(self.caller.as_ref()?)
     }
 
     /// Whether `write` is nearer to the caller than `other`, or is equally near and began later.
-    fn outranks(&self, one: &FoundWrite, other: &FoundWrite) -> bool {
-        let marks = one.mark.as_ref().zip(other.mark.as_ref());
-        let began_after = marks.is_some_and(|(one, other)| one.began_after(other));
-        (self.nearness(one), began_after) > (self.nearness(other), false)
+    fn outranks(&self, write: &CandidateWrite, other: &CandidateWrite) -> bool {
+        let senders = write.sender.as_ref().zip(other.sender.as_ref());
+        let began_after = senders.is_some_and(|(write, other)| write.began_after(other));
+        (self.nearness(write), began_after) > (self.nearness(other), false)
     }
 }
 
-impl FoundWrite {
+impl CandidateWrite {
     pub(super) fn is_after(&self, other: &Self) -> bool {
         (self.target.last, self.target.request) > (other.target.last, other.target.request)
     }
 
     pub(super) fn command(&self) -> Option<CommandId> {
-        self.mark.as_ref()?.command()
+        self.sender.as_ref()?.command()
     }
 
     fn has_same_command(&self, other: &Self) -> bool {
@@ -224,14 +238,16 @@ impl FoundWrite {
 
     /// Whether the same terminal or script sent `older` first and then this write.
     fn follows(&self, older: &Self) -> bool {
-        let marks = self.mark.as_ref().zip(older.mark.as_ref());
-        marks.is_some_and(|(own, older)| own.is_foreground_for(older) && !older.began_after(own))
+        let senders = self.sender.as_ref().zip(older.sender.as_ref());
+        senders.is_some_and(|(newer, older)| {
+            newer.is_foreground_for(older) && !older.began_after(newer)
+        })
     }
 }
 
 /// Appends `write`, unless the list is full or already has a write of the same kind.
-pub(super) fn list(all: &mut Vec<FoundWrite>, found: &FoundWrite) {
-    if all.len() < LISTED_MAX && all.iter().all(|it| it.kind != found.kind) {
-        all.push(found.clone());
+pub(super) fn push_distinct(writes: &mut Vec<CandidateWrite>, write: &CandidateWrite) {
+    if writes.len() < LISTED_MAX && writes.iter().all(|listed| listed.kind != write.kind) {
+        writes.push(write.clone());
     }
 }

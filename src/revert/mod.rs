@@ -40,10 +40,12 @@ mod steps;
 pub(crate) use crate::storage::checked_file::CheckedFile;
 pub(crate) use last_write::LastWrite;
 pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
-pub(crate) use report::{RevertFields, RevertReport, RevertStep, SameRowsAnswer, SameRowsRequest};
+pub(crate) use report::{
+    RevertFields, RevertReport, RevertStep, SameRowsRequest, SameRowsResponse,
+};
 pub(crate) use source::{HostResult, RevertHost, RevertSource};
 pub(crate) use sql::{
-    DoubtCounts, NewId, Remedy, ReusedParents, RevertDoubts, RevertError, RevertOptions,
+    ConflictCounts, ConflictTracker, NewId, Remedy, ReusedParents, RevertError, RevertOptions,
     RevertPlan, RevertTarget, list_statements, tables_with_same_rows,
 };
 pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use super::candidates::FoundWrite;
+use super::candidates::CandidateWrite;
 
 /// The maximum number of kinds of request to track. Further kinds are ignored, because this many
 /// kinds already include one that is not routine.
@@ -26,40 +26,43 @@ const KINDS_MAX: usize = 1024;
 pub(super) struct OtherSessions(BTreeMap<u64, SimilarWrites>);
 
 struct SimilarWrites {
-    newest: FoundWrite,
+    newest: CandidateWrite,
     /// The entry of the oldest write of this kind, if there are several.
     oldest: Option<u64>,
     has_several_commands: bool,
 }
 
 impl OtherSessions {
-    pub(super) fn note(&mut self, found: &FoundWrite) {
-        if let Some(similar) = self.0.get_mut(&found.kind) {
-            let command = found.command();
+    pub(super) fn record(&mut self, write: &CandidateWrite) {
+        if let Some(similar) = self.0.get_mut(&write.kind) {
+            let command = write.command();
             similar.has_several_commands |=
                 command.is_none() || command != similar.newest.command();
-            similar.oldest = Some(found.target.first);
+            similar.oldest = Some(write.target.first);
         } else if self.0.len() < KINDS_MAX {
-            let newest = found.clone();
+            let newest = write.clone();
             let first = SimilarWrites { newest, oldest: None, has_several_commands: false };
-            self.0.insert(found.kind, first);
+            self.0.insert(write.kind, first);
         }
     }
 
     /// Returns the newest write of each kind that came after `callers_write`, newest first, each
     /// with whether it is routine.
-    pub(super) fn after(&self, own: &FoundWrite) -> Vec<(&FoundWrite, bool)> {
-        let later = self.0.values().filter(|similar| similar.newest.is_after(own));
-        let mut all: Vec<_> =
-            later.map(|similar| (&similar.newest, similar.is_routine(own))).collect();
-        all.sort_by_key(|(found, _)| std::cmp::Reverse((found.target.last, found.target.request)));
-        all
+    pub(super) fn after(&self, callers_write: &CandidateWrite) -> Vec<(&CandidateWrite, bool)> {
+        let later = self.0.values().filter(|similar| similar.newest.is_after(callers_write));
+        let mut writes: Vec<_> =
+            later.map(|similar| (&similar.newest, similar.is_routine(callers_write))).collect();
+        writes
+            .sort_by_key(|(write, _)| std::cmp::Reverse((write.target.last, write.target.request)));
+        writes
     }
 }
 
 impl SimilarWrites {
-    fn is_routine(&self, own: &FoundWrite) -> bool {
+    fn is_routine(&self, callers_write: &CandidateWrite) -> bool {
         self.has_several_commands
-            || self.oldest.map_or(self.newest.inserts_one_row, |entry| entry <= own.target.last)
+            || self
+                .oldest
+                .map_or(self.newest.inserts_one_row, |entry| entry <= callers_write.target.last)
     }
 }

@@ -52,7 +52,7 @@ impl CommandParts {
 
     /// Adds a request to its command. If `is_needed`, the command is tracked even beyond
     /// `COMMANDS_MAX`.
-    pub(super) fn note(&mut self, request: CommandRequest, is_needed: bool) {
+    pub(super) fn record(&mut self, request: CommandRequest, is_needed: bool) {
         let CommandRequest { command, target, has_changed, continues } = request;
         let is_whole_entry = target.request.is_none();
         let was_open = self.open == Some(command) && is_whole_entry;
@@ -86,20 +86,21 @@ impl CommandParts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::sender::SenderMark;
+    use crate::command::sender::CallerId;
 
     /// Returns the parts of a command. `entries` has one letter per entry, starting at entry 1: `c`
     /// changed data, `u` did not, `s` is a request in a shared entry, and `x` is another command's.
     fn parts(entries: &str) -> Vec<String> {
-        let id = |mark| SenderMark::parse(mark).unwrap().command().unwrap();
-        let (own, mut all) = (id("a.+400"), CommandParts::default());
-        for (place, letter) in entries.char_indices().rev() {
-            let command = if letter == 'x' { id("b.+400") } else { own };
-            let target = RevertTarget::entry(place as u64 + 1, (letter == 's').then_some(2));
+        let id = |sender| CallerId::parse(sender).unwrap().command().unwrap();
+        let (own_command, mut collector) = (id("a.+400"), CommandParts::default());
+        for (index, letter) in entries.char_indices().rev() {
+            let command = if letter == 'x' { id("b.+400") } else { own_command };
+            let target = RevertTarget::entry(index as u64 + 1, (letter == 's').then_some(2));
             let has_changed = letter != 'u';
-            all.note(CommandRequest { command, target, has_changed, continues: false }, false);
+            collector
+                .record(CommandRequest { command, target, has_changed, continues: false }, false);
         }
-        all.get(own).unwrap().parts.iter().map(|part| part.numbers()).collect()
+        collector.get(own_command).unwrap().parts.iter().map(|part| part.numbers()).collect()
     }
 
     #[test]

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parts::PARTS_MAX;
 use super::sql::{RevertError, RevertTarget};
-use crate::db::past::PastError;
+use crate::db::past::UndoError;
 use crate::restore::store::ArchiveError;
 use crate::util::advice::{Advice, advice};
 
@@ -26,7 +26,7 @@ pub(crate) enum RevertRefusal {
     #[error("the archive ends at entry {end} so far, and entry {wanted} is needed")]
     Behind { end: u64, wanted: u64 },
     #[error("the past cannot be read: {0}")]
-    Past(String),
+    UndoLog(String),
     #[error(
         "it replaced the whole database; quorlite undo, or {}, brings back the previous one",
         advice!("quorlite restore --before {}", .0)
@@ -77,7 +77,7 @@ pub(crate) enum RevertRefusal {
          one of its keys. Check the rows of the last writes in quorlite history",
         .0.with_verb()
     )]
-    Overtaken(RevertTarget),
+    ConcurrentWrite(RevertTarget),
     #[error("{} reverted, but that cannot be checked: {why}", .target.with_verb())]
     Unchecked { target: RevertTarget, why: String },
     #[error("{0}")]
@@ -115,20 +115,21 @@ impl RevertRefusal {
         match self {
             Self::NoEntry { .. } | Self::NoRequest(_) => RefusalKind::Usage,
             Self::Behind { .. } => RefusalKind::Behind,
-            Self::Past(_) => RefusalKind::Unavailable,
-            Self::Overtaken(_) | Self::Unchecked { .. } => RefusalKind::Unchecked,
+            Self::UndoLog(_) => RefusalKind::Unavailable,
+            Self::ConcurrentWrite(_) | Self::Unchecked { .. } => RefusalKind::Unchecked,
             _ => RefusalKind::Refused,
         }
     }
 
     /// Whether regenerating the script may make the revert succeed.
     pub(crate) fn may_be_outdated(&self) -> bool {
-        matches!(self, Self::Outdated) || matches!(self, Self::Script(why) if why.may_be_outdated())
+        matches!(self, Self::Outdated)
+            || matches!(self, Self::Script(error) if error.may_be_outdated())
     }
 
     /// Returns the refusal for a load (a replacement of the whole database) at or after the start
     /// of `target`.
-    pub(super) fn of_load(load: u64, target: RevertTarget) -> Self {
+    pub(super) fn for_load(load: u64, target: RevertTarget) -> Self {
         if load == target.first {
             Self::IsLoad(load)
         } else {
@@ -155,9 +156,9 @@ impl<E> From<RevertError> for RevertFailure<E> {
     }
 }
 
-impl<E> From<PastError> for RevertFailure<E> {
-    fn from(error: PastError) -> Self {
-        Self::Refused(RevertRefusal::Past(error.to_string()))
+impl<E> From<UndoError> for RevertFailure<E> {
+    fn from(error: UndoError) -> Self {
+        Self::Refused(RevertRefusal::UndoLog(error.to_string()))
     }
 }
 

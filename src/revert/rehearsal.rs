@@ -20,10 +20,10 @@ pub(super) struct RevertRehearsal {
     /// The statements of the same entry that came after the reverted request, newest first.
     pub(super) following: Vec<LoggedStatement>,
     /// The temporary file in which later statements are replayed.
-    pub(super) scratch: PathBuf,
+    pub(super) replay_file: PathBuf,
     pub(super) script: PathBuf,
     /// The last entry of the undo log that the plan has taken into account.
-    pub(super) known: Option<u64>,
+    pub(super) last_read: Option<u64>,
 }
 
 impl RevertRehearsal {
@@ -50,17 +50,17 @@ impl RevertRehearsal {
     ) -> HostResult<Result<(), RevertError>, H> {
         host.begin_step(&format!("rehearsing {} rows", plan.rows()))?;
         let live = source.live(host)?;
-        let mut tried = plan.dry_run(&live, &self.script);
+        let mut outcome = plan.dry_run(&live, &self.script);
         // Only the dry run shows which rows are left unchanged.
-        if matches!(tried, Ok(()) | Err(RevertError::Hidden(_))) {
-            tried = plan.preview.recount(&live).and(tried);
+        if matches!(outcome, Ok(()) | Err(RevertError::Hidden(_))) {
+            outcome = plan.preview.recount(&live).and(outcome);
         }
         source.check_reads()?;
         // After a conflict the script has been rolled back, so the copy can be reused.
-        if !matches!(tried, Err(RevertError::Conflicts { .. })) {
+        if !matches!(outcome, Err(RevertError::Conflicts { .. })) {
             source.discard_live();
         }
-        Ok(tried)
+        Ok(outcome)
     }
 
     /// Rehearses a plan that has been regenerated.
@@ -75,8 +75,8 @@ impl RevertRehearsal {
     }
 
     /// Whether `entry` is exactly the last entry that the plan has taken into account.
-    pub(super) fn knows(&self, entry: Option<u64>) -> bool {
-        entry.is_some() && entry == self.known
+    pub(super) fn has_read_up_to(&self, entry: Option<u64>) -> bool {
+        entry.is_some() && entry == self.last_read
     }
 
     /// Passes the later writes to the plan, and returns whether its script is still valid. Once the
@@ -88,7 +88,7 @@ impl RevertRehearsal {
         host: &mut H,
         before_script: Option<u64>,
     ) -> HostResult<bool, H> {
-        let Self { command, following, scratch, target, known, .. } = self;
+        let Self { command, following, replay_file: scratch, target, last_read: known, .. } = self;
         // A request of the reverted command that changed nothing has nothing to revert, and must
         // not be preserved as a later write either.
         let is_reverted_too = |change: &LoggedStatement| {
@@ -97,19 +97,19 @@ impl RevertRehearsal {
                 && command_of(std::slice::from_ref(change)) == *command
         };
         *known = source.newest().map(|newest| before_script.unwrap_or(newest));
-        plan.use_past(source.local_past().cloned(), known.unwrap_or(0), source.undone());
+        plan.use_undo_log(source.undo_log().cloned(), known.unwrap_or(0), source.undone());
         let (comment, mut counts) = (plan.comment(), before_script.is_none());
-        let holds = plan.read_later(scratch, |note| -> HostResult<(), H> {
+        let is_valid = plan.read_later(scratch, |record| -> HostResult<(), H> {
             source.visit((target.last, u64::MAX), host, &mut |change| {
                 if counts && !is_reverted_too(&change) {
-                    note(&change);
+                    record(&change);
                 }
-                counts |= change.own_comment() == Some(&comment);
+                counts |= change.script_comment() == Some(&comment);
             })?;
-            following.iter().filter(|change| !is_reverted_too(change)).for_each(note);
+            following.iter().filter(|change| !is_reverted_too(change)).for_each(record);
             Ok(())
         });
         source.check_reads()?;
-        Ok(holds??)
+        Ok(is_valid??)
     }
 }

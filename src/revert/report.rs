@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::refusal::{RefusalKind, RevertRefusal};
 use super::sql::{
-    DoubtCounts, NewId, Remedy, ReusedParents, RevertError, RevertTarget, TAKEN_BACK,
+    ALREADY_REVERTED, ConflictCounts, NewId, Remedy, ReusedParents, RevertError, RevertTarget,
 };
 use crate::compare::Difference;
 use crate::compare::report::DiffReport;
@@ -44,7 +44,7 @@ pub(crate) struct RevertReport {
     pub(crate) is_reverted: bool,
     /// The numbers of conflict-free and conflicting rows. Set if `--conflicts` is given or would be
     /// accepted.
-    pub(crate) doubts: Option<DoubtCounts>,
+    pub(crate) doubts: Option<ConflictCounts>,
     /// The alternative advice, if `--conflicts` would revert nothing.
     pub(crate) remedy: Option<Remedy>,
     /// Whether a concurrent write has invalidated the script.
@@ -101,7 +101,7 @@ pub(crate) struct SameRowsRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SameRowsAnswer {
+pub(crate) struct SameRowsResponse {
     pub(crate) since: Point,
     /// The lower-case names of the tables in which no key has been reused by another row.
     pub(crate) same_rows: BTreeSet<String>,
@@ -112,8 +112,8 @@ pub(crate) struct SameRowsAnswer {
 impl RevertReport {
     pub(crate) fn explain(&self, refusal: &RevertRefusal) -> String {
         match (refusal, self.doubts) {
-            (RevertRefusal::Script(why), Some(counts)) if !self.is_outdated => {
-                why.beside(counts, true)
+            (RevertRefusal::Script(error), Some(counts)) if !self.is_outdated => {
+                error.explain_with_counts(counts, true)
             }
             _ => refusal.to_string(),
         }
@@ -125,16 +125,21 @@ impl RevertReport {
     }
 
     pub(crate) fn refuse(&mut self, refusal: &RevertRefusal) {
-        let mut why = self.explain(refusal);
+        let mut reason = self.explain(refusal);
         match refusal {
             RevertRefusal::Script(RevertError::Conflicts { count, first, .. }) => {
                 let fields = self.fields.get_or_insert_default();
-                fields.conflicts = Some(first.iter().map(|it| json!(it)).collect());
+                fields.conflicts = Some(first.iter().map(|conflict| json!(conflict)).collect());
                 fields.conflict_count = Some(*count);
                 // The target is already reverted, which causes all the other conflicts.
-                if let Some(done) = first.iter().find(|it| it.why.ends_with(TAKEN_BACK)) {
+                if let Some(reverted) =
+                    first.iter().find(|conflict| conflict.why.ends_with(ALREADY_REVERTED))
+                {
                     self.preview.clear();
-                    why = format!("{}; quorlite history --grep revert lists the reverts", done.why);
+                    reason = format!(
+                        "{}; quorlite history --grep revert lists the reverts",
+                        reverted.why
+                    );
                 }
             }
             RevertRefusal::Script(RevertError::Hidden(statements)) => {
@@ -142,24 +147,27 @@ impl RevertReport {
             }
             _ => {}
         }
-        self.refusal = Some((refusal.kind(), why));
+        self.refusal = Some((refusal.kind(), reason));
     }
 
     /// Prefixes `refusal` with the list of candidates, if any, because its advice may refer to the
     /// wrong write.
-    pub(crate) fn after_doubt(&self, refusal: &str) -> String {
+    pub(crate) fn with_ambiguity(&self, refusal: &str) -> String {
         match &self.doubt {
-            Some(doubt) => {
-                format!("{doubt}\nFor one of these, give its entry in place of last.\n{refusal}")
+            Some(ambiguity) => {
+                format!(
+                    "{ambiguity}\nFor one of these, give its entry in place of last.\n{refusal}"
+                )
             }
             None => refusal.to_owned(),
         }
     }
 
     /// Returns the message for a refusal that occurred before anything was changed.
-    pub(crate) fn nothing_changed(&self, why: &str) -> String {
-        let what = self.target.map_or_else(|| "the last write".to_owned(), |it| it.to_string());
-        format!("nothing was changed; cannot revert {what}: {why}")
+    pub(crate) fn nothing_changed(&self, reason: &str) -> String {
+        let what =
+            self.target.map_or_else(|| "the last write".to_owned(), |target| target.to_string());
+        format!("nothing was changed; cannot revert {what}: {reason}")
     }
 }
 
@@ -168,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_are_passed_on_as_they_came() {
+    fn fields_survive_a_json_round_trip() {
         // Release 0.5.0 wrote all of these keys except `newer`.
         let changes = json!({ "differences": [], "equal": true, "pragmas": {}, "newer": 1 });
         let all = json!({

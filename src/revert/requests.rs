@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 
 use super::sql::RevertTarget;
 use crate::command::record::StatementOutcome;
-use crate::command::sender::{CommandId, SenderMark};
+use crate::command::sender::{CallerId, CommandId};
 use crate::db::history::LoggedStatement;
 use crate::db::lexer::{self, Kind};
 use crate::db::locks;
 
 /// The maximum number of requests listed in a refusal, so that they fit on a screen.
-const NAMED_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 /// The maximum number of characters shown of each request.
 const CHARACTERS_MAX: usize = 100;
 
@@ -30,7 +30,7 @@ pub(crate) struct RevertedRequests {
     /// For a range: the similar requests that each element of `requests` represents.
     repeats: Vec<RequestRepeats>,
     /// The number of requests in a range whose kinds did not fit into `requests`.
-    unnamed: usize,
+    unlisted: usize,
     /// The first two distinct client commands that sent requests. `None` is an unknown command.
     commands: Vec<Option<CommandId>>,
 }
@@ -43,36 +43,38 @@ struct RequestRepeats {
 
 impl RevertedRequests {
     /// Collects the requests of one entry, without those that are [`is_idle`].
-    pub(super) fn of_entry(
+    pub(super) fn for_entry(
         mut requests: Vec<Vec<LoggedStatement>>,
         may_hide_changes: bool,
     ) -> Self {
         requests.retain(|request| !is_idle(request, may_hide_changes));
         let mut all = Self::default();
-        requests.iter().for_each(|request| all.note_command(request));
+        requests.iter().for_each(|request| all.record_command(request));
         Self { requests, ..all }
     }
 
     /// Adds a request of a range. Requests must be added newest first. A request that changed
     /// nothing counts too, because it may have rewritten a value that the revert resets.
     pub(super) fn count(&mut self, request: Vec<LoggedStatement>, may_hide_changes: bool) {
-        if is_idle(&request, may_hide_changes) || is_of_locks(&request) && request[0].is_unchanged {
+        if is_idle(&request, may_hide_changes)
+            || is_lock_request(&request) && request[0].is_unchanged
+        {
             return;
         }
-        self.note_command(&request);
+        self.record_command(&request);
         let (kind, entry) = (kind_of(&request), target_of(&request).first);
-        if let Some(known) = self.repeats.iter_mut().find(|it| it.kind == kind) {
-            (known.count, known.entries.first) = (known.count + 1, entry);
-        } else if self.requests.len() < NAMED_MAX {
+        if let Some(repeats) = self.repeats.iter_mut().find(|repeats| repeats.kind == kind) {
+            (repeats.count, repeats.entries.first) = (repeats.count + 1, entry);
+        } else if self.requests.len() < LISTED_MAX {
             let entries = RevertTarget::entry(entry, None);
             self.repeats.push(RequestRepeats { kind, count: 1, entries });
             self.requests.push(request);
         } else {
-            self.unnamed += 1;
+            self.unlisted += 1;
         }
     }
 
-    fn note_command(&mut self, request: &[LoggedStatement]) {
+    fn record_command(&mut self, request: &[LoggedStatement]) {
         let command = command_of(request);
         if self.commands.len() < 2 && !self.commands.contains(&command) {
             self.commands.push(command);
@@ -90,28 +92,29 @@ impl RevertedRequests {
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let describe =
-            |it: &LoggedStatement| if it.is_gap() { json!({ "sql": it.sql }) } else { json!(it) };
-        let request = |all: &Vec<_>| all.iter().map(describe).collect::<Value>();
-        let mut all: Value = self.requests.iter().map(request).collect();
-        for (place, repeats) in self.repeats.iter().enumerate() {
-            all[place][0]["times"] = json!(repeats.count);
+        let describe = |statement: &LoggedStatement| {
+            if statement.is_gap() { json!({ "sql": statement.sql }) } else { json!(statement) }
+        };
+        let request = |statements: &Vec<_>| statements.iter().map(describe).collect::<Value>();
+        let mut output: Value = self.requests.iter().map(request).collect();
+        for (index, repeats) in self.repeats.iter().enumerate() {
+            output[index][0]["times"] = json!(repeats.count);
         }
-        all
+        output
     }
 
     /// Returns the numbers of the requests that [`Self::lines`] shows, or nothing for a range. The
     /// only request of an entry has no number.
     pub(crate) fn numbers(&self) -> Vec<Option<usize>> {
-        let named = if self.repeats.is_empty() { NAMED_MAX } else { 0 };
-        self.requests.iter().take(named).map(|all| all[0].request).collect()
+        let listed = if self.repeats.is_empty() { LISTED_MAX } else { 0 };
+        self.requests.iter().take(listed).map(|statements| statements[0].request).collect()
     }
 
     /// One indented line for each request.
     pub(crate) fn lines(&self) -> String {
         let mut lines = String::new();
-        for (place, request) in self.requests.iter().take(NAMED_MAX).enumerate() {
-            let label = match (self.repeats.get(place), target_of(request).request) {
+        for (index, request) in self.requests.iter().take(LISTED_MAX).enumerate() {
+            let label = match (self.repeats.get(index), target_of(request).request) {
                 (Some(RequestRepeats { count: 1, entries, .. }), _) => format!("{entries}: "),
                 (Some(RequestRepeats { count, entries, .. }), _) => {
                     format!("{entries}, {count} like this: ")
@@ -121,7 +124,7 @@ impl RevertedRequests {
             };
             writeln!(lines, "  {label}{}", line_of(request)).expect("a String takes everything");
         }
-        if let more @ 1.. = self.requests.len().saturating_sub(NAMED_MAX) + self.unnamed {
+        if let more @ 1.. = self.requests.len().saturating_sub(LISTED_MAX) + self.unlisted {
             writeln!(lines, "  and {more} more").expect("a String takes everything");
         }
         lines
@@ -142,10 +145,10 @@ pub(super) fn is_idle(request: &[LoggedStatement], may_hide_changes: bool) -> bo
 
 /// Returns the client command that sent a request, if the client identified it.
 pub(super) fn command_of(request: &[LoggedStatement]) -> Option<CommandId> {
-    SenderMark::parse(request.first()?.sender.as_deref()?)?.command()
+    CallerId::parse(request.first()?.sender.as_deref()?)?.command()
 }
 
-pub(super) fn is_of_locks(request: &[LoggedStatement]) -> bool {
+pub(super) fn is_lock_request(request: &[LoggedStatement]) -> bool {
     request.iter().all(|statement| locks::is_lock_sql(&statement.sql))
 }
 
@@ -161,7 +164,7 @@ pub(super) fn kind_of(request: &[LoggedStatement]) -> u64 {
             let is_value = matches!(token.kind, Kind::Text | Kind::Value)
                 || token.is_word("null")
                 || token.is_sign("-") && !follows_operand
-                || token.is_word("x") && tokens.peek().is_some_and(|it| it.kind == Kind::Text);
+                || token.is_word("x") && tokens.peek().is_some_and(|next| next.kind == Kind::Text);
             if !is_value && !["(", ")", ",", ";", "."].contains(&token.text) {
                 token.text.hash(&mut hasher);
             }
@@ -179,12 +182,12 @@ pub(super) fn target_of(request: &[LoggedStatement]) -> RevertTarget {
 
 /// Returns the start of a request's SQL and its user, on one line.
 pub(super) fn line_of(request: &[LoggedStatement]) -> String {
-    let texts = request.iter().filter(|one| !one.is_bookkeeping()).map(|one| {
-        let sql = one.sql.trim_end().trim_end_matches(';');
-        if one.parameters.is_empty() {
-            one.own_comment().unwrap_or(sql).to_owned()
+    let texts = request.iter().filter(|statement| !statement.is_bookkeeping()).map(|statement| {
+        let sql = statement.sql.trim_end().trim_end_matches(';');
+        if statement.parameters.is_empty() {
+            statement.script_comment().unwrap_or(sql).to_owned()
         } else {
-            format!("{sql} {}", one.parameters_text())
+            format!("{sql} {}", statement.parameters_text())
         }
     });
     let text = texts.collect::<Vec<_>>().join("; ");
@@ -207,7 +210,7 @@ mod tests {
         let shares = |other: Value, may_hide_changes| {
             let mistake = json!({ "sql": "DELETE FROM t", "rows": 9 });
             let requests = serde_json::from_value(json!([[mistake], [other]])).unwrap();
-            RevertedRequests::of_entry(requests, may_hide_changes).is_shared()
+            RevertedRequests::for_entry(requests, may_hide_changes).is_shared()
         };
         assert!(shares(json!({ "sql": "INSERT INTO u VALUES(1)", "rows": 1 }), false));
         assert!(shares(json!({ "sql": "DROP TABLE u", "rows": null }), false));

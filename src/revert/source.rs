@@ -20,8 +20,8 @@ use super::sql::{RevertTarget, SharedEntry};
 use crate::command::{Command, Work};
 use crate::compare::Comparison;
 use crate::db::history::{self, HistoryPage, LoggedStatement};
-use crate::db::past::{LocalPast, PastKind};
-use crate::db::virtual_file::{self, ScratchCopy, VirtualDatabase};
+use crate::db::past::{UndoKind, UndoReader};
+use crate::db::virtual_file::{self, TempCopy, VirtualDatabase};
 use crate::node::Handle;
 use crate::os::fs;
 use crate::restore::Archive;
@@ -37,7 +37,7 @@ pub(crate) trait RevertHost {
     /// Returns one page of the leader's history, from the entry `last` backwards.
     fn page(&mut self, last: u64) -> Result<HistoryPage, Self::Error>;
     /// Rebuilds the state after `entry` from the archive.
-    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<ScratchCopy, Self::Error>;
+    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<TempCopy, Self::Error>;
     /// Makes a copy of the live database for the dry run to modify.
     fn copy_live(&mut self) -> Result<PathBuf, Self::Error>;
     /// Returns the path of a temporary file that the revert may write.
@@ -57,13 +57,13 @@ pub(crate) type HostResult<T, H> = Result<T, RevertFailure<<H as RevertHost>::Er
 
 /// The source of historical states and statements for one revert.
 pub(crate) struct RevertSource {
-    records: PastRecords,
+    records: HistoryStore,
     /// The last entry that has been checked for loads.
     checked: u64,
     /// Keeps alive the states whose paths have been returned to callers.
     states: Vec<VirtualDatabase>,
     /// The copy of the live database, kept until a dry run has modified it.
-    live: Option<ScratchCopy>,
+    live: Option<TempCopy>,
     /// Ranges of entries without lasting effect. Each begins with a load and ends with the load
     /// that restored the previous database.
     undone: Vec<RangeInclusive<u64>>,
@@ -71,26 +71,26 @@ pub(crate) struct RevertSource {
     end: u64,
 }
 
-enum PastRecords {
+enum HistoryStore {
     /// The node's undo log. The dry run's changes spill into `dir`.
     Local {
-        past: LocalPast,
+        undo_log: UndoReader,
         node: Handle,
-        folder: PathBuf,
+        dir: PathBuf,
     },
     Archive(Box<Archive>),
 }
 
 impl RevertSource {
-    pub(crate) fn local(past: LocalPast, node: Handle, folder: PathBuf) -> Self {
-        Self::of(PastRecords::Local { past, node, folder })
+    pub(crate) fn local(undo_log: UndoReader, node: Handle, dir: PathBuf) -> Self {
+        Self::new(HistoryStore::Local { undo_log, node, dir })
     }
 
     pub(crate) fn archive(archive: Archive) -> Self {
-        Self::of(PastRecords::Archive(Box::new(archive)))
+        Self::new(HistoryStore::Archive(Box::new(archive)))
     }
 
-    fn of(records: PastRecords) -> Self {
+    fn new(records: HistoryStore) -> Self {
         Self {
             records,
             checked: 0,
@@ -103,7 +103,7 @@ impl RevertSource {
 
     /// Returns the last entry of the undo log that is not ignored, or `None` for an archive.
     pub(super) fn newest(&self) -> Option<u64> {
-        self.local_past().map(|past| past.newest().entry.min(self.end))
+        self.undo_log().map(|undo_log| undo_log.newest().entry.min(self.end))
     }
 
     pub(super) fn undone(&self) -> &[RangeInclusive<u64>] {
@@ -115,30 +115,30 @@ impl RevertSource {
     pub(super) fn end_before(&mut self, entry: u64) -> bool {
         self.end = entry - 1;
         self.discard_live();
-        self.local_past().is_some()
+        self.undo_log().is_some()
     }
 
     pub(super) fn discard_live(&mut self) {
-        if let Some(ScratchCopy::File(path)) = self.live.take() {
+        if let Some(TempCopy::File(path)) = self.live.take() {
             fs::remove_file(path).ok();
         }
     }
 
-    pub(super) fn local_past(&self) -> Option<&LocalPast> {
+    pub(super) fn undo_log(&self) -> Option<&UndoReader> {
         match &self.records {
-            PastRecords::Local { past, .. } => Some(past),
-            PastRecords::Archive(_) => None,
+            HistoryStore::Local { undo_log, .. } => Some(undo_log),
+            HistoryStore::Archive(_) => None,
         }
     }
 
     /// Picks up the entries written in the meantime, and returns the last available entry.
     pub(super) fn catch_up<H: RevertHost>(&mut self) -> HostResult<u64, H> {
         Ok(match &mut self.records {
-            PastRecords::Local { past, node, .. } => {
-                *past = node.past()?;
-                past.newest().entry
+            HistoryStore::Local { undo_log, node, .. } => {
+                *undo_log = node.time_travel()?;
+                undo_log.newest().entry
             }
-            PastRecords::Archive(archive) => archive.catch_up()?,
+            HistoryStore::Archive(archive) => archive.catch_up()?,
         })
     }
 
@@ -151,28 +151,29 @@ impl RevertSource {
     ) -> HostResult<(), H> {
         let (end, entry) = (self.catch_up::<H>()?, target.last);
         self.checked = match &self.records {
-            PastRecords::Local { .. } if end < entry => {
+            HistoryStore::Local { .. } if end < entry => {
                 return Err(RevertRefusal::NoEntry { entry, source_name: "the log", end }.into());
             }
-            PastRecords::Local { past, .. } => {
+            HistoryStore::Local { undo_log, .. } => {
                 let mut loads = Vec::new();
-                for step in past.walk(self.checked.max(target.first - 1), end)? {
-                    let found = step?.entry;
-                    if matches!(found.kind, PastKind::Load) {
-                        loads.push(found.id.index);
+                for step in undo_log.walk(self.checked.max(target.first - 1), end)? {
+                    let record = step?.entry;
+                    if matches!(record.kind, UndoKind::Load) {
+                        loads.push(record.id.index);
                     }
                 }
                 while let Some(&load) = loads.last() {
-                    let mut back = loads
-                        .iter()
-                        .filter(|it| load > target.last && has_same_rows(past, [load - 1, **it]));
-                    let back = *back.next().ok_or(RevertRefusal::of_load(load, target))?;
-                    self.undone.push(load..=back);
-                    loads.retain(|it| *it > back);
+                    let mut undoing_loads = loads.iter().filter(|later| {
+                        load > target.last && has_same_rows(undo_log, [load - 1, **later])
+                    });
+                    let undoing_load =
+                        *undoing_loads.next().ok_or(RevertRefusal::for_load(load, target))?;
+                    self.undone.push(load..=undoing_load);
+                    loads.retain(|later| *later > undoing_load);
                 }
                 end
             }
-            PastRecords::Archive(archive) => {
+            HistoryStore::Archive(archive) => {
                 let log = NodeLog::read(end.max(self.checked), u64::MAX, host, &mut drop)?;
                 log.check(target, archive, end)?
             }
@@ -188,19 +189,19 @@ impl RevertSource {
     ) -> HostResult<[PathBuf; 2], H> {
         let (before, after) = (target.first - 1, target.last);
         match &self.records {
-            PastRecords::Local { past, .. } => {
-                let both =
-                    [past.state(before)?, past.state(after)?].map(VirtualDatabase::read_only);
-                if let Some(changed) = past.changed_pages(before, after)? {
+            HistoryStore::Local { undo_log, .. } => {
+                let both = [undo_log.state(before)?, undo_log.state(after)?]
+                    .map(VirtualDatabase::read_only);
+                if let Some(changed) = undo_log.changed_pages(before, after)? {
                     virtual_file::relate([both[0].path(), both[1].path()], changed);
                 }
                 Ok(both.map(|state| self.states.push_mut(state).path().to_owned()))
             }
-            PastRecords::Archive(archive) => {
+            HistoryStore::Archive(archive) => {
                 let mut rebuild = |entry| host.rebuild(archive, entry).map_err(RevertFailure::Host);
                 Ok([rebuild(before)?, rebuild(after)?].map(|copy| match copy {
-                    ScratchCopy::File(path) => path,
-                    ScratchCopy::Virtual(state) => self.states.push_mut(state).path().to_owned(),
+                    TempCopy::File(path) => path,
+                    TempCopy::Virtual(state) => self.states.push_mut(state).path().to_owned(),
                 }))
             }
         }
@@ -210,12 +211,12 @@ impl RevertSource {
     pub(super) fn live<H: RevertHost>(&mut self, host: &mut H) -> HostResult<PathBuf, H> {
         let live = match (self.live.take(), &self.records) {
             (Some(live), _) => live,
-            (None, PastRecords::Local { past, folder, .. }) => {
-                let state = past.state(past.newest().entry.min(self.end))?;
-                ScratchCopy::Virtual(VirtualDatabase::writable(state, folder))
+            (None, HistoryStore::Local { undo_log, dir, .. }) => {
+                let state = undo_log.state(undo_log.newest().entry.min(self.end))?;
+                TempCopy::Virtual(VirtualDatabase::writable(state, dir))
             }
-            (None, PastRecords::Archive(_)) => {
-                ScratchCopy::File(host.copy_live().map_err(RevertFailure::Host)?)
+            (None, HistoryStore::Archive(_)) => {
+                TempCopy::File(host.copy_live().map_err(RevertFailure::Host)?)
             }
         };
         Ok(self.live.insert(live).path().to_owned())
@@ -224,21 +225,20 @@ impl RevertSource {
     /// Fails if a page of any state could not be read, which invalidates all results derived from
     /// the states.
     pub(super) fn check_reads(&self) -> Result<(), RevertRefusal> {
-        let live =
-            if let Some(ScratchCopy::Virtual(live)) = &self.live { Some(live) } else { None };
+        let live = if let Some(TempCopy::Virtual(live)) = &self.live { Some(live) } else { None };
         let failure = self.states.iter().chain(live).find_map(VirtualDatabase::failure);
-        failure.map_or(Ok(()), |why| Err(RevertRefusal::Past(why.to_string())))
+        failure.map_or(Ok(()), |error| Err(RevertRefusal::UndoLog(error.to_string())))
     }
 
     /// Reads the requests of an entry. An entry without a write has none.
     pub(super) fn requests<H: RevertHost>(&self, entry: u64) -> HostResult<SharedEntry, H> {
         match &self.records {
-            PastRecords::Local { past, .. } => {
-                let found = past.entry(entry)?;
-                let (stamp, foreign_keys) = (found.stamp, found.foreign_keys);
-                Ok(SharedEntry { requests: found.requests(), stamp, foreign_keys })
+            HistoryStore::Local { undo_log, .. } => {
+                let record = undo_log.entry(entry)?;
+                let (stamp, foreign_keys) = (record.stamp, record.foreign_keys);
+                Ok(SharedEntry { requests: record.requests(), stamp, foreign_keys })
             }
-            PastRecords::Archive(archive) => Ok(archived_requests(archive, entry)?),
+            HistoryStore::Archive(archive) => Ok(archived_requests(archive, entry)?),
         }
     }
 
@@ -251,20 +251,22 @@ impl RevertSource {
         visit: &mut dyn FnMut(LoggedStatement),
     ) -> HostResult<(), H> {
         let archive = match &self.records {
-            PastRecords::Local { past, .. } => {
-                for step in past.walk(after, up_to.min(past.newest().entry).min(self.end))? {
+            HistoryStore::Local { undo_log, .. } => {
+                for step in
+                    undo_log.walk(after, up_to.min(undo_log.newest().entry).min(self.end))?
+                {
                     let entry = step?.entry;
-                    if !self.undone.iter().any(|it| it.contains(&entry.id.index)) {
+                    if !self.undone.iter().any(|range| range.contains(&entry.id.index)) {
                         entry.requests().into_iter().flatten().rev().for_each(&mut *visit);
                     }
                 }
                 return Ok(());
             }
-            PastRecords::Archive(archive) => archive,
+            HistoryStore::Archive(archive) => archive,
         };
         let log = NodeLog::read(after, up_to, host, visit)?;
-        if log.forgotten > 0 {
-            archive.visit_statements(Some(log.forgotten), &mut |change| {
+        if log.compacted > 0 {
+            archive.visit_statements(Some(log.compacted), &mut |change| {
                 let change = change.unwrap_or_else(|_| LoggedStatement::gap());
                 let is_later = change.is_gap() || change.entry > after;
                 if is_later {
@@ -278,13 +280,14 @@ impl RevertSource {
 }
 
 /// Whether the states after two entries are known to be equal.
-fn has_same_rows(past: &LocalPast, entries: [u64; 2]) -> bool {
-    let [Ok(one), Ok(other)] = entries.map(|it| past.state(it).map(VirtualDatabase::read_only))
+fn has_same_rows(undo_log: &UndoReader, entries: [u64; 2]) -> bool {
+    let [Ok(first), Ok(second)] =
+        entries.map(|entry| undo_log.state(entry).map(VirtualDatabase::read_only))
     else {
         return false;
     };
-    Comparison::exact([one.path(), other.path()], &[]).is_ok_and(|it| it.is_empty())
-        && one.failure().or(other.failure()).is_none()
+    Comparison::exact([first.path(), second.path()], &[]).is_ok_and(|diff| diff.is_empty())
+        && first.failure().or(second.failure()).is_none()
 }
 
 /// A summary of the entries in the leader's Raft log that the archive does not have yet.
@@ -294,7 +297,7 @@ struct NodeLog {
     newest: u64,
     /// The newest such entry that the node no longer has, or 0. A load truncates the log, so these
     /// entries may include a load until the archive has caught up with this entry.
-    forgotten: u64,
+    compacted: u64,
     /// The entries that replaced the database, newest first.
     loads: Vec<u64>,
 }
@@ -324,7 +327,7 @@ impl NodeLog {
                 return Ok(log);
             }
             if !has_more {
-                return Ok(Self { forgotten: next, ..log });
+                return Ok(Self { compacted: next, ..log });
             }
             last = next;
         }
@@ -339,10 +342,10 @@ impl NodeLog {
         end: u64,
     ) -> Result<u64, RevertRefusal> {
         let RevertTarget { first, last, .. } = target;
-        let (wanted, newest) = (last.max(self.forgotten), end.max(self.newest));
+        let (wanted, newest) = (last.max(self.compacted), end.max(self.newest));
         match self.loads.iter().copied().rfind(|at| *at >= first).or(archive.load_since(first)) {
-            Some(load) => Err(RevertRefusal::of_load(load, target)),
-            None if self.forgotten == 0 && newest < last => {
+            Some(load) => Err(RevertRefusal::for_load(load, target)),
+            None if self.compacted == 0 && newest < last => {
                 Err(RevertRefusal::NoEntry { entry: last, source_name: "the archive", end })
             }
             None if wanted > archive.last_shared() => Err(RevertRefusal::Takeover(first)),
@@ -354,11 +357,12 @@ impl NodeLog {
 
 fn archived_requests(archive: &Archive, entry: u64) -> Result<SharedEntry, ArchiveError> {
     let mut cursor = archive.after(entry.saturating_sub(1))?;
-    let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.why_missing()));
-    let entries = entries
-        .map_err(|why| ArchiveError::Damaged(format!("the archive lacks entry {entry}: {why}")))?;
+    let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.missing_reason()));
+    let entries = entries.map_err(|error| {
+        ArchiveError::Damaged(format!("the archive lacks entry {entry}: {error}"))
+    })?;
     let body =
-        entries.first().filter(|found| !is_load(found)).and_then(crate::storage::Entry::command);
+        entries.first().filter(|first| !is_load(first)).and_then(crate::storage::Entry::command);
     let Some((body, Ok(command))) = body.map(|body| (body, Command::decode(body))) else {
         return Ok(SharedEntry::default());
     };

@@ -16,11 +16,11 @@ use super::report::RevertReport;
 use super::requests::RevertedRequests;
 use super::source::{HostResult, RevertHost, RevertSource};
 use super::sql::{
-    RemedySearch, RevertDoubts, RevertError, RevertOptions, RevertPlan, RevertTarget,
+    ConflictTracker, RemedySearch, RevertError, RevertOptions, RevertPlan, RevertTarget,
 };
 use crate::compare::report as differences;
 use crate::db::history::LoggedStatement;
-use crate::db::virtual_file::ScratchCopy;
+use crate::db::virtual_file::TempCopy;
 
 /// With `--conflicts`, a script that a concurrent write has invalidated is regenerated, up to this
 /// many attempts. On a node that happens at most once, because other writes are then blocked.
@@ -31,9 +31,9 @@ pub(crate) struct PlannedRevert {
     pub(crate) requests: RevertedRequests,
     target: RevertTarget,
     rehearsal: RevertRehearsal,
-    doubts: RevertDoubts,
+    conflicts: ConflictTracker,
     /// Keeps alive the states before and after one request, if only that request is reverted.
-    _separated: Option<[ScratchCopy; 2]>,
+    _separated: Option<[TempCopy; 2]>,
     is_rehearsed: bool,
 }
 
@@ -65,38 +65,43 @@ impl PlannedRevert {
         let [before, after] = source.states(target, host)?;
         let mut states = [before.as_path(), after.as_path()];
         let mut entry = source.requests::<H>(target.last)?;
-        let mut scratch = || host.scratch().map_err(RevertFailure::Host);
+        let mut temp_file = || host.scratch().map_err(RevertFailure::Host);
         let (mut following, mut separated) = (Vec::new(), None);
         let request = target.request.filter(|number| (*number, entry.requests.len()) != (1, 1));
         if let Some(number) = request {
-            let place = number.checked_sub(1).filter(|place| *place < entry.requests.len());
-            let place = place.ok_or(RevertRefusal::NoRequest(target.last))?;
-            let files = [scratch()?, scratch()?, scratch()?];
-            let [wanted, seen] = separated.insert(entry.separate(place, states, &files)?);
+            let index = number.checked_sub(1).filter(|index| *index < entry.requests.len());
+            let index = index.ok_or(RevertRefusal::NoRequest(target.last))?;
+            let files = [temp_file()?, temp_file()?, temp_file()?];
+            let [wanted, seen] = separated.insert(entry.separate(index, states, &files)?);
             states = [wanted.path(), seen.path()];
             following = entry.requests.drain(number..).flatten().rev().collect();
-            entry.requests.drain(..place);
+            entry.requests.drain(..index);
         }
         let whole_command = options.whole_command;
-        let mut plan = RevertPlan::of_entry((target.last, request), states, options)?;
+        let mut plan = RevertPlan::for_entry((target.last, request), states, options)?;
         plan.begin_at(target.first);
-        let mut doubts = RevertDoubts::new([scratch()?, scratch()?, scratch()?]);
-        let (scratch, script) = (scratch()?, scratch()?);
+        let mut conflicts = ConflictTracker::new([temp_file()?, temp_file()?, temp_file()?]);
+        let (replay_file, script) = (temp_file()?, temp_file()?);
         let requests = if target.is_range() {
-            requests_of_range(target, plan.may_hide_changes(), &mut doubts, source, host)?
+            requests_of_range(target, plan.may_hide_changes(), &mut conflicts, source, host)?
         } else {
-            entry.requests.iter().flatten().rev().for_each(|change| doubts.note_own(change));
-            RevertedRequests::of_entry(entry.requests, plan.may_hide_changes())
+            entry
+                .requests
+                .iter()
+                .flatten()
+                .rev()
+                .for_each(|change| conflicts.record_reverted(change));
+            RevertedRequests::for_entry(entry.requests, plan.may_hide_changes())
         };
         let command = requests.only_command().filter(|_| whole_command);
         let rehearsal =
-            RevertRehearsal { target, command, following, scratch, script, known: None };
+            RevertRehearsal { target, command, following, replay_file, script, last_read: None };
         Ok(Self {
             plan,
             requests,
             target,
             rehearsal,
-            doubts,
+            conflicts,
             _separated: separated,
             is_rehearsed: false,
         })
@@ -123,7 +128,7 @@ impl PlannedRevert {
         host: &mut H,
         report: &mut RevertReport,
     ) -> HostResult<(), H> {
-        let Self { plan, rehearsal, doubts, .. } = self;
+        let Self { plan, rehearsal, conflicts, .. } = self;
         let mut live = rehearsal.prepare(plan, source, host)?;
         // The response to the earlier revert may have been lost, along with its conflicts file.
         if plan.writes_conflicts()
@@ -133,24 +138,24 @@ impl PlannedRevert {
             report.reverted_by = Some(earlier);
             live = rehearsal.prepare(plan, source, host)?;
         }
-        if doubts.adopt_recreated(plan, &live)? {
+        if conflicts.adopt_recreated(plan, &live)? {
             rehearsal.prepare(plan, source, host)?;
         }
         self.is_rehearsed = !(is_applied_next
             && report.reverted_by.is_none()
             && plan.can_skip_dry_run()
             && plan.write_script(&live, &rehearsal.script).is_ok());
-        let tried = if self.is_rehearsed { rehearsal.run(plan, source, host)? } else { Ok(()) };
+        let outcome = if self.is_rehearsed { rehearsal.run(plan, source, host)? } else { Ok(()) };
         source.check_reads()?;
         self.report_preview(report)?;
         self.report_later(report);
-        if let Err(why) = tried {
-            self.settle(why, source, host, report)?;
+        if let Err(error) = outcome {
+            self.exclude_conflicts(error, source, host, report)?;
             self.report_preview(report)?;
             self.report_later(report);
         }
         if self.plan.writes_conflicts() {
-            report.doubts = Some(self.doubts.counts(&self.plan)?);
+            report.doubts = Some(self.conflicts.counts(&self.plan)?);
         }
         Ok(())
     }
@@ -158,34 +163,38 @@ impl PlannedRevert {
     /// Excludes the conflicting rows from the plan after the dry run has failed with `error`.
     /// Without `--conflicts`, it only counts them for the refusal, and looks for another remedy if
     /// that option would revert nothing.
-    fn settle<H: RevertHost>(
+    fn exclude_conflicts<H: RevertHost>(
         &mut self,
-        why: RevertError,
+        error: RevertError,
         source: &mut RevertSource,
         host: &mut H,
         report: &mut RevertReport,
     ) -> HostResult<(), H> {
-        let Self { plan, rehearsal, doubts, .. } = self;
-        if !plan.can_settle(&why) {
-            return Err(why.into());
+        let Self { plan, rehearsal, conflicts, .. } = self;
+        if !plan.can_exclude_rows(&error) {
+            return Err(error.into());
         }
-        let search = RemedySearch::new(plan, &why);
-        let settled =
-            doubts.settle(plan, &why, |plan| rehearsal.prepare_and_run(plan, source, host));
+        let search = RemedySearch::new(plan, &error);
+        let excluded = conflicts
+            .exclude_conflicts(plan, &error, |plan| rehearsal.prepare_and_run(plan, source, host));
         source.check_reads()?;
-        let counts = settled.and_then(|()| Ok(doubts.counts(plan)?));
+        let counts = excluded.and_then(|()| Ok(conflicts.counts(plan)?));
         // If only schema definitions conflict, `--conflicts` has nothing to do.
         report.doubts =
-            counts.as_ref().ok().copied().filter(|it| it.in_doubt > 0 || !plan.is_empty());
+            counts.as_ref().ok().copied().filter(|counts| counts.in_doubt > 0 || !plan.is_empty());
         if plan.writes_conflicts() {
-            return if counts.map(|_| report.doubts.is_some())? { Ok(()) } else { Err(why.into()) };
+            return if counts.map(|_| report.doubts.is_some())? {
+                Ok(())
+            } else {
+                Err(error.into())
+            };
         }
         if report.doubts.is_some() && plan.is_empty() {
             report.remedy = Some(search.finish(plan, |plan| {
                 matches!(rehearsal.prepare_and_run(plan, source, host), Ok(Ok(())))
             }));
         }
-        Err(why.into())
+        Err(error.into())
     }
 
     /// Runs the script, unless writes during the rehearsal or the user's confirmation have
@@ -206,10 +215,10 @@ impl PlannedRevert {
         loop {
             attempts -= 1;
             match self.attempt(source, host, report) {
-                Err(RevertFailure::Refused(why)) if why.may_be_outdated() => {
+                Err(RevertFailure::Refused(error)) if error.may_be_outdated() => {
                     if attempts == 0 {
                         report.is_outdated = true;
-                        return Err(why.into());
+                        return Err(error.into());
                     }
                 }
                 done => return done,
@@ -232,9 +241,9 @@ impl PlannedRevert {
         report: &mut RevertReport,
     ) -> HostResult<(), H> {
         let has_work = self.has_work(report) || !self.plan.writes_conflicts();
-        let Self { plan, rehearsal, doubts, .. } = self;
+        let Self { plan, rehearsal, conflicts, .. } = self;
         if has_work
-            && !rehearsal.knows(source.newest())
+            && !rehearsal.has_read_up_to(source.newest())
             && !rehearsal.read_later(plan, source, host, None)?
         {
             return Err(RevertRefusal::Outdated.into());
@@ -242,7 +251,7 @@ impl PlannedRevert {
         source.discard_live();
         if plan.writes_conflicts() {
             host.begin_step("writing the rows in doubt")?;
-            let file = doubts.write_file(plan, &source.live(host)?);
+            let file = conflicts.write_file(plan, &source.live(host)?);
             source.check_reads()?;
             host.keep_conflicts(file?)?;
         }
@@ -254,7 +263,7 @@ impl PlannedRevert {
         let previous = report.revert_entry.map(|entry| entry.saturating_sub(1));
         report.is_reverted = true;
         // A write that invalidates the script may also have been committed just before it.
-        let holds = if rehearsal.knows(previous) {
+        let is_valid = if rehearsal.has_read_up_to(previous) {
             Ok(true)
         } else {
             let caught_up = source.catch_up::<H>();
@@ -262,13 +271,13 @@ impl PlannedRevert {
                 .and_then(|end| rehearsal.read_later(plan, source, host, previous.or(Some(end))))
         };
         self.report_later(report);
-        let why = match holds {
+        let reason = match is_valid {
             Ok(true) => return Ok(()),
-            Ok(false) => return Err(RevertRefusal::Overtaken(self.target).into()),
-            Err(RevertFailure::Refused(why)) => why.to_string(),
-            Err(RevertFailure::Host(why)) => H::describe(why),
+            Ok(false) => return Err(RevertRefusal::ConcurrentWrite(self.target).into()),
+            Err(RevertFailure::Refused(error)) => error.to_string(),
+            Err(RevertFailure::Host(error)) => H::describe(error),
         };
-        Err(RevertRefusal::Unchecked { target: self.target, why }.into())
+        Err(RevertRefusal::Unchecked { target: self.target, why: reason }.into())
     }
 
     fn report_preview(&self, report: &mut RevertReport) -> Result<(), RevertError> {
@@ -303,21 +312,21 @@ impl PlannedRevert {
 fn requests_of_range<H: RevertHost>(
     target: RevertTarget,
     may_hide_changes: bool,
-    doubts: &mut RevertDoubts,
+    conflicts: &mut ConflictTracker,
     source: &RevertSource,
     host: &mut H,
 ) -> HostResult<RevertedRequests, H> {
-    let (mut all, mut backwards) = (RevertedRequests::default(), Vec::new());
+    let (mut requests, mut backwards) = (RevertedRequests::default(), Vec::new());
     let mut count = |request: &mut Vec<LoggedStatement>| {
-        all.count(request.drain(..).rev().collect(), may_hide_changes);
+        requests.count(request.drain(..).rev().collect(), may_hide_changes);
     };
     source.visit((target.first - 1, target.last), host, &mut |change| {
-        if backwards.last().is_some_and(|later| !change.is_of_same_request(later)) {
+        if backwards.last().is_some_and(|later| !change.is_in_same_request(later)) {
             count(&mut backwards);
         }
-        doubts.note_own(&change);
+        conflicts.record_reverted(&change);
         backwards.push(change);
     })?;
     count(&mut backwards);
-    Ok(all)
+    Ok(requests)
 }

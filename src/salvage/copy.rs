@@ -19,7 +19,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use super::layout::RecordLayout;
 use super::survey::{
     ALL_ROWIDS, FoundRecord, PageSurvey, RowidRange, STATISTICS, SalvageError, SchemaRecord,
-    TreeRemains, objection,
+    TreeRemains, rejection,
 };
 use super::virtual_tables;
 use crate::db::dump::literal::quote_name;
@@ -46,17 +46,17 @@ const WATCH_INSTRUCTIONS: i32 = 100_000;
 pub(crate) fn copy_rows(
     state: &Arc<dyn StatePages>,
     path: &Path,
-    goes_on: Box<dyn Fn() -> bool + Send>,
+    should_continue: Box<dyn Fn() -> bool + Send>,
 ) -> Result<Vec<String>, SalvageError> {
     let mut connection = harden(Connection::open(path)?)?;
-    connection.progress_handler(WATCH_INSTRUCTIONS, Some(move || !goes_on()))?;
+    connection.progress_handler(WATCH_INSTRUCTIONS, Some(move || !should_continue()))?;
     connection.execute_batch(&header_pragmas(state.as_ref()).unwrap_or_default())?;
     connection.execute_batch("PRAGMA synchronous=OFF; PRAGMA writable_schema=ON; BEGIN")?;
     let mut survey = PageSurvey::open(state)?;
-    let (schema, is_schema_whole) = survey.schema()?;
-    let strays = StrayTable::beside(&schema);
-    let mut copy = RowCopy { connection, survey, strays, is_schema_whole, losses: Vec::new() };
-    if !is_schema_whole {
+    let (schema, is_schema_intact) = survey.schema()?;
+    let strays = StrayTable::for_schema(&schema);
+    let mut copy = RowCopy { connection, survey, strays, is_schema_intact, losses: Vec::new() };
+    if !is_schema_intact {
         copy.losses.push("A part of the schema is lost, and what it has defined".to_owned());
     }
     copy.create(&schema, "table")?;
@@ -68,12 +68,13 @@ pub(crate) fn copy_rows(
     copy.create(&schema, "view")?;
     let damaged: Vec<&SchemaRecord> = damaged.map(|tree| tree.record).collect();
     copy.connection.execute_batch("COMMIT")?;
-    let changed = virtual_tables::add(&copy.connection, &schema, &damaged, is_schema_whole)?;
+    let changed = virtual_tables::add(&copy.connection, &schema, &damaged, is_schema_intact)?;
     copy.losses.extend(changed);
     copy.create(&schema, "trigger")?;
     if damaged.iter().any(|table| STATISTICS.contains(&table.name.as_str())) {
-        let failed = objection(copy.connection.execute_batch("ANALYZE"))?;
-        copy.losses.extend(failed.map(|why| format!("The statistics need a new ANALYZE ({why})")));
+        let failed = rejection(copy.connection.execute_batch("ANALYZE"))?;
+        copy.losses
+            .extend(failed.map(|reason| format!("The statistics need a new ANALYZE ({reason})")));
     }
     if !copy.losses.is_empty() {
         copy.check_foreign_keys(&schema)?;
@@ -106,7 +107,7 @@ struct RowCopy<'s> {
     connection: Connection,
     survey: PageSurvey<'s>,
     strays: StrayTable,
-    is_schema_whole: bool,
+    is_schema_intact: bool,
     losses: Vec<String>,
 }
 
@@ -134,15 +135,15 @@ struct RowTally {
 impl RowCopy<'_> {
     /// Creates the objects of one kind, except virtual tables.
     fn create(&mut self, schema: &[SchemaRecord], kind: &str) -> rusqlite::Result<()> {
-        for record in schema.iter().filter(|it| it.kind == kind && !it.sql.is_empty()) {
+        for record in schema.iter().filter(|item| item.kind == kind && !item.sql.is_empty()) {
             let SchemaRecord { name, sql, .. } = record;
             if kind == "table" && record.root == 0 {
                 continue;
             }
-            match objection(self.define(record))? {
+            match rejection(self.define(record))? {
                 Some(_) if name == SEQUENCES => {}
-                Some(why) => {
-                    self.losses.push(format!("The {kind} {name} is left out ({why}): {sql}"));
+                Some(reason) => {
+                    self.losses.push(format!("The {kind} {name} is left out ({reason}): {sql}"));
                 }
                 None if sql.contains(char::REPLACEMENT_CHARACTER) => {
                     self.losses.push(format!("The SQL of {name} has lost what was not UTF-8"));
@@ -157,13 +158,13 @@ impl RowCopy<'_> {
     /// would report them.
     fn check_foreign_keys(&mut self, schema: &[SchemaRecord]) -> rusqlite::Result<()> {
         const COUNT: &str = "SELECT count(*) FROM temp.pragma_foreign_key_check(?1, 'main')";
-        for SchemaRecord { name, .. } in schema.iter().filter(|it| it.is_stored_table()) {
+        for SchemaRecord { name, .. } in schema.iter().filter(|item| item.is_stored_table()) {
             match self.connection.query_row(COUNT, [name], |row| row.get::<_, i64>(0)) {
                 Ok(count @ 1..) => self.losses.push(format!(
                     "References from table {name} to missing rows: {count}. PRAGMA \
                      foreign_key_check lists them"
                 )),
-                other => drop(objection(other)?),
+                other => drop(rejection(other)?),
             }
         }
         Ok(())
@@ -181,23 +182,23 @@ impl RowCopy<'_> {
         schema: &'r [SchemaRecord],
     ) -> Result<Vec<SalvagedTree<'r>>, SalvageError> {
         let mut trees = Vec::new();
-        for record in schema.iter().filter(|it| it.root > 0) {
+        for record in schema.iter().filter(|item| item.root > 0) {
             let (remains, layout) = (self.survey.walk(record.root)?, self.layout_of(record)?);
             // Fill `sqlite_sequence` first. Otherwise an INSERT into an AUTOINCREMENT table would
             // create a counter row, and the copy would add a second one.
             let at = if record.name == SEQUENCES { 0 } else { trees.len() };
             trees.insert(at, SalvagedTree { record, remains, layout, tally: RowTally::default() });
         }
-        let mut has_orphans = !self.is_schema_whole;
+        let mut has_orphans = !self.is_schema_intact;
         for tree in trees.iter_mut().filter(|tree| tree.record.is_stored_table()) {
             self.fill(tree, None)?;
             has_orphans |= tree.remains.inner_gaps().next().is_some();
         }
         if has_orphans {
-            let is_live = self.survey.take_free()?;
+            let is_live = self.survey.claim_free_list()?;
             for top in self.survey.orphans()? {
                 let orphan = self.survey.walk(top)?;
-                self.place(&orphan, &mut trees, schema, is_live)?;
+                self.assign_orphan(&orphan, &mut trees, schema, is_live)?;
             }
         }
         Ok(trees)
@@ -206,8 +207,8 @@ impl RowCopy<'_> {
     /// Reads the record layout of a table or an index. An index is created only briefly for this
     /// purpose, because it is faster to build it after the rows are inserted.
     fn layout_of(&self, record: &SchemaRecord) -> rusqlite::Result<Option<RecordLayout>> {
-        let is_created = record.kind == "index" && objection(self.define(record))?.is_none();
-        let layout = RecordLayout::of(&self.connection, &record.name)?;
+        let is_created = record.kind == "index" && rejection(self.define(record))?.is_none();
+        let layout = RecordLayout::read(&self.connection, &record.name)?;
         if is_created {
             let sql = format!("DROP INDEX IF EXISTS {}", quote_name(&record.name));
             self.connection.execute_batch(&sql)?;
@@ -231,8 +232,8 @@ impl RowCopy<'_> {
         self.survey.records(part, &mut |record| {
             let (rowid, into) = (record.rowid, (&self.connection, &*name));
             if let (Some(layout), Some(values)) = (&layout, record.values)
-                && layout.has_room_for(rowid, values)
-                && objection(layout.insert(into, &mut kept, rowid, values))?.is_none()
+                && layout.can_hold(rowid, values)
+                && rejection(layout.insert(into, &mut kept, rowid, values))?.is_none()
             {
                 tally.saved += 1;
                 tally.adopted += u64::from(orphan.is_some());
@@ -245,7 +246,7 @@ impl RowCopy<'_> {
 
     /// Copies the rows of an orphan into the only table that can have lost them, or else into the
     /// table of strays. `is_live` is false if the orphan may consist of free pages.
-    fn place(
+    fn assign_orphan(
         &self,
         orphan: &TreeRemains,
         trees: &mut [SalvagedTree<'_>],
@@ -257,9 +258,10 @@ impl RowCopy<'_> {
             owners.retain(|tree| tree.may_have_lost(record));
             Ok(())
         })?;
-        let has_table =
-            owners.iter().any(|it| it.record.is_stored_table() && !it.record.is_derived(schema));
-        if self.is_schema_whole {
+        let has_table = owners
+            .iter()
+            .any(|item| item.record.is_stored_table() && !item.record.is_derived(schema));
+        if self.is_schema_intact {
             match &mut owners[..] {
                 [owner] if has_table && is_live => return self.fill(owner, Some(orphan)),
                 // The orphan is free space, or part of an index or table that is rebuilt anyway.
@@ -269,14 +271,19 @@ impl RowCopy<'_> {
         }
         let names: Vec<&str> = owners.iter().map(|tree| tree.record.name.as_str()).collect();
         let origin = (&*names.join(", "), orphan.root, is_live);
-        self.survey.records(orphan, &mut |it| Ok(self.strays.add(&self.connection, origin, it)?))
+        self.survey
+            .records(orphan, &mut |item| Ok(self.strays.add(&self.connection, origin, item)?))
     }
 }
 
 impl SalvagedTree<'_> {
     fn may_have_lost(&self, &FoundRecord { rowid, values, .. }: &FoundRecord<'_>) -> bool {
         self.remains.inner_gaps().any(|gap| rowid.is_none_or(|rowid| gap.has(rowid)))
-            && self.layout.as_ref().zip(values).is_none_or(|(it, values)| it.admits(rowid, values))
+            && self
+                .layout
+                .as_ref()
+                .zip(values)
+                .is_none_or(|(item, values)| item.admits(rowid, values))
     }
 
     fn describe(&self) -> String {
@@ -293,12 +300,13 @@ impl SalvagedTree<'_> {
             (first, last) if first == last => format!("at row id {first}"),
             (first, last) => format!("at row ids {first} to {last}"),
         };
-        let mut places: Vec<String> = lost.iter().map(describe).collect();
-        places.extend((*unlisted > 0).then(|| format!("and at {unlisted} more places")));
-        let (name, places) = (&self.record.name, places.join(", "));
-        let found = (*adopted > 0).then(|| format!(", {adopted} of them from below a lost page"));
-        let found = found.unwrap_or_default();
-        format!("Table {name}: {saved} rows are saved{found}. Others may be lost {places}")
+        let mut ranges: Vec<String> = lost.iter().map(describe).collect();
+        ranges.extend((*unlisted > 0).then(|| format!("and at {unlisted} more places")));
+        let (name, ranges) = (&self.record.name, ranges.join(", "));
+        let adopted_text =
+            (*adopted > 0).then(|| format!(", {adopted} of them from below a lost page"));
+        let adopted_text = adopted_text.unwrap_or_default();
+        format!("Table {name}: {saved} rows are saved{adopted_text}. Others may be lost {ranges}")
     }
 }
 
@@ -324,7 +332,7 @@ struct StrayTable {
 
 impl StrayTable {
     /// Chooses a table name that is not used in `schema`.
-    fn beside(schema: &[SchemaRecord]) -> Self {
+    fn for_schema(schema: &[SchemaRecord]) -> Self {
         let mut name = STRAYS.to_owned();
         while schema.iter().any(|record| record.name.eq_ignore_ascii_case(&name)) {
             name.push('_');
@@ -340,7 +348,9 @@ impl StrayTable {
     ) -> rusqlite::Result<()> {
         /// SQLite allows 2,000 columns, of which five describe where the row came from.
         const VALUES_MAX: usize = 1995;
-        let Some(values) = record.values.filter(|it| it.len() <= VALUES_MAX) else { return Ok(()) };
+        let Some(values) = record.values.filter(|row| row.len() <= VALUES_MAX) else {
+            return Ok(());
+        };
         let name = &self.name;
         if self.rows.replace(self.rows.get() + 1) == 0 {
             let sql = format!("CREATE TABLE {name}(candidates, tree, maybe_deleted, fields, id)");
@@ -351,9 +361,9 @@ impl StrayTable {
             connection.execute_batch(&format!("ALTER TABLE {name} ADD c{at}"))?;
             self.value_columns.set(at + 1);
         }
-        let marks = ",?".repeat(self.value_columns.get());
+        let params = ",?".repeat(self.value_columns.get());
         let mut insert =
-            connection.prepare_cached(&format!("INSERT INTO {name} VALUES(?,?,?,?,?{marks})"))?;
+            connection.prepare_cached(&format!("INSERT INTO {name} VALUES(?,?,?,?,?{params})"))?;
         let fields = i64::try_from(values.len()).ok();
         let numbers = [Some(tree.into()), Some((!is_live).into()), fields, record.rowid];
         let numbers = numbers.map(|number| number.map_or(ValueRef::Null, ValueRef::Integer));

@@ -42,11 +42,11 @@ struct StoredField {
 }
 
 /// The most recently prepared INSERT, and the number of record fields that it was prepared for.
-pub(super) type KeptInsert<'c> = Option<(usize, CachedStatement<'c>)>;
+pub(super) type CachedInsert<'c> = Option<(usize, CachedStatement<'c>)>;
 
 impl RecordLayout {
     /// Returns `None` if there is no such table or index.
-    pub(super) fn of(connection: &Connection, name: &str) -> rusqlite::Result<Option<Self>> {
+    pub(super) fn read(connection: &Connection, name: &str) -> rusqlite::Result<Option<Self>> {
         let mut columns = Vec::<(i64, StoredField)>::new();
         for column in connection.prepare(COLUMNS)?.query_map([name], |row| row.try_into())? {
             let (id, name, is_generated, is_rowid, is_text, is_not_null, is_original) = column?;
@@ -57,7 +57,7 @@ impl RecordLayout {
         let mut fields = Vec::new();
         for id in connection.prepare(INDEX_FIELDS)?.query_map([name], |row| row.get(0))? {
             let id: i64 = id?;
-            let column = columns.iter().find(|column| column.0 == id).map(|it| it.1.clone());
+            let column = columns.iter().find(|column| column.0 == id).map(|pair| pair.1.clone());
             fields.push(column.unwrap_or(StoredField { is_original: true, ..Default::default() }));
         }
         if !fields.is_empty() {
@@ -72,7 +72,7 @@ impl RecordLayout {
 
     /// Whether the record is of the right kind (with or without a row id), and has no more values
     /// than the layout has fields.
-    pub(super) fn has_room_for(&self, rowid: Option<i64>, values: &[ValueRef<'_>]) -> bool {
+    pub(super) fn can_hold(&self, rowid: Option<i64>, values: &[ValueRef<'_>]) -> bool {
         self.has_rowids == rowid.is_some() && values.len() <= self.fields.len()
     }
 
@@ -85,14 +85,14 @@ impl RecordLayout {
             Some(ValueRef::Integer(_) | ValueRef::Real(_)) => !field.is_rowid && !field.is_text,
             Some(ValueRef::Text(_) | ValueRef::Blob(_)) => !field.is_rowid,
         };
-        self.has_room_for(rowid, values) && self.fields.iter().enumerate().all(fits)
+        self.can_hold(rowid, values) && self.fields.iter().enumerate().all(fits)
     }
 
     /// Inserts a record into the quoted `table`. Columns that were added later get their defaults.
     pub(super) fn insert<'c>(
         &self,
         (connection, table): (&'c Connection, &str),
-        kept: &mut KeptInsert<'c>,
+        cached: &mut CachedInsert<'c>,
         rowid: Option<i64>,
         values: &[ValueRef<'_>],
     ) -> rusqlite::Result<usize> {
@@ -100,13 +100,13 @@ impl RecordLayout {
         let given = stored.filter(|(field, _)| !field.is_generated && !field.is_rowid);
         let given = given.map(|(field, value)| (field.name.as_str(), *value));
         let given = given.chain(self.rowid_name.as_deref().zip(rowid.map(ValueRef::Integer)));
-        let (_, statement) = match kept {
-            Some(kept) if kept.0 == values.len() => kept,
+        let (_, statement) = match cached {
+            Some(cached) if cached.0 == values.len() => cached,
             _ => {
                 let names: Vec<&str> = given.clone().map(|(name, _)| name).collect();
-                let (marks, names) = (vec!["?"; names.len()].join(","), names.join(","));
-                let sql = format!("INSERT OR ABORT INTO {table}({names}) VALUES({marks})");
-                kept.insert((values.len(), connection.prepare_cached(&sql)?))
+                let (params, names) = (vec!["?"; names.len()].join(","), names.join(","));
+                let sql = format!("INSERT OR ABORT INTO {table}({names}) VALUES({params})");
+                cached.insert((values.len(), connection.prepare_cached(&sql)?))
             }
         };
         for (at, (_, value)) in given.enumerate() {

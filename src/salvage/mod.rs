@@ -64,6 +64,6 @@ impl StatePages for DamagedSnapshot {
             Some(ErrorCode::DatabaseCorrupt) => io::ErrorKind::InvalidData.into(),
             _ => io::Error::other(error),
         };
-        self.0.read(|it| read_page(it, number, |page| into.copy_from_slice(page)).map_err(failed))
+        self.0.read(|db| read_page(db, number, |page| into.copy_from_slice(page)).map_err(failed))
     }
 }

@@ -43,7 +43,7 @@ pub(crate) enum SalvageError {
 pub(super) struct PageSurvey<'s> {
     reader: BtreeReader<'s>,
     /// For each page number, whether a walk or the free list has claimed the page.
-    taken: Vec<bool>,
+    claimed: Vec<bool>,
 }
 
 /// What is left of a b-tree or of a subtree.
@@ -86,7 +86,8 @@ type RecordVisitor<'v> = &'v mut dyn FnMut(&FoundRecord<'_>) -> Result<(), Salva
 pub(crate) fn has_all_rows(state: &Arc<dyn StatePages>) -> Result<bool, SalvageError> {
     let mut survey = PageSurvey::open(state)?;
     let (schema, mut has_all) = survey.schema()?;
-    for table in schema.iter().filter(|it| it.is_stored_table() && !it.is_derived(&schema)) {
+    for table in schema.iter().filter(|entry| entry.is_stored_table() && !entry.is_derived(&schema))
+    {
         let tree = survey.walk(table.root)?;
         if !has_all || !tree.gaps.is_empty() {
             return Ok(false);
@@ -103,60 +104,60 @@ impl<'s> PageSurvey<'s> {
     pub(super) fn open(state: &'s Arc<dyn StatePages>) -> io::Result<Self> {
         let reader = unless_lost(BtreeReader::open(state))?;
         let reader = reader.unwrap_or_else(|| BtreeReader::without_header(state));
-        Ok(Self { reader, taken: vec![false; state.pages() as usize + 1] })
+        Ok(Self { reader, claimed: vec![false; state.pages() as usize + 1] })
     }
 
     /// Returns the readable rows of the schema table, and whether the schema is complete.
     pub(super) fn schema(&mut self) -> Result<(Vec<SchemaRecord>, bool), SalvageError> {
         let tree = self.walk(1)?;
-        let (mut schema, mut is_whole) = (Vec::new(), tree.gaps.is_empty());
+        let (mut schema, mut is_complete) = (Vec::new(), tree.gaps.is_empty());
         self.records(&tree, &mut |record| {
-            let found = record.values.and_then(SchemaRecord::of);
-            is_whole &= found.is_some();
-            schema.extend(found);
+            let parsed = record.values.and_then(SchemaRecord::from_values);
+            is_complete &= parsed.is_some();
+            schema.extend(parsed);
             Ok(())
         })?;
-        Ok((schema, is_whole))
+        Ok((schema, is_complete))
     }
 
     /// Walks the tree at `root`, and claims its pages in key order.
     pub(super) fn walk(&mut self, root: u32) -> io::Result<TreeRemains> {
         let mut tree = TreeRemains { root, ..TreeRemains::default() };
-        let mut open = vec![TreeGap { page: root, rowids: ALL_ROWIDS, depth: 0 }];
-        while let Some(place) = open.pop() {
-            let page = self.untaken(place.page)?;
-            let Some(children) = page.and_then(|page| place.children_in(&page)) else {
-                tree.gaps.push(place);
+        let mut stack = vec![TreeGap { page: root, rowids: ALL_ROWIDS, depth: 0 }];
+        while let Some(slot) = stack.pop() {
+            let page = self.unclaimed_page(slot.page)?;
+            let Some(children) = page.and_then(|page| slot.children_in(&page)) else {
+                tree.gaps.push(slot);
                 continue;
             };
-            self.taken[place.page as usize] = true;
-            tree.pages.push(place.page);
+            self.claimed[slot.page as usize] = true;
+            tree.pages.push(slot.page);
             if children.is_empty() {
-                tree.leaf_depth = Some(place.depth);
+                tree.leaf_depth = Some(slot.depth);
             }
-            open.extend(children.into_iter().rev());
+            stack.extend(children.into_iter().rev());
         }
         Ok(tree)
     }
 
     /// Claims the pages of the free list. Returns whether the list is valid and could be read to
     /// its end.
-    pub(super) fn take_free(&mut self) -> io::Result<bool> {
-        let mut is_sound = true;
+    pub(super) fn claim_free_list(&mut self) -> io::Result<bool> {
+        let mut is_valid = true;
         let read = self.reader.visit_free(&mut |page| {
-            let taken = self.taken.get_mut(page as usize);
-            is_sound &= taken.is_some_and(|taken| !std::mem::replace(taken, true));
-            is_sound
+            let taken = self.claimed.get_mut(page as usize);
+            is_valid &= taken.is_some_and(|taken| !std::mem::replace(taken, true));
+            is_valid
         });
-        Ok(unless_lost(read)?.is_some() && is_sound)
+        Ok(unless_lost(read)?.is_some() && is_valid)
     }
 
     /// Returns the b-tree pages that no walk has claimed. Pages without a parent among them come
     /// first, so that walks start at the top of each subtree.
     pub(super) fn orphans(&self) -> io::Result<Vec<u32>> {
-        let (mut orphans, mut has_parent) = (Vec::new(), vec![false; self.taken.len()]);
+        let (mut orphans, mut has_parent) = (Vec::new(), vec![false; self.claimed.len()]);
         for number in 2..=self.reader.state.pages() {
-            let Some(page) = self.untaken(number)? else { continue };
+            let Some(page) = self.unclaimed_page(number)? else { continue };
             orphans.push(number);
             for child in page.children().unwrap_or_default() {
                 if let Some(has_parent) = has_parent.get_mut(child as usize) {
@@ -165,12 +166,12 @@ impl<'s> PageSurvey<'s> {
             }
         }
         let (children, tops): (Vec<_>, _) =
-            orphans.iter().partition(|it| has_parent[**it as usize]);
+            orphans.iter().partition(|page| has_parent[**page as usize]);
         Ok([tops, children].concat())
     }
 
-    fn untaken(&self, number: u32) -> io::Result<Option<BtreePage>> {
-        if self.taken.get(number as usize) != Some(&false) {
+    fn unclaimed_page(&self, number: u32) -> io::Result<Option<BtreePage>> {
+        if self.claimed.get(number as usize) != Some(&false) {
             return Ok(None);
         }
         unless_lost(self.reader.page(number))
@@ -237,18 +238,18 @@ impl TreeGap {
         if self.depth > DEPTH_MAX || !rowids.all(|rowid| self.has(rowid)) {
             return None;
         }
-        let place = |(at, page): (usize, u32)| {
+        let child = |(at, page): (usize, u32)| {
             let before = at.checked_sub(1).and_then(|at| keys.get(at));
             let first = before.map_or(self.rowids.0, |key| key.saturating_add(1));
             let last = keys.get(at).copied().unwrap_or(self.rowids.1);
             Self { page, rowids: (first, last), depth: self.depth + 1 }
         };
-        Some(page.children().ok()?.into_iter().enumerate().map(place).collect())
+        Some(page.children().ok()?.into_iter().enumerate().map(child).collect())
     }
 }
 
 impl SchemaRecord {
-    fn of(values: &[ValueRef<'_>]) -> Option<Self> {
+    fn from_values(values: &[ValueRef<'_>]) -> Option<Self> {
         let [kind, name, _, root, sql] = values else { return None };
         let text = |value: &ValueRef<'_>| {
             String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
@@ -269,10 +270,11 @@ impl SchemaRecord {
         if !FULL_TEXT_INDEX.contains(&suffix) {
             return STATISTICS.contains(&self.name.as_str());
         }
-        let owner = schema.iter().find(|it| it.kind == "table" && it.root == 0 && it.name == owner);
+        let owner =
+            schema.iter().find(|row| row.kind == "table" && row.root == 0 && row.name == owner);
         let module = owner.and_then(|owner| VirtualModule::parse(&owner.sql));
-        module.is_some_and(|it| {
-            it.storage() == RowStorage::Own && it.shadow_suffixes().contains(&suffix)
+        module.is_some_and(|module| {
+            module.storage() == RowStorage::Internal && module.shadow_suffixes().contains(&suffix)
         })
     }
 }
@@ -287,7 +289,7 @@ fn unless_lost<T>(read: Result<T, BtreeError>) -> io::Result<Option<T>> {
 
 /// Returns SQLite's error message if it rejected a statement, and `None` if the statement
 /// succeeded. Cancellation and failures of the host, such as a full disk, remain errors.
-pub(super) fn objection<T>(ran: rusqlite::Result<T>) -> rusqlite::Result<Option<String>> {
+pub(super) fn rejection<T>(ran: rusqlite::Result<T>) -> rusqlite::Result<Option<String>> {
     use rusqlite::ErrorCode::{
         CannotOpen, DiskFull, OperationInterrupted, OutOfMemory, SystemIoFailure,
     };

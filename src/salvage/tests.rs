@@ -56,18 +56,18 @@ impl StatePages for LossyPages {
     }
 }
 
-struct SoundDatabase(Connection, TempDir);
+struct IntactDatabase(Connection, TempDir);
 
-impl SoundDatabase {
+impl IntactDatabase {
     fn new(pragmas: &str, sql: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let connection = Connection::open(folder.path().join("sound")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let connection = Connection::open(dir.path().join("sound")).unwrap();
         let all = format!(
             "PRAGMA page_size={PAGE_BYTES}; {pragmas}; PRAGMA synchronous=OFF; CREATE TEMP VIEW n AS
              WITH c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 90) SELECT i FROM c; {sql}"
         );
         connection.execute_batch(&all).unwrap();
-        Self(connection, folder)
+        Self(connection, dir)
     }
 
     fn number(&self, what: &str) -> u32 {
@@ -87,7 +87,7 @@ impl SoundDatabase {
         let path = self.1.path().join(format!("{lost:?}"));
         let losses = copy_rows(&state, &path, Box::new(|| true)).unwrap();
         assert_eq!(has_all_rows(&state).unwrap(), losses.is_empty(), "{lost:?}: {losses:?}");
-        load::check(&path, || true).unwrap_or_else(|why| panic!("{lost:?}: {why}: {losses:?}"));
+        load::check(&path, || true).unwrap_or_else(|error| panic!("{lost:?}: {error}: {losses:?}"));
         (Connection::open(path).unwrap(), losses)
     }
 }
@@ -107,44 +107,44 @@ fn rows(connection: &Connection, queries: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_lost_page_costs_only_its_own_rows() {
+fn a_lost_page_loses_only_its_own_rows() {
     let rest = [
         "type, name, sql FROM sqlite_schema",
         "* FROM sqlite_sequence",
         "* FROM pragma_user_version, pragma_encoding, pragma_auto_vacuum, pragma_page_size",
     ];
     for pragmas in ["", "PRAGMA encoding='UTF-16be'; PRAGMA auto_vacuum=2"] {
-        let sound = SoundDatabase::new(pragmas, TABLES);
-        let truth = rows(&sound.0, &ROWS);
-        for page in 1..=sound.number("* FROM pragma_page_count") {
-            let (saved, losses) = sound.without(&[page]);
-            let found = rows(&saved, &ROWS);
-            assert!(found.is_subset(&truth), "page {page}");
+        let intact = IntactDatabase::new(pragmas, TABLES);
+        let truth = rows(&intact.0, &ROWS);
+        for page in 1..=intact.number("* FROM pragma_page_count") {
+            let (saved, losses) = intact.without(&[page]);
+            let recovered = rows(&saved, &ROWS);
+            assert!(recovered.is_subset(&truth), "page {page}");
             if losses.is_empty() {
-                assert_eq!(found, truth, "page {page}");
-                assert_eq!(rows(&saved, &rest), rows(&sound.0, &rest), "page {page}");
+                assert_eq!(recovered, truth, "page {page}");
+                assert_eq!(rows(&saved, &rest), rows(&intact.0, &rest), "page {page}");
             }
-            let of_page = format!("FROM dbstat WHERE pageno = {page} AND name");
-            if sound.number(&format!("count(*) {of_page} = 'sqlite_schema'")) == 1 {
+            let page_filter = format!("FROM dbstat WHERE pageno = {page} AND name");
+            if intact.number(&format!("count(*) {page_filter} = 'sqlite_schema'")) == 1 {
                 let strays = rows(&saved, &["rowid FROM lost_and_found"]);
-                assert!(found.len() + strays.len() >= truth.len(), "page {page}");
+                assert!(recovered.len() + strays.len() >= truth.len(), "page {page}");
                 continue;
             }
-            let held = sound.number(&format!(
+            let held = intact.number(&format!(
                 "coalesce(sum(iif(pagetype = 'internal' AND name != 'keyed', 0, max(ncell, 1))), 0)
-                 {of_page} IN ('plain', 'keyed', 'loose')"
+                 {page_filter} IN ('plain', 'keyed', 'loose')"
             ));
-            assert_eq!(found.len() + held as usize, truth.len(), "page {page}: {losses:?}");
+            assert_eq!(recovered.len() + held as usize, truth.len(), "page {page}: {losses:?}");
         }
     }
 }
 
 #[test]
 fn without_the_free_list_no_orphan_counts_as_live() {
-    let sound = SoundDatabase::new("", TABLES);
-    let trunk = u32::from_be_bytes(*sound.bytes()[32..].first_chunk().unwrap());
-    let (saved, _) = sound.without(&[trunk, sound.root("plain")]);
-    assert_eq!(rows(&saved, &ROWS), rows(&sound.0, &ROWS[1..]));
+    let intact = IntactDatabase::new("", TABLES);
+    let trunk = u32::from_be_bytes(*intact.bytes()[32..].first_chunk().unwrap());
+    let (saved, _) = intact.without(&[trunk, intact.root("plain")]);
+    assert_eq!(rows(&saved, &ROWS), rows(&intact.0, &ROWS[1..]));
     assert!(rows(&saved, &["id FROM lost_and_found WHERE maybe_deleted"]).len() > 50);
     assert!(rows(&saved, &["id FROM lost_and_found WHERE NOT maybe_deleted"]).is_empty());
 }
@@ -153,8 +153,8 @@ fn without_the_free_list_no_orphan_counts_as_live() {
 fn a_row_that_fits_two_tables_goes_into_neither() {
     let sql =
         "CREATE TABLE a AS SELECT hex(randomblob(9)) FROM n; CREATE TABLE b AS SELECT * FROM a";
-    let sound = SoundDatabase::new("", sql);
-    let (saved, _) = sound.without(&[sound.root("a"), sound.root("b")]);
+    let intact = IntactDatabase::new("", sql);
+    let (saved, _) = intact.without(&[intact.root("a"), intact.root("b")]);
     assert!(rows(&saved, &["* FROM a", "* FROM b"]).is_empty());
     assert_eq!(rows(&saved, &["rowid FROM lost_and_found WHERE candidates = 'a, b'"]).len(), 180);
 }
@@ -168,17 +168,17 @@ fn a_virtual_table_works_with_the_rows_that_are_left() {
     ] {
         let sql =
             format!("CREATE VIRTUAL TABLE t USING {module}; INSERT INTO t SELECT {values} FROM n");
-        let sound = SoundDatabase::new("", &sql);
-        let truth = rows(&sound.0, &[query]);
-        for page in 1..=sound.number("* FROM pragma_page_count") {
-            let (saved, losses) = sound.without(&[page]);
-            let least = sound.number(&format!(
+        let intact = IntactDatabase::new("", &sql);
+        let truth = rows(&intact.0, &[query]);
+        for page in 1..=intact.number("* FROM pragma_page_count") {
+            let (saved, losses) = intact.without(&[page]);
+            let least = intact.number(&format!(
                 "coalesce(max(CASE name WHEN 'sqlite_schema' THEN 0 WHEN 't_content' THEN 90 - ncell
                  WHEN 't_node' THEN 60 END), 90) FROM dbstat WHERE pageno = {page}"
             ));
-            let found = rows(&saved, &[query]);
-            let is_right = found.is_subset(&truth) && found.len() >= least as usize;
-            assert!(is_right, "{module}, page {page}: {} rows, {losses:?}", found.len());
+            let recovered = rows(&saved, &[query]);
+            let is_right = recovered.is_subset(&truth) && recovered.len() >= least as usize;
+            assert!(is_right, "{module}, page {page}: {} rows, {losses:?}", recovered.len());
         }
     }
 }

@@ -9,7 +9,7 @@
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::survey::{SchemaRecord, objection};
+use super::survey::{SchemaRecord, rejection};
 use crate::db::dump::literal::quote_name;
 use crate::db::dump::{RowStorage, VirtualModule, quote};
 
@@ -19,19 +19,19 @@ pub(super) fn add(
     connection: &Connection,
     schema: &[SchemaRecord],
     damaged: &[&SchemaRecord],
-    is_schema_whole: bool,
+    is_schema_intact: bool,
 ) -> rusqlite::Result<Vec<String>> {
-    let is_damaged = |table: &str| damaged.iter().any(|it| it.name.eq_ignore_ascii_case(table));
-    let lacks_rows = !is_schema_whole || damaged.iter().any(|it| !it.is_derived(schema));
+    let is_damaged = |table: &str| damaged.iter().any(|obj| obj.name.eq_ignore_ascii_case(table));
+    let rows_lost = !is_schema_intact || damaged.iter().any(|obj| !obj.is_derived(schema));
     // A view may select from any table, so any lost row may affect it.
     let is_view = |name: &str| {
-        schema.iter().any(|it| it.kind == "view" && it.name.eq_ignore_ascii_case(name))
+        schema.iter().any(|obj| obj.kind == "view" && obj.name.eq_ignore_ascii_case(name))
     };
-    let may_differ = |content: &str| is_damaged(content) || (lacks_rows && is_view(content));
+    let may_differ = |content: &str| is_damaged(content) || (rows_lost && is_view(content));
     // The content of a full-text index may be a view.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
     let mut changes = Vec::new();
-    for table in schema.iter().filter(|it| it.kind == "table" && it.root == 0) {
+    for table in schema.iter().filter(|obj| obj.kind == "table" && obj.root == 0) {
         let (name, text, sql) = (&table.name, quote(&table.name), quote(&table.sql));
         edit(
             connection,
@@ -41,7 +41,7 @@ pub(super) fn add(
         let suffixes = module.shadow_suffixes();
         let has_lost = suffixes.iter().any(|suffix| is_damaged(&format!("{name}_{suffix}")))
             || matches!(module.storage(), RowStorage::External(content) if may_differ(&content));
-        if !has_lost && (is_schema_whole || suffixes.is_empty() || is_sound(connection, name)?) {
+        if !has_lost && (is_schema_intact || suffixes.is_empty() || is_intact(connection, name)?) {
             continue;
         }
         let rebuilt = match module.name.as_str() {
@@ -55,8 +55,8 @@ pub(super) fn add(
             }
             _ => rebuild_r_tree(connection, table),
         };
-        changes.push(if objection(rebuilt)?.is_none() && is_sound(connection, name)? {
-            if !lacks_rows {
+        changes.push(if rejection(rebuilt)?.is_none() && is_intact(connection, name)? {
+            if !rows_lost {
                 continue;
             }
             format!("The virtual table {name} is built anew from the rows that are left")
@@ -73,11 +73,11 @@ fn edit(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
         .execute_batch(&format!("PRAGMA writable_schema=ON; {sql}; PRAGMA writable_schema=RESET"))
 }
 
-fn is_sound(connection: &Connection, table: &str) -> rusqlite::Result<bool> {
+fn is_intact(connection: &Connection, table: &str) -> rusqlite::Result<bool> {
     let sql = format!("PRAGMA integrity_check({})", quote(table));
     match connection.query_row(&sql, [], |row| row.get::<_, String>(0)) {
         Ok(verdict) => Ok(verdict == "ok"),
-        failed => objection(failed).map(|_| false),
+        failed => rejection(failed).map(|_| false),
     }
 }
 
@@ -118,7 +118,7 @@ fn rebuild_r_tree(connection: &Connection, table: &SchemaRecord) -> rusqlite::Re
     let by_id = format!(
         "{ids} i CROSS JOIN {nodes} USING(nodeno) CROSS JOIN main.{name} r ON r.rowid = i.rowid"
     );
-    if objection(keep(&format!("{by_id} UNION SELECT rowid, * FROM main.{name}")))?.is_some() {
+    if rejection(keep(&format!("{by_id} UNION SELECT rowid, * FROM main.{name}")))?.is_some() {
         keep(&by_id)?;
     }
     connection.execute_batch(&format!("DROP TABLE main.{name}"))?;

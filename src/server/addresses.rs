@@ -14,7 +14,7 @@ use signal_hook::iterator::Signals;
 use super::ServerError;
 use super::error::to_error;
 use super::services::PollTask;
-use super::setup::{self, Locator, SetupFolder};
+use super::setup::{self, Locator, SetupDir};
 use crate::config::{Config, DiscoveryConfig, DiscoveryMode};
 use crate::findings::warn_until_restart;
 use crate::node::Handle;
@@ -36,18 +36,18 @@ pub(super) fn resolve(
     signals: &mut Signals,
 ) -> Result<Option<Config>, ServerError> {
     warn_of_loopback(config);
-    let setup = SetupFolder::of(&config.folder);
+    let setup = SetupDir::find(&config.folder);
     let mut has_warned = false;
     let resolved = loop {
-        let found = match lan_config(config) {
+        let candidate = match lan_config(config) {
             Some(wanted) => discovery::lan_address(wanted, config)
-                .map_err(|why| ServerError(why.to_string()))?
+                .map_err(|error| ServerError(error.to_string()))?
                 .or(config.folder.join("identity").exists().then_some(Ipv4Addr::LOCALHOST))
                 .map(|ip| config.advertising(&ip.to_string())),
             None if let Some(setup) = &setup => Some(setup.advertising(config)),
             None => Some(config.clone()),
         };
-        if let Some(resolved) = found {
+        if let Some(resolved) = candidate {
             break resolved;
         }
         if !std::mem::replace(&mut has_warned, true) {
@@ -58,8 +58,8 @@ pub(super) fn resolve(
         }
         std::thread::sleep(POLL_EVERY);
     };
-    if let Some(Err(why)) = setup.map(|setup| setup.refresh(&resolved)) {
-        log::warn!("the certificate and client.conf may name old addresses: {why}");
+    if let Some(Err(error)) = setup.map(|setup| setup.refresh(&resolved)) {
+        log::warn!("the certificate and client.conf may name old addresses: {error}");
     }
     Ok(Some(resolved))
 }
@@ -68,8 +68,8 @@ pub(super) fn resolve(
 /// started now.
 pub(super) fn has_moved(given: &Config, resolved: &Config) -> bool {
     let differs =
-        |it: SetupFolder| it.advertising(given).raft_advertised != resolved.raft_advertised;
-    lan_config(given).is_none() && SetupFolder::of(&given.folder).is_some_and(differs)
+        |setup: SetupDir| setup.advertising(given).raft_advertised != resolved.raft_advertised;
+    lan_config(given).is_none() && SetupDir::find(&given.folder).is_some_and(differs)
 }
 
 /// Returns a task that calls `restart` when the address that the node has chosen is replaced by
@@ -82,13 +82,13 @@ pub(super) fn poll_task(
     restart: impl Fn() + Send + 'static,
 ) -> Result<Option<PollTask>, ServerError> {
     let Some(wanted) = lan_config(given).cloned() else {
-        return locator.map(|it| it.start(restart)).transpose().map_err(to_error);
+        return locator.map(|locator| locator.start(restart)).transpose().map_err(to_error);
     };
     let chosen = resolved.raft_advertised.host.parse::<Ipv4Addr>();
     let (Ok(chosen), true) = (chosen, given.raft_advertised.is_wildcard()) else { return Ok(None) };
     let given = given.clone();
     Ok(Some(Box::new(move || {
-        let is_held = LocalAddress::all().iter().any(|it| it.ip == chosen);
+        let is_held = LocalAddress::all().iter().any(|local| local.ip == chosen);
         if (!is_held || node.cluster().leader.is_none())
             && let Ok(Some(new)) = discovery::lan_address(&wanted, &given)
             && new != chosen
@@ -106,13 +106,13 @@ fn warn_of_loopback(config: &Config) {
     for (flag, address) in [("http", &config.http_address), ("raft", &config.raft_address)] {
         if !address.is_loopback()
             && !address.is_wildcard()
-            && let Ok(found) = outbound::resolve(&address.to_string(), RESOLVE_MAX)
-            && found.iter().all(|one| one.ip().is_loopback())
+            && let Ok(resolved) = outbound::resolve(&address.to_string(), RESOLVE_MAX)
+            && resolved.iter().all(|socket| socket.ip().is_loopback())
         {
             let text = format!(
                 "no other machine can reach {address}: here that name is the loopback address {} \
                  (see /etc/hosts)",
-                found[0].ip()
+                resolved[0].ip()
             );
             let port = address.port;
             let fix = format!("use -{flag}-addr 0.0.0.0:{port} -{flag}-adv-addr {address}");
@@ -126,7 +126,7 @@ fn warn_of_loopback(config: &Config) {
 pub(super) fn new_id(config: &Config) -> Option<String> {
     if lan_config(config).is_some() {
         Some(format!("node-{:.8}", os::random_name()))
-    } else if SetupFolder::of(&config.folder).is_some() {
+    } else if SetupDir::find(&config.folder).is_some() {
         Some(format!("{}-{:.6}", setup::host_name(), os::random_name()))
     } else {
         None

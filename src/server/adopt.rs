@@ -57,12 +57,12 @@ const FLUSH_ADVICE: &str = "start rqlited, wait until it is ready, execute \"CRE
 const PEERS: &str = "raft/peers.json";
 
 /// The temporary directory in which the copy is made.
-const SCRATCH: &str = "adopting";
+const TEMP_DIR: &str = "adopting";
 
 const USAGE: &str = "Usage: quorlited adopt DIR (quorlited help moving explains it)\n";
 
 /// The exit status if rqlite's log or another node may hold writes that are not in the copy.
-const DOUBTFUL: u8 = 3;
+const MAYBE_INCOMPLETE: u8 = 3;
 
 /// Why a directory cannot be adopted, or why a node refuses to start in it.
 #[derive(Debug, thiserror::Error)]
@@ -125,7 +125,7 @@ pub(super) enum AdoptError {
 /// left in the directory.
 pub(super) fn check_start(config: &Config) -> Result<(), AdoptError> {
     let directory = &config.folder;
-    let (adopted, log) = (Restore::adopted(directory)?, state_of_log(directory)?);
+    let (adopted, log) = (Restore::adopted(directory)?, log_stamp(directory)?);
     if is_used(directory) && adopted.is_none() {
         if log.is_some() {
             log::warn!(
@@ -170,33 +170,36 @@ fn adopt_directory(directory: &Path) -> Result<(u8, String), AdoptError> {
         return Err(AdoptError::Peers(directory.join(PEERS)));
     }
     extensions::load_for_client()?;
-    let scratch = directory.join(SCRATCH);
+    let temp_dir = directory.join(TEMP_DIR);
     // A crash may have left the temporary directory. If it cannot be removed, creating it fails
     // below.
-    fs::remove_dir_all(&scratch).ok();
-    DirBuilder::new().mode(0o700).create(&scratch).map_err(|why| durable::at(&scratch, &why))?;
-    let adopted = copy(directory, &scratch, &log);
-    fs::remove_dir_all(&scratch).ok();
+    fs::remove_dir_all(&temp_dir).ok();
+    DirBuilder::new()
+        .mode(0o700)
+        .create(&temp_dir)
+        .map_err(|error| durable::at(&temp_dir, &error))?;
+    let adopted = copy(directory, &temp_dir, &log);
+    fs::remove_dir_all(&temp_dir).ok();
     adopted
 }
 
 /// Builds and checks the copy, and stages it for the next start. Returns the exit status and the
 /// report.
-fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), AdoptError> {
+fn copy(directory: &Path, temp_dir: &Path, log: &File) -> Result<(u8, String), AdoptError> {
     let copy_file = |name: &str| {
-        let (from, to) = (directory.join(name), scratch.join(name));
-        let source = File::open(&from).map_err(|why| durable::at(&from, &why))?;
+        let (from, to) = (directory.join(name), temp_dir.join(name));
+        let source = File::open(&from).map_err(|error| durable::at(&from, &error))?;
         // Avoid `fs::copy`, which would make the copy read-only if the source is.
         let copied = File::create(&to).and_then(|file| source.copy_to(&file));
-        copied.map_err(|why| durable::at(&to, &why))
+        copied.map_err(|error| durable::at(&to, &error))
     };
     copy_file(DATABASE)?;
     let had_wal = directory.join(WAL).try_exists()? && copy_file(WAL)? > 0;
-    let database = scratch.join(DATABASE);
+    let database = temp_dir.join(DATABASE);
     let is_snapshot = has_fingerprint(directory, &database)?;
     let warnings = load::absorb_wal(&database)
         .and_then(|()| load::check(&database, || true))
-        .map_err(|why| AdoptError::Corrupt(directory.join(DATABASE), why))?;
+        .map_err(|error| AdoptError::Corrupt(directory.join(DATABASE), error))?;
     let bytes = fs::metadata(&database)?.len();
     let snapshot = newest_snapshot(directory);
     let effect = raft_db::effect_after(log, snapshot.map_or(0, |(entry, _)| entry));
@@ -210,16 +213,20 @@ fn copy(directory: &Path, scratch: &Path, log: &File) -> Result<(u8, String), Ad
     if is_behind && !had_wal {
         return Err(AdoptError::Behind(directory.to_owned()));
     }
-    Restore::adopt(directory, &database, &state_of_log(directory)?.unwrap_or_default())?;
-    let doubt = own_doubt(had_wal, is_snapshot, effect);
-    let mut doubts = Vec::from_iter(doubt.map(|why| format!("{why}. To be sure, {FLUSH_ADVICE}.")));
-    doubts.extend(cluster_doubt(snapshot));
-    Ok((if doubts.is_empty() { 0 } else { DOUBTFUL }, report(directory, bytes, &warnings, &doubts)))
+    Restore::adopt(directory, &database, &log_stamp(directory)?.unwrap_or_default())?;
+    let caveat = local_caveat(had_wal, is_snapshot, effect);
+    let mut caveats =
+        Vec::from_iter(caveat.map(|reason| format!("{reason}. To be sure, {FLUSH_ADVICE}.")));
+    caveats.extend(cluster_caveat(snapshot));
+    Ok((
+        if caveats.is_empty() { 0 } else { MAYBE_INCOMPLETE },
+        report(directory, bytes, &warnings, &caveats),
+    ))
 }
 
 /// Whether `database` has the checksum that rqlite recorded: CRC-32C, or CRC-32 before version 10.
 fn has_fingerprint(directory: &Path, database: &Path) -> io::Result<bool> {
-    let Some(noted) = read_json(&directory.join(FINGERPRINT)) else { return Ok(false) };
+    let Some(recorded) = read_json(&directory.join(FINGERPRINT)) else { return Ok(false) };
     let (mut new, mut old) = (0, flate2::Crc::new());
     let mut file = BufReader::new(File::open(database)?);
     while let bytes @ [_, ..] = file.fill_buf()? {
@@ -228,7 +235,7 @@ fn has_fingerprint(directory: &Path, database: &Path) -> io::Result<bool> {
         let length = bytes.len();
         file.consume(length);
     }
-    Ok(noted["crc32"] == new || noted["crc32"] == old.sum())
+    Ok(recorded["crc32"] == new || recorded["crc32"] == old.sum())
 }
 
 fn read_json(path: &Path) -> Option<Value> {
@@ -239,25 +246,25 @@ fn read_json(path: &Path) -> Option<Value> {
 /// rqlited is running.
 fn lock_log(directory: &Path) -> Result<File, AdoptError> {
     let path = directory.join(LOG);
-    let file = File::open(&path).map_err(|why| match why.kind() {
+    let file = File::open(&path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => AdoptError::NotRqlite(directory.to_owned()),
-        _ => durable::at(&path, &why).into(),
+        _ => durable::at(&path, &error).into(),
     })?;
     match flock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(file),
         Err(Errno::WOULDBLOCK) => Err(AdoptError::Running(directory.to_owned())),
-        Err(why) => Err(durable::at(&path, &why.into()).into()),
+        Err(error) => Err(durable::at(&path, &error.into()).into()),
     }
 }
 
 /// The size and modification time of rqlite's log, which change whenever rqlite writes; `None` if
 /// the directory is not rqlite's.
-fn state_of_log(directory: &Path) -> io::Result<Option<String>> {
+fn log_stamp(directory: &Path) -> io::Result<Option<String>> {
     let path = directory.join(LOG);
     match fs::metadata(&path) {
-        Ok(it) => Ok(Some(format!("{} {}.{:09}\n", it.len(), it.mtime(), it.mtime_nsec()))),
-        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(why) => Err(durable::at(&path, &why)),
+        Ok(file) => Ok(Some(format!("{} {}.{:09}\n", file.len(), file.mtime(), file.mtime_nsec()))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(durable::at(&path, &error)),
     }
 }
 
@@ -271,17 +278,17 @@ fn is_used(directory: &Path) -> bool {
 fn newest_snapshot(directory: &Path) -> Option<(u64, usize)> {
     let read = |snapshot: fs::DirEntry| {
         // An unfinished snapshot ends in `.tmp`.
-        let folder = Some(snapshot.path()).filter(|it| it.extension().is_none())?;
-        let about = read_json(&folder.join("meta.json"))?;
-        Some((about["Index"].as_u64()?, about["Configuration"]["Servers"].as_array()?.len()))
+        let dir = Some(snapshot.path()).filter(|path| path.extension().is_none())?;
+        let meta = read_json(&dir.join("meta.json"))?;
+        Some((meta["Index"].as_u64()?, meta["Configuration"]["Servers"].as_array()?.len()))
     };
-    let folders = SNAPSHOTS.iter().flat_map(|name| fs::read_dir(directory.join(name)));
-    folders.flatten().flatten().filter_map(read).max()
+    let dirs = SNAPSHOTS.iter().flat_map(|name| fs::read_dir(directory.join(name)));
+    dirs.flatten().flatten().filter_map(read).max()
 }
 
 /// Why the copy may be missing writes that this node has accepted; `None` if it is known to have
 /// them all.
-fn own_doubt(
+fn local_caveat(
     had_wal: bool,
     is_snapshot: bool,
     effect: Option<EntryEffect>,
@@ -305,7 +312,7 @@ fn own_doubt(
 }
 
 /// Why another node may have later writes; `None` if the cluster had only one node.
-fn cluster_doubt(snapshot: Option<(u64, usize)>) -> Option<String> {
+fn cluster_caveat(snapshot: Option<(u64, usize)>) -> Option<String> {
     match snapshot {
         Some((_, 1)) => None,
         Some((entry, members)) => Some(format!(
@@ -322,14 +329,14 @@ fn cluster_doubt(snapshot: Option<(u64, usize)>) -> Option<String> {
 }
 
 /// The text that `adopt` prints. `caveats` explain why the copy may be missing writes.
-fn report(directory: &Path, bytes: u64, warnings: &[String], doubts: &[String]) -> String {
+fn report(directory: &Path, bytes: u64, warnings: &[String], caveats: &[String]) -> String {
     let mut text = format!(
         "A copy of rqlite's database ({bytes} bytes) is ready in {}. rqlite's files are as they \
          were.\n",
         directory.display()
     );
-    text.extend(warnings.iter().map(|it| format!("The database is sound, but: {it}.\n")));
-    text.extend(doubts.iter().map(|doubt| format!("{doubt}\n")));
+    text.extend(warnings.iter().map(|warning| format!("The database is sound, but: {warning}.\n")));
+    text.extend(caveats.iter().map(|caveat| format!("{caveat}\n")));
     text + "Start quorlited on this directory, without -join, -bootstrap-expect and -disco-mode. \
             When it is ready, let any other nodes join with empty directories.\n"
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::error::{ServerError, failed_to, to_error};
 use super::services::PollTask;
-use super::setup::SetupFolder;
+use super::setup::SetupDir;
 use crate::auth::{Credentials, Users};
 use crate::backup::{ReloadingBackups, StartingBackups};
 use crate::cdc;
@@ -51,7 +51,7 @@ impl Components {
     pub(super) fn read(config: &Config) -> Result<Self, ServerError> {
         let backups = StartingBackups::read(config.auto_backup.as_deref(), &config.folder);
         let backups = backups.map_err(failed_to("start auto-backups"))?;
-        let issued = SetupFolder::of(&config.folder).map(|setup| setup.certificates());
+        let issued = SetupDir::find(&config.folder).map(|setup| setup.certificates());
         let api_tls = acceptor(&config.http_tls, issued.unwrap_or_default(), false)?;
         let node_tls = acceptor(&config.node_tls, Vec::new(), true)?;
         let caller = if node_tls.is_some() {
@@ -66,7 +66,7 @@ impl Components {
         let cdc = cdc.map_err(failed_to("create CDC service"))?;
         let collector = collector(config)?;
         let discovery =
-            config.cluster.discovery.as_ref().map(|it| DiscoveryClient::new(it, config));
+            config.cluster.discovery.as_ref().map(|wanted| DiscoveryClient::new(wanted, config));
         let discovery = discovery.transpose().map_err(failed_to("start discovery"))?;
         Ok(Self {
             api_tls,
@@ -100,7 +100,7 @@ impl Components {
     }
 
     /// Reloads the users, certificates, keys and backup configuration.
-    pub(super) fn read_again(&self) {
+    pub(super) fn reload_files(&self) {
         self.users.iter().for_each(|users| users.read_again());
         self.running_backups.iter().for_each(ReloadingBackups::read_again);
         self.caller.iter().for_each(|caller| caller.reload());
@@ -127,7 +127,8 @@ fn credentials(
     let users = Arc::clone(users);
     let header = move || {
         let password = users.plain_password(&name);
-        let password = password.map_err(|why| format!("cannot {purpose} as {name:?}: {why}"))?;
+        let password =
+            password.map_err(|error| format!("cannot {purpose} as {name:?}: {error}"))?;
         Ok(Credentials::header(&name, &password))
     };
     header().map_err(ServerError)?;
@@ -138,7 +139,7 @@ fn credentials(
 fn collector(config: &Config) -> Result<Option<Collector>, ServerError> {
     let Some(otlp) = &config.otlp else { return Ok(None) };
     let collector = Collector::new(&otlp.endpoint.to_string(), otlp.tls.as_ref().map(trust));
-    collector.map(Some).map_err(|why| ServerError(format!("cannot push metrics: {why}")))
+    collector.map(Some).map_err(|error| ServerError(format!("cannot push metrics: {error}")))
 }
 
 fn trust(tls: &Tls) -> Trust {

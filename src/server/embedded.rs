@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use signal_hook::iterator::{Handle, Signals};
 
 use super::error::{ServerError, to_error};
-use super::{Host, serve};
+use super::{RunMode, serve};
 use crate::config::{self, Config, FlagValues, Parsed, remembered};
 use crate::os;
 
@@ -52,7 +52,7 @@ impl Server {
         let (listening, url) = oneshot::channel();
         let work = move || {
             let _guest = guest;
-            serve(&config, &flags, Host::Library { signals, listening }).map(drop)
+            serve(&config, &flags, RunMode::Library { signals, listening }).map(drop)
         };
         let thread = os::spawn("server", work).map_err(to_error)?;
         match url.recv() {
@@ -83,7 +83,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.end().unwrap_or_else(|why| log::error!("{why}"));
+        self.end().unwrap_or_else(|error| log::error!("{error}"));
     }
 }
 
@@ -93,7 +93,7 @@ fn join(thread: JoinHandle<Result<(), ServerError>>) -> Result<(), ServerError> 
 
 fn parse(arguments: Vec<OsString>) -> Result<(Box<Config>, FlagValues), ServerError> {
     let parsed = remembered::expand(arguments).and_then(|all| config::parse(&all));
-    let (Parsed::Start(config), flags) = parsed.map_err(|why| to_error(why.text.trim_end()))?
+    let (Parsed::Start(config), flags) = parsed.map_err(|error| to_error(error.text.trim_end()))?
     else {
         return Err(to_error("these arguments start no node: give flags and a data directory"));
     };
@@ -103,7 +103,7 @@ fn parse(arguments: Vec<OsString>) -> Result<(Box<Config>, FlagValues), ServerEr
         ));
     }
     match config::unused_flags(&flags).into_iter().next() {
-        Some(why) => Err(ServerError(why)),
+        Some(message) => Err(ServerError(message)),
         None => Ok((config, flags)),
     }
 }

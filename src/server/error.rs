@@ -13,5 +13,5 @@ pub(super) fn to_error(error: impl Display) -> ServerError {
 
 /// Returns an adapter for `map_err` that prefixes an error with the startup step that failed.
 pub(super) fn failed_to<E: Display>(step: impl Display) -> impl Fn(E) -> ServerError {
-    move |why| ServerError(format!("failed to {step}: {why}"))
+    move |error| ServerError(format!("failed to {step}: {error}"))
 }

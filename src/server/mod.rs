@@ -57,7 +57,7 @@ use crate::config::extras::ExtraConfig;
 use crate::config::{Address, Config, FlagValues};
 use crate::db::query_log::{self, ShownSql};
 use crate::findings::warn_until_restart;
-use crate::node::{BoxSettings, Node, Settings, StartError};
+use crate::node::{HostSettings, Node, Settings, StartError};
 use crate::settings::Setting;
 use crate::tls::Doorkeeper;
 use crate::util::advice::advice;
@@ -68,7 +68,7 @@ use peers::BackupPeers;
 use pending::PendingSettings;
 use process_flags::install_once;
 use services::BackgroundServices;
-use setup::{Locator, SetupFolder, SetupHandler};
+use setup::{Locator, SetupDir, SetupHandler};
 use socket::UnixSocketServer;
 
 pub use crate::released::server::{run, run_with_flags};
@@ -91,8 +91,8 @@ const LAST_RESPONSE_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a node until SIGTERM or SIGINT, and re-executes the program if the node requests a restart.
 pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(), ServerError> {
-    let mut queued = restart::inherited().map_err(to_error)?;
-    match serve(config, flags, Host::Program { queued: &mut queued })? {
+    let mut queued = restart::inherited_queue().map_err(to_error)?;
+    match serve(config, flags, RunMode::Program { queued: &mut queued })? {
         AfterStop::Restart => Err(restart::exec_self(&queued)),
         AfterStop::Stop if queued.is_empty() => Ok(()),
         AfterStop::Stop => {
@@ -102,30 +102,31 @@ pub(crate) fn serve_and_restart(config: &Config, flags: &FlagValues) -> Result<(
 }
 
 /// How the node is run, which determines who handles signals and whether a restart is possible.
-pub(crate) enum Host<'q> {
+pub(crate) enum RunMode<'q> {
     /// As `quorlited`, which can restart itself. On entry, `queued` holds the queued writes
     /// inherited from before the restart. On return, it holds those to pass on.
     Program { queued: &'q mut Vec<api::UnwrittenBatch> },
     /// Inside another program, with the node handling the process's signals.
-    Caller,
+    Foreground,
     /// Inside another program, which closes `signals` to stop the node. `listening` receives the
     /// node's URL once it is serving.
     Library { signals: Signals, listening: oneshot::Sender<String> },
 }
 
 /// The signals, the queued writes, and the channel for the node's URL.
-type HostParts<'q> = (Signals, &'q mut Vec<api::UnwrittenBatch>, Option<oneshot::Sender<String>>);
+type RunModeParts<'q> =
+    (Signals, &'q mut Vec<api::UnwrittenBatch>, Option<oneshot::Sender<String>>);
 
-impl<'q> Host<'q> {
+impl<'q> RunMode<'q> {
     /// `empty_queue` stands in for the queued writes of a process that never restarts.
     fn into_parts(
         self,
-        none: &'q mut Vec<api::UnwrittenBatch>,
-    ) -> Result<HostParts<'q>, ServerError> {
+        empty_queue: &'q mut Vec<api::UnwrittenBatch>,
+    ) -> Result<RunModeParts<'q>, ServerError> {
         Ok(match self {
             Self::Program { queued } => (catch_signals()?, queued, None),
-            Self::Caller => (catch_signals()?, none, None),
-            Self::Library { signals, listening } => (signals, none, Some(listening)),
+            Self::Foreground => (catch_signals()?, empty_queue, None),
+            Self::Library { signals, listening } => (signals, empty_queue, Some(listening)),
         })
     }
 }
@@ -135,12 +136,12 @@ impl<'q> Host<'q> {
 pub(crate) fn serve(
     given: &Config,
     flags: &FlagValues,
-    host: Host<'_>,
+    mode: RunMode<'_>,
 ) -> Result<AfterStop, ServerError> {
     data_disk::refuse_missing_disk(&given.folder)?;
     let extras = &ExtraConfig::new(flags).map_err(|failure| ServerError(failure.text))?;
-    let (may_restart, none) = (matches!(host, Host::Program { .. }), &mut Vec::new());
-    let (mut signals, queued, listening) = host.into_parts(none)?;
+    let (may_restart, empty_queue) = (matches!(mode, RunMode::Program { .. }), &mut Vec::new());
+    let (mut signals, queued, listening) = mode.into_parts(empty_queue)?;
     let restart = restarter(&signals, may_restart);
     let has_new_flags = may_restart.then(|| restart::watch_flags(given));
     let Some(config) = &prepare(given, &mut signals)? else { return Ok(AfterStop::Stop) };
@@ -155,7 +156,7 @@ pub(crate) fn serve(
     }
     let listener = bind_for_clients(config, &components, limits.clone())?;
     let nodes_listener = bind_for_nodes(config, &components)?;
-    let ordered = prepare_directory(config, &components)?;
+    let recovery = prepare_directory(config, &components)?;
     let stop = backup::Stop::default();
     let restore = restore::begin(config, &mut signals, &stop)?;
     if stop.is_set() {
@@ -166,7 +167,7 @@ pub(crate) fn serve(
     let mut node = start_node(extras, &settings, &components).map_err(to_error)?;
     if may_restart {
         let board = components.backups.board.clone();
-        let hooks = restart::process(&node.handle(), board, restart.clone(), ordered);
+        let hooks = restart::process_hooks(&node.handle(), board, restart.clone(), recovery);
         node.handle().monitor().set_process_hooks(hooks);
     }
     let started = api::start(node.handle(), listener.tally(), settings::api(config, &components));
@@ -176,36 +177,36 @@ pub(crate) fn serve(
     let api = Arc::new(api);
     let backups = new_backups(&components, &node, &api)?;
     let socket = UnixSocketServer::serve(config, extras, limits, &api)?;
-    let locator = Locator::of(given, &settings, node.handle());
+    let locator = Locator::new(given, &settings, node.handle());
     let setup_api =
-        SetupHandler::of(config, node.handle(), &api, &pending, locator.clone()).map(Arc::new);
+        SetupHandler::new(config, node.handle(), &api, &pending, locator.clone()).map(Arc::new);
     let nodes_server =
         peers::serve(nodes_listener, config, &components, &node, &api, setup_api.clone())?;
     let services = BackgroundServices::start(config, &mut components, &node.handle(), &api)
         .map_err(to_error)?;
     let mut poll_tasks = vec![Some(pending.poll_task(&api)), components.poll_task()];
-    let front = setup_api.clone().map_or(api.clone() as Arc<dyn http::Handler>, |it| it);
+    let front = setup_api.clone().map_or(api.clone() as Arc<dyn http::Handler>, |handler| handler);
     let server = listener.start("api", front).map_err(to_error)?;
     node.join(&settings).map_err(to_error)?;
     poll_tasks.extend([Some(services.poll_task()), backups.poll_task()]);
     components.running_backups.insert(backups).start().map_err(to_error)?;
     let restore = restore::install(restore, &node, Arc::clone(&api.all_users))?;
     announce(config);
-    let watchdog = supervisor::report(&node.handle(), config).map_err(to_error)?;
+    let watchdog = supervisor::notify_ready(&node.handle(), config).map_err(to_error)?;
     poll_tasks.extend([
         setup::watch_keys(&config.folder, node.handle(), restart.clone()),
         setup_api.map(SetupHandler::poll_task),
         addresses::poll_task(given, config, locator, node.handle(), restart)?,
     ]);
-    let files = services::poll(poll_tasks.into_iter().flatten().collect()).map_err(to_error)?;
+    let poller = services::poll(poll_tasks.into_iter().flatten().collect()).map_err(to_error)?;
 
-    listening.map(|it| it.send(url(config)));
+    listening.map(|sender| sender.send(url(config)));
     let mut end = wait_for_end(&mut signals, &components, &node, has_new_flags.as_ref());
     // Do not report a restart as stopping, because systemd would then end the service.
     if end == AfterStop::Stop {
         supervisor::stopping(watchdog);
     }
-    services::end_polling(files);
+    services::end_polling(poller);
     let restored = restore::end(restore);
     let backups = components.running_backups.take().and_then(ReloadingBackups::end);
     let started = StartedServer { node, socket, server, queue, backups, services, nodes_server };
@@ -272,7 +273,8 @@ fn set_up_resources(
         Ok(())
     })?;
     let mut limits = settings::clients(config, extras, os::raise_files_max());
-    let request_limits = api::RequestLimits::reserve_spare(&mut limits, !extras.names_connections);
+    let request_limits =
+        api::RequestLimits::reserve_spare(&mut limits, !extras.has_connection_limit);
     Ok((limits, request_limits))
 }
 
@@ -297,11 +299,11 @@ fn bind_for_clients(
     let mut listener =
         bind(config, (&config.http_address, "-http-addr"), limits, components.api_tls.clone())?;
     // A failure is not fatal, because another node on this machine may have that port on localhost.
-    if SetupFolder::of(&config.folder).is_some()
-        && let Err(why) = listener.add_localhost()
+    if SetupDir::find(&config.folder).is_some()
+        && let Err(error) = listener.add_localhost()
     {
         let text =
-            format!("this node serves only {}, and not localhost: {why}", config.http_address);
+            format!("this node serves only {}, and not localhost: {error}", config.http_address);
         warn_until_restart(&text, "free that port");
     }
     Ok(listener)
@@ -334,10 +336,10 @@ fn start_node(
     os::SendWindow::allow_for(settings.election_timeout);
     let archives = components.backups.archives();
     let mut flags = extras.named.clone();
-    flags.extend(components.cdc.iter().map(|it| (Setting::CDC.name.to_owned(), it.given.clone())));
-    let is_founder = SetupFolder::is_founder(&settings.directory);
-    let own = BoxSettings { flags, is_founder, capture_of: Some(cdc::capture_of) };
-    let node = Node::start_with(settings, components.capture(), Some(&archives), own)?;
+    flags.extend(components.cdc.iter().map(|cdc| (Setting::CDC.name.to_owned(), cdc.json.clone())));
+    let is_founder = SetupDir::is_founder(&settings.directory);
+    let local = HostSettings { flags, is_founder, parse_capture: Some(cdc::capture_of) };
+    let node = Node::start_with(settings, components.capture(), Some(&archives), local)?;
     node.handle().set_priority(extras.priority);
     Ok(node)
 }
@@ -349,15 +351,15 @@ fn prepare(config: &Config, signals: &mut Signals) -> Result<Option<Config>, Ser
         log::warn!("{notice}");
     }
     if rustix::fs::access(&config.folder, Access::EXEC_OK) == Err(Errno::ACCESS) {
-        let folder = config.folder.display();
+        let dir = config.folder.display();
         return Err(to_error(format!(
-            "{folder} is closed to this user: give it to the node's user with chown -R"
+            "{dir} is closed to this user: give it to the node's user with chown -R"
         )));
     }
     adopt::check_start(config).map_err(to_error)?;
     keep_private(&config.folder);
-    SetupFolder::install_keys(&config.folder).map_err(to_error)?;
-    SetupFolder::set_unused_data_aside(&config.folder).map_err(to_error)?;
+    SetupDir::install_keys(&config.folder).map_err(to_error)?;
+    SetupDir::set_unused_data_aside(&config.folder).map_err(to_error)?;
     addresses::resolve(config, signals)
 }
 
@@ -386,14 +388,14 @@ fn prepare_directory(
         extensions::load(&config.extensions, &config.folder).map_err(failed_to("load extensions"))
     })?;
     restore::check_command(config)?;
-    let ordered = supervisor::with_watchdog(|| {
-        Node::run_recovery_order(&settings::node(config, components, false))
+    let recovery = supervisor::with_watchdog(|| {
+        Node::run_pending_recovery(&settings::node(config, components, false))
     });
-    let ordered = ordered.map_err(to_error)?;
+    let recovery = recovery.map_err(to_error)?;
     if config.auto_restore.is_some() && restore::joins(config) {
         Node::reset_if_unused(&settings::node(config, components, false)).map_err(to_error)?;
     }
-    Ok(ordered)
+    Ok(recovery)
 }
 
 /// A signal during the shutdown cancels a restart.
@@ -413,10 +415,10 @@ fn drain_archives(
     end: &mut AfterStop,
 ) {
     let Some(backups) = backups else { return };
-    let mut asked = None;
+    let mut extended_at = None;
     // No timeout is needed here, because the archive stops waiting when it makes no progress.
     backups.drain(&mut || {
-        supervisor::extend_timeout(&mut asked);
+        supervisor::extend_timeout(&mut extended_at);
         let is_signalled = signals.pending().any(|signal| signal != SIGHUP);
         if is_signalled {
             *end = AfterStop::Stop;
@@ -445,7 +447,7 @@ fn wait_for_end(
     for signal in signals {
         if signal == SIGHUP {
             log::info!("received signal \"hangup\", reading files again");
-            components.read_again();
+            components.reload_files();
             if has_new_flags() {
                 node.hand_over();
                 return AfterStop::Restart;
@@ -467,8 +469,7 @@ fn bind(
 ) -> Result<http::Listener, ServerError> {
     // Allow binding an address that the host does not have yet, because it may boot before its
     // router. `init` and `join` have already rejected a mistyped address.
-    let is_late =
-        SetupFolder::of(&config.folder).is_some() && os::network::is_absent(&address.host);
+    let is_late = SetupDir::find(&config.folder).is_some() && os::network::is_absent(&address.host);
     if is_late {
         log::warn!(
             "this box does not have the address {address} yet. If it has changed, give the new \
@@ -477,7 +478,7 @@ fn bind(
     }
     let listener = http::Listener::bind_tcp(&address.to_string(), limits, is_late);
     let listener = listener
-        .map_err(|why| format!("{why}. Choose another address with {flag}"))
+        .map_err(|error| format!("{error}. Choose another address with {flag}"))
         .map_err(failed_to(format!("listen on {address}")))?;
     Ok(match acceptor {
         Some(acceptor) => listener.encrypted(acceptor),
@@ -486,10 +487,10 @@ fn bind(
 }
 
 /// Makes new files private to this user, and warns if others can access the data directory.
-fn keep_private(folder: &Path) {
+fn keep_private(dir: &Path) {
     umask(Mode::RWXG | Mode::RWXO);
-    if let Some(found) = risks::readable_directory(folder) {
-        log::warn!("{}: {}", found.text, found.fix);
+    if let Some(finding) = risks::readable_directory(dir) {
+        log::warn!("{}: {}", finding.text, finding.fix);
     }
 }
 

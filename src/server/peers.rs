@@ -52,7 +52,7 @@ pub(super) fn serve(
     config.users.join_as.iter().for_each(|name| api.set_join_user(name));
     let tls = &config.node_tls;
     api.set_verifies_nodes(tls.identity.is_some() && tls.verifies_clients);
-    api.report_findings_of(super::risks::source(config, components));
+    api.set_finding_source(super::risks::source(config, components));
     let nodes = PeerHandler {
         inbound: node.inbound(),
         neighbours: node.neighbours(),
@@ -67,8 +67,8 @@ pub(super) fn serve(
     let neighbours = node.neighbours();
     let admits = move |request: &Request<'_>| neighbours.admits(request.header(SECRET_HEADER));
     let inner = Gate::new(Arc::clone(api), Arc::new(admits), Arc::new(nodes));
-    let marked = RaftPortGuard { inner, hosts: settings::hosts_of_nodes(config) };
-    listener.start_paced("node", Arc::new(marked)).map_err(to_error)
+    let guard = RaftPortGuard { inner, hosts: settings::hosts_of_nodes(config) };
+    listener.start_paced("node", Arc::new(guard)).map_err(to_error)
 }
 
 /// The handler for all requests on the Raft address except forwarded ones.
@@ -100,7 +100,7 @@ impl backup::Peers for BackupPeers {
     }
 
     fn ask(&self, address: &str, question: &Value) -> Result<Value, String> {
-        self.api.ask(address, "backups", question).map_err(|why| why.to_string())
+        self.api.ask(address, "backups", question).map_err(|error| error.to_string())
     }
 }
 
@@ -157,7 +157,7 @@ impl PeerHandler {
         }
         match self.answer_to(name, &question) {
             Ok(answer) => reply(200, "application/json", answer.to_string()),
-            Err(why) => text(node::Neighbours::error_status(&*why), &why.to_string()),
+            Err(error) => text(node::Neighbours::error_status(&*error), &error.to_string()),
         }
     }
 
@@ -167,7 +167,9 @@ impl PeerHandler {
             "founder" => self.api.answer_founder(question).unwrap_or_default(),
             "backups" => backup::answer(Some(&self.board), &self.local_catalogue, question),
             "cdc" => cdc::answer(self.node.outbox().as_deref(), question)?,
-            "secret" | "token" if let Some(it) = &self.setup_api => it.secret.answer(question)?,
+            "secret" | "token" if let Some(setup) = &self.setup_api => {
+                setup.secret.answer(question)?
+            }
             "in-effect" => self.api.answer_in_effect(question),
             "settings" => {
                 let answer = self.api.answer_settings(question);
@@ -176,7 +178,7 @@ impl PeerHandler {
             }
             "flush" => self.api.answer_flush(question),
             "rollback" => self.api.roll_back_forwarded(question),
-            "past" => self.api.answer_past(question),
+            "past" => self.api.answer_undo_log_call(question),
             "overview" => api::answer_overview(&self.api, question),
             _ => self.neighbours.dispatch(name, question)?,
         };
@@ -184,7 +186,8 @@ impl PeerHandler {
             && let Value::Object(more) = self.api.node_info()
         {
             all.extend(more);
-            if let Some(locator) = self.setup_api.as_ref().and_then(|it| it.locator.as_ref()) {
+            if let Some(locator) = self.setup_api.as_ref().and_then(|setup| setup.locator.as_ref())
+            {
                 locator.exchange(question, &mut answer);
             }
             stats::add(Stat::InfoResponses, 1);
@@ -195,7 +198,7 @@ impl PeerHandler {
     /// Returns an error response unless the caller is authorised for this request.
     fn refusal(&self, name: &str, question: &Value, request: &Request<'_>) -> Option<Reply> {
         let users = self.users.as_ref()?;
-        let (needed, words) = match self.neighbours.reach(name, question) {
+        let (needed, permission) = match self.neighbours.reach(name, question) {
             Reach::Nobody if name == "cdc" && self.guards_cdc => (CDC, "cdc-hwm-update"),
             Reach::Nobody => return None,
             Reach::Replicas => (Needed::OneOf(REPLICAS), "join-read-only (or join)"),
@@ -210,10 +213,10 @@ impl PeerHandler {
         let refusal = match users.check(&caller, request.peer.ip(), needed) {
             Verdict::Allowed => return None,
             Verdict::Refused => format!(
-                "not authorized: this takes a user with the permission {words} in the file of \
+                "not authorized: this takes a user with the permission {permission} in the file of \
                  users here; {flag} names one. A command overrides that file: see quorlite users"
             ),
-            Verdict::Busy(why) => return Some(text(503, why)),
+            Verdict::Busy(reason) => return Some(text(503, reason)),
             Verdict::Closed(_) => return Some(text(429, CLOSED)),
         };
         Some(text(401, &refusal))
@@ -241,7 +244,7 @@ pub(super) fn is_browser(request: &Request<'_>) -> bool {
 }
 
 pub(super) fn read_question(request: &mut Request<'_>) -> Option<Value> {
-    let body = streams::start(&mut request.body, QUESTION_BYTES_MAX + 1).ok();
+    let body = streams::read_prefix(&mut request.body, QUESTION_BYTES_MAX + 1).ok();
     serde_json::from_slice(&body.filter(|body| body.len() as u64 <= QUESTION_BYTES_MAX)?).ok()
 }
 

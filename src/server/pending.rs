@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use serde_json::json;
 
 use super::services::PollTask;
-use super::setup::SetupFolder;
+use super::setup::SetupDir;
 use crate::api::Api;
 use crate::backup::Board;
 use crate::config::{Config, FlagValues, remembered};
@@ -26,7 +26,7 @@ pub(super) type PendingReasons = BTreeMap<String, String>;
 pub(super) struct PendingSettings {
     /// The files that are read only at startup, each with its flag and its digest at that time.
     files: Vec<(&'static str, PathBuf, FileDigest)>,
-    folder: PathBuf,
+    data_dir: PathBuf,
     /// The remembered flags as they were at startup.
     flags: Option<String>,
     backups: Board,
@@ -34,25 +34,26 @@ pub(super) struct PendingSettings {
 
 impl PendingSettings {
     pub(super) fn new(config: &Config, flags: &FlagValues, backups: Board) -> Arc<Self> {
-        let read = |(flag, path): (_, PathBuf)| FileDigest::of(&path).map(|it| (flag, path, it));
-        let files = remembered::files_of_a_start(flags).filter_map(read).collect();
-        let (folder, flags) = (config.folder.clone(), SetupFolder::flags_in(&config.folder));
-        Arc::new(Self { files, folder, flags, backups })
+        let read =
+            |(flag, path): (_, PathBuf)| FileDigest::read(&path).map(|digest| (flag, path, digest));
+        let files = remembered::files_read_at_start(flags).filter_map(read).collect();
+        let (data_dir, flags) = (config.folder.clone(), SetupDir::flags_in(&config.folder));
+        Arc::new(Self { files, data_dir, flags, backups })
     }
 
     /// Reloads the settings that need no restart, and returns those that are still not in effect.
     pub(super) fn after_reload(&self) -> PendingReasons {
         let mut all = self.changed_files();
-        if let Err(why) = self.backups.reload() {
-            all.insert("auto-backup".to_owned(), why.to_string());
+        if let Err(error) = self.backups.reload() {
+            all.insert("auto-backup".to_owned(), error.to_string());
         }
         let given: Vec<_> = std::env::args_os().skip(1).collect();
         for flag in remembered::overridden(self.flags.as_deref().unwrap_or_default(), &given) {
-            let why = format!(
+            let message = format!(
                 "the node's command line overrides the remembered -{flag}: take it out there, and \
                  restart the node"
             );
-            all.insert(flag, why);
+            all.insert(flag, message);
         }
         all
     }
@@ -66,26 +67,26 @@ impl PendingSettings {
         Box::new(move || {
             let now = self.changed_files();
             let before = std::mem::replace(&mut *os::lock(&known), now.clone());
-            for (_, why) in now.iter().filter(|(flag, _)| !before.contains_key(*flag)) {
-                log::warn!("{why}");
+            for (_, message) in now.iter().filter(|(flag, _)| !before.contains_key(*flag)) {
+                log::warn!("{message}");
             }
         })
     }
 
     fn changed_files(&self) -> PendingReasons {
         let mut all = PendingReasons::new();
-        for (flag, path, then) in &self.files {
-            if FileDigest::of(path).as_ref() != Some(then) {
-                let why = format!(
+        for (flag, path, old_digest) in &self.files {
+            if FileDigest::read(path).as_ref() != Some(old_digest) {
+                let message = format!(
                     "{} has changed, and only a start reads the file of -{flag}: restart the node",
                     path.display()
                 );
-                all.insert((*flag).to_owned(), why);
+                all.insert((*flag).to_owned(), message);
             }
         }
-        if self.flags.is_some() && SetupFolder::flags_in(&self.folder) != self.flags {
-            let why = "setup/flags has changed: send SIGHUP, or restart the node";
-            all.insert(remembered::FLAGS.to_owned(), why.to_owned());
+        if self.flags.is_some() && SetupDir::flags_in(&self.data_dir) != self.flags {
+            let message = "setup/flags has changed: send SIGHUP, or restart the node";
+            all.insert(remembered::FLAGS.to_owned(), message.to_owned());
         }
         all
     }

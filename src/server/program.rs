@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use super::setup::SetupFolder;
+use super::setup::SetupDir;
 use super::{adopt, restart, serve_and_restart, setup};
 use crate::config::{self, Parsed, logging, remembered};
 use crate::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
@@ -23,30 +23,31 @@ pub fn run_program() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     // A lone "adopt", "init", "join" or "rekey" is a data directory of that name.
     match arguments.split_first().filter(|(_, rest)| !rest.is_empty()) {
-        Some((word, rest)) if word == "adopt" => end(adopt(rest)),
+        Some((word, rest)) if word == "adopt" => print_and_exit(adopt(rest)),
         Some((word, rest)) if word == "init" || word == "join" => {
-            end(with_hint(setup::set_up(word, rest)))
+            print_and_exit(with_hint(setup::set_up(word, rest)))
         }
-        Some((word, rest)) if word == "rekey" => end(setup::rekey(rest)),
+        Some((word, rest)) if word == "rekey" => print_and_exit(setup::rekey(rest)),
         _ => run_parsed(setup_to_start(&arguments).as_ref()),
     }
 }
 
 /// The setup directory (from `init` or `join`) of the data directory in `arguments`, if it has one.
-fn setup_to_start(arguments: &[OsString]) -> Option<SetupFolder> {
+fn setup_to_start(arguments: &[OsString]) -> Option<SetupDir> {
     let (_, words) = remembered::split(arguments).ok()??;
-    if let [directory] = words.as_slice() { SetupFolder::of(directory.as_ref()) } else { None }
+    if let [directory] = words.as_slice() { SetupDir::find(directory.as_ref()) } else { None }
 }
 
-fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
+fn run_parsed(setup: Option<&SetupDir>) -> ExitCode {
     // Repair the setup files before parsing, because one of them holds flags. If a file stays
     // damaged, startup reports it.
     let warnings = setup.and_then(|setup| setup.restore_damaged().ok()).unwrap_or_default();
-    let loss = || setup.and_then(SetupFolder::loss);
+    let loss = || setup.and_then(SetupDir::lost_file_error);
     let (parsed, flags) = match restart::command_line() {
         Ok(read) => read,
         Err(failure) => {
-            return loss().map_or_else(|| end(with_hint((failure.code, failure.text))), fail);
+            return loss()
+                .map_or_else(|| print_and_exit(with_hint((failure.code, failure.text))), fail);
         }
     };
     match parsed {
@@ -63,11 +64,12 @@ fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
             if !os::fs::is_present(&config.folder) {
                 warn_of_command();
             }
-            let served = serve_and_restart(&config, &flags).inspect_err(|why| log::error!("{why}"));
+            let served =
+                serve_and_restart(&config, &flags).inspect_err(|error| log::error!("{error}"));
             if served.is_err()
-                && let Some(why) = loss()
+                && let Some(error) = loss()
             {
-                log::error!("{why}");
+                log::error!("{error}");
             }
             log::logger().flush();
             if served.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -76,19 +78,23 @@ fn run_parsed(setup: Option<&SetupFolder>) -> ExitCode {
             let form = if json { inspect::Form::Json } else { inspect::Form::Text };
             inspect::print(&folder, form, &mut io::stdout().lock()).unwrap_or_else(fail)
         }
-        Parsed::Forget { folder } => node::forget(&folder).map_or_else(fail, |text| end((0, text))),
+        Parsed::Forget { folder } => {
+            node::forget(&folder).map_or_else(fail, |text| print_and_exit((0, text)))
+        }
         Parsed::Rescue { folder, file } => match node::rescue(&folder, &file) {
-            Ok(rescued) => end((if rescued.is_whole { 0 } else { INCOMPLETE }, rescued.text)),
+            Ok(rescued) => {
+                print_and_exit((if rescued.is_whole { 0 } else { INCOMPLETE }, rescued.text))
+            }
             Err(error) => fail(error),
         },
-        Parsed::Help(text) => end((0, text)),
+        Parsed::Help(text) => print_and_exit((0, text)),
         Parsed::Manual(text) => match io::stdout().write_all(text.as_bytes()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 fail(format!("cannot write the output: {error}"))
             }
             Ok(()) | Err(_) => ExitCode::SUCCESS,
         },
-        Parsed::Version => end((0, version())),
+        Parsed::Version => print_and_exit((0, version())),
     }
 }
 
@@ -128,10 +134,10 @@ fn warn_of_command() {
 }
 
 fn fail(error: impl Display) -> ExitCode {
-    end((1, format!("{error}\n")))
+    print_and_exit((1, format!("{error}\n")))
 }
 
-fn end((code, text): (u8, String)) -> ExitCode {
+fn print_and_exit((code, text): (u8, String)) -> ExitCode {
     // An error on stderr cannot be reported anywhere.
     io::stderr().write_all(text.as_bytes()).ok();
     ExitCode::from(code)

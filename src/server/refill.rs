@@ -26,7 +26,7 @@ pub(super) fn run(
     has_moved: &dyn Fn() -> bool,
     signals: &mut Signals,
 ) -> Result<Option<AfterStop>, ServerError> {
-    let Some((refill, _lock)) = Refill::needed(settings) else { return Ok(None) };
+    let Some((refill, _lock)) = Refill::if_needed(settings) else { return Ok(None) };
     let own = Own::new(String::new(), settings.cluster.secret.clone());
     let handler = Arc::new(RefillHandler { refill, own });
     let server = bind()?.start("node", handler.clone()).map_err(to_error)?;

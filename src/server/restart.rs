@@ -12,7 +12,7 @@ use std::os::fd::AsFd as _;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::components::Components;
-use super::setup::SetupFolder;
+use super::setup::SetupDir;
 use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
 use crate::backup::Board;
@@ -47,14 +47,14 @@ pub(super) fn command_line() -> Result<(Parsed, FlagValues), Failure> {
 /// Returns a function that checks whether the remembered flags have changed and the node could
 /// start with them.
 pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
-    let (folder, started) = (config.folder.clone(), SetupFolder::flags_in(&config.folder));
+    let (dir, started) = (config.folder.clone(), SetupDir::flags_in(&config.folder));
     move || {
-        if SetupFolder::flags_in(&folder).is_none_or(|now| Some(&now) == started.as_ref()) {
+        if SetupDir::flags_in(&dir).is_none_or(|now| Some(&now) == started.as_ref()) {
             return false;
         }
         let obstacle = restart_error();
         match &obstacle {
-            Some(why) => log::error!("the remembered flags are not taken up: {why}"),
+            Some(error) => log::error!("the remembered flags are not taken up: {error}"),
             None => log::info!("the remembered flags have changed: restarting"),
         }
         obstacle.is_none()
@@ -63,7 +63,7 @@ pub(super) fn watch_flags(config: &Config) -> impl Fn() -> bool + use<> {
 
 /// Builds the hooks through which the node can restart this process. `stop` ends the wait for
 /// signals, and `outcome` is the result of a takeover or rejoin during this startup.
-pub(super) fn process(
+pub(super) fn process_hooks(
     node: &Handle,
     backups: Board,
     stop: impl Fn() + Send + Sync + 'static,
@@ -75,7 +75,7 @@ pub(super) fn process(
         flags.into_iter().filter(|(_, has)| !has).map(|(flag, _)| flag).collect()
     });
     let (restart, report) = (Box::new(stop), supervisor::notify_status);
-    ProcessHooks { restart, report, restart_error, lacking_flags, outcome }
+    ProcessHooks { restart, report, restart_error, missing_flags: lacking_flags, outcome }
 }
 
 /// Loads the files that startup reads, and returns the error that a restart would fail with, if
@@ -86,15 +86,15 @@ fn restart_error() -> Option<String> {
         Ok((Parsed::Start(config), extras)) => (config, extras),
         other => return other.err().map(|failure| failure.text),
     };
-    let folder = config.folder.clone();
+    let dir = config.folder.clone();
     let checked = Components::check(*config)
-        .and_then(|it| it.with_extras(&extras))
-        .and_then(|it| socket::check(&extras, it.users.as_ref(), &folder));
-    checked.err().map(|why| why.0)
+        .and_then(|components| components.with_extras(&extras))
+        .and_then(|components| socket::check(&extras, components.users.as_ref(), &dir));
+    checked.err().map(|error| error.0)
 }
 
 /// Returns the queued writes that were passed on from before a restart, if any.
-pub(super) fn inherited() -> io::Result<Vec<UnwrittenBatch>> {
+pub(super) fn inherited_queue() -> io::Result<Vec<UnwrittenBatch>> {
     let input = fs::read_link("/proc/self/fd/0").unwrap_or_default();
     if input.as_os_str() != format!("/memfd:{QUEUE} (deleted)").as_str() {
         return Ok(Vec::new());

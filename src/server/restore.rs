@@ -41,16 +41,16 @@ pub(super) fn begin(
     stop: &Stop,
 ) -> Result<Option<Restore>, ServerError> {
     let joins = joins(config);
-    let (file, folder) = (config.auto_restore.clone(), config.folder.clone());
-    let (backup, seen) = (config.auto_backup.clone(), stop.clone());
+    let (file, dir) = (config.auto_restore.clone(), config.folder.clone());
+    let (backup, fetch_stop) = (config.auto_backup.clone(), stop.clone());
     let (send, outcome) = oneshot::channel();
     let work = move || {
         drop(send.send(Restore::begin_as(
             joins,
             file.as_deref(),
             backup.as_deref(),
-            &folder,
-            &seen,
+            &dir,
+            &fetch_stop,
         )));
     };
     let thread = os::spawn("restore-fetch", work).map_err(to_error)?;
@@ -58,12 +58,12 @@ pub(super) fn begin(
         match outcome.recv_timeout(POLL_EVERY) {
             Ok(outcome) => {
                 thread.join().map_err(|_| failed("its thread panicked"))?;
-                return outcome.map_err(|why| match &config.auto_restore {
-                    Some(file) if why.points_to_backups() => {
+                return outcome.map_err(|error| match &config.auto_restore {
+                    Some(file) if error.points_to_backups() => {
                         let fields = if url_in(file).is_some() { URL_FIELDS } else { "" };
-                        failed(format!("{why}\n{fields}{}", restore::backups_hint(file)))
+                        failed(format!("{error}\n{fields}{}", restore::backups_hint(file)))
                     }
-                    _ => failed(why),
+                    _ => failed(error),
                 });
             }
             Err(RecvTimeoutError::Disconnected) => return Err(failed("its thread ended")),
@@ -92,9 +92,9 @@ pub(super) fn joins(config: &Config) -> bool {
 
 /// Ends the restore. Fails if the node was stopped because its backup was not available.
 pub(super) fn end(installing: Option<Installing>) -> Result<(), ServerError> {
-    installing.and_then(Installing::end).map_or(Ok(()), |why| Err(failed(why)))
+    installing.and_then(Installing::end).map_or(Ok(()), |reason| Err(failed(reason)))
 }
 
-fn failed(why: impl Display) -> ServerError {
-    ServerError(format!("failed to start auto-restore: {why}"))
+fn failed(reason: impl Display) -> ServerError {
+    ServerError(format!("failed to start auto-restore: {reason}"))
 }

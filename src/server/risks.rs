@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::components::Components;
-use super::setup::SetupFolder;
+use super::setup::SetupDir;
 use crate::api::FindingSource;
 use crate::config::{Also, Config, remembered};
 use crate::findings::{self, Finding, FindingKind};
@@ -15,17 +15,19 @@ use crate::util::advice::{absolute, advice};
 
 /// Returns a function that lists the current findings. The API calls it on demand.
 pub(super) fn source(config: &Config, components: &Components) -> FindingSource {
-    let (mut of_flags, folder) = (overridden_flags(&config.folder), config.folder.clone());
-    of_flags.extend(open_raft(config));
+    let (mut flag_findings, dir) = (overridden_flags(&config.folder), config.folder.clone());
+    flag_findings.extend(open_raft(config));
     let listeners = [components.api_tls.clone(), components.node_tls.clone()];
     Box::new(move || {
         let mut all = findings::start_warnings();
-        all.extend(of_flags.clone());
-        all.extend(readable_directory(&folder));
-        for found in listeners.iter().flatten().flat_map(|it| it.findings(os::wall_clock())) {
+        all.extend(flag_findings.clone());
+        all.extend(readable_directory(&dir));
+        for finding in
+            listeners.iter().flatten().flat_map(|acceptor| acceptor.findings(os::wall_clock()))
+        {
             // Both listeners may have the same files.
-            if !all.contains(&found) {
-                all.push(found);
+            if !all.contains(&finding) {
+                all.push(finding);
             }
         }
         all
@@ -33,8 +35,8 @@ pub(super) fn source(config: &Config, components: &Components) -> FindingSource 
 }
 
 /// Reports each flag in `setup/flags` that the command line overrides.
-fn overridden_flags(folder: &Path) -> Vec<Finding> {
-    let Some(flags) = SetupFolder::flags_in(folder) else { return Vec::new() };
+fn overridden_flags(dir: &Path) -> Vec<Finding> {
+    let Some(flags) = SetupDir::flags_in(dir) else { return Vec::new() };
     let (given, mut all) = (Vec::from_iter(std::env::args_os().skip(1)), Vec::new());
     for flag in remembered::overridden(&flags, &given) {
         let text = format!("its command line overrides the remembered -{flag}");
@@ -68,10 +70,10 @@ fn open_raft(config: &Config) -> Option<Finding> {
     Some(Finding::new(FindingKind::OpenRaft, &text, fix))
 }
 
-pub(super) fn readable_directory(folder: &Path) -> Option<Finding> {
-    fs::metadata(folder).ok().filter(|found| found.permissions().mode() & 0o077 != 0)?;
+pub(super) fn readable_directory(dir: &Path) -> Option<Finding> {
+    fs::metadata(dir).ok().filter(|metadata| metadata.permissions().mode() & 0o077 != 0)?;
     let text = "other users of this machine have access to the data";
-    let fix = advice!("chmod 700 {}", absolute(folder)).to_string();
+    let fix = advice!("chmod 700 {}", absolute(dir)).to_string();
     Some(Finding::new(FindingKind::ReadableFile, text, &fix))
 }
 

@@ -61,7 +61,7 @@ impl BackgroundServices {
 
     pub(super) fn poll_task(&self) -> PollTask {
         let cdc = Arc::clone(&self.cdc);
-        Box::new(move || cdc.follow())
+        Box::new(move || cdc.apply_setting())
     }
 }
 
@@ -82,7 +82,7 @@ fn deliver_changes(components: &mut Components, node: &Handle, api: &Arc<Api>) -
     };
     let service = CdcService::start(components.cdc.take(), node.clone(), Arc::new(ask));
     let shown = Arc::downgrade(&service);
-    api.show("cdc", move || shown.upgrade().map(|it| it.status()).unwrap_or_default());
+    api.show("cdc", move || shown.upgrade().map(|cdc| cdc.status()).unwrap_or_default());
     service
 }
 
@@ -95,9 +95,9 @@ fn watch_extensions(
     let info = move |address: &str| caller.ask(address, "info", &json!({})).ok();
     let members = ExtensionMonitor::watch(node.clone(), info)?;
     let differing = Arc::clone(&members.differing);
-    let folder = config.folder.join(extensions::FOLDER).display().to_string();
+    let dir = config.folder.join(extensions::EXTENSIONS_DIR).display().to_string();
     api.show("extensions", move || {
-        json!({ "dir": folder, "names": db::extensions::names(), "differing": *os::lock(&differing) })
+        json!({ "dir": dir, "names": db::extensions::names(), "differing": *os::lock(&differing) })
     });
     Ok(members)
 }

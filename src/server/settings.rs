@@ -34,7 +34,7 @@ const SMALL_REUSED_BYTES: i32 = 256 << 10;
 
 pub(super) fn node(config: &Config, components: &Components, restores: bool) -> node::Settings {
     let DiskLimits { free_bytes_min, reserve_bytes } =
-        config.disk.on_disk_of(os::disk_bytes(&config.folder));
+        config.disk.for_disk_size(os::disk_bytes(&config.folder));
     node::Settings {
         directory: config.folder.clone(),
         id: config.node_id.clone(),
@@ -66,7 +66,7 @@ pub(super) fn node(config: &Config, components: &Components, restores: bool) -> 
 const FILES_PER_READER: usize = 3;
 
 /// File descriptors reserved for the log, database, backups and connections to other nodes.
-const FILES_OF_OUR_OWN: usize = 256;
+const RESERVED_FILES: usize = 256;
 
 /// The size of headers that every client may send, however small the budget. Each connection's
 /// share of memory can hold this much.
@@ -76,20 +76,21 @@ const HEADERS_BYTES_MIN: usize = 16 << 10;
 /// so this lowers the connection limit if needed.
 pub(super) fn clients(config: &Config, extras: &ExtraConfig, files_max: usize) -> http::Limits {
     let readers = config.readers_max.unwrap_or(0) * FILES_PER_READER;
-    let others = FILES_OF_OUR_OWN + readers + memory::shares().node_connections();
+    let others = RESERVED_FILES + readers + memory::shares().node_connections();
     let available = files_max.saturating_sub(others).max(files_max / 4);
-    let covered = if extras.names_connections { usize::MAX } else { memory::shares().connections };
-    let asked = config.limits.connections_max.min(covered);
-    if asked > available {
+    let covered =
+        if extras.has_connection_limit { usize::MAX } else { memory::shares().connections };
+    let requested = config.limits.connections_max.min(covered);
+    if requested > available {
         let text = format!(
-            "only {available} connections of clients are taken at a time rather than {asked}, because \
+            "only {available} connections of clients are taken at a time rather than {requested}, because \
              this process may have no more than {files_max} files open (ulimit -n)"
         );
         warn_until_restart(&text, "raise that limit, or lower -http-max-conns");
     }
     let usual = http::Limits::default();
     http::Limits {
-        connections_max: asked.min(available),
+        connections_max: requested.min(available),
         connections_per_address_max: config.limits.connections_per_address_max,
         headers_bytes_max: memory::scaled(usual.headers_bytes_max).max(HEADERS_BYTES_MIN),
         ..usual
@@ -104,12 +105,12 @@ pub(super) fn nodes() -> http::Limits {
 
 fn cluster(config: &Config, components: &Components) -> node::ClusterSettings {
     // The node recognises itself in the join list by its advertised address.
-    let called = |address| {
+    let to_advertised = |address| {
         if address == &config.raft_address { &config.raft_advertised } else { address }
     };
     let new_id = super::addresses::new_id(config);
     let config = &config.cluster;
-    let join = config.join.iter().map(|address| called(address).to_string());
+    let join = config.join.iter().map(|address| to_advertised(address).to_string());
     node::ClusterSettings {
         join: join.chain(config.join_urls.iter().cloned()).collect(),
         discovery: components.discovery.as_ref().map(|service| service.discovery.clone()),
@@ -133,11 +134,11 @@ fn cluster(config: &Config, components: &Components) -> node::ClusterSettings {
 }
 
 fn secret(secret: &Secret) -> transport::Secret {
-    let own = transport::Secret::new(secret.bytes());
+    let primary = transport::Secret::new(secret.bytes());
     match secret.also() {
-        None => own,
-        Some(Also::Nothing) => own.or_none(),
-        Some(Also::Other(bytes)) => own.or(&transport::Secret::new(bytes)),
+        None => primary,
+        Some(Also::Nothing) => primary.or_none(),
+        Some(Also::Other(bytes)) => primary.or(&transport::Secret::new(bytes)),
     }
 }
 
@@ -163,7 +164,7 @@ pub(super) fn api(config: &Config, components: &Components) -> api::Settings {
             let value = secret.header().to_owned();
             api::forward::SecretHeader { name: transport::SECRET_HEADER, value }
         }),
-        hosts: if is_guarded { api::Hosts::all() } else { names(config) },
+        hosts: if is_guarded { api::Hosts::all() } else { known_hosts(config) },
         limits: api::Limits {
             body_bytes_max: config.limits.body_bytes_max,
             held_bytes_max: config.limits.held_bytes_max.unwrap_or(u64::MAX),
@@ -181,15 +182,16 @@ pub(super) fn api(config: &Config, components: &Components) -> api::Settings {
 
 /// The values of the `Host` header that are accepted on the Raft address.
 pub(super) fn hosts_of_nodes(config: &Config) -> api::Hosts {
-    if config.node_tls.identity.is_some() { api::Hosts::all() } else { names(config) }
+    if config.node_tls.identity.is_some() { api::Hosts::all() } else { known_hosts(config) }
 }
 
 /// The host names by which this node may be addressed, according to its flags and the machine's
 /// name.
-fn names(config: &Config) -> api::Hosts {
+fn known_hosts(config: &Config) -> api::Hosts {
     let Config { http_address, http_advertised, raft_address, raft_advertised, .. } = config;
-    let own = [http_address, http_advertised, raft_address, raft_advertised];
-    let given = own.into_iter().chain(&config.cluster.join).map(|address| address.host.clone());
+    let addresses = [http_address, http_advertised, raft_address, raft_advertised];
+    let given =
+        addresses.into_iter().chain(&config.cluster.join).map(|address| address.host.clone());
     let page = config.allow_origin.iter().filter_map(|origin| match origin.as_str() {
         "*" => Some("*"),
         origin => origin.split_once("://").map(|(_, authority)| authority),
@@ -220,20 +222,22 @@ pub(super) fn install_budget(
     components: &Components,
 ) -> Result<(), ServerError> {
     let machine = os::MachineMemory::read();
-    let with = |backups| needs(config, extras, components, backups);
+    let needs_with = |backups| needs(config, extras, components, backups);
     let available = extras.memory_bytes_max.unwrap_or(MemoryShares::bytes_max(&machine));
-    let fit = |backups| MemoryShares::of(&machine, with(backups)).bytes_min <= available;
-    let needs = with(components.backups.budget(fit));
-    let shares = MemoryShares::of(&machine, needs);
-    if let Some(asked) = extras.memory_bytes_max.filter(|asked| *asked < shares.bytes_min) {
+    let fit = |backups| MemoryShares::new(&machine, needs_with(backups)).bytes_min <= available;
+    let needs = needs_with(components.backups.budget(fit));
+    let shares = MemoryShares::new(&machine, needs);
+    if let Some(requested) =
+        extras.memory_bytes_max.filter(|requested| *requested < shares.bytes_min)
+    {
         let least = shares.bytes_min / MIB;
-        let reason = if needs.standing_bytes + needs.block_bytes > 0 {
+        let reason = if needs.permanent_bytes + needs.block_bytes > 0 {
             "; it needs less without passwords in argon2id (use bcrypt), a bucket, an archive or CDC"
         } else {
             ""
         };
         return Err(ServerError(format!(
-            "-memory-max is {asked} bytes, and this node needs at least {least}M{reason}"
+            "-memory-max is {requested} bytes, and this node needs at least {least}M{reason}"
         )));
     }
     log::info!("the memory budget is {} MiB (-memory-max)", shares.bytes / MIB);
@@ -245,10 +249,10 @@ pub(super) fn install_budget(
         );
         warn_until_restart(&text, "lower -memory-max, or give the node more memory");
     }
-    let (asked, kept) = (config.limits.connections_max, shares.connections);
-    if extras.names_connections && shares.is_small() && asked > kept {
+    let (requested, covered) = (config.limits.connections_max, shares.connections);
+    if extras.has_connection_limit && shares.is_small() && requested > covered {
         let text = format!(
-            "the memory budget covers {kept} connections, not the {asked} of -http-max-conns"
+            "the memory budget covers {covered} connections, not the {requested} of -http-max-conns"
         );
         warn_until_restart(&text, "leave that flag out, or raise -memory-max");
     }
@@ -261,7 +265,7 @@ pub(super) fn install_budget(
 }
 
 fn install_shares(shares: MemoryShares, machine: &os::MachineMemory) {
-    os::share_memory_of(shares.bytes.saturating_add(shares.bytes / 3), machine);
+    os::limit_arenas_for(shares.bytes.saturating_add(shares.bytes / 3), machine);
     http::limit_threads(shares.stacks);
     memory::install(shares);
     if shares.is_small() {
@@ -285,7 +289,7 @@ fn needs(
     BudgetOptions {
         bytes: extras.memory_bytes_max,
         is_encrypted: config.http_tls.identity.is_some(),
-        standing_bytes: backups.archive_bytes + cdc,
+        permanent_bytes: backups.archive_bytes + cdc,
         block_bytes: hash.max(backups.part_bytes),
     }
 }

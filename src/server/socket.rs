@@ -44,7 +44,8 @@ impl Handler for UnixSocketHandler {
         // Parse the header rather than test for its absence, because libSQL's clients send an empty
         // token.
         if Credentials::read(request.headers_named("Authorization")) == Credentials::None
-            && let Some(voucher) = self.user.as_ref().and_then(|it| self.api.all_users.voucher(it))
+            && let Some(voucher) =
+                self.user.as_ref().and_then(|name| self.api.all_users.voucher(name))
         {
             request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("Authorization"));
             request.headers.push(("Authorization".to_owned(), voucher));
@@ -91,24 +92,25 @@ impl Drop for UnixSocketServer {
 pub(super) fn check(
     extras: &ExtraConfig,
     users: Option<&Arc<Users>>,
-    folder: &Path,
+    data_dir: &Path,
 ) -> Result<(), ServerError> {
     let Some(SocketFlags { path, user, .. }) = &extras.socket else { return Ok(()) };
-    user.iter().try_for_each(|name| check_user(name, users, folder))?;
+    user.iter().try_for_each(|name| check_user(name, users, data_dir))?;
     let checked = fs::metadata(path.with_file_name(".")).and_then(|_| exists(path));
     checked.map(drop).map_err(failed_to(format!("listen on {}", path.display())))
 }
 
 /// Checks that the user of `-http-socket-user` is known. A user that was removed by a command still
 /// passes, so that the node can start; its clients then have to log in.
-fn check_user(name: &str, users: Option<&Arc<Users>>, folder: &Path) -> Result<(), ServerError> {
-    let state = Mark::read(&folder.join("db")).ok().map(|it| it.standing.cluster_state());
+fn check_user(name: &str, users: Option<&Arc<Users>>, data_dir: &Path) -> Result<(), ServerError> {
+    let state =
+        Mark::read(&data_dir.join("db")).ok().map(|checkpoint| checkpoint.standing.cluster_state());
     if name != EVERYBODY && state.is_some_and(|state| state.get::<ClusterUser>(name).is_some()) {
         return Ok(());
     }
     let add = advice!("quorlite users add {} --perms PERMS", name);
-    let none = || to_error(format!("-http-socket-user needs -auth, or {add}"));
-    if users.ok_or_else(none)?.voucher(name).is_none() {
+    let no_users = || to_error(format!("-http-socket-user needs -auth, or {add}"));
+    if users.ok_or_else(no_users)?.voucher(name).is_none() {
         return Err(to_error(format!(
             "-http-socket-user: the file of -auth has no user {name:?}, and this node knows no \
              such user of the cluster. Set the flag once quorlite users lists it on this box"
@@ -119,9 +121,9 @@ fn check_user(name: &str, users: Option<&Arc<Users>>, folder: &Path) -> Result<(
 
 /// Whether a socket exists at `path`. Fails if another kind of file does.
 fn exists(path: &Path) -> io::Result<bool> {
-    let Ok(found) = fs::symlink_metadata(path) else { return Ok(false) };
+    let Ok(metadata) = fs::symlink_metadata(path) else { return Ok(false) };
     let other = || io::Error::other("it exists and is no socket: name another path");
-    if found.file_type().is_socket() { Ok(true) } else { Err(other()) }
+    if metadata.file_type().is_socket() { Ok(true) } else { Err(other()) }
 }
 
 /// Removes the socket of a node that was killed, and nothing else.

@@ -24,22 +24,22 @@ const WAITS_PER_CHECK: u32 = 3;
 
 /// The extra time that a waiting node requests. Like the unit's own timeout, it covers the rest of
 /// a shutdown.
-const MORE_MICROSECONDS: u32 = 90_000_000;
+const EXTENSION_MICROSECONDS: u32 = 90_000_000;
 
 /// A waiting node repeats its request after this long.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const EXTEND_EVERY: Duration = Duration::from_secs(1);
 
 /// Reports readiness, and starts the watchdog thread if the supervisor asks for it.
-pub(super) fn report(node: &Handle, config: &Config) -> io::Result<Option<Worker>> {
+pub(super) fn notify_ready(node: &Handle, config: &Config) -> io::Result<Option<Worker>> {
     let status = format!("serving at {}://{}", config.http_tls.scheme(), config.http_advertised);
     notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
-    node.superseded().inspect(|why| notify_status(why));
+    node.superseded().inspect(|reason| notify_status(reason));
     let (mut pulse, mut is_healthy) = (Pulse::of(node), true);
     watchdog(move |every| {
         let health = pulse.feel(every / WAITS_PER_CHECK);
         match health {
             Ok(()) => notify(&[NotifyState::Watchdog]),
-            Err(dead) if is_healthy => report_stall(dead, &status),
+            Err(stalled) if is_healthy => report_stall(stalled, &status),
             Err(_) => {}
         }
         is_healthy = health.is_ok();
@@ -69,10 +69,10 @@ pub(super) fn notify_status(line: &str) {
 }
 
 /// Extends the supervisor's stop timeout, unless the last extension was very recent.
-pub(super) fn extend_timeout(asked: &mut Option<Instant>) {
-    if asked.is_none_or(|then| then.elapsed() >= ASK_EVERY) {
-        *asked = Some(Instant::now());
-        notify(&[NotifyState::ExtendTimeoutUsec(MORE_MICROSECONDS)]);
+pub(super) fn extend_timeout(extended_at: &mut Option<Instant>) {
+    if extended_at.is_none_or(|time| time.elapsed() >= EXTEND_EVERY) {
+        *extended_at = Some(Instant::now());
+        notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_MICROSECONDS)]);
     }
 }
 
@@ -84,24 +84,24 @@ pub(super) fn with_watchdog<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Reports a stall, once per episode, so that the log explains the restart that may follow.
-fn report_stall(dead: Dead, status: &str) {
-    let why = match dead {
+fn report_stall(stalled: Dead, status: &str) {
+    let reason = match stalled {
         Dead::Consensus => "the consensus thread does not answer",
         Dead::Writer => "the writer thread stands still and does not answer",
     };
-    log::error!("{why}; unless that ends soon, the supervisor will restart this process");
-    notify(&[NotifyState::Status(&format!("{status}, but {why}"))]);
+    log::error!("{reason}; unless that ends soon, the supervisor will restart this process");
+    notify(&[NotifyState::Status(&format!("{status}, but {reason}"))]);
 }
 
-fn notify(what: &[NotifyState<'_>]) {
-    if let Err(error) = send(what) {
-        log::warn!("the supervisor cannot be told ({what:?}): {error}");
+fn notify(states: &[NotifyState<'_>]) {
+    if let Err(error) = send(states) {
+        log::warn!("the supervisor cannot be told ({states:?}): {error}");
     }
 }
 
 /// Sends the notification by hand, because `sd_notify::notify` mistakes the name of an abstract
 /// socket, `@name`, for a path.
-fn send(what: &[NotifyState<'_>]) -> io::Result<()> {
+fn send(states: &[NotifyState<'_>]) -> io::Result<()> {
     if Guest::is_present() {
         return Ok(());
     }
@@ -111,6 +111,6 @@ fn send(what: &[NotifyState<'_>]) -> io::Result<()> {
         *first = 0;
     }
     let address = SockAddr::unix(OsString::from_vec(name))?;
-    let text: String = what.iter().map(|state| format!("{state}\n")).collect();
+    let text: String = states.iter().map(|state| format!("{state}\n")).collect();
     Socket::new(Domain::UNIX, Type::DGRAM, None)?.send_to(text.as_bytes(), &address).map(drop)
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum SettingsQuestion {
+pub(crate) enum SettingsQuery {
     /// Checks whether the request that this ticket identifies came from a client on the member's
     /// host. The response is a [`TicketAnswer`].
     Ticket { ticket: String },
@@ -61,17 +61,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_are_written_as_release_0_5_0_does() {
+    fn queries_are_encoded_as_in_release_0_5_0() {
         let records = [("user a".to_owned(), "0f".to_owned())].into();
-        for (question, sent) in [
-            (SettingsQuestion::Ticket { ticket: "t".into() }, json!({"ticket": "t"})),
-            (SettingsQuestion::Records { records }, json!({"records": {"user a": "0f"}})),
-            (SettingsQuestion::Value { value: "v".into() }, json!({"value": "v"})),
-            (SettingsQuestion::User { user: "a".into() }, json!({"user": "a"})),
-            (SettingsQuestion::Version { version: 7 }, json!({"version": 7})),
+        for (query, sent) in [
+            (SettingsQuery::Ticket { ticket: "t".into() }, json!({"ticket": "t"})),
+            (SettingsQuery::Records { records }, json!({"records": {"user a": "0f"}})),
+            (SettingsQuery::Value { value: "v".into() }, json!({"value": "v"})),
+            (SettingsQuery::User { user: "a".into() }, json!({"user": "a"})),
+            (SettingsQuery::Version { version: 7 }, json!({"version": 7})),
         ] {
-            assert_eq!(json!(question), sent);
-            assert_eq!(SettingsQuestion::deserialize(sent).unwrap(), question);
+            assert_eq!(json!(query), sent);
+            assert_eq!(SettingsQuery::deserialize(sent).unwrap(), query);
         }
     }
 }

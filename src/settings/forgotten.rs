@@ -10,18 +10,18 @@ const NAME: &str = "forgotten";
 
 /// No member may keep data that this entry or an earlier entry has overwritten.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ForgottenPast {
+pub(crate) struct UndoLogCutoff {
     entry: u64,
 }
 
-impl Record for ForgottenPast {
+impl Record for UndoLogCutoff {
     const KIND: &'static str = "past";
 }
 
-impl ForgottenPast {
+impl UndoLogCutoff {
     /// Returns the index of the cutoff entry, or 0 if no cutoff was ever set.
     pub(crate) fn entry_in(state: &ClusterState) -> u64 {
-        state.get::<Self>(NAME).map_or(0, |it| it.entry)
+        state.get::<Self>(NAME).map_or(0, |cutoff| cutoff.entry)
     }
 
     pub(crate) fn set(state: &mut ClusterState, entry: u64) {

@@ -23,7 +23,7 @@ mod named;
 pub(crate) mod routes;
 mod state;
 
-pub(crate) use forgotten::ForgottenPast;
+pub(crate) use forgotten::UndoLogCutoff;
 pub(crate) use named::{CDC_OFF, ClusterValue, NamedValues, Setting, SettingValues};
 pub(crate) use state::{
     ClusterState, LOCK_KINDS, Record, STATE_BYTES_MAX, SharedClusterState, StateChange,

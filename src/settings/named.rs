@@ -95,16 +95,18 @@ impl Setting {
     pub(crate) fn named(name: &str) -> Result<Self, SettingError> {
         match name.replace('_', "-").as_str() {
             "fk" | "foreign-keys" => Err(SettingError::ForeignKeys),
-            name => {
-                Self::ALL.iter().copied().find(|it| it.name == name).ok_or(SettingError::Unknown)
-            }
+            name => Self::ALL
+                .iter()
+                .copied()
+                .find(|setting| setting.name == name)
+                .ok_or(SettingError::Unknown),
         }
     }
 
     /// Validates a value, and returns the canonical form in which it is stored and compared.
-    pub(crate) fn parse(self, given: &Value) -> Result<Value, SettingError> {
-        let text = given.as_str().map_or_else(|| given.to_string(), str::to_owned);
-        let (value, wanted) = match self.kind {
+    pub(crate) fn parse(self, input: &Value) -> Result<Value, SettingError> {
+        let text = input.as_str().map_or_else(|| input.to_string(), str::to_owned);
+        let (value, expected) = match self.kind {
             SettingKind::Switch => (switch(&text).map(Value::from), "true or false"),
             SettingKind::Time if text == "off" => return self.parse(&json!("0s")),
             SettingKind::Time => {
@@ -115,17 +117,20 @@ impl Setting {
             SettingKind::Bytes => (size::parse(&text).map(Value::from), "a size such as 64K, or 0"),
             SettingKind::Percent => {
                 let number = text.strip_suffix('%').unwrap_or(&text).parse::<u8>().ok();
-                (number.filter(|it| *it <= 100).map(Value::from), "a whole number from 0 to 100")
+                (
+                    number.filter(|percent| *percent <= 100).map(Value::from),
+                    "a whole number from 0 to 100",
+                )
             }
-            SettingKind::Endpoint if given.is_object() || text == CDC_OFF => {
-                return Ok(given.clone());
+            SettingKind::Endpoint if input.is_object() || text == CDC_OFF => {
+                return Ok(input.clone());
             }
             SettingKind::Endpoint => {
                 let value = text.contains("://").then(|| json!({ "endpoint": text }));
                 (value, "a URL, an object with the fields of -cdc-config, or off")
             }
         };
-        value.ok_or(SettingError::Invalid(self.name, wanted))
+        value.ok_or(SettingError::Invalid(self.name, expected))
     }
 
     pub(crate) fn default_value(self) -> Value {
@@ -180,24 +185,26 @@ impl SettingValues {
         let mut cluster = NamedValues::new();
         for Setting { name, .. } in Setting::ALL {
             let inherits = !is_founder && !flags.contains_key(*name);
-            let counts = |it: &ClusterValue| inherits || !it.is_from_init;
-            cluster.extend(state.get(name).filter(counts).map(|it| ((*name).to_owned(), it.value)));
+            let applies = |stored: &ClusterValue| inherits || !stored.is_from_init;
+            cluster.extend(
+                state.get(name).filter(applies).map(|stored| ((*name).to_owned(), stored.value)),
+            );
         }
         Self { flags: flags.clone(), is_founder, cluster }
     }
 
-    pub(crate) fn of_cluster(&self, setting: Setting) -> Option<&Value> {
+    pub(crate) fn cluster_value(&self, setting: Setting) -> Option<&Value> {
         self.cluster.get(setting.name)
     }
 
     /// The value in effect.
     pub(crate) fn get(&self, setting: Setting) -> Value {
-        let given = self.of_cluster(setting).or_else(|| self.flags.get(setting.name));
-        given.cloned().unwrap_or_else(|| setting.default_value())
+        let explicit = self.cluster_value(setting).or_else(|| self.flags.get(setting.name));
+        explicit.cloned().unwrap_or_else(|| setting.default_value())
     }
 
     pub(crate) fn source(&self, setting: Setting) -> &'static str {
-        match self.of_cluster(setting) {
+        match self.cluster_value(setting) {
             Some(_) => "cluster",
             None if self.flags.contains_key(setting.name) => "flag",
             None => "default",
@@ -215,22 +222,22 @@ impl SettingValues {
 
     /// Returns the cluster's duration if there is one, and otherwise `fallback`, which a user of
     /// the library can set without a flag.
-    pub(crate) fn time_or(&self, setting: Setting, own: Option<Duration>) -> Option<Duration> {
-        if self.of_cluster(setting).is_some() { self.time(setting) } else { own }
+    pub(crate) fn time_or(&self, setting: Setting, fallback: Option<Duration>) -> Option<Duration> {
+        if self.cluster_value(setting).is_some() { self.time(setting) } else { fallback }
     }
 
     /// Returns the name of each flag that a different cluster value overrides, with a warning
     /// message.
     pub(crate) fn overridden(&self) -> impl Iterator<Item = (String, String)> {
-        let differs = |(name, own): &(&String, &Value)| {
-            self.cluster.get(*name).is_some_and(|value| value != *own)
+        let differs = |(name, flag): &(&String, &Value)| {
+            self.cluster.get(*name).is_some_and(|value| value != *flag)
         };
         self.flags.iter().filter(differs).map(|(name, _)| {
-            let why = format!(
+            let warning = format!(
                 "the cluster's setting overrides -{name} of this box: to use the flag, run {}",
                 advice!("quorlite settings unset {}", name)
             );
-            (name.clone(), why)
+            (name.clone(), warning)
         })
     }
 }

@@ -134,9 +134,9 @@ impl ClusterState {
     /// names. Nothing is lost by that: a removed user keeps a record, so the other node cannot have
     /// removed them.
     pub(crate) fn differing_records(&self, other: &BTreeMap<String, String>) -> BTreeSet<String> {
-        let own = self.record_digests();
-        let names = other.keys().chain(own.keys().filter(|name| !name.starts_with("user ")));
-        names.filter(|it| own.get(*it) != other.get(*it)).cloned().collect()
+        let local = self.record_digests();
+        let names = other.keys().chain(local.keys().filter(|name| !name.starts_with("user ")));
+        names.filter(|name| local.get(*name) != other.get(*name)).cloned().collect()
     }
 
     /// The change that leads from this state to the records of `wanted`.
@@ -194,12 +194,12 @@ impl StateChange {
     /// Rebases this change onto a later `state`. A change that affects only settings can be rebased
     /// if only locks have changed meanwhile; without that, busy locks could keep a setting from
     /// ever changing. Returns `None` if the change is outdated in any other way.
-    pub(crate) fn moved_to(&self, state: &ClusterState) -> Option<Self> {
-        let is_of_settings =
-            self.changes_settings() && self.records.keys().all(|it| is_setting(it));
+    pub(crate) fn rebase_onto(&self, state: &ClusterState) -> Option<Self> {
+        let only_settings =
+            self.changes_settings() && self.records.keys().all(|key| is_setting(key));
         let is_next = self.settings_version == state.settings_version + 1
             || planted(InjectedBug::OverwritesSettings);
-        (self.follows(state) || (is_of_settings && is_next))
+        (self.follows(state) || (only_settings && is_next))
             .then(|| Self { version: state.version + 1, ..self.clone() })
     }
 
@@ -270,9 +270,9 @@ impl SharedClusterState {
     }
 
     /// Drops the logged state once its entries are applied, or a later leader has replaced them.
-    pub(crate) fn note_applied(&self, applied: EntryId) {
+    pub(crate) fn record_applied(&self, applied: EntryId) {
         let logged = &mut os::lock(&self.0).logged;
-        logged.take_if(|it| applied.index >= it.last.index || applied.term > it.last.term);
+        logged.take_if(|state| applied.index >= state.last.index || applied.term > state.last.term);
     }
 
     pub(crate) fn set(&self, state: ClusterState) {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_holds_only_the_difference_and_its_bytes_stay() {
+    fn a_change_holds_only_the_difference_in_a_stable_encoding() {
         let mut state = ClusterState::default();
         for key in ["user/a", "unknown/b", "lock/c"] {
             state.apply(setting(&state, key, json!("secret")));
@@ -313,21 +313,21 @@ mod tests {
         logged.apply(setting(&logged, "user/a", json!(1)));
         for (term, index, counts) in [(2, 8, true), (2, 9, false), (3, 7, false)] {
             shared.set_logged(logged.clone(), EntryId { term: 2, index: 9 });
-            shared.note_applied(EntryId { term, index });
+            shared.record_applied(EntryId { term, index });
             assert_eq!(shared.with_logged().has_settings(), counts);
         }
     }
 
     #[test]
-    fn a_setting_passes_a_lock_but_no_other_setting() {
+    fn a_setting_is_rebased_over_locks_but_not_over_settings() {
         let mut state = ClusterState::default();
         let [user, lock] = ["user/a", "lock/b"].map(|key| setting(&state, key, json!(1)));
         let beginning = state.change_to(&state);
         state.apply(lock.clone());
         assert!(state.has_begun() && !state.has_settings());
-        assert!(lock.moved_to(&state).is_none() && beginning.moved_to(&state).is_none());
-        state.apply(user.moved_to(&state).unwrap());
+        assert!(lock.rebase_onto(&state).is_none() && beginning.rebase_onto(&state).is_none());
+        state.apply(user.rebase_onto(&state).unwrap());
         assert_eq!((state.version(), state.settings_version()), (2, 1));
-        assert!(user.moved_to(&state).is_none());
+        assert!(user.rebase_onto(&state).is_none());
     }
 }

@@ -56,14 +56,14 @@ pub(crate) fn timed_write<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<
 
 /// Bytes written to the undo log. This counter belongs to the group [`WRITTEN`], and is not in
 /// `TABLE` for the same reason as `WRITES`.
-static WRITTEN_PAST: AtomicU64 = AtomicU64::new(0);
+static WRITTEN_UNDO_LOG: AtomicU64 = AtomicU64::new(0);
 
-pub(crate) fn add_written_past(bytes: u64) {
-    WRITTEN_PAST.fetch_add(bytes, Ordering::Relaxed);
+pub(crate) fn add_written_undo_log(bytes: u64) {
+    WRITTEN_UNDO_LOG.fetch_add(bytes, Ordering::Relaxed);
 }
 
-pub(crate) fn written_past() -> u64 {
-    WRITTEN_PAST.load(Ordering::Relaxed)
+pub(crate) fn written_undo_log() -> u64 {
+    WRITTEN_UNDO_LOG.load(Ordering::Relaxed)
 }
 
 /// Sets a gauge.
@@ -73,8 +73,8 @@ pub fn set(stat: Stat, value: u64) {
 
 /// Sets a gauge to a duration: in microseconds if its key ends in `_us`, otherwise in milliseconds.
 pub fn set_duration(stat: Stat, spent: Duration) {
-    let is_fine = TABLE[stat as usize].key.ends_with("_us");
-    let value = if is_fine { spent.as_micros() } else { spent.as_millis() };
+    let is_micros = TABLE[stat as usize].key.ends_with("_us");
+    let value = if is_micros { spent.as_micros() } else { spent.as_millis() };
     set(stat, u64::try_from(value).unwrap_or(u64::MAX));
 }
 
@@ -98,8 +98,8 @@ mod tests {
         let names: std::collections::BTreeSet<_> =
             TABLE.iter().map(|row| (row.group, row.key)).collect();
         assert_eq!(names.len(), TABLE.len());
-        for (place, row) in TABLE.iter().enumerate() {
-            assert_eq!(row.stat as usize, place, "{}", row.key);
+        for (index, row) in TABLE.iter().enumerate() {
+            assert_eq!(row.stat as usize, index, "{}", row.key);
         }
     }
 

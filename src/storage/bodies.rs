@@ -26,7 +26,7 @@ const READ_BYTES: usize = 256 << 10;
 /// A handle to the directory of detached bodies.
 #[derive(Clone, Debug)]
 pub struct Bodies {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The number for the name of the next temporary file.
     next: Arc<AtomicU64>,
 }
@@ -44,21 +44,21 @@ pub struct Body {
 
 impl Bodies {
     /// Opens the directory, creating it if needed.
-    pub fn open(folder: &Path) -> io::Result<Self> {
-        durable::create_folder(folder)?;
-        Ok(Self { folder: folder.to_owned(), next: Arc::default() })
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        durable::create_folder(dir)?;
+        Ok(Self { dir: dir.to_owned(), next: Arc::default() })
     }
 
     /// The path of the directory.
     pub fn folder(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
     /// Starts a new body and returns its writer.
     pub fn stage(&self) -> io::Result<Staging> {
         loop {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
-            let path = self.folder.join(format!("incoming-{number}.{}", durable::TEMPORARY));
+            let path = self.dir.join(format!("incoming-{number}.{}", durable::TEMPORARY));
             let file = match OpenOptions::new().write(true).create_new(true).open(&path) {
                 // A crash left this file behind, and `sweep` has not removed it yet.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
@@ -81,7 +81,7 @@ impl Bodies {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
         match File::open(&path).and_then(|mut file| sha256_of(&mut file)) {
             Err(error) if durable::is_bad_block(&error) => Ok(false),
-            found => found.map(|found| found == sha256).map_err(|error| durable::at(&path, &error)),
+            hash => hash.map(|hash| hash == sha256).map_err(|error| durable::at(&path, &error)),
         }
     }
 
@@ -93,7 +93,7 @@ impl Bodies {
     pub fn take(&self, sha256: &str, to: &Path) -> io::Result<()> {
         let path = self.path_of(sha256).ok_or_else(|| not_held(sha256))?;
         durable::rename(&path, to)?;
-        durable::sync_folder(&self.folder)
+        durable::sync_folder(&self.dir)
     }
 
     /// Removes a body if it exists.
@@ -106,34 +106,34 @@ impl Bodies {
     /// not run while a body is being staged.
     pub fn sweep(&self, is_wanted: impl Fn(&str) -> bool) -> io::Result<u64> {
         let mut freed = 0;
-        let at = |error: io::Error| durable::at(&self.folder, &error);
-        for found in fs::read_dir(&self.folder).map_err(at)? {
-            let found = found.map_err(at)?;
-            let path = found.path();
-            let name = found.file_name();
+        let at = |error: io::Error| durable::at(&self.dir, &error);
+        for entry in fs::read_dir(&self.dir).map_err(at)? {
+            let entry = entry.map_err(at)?;
+            let path = entry.path();
+            let name = entry.file_name();
             let name = name.to_str().unwrap_or_default();
             let is_unfinished = path.extension().is_some_and(|ending| ending == durable::TEMPORARY);
             if is_unfinished || (is_name(name) && !is_wanted(name)) {
-                freed += found.metadata().map_err(at)?.len();
+                freed += entry.metadata().map_err(at)?.len();
                 fs::remove_file(&path).map_err(|error| durable::at(&path, &error))?;
             }
         }
         if freed > 0 {
-            durable::sync_folder(&self.folder)?;
+            durable::sync_folder(&self.dir)?;
         }
         Ok(freed)
     }
 
     fn path_for(&self, sha256: &str) -> Option<PathBuf> {
-        is_name(sha256).then(|| self.folder.join(sha256))
+        is_name(sha256).then(|| self.dir.join(sha256))
     }
 }
 
 /// Reads `source` to its end, and returns its SHA-256 in hexadecimal digits.
 pub(crate) fn sha256_of(source: &mut dyn Read) -> io::Result<String> {
-    let (mut hash, mut piece) = (Sha256::new(), vec![0; READ_BYTES]);
-    while let count @ 1.. = source.read(&mut piece)? {
-        hash.update(&piece[..count]);
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; READ_BYTES]);
+    while let count @ 1.. = source.read(&mut buffer)? {
+        hash.update(&buffer[..count]);
     }
     Ok(hex::encode(&hash.finalize()))
 }
@@ -253,29 +253,29 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_named_by_its_hash_and_moves_away() {
-        let folder = tempfile::tempdir().unwrap();
-        let bodies = Bodies::open(&folder.path().join("bodies")).unwrap();
+    fn a_body_is_named_by_its_hash_and_can_be_moved() {
+        let dir = tempfile::tempdir().unwrap();
+        let bodies = Bodies::open(&dir.path().join("bodies")).unwrap();
         let body = staged(&bodies).finish().unwrap();
         assert_eq!((body.sha256.as_str(), body.bytes), (HASH_OF_ABC, 3));
         assert_eq!(bodies.path_of(HASH_OF_ABC), Some(body.path));
-        let to = folder.path().join("db");
+        let to = dir.path().join("db");
         bodies.take(HASH_OF_ABC, &to).unwrap();
         assert_eq!(fs::read(to).unwrap(), b"abc");
         assert_eq!(bodies.path_of(HASH_OF_ABC), None);
         assert_eq!(bodies.path_of("../db"), None);
         assert_eq!(bodies.remove("../db").unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert!(folder.path().join("db").exists());
+        assert!(dir.path().join("db").exists());
     }
 
     #[test]
-    fn what_is_given_up_or_left_by_a_crash_goes_away() {
-        let folder = tempfile::tempdir().unwrap();
-        let bodies = Bodies::open(folder.path()).unwrap();
-        let count = || fs::read_dir(folder.path()).unwrap().count();
+    fn abandoned_and_leftover_files_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let bodies = Bodies::open(dir.path()).unwrap();
+        let count = || fs::read_dir(dir.path()).unwrap().count();
         drop(staged(&bodies));
         assert_eq!(count(), 0);
-        fs::write(folder.path().join("incoming-1.tmp"), "left by a crash").unwrap();
+        fs::write(dir.path().join("incoming-1.tmp"), "left by a crash").unwrap();
         staged(&bodies).finish().unwrap();
         assert_eq!(bodies.sweep(|sha256| sha256 == HASH_OF_ABC).unwrap(), 15);
         assert_eq!(count(), 1);

@@ -28,11 +28,11 @@ const SUMS_IN_MEMORY: usize = if cfg!(test) { 8 } else { 32 << 10 };
 const SUM_LENGTH: u64 = size_of::<u32>() as u64;
 
 /// `verify` reads the file in chunks of this size, to reduce the number of system calls.
-const PIECE_BYTES: usize = 64 * BLOCK_BYTES;
+const CHUNK_BYTES: usize = 64 * BLOCK_BYTES;
 
 /// Each time a file grows by this many bytes, it checks that it leaves enough free space for writes
 /// to the database.
-const CHECK_ROOM_EVERY: u64 = 256 << 10;
+const CHECK_SPACE_EVERY: u64 = 256 << 10;
 
 /// The unit of `st_blocks` (stat(2)).
 const SECTOR_LENGTH: u64 = 512;
@@ -63,7 +63,7 @@ pub(crate) struct CheckedReader {
 #[derive(Debug)]
 struct CheckedBlocks {
     file: File,
-    folder: PathBuf,
+    dir: PathBuf,
     length: u64,
     sums: Vec<u32>,
     /// The checksums of the blocks beyond the first `SUMS_IN_MEMORY`.
@@ -77,8 +77,8 @@ struct CheckedBlocks {
 
 impl CheckedFile {
     /// Creates a file that disappears when it is closed.
-    pub(crate) fn unnamed(folder: &Path) -> io::Result<Self> {
-        Ok(Self(Arc::new(Mutex::new(CheckedBlocks::unnamed(folder)?))))
+    pub(crate) fn unnamed(dir: &Path) -> io::Result<Self> {
+        Ok(Self(Arc::new(Mutex::new(CheckedBlocks::unnamed(dir)?))))
     }
 
     /// Creates a named file, which [`Self::find`] can look up as long as a handle exists. The
@@ -95,7 +95,7 @@ impl CheckedFile {
     /// Opens a file that SQLite has just written, and computes the checksums from its current
     /// contents.
     pub(crate) fn adopt(path: &Path) -> io::Result<Self> {
-        let mut blocks = CheckedBlocks::of(File::open(path)?, path);
+        let mut blocks = CheckedBlocks::new(File::open(path)?, path);
         blocks.length = blocks.file.metadata()?.len();
         for number in 0..blocks.length.div_ceil(BLOCK_LENGTH) {
             let (mut block, at) = ([0; BLOCK_BYTES], number * BLOCK_LENGTH);
@@ -107,15 +107,15 @@ impl CheckedFile {
 
     fn named(mut blocks: CheckedBlocks) -> io::Result<Self> {
         blocks.behind = Some(WriteBehind::default());
-        let found = blocks.file.metadata()?;
-        let (blocks, mut named) = (Arc::new(Mutex::new(blocks)), os::lock(&NAMED));
-        named.retain(|(_, other)| other.strong_count() > 0);
-        named.push(((found.dev(), found.ino()), Arc::downgrade(&blocks)));
+        let meta = blocks.file.metadata()?;
+        let (blocks, mut registry) = (Arc::new(Mutex::new(blocks)), os::lock(&NAMED));
+        registry.retain(|(_, other)| other.strong_count() > 0);
+        registry.push(((meta.dev(), meta.ino()), Arc::downgrade(&blocks)));
         Ok(Self(blocks))
     }
 
     pub(crate) fn find(path: &Path) -> Option<Self> {
-        let id = fs::metadata(path).map(|found| (found.dev(), found.ino())).ok()?;
+        let id = fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok()?;
         os::lock(&NAMED).iter().rfind(|(other, _)| *other == id)?.1.upgrade().map(Self)
     }
 
@@ -127,8 +127,8 @@ impl CheckedFile {
     /// Checks every block.
     pub(crate) fn verify(&self) -> io::Result<()> {
         os::lock(&self.0).partial = None;
-        let (mut reader, mut piece) = (self.reader(), vec![0; PIECE_BYTES]);
-        while reader.read(&mut piece)? > 0 {}
+        let (mut reader, mut chunk) = (self.reader(), vec![0; CHUNK_BYTES]);
+        while reader.read(&mut chunk)? > 0 {}
         Ok(())
     }
 
@@ -138,8 +138,8 @@ impl CheckedFile {
 
     /// The disk space that the file occupies, which excludes holes.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        let found = os::lock(&self.0).file.metadata();
-        found.map_or(0, |found| found.blocks().saturating_mul(SECTOR_LENGTH))
+        let meta = os::lock(&self.0).file.metadata();
+        meta.map_or(0, |meta| meta.blocks().saturating_mul(SECTOR_LENGTH))
     }
 
     /// Reads until `into` is full or the file ends. Returns the number of bytes read.
@@ -183,8 +183,8 @@ impl Read for CheckedReader {
 
 /// The checksum of a block. It is 0 for a block of zeros, so that holes need no stored checksum.
 fn sum(block: &[u8]) -> u32 {
-    static OF_ZEROS: LazyLock<u32> = LazyLock::new(|| crc32c::crc32c(&[0; BLOCK_BYTES]));
-    crc32c::crc32c(block) ^ *OF_ZEROS
+    static ZEROS_CRC: LazyLock<u32> = LazyLock::new(|| crc32c::crc32c(&[0; BLOCK_BYTES]));
+    crc32c::crc32c(block) ^ *ZEROS_CRC
 }
 
 fn clamped(number: u64) -> usize {
@@ -193,7 +193,7 @@ fn clamped(number: u64) -> usize {
 
 /// Returns the length of the first chunk of a byte range. A chunk is either a run of whole blocks,
 /// or a part of a single block.
-fn first_piece(at: u64, bytes: usize) -> usize {
+fn first_chunk_len(at: u64, bytes: usize) -> usize {
     match clamped(at % BLOCK_LENGTH) {
         0 if bytes >= BLOCK_BYTES => bytes - bytes % BLOCK_BYTES,
         within => bytes.min(BLOCK_BYTES - within),
@@ -209,14 +209,14 @@ impl CheckedBlocks {
     fn create(path: &Path, is_new: bool) -> io::Result<Self> {
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(true).create_new(is_new).mode(0o600);
-        Ok(Self::of(options.open(path).map_err(|error| durable::at(path, &error))?, path))
+        Ok(Self::new(options.open(path).map_err(|error| durable::at(path, &error))?, path))
     }
 
-    fn of(file: File, path: &Path) -> Self {
-        let folder = path.parent().unwrap_or(path).to_owned();
+    fn new(file: File, path: &Path) -> Self {
+        let dir = path.parent().unwrap_or(path).to_owned();
         Self {
             file,
-            folder,
+            dir,
             length: 0,
             sums: Vec::new(),
             further_sums: None,
@@ -225,8 +225,8 @@ impl CheckedBlocks {
         }
     }
 
-    fn unnamed(folder: &Path) -> io::Result<Self> {
-        let path = durable::temporary_path(&folder.join(format!("spill-{}", os::random_name())));
+    fn unnamed(dir: &Path) -> io::Result<Self> {
+        let path = durable::temporary_path(&dir.join(format!("spill-{}", os::random_name())));
         let blocks = Self::create(&path, true)?;
         durable::unlink(&path).map(|_| blocks)
     }
@@ -239,17 +239,17 @@ impl CheckedBlocks {
         let count = into.len().min(self.bytes_from(at));
         let mut rest = &mut into[..count];
         while !rest.is_empty() {
-            let (piece, number);
-            ((piece, rest), number) =
-                (rest.split_at_mut(first_piece(at, rest.len())), at / BLOCK_LENGTH);
-            if piece.len() >= BLOCK_BYTES {
-                self.read_blocks(number, piece)?;
+            let (chunk, number);
+            ((chunk, rest), number) =
+                (rest.split_at_mut(first_chunk_len(at, rest.len())), at / BLOCK_LENGTH);
+            if chunk.len() >= BLOCK_BYTES {
+                self.read_blocks(number, chunk)?;
             } else {
                 let block = self.take_block(number)?;
-                piece.copy_from_slice(&block[clamped(at % BLOCK_LENGTH)..][..piece.len()]);
+                chunk.copy_from_slice(&block[clamped(at % BLOCK_LENGTH)..][..chunk.len()]);
                 self.partial = Some((number, block));
             }
-            at += piece.len() as u64;
+            at += chunk.len() as u64;
         }
         Ok(count)
     }
@@ -270,7 +270,7 @@ impl CheckedBlocks {
         if is_intact {
             return Ok(());
         }
-        let damage = TemporaryDamage(self.folder.clone());
+        let damage = TemporaryDamage(self.dir.clone());
         log::error!("{damage}");
         Err(io::Error::other(damage))
     }
@@ -287,34 +287,34 @@ impl CheckedBlocks {
     }
 
     fn write_at(&mut self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
-        if (at + bytes.len() as u64) / CHECK_ROOM_EVERY > self.length / CHECK_ROOM_EVERY {
-            os::check_unclaimed(&self.folder)?;
+        if (at + bytes.len() as u64) / CHECK_SPACE_EVERY > self.length / CHECK_SPACE_EVERY {
+            os::check_unclaimed(&self.dir)?;
         }
         while !bytes.is_empty() {
-            let piece;
-            (piece, bytes) = bytes.split_at(first_piece(at, bytes.len()));
-            if let Err(error) = self.write_piece(piece, at) {
+            let chunk;
+            (chunk, bytes) = bytes.split_at(first_chunk_len(at, bytes.len()));
+            if let Err(error) = self.write_chunk(chunk, at) {
                 // Part of the chunk may have been appended. Truncate it, or it would later appear
                 // in a hole that must read as zeros.
                 return self.set_length(self.length).and(Err(error));
             }
-            at += piece.len() as u64;
+            at += chunk.len() as u64;
             self.length = self.length.max(at);
         }
         self.behind.as_mut().map_or(Ok(()), |behind| behind.catch_up(&self.file))
     }
 
-    fn write_piece(&mut self, piece: &[u8], at: u64) -> io::Result<()> {
+    fn write_chunk(&mut self, chunk: &[u8], at: u64) -> io::Result<()> {
         let first = at / BLOCK_LENGTH;
-        if piece.len() >= BLOCK_BYTES {
+        if chunk.len() >= BLOCK_BYTES {
             self.partial = None;
-            self.file.write_all_at(piece, at)?;
-            let mut blocks = (first..).zip(piece.chunks(BLOCK_BYTES));
+            self.file.write_all_at(chunk, at)?;
+            let mut blocks = (first..).zip(chunk.chunks(BLOCK_BYTES));
             return blocks.try_for_each(|(number, block)| self.set_sum(number, sum(block)));
         }
         let mut block = self.take_block(first)?;
-        self.file.write_all_at(piece, at)?;
-        block[clamped(at % BLOCK_LENGTH)..][..piece.len()].copy_from_slice(piece);
+        self.file.write_all_at(chunk, at)?;
+        block[clamped(at % BLOCK_LENGTH)..][..chunk.len()].copy_from_slice(chunk);
         self.set_sum(first, sum(&block))?;
         self.partial = Some((first, block));
         Ok(())
@@ -350,7 +350,7 @@ impl CheckedBlocks {
         };
         let further = match &mut self.further_sums {
             Some(further) => further,
-            none => none.insert(Box::new(Self::unnamed(&self.folder)?)),
+            none => none.insert(Box::new(Self::unnamed(&self.dir)?)),
         };
         further.write_at(&sum.to_ne_bytes(), at)
     }
@@ -366,9 +366,9 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_what_a_plain_file_holds() {
-        let folder = tempfile::tempdir().unwrap();
-        let (file, path) = (CheckedFile::unnamed(folder.path()).unwrap(), folder.path().join("p"));
+    fn a_checked_file_behaves_like_a_plain_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, path) = (CheckedFile::unnamed(dir.path()).unwrap(), dir.path().join("p"));
         let plain = File::create(&path).unwrap();
         let mut state = 1_u32;
         let mut below = |end: u32| {
@@ -390,19 +390,19 @@ mod tests {
                 _ => file.write_at(&bytes, at).and(plain.write_all_at(&bytes, at)).unwrap(),
             }
         }
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "only the plain file is left");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "only the plain file is left");
     }
 
     #[test]
     fn a_changed_block_is_not_read_and_gets_no_new_checksum() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for block in [0, SUMS_IN_MEMORY as u64 + 1] {
-            let (path, at) = (folder.path().join(block.to_string()), block * BLOCK_LENGTH);
+            let (path, at) = (dir.path().join(block.to_string()), block * BLOCK_LENGTH);
             let file = CheckedFile::create(&path).unwrap();
             file.write_at(&[7; 2 * BLOCK_BYTES], at).unwrap();
             let disk = File::options().write(true).open(&path).unwrap();
-            for lie in [&[6][..], &[0; BLOCK_BYTES]] {
-                disk.write_all_at(lie, at).unwrap();
+            for damage in [&[6][..], &[0; BLOCK_BYTES]] {
+                disk.write_all_at(damage, at).unwrap();
                 let error = read_all(&CheckedFile::find(&path).unwrap()).unwrap_err();
                 assert!(error.to_string().contains("damaged a temporary file"), "{error}");
                 file.write_at(b"part", at + 9).unwrap_err();

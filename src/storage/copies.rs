@@ -38,24 +38,24 @@ const FUSE: rustix::fs::FsWord = 0x6573_5546;
 /// mode 2750. It must belong to this user or to root, so that no other user can choose who reads a
 /// backup. The umask cannot express this choice, because the server always runs with 077. If
 /// anything fails, `created` stays private.
-pub(crate) fn share(made: &File, folder: &Path) {
-    let (Ok(own), Ok(folder)) = (made.metadata(), fs::metadata(folder)) else { return };
+pub(crate) fn share(created: &File, dir: &Path) {
+    let (Ok(meta), Ok(parent)) = (created.metadata(), fs::metadata(dir)) else { return };
     let for_group = Mode::SGID | Mode::RGRP | Mode::XGRP;
-    let is_shared = Mode::from_raw_mode(folder.mode()) & (for_group | Mode::RWXO) == for_group
-        && [0, own.uid()].contains(&folder.uid())
-        && folder.gid() == own.gid();
+    let is_shared = Mode::from_raw_mode(parent.mode()) & (for_group | Mode::RWXO) == for_group
+        && [0, meta.uid()].contains(&parent.uid())
+        && parent.gid() == meta.gid();
     if is_shared {
-        let more = if own.is_dir() { Mode::RGRP | Mode::XGRP } else { Mode::RGRP };
-        set_mode(made, own.mode() | more.bits()).ok();
+        let more = if meta.is_dir() { Mode::RGRP | Mode::XGRP } else { Mode::RGRP };
+        set_mode(created, meta.mode() | more.bits()).ok();
     }
 }
 
 /// Like [`share`], for a new directory. A symbolic link that has replaced the directory is not
 /// followed.
-pub(crate) fn share_folder(made: &Path, folder: &Path) {
+pub(crate) fn share_dir(created: &Path, dir: &Path) {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    if let Ok(made) = rustix::fs::open(made, flags, Mode::empty()) {
-        share(&made.into(), folder);
+    if let Ok(created) = rustix::fs::open(created, flags, Mode::empty()) {
+        share(&created.into(), dir);
     }
 }
 
@@ -99,11 +99,11 @@ pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 /// Whether files in the directory can only be written sequentially, and read only afterwards. This
 /// is the case for a bucket that is mounted without a cache. A database must then be built
 /// elsewhere.
-pub(crate) fn only_streams(folder: &Path) -> bool {
-    if !rustix::fs::statfs(folder).is_ok_and(|found| found.f_type == FUSE) {
+pub(crate) fn only_streams(dir: &Path) -> bool {
+    if !rustix::fs::statfs(dir).is_ok_and(|stat| stat.f_type == FUSE) {
         return false;
     }
-    let path = folder.join(format!(".quorlite-{}", crate::os::random_name()));
+    let path = dir.join(format!(".quorlite-{}", crate::os::random_name()));
     let Ok(file) = File::create_new(&path) else { return false };
     let written = file.write_all_at(b" ", 0).and_then(|()| file.write_all_at(b" ", 0));
     drop(file);
@@ -112,9 +112,9 @@ pub(crate) fn only_streams(folder: &Path) -> bool {
 }
 
 /// Whether the directory is on tmpfs or ramfs.
-pub(crate) fn is_in_memory(folder: &Path) -> bool {
-    rustix::fs::statfs(folder).is_ok_and(|found| {
-        let kind = i128::from(found.f_type) & i128::from(u32::MAX);
+pub(crate) fn is_in_memory(dir: &Path) -> bool {
+    rustix::fs::statfs(dir).is_ok_and(|stat| {
+        let kind = i128::from(stat.f_type) & i128::from(u32::MAX);
         MEMORY_TYPES.map(i128::from).contains(&kind)
     })
 }
@@ -127,17 +127,17 @@ pub fn remove(path: &Path) -> io::Result<()> {
 /// Like [`durable::sync_folder_of`], but tolerates a directory that cannot be synced.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     match durable::sync_folder_of(path) {
-        Err(error) if is_unable(&error) => Ok(()),
+        Err(error) if is_unsupported(&error) => Ok(()),
         synced => synced,
     }
 }
 
 /// Whether the file system supports syncing this directory. True if that is unknown.
-pub fn can_sync(folder: &Path) -> bool {
-    let synced = File::open(folder).and_then(|file| file.sync_all());
-    !synced.is_err_and(|error| is_unable(&error))
+pub fn can_sync(dir: &Path) -> bool {
+    let synced = File::open(dir).and_then(|file| file.sync_all());
+    !synced.is_err_and(|error| is_unsupported(&error))
 }
 
-fn is_unable(error: &io::Error) -> bool {
+fn is_unsupported(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
 }

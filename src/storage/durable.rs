@@ -102,8 +102,8 @@ pub(crate) fn optional<T>(path: &Path, result: io::Result<T>) -> io::Result<Opti
 }
 
 /// Removes a directory and its contents, if it exists. The removal is not synced.
-pub(crate) fn remove_folder(folder: &Path) -> io::Result<()> {
-    optional(folder, fs::remove_dir_all(folder)).map(drop)
+pub(crate) fn remove_dir_tree(dir: &Path) -> io::Result<()> {
+    optional(dir, fs::remove_dir_all(dir)).map(drop)
 }
 
 /// Renames a file, replacing `to`, and syncs the directory of `to` only.
@@ -124,7 +124,7 @@ pub(crate) fn unlink(path: &Path) -> io::Result<bool> {
 
 /// Creates a directory with its parents, and syncs the parent of each new directory.
 pub fn create_folder(path: &Path) -> io::Result<()> {
-    if fs::is_folder(path) {
+    if fs::is_dir(path) {
         return Ok(());
     }
     if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -140,11 +140,11 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
 pub fn sync_file(path: &Path) -> io::Result<()> {
     /// An SD card writes this much in about a second. A single sync of more data could be mistaken
     /// for a stalled disk, so a larger file is synced in chunks.
-    const AT_ONCE_BYTES_MAX: u64 = 8 << 20;
+    const SINGLE_SYNC_BYTES_MAX: u64 = 8 << 20;
     let sync = |file: File| {
-        let is_watched = fs::Watch::of(path) == fs::Watch::DataDirectory;
-        if is_watched && file.metadata()?.len() > AT_ONCE_BYTES_MAX {
-            sync_in_pieces(&file)
+        let is_watched = fs::Watch::for_path(path) == fs::Watch::DataDirectory;
+        if is_watched && file.metadata()?.len() > SINGLE_SYNC_BYTES_MAX {
+            sync_in_chunks(&file)
         } else {
             file.sync_all()
         }
@@ -154,7 +154,7 @@ pub fn sync_file(path: &Path) -> io::Result<()> {
 
 /// Like [`sync_file`], for an open file. `path` is only for the error message.
 pub fn sync_open(file: &fs::UnwatchedFile, path: &Path) -> io::Result<()> {
-    fs::Watch::of(path).sync(|| file.sync_all()).map_err(|error| at(path, &error))
+    fs::Watch::for_path(path).sync(|| file.sync_all()).map_err(|error| at(path, &error))
 }
 
 /// Like [`sync_open`], for this crate's own `File` type.
@@ -169,29 +169,29 @@ pub(crate) fn sync_contents(file: &File) -> io::Result<()> {
 
 /// Like [`sync_open`], but first sends the data to the device in chunks. A concurrent sync of the
 /// Raft log then waits for one chunk instead of the whole file.
-pub(crate) fn sync_in_pieces(file: &File) -> io::Result<()> {
-    super::pacing::write_in_pieces(file)?;
+pub(crate) fn sync_in_chunks(file: &File) -> io::Result<()> {
+    super::pacing::write_in_chunks(file)?;
     file.sync_all()
 }
 
 /// Syncs the directory that contains `path`.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
-    let folder = match path.parent() {
+    let dir = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    sync_folder(folder)
+    sync_folder(dir)
 }
 
 /// Syncs a directory's entries, but not the contents of its files.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    sync_file(folder)
+pub fn sync_folder(dir: &Path) -> io::Result<()> {
+    sync_file(dir)
 }
 
 /// Removes the temporary files that a crash left in a directory.
-pub fn sweep(folder: &Path) -> io::Result<()> {
-    for found in fs::read_dir(folder).map_err(|error| at(folder, &error))? {
-        let path = found.map_err(|error| at(folder, &error))?.path();
+pub fn sweep(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir).map_err(|error| at(dir, &error))? {
+        let path = entry.map_err(|error| at(dir, &error))?.path();
         if path.extension().is_some_and(|extension| extension == TEMPORARY) {
             remove(&path)?;
         }
@@ -243,9 +243,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_whole_and_leaves_nothing_beside_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let inner = folder.path().join("a/b");
+    fn a_replacement_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("a/b");
         create_folder(&inner).unwrap();
         create_folder(&inner).unwrap();
         let path = inner.join("mark");
@@ -260,16 +260,16 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_block_is_still_known_with_its_path() {
-        let named = |code| at(Path::new("a"), &io::Error::from_raw_os_error(code));
-        assert!(is_bad_block(&at(Path::new("b"), &named(libc::EIO))));
-        assert!(!is_bad_block(&named(libc::EACCES)));
+    fn a_bad_block_is_still_recognised_after_adding_the_path() {
+        let with_path = |code| at(Path::new("a"), &io::Error::from_raw_os_error(code));
+        assert!(is_bad_block(&at(Path::new("b"), &with_path(libc::EIO))));
+        assert!(!is_bad_block(&with_path(libc::EACCES)));
     }
 
     #[test]
     fn a_temporary_file_stays_only_if_it_is_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("part");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("part");
         fs::write(&path, "").unwrap();
         TemporaryPath::new(path.clone()).keep();
         assert!(path.exists());
@@ -278,9 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_replacement_says_where_and_keeps_the_old_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("mark");
+    fn a_failed_replacement_reports_the_path_and_keeps_the_old_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("mark");
         replace(&path, b"old").unwrap();
         fs::create_dir(temporary_path(&path)).unwrap();
         let text = replace(&path, b"new").unwrap_err().to_string();

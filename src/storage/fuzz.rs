@@ -41,9 +41,9 @@ const OPTIONS: Options =
     Options { segment_bytes: 1 << 10, ahead_bytes: 256, recent_bytes_max: 1 << 10 };
 
 /// A temporary directory that is removed on drop.
-pub(crate) struct FuzzFolder(PathBuf);
+pub(crate) struct FuzzDir(PathBuf);
 
-impl FuzzFolder {
+impl FuzzDir {
     pub(crate) fn new() -> Self {
         // The name has a fixed length and a suffix of digits only, so that encoding it takes the
         // same code path in every run.
@@ -57,28 +57,28 @@ impl FuzzFolder {
     }
 }
 
-impl Drop for FuzzFolder {
+impl Drop for FuzzDir {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.0).ok();
     }
 }
 
 pub(crate) fn log(data: &[u8]) {
-    let folder = FuzzFolder::new();
+    let dir = FuzzDir::new();
     for (sequence, bytes) in (1..).zip(segments(data)) {
         let name = format!("{sequence:010}-{:020}.log", 1);
-        fs::write(folder.path().join(name), bytes).expect("there is room for a file");
+        fs::write(dir.path().join(name), bytes).expect("there is room for a file");
     }
-    inspect::inspect(folder.path()).expect("the files can be read").for_each(drop);
-    let Some(found) = read(folder.path()) else { return };
-    let again = read(folder.path()).expect("a log that has opened opens");
-    assert_eq!(found, again, "opened again");
-    let last = found.entries.last().map_or(found.start, |entry| entry.id);
-    let grown = grow(folder.path(), last);
-    let read = read(folder.path()).expect("a log that was written to opens");
-    assert_eq!(read.start, found.start, "where it starts, after writing");
-    assert_eq!(read.hard_state, found.hard_state, "hard state, after writing");
-    assert_eq!(read.entries, [found.entries, grown].concat(), "entries, after writing");
+    inspect::inspect(dir.path()).expect("the files can be read").for_each(drop);
+    let Some(first) = read(dir.path()) else { return };
+    let again = read(dir.path()).expect("a log that has opened opens");
+    assert_eq!(first, again, "opened again");
+    let last = first.entries.last().map_or(first.start, |entry| entry.id);
+    let grown = grow(dir.path(), last);
+    let read = read(dir.path()).expect("a log that was written to opens");
+    assert_eq!(read.start, first.start, "where it starts, after writing");
+    assert_eq!(read.hard_state, first.hard_state, "hard state, after writing");
+    assert_eq!(read.entries, [first.entries, grown].concat(), "entries, after writing");
 }
 
 /// Everything that a log holds.
@@ -91,13 +91,13 @@ struct LogContents {
 }
 
 /// Reads the whole log. If it does not open, checks that no file changed and returns `None`.
-fn read(folder: &Path) -> Option<LogContents> {
-    let before = contents(folder);
-    let (log, recovered) = match Log::open(folder, OPTIONS) {
+fn read(dir: &Path) -> Option<LogContents> {
+    let before = contents(dir);
+    let (log, recovered) = match Log::open(dir, OPTIONS) {
         Ok(opened) => opened,
         Err(OpenError::Io(error)) => panic!("the files can be read: {error}"),
         Err(refused) => {
-            assert_eq!(contents(folder), before, "{refused}, and something was changed");
+            assert_eq!(contents(dir), before, "{refused}, and something was changed");
             return None;
         }
     };
@@ -120,8 +120,8 @@ fn read(folder: &Path) -> Option<LogContents> {
     })
 }
 
-fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let entries = fs::read_dir(folder).expect("the folder is there");
+fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let entries = fs::read_dir(dir).expect("the folder is there");
     let paths = entries.map(|entry| entry.expect("it can be read").path());
     let mut files: Vec<_> =
         paths.map(|path| (path.clone(), fs::read(path).expect("it can be read"))).collect();
@@ -130,8 +130,8 @@ fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// Appends and syncs some entries after `last`.
-fn grow(folder: &Path, last: EntryId) -> Vec<Entry> {
-    let (mut log, _) = Log::open(folder, OPTIONS).expect("it has opened before");
+fn grow(dir: &Path, last: EntryId) -> Vec<Entry> {
+    let (mut log, _) = Log::open(dir, OPTIONS).expect("it has opened before");
     let entries = (1..=3).map(|more| Entry {
         id: EntryId { term: last.term, index: last.index + more },
         kind: EntryKind::Command,

@@ -75,11 +75,11 @@ pub struct Pieces {
 }
 
 /// Returns an iterator over the log in `dir`.
-pub fn inspect(folder: &Path) -> io::Result<Pieces> {
+pub fn inspect(dir: &Path) -> io::Result<Pieces> {
     // Read the watermark (the synced position) first, so that it cannot be ahead of the segments of
     // a running node.
-    let watermark = StoredWatermark::read(folder)?.watermark().synced;
-    let segments = segment::list(folder)?.into_iter();
+    let watermark = StoredWatermark::read(dir)?.watermark().synced;
+    let segments = segment::list(dir)?.into_iter();
     Ok(Pieces { segments, open: None, watermark, chain: None })
 }
 
@@ -169,9 +169,9 @@ impl SegmentInspector {
             return Ok(self.offset + header.record_bytes());
         }
         let from = self.offset + record::ALIGNMENT as u64;
-        let found = self.window.find_header(from, self.salt)?;
+        let next = self.window.find_header(from, self.salt)?;
         // An empty file yields exactly one `Piece`.
-        Ok(found.map_or(self.length.max(1), |(at, _)| at))
+        Ok(next.map_or(self.length.max(1), |(at, _)| at))
     }
 
     /// Checks the chain and the body of the current record, whose header is valid.

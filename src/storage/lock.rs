@@ -29,7 +29,7 @@ pub struct DirectoryLock {
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     /// Another process holds the lock.
-    #[error("{folder} is in use by {}", in_words(*.process))]
+    #[error("{folder} is in use by {}", describe_holder(*.process))]
     Held {
         /// The directory.
         folder: PathBuf,
@@ -41,18 +41,18 @@ pub enum LockError {
     Io(io::Error),
 }
 
-fn in_words(process: Option<u32>) -> String {
+fn describe_holder(process: Option<u32>) -> String {
     process.map_or("another process".to_owned(), |id| format!("process {id}"))
 }
 
 impl DirectoryLock {
     /// Locks `dir` exclusively, creating it if needed, and records this process's ID. Fails
     /// immediately with `Held` if another process has the lock.
-    pub fn take(folder: &Path) -> Result<Self, LockError> {
-        durable::create_folder(folder).map_err(LockError::Io)?;
-        let held = HeldDirectory::new(folder)
-            .map_err(|error| LockError::Io(durable::at(folder, &error)))?;
-        let path = folder.join(FILE_NAME);
+    pub fn take(dir: &Path) -> Result<Self, LockError> {
+        durable::create_folder(dir).map_err(LockError::Io)?;
+        let held =
+            HeldDirectory::new(dir).map_err(|error| LockError::Io(durable::at(dir, &error)))?;
+        let path = dir.join(FILE_NAME);
         let at = |error: io::Error| LockError::Io(durable::at(&path, &error));
         let mut file = OpenOptions::new()
             .read(true)
@@ -61,32 +61,30 @@ impl DirectoryLock {
             .truncate(false)
             .open(&path)
             .map_err(at)?;
-        lock(&mut file, FlockOperation::NonBlockingLockExclusive, folder)?;
+        lock(&mut file, FlockOperation::NonBlockingLockExclusive, dir)?;
         write_holder(&mut file).map_err(at)?;
         Ok(Self { _file: file, _held: Some(held) })
     }
 
     /// Takes a shared lock without changing any file. Fails immediately with `Held` if a writer has
     /// the lock.
-    pub fn take_to_read(folder: &Path) -> Result<Self, LockError> {
-        let path = folder.join(FILE_NAME);
+    pub fn take_to_read(dir: &Path) -> Result<Self, LockError> {
+        let path = dir.join(FILE_NAME);
         let at = |error: io::Error| LockError::Io(durable::at(&path, &error));
         let mut file = match File::open(&path) {
             // An unused or copied directory may have no lock file. Lock the directory itself.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                File::open(folder).map_err(at)?
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => File::open(dir).map_err(at)?,
             opened => opened.map_err(at)?,
         };
-        lock(&mut file, FlockOperation::NonBlockingLockShared, folder)?;
+        lock(&mut file, FlockOperation::NonBlockingLockShared, dir)?;
         Ok(Self { _file: file, _held: None })
     }
 }
 
-fn lock(file: &mut File, how: FlockOperation, folder: &Path) -> Result<(), LockError> {
+fn lock(file: &mut File, how: FlockOperation, dir: &Path) -> Result<(), LockError> {
     flock(&*file, how).map_err(|error| match error {
-        Errno::WOULDBLOCK => LockError::Held { folder: folder.to_owned(), process: holder(file) },
-        error => LockError::Io(durable::at(&folder.join(FILE_NAME), &error.into())),
+        Errno::WOULDBLOCK => LockError::Held { folder: dir.to_owned(), process: holder(file) },
+        error => LockError::Io(durable::at(&dir.join(FILE_NAME), &error.into())),
     })
 }
 
@@ -105,18 +103,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_has_it_and_the_other_learns_who() {
-        let folder = tempfile::tempdir().unwrap();
-        let lock = DirectoryLock::take(folder.path()).unwrap();
-        let error = DirectoryLock::take(folder.path()).unwrap_err();
+    fn the_lock_is_exclusive_and_reports_its_holder() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = DirectoryLock::take(dir.path()).unwrap();
+        let error = DirectoryLock::take(dir.path()).unwrap_err();
         let text = format!("is in use by process {}", std::process::id());
         assert!(error.to_string().ends_with(&text), "{error}");
-        let error = DirectoryLock::take_to_read(folder.path()).unwrap_err();
+        let error = DirectoryLock::take_to_read(dir.path()).unwrap_err();
         assert!(error.to_string().ends_with(&text), "{error}");
         drop(lock);
-        let readers = [(); 2].map(|()| DirectoryLock::take_to_read(folder.path()).unwrap());
-        assert!(DirectoryLock::take(folder.path()).is_err());
+        let readers = [(); 2].map(|()| DirectoryLock::take_to_read(dir.path()).unwrap());
+        assert!(DirectoryLock::take(dir.path()).is_err());
         drop(readers);
-        DirectoryLock::take(folder.path()).unwrap();
+        DirectoryLock::take(dir.path()).unwrap();
     }
 }

@@ -35,7 +35,7 @@ const SMALL_BATCHES: u64 = 8;
 
 /// The size of each write of zeros. Linux caches a larger write as one unit, and each small sync
 /// would then have to process that whole unit.
-const ZEROS_AT_ONCE: usize = 4 << 10;
+const ZEROS_PER_WRITE: usize = 4 << 10;
 
 /// `give_back` does not replace a segment smaller than this.
 const REPLACED_BYTES_MIN: u64 = 1 << 20;
@@ -66,7 +66,7 @@ pub enum LogError {
 /// The Raft log on disk. One thread owns it; the others have a `Reader`.
 #[derive(Debug)]
 pub struct Log {
-    folder: PathBuf,
+    dir: PathBuf,
     options: Options,
     reader: Reader,
     segment: Arc<Segment>,
@@ -92,16 +92,16 @@ pub struct Log {
 
 impl Log {
     /// Whether `dir` contains any segment, valid or not.
-    pub fn is_in(folder: &Path) -> io::Result<bool> {
-        Ok(fs::is_folder(folder) && !segment::list(folder)?.is_empty())
+    pub fn is_in(dir: &Path) -> io::Result<bool> {
+        Ok(fs::is_dir(dir) && !segment::list(dir)?.is_empty())
     }
 
     /// Opens and reads the whole log in `dir`, creating it if needed.
     ///
     /// # Errors
     /// `Damaged` and `Version` need an operator. `Io` may be temporary.
-    pub fn open(folder: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
-        let (mut log, recovered) = Self::of(folder, options, recovery::replay_log(folder, 0)?);
+    pub fn open(dir: &Path, options: Options) -> Result<(Self, Recovered), OpenError> {
+        let (mut log, recovered) = Self::new(dir, options, recovery::replay_log(dir, 0)?);
         log.sync().map_err(io::Error::other)?;
         Ok((log, recovered))
     }
@@ -109,18 +109,18 @@ impl Log {
     /// Opens an existing log that continues from the entry `checkpoint`. Returns `None` if there is
     /// no log, or if it starts after the checkpoint. No segment is modified before the first sync.
     pub(crate) fn open_after(
-        folder: &Path,
+        dir: &Path,
         checkpoint: Option<Index>,
     ) -> Result<Option<(Self, Recovered)>, OpenError> {
-        if !Self::is_in(folder)? {
+        if !Self::is_in(dir)? {
             return Ok(None);
         }
-        let replayed = recovery::replay_log(folder, checkpoint.unwrap_or(0))?;
+        let replayed = recovery::replay_log(dir, checkpoint.unwrap_or(0))?;
         let fits = checkpoint.is_none_or(|index| replayed.log_index.start.index <= index);
-        Ok(fits.then(|| Self::of(folder, Options::default(), replayed)))
+        Ok(fits.then(|| Self::new(dir, Options::default(), replayed)))
     }
 
-    fn of(folder: &Path, options: Options, replayed: ReplayedLog) -> (Self, Recovered) {
+    fn new(dir: &Path, options: Options, replayed: ReplayedLog) -> (Self, Recovered) {
         let recovered = Recovered {
             hard_state: replayed.hard_state.clone(),
             start: replayed.log_index.start,
@@ -131,7 +131,7 @@ impl Log {
         };
         let segment = replayed.log_index.segments.back().expect("a restored log has a segment");
         let log = Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             options,
             segment: Arc::clone(segment),
             reader: Reader::new(replayed.log_index),
@@ -163,11 +163,11 @@ impl Log {
         changed: EntryId,
     ) -> io::Result<()> {
         let latest = Watermark { changed, committed, ..self.synced_end() };
-        match WatermarkFile::create(&self.folder, latest) {
+        match WatermarkFile::create(&self.dir, latest) {
             Ok(file) => self.watermark = Some(file),
             Err(error) if os::is_no_room(&error) => {
                 log::warn!("the log has no watermark until the next start: {error}");
-                durable::remove(&self.folder.join(watermark::NAME))?;
+                durable::remove(&self.dir.join(watermark::NAME))?;
             }
             Err(error) => return Err(error),
         }
@@ -176,9 +176,9 @@ impl Log {
 
     /// Records in the watermark the last applied entry and the last entry that changed data, so
     /// that both are known after a crash.
-    pub(crate) fn note_applied(&mut self, applied: EntryId, changed: EntryId) {
+    pub(crate) fn record_applied(&mut self, applied: EntryId, changed: EntryId) {
         if let Some(watermark) = &mut self.watermark {
-            watermark.note_applied(applied, changed, &mut self.background);
+            watermark.record_applied(applied, changed, &mut self.background);
         }
     }
 
@@ -260,7 +260,7 @@ impl Log {
         self.batch.clear();
         let synced = self.synced_end();
         if let Some(watermark) = &mut self.watermark {
-            watermark.note_batch(synced, &mut self.background);
+            watermark.record_batch(synced, &mut self.background);
         }
         self.reader.lock().shrink_recent(self.options.recent_bytes_max);
         if self.end >= self.options.segment_bytes {
@@ -377,7 +377,7 @@ impl Log {
         let numbers = first..self.segment.sequence;
         let sealed =
             log_index.segments.iter().filter(|segment| numbers.contains(&segment.sequence));
-        sealed.map(|segment| segment.file.metadata().map_or(0, |found| found.len())).sum()
+        sealed.map(|segment| segment.file.metadata().map_or(0, |meta| meta.len())).sum()
     }
 
     fn check(&mut self) -> Result<(), LogError> {
@@ -408,7 +408,7 @@ impl Log {
         let target = self.blank_end + self.options.ahead_bytes;
         while self.blank_end < target {
             let length = usize::try_from(target - self.blank_end).unwrap_or(usize::MAX);
-            let zeros = &ZEROS[..length.min(ZEROS_AT_ONCE)];
+            let zeros = &ZEROS[..length.min(ZEROS_PER_WRITE)];
             match self.segment.file.write_at(zeros, self.blank_end) {
                 Ok(count) if count > 0 => {
                     self.blank_end += count as u64;
@@ -430,7 +430,7 @@ impl Log {
         if let Err(failure) = self.finish_removing().and_then(|()| self.cut_file()) {
             return failure;
         }
-        match recovery::replay_log(&self.folder, 0) {
+        match recovery::replay_log(&self.dir, 0) {
             Ok(replayed) => self.adopt(replayed),
             Err(error) => return self.failure(io::Error::other(error)),
         }
@@ -464,7 +464,7 @@ impl Log {
             chain: self.chain,
             hard_state: &self.hard_state,
         };
-        let (segment, length, chain) = match Segment::create(&self.folder, opening) {
+        let (segment, length, chain) = match Segment::create(&self.dir, opening) {
             Ok(created) => created,
             Err(error) if os::is_no_room(&error) => return Ok(()),
             Err(error) => return Err(self.failure(error)),
@@ -517,37 +517,37 @@ mod tests {
     use crate::raft::EntryKind;
 
     fn log_on(device: &str) -> (tempfile::TempDir, Log) {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut log, _) = Log::open(folder.path(), Options::default()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, _) = Log::open(dir.path(), Options::default()).unwrap();
         let file = OpenOptions::new().read(true).write(true).open(device).unwrap();
         let path = log.segment.path.clone();
         log.segment = Arc::new(Segment { sequence: 1, path, file, salt: 0 });
         let id = EntryId { term: 1, index: 1 };
         log.append(&Entry { id, kind: EntryKind::Noop, body: Arc::default() });
-        (folder, log)
+        (dir, log)
     }
 
     #[test]
-    fn erased_flash_is_no_torn_write_even_in_a_record_with_zeros() {
+    fn erased_flash_is_not_a_torn_write_even_in_a_record_with_zeros() {
         for (byte, is_garbled) in [(0, false), (u8::MAX, true)] {
-            let folder = tempfile::tempdir().unwrap();
-            let (mut log, _) = Log::open(folder.path(), Options::default()).unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            let (mut log, _) = Log::open(dir.path(), Options::default()).unwrap();
             let (id, body) = (EntryId { term: 1, index: 1 }, [[0; 3000], [1; 3000]].concat());
             log.append(&Entry { id, kind: EntryKind::Command, body: body.into() });
             log.sync().unwrap();
             log.segment.file.write_all_at(&[byte; 4096], 4096).unwrap();
-            let (log, _) = Log::open(folder.path(), Options::default()).unwrap();
+            let (log, _) = Log::open(dir.path(), Options::default()).unwrap();
             assert_eq!((log.last().index, log.was_garbled()), (0, is_garbled));
         }
     }
 
     #[test]
-    fn a_failed_sync_is_final() {
+    fn a_failed_sync_is_fatal() {
         // `/dev/null` accepts every write and cannot be synced.
-        let (folder, mut log) = log_on("/dev/null");
+        let (dir, mut log) = log_on("/dev/null");
         assert!(matches!(log.sync(), Err(LogError::SyncFailed { .. })));
         log.segment = {
-            let (_, path) = segment::list(folder.path()).unwrap().remove(0);
+            let (_, path) = segment::list(dir.path()).unwrap().remove(0);
             let file = OpenOptions::new().read(true).write(true).open(&path).unwrap();
             Arc::new(Segment { sequence: 1, path, file, salt: 0 })
         };
@@ -556,8 +556,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_device_that_cannot_be_cut_back_is_final() {
-        let (_folder, mut log) = log_on("/dev/full");
+    fn a_full_device_that_cannot_be_truncated_is_fatal() {
+        let (_dir, mut log) = log_on("/dev/full");
         assert!(matches!(log.sync(), Err(LogError::SyncFailed { .. })));
     }
 }

@@ -18,19 +18,19 @@ use crate::os;
 use crate::os::fs::File;
 
 /// The smallest burst. Smaller writes would reduce the throughput of a flash device.
-const PIECE_BYTES_MIN: u64 = 256 << 10;
+const CHUNK_BYTES_MIN: u64 = 256 << 10;
 
 /// The maximum number of bursts for one file. A large file gets larger chunks, because each has few
 /// changed pages.
-const PIECES_MAX: u64 = 1024;
+const CHUNKS_MAX: u64 = 1024;
 
 /// The burst size for a growing file. An SD card writes this much in 25 ms.
-pub(crate) const APPENDED_PIECE_BYTES: u64 = 512 << 10;
+pub(crate) const APPENDED_CHUNK_BYTES: u64 = 512 << 10;
 
 /// A device counts as fast once it has written `QUICK_CHUNKS` such chunks in a row, each within
 /// `QUICK_CHUNK`.
-const QUICK_PIECES: u8 = 8;
-const QUICK_PIECE: Duration = Duration::from_millis(8);
+const QUICK_CHUNKS: u8 = 8;
+const QUICK_CHUNK: Duration = Duration::from_millis(8);
 
 /// The threshold for a slow sync. An SSD syncs a small write faster than this, and an SD card more
 /// slowly.
@@ -131,10 +131,10 @@ fn end_burst(began: Instant) -> Duration {
 
 /// Sends a file to the device in bursts, and returns their total duration. The file's changed pages
 /// must be close together.
-pub(crate) fn write_in_pieces(file: &File) -> io::Result<Duration> {
+pub(crate) fn write_in_chunks(file: &File) -> io::Result<Duration> {
     let length = file.metadata()?.len();
-    let piece = PIECE_BYTES_MIN.max(length / PIECES_MAX);
-    (0..length.div_ceil(piece)).map(|at| write_out(file, at * piece..(at + 1) * piece)).sum()
+    let chunk = CHUNK_BYTES_MIN.max(length / CHUNKS_MAX);
+    (0..length.div_ceil(chunk)).map(|at| write_out(file, at * chunk..(at + 1) * chunk)).sum()
 }
 
 /// Sends a growing file to a slow device in bursts, because the kernel would write back hundreds of
@@ -145,26 +145,27 @@ pub(crate) struct WriteBehind {
     sent: u64,
     /// How many more quick chunks are needed to conclude that the device is fast. Used only by a
     /// process that has no log whose syncs could show the device's speed.
-    doubt: u8,
+    probes_left: u8,
 }
 
 impl WriteBehind {
     /// Creates a `WriteBehind` that measures the device itself. It is for a process without a log,
     /// which may share its device with a node.
     pub(crate) fn measuring() -> Self {
-        Self { sent: 0, doubt: QUICK_PIECES }
+        Self { sent: 0, probes_left: QUICK_CHUNKS }
     }
 
     /// Sends the data appended since the last call, in whole chunks.
     pub(crate) fn catch_up(&mut self, file: &File) -> io::Result<()> {
-        while (is_slow() || self.doubt > 0)
-            && self.sent + APPENDED_PIECE_BYTES <= file.metadata()?.len()
+        while (is_slow() || self.probes_left > 0)
+            && self.sent + APPENDED_CHUNK_BYTES <= file.metadata()?.len()
         {
-            let took = write_out(file, self.sent..self.sent + APPENDED_PIECE_BYTES)?;
-            if self.doubt > 0 {
-                self.doubt = if took < QUICK_PIECE { self.doubt - 1 } else { QUICK_PIECES };
+            let took = write_out(file, self.sent..self.sent + APPENDED_CHUNK_BYTES)?;
+            if self.probes_left > 0 {
+                self.probes_left =
+                    if took < QUICK_CHUNK { self.probes_left - 1 } else { QUICK_CHUNKS };
             }
-            self.sent += APPENDED_PIECE_BYTES;
+            self.sent += APPENDED_CHUNK_BYTES;
         }
         Ok(())
     }

@@ -99,7 +99,9 @@ impl Reader {
                 }
                 log_index.span(batch.next).expect("every live entry is behind an anchor")
             };
-            batch.take_span(&span).inspect_err(|_| self.note_unreadable(batch.next..=span.last))?;
+            batch
+                .take_span(&span)
+                .inspect_err(|_| self.report_unreadable(batch.next..=span.last))?;
         }
         Ok(batch.entries)
     }
@@ -108,11 +110,12 @@ impl Reader {
     /// one.
     pub(crate) fn deleted_segment(&self) -> Option<PathBuf> {
         let mut segments = self.lock().segments.clone();
-        segments.retain(|it| it.file.has_left(&it.path));
+        segments.retain(|segment| segment.file.is_gone_from(&segment.path));
         // Check the list again: compaction takes a segment off the list before it removes the file,
         // so a segment that is still listed was not removed by compaction.
-        segments.retain(|it| self.lock().segments.iter().any(|live| Arc::ptr_eq(live, it)));
-        segments.front().map(|it| it.path.clone())
+        segments
+            .retain(|segment| self.lock().segments.iter().any(|live| Arc::ptr_eq(live, segment)));
+        segments.front().map(|segment| segment.path.clone())
     }
 
     /// The last compacted entry.
@@ -132,7 +135,7 @@ impl Reader {
 
     /// Reports entries that cannot be read or sent, so that the thread that owns the log can
     /// discard them.
-    pub(crate) fn note_unreadable(&self, entries: RangeInclusive<Index>) {
+    pub(crate) fn report_unreadable(&self, entries: RangeInclusive<Index>) {
         self.lock().unreadable = Some(entries);
     }
 

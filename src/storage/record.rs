@@ -235,7 +235,7 @@ mod tests {
     const CONTEXT: RecordContext = RecordContext { salt: 7, synced: 104, chain: 9 };
 
     #[test]
-    fn every_kind_comes_back() {
+    fn every_kind_round_trips() {
         for kind in Kind::ALL {
             let header = Header::new(kind, EntryId { term: 3, index: 4 }, b"body", CONTEXT);
             assert_eq!(Header::decode(&header.encode(), CONTEXT.salt), Some(header));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_or_another_salt_is_noticed() {
+    fn a_flipped_bit_or_a_wrong_salt_is_detected() {
         let id = EntryId { term: 3, index: 4 };
         let bytes = Header::new(Kind::HardState, id, b"n1", CONTEXT).encode();
         assert_eq!(Header::decode(&bytes, CONTEXT.salt + 1), None);

@@ -120,13 +120,13 @@ pub(super) struct ReplayedLog {
 
 /// Reads all segments, or creates the first one if there is none. A log that ends before
 /// `checkpoint` or before its watermark is damaged.
-pub(super) fn replay_log(folder: &Path, checkpoint: Index) -> Result<ReplayedLog, OpenError> {
-    durable::create_folder(folder)?;
-    durable::sweep(folder)?;
+pub(super) fn replay_log(dir: &Path, checkpoint: Index) -> Result<ReplayedLog, OpenError> {
+    durable::create_folder(dir)?;
+    durable::sweep(dir)?;
     // A crash may have happened between a rename and its directory sync.
-    durable::sync_folder(folder)?;
-    let segments = segment::list(folder)?;
-    let stored = StoredWatermark::read(folder)?;
+    durable::sync_folder(dir)?;
+    let segments = segment::list(dir)?;
+    let stored = StoredWatermark::read(dir)?;
     let (watermark, is_watermark_erased) =
         (stored.watermark().synced, stored == StoredWatermark::Erased);
     let mut replayed = ReplayedLog {
@@ -137,7 +137,7 @@ pub(super) fn replay_log(folder: &Path, checkpoint: Index) -> Result<ReplayedLog
         ..ReplayedLog::default()
     };
     if segments.is_empty() {
-        replayed.begin(folder)?;
+        replayed.begin(dir)?;
     }
     let count = segments.len();
     let mut expected = segments.first().map(|(sequence, _)| *sequence);
@@ -154,10 +154,10 @@ pub(super) fn replay_log(folder: &Path, checkpoint: Index) -> Result<ReplayedLog
 }
 
 impl ReplayedLog {
-    fn begin(&mut self, folder: &Path) -> io::Result<()> {
+    fn begin(&mut self, dir: &Path) -> io::Result<()> {
         let (previous, hard_state) = (EntryId::default(), &self.hard_state);
         let opening = NewSegment { sequence: 1, previous, chain: 0, hard_state };
-        let (segment, length, chain) = Segment::create(folder, opening)?;
+        let (segment, length, chain) = Segment::create(dir, opening)?;
         self.log_index.reset(previous);
         self.log_index.add_segment(Arc::new(segment));
         self.end = length;
@@ -213,7 +213,7 @@ impl ReplayedLog {
         }
         if is_last {
             self.is_garbled |=
-                !is_blank && !window.lacks_sector(self.end, head.salt).map_err(at)?;
+                !is_blank && !window.is_missing_sector(self.end, head.salt).map_err(at)?;
             self.cut = (!is_blank).then(|| Cut { path: path.clone(), offset: self.end });
             self.blank_end = if is_blank { length } else { self.end };
             // A killed process may have left data only in the page cache, and the next record will
@@ -254,7 +254,7 @@ impl ReplayedLog {
             Kind::HardState => {
                 let read = |body: Arc<[u8]>| segment::hard_state_from(id, &body).ok_or(Flaw::Order);
                 let hard_state = window.body(self.end, header)?.and_then(read);
-                return Ok(hard_state.map(|found| self.hard_state = found));
+                return Ok(hard_state.map(|state| self.hard_state = state));
             }
             Kind::Truncate if id.index <= last => {
                 self.log_index.truncate(id);

@@ -19,7 +19,7 @@ use crate::stats::{self, Stat};
 const NAME: &str = "reserve";
 
 /// The write size on file systems without `fallocate`.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The unit of `st_blocks` (stat(2)).
 const BLOCK_BYTES: u64 = 512;
@@ -35,11 +35,11 @@ pub struct Reserve {
 impl Reserve {
     /// Opens a reserve of this size; 0 disables it. Removes an existing file that has another size
     /// or that a crash left partly allocated.
-    pub fn open(folder: &Path, bytes: u64) -> io::Result<Self> {
-        let path = folder.join(NAME);
-        let is_held = durable::optional(&path, fs::metadata(&path))?.is_some_and(|found| {
-            let taken = found.blocks().saturating_mul(BLOCK_BYTES);
-            bytes > 0 && found.len() == bytes && taken >= bytes
+    pub fn open(dir: &Path, bytes: u64) -> io::Result<Self> {
+        let path = dir.join(NAME);
+        let is_held = durable::optional(&path, fs::metadata(&path))?.is_some_and(|meta| {
+            let taken = meta.blocks().saturating_mul(BLOCK_BYTES);
+            bytes > 0 && meta.len() == bytes && taken >= bytes
         });
         let mut reserve = Self { path, bytes, is_held };
         if !is_held {
@@ -93,18 +93,18 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
 
 /// Writes incompressible bytes.
 fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
-    let mut piece = [0; PIECE_BYTES];
+    let mut chunk = [0; CHUNK_BYTES];
     let mut state: u64 = 1;
     let mut left = bytes;
     while left > 0 {
-        for byte in &mut piece {
+        for byte in &mut chunk {
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
             *byte = state.to_le_bytes()[0];
         }
-        let length = usize::try_from(left).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
-        file.write_all(&piece[..length])?;
+        let length = usize::try_from(left).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
+        file.write_all(&chunk[..length])?;
         left -= length as u64;
         stats::add(Stat::WrittenOther, length as u64);
     }
@@ -116,42 +116,42 @@ fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn blocks(folder: &Path) -> u64 {
-        fs::metadata(folder.join(NAME)).map_or(0, |found| found.blocks() * BLOCK_BYTES)
+    fn blocks(dir: &Path) -> u64 {
+        fs::metadata(dir.join(NAME)).map_or(0, |meta| meta.blocks() * BLOCK_BYTES)
     }
 
     #[test]
-    fn its_room_is_taken_up_and_given_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut reserve = Reserve::open(folder.path(), 1 << 20).unwrap();
+    fn space_is_allocated_and_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut reserve = Reserve::open(dir.path(), 1 << 20).unwrap();
         assert!(!reserve.is_held());
         reserve.make().unwrap();
-        assert!(reserve.is_held() && blocks(folder.path()) >= 1 << 20);
-        assert!(Reserve::open(folder.path(), 1 << 20).unwrap().is_held(), "found again");
+        assert!(reserve.is_held() && blocks(dir.path()) >= 1 << 20);
+        assert!(Reserve::open(dir.path(), 1 << 20).unwrap().is_held(), "found again");
         reserve.give_up().unwrap();
         reserve.give_up().unwrap();
-        assert!(!reserve.is_held() && blocks(folder.path()) == 0);
+        assert!(!reserve.is_held() && blocks(dir.path()) == 0);
     }
 
     #[test]
-    fn one_of_another_size_or_without_its_room_is_none() {
-        let folder = tempfile::tempdir().unwrap();
-        File::create(folder.path().join(NAME)).unwrap().set_len(1 << 20).unwrap();
-        assert!(!Reserve::open(folder.path(), 1 << 20).unwrap().is_held(), "a hole");
-        Reserve::open(folder.path(), 1 << 20).unwrap().make().unwrap();
-        assert!(!Reserve::open(folder.path(), 0).unwrap().is_held(), "none is wanted");
-        assert!(!folder.path().join(NAME).exists());
-        let mut none = Reserve::open(folder.path(), 0).unwrap();
+    fn a_sparse_or_wrongly_sized_file_is_not_a_reserve() {
+        let dir = tempfile::tempdir().unwrap();
+        File::create(dir.path().join(NAME)).unwrap().set_len(1 << 20).unwrap();
+        assert!(!Reserve::open(dir.path(), 1 << 20).unwrap().is_held(), "a hole");
+        Reserve::open(dir.path(), 1 << 20).unwrap().make().unwrap();
+        assert!(!Reserve::open(dir.path(), 0).unwrap().is_held(), "none is wanted");
+        assert!(!dir.path().join(NAME).exists());
+        let mut none = Reserve::open(dir.path(), 0).unwrap();
         none.make().unwrap();
         assert!(!none.is_held());
     }
 
     #[test]
-    fn where_it_must_be_written_it_has_its_room_too() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut file = File::create(folder.path().join(NAME)).unwrap();
+    fn the_fallback_without_fallocate_allocates_the_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = File::create(dir.path().join(NAME)).unwrap();
         fill(&mut file, 100_000).unwrap();
         assert_eq!(file.metadata().unwrap().len(), 100_000);
-        assert!(blocks(folder.path()) >= 100_000);
+        assert!(blocks(dir.path()) >= 100_000);
     }
 }

@@ -81,20 +81,20 @@ impl Segment {
     ///
     /// # Errors
     /// An error leaves no segment behind, except a failed directory sync (kind `Other`).
-    pub(super) fn create(folder: &Path, opening: NewSegment<'_>) -> io::Result<(Self, u64, u32)> {
-        let path = folder.join(file_name(opening.sequence, opening.previous.index + 1));
+    pub(super) fn create(dir: &Path, opening: NewSegment<'_>) -> io::Result<(Self, u64, u32)> {
+        let path = dir.join(file_name(opening.sequence, opening.previous.index + 1));
         let temporary = durable::temporary_path(&path);
         let salt = random_salt()?;
         let (bytes, chain) = opening_bytes(opening, salt);
-        let named = write_new(&temporary, &bytes)
+        let renamed = write_new(&temporary, &bytes)
             .and_then(|file| fs::rename(&temporary, &path).map(|()| file));
-        let file = named.map_err(|error| {
+        let file = renamed.map_err(|error| {
             fs::remove_file(&temporary).ok();
             durable::at(&temporary, &error)
         })?;
         // Use kind `Other` even for a full disk: the new segment already exists, so the caller must
         // not continue with the old one.
-        durable::sync_folder(folder).map_err(io::Error::other)?;
+        durable::sync_folder(dir).map_err(io::Error::other)?;
         let segment = Self { sequence: opening.sequence, path, file, salt };
         Ok((segment, bytes.len() as u64, chain))
     }
@@ -150,10 +150,10 @@ pub(super) fn file_name(sequence: u64, first: u64) -> String {
 }
 
 /// The segments in a directory with their sequence numbers, in order.
-pub(super) fn list(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut segments = Vec::new();
-    for found in fs::read_dir(folder).map_err(|error| durable::at(folder, &error))? {
-        let path = found.map_err(|error| durable::at(folder, &error))?.path();
+    for entry in fs::read_dir(dir).map_err(|error| durable::at(dir, &error))? {
+        let path = entry.map_err(|error| durable::at(dir, &error))?.path();
         if let Some(sequence) = sequence_of(&path) {
             segments.push((sequence, path));
         }

@@ -88,16 +88,19 @@ pub(crate) enum StoredWatermark {
 }
 
 impl StoredWatermark {
-    pub(crate) fn read(folder: &Path) -> io::Result<Self> {
-        let path = folder.join(NAME);
+    pub(crate) fn read(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(NAME);
         match fs::read(&path) {
             Err(error) if durable::is_bad_block(&error) => Ok(Self::Erased),
-            read => Ok(durable::optional(&path, read)?.map_or(Self::Unknown, |it| Self::of(&it))),
+            read => {
+                Ok(durable::optional(&path, read)?.map_or(Self::Unknown, |raw| Self::parse(&raw)))
+            }
         }
     }
 
-    fn of(bytes: &[u8]) -> Self {
-        let sectors = || bytes.chunks(SECTOR_BYTES).filter_map(|it| it.strip_prefix(&MAGIC));
+    fn parse(bytes: &[u8]) -> Self {
+        let sectors =
+            || bytes.chunks(SECTOR_BYTES).filter_map(|sector| sector.strip_prefix(&MAGIC));
         match sectors().filter_map(Watermark::decode).max() {
             Some(watermark) => Self::Valid(watermark),
             None if sectors().next().is_some() => Self::Unknown,
@@ -123,13 +126,13 @@ impl Watermark {
     }
 
     /// Records that the log in `dir` once reached `last`. From then on, the log counts as damaged.
-    pub(crate) fn record_loss(folder: &Path, last: EntryId) -> io::Result<()> {
+    pub(crate) fn record_loss(dir: &Path, last: EntryId) -> io::Result<()> {
         let synced = SegmentOffset { sequence: u64::MAX, offset: 0 };
-        Self { synced, term: last.term, last: last.index, ..Self::default() }.store(folder)
+        Self { synced, term: last.term, last: last.index, ..Self::default() }.store(dir)
     }
 
-    fn store(&self, folder: &Path) -> io::Result<()> {
-        durable::replace(&folder.join(NAME), &self.encode().repeat(2))
+    fn store(&self, dir: &Path) -> io::Result<()> {
+        durable::replace(&dir.join(NAME), &self.encode().repeat(2))
     }
 
     fn encode(&self) -> [u8; SECTOR_BYTES] {
@@ -198,12 +201,12 @@ pub(super) struct WatermarkFile {
 }
 
 impl WatermarkFile {
-    pub(super) fn create(folder: &Path, latest: Watermark) -> io::Result<Self> {
+    pub(super) fn create(dir: &Path, latest: Watermark) -> io::Result<Self> {
         // A valid file is overwritten in place, which needs no free space.
-        if !matches!(StoredWatermark::read(folder)?, StoredWatermark::Valid(_)) {
-            latest.store(folder)?;
+        if !matches!(StoredWatermark::read(dir)?, StoredWatermark::Valid(_)) {
+            latest.store(dir)?;
         }
-        let path = folder.join(NAME);
+        let path = dir.join(NAME);
         let file = File::options().write(true).open(&path).and_then(|file| {
             file.write_all_at(&latest.encode().repeat(2), 0)?;
             file.sync_data().map(|()| file)
@@ -221,7 +224,7 @@ impl WatermarkFile {
     }
 
     /// Records the end of a log batch that has been synced.
-    pub(super) fn note_batch(&mut self, end: Watermark, background: &mut BackgroundQueue) {
+    pub(super) fn record_batch(&mut self, end: Watermark, background: &mut BackgroundQueue) {
         let Watermark { changed, committed, .. } = self.latest;
         self.latest = Watermark { changed, committed, ..end };
         self.write();
@@ -236,7 +239,7 @@ impl WatermarkFile {
 
     /// Records the last applied entry and the last entry that changed data. The writer thread also
     /// calls this when idle, so that the last entries are eventually synced.
-    pub(super) fn note_applied(
+    pub(super) fn record_applied(
         &mut self,
         applied: EntryId,
         changed: EntryId,
@@ -287,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_torn_sector_is_passed_over_and_an_erased_file_is_noticed() {
+    fn a_torn_sector_is_ignored_and_an_erased_file_is_detected() {
         let at = |offset| Watermark {
             synced: SegmentOffset { sequence: 2, offset },
             term: 3,
@@ -297,20 +300,20 @@ mod tests {
             is_final: true,
         };
         let mut bytes = [at(800).encode(), at(400).encode()].concat();
-        assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Valid(at(800)));
+        assert_eq!(StoredWatermark::parse(&bytes), StoredWatermark::Valid(at(800)));
         // An older release does not write `committed`, and a torn `committed` is treated the same
         // way.
         for lost in [76..77, 68..88] {
             bytes[lost].fill(0);
             let older = Watermark { committed: at(800).changed, ..at(800) };
-            assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Valid(older));
+            assert_eq!(StoredWatermark::parse(&bytes), StoredWatermark::Valid(older));
         }
         bytes[20] ^= 1;
-        assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Valid(at(400)));
-        assert_eq!(StoredWatermark::of(&bytes[..SECTOR_BYTES + 30]), StoredWatermark::Unknown);
+        assert_eq!(StoredWatermark::parse(&bytes), StoredWatermark::Valid(at(400)));
+        assert_eq!(StoredWatermark::parse(&bytes[..SECTOR_BYTES + 30]), StoredWatermark::Unknown);
         for byte in [0, u8::MAX] {
             bytes.fill(byte);
-            assert_eq!(StoredWatermark::of(&bytes), StoredWatermark::Erased);
+            assert_eq!(StoredWatermark::parse(&bytes), StoredWatermark::Erased);
         }
     }
 }

@@ -34,18 +34,26 @@ pub(super) struct SegmentWindow<F> {
     at: u64,
     capacity: usize,
     /// Whether an unreadable block is returned as garbage (`0xff` bytes) instead of as an error.
-    passes_bad_blocks: bool,
+    tolerates_bad_blocks: bool,
     /// The end offset of the last unreadable block, or 0 if there was none.
     bad_end: u64,
 }
 
 impl<F: Borrow<File>> SegmentWindow<F> {
     pub(super) const fn new(file: F, end: u64, capacity: usize) -> Self {
-        Self { file, end, bytes: Vec::new(), at: 0, capacity, passes_bad_blocks: false, bad_end: 0 }
+        Self {
+            file,
+            end,
+            bytes: Vec::new(),
+            at: 0,
+            capacity,
+            tolerates_bad_blocks: false,
+            bad_end: 0,
+        }
     }
 
-    pub(super) fn past_bad_blocks(self) -> Self {
-        Self { passes_bad_blocks: true, ..self }
+    pub(super) fn tolerating_bad_blocks(self) -> Self {
+        Self { tolerates_bad_blocks: true, ..self }
     }
 
     /// Whether a block at or after `offset` was found unreadable.
@@ -84,7 +92,7 @@ impl<F: Borrow<File>> SegmentWindow<F> {
         let mut done = 0;
         while done < bytes.len() {
             let (at, mut rest) = (offset + done as u64, &mut bytes[done..]);
-            if self.passes_bad_blocks {
+            if self.tolerates_bad_blocks {
                 let in_block = usize::try_from(BLOCK_BYTES - at % BLOCK_BYTES).unwrap_or(0);
                 let length = in_block.min(rest.len());
                 rest = &mut rest[..length];
@@ -93,7 +101,7 @@ impl<F: Borrow<File>> SegmentWindow<F> {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if self.passes_bad_blocks && durable::is_bad_block(&error) => {
+                Err(error) if self.tolerates_bad_blocks && durable::is_bad_block(&error) => {
                     rest.fill(u8::MAX);
                     done += rest.len();
                     self.bad_end = self.bad_end.max(offset + done as u64);
@@ -132,15 +140,15 @@ impl<F: Borrow<File>> SegmentWindow<F> {
         let mut checksum = 0;
         while at < end {
             let rest = usize::try_from(end - at).unwrap_or(usize::MAX);
-            let piece = self.slice(at, rest)?;
-            if piece.is_empty() {
+            let chunk = self.slice(at, rest)?;
+            if chunk.is_empty() {
                 return Ok(Err(Flaw::Short));
             }
-            checksum = crc32c::crc32c_append(checksum, piece);
-            at += piece.len() as u64;
+            checksum = crc32c::crc32c_append(checksum, chunk);
+            at += chunk.len() as u64;
         }
-        let is_whole = checksum == header.body_checksum;
-        Ok(if is_whole { Ok(()) } else { Err(Flaw::Body) })
+        let is_intact = checksum == header.body_checksum;
+        Ok(if is_intact { Ok(()) } else { Err(Flaw::Body) })
     }
 
     /// Reads a body into a new allocation and verifies it.
@@ -156,9 +164,9 @@ impl<F: Borrow<File>> SegmentWindow<F> {
             }
             body
         };
-        let is_whole =
+        let is_intact =
             body.len() == header.body_bytes && record::body_checksum(&body) == header.body_checksum;
-        Ok(if is_whole { Ok(body) } else { Err(Flaw::Body) })
+        Ok(if is_intact { Ok(body) } else { Err(Flaw::Body) })
     }
 
     /// Reads the head, which holds the salt for all later records.
@@ -238,23 +246,23 @@ impl<F: Borrow<File>> SegmentWindow<F> {
 
     fn find_magic(&mut self, mut at: u64) -> io::Result<Option<u64>> {
         while at < self.end {
-            let piece = self.slice(at, self.capacity)?;
-            if piece.is_empty() {
+            let chunk = self.slice(at, self.capacity)?;
+            if chunk.is_empty() {
                 break;
             }
-            let found =
-                piece.chunks(record::ALIGNMENT).position(|chunk| chunk.starts_with(&record::MAGIC));
-            if let Some(position) = found {
+            let index =
+                chunk.chunks(record::ALIGNMENT).position(|chunk| chunk.starts_with(&record::MAGIC));
+            if let Some(position) = index {
                 return Ok(Some(at + (position * record::ALIGNMENT) as u64));
             }
-            at += piece.len() as u64;
+            at += chunk.len() as u64;
         }
         Ok(None)
     }
 
     /// Whether a sector of the bad record at `offset` is all zeros or beyond the end of the file,
     /// as a power cut would leave it.
-    pub(super) fn lacks_sector(&mut self, offset: u64, salt: u32) -> io::Result<bool> {
+    pub(super) fn is_missing_sector(&mut self, offset: u64, salt: u32) -> io::Result<bool> {
         let header = self.bare_header(offset, salt)?;
         let end = offset + header.map_or(HEADER_BYTES as u64, |header| header.record_bytes());
         // A record may legitimately contain zeros. If `0xff` bytes follow in place of the next
@@ -290,14 +298,14 @@ impl<F: Borrow<File>> SegmentWindow<F> {
     pub(super) fn is_blank(&mut self, offset: u64) -> io::Result<bool> {
         let mut at = offset;
         while at < self.end {
-            let piece = self.slice(at, self.capacity)?;
-            if piece.is_empty() {
+            let chunk = self.slice(at, self.capacity)?;
+            if chunk.is_empty() {
                 break;
             }
-            if piece.chunks(ZEROS.len()).any(|chunk| *chunk != ZEROS[..chunk.len()]) {
+            if chunk.chunks(ZEROS.len()).any(|chunk| *chunk != ZEROS[..chunk.len()]) {
                 return Ok(false);
             }
-            at += piece.len() as u64;
+            at += chunk.len() as u64;
         }
         Ok(true)
     }

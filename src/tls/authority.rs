@@ -27,13 +27,13 @@ pub(crate) struct CannotIssue(#[from] rcgen::Error);
 /// Returns the certificate and the key of a new authority, in PEM.
 pub(crate) fn new_authority() -> Result<(String, String), CannotIssue> {
     let key = KeyPair::generate()?;
-    Ok((of_authority()?.self_signed(&key)?.pem(), key.serialize_pem()))
+    Ok((authority_params()?.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
 /// Returns a certificate for these host names and IP addresses, followed by its key, in PEM.
 pub(crate) fn issue(authority_key: &str, names: &[String]) -> Result<String, CannotIssue> {
-    let issuer = Issuer::new(of_authority()?, KeyPair::from_pem(authority_key)?);
-    let (mut params, key) = (lasting("Quorlite node", names)?, KeyPair::generate()?);
+    let issuer = Issuer::new(authority_params()?, KeyPair::from_pem(authority_key)?);
+    let (mut params, key) = (non_expiring_params("Quorlite node", names)?, KeyPair::generate()?);
     params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -48,12 +48,14 @@ pub(crate) fn constrained_authority(
     authority_key: &str,
     serial: [u8; 16],
 ) -> Result<String, CannotIssue> {
-    let mut params = of_authority()?;
+    let mut params = authority_params()?;
     // A type of name without a constraint is allowed (RFC 5280, 4.2.1.10), so IP addresses must be
     // excluded explicitly.
     let all_addresses = [CidrSubnet::V4([0; 4], [0; 4]), CidrSubnet::V6([0; 16], [0; 16])];
     params.name_constraints = Some(NameConstraints {
-        permitted_subtrees: PRIVATE_DOMAINS.map(|it| GeneralSubtree::DnsName(it.to_owned())).into(),
+        permitted_subtrees: PRIVATE_DOMAINS
+            .map(|domain| GeneralSubtree::DnsName(domain.to_owned()))
+            .into(),
         excluded_subtrees: all_addresses.map(GeneralSubtree::IpAddress).into(),
     });
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -83,17 +85,20 @@ pub(crate) fn certifiable_name(text: &str) -> Option<String> {
 /// suffix is enough, because the common name comes last in a subject's encoding.
 pub(super) fn are_cluster_authorities(subjects: &[DistinguishedName]) -> bool {
     !subjects.is_empty()
-        && subjects.iter().all(|it| it.as_ref().ends_with(AUTHORITY_NAME.as_bytes()))
+        && subjects.iter().all(|subject| subject.as_ref().ends_with(AUTHORITY_NAME.as_bytes()))
 }
 
-fn of_authority() -> Result<CertificateParams, CannotIssue> {
-    let mut params = lasting(AUTHORITY_NAME, &[])?;
+fn authority_params() -> Result<CertificateParams, CannotIssue> {
+    let mut params = non_expiring_params(AUTHORITY_NAME, &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
 }
 
-fn lasting(common_name: &str, names: &[String]) -> Result<CertificateParams, CannotIssue> {
+fn non_expiring_params(
+    common_name: &str,
+    names: &[String],
+) -> Result<CertificateParams, CannotIssue> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.not_before = date_time_ymd(1970, 1, 1);
@@ -115,23 +120,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_constrained_authority_holds_for_exactly_the_private_names() {
+    fn constrained_authority_is_valid_only_for_private_names() {
         let read = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-        let (wide, key) = new_authority().unwrap();
+        let (unconstrained, key) = new_authority().unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(read(&constrained_authority(&key, [1; 16]).unwrap())).unwrap();
         let verifier = WebPkiServerVerifier::builder(Arc::new(roots)).build().unwrap();
         let private = ["localhost", "Box.LAN", "a.b.home.arpa"];
         for name in private.into_iter().chain(["milan", "a.lan.com", "10.0.0.1", "::1"]) {
-            let (leaf, chain) = (read(&issue(&key, &[name.to_owned()]).unwrap()), [read(&wide)]);
+            let (leaf, chain) =
+                (read(&issue(&key, &[name.to_owned()]).unwrap()), [read(&unconstrained)]);
             let (server, now) = (name.try_into().unwrap(), UnixTime::now());
-            let holds = verifier.verify_server_cert(&leaf, &chain, &server, &[], now).is_ok();
-            assert_eq!([holds, is_private_name(name)], [private.contains(&name); 2], "{name}");
+            let is_valid = verifier.verify_server_cert(&leaf, &chain, &server, &[], now).is_ok();
+            assert_eq!([is_valid, is_private_name(name)], [private.contains(&name); 2], "{name}");
         }
     }
 
     #[test]
-    fn a_certificate_holds_from_the_first_second_of_1970_and_only_for_its_authority() {
+    fn certificate_is_valid_from_1970_and_only_for_its_authority() {
         let read = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let (authority, key) = new_authority().unwrap();
         let mut roots = RootCertStore::empty();
@@ -139,12 +145,12 @@ mod tests {
         let provider = crate::tls::provider::provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().unwrap();
-        let holds = |key: &str, name: &'static str, seconds| {
+        let is_valid = |key: &str, name: &'static str, seconds| {
             let issued = read(&issue(key, &["box".to_owned(), "10.0.0.1".to_owned()]).unwrap());
             let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             verifier.verify_server_cert(&issued, &[], &name.try_into().unwrap(), &[], now).is_ok()
         };
-        assert!(holds(&key, "box", 0) && holds(&key, "10.0.0.1", 200_000_000_000));
-        assert!(!holds(&key, "other", 0) && !holds(&new_authority().unwrap().1, "box", 0));
+        assert!(is_valid(&key, "box", 0) && is_valid(&key, "10.0.0.1", 200_000_000_000));
+        assert!(!is_valid(&key, "other", 0) && !is_valid(&new_authority().unwrap().1, "box", 0));
     }
 }

@@ -64,13 +64,13 @@ impl<In: Transport> Connector<In> for Layer {
         if !details.needs_tls() {
             return Ok(Some(Either::A(plain)));
         }
-        let named = self.host.as_deref().or(details.uri.host()).unwrap_or_default();
-        let connection = self.caller.offering(named, Vec::new())?;
+        let host = self.host.as_deref().or(details.uri.host()).unwrap_or_default();
+        let connection = self.caller.new_connection(host, Vec::new())?;
         let mut adapter = TransportAdapter::new(plain.boxed(), Arc::clone(&details.current_time));
         adapter.set_timeout(details.timeout);
         let mut stream = StreamOwned::new(connection, adapter);
-        let shaken = stream.conn.complete_io(&mut stream.sock);
-        shaken.map_err(|error| match self.host {
+        let handshake = stream.conn.complete_io(&mut stream.sock);
+        handshake.map_err(|error| match self.host {
             Some(_) => session::not_begun(&error),
             None => error,
         })?;

@@ -21,16 +21,16 @@ const NOTICE_SHARE: u32 = 6;
 /// Checks the certificate in `chain` that expires first. `path` is the chain's file, and `now` is
 /// the time since 1970.
 pub(super) fn finding(chain: &[CertificateDer<'_>], path: &Path, now: Duration) -> Option<Finding> {
-    let parsed = chain.iter().filter_map(|it| Certificate::from_der(it).ok());
-    let spans = parsed.map(|it| {
-        let validity = it.tbs_certificate().validity();
+    let parsed = chain.iter().filter_map(|der| Certificate::from_der(der).ok());
+    let spans = parsed.map(|certificate| {
+        let validity = certificate.tbs_certificate().validity();
         (validity.not_before, validity.not_after)
     });
     let (start, end) = spans.min_by_key(|(_, end)| end.to_unix_duration())?;
-    let life = end.to_unix_duration().saturating_sub(start.to_unix_duration());
+    let lifetime = end.to_unix_duration().saturating_sub(start.to_unix_duration());
     let (kind, verb) = match end.to_unix_duration().checked_sub(now) {
         None => (FindingKind::CertExpired, "has expired"),
-        Some(left) if left < NOTICE_MAX.min(life / NOTICE_SHARE) => {
+        Some(left) if left < NOTICE_MAX.min(lifetime / NOTICE_SHARE) => {
             (FindingKind::CertExpiring, "expires")
         }
         Some(_) => return None,
@@ -45,14 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_notice_is_shorter_for_a_short_life() {
+    fn warning_period_is_shorter_for_short_lived_certificate() {
         let kind_at = |(month, day), hours| {
             let mut params = rcgen::CertificateParams::default();
             params.not_before = rcgen::date_time_ymd(1970, 1, 1);
             params.not_after = rcgen::date_time_ymd(1970, month, day);
-            let made = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-            finding(&[made.der().clone()], "a".as_ref(), Duration::from_hours(hours))
-                .map(|it| it.kind)
+            let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+            finding(&[certificate.der().clone()], "a".as_ref(), Duration::from_hours(hours))
+                .map(|finding| finding.kind)
         };
         let stages = [None, Some(FindingKind::CertExpiring), Some(FindingKind::CertExpired)];
         assert_eq!([19, 21, 25].map(|hours| kind_at((1, 2), hours)), stages);

@@ -24,19 +24,22 @@ pub struct Unusable {
 
 impl Unusable {
     /// Creates the error for a file with invalid content.
-    pub(super) fn new(path: &Path, why: &str) -> Self {
-        Self { what: format!("cannot use {}", path.display()), why: io::Error::other(why) }
+    pub(super) fn new(path: &Path, reason: &str) -> Self {
+        Self { what: format!("cannot use {}", path.display()), why: io::Error::other(reason) }
     }
 
-    pub(super) fn unread(what: impl Display, why: io::Error) -> Self {
-        Self { what: format!("cannot read {what}"), why }
+    pub(super) fn unreadable(what: impl Display, error: io::Error) -> Self {
+        Self { what: format!("cannot read {what}"), why: error }
     }
 }
 
 /// Builds a root store from `ca_certs`. `path` is used only in errors.
-pub(super) fn roots(named: &[CertificateDer<'_>], path: &Path) -> Result<RootCertStore, Unusable> {
+pub(super) fn roots(
+    ca_certs: &[CertificateDer<'_>],
+    path: &Path,
+) -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
-    for certificate in named {
+    for certificate in ca_certs {
         roots.add(certificate.clone()).map_err(|error| Unusable::new(path, &error.to_string()))?;
     }
     Ok(roots)
@@ -45,7 +48,7 @@ pub(super) fn roots(named: &[CertificateDer<'_>], path: &Path) -> Result<RootCer
 /// Reads a PEM file and drops non-ASCII and NUL bytes. This handles byte order marks, and the
 /// UTF-16 that PowerShell writes.
 fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
-    let mut text = fs::read(path).map_err(|error| Unusable::unread(path.display(), error))?;
+    let mut text = fs::read(path).map_err(|error| Unusable::unreadable(path.display(), error))?;
     text.retain(|byte| byte.is_ascii() && *byte != 0);
     Ok(text)
 }
@@ -67,8 +70,10 @@ pub(super) fn certificates_in(
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, Unusable> {
     match CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if found.is_empty() => Err(Unusable::new(path, "it holds no certificate (PEM)")),
-        Ok(found) => Ok(found),
+        Ok(parsed) if parsed.is_empty() => {
+            Err(Unusable::new(path, "it holds no certificate (PEM)"))
+        }
+        Ok(parsed) => Ok(parsed),
         Err(error) => Err(Unusable::new(path, &error.to_string())),
     }
 }
@@ -102,17 +107,17 @@ mod tests {
 
     #[test]
     fn files_are_read_as_windows_saves_them() {
-        let made = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let paths = ["cert.pem", "key.pem"].map(|name| folder.path().join(name));
-        let texts = [made.cert.pem(), made.signing_key.serialize_pem()];
-        let marked = |text: &str| [b"\xef\xbb\xbf", text.as_bytes()].concat();
-        let wide = |text: &str| {
+        let generated = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["cert.pem", "key.pem"].map(|name| dir.path().join(name));
+        let texts = [generated.cert.pem(), generated.signing_key.serialize_pem()];
+        let with_bom = |text: &str| [b"\xef\xbb\xbf", text.as_bytes()].concat();
+        let utf16 = |text: &str| {
             let text = text.replace('\n', "\r\n");
             let units = std::iter::once(0xfeff).chain(text.encode_utf16());
             units.flat_map(u16::to_le_bytes).collect::<Vec<u8>>()
         };
-        for save in [&marked as &dyn Fn(&str) -> Vec<u8>, &wide] {
+        for save in [&with_bom as &dyn Fn(&str) -> Vec<u8>, &utf16] {
             for (path, text) in paths.iter().zip(&texts) {
                 fs::write(path, save(text)).unwrap();
             }

@@ -89,13 +89,13 @@ impl Doorkeeper {
     /// Like `new`, but also serves the certificates that `init` or `join` has issued. Each file in
     /// `issued` contains a certificate and its key.
     pub(crate) fn with_issued(demands: Demands, issued: Vec<PathBuf>) -> Result<Self, Unusable> {
-        if let Some(found) = readable_key(&demands.key) {
-            log::warn!("{}: chmod o-r it", found.text);
+        if let Some(finding) = readable_key(&demands.key) {
+            log::warn!("{}: chmod o-r it", finding.text);
         }
         let mut paths = vec![demands.certificate.clone(), demands.key.clone()];
         paths.extend(demands.authorities.iter().chain(&issued).cloned());
-        let wanted = demands.clone();
-        let config = Watched::new(paths, Box::new(move || config(&wanted, &issued)))?;
+        let settings = demands.clone();
+        let config = Watched::new(paths, Box::new(move || config(&settings, &issued)))?;
         Ok(Self { demands, config, warned_at: Mutex::default() })
     }
 
@@ -108,7 +108,7 @@ impl Doorkeeper {
 
     /// Reloads the files even if they appear unchanged.
     pub(crate) fn reload(&self) {
-        self.config.renew();
+        self.config.reload();
     }
 
     /// Reports problems with the certificate in use: its expiry, a failed reload, or a
@@ -116,14 +116,16 @@ impl Doorkeeper {
     pub(crate) fn findings(&self, now: Duration) -> Vec<Finding> {
         let expiry = expiry::finding(&self.config.get().chain, &self.demands.certificate, now);
         let fix = "mend that file, or the node will not start again";
-        let refusal =
-            self.config.refusal().map(|why| Finding::new(FindingKind::NotInEffect, &why, fix));
-        [expiry, refusal, readable_key(&self.demands.key)].into_iter().flatten().collect()
+        let reload_failure = self
+            .config
+            .reload_error()
+            .map(|reason| Finding::new(FindingKind::NotInEffect, &reason, fix));
+        [expiry, reload_failure, readable_key(&self.demands.key)].into_iter().flatten().collect()
     }
 
     /// Logs a failed handshake. Warnings are rate-limited.
-    pub fn note_refusal(&self, caller: SocketAddr, why: &str) {
-        let text = format!("{caller} was not let in by TLS: {why}");
+    pub fn note_refusal(&self, caller: SocketAddr, reason: &str) {
+        let text = format!("{caller} was not let in by TLS: {reason}");
         let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = warned_at.is_none_or(|last| last.elapsed() >= WARN_EVERY);
         if self.demands.warns && is_due {
@@ -141,26 +143,26 @@ fn config(demands: &Demands, issued: &[PathBuf]) -> Result<ListenerConfig, Unusa
     // Skip an unusable file, because a node must start even if a full disk has prevented it from
     // writing one of these certificates.
     let load = |path: &PathBuf| {
-        files::identity(path, path, &provider).inspect_err(|why| log::warn!("{why}")).ok()
+        files::identity(path, path, &provider).inspect_err(|error| log::warn!("{error}")).ok()
     };
     let issued = issued.iter().filter_map(load).map(Arc::new).collect();
     let chain = identity.cert.clone();
-    let resolver = CertificateResolver { given: Arc::new(identity), issued };
+    let resolver = CertificateResolver { configured: Arc::new(identity), issued };
     // Load the CA file even if it is unused, so that errors in it show up early.
-    let named = demands.authorities.as_deref().map(files::certificates).transpose()?;
+    let ca_certs = demands.authorities.as_deref().map(files::certificates).transpose()?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("ring knows the suites of both versions");
     let builder = if demands.verifies_callers {
-        let roots = match named.as_ref().zip(demands.authorities.as_ref()) {
-            Some((named, path)) => files::roots(named, path)?,
+        let roots = match ca_certs.as_ref().zip(demands.authorities.as_ref()) {
+            Some((ca_certs, path)) => files::roots(ca_certs, path)?,
             None => system_roots()?,
         };
-        let checks = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        let inner = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
         let what = "cannot check the certificates of callers".to_owned();
-        let checks = checks.map_err(|error| Unusable { what, why: io::Error::other(error) })?;
-        let (named, common_name) = (named.unwrap_or_default(), demands.common_name.clone());
-        builder.with_client_cert_verifier(Arc::new(ClientVerifier { checks, named, common_name }))
+        let inner = inner.map_err(|error| Unusable { what, why: io::Error::other(error) })?;
+        let (ca_certs, common_name) = (ca_certs.unwrap_or_default(), demands.common_name.clone());
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier { inner, ca_certs, common_name }))
     } else {
         builder.with_no_client_auth()
     };
@@ -171,19 +173,19 @@ fn config(demands: &Demands, issued: &[PathBuf]) -> Result<ListenerConfig, Unusa
 
 fn system_roots() -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
-    let found = rustls_native_certs::load_native_certs();
-    roots.add_parsable_certificates(found.certs);
+    let loaded = rustls_native_certs::load_native_certs();
+    roots.add_parsable_certificates(loaded.certs);
     if roots.is_empty() {
-        let why = found.errors.into_iter().next().map(io::Error::other);
-        let why = why.unwrap_or_else(|| io::ErrorKind::NotFound.into());
-        return Err(Unusable::unread("the system's certificates", why));
+        let error = loaded.errors.into_iter().next().map(io::Error::other);
+        let error = error.unwrap_or_else(|| io::ErrorKind::NotFound.into());
+        return Err(Unusable::unreadable("the system's certificates", error));
     }
     Ok(roots)
 }
 
 /// Returns a finding if every user on this host can read the key file.
 fn readable_key(key: &Path) -> Option<Finding> {
-    key.metadata().ok().filter(|found| found.mode() & 0o004 != 0)?;
+    key.metadata().ok().filter(|metadata| metadata.mode() & 0o004 != 0)?;
     let text = format!("everybody on this machine may read {}", key.display());
     let fix = format!("on that box: {}", advice!("chmod o-r {}", absolute(key)));
     Some(Finding::new(FindingKind::ReadableFile, &text, &fix))
@@ -192,15 +194,15 @@ fn readable_key(key: &Path) -> Option<Finding> {
 /// The client certificate verifier.
 #[derive(Debug)]
 struct ClientVerifier {
-    checks: Arc<dyn ClientCertVerifier>,
+    inner: Arc<dyn ClientCertVerifier>,
     /// The CA file's certificates, which are also accepted as client certificates.
-    named: Vec<CertificateDer<'static>>,
+    ca_certs: Vec<CertificateDer<'static>>,
     common_name: Option<String>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.checks.root_hint_subjects()
+        self.inner.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -209,10 +211,10 @@ impl ClientCertVerifier for ClientVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = match self.checks.verify_client_cert(certificate, chain, now) {
+        let verified = match self.inner.verify_client_cert(certificate, chain, now) {
             // webpki rejects a CA certificate as a leaf. Accept it if it is in the CA file.
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.named.contains(certificate) =>
+                if self.ca_certs.contains(certificate) =>
             {
                 ClientCertVerified::assertion()
             }
@@ -232,7 +234,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.checks.verify_tls12_signature(message, certificate, signed)
+        self.inner.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -241,11 +243,11 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.checks.verify_tls13_signature(message, certificate, signed)
+        self.inner.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.checks.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }
 
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_common_name_is_the_owners_and_nothing_else() {
+    fn common_name_comes_only_from_the_subjects_cn() {
         let name = &mut |params: &mut CertificateParams, value: DnValue| {
             params.distinguished_name.push(DnType::OrganizationName, "node1");
             params.distinguished_name.push(DnType::CommonName, value);

@@ -46,6 +46,6 @@ pub use session::{NOTHING_IN_COMMON, Session, describe, is_not_begun, is_of_hand
 
 /// Returns the error that a handshake with a plain HTTP server produces.
 #[cfg(test)]
-pub(crate) fn plain_answer() -> std::io::Error {
+pub(crate) fn plain_http_error() -> std::io::Error {
     std::io::Error::other(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))
 }

@@ -66,22 +66,23 @@ impl Caller {
     /// Trusts only these certificates, and reads no file.
     pub(super) fn trusting(pem: &str) -> Result<Self, Unusable> {
         let shown = PathBuf::from("the given certificates");
-        let named = files::certificates_in(pem.as_bytes(), &shown)?;
+        let ca_certs = files::certificates_in(pem.as_bytes(), &shown)?;
         let trust = Trust { authorities: Some(shown), ..Trust::default() };
-        let config = Watched::new(Vec::new(), Box::new(move || config_with(&trust, named.clone())));
+        let config =
+            Watched::new(Vec::new(), Box::new(move || build_config(&trust, ca_certs.clone())));
         Ok(Self { trust: Trust::default(), config: config?.into() })
     }
 
     /// Creates a session for a host name or IP address. Fails if the name is invalid or the
     /// system's CAs cannot be loaded.
     pub fn session(&self, host: &str) -> io::Result<Session> {
-        self.offering(host, Vec::new()).map(|connection| Session::new(connection.into()))
+        self.new_connection(host, Vec::new()).map(|connection| Session::new(connection.into()))
     }
 
     /// Reloads the files even if they appear unchanged.
     pub(crate) fn reload(&self) {
         if let Some(config) = self.config.get() {
-            config.renew();
+            config.reload();
         }
     }
 
@@ -91,11 +92,11 @@ impl Caller {
         host: &str,
         socket: impl Read + Write,
     ) -> io::Result<impl Read + Write> {
-        Ok(StreamOwned::new(self.offering(host, vec![b"h2".to_vec()])?, socket))
+        Ok(StreamOwned::new(self.new_connection(host, vec![b"h2".to_vec()])?, socket))
     }
 
     /// Creates a client connection that offers these ALPN protocols.
-    pub(super) fn offering(
+    pub(super) fn new_connection(
         &self,
         host: &str,
         protocols: Vec<Vec<u8>>,
@@ -117,7 +118,7 @@ impl Caller {
         }
         paths.extend(self.trust.authorities.clone());
         let trust = self.trust.clone();
-        let config = Watched::new(paths, Box::new(move || config_of(&trust)))?;
+        let config = Watched::new(paths, Box::new(move || load_config(&trust)))?;
         Ok(self.config.get_or_init(|| config).get())
     }
 }
@@ -128,34 +129,35 @@ pub(crate) fn is_bad_certificate(error: &io::Error) -> bool {
     matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
 }
 
-fn config_of(trust: &Trust) -> Result<ClientConfig, Unusable> {
-    let named = trust.authorities.as_deref().map(files::certificates).transpose()?;
-    config_with(trust, named.unwrap_or_default())
+fn load_config(trust: &Trust) -> Result<ClientConfig, Unusable> {
+    let ca_certs = trust.authorities.as_deref().map(files::certificates).transpose()?;
+    build_config(trust, ca_certs.unwrap_or_default())
 }
 
 /// Builds the client configuration. `ca_certs` are the certificates from `trust.authorities`.
-fn config_with(
+fn build_config(
     trust: &Trust,
-    named: Vec<CertificateDer<'static>>,
+    ca_certs: Vec<CertificateDer<'static>>,
 ) -> Result<ClientConfig, Unusable> {
     let provider = super::provider::provider();
     let mut subjects = Vec::new();
-    let checks: Option<Arc<dyn ServerCertVerifier>> = match &trust.authorities {
+    let inner: Option<Arc<dyn ServerCertVerifier>> = match &trust.authorities {
         _ if trust.trusts_any => None,
         None => {
             let system = rustls_platform_verifier::Verifier::new(Arc::clone(&provider));
-            let unread = |why| Unusable::unread("the system's certificates", io::Error::other(why));
-            Some(Arc::new(system.map_err(unread)?))
+            let unreadable =
+                |error| Unusable::unreadable("the system's certificates", io::Error::other(error));
+            Some(Arc::new(system.map_err(unreadable)?))
         }
         Some(path) => {
-            let roots = Arc::new(files::roots(&named, path)?);
+            let roots = Arc::new(files::roots(&ca_certs, path)?);
             subjects = roots.subjects();
             let builder = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
             Some(builder.build().map_err(|error| Unusable::new(path, &error.to_string()))?)
         }
     };
     let hints = are_cluster_authorities(&subjects).then_some(subjects);
-    let verifier = ServerVerifier { provider: Arc::clone(&provider), checks, named, hints };
+    let verifier = ServerVerifier { provider: Arc::clone(&provider), inner, ca_certs, hints };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("ring knows the suites of both versions")
@@ -172,9 +174,9 @@ fn config_with(
 struct ServerVerifier {
     provider: Arc<CryptoProvider>,
     /// Verifies against the CA file or the system's CAs. `None` trusts any server.
-    checks: Option<Arc<dyn ServerCertVerifier>>,
+    inner: Option<Arc<dyn ServerCertVerifier>>,
     /// The certificates of the CA file, if there is one.
-    named: Vec<CertificateDer<'static>>,
+    ca_certs: Vec<CertificateDer<'static>>,
     /// The CA names to send in the handshake, so that a node presents the certificate from the
     /// cluster's authority instead of the one that its administrator has configured (RFC 8446,
     /// 4.2.4).
@@ -194,11 +196,11 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(checks) = &self.checks else { return Ok(ServerCertVerified::assertion()) };
-        match checks.verify_server_cert(certificate, chain, name, ocsp, now) {
+        let Some(inner) = &self.inner else { return Ok(ServerCertVerified::assertion()) };
+        match inner.verify_server_cert(certificate, chain, name, ocsp, now) {
             // webpki rejects a CA certificate as a leaf. Accept it if it is in the CA file.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.named.contains(certificate) =>
+                if self.ca_certs.contains(certificate) =>
             {
                 let parsed = ParsedCertificate::try_from(certificate)
                     .map_err(|error| unsupported::explain(certificate, error))?;
@@ -215,8 +217,8 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, known)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls12_signature(message, certificate, signed, algorithms)
     }
 
     fn verify_tls13_signature(
@@ -225,8 +227,8 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signed, known)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls13_signature(message, certificate, signed, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -18,7 +18,7 @@ use super::authority::are_cluster_authorities;
 pub(super) struct CertificateResolver {
     /// The certificate from the flags. It also serves clients that send no server name, or an
     /// unknown one.
-    pub(super) given: Arc<CertifiedKey>,
+    pub(super) configured: Arc<CertifiedKey>,
     /// The certificates issued by the cluster's authority. The last one covers all names and
     /// addresses.
     pub(super) issued: Vec<Arc<CertifiedKey>>,
@@ -27,19 +27,19 @@ pub(super) struct CertificateResolver {
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().and_then(|name| ServerName::try_from(name).ok());
-        let has_name = |it: &&Arc<CertifiedKey>| {
-            let parsed = it.cert.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        let has_name = |key: &&Arc<CertifiedKey>| {
+            let parsed = key.cert.first().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
             parsed
                 .zip(name.as_ref())
-                .is_some_and(|(it, name)| verify_server_name(&it, name).is_ok())
+                .is_some_and(|(leaf, name)| verify_server_name(&leaf, name).is_ok())
         };
         let wants_issued = hello.certificate_authorities().is_some_and(are_cluster_authorities);
-        let is_issued = self.issued.iter().any(|it| it.cert == self.given.cert);
+        let is_issued = self.issued.iter().any(|key| key.cert == self.configured.cert);
         let chosen = if wants_issued || is_issued {
             self.issued.iter().find(has_name).or(self.issued.last())
         } else {
-            [&self.given].into_iter().chain(&self.issued).find(has_name)
+            [&self.configured].into_iter().chain(&self.issued).find(has_name)
         };
-        Some(Arc::clone(chosen.unwrap_or(&self.given)))
+        Some(Arc::clone(chosen.unwrap_or(&self.configured)))
     }
 }

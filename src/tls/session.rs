@@ -93,11 +93,11 @@ pub fn not_begun(error: &io::Error) -> io::Error {
 /// only after it has sent its first request.
 pub fn is_not_begun(error: &io::Error) -> Option<String> {
     let inner = error.get_ref()?;
-    if let Some(HandshakeError(words)) = inner.downcast_ref() {
-        return Some(words.clone());
+    if let Some(HandshakeError(message)) = inner.downcast_ref() {
+        return Some(message.clone());
     }
     let Some(Error::AlertReceived(alert)) = inner.downcast_ref() else { return None };
-    is_of_handshake(*alert).then(|| of_alert(*alert))
+    is_of_handshake(*alert).then(|| describe_alert(*alert))
 }
 
 /// Whether an alert rejects the handshake, so the peer accepted no data (RFC 8446, section 6.2).
@@ -120,18 +120,18 @@ pub fn is_of_handshake(alert: AlertDescription) -> bool {
 
 /// Whether the peer has answered in another protocol.
 pub(crate) fn is_not_tls(error: &io::Error) -> bool {
-    let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
-    matches!(found, Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)))
+    let tls_error = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
+    matches!(tls_error, Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)))
 }
 
 /// Describes a handshake error for users.
 pub fn describe(error: &io::Error) -> String {
-    let found = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
-    match found {
+    let tls_error = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
+    match tls_error {
         _ if is_not_tls(error) => "it does not speak TLS (plain HTTP, perhaps)".to_owned(),
         Some(Error::NoCertificatesPresented) => "it shows no certificate".to_owned(),
-        Some(Error::InvalidCertificate(error)) => of_certificate(error),
-        Some(Error::AlertReceived(alert)) => of_alert(*alert),
+        Some(Error::InvalidCertificate(error)) => describe_certificate_error(error),
+        Some(Error::AlertReceived(alert)) => describe_alert(*alert),
         Some(error) => error.to_string(),
         None if error.kind() == ErrorKind::UnexpectedEof => {
             "it closed the connection in the handshake".to_owned()
@@ -141,7 +141,7 @@ pub fn describe(error: &io::Error) -> String {
     }
 }
 
-fn of_certificate(error: &CertificateError) -> String {
+fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => "its certificate is of an unknown authority".to_owned(),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -156,12 +156,12 @@ fn of_certificate(error: &CertificateError) -> String {
         CertificateError::ApplicationVerificationFailure => {
             "its certificate has another common name".to_owned()
         }
-        CertificateError::Other(why) => format!("its certificate cannot be trusted: {why}"),
+        CertificateError::Other(cause) => format!("its certificate cannot be trusted: {cause}"),
         error => format!("its certificate cannot be trusted: {error}"),
     }
 }
 
-fn of_alert(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateRequired => "it requires a client certificate".to_owned(),
         AlertDescription::BadCertificate

@@ -13,13 +13,13 @@ use x509_cert::der::Decode as _;
 /// The OID of the curve P-521 (RFC 5480).
 const P521: &str = "1.3.132.0.35";
 
-const OF_VERSION_1: &str = "it is of X.509 version 1, which names no hosts: make it with \"openssl \
+const VERSION_1_MESSAGE: &str = "it is of X.509 version 1, which names no hosts: make it with \"openssl \
      x509 -req -extfile FILE\", where FILE has the line subjectAltName=DNS:NAME";
 
-const KEY_OF_P521: &str = "its key uses the curve P-521, which is not supported: make the key with \
+const P521_KEY_MESSAGE: &str = "its key uses the curve P-521, which is not supported: make the key with \
     \"openssl ecparam -genkey -name prime256v1\"";
 
-const SIGNED_UNKNOWN: &str = "its CA signs with an unsupported key, such as one on the curve \
+const UNSUPPORTED_CA_KEY_MESSAGE: &str = "its CA signs with an unsupported key, such as one on the curve \
     P-521: make that key with \"openssl ecparam -genkey -name prime256v1\"";
 
 /// An error that is just a message.
@@ -32,28 +32,29 @@ pub(super) fn reason(certificate: &[u8]) -> Option<&'static str> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let certificate = certificate.tbs_certificate();
     if certificate.version() == Version::V1 {
-        return Some(OF_VERSION_1);
+        return Some(VERSION_1_MESSAGE);
     }
     let algorithm = &certificate.subject_public_key_info().algorithm;
     let curve =
         algorithm.parameters.as_ref()?.decode_as::<x509_cert::der::asn1::ObjectIdentifier>();
-    curve.is_ok_and(|curve| curve.to_string() == P521).then_some(KEY_OF_P521)
+    curve.is_ok_and(|curve| curve.to_string() == P521).then_some(P521_KEY_MESSAGE)
 }
 
 /// Replaces a verification error with a clearer one if the cause is known.
 pub(super) fn explain(certificate: &[u8], error: Error) -> Error {
-    let Error::InvalidCertificate(why) = &error else { return error };
-    let words = match why {
+    let Error::InvalidCertificate(cause) = &error else { return error };
+    let message = match cause {
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            Some(SIGNED_UNKNOWN)
+            Some(UNSUPPORTED_CA_KEY_MESSAGE)
         }
         CertificateError::BadEncoding | CertificateError::Other(_) => reason(certificate),
         _ => None,
     };
-    let explained =
-        |words| CertificateError::Other(OtherError(Arc::new(UnsupportedCertificate(words)))).into();
-    words.map_or(error, explained)
+    let explained = |message| {
+        CertificateError::Other(OtherError(Arc::new(UnsupportedCertificate(message)))).into()
+    };
+    message.map_or(error, explained)
 }
 
 #[cfg(test)]
@@ -63,7 +64,7 @@ mod tests {
     use crate::tls::files::identity;
 
     /// A version 1 certificate from plain `openssl x509 -req`, and its key.
-    const PLAIN: [&str; 2] = [
+    const VERSION_1_FILES: [&str; 2] = [
         "\
 -----BEGIN CERTIFICATE-----\n\
 MIIBHTCBxAIUVVMLMrWUtDGmgC1n1n23t44SMUAwCgYIKoZIzj0EAwIwDTELMAkG\n\
@@ -85,7 +86,7 @@ dGK6mFmzRxeAcuSvAaCuFDFjePyswOs3Yg==\n\
     ];
 
     /// A P-521 certificate and its key.
-    const LARGE: [&str; 2] = [
+    const P521_FILES: [&str; 2] = [
         "\
 -----BEGIN CERTIFICATE-----\n\
 MIIBxzCCAWygAwIBAgIUVVMLMrWUtDGmgC1n1n23t44SMUEwCgYIKoZIzj0EAwIw\n\
@@ -113,10 +114,11 @@ Ng==\n\
     ];
 
     #[test]
-    fn the_option_of_openssl_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        for (files, word) in [(PLAIN, "-extfile FILE"), (LARGE, "-name prime256v1")] {
-            let paths = [folder.path().join("cert.pem"), folder.path().join("key.pem")];
+    fn error_suggests_the_openssl_option() {
+        let dir = tempfile::tempdir().unwrap();
+        for (files, word) in [(VERSION_1_FILES, "-extfile FILE"), (P521_FILES, "-name prime256v1")]
+        {
+            let paths = [dir.path().join("cert.pem"), dir.path().join("key.pem")];
             for (path, text) in paths.iter().zip(files) {
                 fs::write(path, text).unwrap();
             }

@@ -30,7 +30,7 @@ struct WatchedState<T> {
     checked_at: Instant,
     stamps: Vec<Option<PemFileStamp>>,
     value: Arc<T>,
-    refusal: Option<String>,
+    reload_error: Option<String>,
 }
 
 impl<T> Watched<T> {
@@ -38,8 +38,12 @@ impl<T> Watched<T> {
         // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
         let value = Arc::new(make()?);
-        let state =
-            Mutex::new(WatchedState { checked_at: Instant::now(), stamps, value, refusal: None });
+        let state = Mutex::new(WatchedState {
+            checked_at: Instant::now(),
+            stamps,
+            value,
+            reload_error: None,
+        });
         Ok(Self { paths, make, state })
     }
 
@@ -49,7 +53,7 @@ impl<T> Watched<T> {
         if state.checked_at.elapsed() >= POLL_EVERY {
             state.checked_at = Instant::now();
             if stamps(&self.paths) != state.stamps {
-                self.remake(&mut state);
+                self.rebuild(&mut state);
             }
         }
         Arc::clone(&state.value)
@@ -57,20 +61,20 @@ impl<T> Watched<T> {
 
     /// Returns the error of the last reload if it failed, in which case the value does not reflect
     /// the current files.
-    pub(super) fn refusal(&self) -> Option<String> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).refusal.clone()
+    pub(super) fn reload_error(&self) -> Option<String> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).reload_error.clone()
     }
 
     /// Rebuilds the value even if the files appear unchanged.
-    pub(super) fn renew(&self) {
-        self.remake(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(super) fn reload(&self) {
+        self.rebuild(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn remake(&self, state: &mut WatchedState<T>) {
+    fn rebuild(&self, state: &mut WatchedState<T>) {
         (state.checked_at, state.stamps) = (Instant::now(), stamps(&self.paths));
-        let made = (self.make)();
-        state.refusal = made.as_ref().err().map(Unusable::to_string);
-        match made {
+        let result = (self.make)();
+        state.reload_error = result.as_ref().err().map(Unusable::to_string);
+        match result {
             Ok(value) => {
                 state.value = Arc::new(value);
                 if let Some(first) = self.paths.first() {
@@ -87,7 +91,7 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<PemFileStamp>> {
 }
 
 fn stamp(path: &Path) -> Option<PemFileStamp> {
-    let found = path.metadata().ok()?;
-    let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
-    Some((times, [found.len(), found.ino(), found.dev()]))
+    let metadata = path.metadata().ok()?;
+    let times = [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()];
+    Some((times, [metadata.len(), metadata.ino(), metadata.dev()]))
 }

@@ -19,7 +19,7 @@ use super::limits::{
     APPEND_BYTES_MAX, BULK_PAUSE, BULK_PAUSE_MAX, ENTRY_BYTES_WHOLE, LOG_WAIT_MAX, LOG_WAIT_STEP,
 };
 use super::links::MESSAGE_PATH;
-use super::peer::{AppendOrder, Bulk, Lane, SnapshotOrder};
+use super::peer::{Bulk, Lane, QueuedAppend, QueuedSnapshot};
 use super::receiving::MALFORMED;
 use super::sending::{AdaptiveSize, BodyStep, BodyUpload, SnapshotStep, SnapshotUpload};
 use crate::command::Command;
@@ -69,11 +69,11 @@ struct BulkSender {
 impl BulkSender {
     fn run(&mut self) {
         loop {
-            let holds_open = self.body_upload.is_some() || self.snapshot_upload.is_some();
-            match self.connection.peer.next_bulk(holds_open) {
-                Bulk::Append(order) => self.append(order),
+            let has_transfer = self.body_upload.is_some() || self.snapshot_upload.is_some();
+            match self.connection.peer.next_bulk(has_transfer) {
+                Bulk::Append(queued) => self.append(queued),
                 Bulk::Body(sha256) => self.send_body_piece(&sha256),
-                Bulk::Snapshot(order) => self.send_snapshot(order),
+                Bulk::Snapshot(queued) => self.send_snapshot(queued),
                 Bulk::Idle => {
                     self.body_upload = None;
                     self.snapshot_upload = None;
@@ -83,9 +83,9 @@ impl BulkSender {
         }
     }
 
-    fn append(&mut self, mut order: AppendOrder) {
-        let contents = self.gather(&mut order).ok_or(PeerRequestError::Lost);
-        let reply = contents.and_then(|contents| self.send_append(&order, &contents));
+    fn append(&mut self, mut queued: QueuedAppend) {
+        let contents = self.gather(&mut queued).ok_or(PeerRequestError::Lost);
+        let reply = contents.and_then(|contents| self.send_append(&queued, &contents));
         match &reply {
             Ok(_) => self.failures = 0,
             Err(_) => self.back_off(),
@@ -95,39 +95,39 @@ impl BulkSender {
             return;
         }
         peer.append_ended();
-        if let Ok(PeerReply::Message(answer, tag)) = reply {
-            shared.events.received_tagged(&peer.id, answer, tag);
+        if let Ok(PeerReply::Message(message, tag)) = reply {
+            shared.events.received_tagged(&peer.id, message, tag);
         }
         shared.events.append_ended(&peer.id);
     }
 
     /// Builds an append's contents. Returns `None` if its entries are unavailable or the append was
     /// withdrawn.
-    fn gather(&self, order: &mut AppendOrder) -> Option<FrameContents<'static>> {
+    fn gather(&self, queued: &mut QueuedAppend) -> Option<FrameContents<'static>> {
         let shared = &self.connection.shared;
-        let recent = std::mem::take(&mut order.recent);
-        let Append { prev, commit, round, .. } = order.append;
-        let entries = gather(&shared.log, &order.append, recent, self.request_size.bytes())?;
+        let recent = std::mem::take(&mut queued.recent);
+        let Append { prev, commit, round, .. } = queued.append;
+        let entries = gather(&shared.log, &queued.append, recent, self.request_size.bytes())?;
         // Check the epoch after reading. It is incremented before the log can be truncated, so if
         // it is unchanged, no truncation affected the read.
-        let is_current = order.epoch == shared.epoch();
+        let is_current = queued.epoch == shared.epoch();
         is_current.then_some(FrameContents::Append { prev, commit, round, entries })
     }
 
     /// Sends an append in one request, or in pieces if its large entry was lost before.
     fn send_append(
         &mut self,
-        order: &AppendOrder,
+        queued: &QueuedAppend,
         contents: &FrameContents<'_>,
     ) -> Result<PeerReply, PeerRequestError> {
         if let Some(in_pieces) = self.as_large_append(contents) {
-            let reply = self.deliver(order, &in_pieces);
+            let reply = self.deliver(queued, &in_pieces);
             self.large_entry = None;
             if !matches!(reply, Err(PeerRequestError::Refused(MALFORMED))) {
                 return reply;
             }
         }
-        let reply = self.deliver(order, contents);
+        let reply = self.deliver(queued, contents);
         let is_large = contents.entry_bytes() > ENTRY_BYTES_WHOLE;
         self.lost = match (contents, &reply) {
             (FrameContents::Append { entries, .. }, Err(PeerRequestError::Lost)) if is_large => {
@@ -156,21 +156,21 @@ impl BulkSender {
     /// again.
     fn deliver(
         &mut self,
-        order: &AppendOrder,
+        queued: &QueuedAppend,
         contents: &FrameContents<'_>,
     ) -> Result<PeerReply, PeerRequestError> {
-        let envelope = self.connection.envelope(order.append.term, order.membership_index);
-        let mut handed = None;
+        let envelope = self.connection.envelope(queued.append.term, queued.membership_index);
+        let mut sent_body = None;
         loop {
             self.connection.peer.count(|counters| counters.appends += 1);
             stats::add(Stat::TransportAppendsSent, 1);
             let began = Instant::now();
-            let reply = self.connection.exchange(MESSAGE_PATH, &envelope, contents, order.tag);
-            self.request_size.note(&reply, contents.entry_bytes(), began);
+            let reply = self.connection.exchange(MESSAGE_PATH, &envelope, contents, queued.tag);
+            self.request_size.record_result(&reply, contents.entry_bytes(), began);
             match reply? {
-                PeerReply::BodyNeeded(sha256) if handed.as_ref() != Some(&sha256) => {
-                    self.send_whole_body(&sha256, order.epoch, contents)?;
-                    handed = Some(sha256);
+                PeerReply::BodyNeeded(sha256) if sent_body.as_ref() != Some(&sha256) => {
+                    self.send_whole_body(&sha256, queued.epoch, contents)?;
+                    sent_body = Some(sha256);
                 }
                 PeerReply::BodyNeeded(_) => return Err(PeerRequestError::Lost),
                 reply => return Ok(reply),
@@ -186,23 +186,23 @@ impl BulkSender {
         contents: &FrameContents<'_>,
     ) -> Result<(), PeerRequestError> {
         loop {
-            let is_over =
+            let is_cancelled =
                 epoch != self.connection.shared.epoch() || self.connection.peer.is_stopping();
             match self.step(sha256) {
-                _ if is_over => return Err(PeerRequestError::Lost),
+                _ if is_cancelled => return Err(PeerRequestError::Lost),
                 BodyStep::Held => return Ok(()),
                 BodyStep::Continue => {}
                 BodyStep::Failed | BodyStep::NoSpace => return Err(PeerRequestError::Lost),
                 BodyStep::Impossible => {
-                    let names = |entry: &&Entry| {
+                    let needs_body = |entry: &&Entry| {
                         Command::body_named_by(&entry.body)
-                            .is_ok_and(|it| it.as_deref() == Some(sha256))
+                            .is_ok_and(|name| name.as_deref() == Some(sha256))
                     };
                     if let FrameContents::Append { entries, commit, .. } = contents
-                        && let Some(Entry { id, .. }) = entries.iter().find(names)
+                        && let Some(Entry { id, .. }) = entries.iter().find(needs_body)
                         && id.index <= *commit
                     {
-                        self.connection.shared.log.note_unreadable(id.index..=id.index);
+                        self.connection.shared.log.report_unreadable(id.index..=id.index);
                     }
                     return Err(PeerRequestError::Lost);
                 }
@@ -237,7 +237,7 @@ impl BulkSender {
 
     /// Performs one step of the transfer of this body, opening the body first if necessary.
     fn step(&mut self, sha256: &str) -> BodyStep {
-        let body_upload = self.body_upload.take().filter(|body_upload| body_upload.is_of(sha256));
+        let body_upload = self.body_upload.take().filter(|body_upload| body_upload.is_for(sha256));
         let mut body_upload = match body_upload.map_or_else(|| self.open(sha256), Ok) {
             Ok(body_upload) => body_upload,
             Err(step) => return step,
@@ -253,7 +253,7 @@ impl BulkSender {
         if let Some((digest, body)) = &self.large_entry
             && hex::encode(digest) == sha256
         {
-            return Ok(BodyUpload::of_entry(*digest, Arc::clone(body)));
+            return Ok(BodyUpload::for_entry(*digest, Arc::clone(body)));
         }
         let opened = BodyUpload::open(&*self.connection.shared.bodies, sha256);
         opened.map_err(|error| {
@@ -267,7 +267,7 @@ impl BulkSender {
     }
 
     /// Performs one step of the snapshot transfer.
-    fn send_snapshot(&mut self, order: SnapshotOrder) {
+    fn send_snapshot(&mut self, queued: QueuedSnapshot) {
         // No body is queued, so close any open body, which could keep a deleted file's disk space
         // in use.
         self.body_upload = None;
@@ -278,10 +278,10 @@ impl BulkSender {
             Err(error) => {
                 log::warn!("cannot open a snapshot for {}: {error}", peer.id);
                 self.back_off();
-                return self.snapshot_ended(order, None);
+                return self.snapshot_ended(queued, None);
             }
         };
-        match snapshot_upload.step(&mut self.connection, order) {
+        match snapshot_upload.step(&mut self.connection, queued) {
             SnapshotStep::Continue => {
                 self.failures = 0;
                 self.snapshot_upload = Some(snapshot_upload);
@@ -293,25 +293,25 @@ impl BulkSender {
             SnapshotStep::Failed => {
                 drop(snapshot_upload);
                 self.back_off();
-                self.snapshot_ended(order, None);
+                self.snapshot_ended(queued, None);
             }
             SnapshotStep::Sent(last, reply) => {
                 drop(snapshot_upload);
                 self.failures = 0;
                 stats::add(Stat::TransportSnapshotsSent, 1);
-                self.snapshot_ended(order, Some((last, reply)));
+                self.snapshot_ended(queued, Some((last, reply)));
             }
         }
     }
 
-    fn snapshot_ended(&self, order: SnapshotOrder, sent: Option<(EntryId, PeerReply)>) {
+    fn snapshot_ended(&self, queued: QueuedSnapshot, sent: Option<(EntryId, PeerReply)>) {
         let PeerConnection { shared, peer, .. } = &self.connection;
-        if !peer.snapshot_ended(order) || peer.is_stopping() {
+        if !peer.snapshot_ended(queued) || peer.is_stopping() {
             return;
         }
         shared.events.snapshot_ended(&peer.id, sent.as_ref().map(|(last, _)| *last));
-        if let Some((_, PeerReply::Message(answer, tag))) = sent {
-            shared.events.received_tagged(&peer.id, answer, tag);
+        if let Some((_, PeerReply::Message(message, tag))) = sent {
+            shared.events.received_tagged(&peer.id, message, tag);
         }
     }
 

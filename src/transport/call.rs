@@ -21,9 +21,9 @@ pub const MARK: &str = "x-quorlite-raft";
 /// Adds the [`MARK`] header to a reply. Every reply of the node-to-node listener needs it, so that
 /// callers can distinguish the listener from other HTTP servers.
 pub fn marked(mut reply: Reply) -> Reply {
-    let mark: Header = (MARK, "1".into());
-    if !reply.headers.contains(&mark) {
-        reply.headers.push(mark);
+    let header: Header = (MARK, "1".into());
+    if !reply.headers.contains(&header) {
+        reply.headers.push(header);
     }
     reply
 }
@@ -93,54 +93,61 @@ pub struct Way<'w> {
 pub fn call(
     address: &str,
     name: &str,
-    question: &Value,
-    way: Way<'_>,
+    request: &Value,
+    credentials: Way<'_>,
     timeout: Duration,
 ) -> Result<Value, CallError> {
-    CallConnection::new(address, way, timeout).call(name, question)
+    CallConnection::new(address, credentials, timeout).call(name, request)
 }
 
 /// A connection for many calls to one node, which avoids a handshake per call.
 pub(crate) struct CallConnection<'a> {
     client: PeerHttpClient,
     address: &'a str,
-    way: Way<'a>,
+    credentials: Way<'a>,
     timeout: Duration,
 }
 
 impl<'a> CallConnection<'a> {
-    pub(crate) fn new(address: &'a str, way: Way<'a>, timeout: Duration) -> Self {
-        Self { client: PeerHttpClient::new(Arc::from(address), way.tls), address, way, timeout }
+    pub(crate) fn new(address: &'a str, credentials: Way<'a>, timeout: Duration) -> Self {
+        Self {
+            client: PeerHttpClient::new(Arc::from(address), credentials.tls),
+            address,
+            credentials,
+            timeout,
+        }
     }
 
-    pub(crate) fn call(&mut self, name: &str, question: &Value) -> Result<Value, CallError> {
-        let Self { ref mut client, address, way, timeout } = *self;
+    pub(crate) fn call(&mut self, name: &str, request: &Value) -> Result<Value, CallError> {
+        let Self { ref mut client, address, credentials, timeout } = *self;
         let options = PostOptions {
-            secret: way.secret,
+            secret: credentials.secret,
             recovery: None,
             tag: None,
-            authorization: way.user,
-            offers_rest: false,
+            authorization: credentials.user,
+            offers_quiesce: false,
             silence_max: timeout,
-            answer_max: CALL_BYTES_MAX,
+            response_max: CALL_BYTES_MAX,
         };
-        let body = question.to_string();
-        let answered = client.post(&format!("/node/{name}"), body.as_bytes(), &options);
-        let here = || address.to_owned();
-        let answer = answered.map_err(|failure| match failure {
-            PostError::Refused => CallError::ConnectionRefused { address: here() },
-            PostError::Unreachable(why) => CallError::Unreachable { address: here(), why },
-            PostError::Broken(why) => CallError::NoAnswer { address: here(), why },
-            PostError::Foreign => CallError::Foreign { address: here() },
+        let body = request.to_string();
+        let result = client.post(&format!("/node/{name}"), body.as_bytes(), &options);
+        let peer = || address.to_owned();
+        let response = result.map_err(|failure| match failure {
+            PostError::Refused => CallError::ConnectionRefused { address: peer() },
+            PostError::Unreachable(reason) => {
+                CallError::Unreachable { address: peer(), why: reason }
+            }
+            PostError::Broken(reason) => CallError::NoAnswer { address: peer(), why: reason },
+            PostError::Foreign => CallError::Foreign { address: peer() },
         })?;
-        if !answer.is_marked {
-            return Err(CallError::ServesHttp { address: here() });
+        if !response.is_from_raft {
+            return Err(CallError::ServesHttp { address: peer() });
         }
-        if answer.status != 200 {
-            let text = String::from_utf8_lossy(&answer.body).trim_end().to_owned();
-            return Err(CallError::Refused { status: answer.status, text });
+        if response.status != 200 {
+            let text = String::from_utf8_lossy(&response.body).trim_end().to_owned();
+            return Err(CallError::Refused { status: response.status, text });
         }
-        serde_json::from_slice(&answer.body)
-            .map_err(|error| CallError::NoAnswer { address: here(), why: error.to_string() })
+        serde_json::from_slice(&response.body)
+            .map_err(|error| CallError::NoAnswer { address: peer(), why: error.to_string() })
     }
 }

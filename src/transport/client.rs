@@ -22,7 +22,7 @@ use super::limits::{
     CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
 };
 use super::own::{HISTORY_HEADER, RECOVERY_HEADER, SECRET_HEADER, Secret};
-use super::quiescence::REST_HEADER;
+use super::quiescence::QUIESCE_HEADER;
 use crate::http;
 use crate::outbound::{self, CoalescingSocket};
 use crate::raft::{HistoryTag, Term};
@@ -34,9 +34,9 @@ pub(super) struct PeerResponse {
     pub(super) status: u16,
     pub(super) body: Vec<u8>,
     /// Whether the response has the `MARK` header of a Raft listener.
-    pub(super) is_marked: bool,
+    pub(super) is_from_raft: bool,
     /// Whether the response has `QUIESCE_HEADER`, with which a follower agrees to fewer heartbeats.
-    pub(super) agrees_to_rest: bool,
+    pub(super) agrees_to_quiesce: bool,
     pub(super) tag: Option<HistoryTag>,
 }
 
@@ -75,10 +75,10 @@ pub(super) struct PostOptions<'a> {
     /// The value of the `Authorization` header, which is never logged.
     pub(super) authorization: Option<&'a str>,
     /// Whether to send `QUIESCE_HEADER`, with which a leader offers fewer heartbeats.
-    pub(super) offers_rest: bool,
+    pub(super) offers_quiesce: bool,
     /// The timeout for each read and write. A large request adds its transfer time at `RATE_MIN`.
     pub(super) silence_max: Duration,
-    pub(super) answer_max: u64,
+    pub(super) response_max: u64,
 }
 
 impl PeerHttpClient {
@@ -126,8 +126,8 @@ impl PeerHttpClient {
         let request = self.agent.post([&base, path].concat());
         // Heartbeats are the only traffic of an idle cluster, so they omit the content type to save
         // bytes.
-        let mut request = if options.offers_rest {
-            request.header(REST_HEADER, "1")
+        let mut request = if options.offers_quiesce {
+            request.header(QUIESCE_HEADER, "1")
         } else {
             request.header("content-type", "application/octet-stream")
         };
@@ -149,20 +149,20 @@ impl PeerHttpClient {
             .timeout_per_read(Some(silence_max))
             .timeout_per_write(Some(silence_max))
             .build();
-        let mut response = request.send(body).map_err(|error| failure(&error))?;
+        let mut response = request.send(body).map_err(|error| classify_error(&error))?;
         let status = response.status().as_u16();
-        let is_marked = response.headers().contains_key(MARK);
-        let agrees_to_rest = response.headers().contains_key(REST_HEADER);
+        let is_from_raft = response.headers().contains_key(MARK);
+        let agrees_to_quiesce = response.headers().contains_key(QUIESCE_HEADER);
         let tag = response.headers().get(HISTORY_HEADER);
         let tag = tag.and_then(|value| HistoryTag::parse(value.to_str().ok()?));
-        let body = response.body_mut().with_config().limit(options.answer_max).read_to_vec();
-        let body = body.map_err(|error| failure(&error))?;
-        if !is_marked && http::is_refusal_of_clear(status, &body) {
-            let why = "it speaks TLS, and this node does not (-node-cert, -node-key)";
-            return Err(PostError::Unreachable(why.to_owned()));
+        let body = response.body_mut().with_config().limit(options.response_max).read_to_vec();
+        let body = body.map_err(|error| classify_error(&error))?;
+        if !is_from_raft && http::is_refusal_of_clear(status, &body) {
+            let reason = "it speaks TLS, and this node does not (-node-cert, -node-key)";
+            return Err(PostError::Unreachable(reason.to_owned()));
         }
         self.base = Some(base);
-        Ok(PeerResponse { status, body, is_marked, agrees_to_rest, tag })
+        Ok(PeerResponse { status, body, is_from_raft, agrees_to_quiesce, tag })
     }
 
     fn find_base(&self) -> Result<String, PostError> {
@@ -199,9 +199,9 @@ fn first_listening(addresses: &[SocketAddr], wait_max: Duration) -> Result<Socke
     Err(failure)
 }
 
-fn failure(error: &Error) -> PostError {
+fn classify_error(error: &Error) -> PostError {
     match error {
-        Error::Io(error) => of_io(error),
+        Error::Io(error) => classify_io_error(error),
         Error::Timeout(Timeout::Connect | Timeout::Resolve) => {
             PostError::Unreachable("no answer".to_owned())
         }
@@ -214,9 +214,9 @@ fn failure(error: &Error) -> PostError {
     }
 }
 
-fn of_io(error: &io::Error) -> PostError {
-    if let Some(why) = tls::is_not_begun(error) {
-        return PostError::Unreachable(format!("TLS handshake failed: {why}"));
+fn classify_io_error(error: &io::Error) -> PostError {
+    if let Some(reason) = tls::is_not_begun(error) {
+        return PostError::Unreachable(format!("TLS handshake failed: {reason}"));
     }
     match error.kind() {
         ErrorKind::ConnectionRefused => PostError::Refused,

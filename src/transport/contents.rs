@@ -102,8 +102,8 @@ pub(super) enum FrameContents<'a> {
 
 impl FrameContents<'_> {
     /// Encodes a complete frame, reusing the allocation of `buffer`.
-    pub(super) fn encode(&self, envelope: &FrameEnvelope, memory: Vec<u8>) -> Vec<u8> {
-        let frame = |kind| FrameEncoder::begin(envelope, kind, memory);
+    pub(super) fn encode(&self, envelope: &FrameEnvelope, buffer: Vec<u8>) -> Vec<u8> {
+        let frame = |kind| FrameEncoder::begin(envelope, kind, buffer);
         let written = match *self {
             Self::Message(ref payload) => write_payload(payload, frame),
             Self::Append { prev, commit, round, ref entries } => {
@@ -150,7 +150,7 @@ impl FrameContents<'_> {
     }
 
     /// Whether only leaders and candidates send this kind.
-    pub(super) fn is_of_leaders(&self) -> bool {
+    pub(super) fn is_leader_message(&self) -> bool {
         match self {
             Self::Message(payload) => matches!(
                 payload,

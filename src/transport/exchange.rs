@@ -13,7 +13,7 @@ use super::client::{PeerHttpClient, PostError, PostOptions};
 use super::contents::FrameContents;
 use super::frame::{self, FrameEnvelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
-use super::limits::{ANSWER_BYTES_MAX, BULK_MAX, END_MAX, URGENT_MAX};
+use super::limits::{BULK_MAX, END_MAX, RESPONSE_BYTES_MAX, URGENT_MAX};
 use super::own::Own;
 use super::peer::{Lane, Peer};
 use crate::raft::{HistoryTag, Index, Message, Term};
@@ -22,11 +22,11 @@ use crate::storage::Reader;
 use crate::util::hex;
 
 /// Maximum number of characters kept from an error response. All of Quorlite's own messages fit.
-const REFUSAL_LETTERS: usize = 400;
+const REFUSAL_CHARS_MAX: usize = 400;
 
 /// The state shared by all peer threads.
 pub(super) struct OutboundState {
-    pub(super) own: Arc<Own>,
+    pub(super) local: Arc<Own>,
     pub(super) log: Reader,
     pub(super) source: Arc<dyn SnapshotSource>,
     pub(super) bodies: Arc<dyn BodySource>,
@@ -72,22 +72,22 @@ pub(super) struct PeerConnection {
     lane: Lane,
     client: PeerHttpClient,
     /// The buffer of the last frame, kept for reuse.
-    memory: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl PeerConnection {
     pub(super) fn new(shared: Arc<OutboundState>, peer: Arc<Peer>, lane: Lane) -> Self {
-        let client = PeerHttpClient::new(peer.address(), shared.own.tls());
+        let client = PeerHttpClient::new(peer.address(), shared.local.tls());
         peer.register(lane, client.abort_handle());
-        Self { shared, peer, lane, client, memory: Vec::new() }
+        Self { shared, peer, lane, client, buffer: Vec::new() }
     }
 
     pub(super) fn envelope(&self, term: Term, membership_index: Index) -> FrameEnvelope {
         FrameEnvelope {
             term,
             membership_index,
-            cluster: self.shared.own.cluster().to_string(),
-            from: self.shared.own.id().clone(),
+            cluster: self.shared.local.cluster().to_string(),
+            from: self.shared.local.id().clone(),
             to: self.peer.id.clone(),
         }
     }
@@ -102,47 +102,47 @@ impl PeerConnection {
     ) -> Result<PeerReply, PeerRequestError> {
         self.follow_address();
         let unchanged = contents.unchanged_reply(envelope.term);
-        let frame = contents.encode(envelope, std::mem::take(&mut self.memory));
+        let frame = contents.encode(envelope, std::mem::take(&mut self.buffer));
         let options = PostOptions {
-            secret: self.shared.own.secret(),
-            recovery: Some(self.shared.own.recovery()),
+            secret: self.shared.local.secret(),
+            recovery: Some(self.shared.local.recovery()),
             tag,
             authorization: None,
-            offers_rest: unchanged.is_some(),
+            offers_quiesce: unchanged.is_some(),
             silence_max: match (self.lane, contents) {
                 (Lane::Urgent, _) => URGENT_MAX,
                 (Lane::Bulk, FrameContents::SnapshotEnd { .. }) => END_MAX,
                 (Lane::Bulk, _) => BULK_MAX,
             },
-            answer_max: ANSWER_BYTES_MAX,
+            response_max: RESPONSE_BYTES_MAX,
         };
-        self.peer.note_exchange(self.lane, Some(Instant::now()));
-        let answered = self.client.post(path, &frame, &options);
-        self.peer.note_exchange(self.lane, None);
+        self.peer.set_request_start(self.lane, Some(Instant::now()));
+        let result = self.client.post(path, &frame, &options);
+        self.peer.set_request_start(self.lane, None);
         let sent = frame.len() as u64;
         self.peer.count(|counters| counters.bytes_sent += sent);
         stats::add(Stat::TransportBytesSent, sent);
         // Do not keep a buffer that a large entry has grown.
         if frame.capacity() <= 2 * super::limits::APPEND_BYTES_MAX {
-            self.memory = frame;
+            self.buffer = frame;
         }
-        let answer = answered.map_err(|failure| self.lost(&failure))?;
-        if unchanged.is_some() && !answer.agrees_to_rest {
-            self.shared.own.quiescence().note_objection();
+        let response = result.map_err(|failure| self.lost(&failure))?;
+        if unchanged.is_some() && !response.agrees_to_quiesce {
+            self.shared.local.quiescence().record_objection();
         }
-        let reply = match answer.status {
+        let reply = match response.status {
             204 => {
                 self.succeeded();
                 match unchanged {
-                    Some(message) if answer.agrees_to_rest => {
-                        Ok(PeerReply::Message(message, answer.tag))
+                    Some(message) if response.agrees_to_quiesce => {
+                        Ok(PeerReply::Message(message, response.tag))
                     }
                     _ => Ok(PeerReply::Nothing),
                 }
             }
-            200 => self.read(&answer.body, answer.tag),
-            status if answer.is_marked => {
-                Err(self.refused(status, &String::from_utf8_lossy(&answer.body)))
+            200 => self.read(&response.body, response.tag),
+            status if response.is_from_raft => {
+                Err(self.refused(status, &String::from_utf8_lossy(&response.body)))
             }
             status => Err(self.refused(status, "the server is not a Raft listener")),
         };
@@ -157,7 +157,7 @@ impl PeerConnection {
     pub(super) fn probe(&mut self) {
         self.follow_address();
         if let Err(failure) = self.client.probe() {
-            self.note_lost(&failure);
+            self.record_lost(&failure);
         }
     }
 
@@ -173,7 +173,8 @@ impl PeerConnection {
     }
 
     fn reconnect(&mut self) {
-        self.client = PeerHttpClient::new(Arc::clone(&self.client.address), self.shared.own.tls());
+        self.client =
+            PeerHttpClient::new(Arc::clone(&self.client.address), self.shared.local.tls());
         if !self.peer.register(self.lane, self.client.abort_handle()) {
             self.client.abort_handle().shutdown();
         }
@@ -181,11 +182,11 @@ impl PeerConnection {
 
     fn read(&self, body: &[u8], tag: Option<HistoryTag>) -> Result<PeerReply, PeerRequestError> {
         let (envelope, contents) =
-            frame::decode(body).map_err(|bad| self.refused(200, &bad.to_string()))?;
-        let own = &self.shared.own;
-        if envelope.cluster != *own.cluster()
+            frame::decode(body).map_err(|error| self.refused(200, &error.to_string()))?;
+        let local = &self.shared.local;
+        if envelope.cluster != *local.cluster()
             || envelope.from != self.peer.id
-            || envelope.to != *own.id()
+            || envelope.to != *local.id()
         {
             return Err(self.refused(200, "the response has the wrong cluster, sender or receiver"));
         }
@@ -222,9 +223,9 @@ impl PeerConnection {
     }
 
     fn refused(&self, status: u16, text: &str) -> PeerRequestError {
-        let text: String = text.chars().take(REFUSAL_LETTERS).collect();
-        let is_news = self.peer.failed(format!("refused ({status}): {text}"), false);
-        if is_news {
+        let text: String = text.chars().take(REFUSAL_CHARS_MAX).collect();
+        let is_new = self.peer.failed(format!("refused ({status}): {text}"), false);
+        if is_new {
             log::warn!("{} at {} refuses with {status}: {text}", self.peer.id, self.client.address);
         }
         stats::add(Stat::TransportFailures, 1);
@@ -235,14 +236,14 @@ impl PeerConnection {
         // A broken connection may mean that the process died. A refused probe confirms that.
         let is_unclear = matches!(failure, PostError::Broken(_)) && !self.peer.is_stopping();
         let is_dead = is_unclear && self.client.probe() == Err(PostError::Refused);
-        self.note_lost(if is_dead { &PostError::Refused } else { failure });
+        self.record_lost(if is_dead { &PostError::Refused } else { failure });
         if self.peer.is_aborted(self.lane) {
             self.reconnect();
         }
         PeerRequestError::Lost
     }
 
-    fn note_lost(&self, failure: &PostError) {
+    fn record_lost(&self, failure: &PostError) {
         if self.peer.is_stopping() {
             return;
         }

@@ -68,18 +68,18 @@ pub(super) enum BadFrame {
 /// Parses the envelope and kind from the start of a frame, so that the frame can be refused early.
 /// Does not verify the checksum.
 pub(super) fn peek(bytes: &[u8]) -> Result<(FrameEnvelope, u8), BadFrame> {
-    let (envelope, kind, _) = open(bytes)?;
+    let (envelope, kind, _) = parse_header(bytes)?;
     Ok((envelope, kind))
 }
 
 /// Verifies and parses a complete frame.
 pub(super) fn decode(bytes: &[u8]) -> Result<(FrameEnvelope, FrameContents<'_>), BadFrame> {
     check_version(bytes)?;
-    let (sealed, checksum) = bytes.split_last_chunk().ok_or(BadFrame::Checksum)?;
-    if crc32c::crc32c(sealed).to_le_bytes() != *checksum {
+    let (content, checksum) = bytes.split_last_chunk().ok_or(BadFrame::Checksum)?;
+    if crc32c::crc32c(content).to_le_bytes() != *checksum {
         return Err(BadFrame::Checksum);
     }
-    let (envelope, kind, fields) = open(sealed)?;
+    let (envelope, kind, fields) = parse_header(content)?;
     let contents = FrameContents::decode(kind, fields)?;
     Ok((envelope, contents))
 }
@@ -92,7 +92,7 @@ fn check_version(bytes: &[u8]) -> Result<(), BadFrame> {
     }
 }
 
-fn open(bytes: &[u8]) -> Result<(FrameEnvelope, u8, FrameDecoder<'_>), BadFrame> {
+fn parse_header(bytes: &[u8]) -> Result<(FrameEnvelope, u8, FrameDecoder<'_>), BadFrame> {
     check_version(bytes)?;
     let mut fields = FrameDecoder(&bytes[4..]);
     let mut envelope = || {
@@ -111,10 +111,10 @@ pub(super) struct FrameEncoder(Vec<u8>);
 
 impl FrameEncoder {
     /// Begins a frame in `buffer`, which is cleared first.
-    pub(super) fn begin(envelope: &FrameEnvelope, kind: u8, mut memory: Vec<u8>) -> Self {
+    pub(super) fn begin(envelope: &FrameEnvelope, kind: u8, mut buffer: Vec<u8>) -> Self {
         let FrameEnvelope { term, membership_index, cluster, from, to } = envelope;
-        memory.clear();
-        let start = Self(memory).bytes(&MAGIC).u8(VERSION).u8(kind);
+        buffer.clear();
+        let start = Self(buffer).bytes(&MAGIC).u8(VERSION).u8(kind);
         start.u64(*term).u64(*membership_index).name(cluster).name(from).name(to)
     }
 

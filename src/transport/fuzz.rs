@@ -13,10 +13,10 @@ pub(crate) fn frame(data: &[u8]) {
     }
 
     // Then add a valid prefix and checksum, so that the fields are parsed too.
-    let mut sealed = [b"QLT", [VERSION].as_slice(), data].concat();
-    sealed.extend(crc32c::crc32c(&sealed).to_le_bytes());
-    let Ok((envelope, contents)) = frame::decode(&sealed) else { return };
-    let (peeked, _) = frame::peek(&sealed).expect("what can be read begins like it");
+    let mut framed = [b"QLT", [VERSION].as_slice(), data].concat();
+    framed.extend(crc32c::crc32c(&framed).to_le_bytes());
+    let Ok((envelope, contents)) = frame::decode(&framed) else { return };
+    let (peeked, _) = frame::peek(&framed).expect("what can be read begins like it");
     assert_eq!(peeked, envelope, "the envelope of one frame");
-    assert_eq!(contents.encode(&envelope, Vec::new()), sealed, "there is one way to say a thing");
+    assert_eq!(contents.encode(&envelope, Vec::new()), framed, "there is one way to say a thing");
 }

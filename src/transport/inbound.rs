@@ -25,7 +25,7 @@ use super::limits::{
 };
 use super::links::MESSAGE_PATH;
 use super::own::{HISTORY_HEADER, OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
-use super::quiescence::REST_HEADER;
+use super::quiescence::QUIESCE_HEADER;
 use super::receiving::{
     BUSY, FilePiece, InboundError, IncomingTransfers, MALFORMED, NO_SPACE, SnapshotMeta,
 };
@@ -47,7 +47,7 @@ const RESERVED_BYTES: u64 = PIECE_BYTES as u64 + 4096;
 
 /// Handles the requests from other nodes whose path begins with `/raft/`.
 pub struct Inbound {
-    own: Arc<Own>,
+    local: Arc<Own>,
     log: Reader,
     inbox: Arc<dyn Inbox>,
     receiving: IncomingTransfers,
@@ -64,12 +64,12 @@ enum InboundReply {
 
 impl Inbound {
     /// Creates the handler. Transfers are written to `incoming`, which may be the bodies directory.
-    pub fn new(own: Arc<Own>, log: Reader, inbox: Arc<dyn Inbox>, incoming: Bodies) -> Self {
+    pub fn new(local: Arc<Own>, log: Reader, inbox: Arc<dyn Inbox>, incoming: Bodies) -> Self {
         let receiving = IncomingTransfers::new(incoming);
-        Self { own, log, inbox, receiving, has_large: AtomicBool::new(false) }
+        Self { local, log, inbox, receiving, has_large: AtomicBool::new(false) }
     }
 
-    fn take(&self, request: &mut Request<'_>) -> Result<Reply, InboundError> {
+    fn serve(&self, request: &mut Request<'_>) -> Result<Reply, InboundError> {
         if !matches!(request.path.as_str(), MESSAGE_PATH | BODY_PATH | SNAPSHOT_PATH) {
             stats::add(Stat::UnknownPaths, 1);
             return Err(InboundError::new(404, "there is nothing under this path"));
@@ -77,8 +77,8 @@ impl Inbound {
         if request.method != Method::Post {
             return Err(InboundError::new(405, "only POST is understood here"));
         }
-        if !self.own.admits(request.header(SECRET_HEADER)) {
-            self.own.complain(request.peer.ip(), request.header(SECRET_HEADER));
+        if !self.local.admits(request.header(SECRET_HEADER)) {
+            self.local.complain(request.peer.ip(), request.header(SECRET_HEADER));
             return Err(InboundError::new(403, "the secret between the nodes is missing or wrong"));
         }
         let Some(length) = request.body.length() else {
@@ -86,9 +86,9 @@ impl Inbound {
         };
         let mut bytes = Vec::with_capacity(HEAD_BYTES_MAX);
         read(request, HEAD_BYTES_MAX as u64, &mut bytes)?;
-        let (envelope, _) = frame::peek(&bytes).map_err(|bad| refusal(&bad))?;
-        if let Some(answer) = self.check_sender(&envelope)? {
-            return Ok(self.reply(&envelope, answer));
+        let (envelope, _) = frame::peek(&bytes).map_err(|error| refusal(&error))?;
+        if let Some(response) = self.check_sender(&envelope)? {
+            return Ok(self.reply(&envelope, response));
         }
         let is_message = request.path == MESSAGE_PATH;
         let length_max = if is_message { MESSAGE_BYTES_MAX } else { TRANSFER_BYTES_MAX };
@@ -101,8 +101,10 @@ impl Inbound {
             bytes.reserve_exact(reserved);
             read(request, length_max, &mut bytes)?;
         }
-        let (envelope, contents) = frame::decode(&bytes).map_err(|bad| refusal(&bad))?;
-        if contents.is_of_leaders() && !self.own.shares_recovery(request.header(RECOVERY_HEADER)) {
+        let (envelope, contents) = frame::decode(&bytes).map_err(|error| refusal(&error))?;
+        if contents.is_leader_message()
+            && !self.local.shares_recovery(request.header(RECOVERY_HEADER))
+        {
             let text = "the members were set by hand here (raft/peers.json), and the sender does \
                         not know of it: give it the same file, or run `quorlited forget DIR` on it";
             return Err(InboundError::new(409, text));
@@ -111,39 +113,39 @@ impl Inbound {
         self.receiving.expire();
         let unchanged = contents.unchanged_reply(envelope.term);
         if unchanged.is_some() {
-            self.own.quiescence().watch(&request.client);
+            self.local.quiescence().watch(&request.client);
         }
         let tag = request.header(HISTORY_HEADER).and_then(HistoryTag::parse);
-        let answer =
-            self.answer_to(&request.path, &envelope, tag, contents).inspect_err(|refusal| {
+        let response =
+            self.dispatch(&request.path, &envelope, tag, contents).inspect_err(|refusal| {
                 if refusal.status == NO_SPACE {
                     self.inbox.transfer_refused(&refusal.text);
                 }
             })?;
-        if let InboundReply::Message(reply, tag) = &answer
+        if let InboundReply::Message(reply, tag) = &response
             && Some(reply) == unchanged.as_ref()
-            && request.header(REST_HEADER).is_some()
-            && !self.own.quiescence().wants_heartbeats()
+            && request.header(QUIESCE_HEADER).is_some()
+            && !self.local.quiescence().wants_heartbeats()
         {
-            let headers = with_tag((REST_HEADER, "1".into()), *tag);
+            let headers = with_tag((QUIESCE_HEADER, "1".into()), *tag);
             return Ok(marked(Reply { status: 204, headers, content: Content::Empty }));
         }
-        Ok(self.reply(&envelope, answer))
+        Ok(self.reply(&envelope, response))
     }
 
     /// Checks cluster, receiver and sender. Returns `None` for a member, and a `Removed` reply for
     /// a former member.
     fn check_sender(&self, envelope: &FrameEnvelope) -> Result<Option<InboundReply>, InboundError> {
-        let cluster = self.own.cluster();
+        let cluster = self.local.cluster();
         if cluster.is_empty() {
             return Err(InboundError::new(409, "this node belongs to no cluster yet"));
         }
         if *envelope.cluster != *cluster {
-            self.own.complain_of_cluster(&envelope.from, &envelope.to);
+            self.local.warn_other_cluster(&envelope.from, &envelope.to);
             return Err(InboundError::new(403, OTHER_CLUSTER));
         }
-        if envelope.to != *self.own.id() {
-            let text = format!("this node is {}, and not {}", self.own.id(), envelope.to);
+        if envelope.to != *self.local.id() {
+            let text = format!("this node is {}, and not {}", self.local.id(), envelope.to);
             return Err(InboundError::new(421, text));
         }
         match self.inbox.knows(&envelope.from, envelope.membership_index) {
@@ -173,7 +175,7 @@ impl Inbound {
         Ok(Some(LargeMessagePermit(&self.has_large)))
     }
 
-    fn answer_to(
+    fn dispatch(
         &self,
         path: &str,
         envelope: &FrameEnvelope,
@@ -303,16 +305,16 @@ impl Inbound {
         if self.inbox.holds_body(&name) {
             return Ok(InboundReply::Contents(FrameContents::Held));
         }
-        let taken = self.receiving.body_piece(sha256, bytes, piece, |body| {
+        let contents = self.receiving.body_piece(sha256, bytes, piece, |body| {
             self.inbox.body_received(body.path, &name, body.bytes)?;
             stats::add(Stat::TransportBodiesReceived, 1);
             Ok(())
         })?;
-        Ok(InboundReply::Contents(taken))
+        Ok(InboundReply::Contents(contents))
     }
 
-    fn reply(&self, to: &FrameEnvelope, answer: InboundReply) -> Reply {
-        let (term, contents, tag) = match answer {
+    fn reply(&self, to: &FrameEnvelope, response: InboundReply) -> Reply {
+        let (term, contents, tag) = match response {
             InboundReply::Nothing => {
                 let headers = Vec::new();
                 return marked(Reply { status: 204, headers, content: Content::Empty });
@@ -326,7 +328,7 @@ impl Inbound {
             term,
             membership_index: 0,
             cluster: to.cluster.clone(),
-            from: NodeId::clone(self.own.id()),
+            from: NodeId::clone(self.local.id()),
             to: to.from.clone(),
         };
         let content = Content::Bytes(contents.encode(&envelope, Vec::new()));
@@ -337,7 +339,7 @@ impl Inbound {
 
 impl Handler for Inbound {
     fn answer(&self, request: &mut Request<'_>) -> Reply {
-        self.take(request).unwrap_or_else(|InboundError { status, text }| {
+        self.serve(request).unwrap_or_else(|InboundError { status, text }| {
             stats::add(Stat::TransportRefused, 1);
             log::debug!("{} is refused with {status}: {text}", request.peer);
             let headers = vec![("Content-Type", "text/plain; charset=utf-8".into())];
@@ -364,16 +366,16 @@ pub(crate) fn body_needed(inbox: &dyn Inbox, log: &Reader, entries: &[Entry]) ->
     let is_other_noop = |entry: &&Entry| {
         entry.kind == EntryKind::Noop
             && log.term_at(entry.id.index) == Some(entry.id.term)
-            && log.entries(entry.id.index, 1).is_ok_and(|own| own.first() != Some(entry))
+            && log.entries(entry.id.index, 1).is_ok_and(|local| local.first() != Some(entry))
     };
     let shared_end = entries.iter().find(is_other_noop).map_or(Index::MAX, |noop| noop.id.index);
     let missing = |entry: &Entry| {
         // The transport does not reject commands that fail to parse.
         let sha256 = Command::body_named_by(entry.command()?).ok()??;
         let id = entry.id;
-        let is_taken =
+        let is_logged =
             id.index <= start || (id.index < shared_end && log.term_at(id.index) == Some(id.term));
-        if is_taken || inbox.holds_body(&sha256) { None } else { hex::sha256(&sha256) }
+        if is_logged || inbox.holds_body(&sha256) { None } else { hex::sha256(&sha256) }
     };
     entries.iter().find_map(missing)
 }
@@ -413,6 +415,6 @@ fn read(request: &mut Request<'_>, bytes_max: u64, into: &mut Vec<u8>) -> Result
     Ok(())
 }
 
-fn refusal(bad: &frame::BadFrame) -> InboundError {
-    InboundError::new(MALFORMED, bad.to_string())
+fn refusal(error: &frame::BadFrame) -> InboundError {
+    InboundError::new(MALFORMED, error.to_string())
 }

@@ -224,8 +224,8 @@ pub trait Inbox: Send + Sync {
     }
 
     /// Reports that a body or a snapshot was refused because the disk has no space for it.
-    fn transfer_refused(&self, why: &str) {
-        let _ = why;
+    fn transfer_refused(&self, reason: &str) {
+        let _ = reason;
     }
 
     /// Delivers a complete snapshot. `reply` works as in [`Inbox::deliver`].

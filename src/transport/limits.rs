@@ -21,7 +21,7 @@ pub(super) const MESSAGE_BYTES_MAX: u64 = BODY_BYTES_MAX as u64 + (1 << 20);
 pub(super) const LARGE_BYTES: u64 = 4 << 20;
 
 /// The maximum response size. Valid responses are far smaller.
-pub(super) const ANSWER_BYTES_MAX: u64 = 64 << 10;
+pub(super) const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// The maximum response size for [`super::call()`]. It fits the member list of a large cluster.
 pub(super) const CALL_BYTES_MAX: u64 = 1 << 20;
@@ -46,7 +46,7 @@ pub(super) const ENTRY_BYTES_WHOLE: usize = PIECE_BYTES_FIRST;
 
 /// The lower bound of the adaptive request size. Below it, headers and round trips cost more than
 /// resending does.
-pub(super) const AT_A_TIME_MIN: usize = 16 << 10;
+pub(super) const REQUEST_BYTES_MIN: usize = 16 << 10;
 
 /// A request that completes within this time doubles the size of the next one.
 pub(super) const QUICK_MAX: Duration = Duration::from_secs(1);
@@ -135,7 +135,7 @@ pub(super) const LOG_WAIT_MAX: Duration = Duration::from_millis(100);
 pub(super) const LOG_WAIT_STEP: Duration = Duration::from_millis(2);
 
 /// The number of hash mismatches after which a body transfer is abandoned.
-pub(super) const ALTERED_MAX: u32 = 3;
+pub(super) const HASH_MISMATCHES_MAX: u32 = 3;
 
 /// The stack size of a peer's threads.
 pub(super) const STACK_BYTES: usize = 512 << 10;

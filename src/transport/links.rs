@@ -22,7 +22,7 @@ use super::exchange::{OutboundState, PeerConnection, PeerReply};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
 use super::own::Own;
-use super::peer::{AppendOrder, Lane, MessageOrder, Peer, SnapshotOrder, Urgent};
+use super::peer::{Lane, Peer, QueuedAppend, QueuedMessage, QueuedSnapshot, Urgent};
 use crate::os::{self, SpinWait};
 use crate::raft::{Append, HistoryTag, Index, Message, NodeId, Payload, Term};
 use crate::stats::{self, Stat};
@@ -42,14 +42,14 @@ pub struct Links {
 impl Links {
     /// Creates the outbound side with no peers.
     pub fn new(
-        own: Arc<Own>,
+        local: Arc<Own>,
         log: Reader,
         source: Arc<dyn SnapshotSource>,
         bodies: Arc<dyn BodySource>,
         events: Arc<dyn Events>,
     ) -> Self {
         let epoch = AtomicU64::new(0);
-        let shared = Arc::new(OutboundState { own, log, source, bodies, events, epoch });
+        let shared = Arc::new(OutboundState { local, log, source, bodies, events, epoch });
         Self { shared, peers: BTreeMap::new(), threads: Vec::new() }
     }
 
@@ -57,9 +57,9 @@ impl Links {
     /// produces no further events. This node's own ID is ignored.
     pub fn set_peers(&mut self, peers: &[(NodeId, String)]) {
         let mut wanted: BTreeMap<_, _> = peers.iter().map(|(id, address)| (id, address)).collect();
-        wanted.retain(|id, _| *id != self.shared.own.id() && id.len() <= NAME_BYTES_MAX);
-        let gone = self.peers.extract_if(.., |id, _| !wanted.contains_key(id));
-        gone.for_each(|(_, peer)| peer.stop());
+        wanted.retain(|id, _| *id != self.shared.local.id() && id.len() <= NAME_BYTES_MAX);
+        let removed = self.peers.extract_if(.., |id, _| !wanted.contains_key(id));
+        removed.for_each(|(_, peer)| peer.stop());
         self.threads.retain(|thread| !thread.is_finished());
         for (id, address) in wanted {
             match self.peers.get(id) {
@@ -111,7 +111,7 @@ impl Links {
     /// Queues a body ahead of its entry. The transfer is retried until the peer has the body or the
     /// body is withdrawn. Returns false if the peer is unknown or its queue is full.
     pub fn hand_body(&self, to: &NodeId, sha256: &str) -> bool {
-        self.peers.get(to).is_some_and(|peer| peer.order_body(sha256))
+        self.peers.get(to).is_some_and(|peer| peer.queue_body(sha256))
     }
 
     /// Cancels `hand_body` for this body on all peers.
@@ -146,7 +146,7 @@ impl Links {
     /// Checks whether the peer's process is listening. `Events::unreachable` reports a failure.
     pub fn probe(&self, to: &NodeId) {
         if let Some(peer) = self.peers.get(to) {
-            peer.ask_for_probe();
+            peer.request_probe();
         }
     }
 
@@ -192,7 +192,7 @@ impl Outbound for Links {
         tag: Option<HistoryTag>,
     ) {
         if let Some(peer) = self.peers.get(to)
-            && !peer.push(MessageOrder { message, membership_index, tag })
+            && !peer.push(QueuedMessage { message, membership_index, tag })
         {
             stats::add(Stat::TransportDropped, 1);
         }
@@ -207,7 +207,7 @@ impl Outbound for Links {
     ) -> bool {
         let Some(peer) = self.peers.get(&append.to) else { return false };
         let epoch = self.shared.epoch();
-        peer.order_append(AppendOrder { append, recent, membership_index, tag, epoch })
+        peer.queue_append(QueuedAppend { append, recent, membership_index, tag, epoch })
     }
 
     fn snapshot_tagged(
@@ -219,7 +219,7 @@ impl Outbound for Links {
     ) {
         if let Some(peer) = self.peers.get(to) {
             let epoch = self.shared.epoch();
-            peer.order_snapshot(SnapshotOrder { term, membership_index, tag, epoch });
+            peer.queue_snapshot(QueuedSnapshot { term, membership_index, tag, epoch });
         }
     }
 
@@ -263,23 +263,23 @@ fn run_urgent(mut connection: PeerConnection) {
     let mut spin = SpinWait::default();
     loop {
         match connection.peer.next_urgent(&mut spin) {
-            Urgent::Send(order) => send(&mut connection, order),
+            Urgent::Send(queued) => send(&mut connection, queued),
             Urgent::Probe => connection.probe(),
             Urgent::Stop => return,
         }
     }
 }
 
-fn send(connection: &mut PeerConnection, order: MessageOrder) {
-    let MessageOrder { message, membership_index, tag } = order;
+fn send(connection: &mut PeerConnection, queued: QueuedMessage) {
+    let QueuedMessage { message, membership_index, tag } = queued;
     let is_heartbeat = matches!(message.payload, Payload::Heartbeat { .. });
     let envelope = connection.envelope(message.term, membership_index);
     let contents = FrameContents::Message(message.payload);
     connection.peer.count(|counters| counters.messages += 1);
     stats::add(Stat::TransportMessagesSent, 1);
     match connection.exchange(MESSAGE_PATH, &envelope, &contents, tag) {
-        Ok(PeerReply::Message(answer, tag)) if !connection.peer.is_stopping() => {
-            connection.shared.events.received_tagged(&connection.peer.id, answer, tag);
+        Ok(PeerReply::Message(reply, tag)) if !connection.peer.is_stopping() => {
+            connection.shared.events.received_tagged(&connection.peer.id, reply, tag);
         }
         Ok(_) => {}
         Err(_) => {

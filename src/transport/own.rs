@@ -40,7 +40,7 @@ pub(super) const HISTORY_HEADER: &str = "x-quorlite-history";
 pub(super) const OTHER_CLUSTER: &str = "this node belongs to another cluster";
 
 /// The minimum interval between two warnings of one kind, so that they cannot fill the disk.
-const COMPLAIN_AGAIN_AFTER: Duration = Duration::from_mins(1);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// This node's identity and credentials towards its peers.
 #[derive(Debug)]
@@ -52,9 +52,9 @@ pub struct Own {
     /// The cluster ID; empty until the node belongs to a cluster.
     cluster: Mutex<Arc<str>>,
     /// The time of the last warning about a bad secret.
-    complained_at: Mutex<Option<Instant>>,
+    secret_warned_at: Mutex<Option<Instant>>,
     /// The time of the last warning about another cluster.
-    mistaken_at: Mutex<Option<Instant>>,
+    cluster_warned_at: Mutex<Option<Instant>>,
     /// The first node of another cluster that has addressed this node as its own member with the
     /// same id.
     missed_by: OnceLock<String>,
@@ -77,8 +77,8 @@ impl Own {
             secret,
             tls: None,
             cluster: Mutex::new(Arc::from("")),
-            complained_at: Mutex::default(),
-            mistaken_at: Mutex::default(),
+            secret_warned_at: Mutex::default(),
+            cluster_warned_at: Mutex::default(),
             missed_by: OnceLock::new(),
             recovery: AtomicU64::new(0),
             fence: AtomicU64::new(0),
@@ -158,7 +158,7 @@ impl Own {
     /// Logs a rate-limited warning about a bad secret. The sender may be a misconfigured member,
     /// which this node can call but whose own requests are all refused.
     pub fn complain(&self, address: IpAddr, header: Option<&str>) {
-        if !is_due(&self.complained_at) {
+        if !is_due(&self.secret_warned_at) {
             return;
         }
         let what = if header.is_some() { "another secret" } else { "no secret" };
@@ -177,11 +177,11 @@ impl Own {
 
     /// Records that the node `from` of another cluster has mistaken this node for its member `to`,
     /// and logs a rate-limited warning.
-    pub(crate) fn complain_of_cluster(&self, from: &str, to: &str) {
+    pub(crate) fn warn_other_cluster(&self, from: &str, to: &str) {
         if id_of(to) == id_of(&self.id) {
             self.missed_by.get_or_init(|| id_of(from).to_owned());
         }
-        if is_due(&self.mistaken_at) {
+        if is_due(&self.cluster_warned_at) {
             log::warn!(
                 "{from:?} of another cluster expects its member {to:?} at this address, and is \
                  refused. If this node has lost its disk, it is now a second cluster: restart it \
@@ -200,7 +200,7 @@ pub(crate) fn id_of(node: &str) -> &str {
 /// Whether a warning may be logged now. If so, records the time.
 fn is_due(last: &Mutex<Option<Instant>>) -> bool {
     let mut last = os::lock(last);
-    let is_due = last.is_none_or(|at| at.elapsed() >= COMPLAIN_AGAIN_AFTER);
+    let is_due = last.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
     if is_due {
         *last = Some(Instant::now());
     }
@@ -245,7 +245,7 @@ impl Secret {
     /// Whether this header value is accepted. The time taken depends only on the value's length.
     pub fn check(&self, header: Option<&str>) -> bool {
         let Some(header) = header else { return self.is_optional };
-        let is_equal = |own: &String| bool::from(own.as_bytes().ct_eq(header.as_bytes()));
+        let is_equal = |expected: &String| bool::from(expected.as_bytes().ct_eq(header.as_bytes()));
         is_equal(&self.header) | self.other.as_ref().is_some_and(is_equal)
     }
 }
@@ -261,14 +261,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_secret_opens() {
+    fn only_accepted_secrets_are_admitted() {
         let secret = Secret::new(b"correct horse battery");
-        let own = Own::new("a/1".to_owned(), Some(secret.clone()));
-        assert!(own.admits(Some(Secret::new(b"correct horse battery").header())));
-        assert!(!own.admits(Some(Secret::new(b"correct horse batterz").header())));
-        assert!(!own.admits(Some(&secret.header()[..63])));
-        assert!(!own.admits(Some(&format!("{}0", secret.header()))));
-        assert!(!own.admits(Some("")) && !own.admits(None));
+        let local = Own::new("a/1".to_owned(), Some(secret.clone()));
+        assert!(local.admits(Some(Secret::new(b"correct horse battery").header())));
+        assert!(!local.admits(Some(Secret::new(b"correct horse batterz").header())));
+        assert!(!local.admits(Some(&secret.header()[..63])));
+        assert!(!local.admits(Some(&format!("{}0", secret.header()))));
+        assert!(!local.admits(Some("")) && !local.admits(None));
         assert!(Own::new("a/1".to_owned(), None).admits(None));
         let old = Secret::new(b"the one before");
         let either = Own::new("a/1".to_owned(), Some(secret.clone().or(&old)));
@@ -276,12 +276,12 @@ mod tests {
         assert!(!either.admits(None) && !either.admits(Some(Secret::new(b"third").header())));
         let open = Own::new("a/1".to_owned(), Some(secret.clone().or_none()));
         assert!(open.admits(None) && !open.admits(Some(old.header())));
-        own.set_recovery(7);
-        let shares = ["6", "7", "8", "x"].map(|known| own.shares_recovery(Some(known)));
-        assert_eq!((shares, own.shares_recovery(None)), ([false, true, true, true], true));
-        own.waive_recovery();
-        own.set_recovery(7);
-        assert!(own.shares_recovery(Some("0")), "the same again is no news");
+        local.set_recovery(7);
+        let shares = ["6", "7", "8", "x"].map(|known| local.shares_recovery(Some(known)));
+        assert_eq!((shares, local.shares_recovery(None)), ([false, true, true, true], true));
+        local.waive_recovery();
+        local.set_recovery(7);
+        assert!(local.shares_recovery(Some("0")), "the same again is no news");
         assert_eq!(format!("{secret:?}"), "Secret");
     }
 }

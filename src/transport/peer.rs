@@ -34,7 +34,7 @@ pub(super) enum Lane {
 
 /// A queued message for the urgent connection.
 #[derive(Debug)]
-pub(super) struct MessageOrder {
+pub(super) struct QueuedMessage {
     pub(super) message: Message,
     pub(super) membership_index: Index,
     pub(super) tag: Option<HistoryTag>,
@@ -42,7 +42,7 @@ pub(super) struct MessageOrder {
 
 /// A queued append.
 #[derive(Clone, Debug)]
-pub(super) struct AppendOrder {
+pub(super) struct QueuedAppend {
     pub(super) append: Append,
     /// Entries directly after `append.prev`, which then need not be read from the log.
     pub(super) recent: Vec<Entry>,
@@ -54,7 +54,7 @@ pub(super) struct AppendOrder {
 
 /// A queued snapshot transfer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SnapshotOrder {
+pub(super) struct QueuedSnapshot {
     pub(super) term: Term,
     pub(super) membership_index: Index,
     pub(super) tag: Option<HistoryTag>,
@@ -64,7 +64,7 @@ pub(super) struct SnapshotOrder {
 /// The next task for the urgent connection.
 #[derive(Debug)]
 pub(super) enum Urgent {
-    Send(MessageOrder),
+    Send(QueuedMessage),
     Probe,
     Stop,
 }
@@ -72,9 +72,9 @@ pub(super) enum Urgent {
 /// The next task for the bulk connection.
 #[derive(Debug)]
 pub(super) enum Bulk {
-    Append(AppendOrder),
+    Append(QueuedAppend),
     Body(String),
-    Snapshot(SnapshotOrder),
+    Snapshot(QueuedSnapshot),
     /// There is no work, so open transfers can be closed.
     Idle,
     Stop,
@@ -92,20 +92,20 @@ pub(super) struct Peer {
 struct PeerQueues {
     address: Arc<str>,
     is_stopping: bool,
-    messages: VecDeque<MessageOrder>,
+    messages: VecDeque<QueuedMessage>,
     is_probe_due: bool,
-    append: Option<AppendOrder>,
+    append: Option<QueuedAppend>,
     /// Whether an append is queued or in flight.
-    is_append_out: bool,
+    is_append_pending: bool,
     bodies: VecDeque<String>,
-    snapshot: Option<SnapshotOrder>,
+    snapshot: Option<QueuedSnapshot>,
     /// Withdrawn transfers stay open until this time.
     kept_until: Option<Instant>,
     abort_handles: [Option<Agent>; 2],
     /// The start time of each connection's request in flight.
     exchanges: [Option<Instant>; 2],
     /// How often the peer has become reachable. A change wakes a thread from its pause.
-    returns: u64,
+    reconnects: u64,
     last_contact: Option<Instant>,
     /// The errors logged since the peer last became reachable.
     reasons: Vec<String>,
@@ -124,10 +124,10 @@ impl Peer {
     }
 
     /// Queues a message. Returns false if the full queue dropped its oldest message.
-    pub(super) fn push(&self, order: MessageOrder) -> bool {
+    pub(super) fn push(&self, queued: QueuedMessage) -> bool {
         let mut state = self.lock();
         let is_heartbeat = |message: &Message| matches!(message.payload, Payload::Heartbeat { .. });
-        if is_heartbeat(&order.message) {
+        if is_heartbeat(&queued.message) {
             // A newer heartbeat supersedes an older one.
             state.messages.retain(|waiting| !is_heartbeat(&waiting.message));
         }
@@ -136,37 +136,37 @@ impl Peer {
             state.messages.pop_front();
             state.counters.dropped += 1;
         }
-        state.messages.push_back(order);
+        state.messages.push_back(queued);
         drop(state);
         self.urgent_work.notify_one();
         has_capacity
     }
 
-    pub(super) fn ask_for_probe(&self) {
+    pub(super) fn request_probe(&self) {
         self.lock().is_probe_due = true;
         self.urgent_work.notify_one();
     }
 
     /// Queues an append. Returns false if one is already queued or in flight.
-    pub(super) fn order_append(&self, order: AppendOrder) -> bool {
+    pub(super) fn queue_append(&self, queued: QueuedAppend) -> bool {
         let mut state = self.lock();
-        if state.is_append_out {
+        if state.is_append_pending {
             return false;
         }
-        state.is_append_out = true;
-        state.append = Some(order);
+        state.is_append_pending = true;
+        state.append = Some(queued);
         drop(state);
         self.bulk_work.notify_one();
         true
     }
 
-    pub(super) fn order_snapshot(&self, order: SnapshotOrder) {
-        self.lock().snapshot = Some(order);
+    pub(super) fn queue_snapshot(&self, queued: QueuedSnapshot) {
+        self.lock().snapshot = Some(queued);
         self.bulk_work.notify_one();
     }
 
     /// Queues a body. Returns false if the queue is full.
-    pub(super) fn order_body(&self, sha256: &str) -> bool {
+    pub(super) fn queue_body(&self, sha256: &str) -> bool {
         let mut state = self.lock();
         if state.bodies.iter().any(|waiting| waiting == sha256) {
             return true;
@@ -188,7 +188,7 @@ impl Peer {
     pub(super) fn withdraw(&self, kept: Duration) {
         let mut state = self.lock();
         if state.append.take().is_some() {
-            state.is_append_out = false;
+            state.is_append_pending = false;
         }
         state.bodies.clear();
         state.snapshot = None;
@@ -248,7 +248,7 @@ impl Peer {
     }
 
     /// Records when the request in flight began, or that there is none.
-    pub(super) fn note_exchange(&self, lane: Lane, since: Option<Instant>) {
+    pub(super) fn set_request_start(&self, lane: Lane, since: Option<Instant>) {
         self.lock().exchanges[lane as usize] = since;
     }
 
@@ -267,8 +267,8 @@ impl Peer {
             if state.is_stopping {
                 return Urgent::Stop;
             }
-            if let Some(order) = state.messages.pop_front() {
-                return Urgent::Send(order);
+            if let Some(queued) = state.messages.pop_front() {
+                return Urgent::Send(queued);
             }
             if std::mem::take(&mut state.is_probe_due) {
                 return Urgent::Probe;
@@ -279,48 +279,49 @@ impl Peer {
 
     /// Waits for the next task of the bulk connection: appends first, then bodies, then a snapshot.
     /// Returns `Idle` if the caller has an open transfer and there is no work by `kept_until`.
-    pub(super) fn next_bulk(&self, holds_open: bool) -> Bulk {
+    pub(super) fn next_bulk(&self, has_transfer: bool) -> Bulk {
         let mut state = self.lock();
         loop {
             if state.is_stopping {
                 return Bulk::Stop;
             }
-            if let Some(order) = state.append.take() {
-                return Bulk::Append(order);
+            if let Some(queued) = state.append.take() {
+                return Bulk::Append(queued);
             }
             if let Some(sha256) = state.bodies.front() {
                 return Bulk::Body(sha256.clone());
             }
-            if let Some(order) = state.snapshot {
-                return Bulk::Snapshot(order);
+            if let Some(queued) = state.snapshot {
+                return Bulk::Snapshot(queued);
             }
-            if !holds_open {
+            if !has_transfer {
                 state = wait(&self.bulk_work, state);
                 continue;
             }
             let now = Instant::now();
-            let left = state.kept_until.unwrap_or(now).saturating_duration_since(now);
-            if left.is_zero() {
+            let remaining = state.kept_until.unwrap_or(now).saturating_duration_since(now);
+            if remaining.is_zero() {
                 state.counters.snapshot = None;
                 return Bulk::Idle;
             }
-            let waited = self.bulk_work.wait_timeout(state, left);
+            let waited = self.bulk_work.wait_timeout(state, remaining);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
     pub(super) fn append_ended(&self) {
-        self.lock().is_append_out = false;
+        self.lock().is_append_pending = false;
     }
 
     /// Removes a finished snapshot from the queue. Returns false if it was withdrawn or replaced.
-    pub(super) fn snapshot_ended(&self, order: SnapshotOrder) -> bool {
+    pub(super) fn snapshot_ended(&self, queued: QueuedSnapshot) -> bool {
         let mut state = self.lock();
         state.counters.snapshot = None;
         // Ignore `membership_index`: a membership change does not invalidate the snapshot.
-        let is_this =
-            |wanted: &mut SnapshotOrder| (wanted.term, wanted.epoch) == (order.term, order.epoch);
-        state.snapshot.take_if(is_this).is_some()
+        let is_same = |wanted: &mut QueuedSnapshot| {
+            (wanted.term, wanted.epoch) == (queued.term, queued.epoch)
+        };
+        state.snapshot.take_if(is_same).is_some()
     }
 
     pub(super) fn is_body_wanted(&self, sha256: &str) -> bool {
@@ -330,12 +331,14 @@ impl Peer {
     /// Sleeps for `time`, or until the peer becomes reachable again or is stopped.
     pub(super) fn pause(&self, lane: Lane, time: Duration) {
         let state = self.lock();
-        let returns = state.returns;
+        let reconnects = state.reconnects;
         let work = match lane {
             Lane::Urgent => &self.urgent_work,
             Lane::Bulk => &self.bulk_work,
         };
-        drop(work.wait_timeout_while(state, time, |it| !it.is_stopping && it.returns == returns));
+        drop(work.wait_timeout_while(state, time, |queues| {
+            !queues.is_stopping && queues.reconnects == reconnects
+        }));
     }
 
     /// Records a successful request. Returns whether the peer has just become reachable.
@@ -346,7 +349,7 @@ impl Peer {
             return false;
         }
         state.counters.is_reachable = Some(true);
-        state.returns += 1;
+        state.reconnects += 1;
         state.reasons.clear();
         drop(state);
         self.bulk_work.notify_all();
@@ -354,18 +357,18 @@ impl Peer {
     }
 
     /// Records a failed or refused request. Returns whether the error is new and should be logged.
-    pub(super) fn failed(&self, why: String, is_lost: bool) -> bool {
+    pub(super) fn failed(&self, reason: String, is_lost: bool) -> bool {
         let mut state = self.lock();
         if is_lost {
             state.counters.is_reachable = Some(false);
         }
         state.counters.failures += 1;
-        let is_news = state.reasons.len() < REASONS_MAX && !state.reasons.contains(&why);
-        if is_news {
-            state.reasons.push(why.clone());
+        let is_new = state.reasons.len() < REASONS_MAX && !state.reasons.contains(&reason);
+        if is_new {
+            state.reasons.push(reason.clone());
         }
-        state.counters.last_error = Some(why);
-        is_news
+        state.counters.last_error = Some(reason);
+        is_new
     }
 
     pub(super) fn silent_for(&self) -> Option<Duration> {
@@ -396,9 +399,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_is_news_once_an_outage() {
+    fn each_error_is_logged_once_per_outage() {
         let peer = Peer::new(&NodeId::from("n1/1"), "127.0.0.1:1");
-        let fails = |why: &str| peer.failed(why.to_owned(), true);
+        let fails = |reason: &str| peer.failed(reason.to_owned(), true);
         assert_eq!(
             [fails("reset"), fails("pipe"), fails("reset"), fails("pipe")],
             [true, true, false, false]

@@ -19,7 +19,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use crate::{http, os};
 
 /// The header with which a leader offers to send fewer heartbeats, and a follower agrees.
-pub(super) const REST_HEADER: &str = "x-quorlite-rest";
+pub(super) const QUIESCE_HEADER: &str = "x-quorlite-rest";
 
 /// How long a follower objects after a read that needed frequent heartbeats. Clients that poll
 /// repeat their read within this time.
@@ -53,7 +53,7 @@ impl Quiescence {
         }
     }
 
-    pub(super) fn note_objection(&self) {
+    pub(super) fn record_objection(&self) {
         self.has_objection.store(true, Ordering::Release);
     }
 

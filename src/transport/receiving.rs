@@ -72,7 +72,7 @@ pub(super) struct FilePiece<'a> {
 
 /// All incoming transfers.
 pub(super) struct IncomingTransfers {
-    folder: Bodies,
+    store: Bodies,
     /// Whether any transfer may exist. The flag lets most requests skip the lock.
     is_busy: AtomicBool,
     partials: Mutex<PartialFiles>,
@@ -94,8 +94,8 @@ struct PartialTransfer {
 }
 
 impl IncomingTransfers {
-    pub(super) fn new(folder: Bodies) -> Self {
-        Self { folder, is_busy: AtomicBool::new(false), partials: Mutex::default() }
+    pub(super) fn new(store: Bodies) -> Self {
+        Self { store, is_busy: AtomicBool::new(false), partials: Mutex::default() }
     }
 
     /// Deletes idle transfers. This is cheap when there are no transfers.
@@ -123,17 +123,17 @@ impl IncomingTransfers {
             return Ok(FrameContents::Have { offset: 0 });
         };
         let mut partial = os::lock(&partial);
-        let ended = match partial.take(piece, bytes) {
+        let result = match partial.write_piece(piece, bytes) {
             Ok(offset) if offset < bytes || partial.staging.is_none() => {
                 return Ok(FrameContents::Have { offset });
             }
-            taken => taken.and_then(|_| partial.finish(sha256, Staging::finish)),
+            written => written.and_then(|_| partial.finish(sha256, Staging::finish)),
         };
-        let unstored = |error| InboundError::new(500, format!("cannot store the body: {error}"));
-        let ended = ended.and_then(|body| keep(body).map_err(unstored));
+        let store_error = |error| InboundError::new(500, format!("cannot store the body: {error}"));
+        let result = result.and_then(|body| keep(body).map_err(store_error));
         partial.staging = None;
         os::lock(&self.partials).bodies.remove(sha256);
-        ended.map(|()| FrameContents::Held)
+        result.map(|()| FrameContents::Held)
     }
 
     /// Finds or starts a body's transfer; `None` if it is unknown and the piece is not the first.
@@ -188,8 +188,8 @@ impl IncomingTransfers {
         piece: FilePiece<'_>,
     ) -> Result<(u64, u64), InboundError> {
         let (meta, partial) = self.snapshot(from, session)?;
-        let taken = os::lock(&partial).take(piece, meta.bytes);
-        taken.map(|have| (have, meta.bytes)).inspect_err(|_| self.forget_snapshot(session))
+        let written = os::lock(&partial).write_piece(piece, meta.bytes);
+        written.map(|have| (have, meta.bytes)).inspect_err(|_| self.forget_snapshot(session))
     }
 
     /// Finishes the snapshot after verifying its length and hash.
@@ -200,9 +200,9 @@ impl IncomingTransfers {
         sha256: &Digest,
     ) -> Result<ReceivedSnapshot, InboundError> {
         let (meta, partial) = self.snapshot(from, session)?;
-        let found = os::lock(&partial).finish(sha256, Staging::finish_apart);
+        let finished = os::lock(&partial).finish(sha256, Staging::finish_apart);
         self.forget_snapshot(session);
-        let Body { path, bytes, sha256 } = found?;
+        let Body { path, bytes, sha256 } = finished?;
         let SnapshotMeta { last, membership, settings, .. } = meta;
         Ok(ReceivedSnapshot { last, membership, settings, path, bytes, sha256 })
     }
@@ -214,8 +214,8 @@ impl IncomingTransfers {
     ) -> Result<(SnapshotMeta, Arc<Mutex<PartialTransfer>>), InboundError> {
         let partials = os::lock(&self.partials);
         let current = partials.snapshot.as_ref();
-        let found = current.filter(|(meta, _)| meta.session == session && meta.from == *from);
-        found.cloned().ok_or_else(|| {
+        let matching = current.filter(|(meta, _)| meta.session == session && meta.from == *from);
+        matching.cloned().ok_or_else(|| {
             InboundError::new(UNKNOWN, "unknown snapshot session: restart the transfer")
         })
     }
@@ -232,10 +232,12 @@ impl IncomingTransfers {
         partials: &PartialFiles,
         bytes: u64,
     ) -> Result<Arc<Mutex<PartialTransfer>>, InboundError> {
-        let to_come = partials.bodies.values().chain(partials.snapshot.iter().map(|(_, it)| it));
-        let to_come: u64 = to_come.map(to_come_of).sum();
-        let needed = bytes.saturating_add(to_come).saturating_add(SPACE_RESERVE);
-        let free = os::make_room_with(self.folder.folder(), needed, os::PastUse::MayShorten);
+        let pending =
+            partials.bodies.values().chain(partials.snapshot.iter().map(|(_, partial)| partial));
+        let pending: u64 = pending.map(remaining_bytes).sum();
+        let needed = bytes.saturating_add(pending).saturating_add(SPACE_RESERVE);
+        let free =
+            os::reclaim_space_with(self.store.folder(), needed, os::UndoTrimming::MayShorten);
         let free = free.map_err(|error| {
             InboundError::new(500, format!("cannot check the disk space: {error}"))
         })?;
@@ -246,7 +248,7 @@ impl IncomingTransfers {
             );
             return Err(InboundError::new(NO_SPACE, text));
         }
-        let staging = self.folder.stage().map_err(|error| disk(&error))?;
+        let staging = self.store.stage().map_err(|error| disk_error(&error))?;
         self.is_busy.store(true, Ordering::Relaxed);
         let touched = Instant::now();
         let partial = PartialTransfer { staging: Some(staging), bytes, unsynced: 0, touched };
@@ -257,7 +259,7 @@ impl IncomingTransfers {
 impl PartialTransfer {
     /// Writes a piece if it begins at the current end of the file. Returns the bytes received so
     /// far.
-    fn take(&mut self, piece: FilePiece<'_>, bytes: u64) -> Result<u64, InboundError> {
+    fn write_piece(&mut self, piece: FilePiece<'_>, bytes: u64) -> Result<u64, InboundError> {
         // The transfer has just finished or was abandoned. The sender's next request learns which.
         let Some(staging) = &mut self.staging else { return Ok(0) };
         let end = piece.offset.saturating_add(piece.bytes.len() as u64);
@@ -267,11 +269,11 @@ impl PartialTransfer {
         }
         self.touched = Instant::now();
         if piece.offset == staging.bytes() {
-            staging.write_all(piece.bytes).map_err(|error| disk(&error))?;
+            staging.write_all(piece.bytes).map_err(|error| disk_error(&error))?;
             self.unsynced += piece.bytes.len() as u64;
         }
         if self.unsynced >= SYNC_BYTES {
-            staging.sync_behind().map_err(|error| disk(&error))?;
+            staging.sync_behind().map_err(|error| disk_error(&error))?;
             self.unsynced = 0;
         }
         Ok(staging.bytes())
@@ -287,16 +289,16 @@ impl PartialTransfer {
         let Some(staging) = self.staging.take() else {
             return Err(InboundError::new(UNKNOWN, "the transfer has already ended"));
         };
-        let (have, found, sha256) = (staging.bytes(), staging.sha256(), hex::encode(sha256));
+        let (have, actual, sha256) = (staging.bytes(), staging.sha256(), hex::encode(sha256));
         if have != self.bytes {
             let text = format!("{} bytes were announced, and {have} have come", self.bytes);
             return Err(InboundError::new(ALTERED, text));
         }
-        if found != sha256 {
-            let text = format!("the file has SHA-256 {found} instead of {sha256}: it was altered");
+        if actual != sha256 {
+            let text = format!("the file has SHA-256 {actual} instead of {sha256}: it was altered");
             return Err(InboundError::new(ALTERED, text));
         }
-        finish(staging).map_err(|error| disk(&error))
+        finish(staging).map_err(|error| disk_error(&error))
     }
 }
 
@@ -306,13 +308,13 @@ fn is_idle(partial: &Arc<Mutex<PartialTransfer>>, idle_max: std::time::Duration)
 }
 
 /// The bytes that a transfer has yet to write. A transfer that is locked right now counts as 0.
-fn to_come_of(partial: &Arc<Mutex<PartialTransfer>>) -> u64 {
+fn remaining_bytes(partial: &Arc<Mutex<PartialTransfer>>) -> u64 {
     partial.try_lock().map_or(0, |partial| {
         partial.staging.as_ref().map_or(0, |staging| partial.bytes.saturating_sub(staging.bytes()))
     })
 }
 
-fn disk(error: &io::Error) -> InboundError {
+fn disk_error(error: &io::Error) -> InboundError {
     let status = if os::is_no_room(error) { NO_SPACE } else { 500 };
     InboundError::new(status, format!("cannot write the received data: {error}"))
 }

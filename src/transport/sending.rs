@@ -24,10 +24,10 @@ use super::contents::{Digest, FrameContents};
 use super::exchange::{PeerConnection, PeerReply, PeerRequestError};
 use super::interfaces::{BodySource, SnapshotSource, SnapshotStream};
 use super::limits::{
-    ALTERED_MAX, AT_A_TIME_MIN, PIECE_BYTES, PIECE_BYTES_FIRST, QUICK_MAX, SLOW_MIN,
+    HASH_MISMATCHES_MAX, PIECE_BYTES, PIECE_BYTES_FIRST, QUICK_MAX, REQUEST_BYTES_MIN, SLOW_MIN,
     SNAPSHOT_TIMEOUT,
 };
-use super::peer::SnapshotOrder;
+use super::peer::QueuedSnapshot;
 use super::receiving::{ALTERED, BUSY, MALFORMED, NO_SPACE, UNKNOWN};
 use crate::os;
 use crate::os::fs::{File, Watch};
@@ -69,10 +69,10 @@ pub(super) struct SnapshotUpload {
     /// The bytes that the peer has confirmed.
     offset: u64,
     /// Data read from the stream but not confirmed yet.
-    next: Vec<u8>,
+    unconfirmed: Vec<u8>,
     request_size: AdaptiveSize,
     /// The time of the last progress.
-    moved: Instant,
+    progress_at: Instant,
     /// Whether a `SnapshotEnd` request got no response.
     is_end_lost: bool,
 }
@@ -85,9 +85,9 @@ impl SnapshotUpload {
             stage: SnapshotStage::Beginning,
             hash: Sha256::new(),
             offset: 0,
-            next: Vec::new(),
+            unconfirmed: Vec::new(),
             request_size: AdaptiveSize::new(PIECE_BYTES_FIRST, PIECE_BYTES),
-            moved: Instant::now(),
+            progress_at: Instant::now(),
             is_end_lost: false,
         })
     }
@@ -96,10 +96,10 @@ impl SnapshotUpload {
     pub(super) fn step(
         &mut self,
         connection: &mut PeerConnection,
-        order: SnapshotOrder,
+        queued: QueuedSnapshot,
     ) -> SnapshotStep {
         if self.stage == SnapshotStage::Pieces
-            && self.next.is_empty()
+            && self.unconfirmed.is_empty()
             && let Err(error) = self.fill()
         {
             log::warn!("cannot read the snapshot for {}: {error}", connection.peer.id);
@@ -108,16 +108,16 @@ impl SnapshotUpload {
         let (offset, bytes) = (self.offset, self.stream.bytes);
         connection.peer.count(|counters| counters.snapshot = Some((offset, bytes)));
         let began = Instant::now();
-        let envelope = connection.envelope(order.term, order.membership_index);
-        let reply = connection.exchange(SNAPSHOT_PATH, &envelope, &self.request(), order.tag);
+        let envelope = connection.envelope(queued.term, queued.membership_index);
+        let reply = connection.exchange(SNAPSHOT_PATH, &envelope, &self.request(), queued.tag);
         if self.stage == SnapshotStage::Pieces {
-            self.request_size.note(&reply, self.piece().len(), began);
+            self.request_size.record_result(&reply, self.piece().len(), began);
         }
         self.handle_reply(reply)
     }
 
     fn piece(&self) -> &[u8] {
-        &self.next[..self.next.len().min(self.request_size.bytes())]
+        &self.unconfirmed[..self.unconfirmed.len().min(self.request_size.bytes())]
     }
 
     fn request(&self) -> FrameContents<'_> {
@@ -141,10 +141,10 @@ impl SnapshotUpload {
     }
 
     fn handle_reply(&mut self, reply: Result<PeerReply, PeerRequestError>) -> SnapshotStep {
-        let read_up_to = self.offset + self.next.len() as u64;
+        let read_up_to = self.offset + self.unconfirmed.len() as u64;
         match (self.stage, reply) {
             (SnapshotStage::Beginning, Ok(PeerReply::Have(0))) => {
-                self.moved = Instant::now();
+                self.progress_at = Instant::now();
                 self.stage = self.stage_at(0);
                 SnapshotStep::Continue
             }
@@ -152,9 +152,10 @@ impl SnapshotUpload {
             (SnapshotStage::Pieces, Ok(PeerReply::Have(have)))
                 if have > self.offset && have <= read_up_to =>
             {
-                self.moved = Instant::now();
-                let taken = usize::try_from(have - self.offset).unwrap_or(self.next.len());
-                self.next.drain(..taken);
+                self.progress_at = Instant::now();
+                let confirmed =
+                    usize::try_from(have - self.offset).unwrap_or(self.unconfirmed.len());
+                self.unconfirmed.drain(..confirmed);
                 self.offset = have;
                 self.stage = self.stage_at(have);
                 SnapshotStep::Continue
@@ -164,7 +165,7 @@ impl SnapshotUpload {
             }
             (SnapshotStage::Ending, Err(PeerRequestError::Lost)) => {
                 self.is_end_lost = true;
-                self.wait()
+                self.retry_or_fail()
             }
             // The first attempt probably succeeded. The next append verifies that.
             (SnapshotStage::Ending, Err(PeerRequestError::Refused(UNKNOWN)))
@@ -174,10 +175,10 @@ impl SnapshotUpload {
             }
             // The data is still buffered, so retry after a loss, corruption or a busy peer.
             (_, Err(PeerRequestError::Lost | PeerRequestError::Refused(MALFORMED | BUSY))) => {
-                self.wait()
+                self.retry_or_fail()
             }
             (SnapshotStage::Pieces, Ok(PeerReply::Have(have))) if have == self.offset => {
-                self.wait()
+                self.retry_or_fail()
             }
             // The peer lost its partial file, switched to another leader's snapshot, ran out of
             // disk space, or computed another hash.
@@ -191,8 +192,8 @@ impl SnapshotUpload {
 
     /// Returns `Stuck` until there has been no progress for `SNAPSHOT_TIMEOUT`, and then `Failed`,
     /// because an open snapshot blocks checkpoints.
-    fn wait(&self) -> SnapshotStep {
-        if self.moved.elapsed() < SNAPSHOT_TIMEOUT {
+    fn retry_or_fail(&self) -> SnapshotStep {
+        if self.progress_at.elapsed() < SNAPSHOT_TIMEOUT {
             SnapshotStep::Stuck
         } else {
             SnapshotStep::Failed
@@ -203,11 +204,11 @@ impl SnapshotUpload {
     fn fill(&mut self) -> io::Result<()> {
         let left = self.stream.bytes - self.offset;
         let length = left.min(PIECE_BYTES as u64);
-        (&mut self.stream.reader).take(length).read_to_end(&mut self.next)?;
-        if self.next.len() as u64 != length {
+        (&mut self.stream.reader).take(length).read_to_end(&mut self.unconfirmed)?;
+        if self.unconfirmed.len() as u64 != length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.hash.update(&self.next);
+        self.hash.update(&self.unconfirmed);
         Ok(())
     }
 }
@@ -239,9 +240,9 @@ pub(super) struct BodyUpload {
     /// The peer's offset; `None` if it must be queried.
     offset: Option<u64>,
     /// The highest offset that the peer has reported.
-    most: u64,
+    offset_max: u64,
     /// How often the peer has rejected the finished body because of a hash mismatch.
-    altered: u32,
+    mismatches: u32,
     piece: Vec<u8>,
     request_size: AdaptiveSize,
 }
@@ -255,7 +256,7 @@ impl BodyUpload {
     }
 
     /// Starts a transfer of an entry's body from memory.
-    pub(super) fn of_entry(digest: Digest, body: Arc<[u8]>) -> Self {
+    pub(super) fn for_entry(digest: Digest, body: Arc<[u8]>) -> Self {
         let bytes = body.len() as u64;
         let read = move |piece: &mut [u8], at| {
             let mut rest = Cursor::new(&body);
@@ -268,11 +269,11 @@ impl BodyUpload {
     fn new(digest: Digest, bytes: u64, source: ReadAt) -> Self {
         let sha256 = hex::encode(&digest);
         let request_size = AdaptiveSize::new(PIECE_BYTES_FIRST, PIECE_BYTES);
-        let (offset, most, altered, piece) = (None, 0, 0, Vec::new());
-        Self { sha256, digest, bytes, source, offset, most, altered, piece, request_size }
+        let (offset, offset_max, mismatches, piece) = (None, 0, 0, Vec::new());
+        Self { sha256, digest, bytes, source, offset, offset_max, mismatches, piece, request_size }
     }
 
-    pub(super) fn is_of(&self, sha256: &str) -> bool {
+    pub(super) fn is_for(&self, sha256: &str) -> bool {
         self.sha256 == sha256
     }
 
@@ -280,8 +281,8 @@ impl BodyUpload {
     pub(super) fn step(&mut self, connection: &mut PeerConnection) -> BodyStep {
         let offset = self.offset.unwrap_or(0);
         let left = if self.offset.is_none() { 0 } else { self.bytes - offset };
-        let most = self.request_size.bytes();
-        let length = usize::try_from(left).map_or(most, |left| left.min(most));
+        let bytes_max = self.request_size.bytes();
+        let length = usize::try_from(left).map_or(bytes_max, |left| left.min(bytes_max));
         self.piece.resize(length, 0);
         if let Err(error) = (self.source)(&mut self.piece, offset) {
             log::warn!("cannot read body {}: {error}", self.sha256);
@@ -295,7 +296,7 @@ impl BodyUpload {
         };
         let began = Instant::now();
         let reply = connection.exchange(BODY_PATH, &connection.envelope(0, 0), &contents, None);
-        self.request_size.note(&reply, length, began);
+        self.request_size.record_result(&reply, length, began);
         match reply {
             Ok(PeerReply::Held) => {
                 self.record_offset(connection, self.bytes);
@@ -308,7 +309,9 @@ impl BodyUpload {
                 self.record_offset(connection, have);
                 if is_progress { BodyStep::Continue } else { BodyStep::Failed }
             }
-            Err(PeerRequestError::Refused(ALTERED)) if self.altered + 1 == ALTERED_MAX => {
+            Err(PeerRequestError::Refused(ALTERED))
+                if self.mismatches + 1 == HASH_MISMATCHES_MAX =>
+            {
                 log::error!(
                     "body {} keeps failing the peer's hash check and may be damaged",
                     self.sha256
@@ -316,7 +319,7 @@ impl BodyUpload {
                 BodyStep::Impossible
             }
             Err(PeerRequestError::Refused(ALTERED)) => {
-                self.altered += 1;
+                self.mismatches += 1;
                 self.offset = None;
                 BodyStep::Failed
             }
@@ -338,9 +341,9 @@ impl BodyUpload {
     }
     /// Updates the byte counter for the peer's offset. Resent bytes do not count.
     fn record_offset(&mut self, connection: &PeerConnection, have: u64) {
-        let news = have.saturating_sub(self.most);
-        self.most = self.most.max(have);
-        connection.peer.count(|counters| counters.body_bytes += news);
+        let new_bytes = have.saturating_sub(self.offset_max);
+        self.offset_max = self.offset_max.max(have);
+        connection.peer.count(|counters| counters.body_bytes += new_bytes);
     }
 }
 
@@ -349,13 +352,13 @@ impl BodyUpload {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AdaptiveSize {
     bytes: usize,
-    most: usize,
+    bytes_max: usize,
 }
 
 impl AdaptiveSize {
     /// Starts with requests of `first` bytes.
-    pub(super) fn new(first: usize, most: usize) -> Self {
-        Self { bytes: first, most }
+    pub(super) fn new(first: usize, bytes_max: usize) -> Self {
+        Self { bytes: first, bytes_max }
     }
 
     pub(super) fn bytes(self) -> usize {
@@ -363,21 +366,21 @@ impl AdaptiveSize {
     }
 
     /// Adjusts the size after a request of `sent` bytes.
-    pub(super) fn note(
+    pub(super) fn record_result(
         &mut self,
         reply: &Result<PeerReply, PeerRequestError>,
         sent: usize,
         began: Instant,
     ) {
         match reply {
-            Ok(_) => self.took(sent, began.elapsed()),
-            Err(PeerRequestError::Lost) => self.lost(),
+            Ok(_) => self.record_success(sent, began.elapsed()),
+            Err(PeerRequestError::Lost) => self.record_loss(),
             Err(PeerRequestError::Refused(_)) => {}
         }
     }
 
     /// Adjusts the size after a request of `sent` bytes succeeded in `time`.
-    fn took(&mut self, sent: usize, time: Duration) {
+    fn record_success(&mut self, sent: usize, time: Duration) {
         // A small request does not measure the link's speed.
         if sent < self.bytes / 2 {
             return;
@@ -385,17 +388,17 @@ impl AdaptiveSize {
         if time >= SLOW_MIN {
             self.shrink(2);
         } else if time <= QUICK_MAX {
-            self.bytes = (self.bytes * 2).min(self.most);
+            self.bytes = (self.bytes * 2).min(self.bytes_max);
         }
     }
 
     /// Reduces the size after a broken connection or a timeout.
-    fn lost(&mut self) {
+    fn record_loss(&mut self) {
         self.shrink(4);
     }
 
-    fn shrink(&mut self, times: usize) {
-        self.bytes = (self.bytes / times).max(AT_A_TIME_MIN);
+    fn shrink(&mut self, divisor: usize) {
+        self.bytes = (self.bytes / divisor).max(REQUEST_BYTES_MIN);
     }
 }
 
@@ -411,14 +414,14 @@ mod tests {
         while left > 0 {
             let sent = left.min(request_size.bytes());
             let time = Duration::from_millis(sent as u64 * 1000 / bytes_per_second);
-            request_size.took(sent, time);
+            request_size.record_success(sent, time);
             (left, longest) = (left - sent, longest.max(time));
         }
         longest
     }
 
     #[test]
-    fn an_exchange_takes_a_moment_on_any_link() {
+    fn requests_stay_short_at_any_link_speed() {
         for bytes_per_second in [20_000, 100_000, 1_000_000] {
             let mut request_size = AdaptiveSize::new(64 << 10, MIB);
             let longest = send(&mut request_size, bytes_per_second, 10 * MIB);
@@ -432,14 +435,14 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_breaks_is_given_less_until_it_gets_through() {
+    fn losses_shrink_requests_to_the_minimum() {
         let mut request_size = AdaptiveSize::new(2 * MIB, 2 * MIB);
-        (0..3).for_each(|_| request_size.lost());
+        (0..3).for_each(|_| request_size.record_loss());
         assert_eq!(request_size.bytes(), 32 << 10);
-        (0..9).for_each(|_| request_size.lost());
-        assert_eq!(request_size.bytes(), AT_A_TIME_MIN);
-        request_size.took(10, Duration::from_secs(100));
-        request_size.took(10, Duration::ZERO);
-        assert_eq!(request_size.bytes(), AT_A_TIME_MIN, "a few bytes tell nothing");
+        (0..9).for_each(|_| request_size.record_loss());
+        assert_eq!(request_size.bytes(), REQUEST_BYTES_MIN);
+        request_size.record_success(10, Duration::from_secs(100));
+        request_size.record_success(10, Duration::ZERO);
+        assert_eq!(request_size.bytes(), REQUEST_BYTES_MIN, "a few bytes tell nothing");
     }
 }

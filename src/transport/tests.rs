@@ -26,7 +26,7 @@ fn entry(index: u64, kind: EntryKind, body: &[u8]) -> Entry {
 }
 
 /// Returns an example of each kind of frame.
-fn all() -> Vec<FrameContents<'static>> {
+fn all_kinds() -> Vec<FrameContents<'static>> {
     let payloads = [
         Payload::PreVote { last: LAST },
         Payload::PreVoteReply { granted: true },
@@ -73,8 +73,8 @@ fn all() -> Vec<FrameContents<'static>> {
 }
 
 #[test]
-fn every_kind_comes_back_as_it_was_sent() {
-    for contents in all() {
+fn every_kind_round_trips() {
+    for contents in all_kinds() {
         let bytes = contents.encode(&envelope(), vec![9; 5]);
         assert_eq!(frame::decode(&bytes), Ok((envelope(), contents)));
         assert_eq!(frame::peek(&bytes[..100.min(bytes.len())]).unwrap().0, envelope());
@@ -82,8 +82,8 @@ fn every_kind_comes_back_as_it_was_sent() {
 }
 
 #[test]
-fn nothing_cut_altered_or_longer_is_taken() {
-    for contents in all() {
+fn truncated_altered_or_extended_frames_are_rejected() {
+    for contents in all_kinds() {
         let whole = contents.encode(&envelope(), Vec::new());
         for end in 0..whole.len() {
             assert!(frame::decode(&whole[..end]).is_err(), "{contents:?} cut at {end}");
@@ -109,8 +109,8 @@ fn resealed(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn lies_with_the_right_checksum_cost_nothing_and_break_nothing() {
-    for contents in all() {
+fn altered_fields_with_a_valid_checksum_are_decoded_safely() {
+    for contents in all_kinds() {
         let whole = contents.encode(&envelope(), Vec::new());
         for at in 4..whole.len() - 4 {
             for byte in [0, 1, 0x7f, 0x80, 0xff] {
@@ -136,7 +136,7 @@ fn lies_with_the_right_checksum_cost_nothing_and_break_nothing() {
 }
 
 #[test]
-fn random_bytes_are_foreign() {
+fn random_bytes_are_rejected() {
     let mut state = 1_u64;
     let mut bytes = Vec::new();
     for round in 0..20_000 {
@@ -154,12 +154,12 @@ fn random_bytes_are_foreign() {
 }
 
 #[test]
-fn another_version_is_refused_by_naming_both() {
+fn a_version_error_states_both_versions() {
     let mut bytes = FrameContents::Held.encode(&envelope(), Vec::new());
     bytes[3] = VERSION + 1;
-    let bad = frame::decode(&resealed(&bytes)).unwrap_err();
-    assert_eq!(bad, BadFrame::Version(2));
-    let text = bad.to_string();
+    let error = frame::decode(&resealed(&bytes)).unwrap_err();
+    assert_eq!(error, BadFrame::Version(2));
+    let text = error.to_string();
     assert!(text.contains("version 1 ") && text.contains("version 2:"), "{text}");
     let mut bytes = FrameContents::Held.encode(&envelope(), Vec::new());
     bytes[4] = 99;
@@ -167,7 +167,7 @@ fn another_version_is_refused_by_naming_both() {
 }
 
 #[test]
-fn an_append_is_long_only_for_the_sake_of_one_entry() {
+fn a_large_append_must_have_exactly_one_entry() {
     let long = entry(10, EntryKind::Command, &vec![b'x'; 5 << 20]);
     let append = |entries| FrameContents::Append { prev: LAST, commit: 0, round: 0, entries };
     let one = append(vec![long.clone()]).encode(&envelope(), Vec::new());
@@ -181,7 +181,7 @@ fn an_append_is_long_only_for_the_sake_of_one_entry() {
 }
 
 #[test]
-fn digests_are_names_and_back() {
+fn digests_round_trip_through_hex() {
     let name = "0123456789abcdef".repeat(4);
     assert_eq!(hex::sha256(&name).map(|digest| hex::encode(&digest)), Some(name.clone()));
     for wrong in [&name[1..], "", &name.to_uppercase(), &format!("{name}0"), &"\u{e9}".repeat(32)] {

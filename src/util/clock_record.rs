@@ -89,14 +89,14 @@ pub(crate) struct TimeCrossing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnclearTime {
     time: i64,
-    doubt: ClockDoubt,
+    cause: ClockAmbiguity,
     /// The last entries of the states to choose from.
     states: Vec<u64>,
 }
 
 /// Why a time is ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ClockDoubt {
+enum ClockAmbiguity {
     /// The clock showed the time twice, because it went back.
     Twice(ClockSetback),
     /// The clock was behind an earlier entry's date, and no recorded step explains that.
@@ -110,9 +110,9 @@ enum ClockDoubt {
 #[derive(Clone, Copy)]
 enum CrossingVerdict {
     Certain,
-    Uncertain(ClockDoubt),
+    Uncertain(ClockAmbiguity),
     /// The crossing is an artefact of a wrong clock: the real time did not pass there.
-    False(ClockDoubt),
+    False(ClockAmbiguity),
 }
 
 /// A time to look up in a timeline. `now` is the current time on the clock of whoever looks it up.
@@ -126,26 +126,27 @@ pub(crate) struct WantedTime<'r> {
 impl ClockRecord {
     /// Records the setback or step of an entry, if it has any. `from` is the date of the preceding
     /// entry. Entries may be recorded in any order.
-    pub(crate) fn note(&mut self, from: i64, dated: DatedEntry, step: Option<ClockStep>) {
+    pub(crate) fn record(&mut self, from: i64, dated: DatedEntry, step: Option<ClockStep>) {
         let setback = ClockSetback { entry: dated.entry, from, to: dated.time };
         if from.saturating_sub(dated.time) > SETBACK_MIN_MS
-            && let Err(place) = self.setbacks.binary_search(&setback)
+            && let Err(index) = self.setbacks.binary_search(&setback)
         {
-            self.setbacks.insert(place, setback);
+            self.setbacks.insert(index, setback);
         }
         if let Some(step) = step
-            && let Err(place) = self.steps.binary_search(&step)
+            && let Err(index) = self.steps.binary_search(&step)
         {
-            self.steps.insert(place, step);
+            self.steps.insert(index, step);
         }
     }
 
     /// Removes the records that are irrelevant to the state `oldest` and to all later states.
     pub(crate) fn forget_before(&mut self, oldest: DatedEntry) {
-        self.setbacks.retain(|it| it.entry > oldest.entry || it.from > oldest.time);
+        self.setbacks.retain(|setback| setback.entry > oldest.entry || setback.from > oldest.time);
         let setbacks = &self.setbacks;
-        self.steps
-            .retain(|step| step.entry > oldest.entry || setbacks.iter().any(|it| step.made(it)));
+        self.steps.retain(|step| {
+            step.entry > oldest.entry || setbacks.iter().any(|setback| step.caused(setback))
+        });
     }
 }
 
@@ -153,15 +154,15 @@ impl ClockStep {
     /// Whether `dated` got its date from the clock before this step. The index alone does not
     /// decide that, because a write can occur between the step and the entry that records it.
     fn follows(&self, dated: DatedEntry) -> bool {
-        let is_of_old_clock = if self.to > self.from {
+        let has_old_date = if self.to > self.from {
             dated.time < self.from.midpoint(self.to)
         } else {
             dated.time >= self.since.saturating_sub(STEP_MIN_MS)
         };
-        is_of_old_clock && (self.first..self.entry).contains(&dated.entry)
+        has_old_date && (self.first..self.entry).contains(&dated.entry)
     }
 
-    fn made(&self, setback: &ClockSetback) -> bool {
+    fn caused(&self, setback: &ClockSetback) -> bool {
         self.to < self.from
             && (self.first..=self.entry).contains(&setback.entry)
             && self.to.abs_diff(setback.to) <= STEP_MIN_MS.unsigned_abs()
@@ -171,40 +172,49 @@ impl ClockStep {
 impl WantedTime<'_> {
     /// The setbacks after which the dates pass the wanted time again.
     pub(crate) fn setbacks(&self) -> impl Iterator<Item = &ClockSetback> {
-        self.record.setbacks.iter().filter(|it| (it.to..it.from).contains(&self.time))
+        self.record
+            .setbacks
+            .iter()
+            .filter(|setback| (setback.to..setback.from).contains(&self.time))
     }
 
     /// Chooses the crossing that the time identifies. `crossings` must list all of them, oldest
     /// first, and must not be empty.
     pub(crate) fn choose(&self, crossings: &[TimeCrossing]) -> Result<TimeCrossing, UnclearTime> {
-        let mut left: Vec<_> = crossings.iter().map(|it| (*it, self.judge(*it))).collect();
+        let mut remaining: Vec<_> =
+            crossings.iter().map(|crossing| (*crossing, self.evaluate(*crossing))).collect();
         let counts = |(_, verdict): &(_, _)| !matches!(verdict, CrossingVerdict::False(_));
-        if left.iter().any(counts) {
-            left.retain(counts);
+        if remaining.iter().any(counts) {
+            remaining.retain(counts);
         }
-        let repeated = if left.len() > 1 { self.setbacks().last().copied() } else { None };
-        let doubt = match (self.shown_twice().or(repeated), left[0]) {
-            (Some(setback), _) => ClockDoubt::Twice(setback),
+        let repeated = if remaining.len() > 1 { self.setbacks().last().copied() } else { None };
+        let cause = match (self.shown_twice().or(repeated), remaining[0]) {
+            (Some(setback), _) => ClockAmbiguity::Twice(setback),
             (None, (crossing, CrossingVerdict::Certain)) => return Ok(crossing),
-            (None, (_, CrossingVerdict::Uncertain(why) | CrossingVerdict::False(why))) => why,
+            (None, (_, CrossingVerdict::Uncertain(cause) | CrossingVerdict::False(cause))) => cause,
         };
-        let other = match doubt {
-            ClockDoubt::Twice(it) | ClockDoubt::Behind(it) => it.entry.saturating_sub(1),
-            ClockDoubt::Corrected(step) if step.to > step.from => step.first.saturating_sub(1),
-            ClockDoubt::Corrected(ClockStep { entry, .. }) | ClockDoubt::Future(entry) => entry,
+        let other = match cause {
+            ClockAmbiguity::Twice(setback) | ClockAmbiguity::Behind(setback) => {
+                setback.entry.saturating_sub(1)
+            }
+            ClockAmbiguity::Corrected(step) if step.to > step.from => step.first.saturating_sub(1),
+            ClockAmbiguity::Corrected(ClockStep { entry, .. }) | ClockAmbiguity::Future(entry) => {
+                entry
+            }
         };
-        let states = left.iter().filter_map(|(it, _)| Some(it.last?.entry)).chain([other]);
-        Err(UnclearTime { time: self.time, doubt, states: states.collect() })
+        let states =
+            remaining.iter().filter_map(|(crossing, _)| Some(crossing.last?.entry)).chain([other]);
+        Err(UnclearTime { time: self.time, cause, states: states.collect() })
     }
 
     /// Whether this entry may have been written at or after the wanted time, whatever its date.
     pub(crate) fn may_precede(&self, dated: DatedEntry) -> bool {
-        let is_repeated = |it: &ClockSetback| {
-            let before = DatedEntry { entry: it.entry.saturating_sub(1), time: it.from };
+        let is_repeated = |setback: &ClockSetback| {
+            let before = DatedEntry { entry: setback.entry.saturating_sub(1), time: setback.from };
             let is_skipped = self
                 .corrected(before)
                 .is_some_and(|(step, time)| time < self.time && self.time < step.since);
-            it.entry <= dated.entry && !self.is_future(it.from) && !is_skipped
+            setback.entry <= dated.entry && !self.is_future(setback.from) && !is_skipped
         };
         dated.time >= self.time
             || match self.corrected(dated) {
@@ -221,7 +231,7 @@ impl WantedTime<'_> {
     /// Returns the step that caused this setback, if the clock that was ahead before the step never
     /// showed the wanted time.
     pub(crate) fn skipped_by(&self, setback: &ClockSetback) -> Option<&ClockStep> {
-        self.record.steps.iter().find(|step| step.made(setback) && self.time < step.since)
+        self.record.steps.iter().find(|step| step.caused(setback) && self.time < step.since)
     }
 
     /// Whether this entry was written after the wanted time according to its corrected date,
@@ -230,18 +240,18 @@ impl WantedTime<'_> {
         self.corrected(dated).is_some_and(|(_, time)| time > self.time)
     }
 
-    fn judge(&self, TimeCrossing { last, next }: TimeCrossing) -> CrossingVerdict {
+    fn evaluate(&self, TimeCrossing { last, next }: TimeCrossing) -> CrossingVerdict {
         use CrossingVerdict::{Certain, False, Uncertain};
         if let Some(last) = last {
             match (self.corrected(last), self.behind(last)) {
                 (Some((step, time)), _) if time > self.time => {
-                    return False(ClockDoubt::Corrected(step));
+                    return False(ClockAmbiguity::Corrected(step));
                 }
                 (None, Some(setback)) => {
                     let was_unset = setback.from.saturating_sub(last.time) > UNSET_BEHIND_MS
                         && next.is_none_or(|next| next.time >= setback.from);
-                    let doubt = ClockDoubt::Behind(setback);
-                    return if was_unset { False(doubt) } else { Uncertain(doubt) };
+                    let cause = ClockAmbiguity::Behind(setback);
+                    return if was_unset { False(cause) } else { Uncertain(cause) };
                 }
                 (Some(_), _) | (None, None) => {}
             }
@@ -252,10 +262,10 @@ impl WantedTime<'_> {
                 // If the correction would put an entry before its predecessor, the step itself is
                 // the mistake.
                 let fits = last.is_none_or(|last| last.time.saturating_sub(time) <= STEP_MIN_MS);
-                let doubt = ClockDoubt::Corrected(step);
-                if fits && self.time < step.since { False(doubt) } else { Uncertain(doubt) }
+                let cause = ClockAmbiguity::Corrected(step);
+                if fits && self.time < step.since { False(cause) } else { Uncertain(cause) }
             }
-            None if self.is_future(next.time) => False(ClockDoubt::Future(next.entry)),
+            None if self.is_future(next.time) => False(ClockAmbiguity::Future(next.entry)),
             Some(_) | None => Certain,
         }
     }
@@ -270,9 +280,12 @@ impl WantedTime<'_> {
     /// Sums this step and the later steps of the same term. Final steps into the future are
     /// ignored, because they correct nothing. Returns `None` if the sum is negligible.
     fn correction(&self, step: &ClockStep) -> Option<i64> {
-        let later = self.record.steps.iter().rev().take_while(|it| it.entry >= step.entry);
-        let own = later.filter(|it| it.first == step.first).skip_while(|it| self.is_future(it.to));
-        let sum = own.map(|it| it.to.saturating_sub(it.from)).fold(0, i64::saturating_add);
+        let later = self.record.steps.iter().rev().take_while(|other| other.entry >= step.entry);
+        let same_term = later
+            .filter(|other| other.first == step.first)
+            .skip_while(|other| self.is_future(other.to));
+        let sum =
+            same_term.map(|other| other.to.saturating_sub(other.from)).fold(0, i64::saturating_add);
         (sum.saturating_abs() > STEP_MIN_MS).then_some(sum)
     }
 
@@ -280,10 +293,13 @@ impl WantedTime<'_> {
     /// date explains it.
     fn behind(&self, dated: DatedEntry) -> Option<ClockSetback> {
         let ClockRecord { setbacks, steps } = self.record;
-        let is_explained =
-            |it: &ClockSetback| self.is_future(it.from) || steps.iter().any(|step| step.made(it));
-        let earlier = setbacks.iter().filter(|it| it.entry <= dated.entry && it.from > dated.time);
-        earlier.filter(|it| !is_explained(it)).max_by_key(|it| it.from).copied()
+        let is_explained = |setback: &ClockSetback| {
+            self.is_future(setback.from) || steps.iter().any(|step| step.caused(setback))
+        };
+        let earlier = setbacks
+            .iter()
+            .filter(|setback| setback.entry <= dated.entry && setback.from > dated.time);
+        earlier.filter(|setback| !is_explained(setback)).max_by_key(|setback| setback.from).copied()
     }
 
     /// Returns a backward step that made the clock show the wanted time twice. The entries' dates
@@ -314,24 +330,24 @@ impl UnclearTime {
     pub(crate) fn describe(&self, oldest: u64, show: fn(i64) -> String) -> String {
         let moved =
             |from, to, entry| format!("from {} to {} at entry {entry}", show(from), show(to));
-        let why = match self.doubt {
-            ClockDoubt::Twice(ClockSetback { entry, from, to }) => {
+        let reason = match self.cause {
+            ClockAmbiguity::Twice(ClockSetback { entry, from, to }) => {
                 format!("occurred twice, because the clock went back {}", moved(from, to, entry))
             }
-            ClockDoubt::Behind(ClockSetback { entry, from, to }) => {
+            ClockAmbiguity::Behind(ClockSetback { entry, from, to }) => {
                 format!("is unclear, because the clock went back {}", moved(from, to, entry))
             }
-            ClockDoubt::Corrected(ClockStep { entry, from, to, .. }) => format!(
+            ClockAmbiguity::Corrected(ClockStep { entry, from, to, .. }) => format!(
                 "is unclear, because writes were dated before the clock was set {}",
                 moved(from, to, entry)
             ),
-            ClockDoubt::Future(entry) => {
+            ClockAmbiguity::Future(entry) => {
                 format!("is unclear, because entry {entry} is dated in the future")
             }
         };
         let latest = self.states.iter().copied().fold(oldest, u64::max);
         format!(
-            "{} {why}. Choose an entry in quorlite history. The choice begins with --before {} \
+            "{} {reason}. Choose an entry in quorlite history. The choice begins with --before {} \
              and ends with --before {}",
             show(self.time),
             self.earliest().max(oldest).saturating_add(1),

@@ -29,11 +29,11 @@ pub(crate) const KEYS_TURNED_ON: &str = "PRAGMA foreign_keys=ON in a request tur
 
 /// The response header for a write that could not be recorded in the undo log. Its value is a
 /// sentence.
-pub(crate) const PAST_LOST_HEADER: &str = "X-QUORLITE-PAST-LOST";
+pub(crate) const UNDO_LOST_HEADER: &str = "X-QUORLITE-PAST-LOST";
 
 /// The response header for a write that has made the database much smaller. Its value is the size
 /// in bytes of the undo log, which keeps the old pages.
-pub(crate) const PAST_BYTES_HEADER: &str = "X-QUORLITE-PAST-BYTES";
+pub(crate) const UNDO_BYTES_HEADER: &str = "X-QUORLITE-PAST-BYTES";
 
 /// The header for foreign key enforcement. In a response, it reports the cluster's setting: `on` or
 /// `off`. In a request, it selects the setting of a new session: `on`, `off`, `cluster`, or `rows`,
@@ -112,7 +112,7 @@ impl ErrorCode {
     }
 
     /// Finds the code of an error that has only a message.
-    pub(crate) fn of_message(message: &str) -> Option<Self> {
+    pub(crate) fn from_message(message: &str) -> Option<Self> {
         for (code, _, phrases) in CODES {
             if phrases.iter().any(|phrase| message.contains(phrase)) {
                 return Some(code);
@@ -142,16 +142,16 @@ mod tests {
             assert_eq!(code.name(), name);
             assert_eq!(ErrorCode::parse(name), Some(code));
             for phrase in phrases {
-                assert_eq!(ErrorCode::of_message(&format!("error: {phrase}.")), Some(code));
+                assert_eq!(ErrorCode::from_message(&format!("error: {phrase}.")), Some(code));
             }
         }
         assert_eq!(ErrorCode::parse("of-a-later-release"), None);
-        assert_eq!(ErrorCode::of_message("no such table: t"), None);
+        assert_eq!(ErrorCode::from_message("no such table: t"), None);
     }
 
     #[test]
-    fn lost_temporary_tables_are_told_from_a_lost_session() {
+    fn lost_temporary_tables_differ_from_a_lost_session() {
         let old = "the temporary tables are lost, because this leader does not have the session";
-        assert_eq!(ErrorCode::of_message(old), Some(ErrorCode::TemporaryTablesLost));
+        assert_eq!(ErrorCode::from_message(old), Some(ErrorCode::TemporaryTablesLost));
     }
 }

@@ -34,7 +34,7 @@ const REWRITES_MAX: usize = 24;
 
 /// Separates the words if `Program::read` expands one word into several. A command line cannot
 /// contain this character.
-pub(crate) const BREAK: &str = "\0";
+pub(crate) const WORD_SEPARATOR: &str = "\0";
 
 /// The prefix of a token that `init` prints. Such a token is a secret.
 pub(crate) const TOKEN_START: &str = "quorlite1.";
@@ -93,7 +93,7 @@ type Captures = Vec<(String, String)>;
 /// is valid.
 pub(crate) fn rewrite(program: &dyn Program, given: &[String]) -> Vec<CommandLine> {
     let rules = rules(program.rules());
-    follow(program, &rules, split(program, &rules, given), REWRITES_MAX)
+    apply_rules(program, &rules, split(program, &rules, given), REWRITES_MAX)
 }
 
 /// Formats the hints as the last lines of a message. Returns `None` if there are no hints.
@@ -158,20 +158,20 @@ fn without_secrets(word: &str) -> String {
     if (if scheme.is_empty() { value } else { scheme }).contains(' ') {
         return word.to_owned();
     }
-    let (place, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+    let (location, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
     let is_login = |login: &str| login.contains(':') || !(scheme.is_empty() || login.contains('/'));
-    let place = match place.rsplit_once('@') {
+    let location = match location.rsplit_once('@') {
         Some((login, host)) if is_login(login) => format!("LOGIN@{host}"),
-        _ => place.to_owned(),
+        _ => location.to_owned(),
     };
     let hide = |pair: &str| match pair.split_once('=') {
-        Some((name, _)) if SECRET_NAMES.iter().any(|it| name.contains(it)) => {
+        Some((name, _)) if SECRET_NAMES.iter().any(|secret| name.contains(secret)) => {
             format!("{name}=SECRET")
         }
         _ => pair.to_owned(),
     };
     let query: Vec<String> = query.split('&').map(hide).collect();
-    format!("{option}{scheme}{place}{}", query.join("&"))
+    format!("{option}{scheme}{location}{}", query.join("&"))
 }
 
 fn rules(table: &'static str) -> Vec<Rule> {
@@ -197,12 +197,16 @@ fn is_option(word: &str) -> bool {
 
 /// Separates words from options, and normalises the spelling of each option.
 fn split(program: &dyn Program, rules: &[Rule], given: &[String]) -> CommandLine {
-    let parts = rules.iter().flat_map(|rule| rule.pattern.split(' ')).filter(|it| is_option(it));
+    let parts =
+        rules.iter().flat_map(|rule| rule.pattern.split(' ')).filter(|part| is_option(part));
     let foreign: Vec<(&str, Option<&str>)> = parts
-        .map(|part| part.split_once('=').map_or((part, None), |(names, it)| (names, Some(it))))
+        .map(|part| {
+            part.split_once('=').map_or((part, None), |(names, value)| (names, Some(value)))
+        })
         .flat_map(|(names, value)| names.split('|').map(move |name| (name, value)))
         .collect();
-    let all: Vec<_> = program.commands().iter().flat_map(|it| program.options(it)).collect();
+    let all_options: Vec<_> =
+        program.commands().iter().flat_map(|command| program.options(command)).collect();
     let (mut line, mut given) = (CommandLine::default(), given.iter().peekable());
     while let Some(word) = given.next() {
         if word == "--" || !is_option(word) {
@@ -212,20 +216,21 @@ fn split(program: &dyn Program, rules: &[Rule], given: &[String]) -> CommandLine
             }
             continue;
         }
-        let own = program.options(line.command());
-        let names = own.iter().chain(&all).map(|it| it.0.as_str());
-        let mut option = spell(word, &own, names.chain(foreign.iter().map(|it| it.0)));
-        let takes = |next: &&String| match own.iter().find(|it| it.0 == option.name) {
+        let accepted = program.options(line.command());
+        let names = accepted.iter().chain(&all_options).map(|entry| entry.0.as_str());
+        let mut option =
+            normalise_option(word, &accepted, names.chain(foreign.iter().map(|entry| entry.0)));
+        let is_value = |next: &&String| match accepted.iter().find(|entry| entry.0 == option.name) {
             _ if option.value.is_some() || is_option(next) => false,
             Some((_, takes_value)) => *takes_value,
             None => {
                 let mut values =
-                    foreign.iter().filter(|it| it.0 == option.name).flat_map(|it| it.1);
-                values.any(|value| fit(program, value, next).is_some())
-                    || all.contains(&(option.name.clone(), true))
+                    foreign.iter().filter(|entry| entry.0 == option.name).flat_map(|entry| entry.1);
+                values.any(|value| match_word(program, value, next).is_some())
+                    || all_options.contains(&(option.name.clone(), true))
             }
         };
-        if let Some(value) = given.next_if(takes) {
+        if let Some(value) = given.next_if(is_value) {
             option.value = Some(value.clone());
         }
         line.options.push(option);
@@ -235,25 +240,25 @@ fn split(program: &dyn Program, rules: &[Rule], given: &[String]) -> CommandLine
 
 /// Normalises one option: accepts `-name` for `--name` and the reverse, splits `-uNAME`, and
 /// corrects a misspelling of one of the command's options.
-fn spell<'n>(
+fn normalise_option<'n>(
     word: &str,
-    own: &[(String, bool)],
+    accepted: &[(String, bool)],
     mut known: impl Iterator<Item = &'n str>,
 ) -> LineOption {
-    let (typed, value) = word.split_once('=').map_or((word, None), |it| (it.0, Some(it.1)));
+    let (typed, value) = word.split_once('=').map_or((word, None), |pair| (pair.0, Some(pair.1)));
     let bare = |name: &str| name.trim_start_matches('-').to_owned();
     let plain = bare(typed).to_ascii_lowercase().replace('_', "-");
     let same = known.find(|name| *name == typed || (plain.len() > 1 && bare(name) == plain));
     let short =
-        own.iter().find(|(name, takes)| *takes && name.len() == 2 && word.starts_with(name));
+        accepted.iter().find(|(name, takes)| *takes && name.len() == 2 && word.starts_with(name));
     if let (None, Some((name, _))) = (same, short) {
         return LineOption { name: name.clone(), value: Some(word[2..].into()), is_joined: false };
     }
     let near = || {
         let names: Vec<String> =
-            own.iter().map(|it| bare(&it.0)).filter(|it| it.len() > 1).collect();
+            accepted.iter().map(|entry| bare(&entry.0)).filter(|entry| entry.len() > 1).collect();
         let near = nearest(&plain, names.iter().map(String::as_str))?;
-        own.iter().map(|it| it.0.as_str()).find(|name| bare(name) == near)
+        accepted.iter().map(|entry| entry.0.as_str()).find(|name| bare(name) == near)
     };
     let name = same.or_else(near).unwrap_or(typed).to_owned();
     LineOption { name, value: value.map(str::to_owned), is_joined: value.is_some() }
@@ -261,7 +266,7 @@ fn spell<'n>(
 
 /// Applies rules until none matches, and returns all results. A line is dropped if `left` rewrites
 /// are not enough.
-fn follow(
+fn apply_rules(
     program: &dyn Program,
     rules: &[Rule],
     line: CommandLine,
@@ -271,18 +276,19 @@ fn follow(
     let Some(next) = rules.iter().find_map(|rule| apply(program, rule, &line)) else {
         return vec![line];
     };
-    next.into_iter().flat_map(|line| follow(program, rules, line, left)).collect()
+    next.into_iter().flat_map(|line| apply_rules(program, rules, line, left)).collect()
 }
 
 /// If the rule matches, returns the rewritten line for each of its commands.
 fn apply(program: &dyn Program, rule: &Rule, line: &CommandLine) -> Option<Vec<CommandLine>> {
-    let (rest, captures) = take(program, rule.pattern, line)?;
+    let (rest, captures) = match_pattern(program, rule.pattern, line)?;
     let translates = rule.pattern.split(' ').all(|part| part.starts_with(['-', '!']));
-    let own = program.options(line.command());
-    let has = |name: &str| own.iter().any(|it| it.0 == name);
+    let accepted = program.options(line.command());
+    let has = |name: &str| accepted.iter().any(|entry| entry.0 == name);
     let first = rule.pattern.split([' ', '=']).next().unwrap_or_default();
-    let is_own = |it: &LineOption| first.split('|').any(|name| name == it.name) && has(&it.name);
-    if translates && line.options.iter().any(is_own) {
+    let is_accepted =
+        |entry: &LineOption| first.split('|').any(|name| name == entry.name) && has(&entry.name);
+    if translates && line.options.iter().any(is_accepted) {
         return None;
     }
     let mut lines = Vec::new();
@@ -298,34 +304,38 @@ fn apply(program: &dyn Program, rule: &Rule, line: &CommandLine) -> Option<Vec<C
                 let value = value.map(|value| fill(program, value, &captures));
                 next.options.push(LineOption { name, value, is_joined: false });
             } else {
-                words.extend(fill(program, &part, &captures).split(BREAK).map(str::to_owned));
+                words.extend(
+                    fill(program, &part, &captures).split(WORD_SEPARATOR).map(str::to_owned),
+                );
             }
         }
         next.words = if translates { [next.words, words] } else { [words, next.words] }.concat();
-        next.notes.extend(Some(*note).filter(|it| !it.is_empty() && !line.notes.contains(it)));
+        next.notes
+            .extend(Some(*note).filter(|text| !text.is_empty() && !line.notes.contains(text)));
         lines.push(CommandLine { is_rewritten: true, ..next });
     }
     Some(lines)
 }
 
 /// Matches a pattern. Returns the line without the matched parts, and the captured values.
-fn take(
+fn match_pattern(
     program: &dyn Program,
     pattern: &str,
     line: &CommandLine,
 ) -> Option<(CommandLine, Captures)> {
     let (mut rest, mut captures) = (line.clone(), Captures::new());
-    let is_among = |names: &str, it: &LineOption| names.split('|').any(|name| name == it.name);
+    let is_among =
+        |names: &str, entry: &LineOption| names.split('|').any(|name| name == entry.name);
     for part in pattern.split(' ') {
         if let Some(names) = part.strip_prefix('!') {
-            rest.options.iter().all(|it| !is_among(names, it)).then_some(())?;
+            rest.options.iter().all(|entry| !is_among(names, entry)).then_some(())?;
         } else if is_option(part) {
             let (names, wanted) =
-                part.split_once('=').map_or((part, None), |it| (it.0, Some(it.1)));
-            let at = rest.options.iter().position(|it| is_among(names, it))?;
+                part.split_once('=').map_or((part, None), |pair| (pair.0, Some(pair.1)));
+            let at = rest.options.iter().position(|entry| is_among(names, entry))?;
             match (wanted, rest.options.remove(at).value) {
                 (Some(wanted), Some(value)) => {
-                    captures.push((wanted.to_owned(), fit(program, wanted, &value)?));
+                    captures.push((wanted.to_owned(), match_word(program, wanted, &value)?));
                 }
                 (None, None) => {}
                 (None, Some(_)) | (Some(_), None) => return None,
@@ -338,23 +348,23 @@ fn take(
             let word = rest.words.first()?.clone();
             let (count, read) = match part {
                 "{rest}" => (rest.words.len(), rest.words.join(" ")),
-                _ => (1, fit(program, part, &word)?),
+                _ => (1, match_word(program, part, &word)?),
             };
-            let place = format!("{{{}}}", line.words.len() - rest.words.len() + 1);
-            captures.extend([(place, word), (part.to_owned(), read)]);
+            let position = format!("{{{}}}", line.words.len() - rest.words.len() + 1);
+            captures.extend([(position, word), (part.to_owned(), read)]);
             rest.words.drain(..count);
         }
     }
     Some((rest, captures))
 }
 
-fn fit(program: &dyn Program, part: &str, word: &str) -> Option<String> {
+fn match_word(program: &dyn Program, part: &str, word: &str) -> Option<String> {
     let is_number = !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit());
     let fits = match part.strip_prefix('{').and_then(|part| part.strip_suffix('}')) {
         Some("any" | "other") => true,
         Some("number") => is_number,
         Some(kind) => return program.read(kind, word),
-        None => part.split('|').any(|one| one.eq_ignore_ascii_case(word)),
+        None => part.split('|').any(|choice| choice.eq_ignore_ascii_case(word)),
     };
     fits.then(|| word.to_owned())
 }
@@ -376,8 +386,11 @@ fn fill(program: &dyn Program, part: &str, captures: &Captures) -> String {
     else {
         return part.to_owned();
     };
-    let (name, kind) = name.split_once(':').map_or((name, None), |it| (it.0, Some(it.1)));
-    let value = captures.iter().find(|it| it.0 == format!("{{{name}}}")).map_or("", |it| &it.1);
+    let (name, kind) = name.split_once(':').map_or((name, None), |pair| (pair.0, Some(pair.1)));
+    let value = captures
+        .iter()
+        .find(|capture| capture.0 == format!("{{{name}}}"))
+        .map_or("", |capture| &capture.1);
     let converted = kind.and_then(|kind| program.read(kind, value));
     [before, converted.as_deref().unwrap_or(value), &fill(program, after, captures)].concat()
 }
@@ -396,17 +409,17 @@ pub(crate) fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> 
 
 /// The Levenshtein distance: how many bytes must be added, removed or replaced to turn one text
 /// into the other.
-fn distance(one: &str, other: &str) -> usize {
-    let mut above: Vec<usize> = (0..=other.len()).collect();
-    for letter in one.bytes() {
+fn distance(from: &str, to: &str) -> usize {
+    let mut above: Vec<usize> = (0..=to.len()).collect();
+    for letter in from.bytes() {
         let mut row = vec![above[0] + 1];
-        for (at, wanted) in other.bytes().enumerate() {
+        for (at, wanted) in to.bytes().enumerate() {
             let replaced = above[at] + usize::from(letter != wanted);
             row.push(replaced.min(above[at + 1] + 1).min(row[at] + 1));
         }
         above = row;
     }
-    above[other.len()]
+    above[to.len()]
 }
 
 /// Returns a matching command line for each rule of a table. `sample` supplies a word of a given

@@ -33,7 +33,7 @@ pub(crate) enum InjectedBug {
     /// A node that a takeover (a manual failover) has left out keeps running.
     IgnoresTakeover,
     /// A single node discards its data to join the cluster that its flags specify.
-    DataGivesWay,
+    DiscardsDataToJoin,
     /// A node that has restored a backup on its own keeps that data, instead of returning to the
     /// cluster that it belongs to.
     BackupStays,

@@ -31,13 +31,13 @@ pub(crate) fn within_quotes(text: &str) -> String {
 /// Escapes text as a TSV field.
 pub(crate) fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '\\' => out.push_str("\\\\"),
             '\t' => out.push_str("\\t"),
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
-            _ => out.push(letter),
+            _ => out.push(character),
         }
     }
     out

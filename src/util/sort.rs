@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 
 /// Sorts like `slice::sort_by`.
 pub(crate) fn by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
-    let sources = sorted_positions(items.len(), &|one, other| compare(&items[one], &items[other]));
-    arrange(sources, &mut |one, other| items.swap(one, other));
+    let sources = sorted_positions(items.len(), &|a, b| compare(&items[a], &items[b]));
+    arrange(sources, &mut |a, b| items.swap(a, b));
 }
 
 /// Sorts like `slice::sort_by_key`, and calls `key` once for each item.
@@ -18,14 +18,14 @@ pub(crate) fn by_key<T, K: Ord>(items: &mut [T], key: impl FnMut(&T) -> K) {
         return;
     }
     let keys: Vec<K> = items.iter().map(key).collect();
-    let sources = sorted_positions(keys.len(), &|one, other| keys[one].cmp(&keys[other]));
-    arrange(sources, &mut |one, other| items.swap(one, other));
+    let sources = sorted_positions(keys.len(), &|a, b| keys[a].cmp(&keys[b]));
+    arrange(sources, &mut |a, b| items.swap(a, b));
 }
 
 #[inline(never)]
 fn sorted_positions(count: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
     let mut positions: Vec<usize> = (0..count).collect();
-    positions.sort_by(|one, other| compare(*one, *other));
+    positions.sort_by(|a, b| compare(*a, *b));
     positions
 }
 
@@ -58,7 +58,7 @@ mod tests {
                 let list: Vec<_> = (0..length).map(|at| (key_at(at), at)).collect();
                 let [mut expected, mut compared, mut keyed] = [list.clone(), list.clone(), list];
                 expected.sort_by_key(|(key, _)| *key);
-                by(&mut compared, |one, other| one.0.cmp(&other.0));
+                by(&mut compared, |a, b| a.0.cmp(&b.0));
                 by_key(&mut keyed, |(key, _)| *key);
                 assert_eq!((&compared, &keyed), (&expected, &expected));
             }

@@ -74,17 +74,17 @@ pub(crate) enum SqlCause {
 
 impl SqlCause {
     /// Classifies an error. `code` is the name of SQLite's result code, if it is known.
-    pub(crate) fn of(code: Option<&str>, message: &str) -> Option<Self> {
+    pub(crate) fn classify(code: Option<&str>, message: &str) -> Option<Self> {
         match code {
             Some("SQLITE_CONSTRAINT_NOTNULL") => Some(Self::NotNull),
             Some("SQLITE_FULL") => Some(Self::Full),
-            Some("SQLITE_AUTH") => Self::of_first_words(message).or(Some(Self::Forbidden)),
+            Some("SQLITE_AUTH") => Self::from_message(message).or(Some(Self::Forbidden)),
             Some(code) if code.starts_with("SQLITE_CONSTRAINT") => None,
-            Some(_) | None => Self::of_first_words(message),
+            Some(_) | None => Self::from_message(message),
         }
     }
 
-    fn of_first_words(message: &str) -> Option<Self> {
+    fn from_message(message: &str) -> Option<Self> {
         let fits = |pattern: &&str| {
             let (first, later) = pattern.split_once('*').unwrap_or((pattern, ""));
             message.strip_prefix(first).is_some_and(|rest| rest.contains(later))
@@ -106,14 +106,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_count_only_where_no_user_can_choose_them() {
+    fn user_supplied_text_is_not_classified() {
         for (cause, name, patterns) in CAUSES {
             assert_eq!((cause.name(), SqlCause::parse(name)), (name, Some(cause)));
             assert!(include_str!("../manual/api.md").contains(&format!("`{name}`")), "{name}");
             for words in patterns {
-                assert_eq!(SqlCause::of(None, words), Some(cause));
-                assert_eq!(SqlCause::of(Some("SQLITE_CONSTRAINT_TRIGGER"), words), None);
-                assert_eq!(SqlCause::of(None, &format!("bad JSON path: '{words}'")), None);
+                assert_eq!(SqlCause::classify(None, words), Some(cause));
+                assert_eq!(SqlCause::classify(Some("SQLITE_CONSTRAINT_TRIGGER"), words), None);
+                assert_eq!(SqlCause::classify(None, &format!("bad JSON path: '{words}'")), None);
             }
         }
     }

@@ -32,7 +32,7 @@ impl Stop {
 
     /// Returns a closure that long-running work can poll. It returns false once shutdown was
     /// requested.
-    pub(crate) fn goes_on(&self) -> impl Fn() -> bool + Send + use<> {
+    pub(crate) fn should_continue(&self) -> impl Fn() -> bool + Send + use<> {
         let stop = self.clone();
         move || !stop.is_set()
     }

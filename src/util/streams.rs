@@ -13,7 +13,7 @@ pub(crate) fn read(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize
 }
 
 /// Reads to the end of `source`, but at most `bytes_max` bytes.
-pub(crate) fn start(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(crate) fn read_prefix(source: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     source.take(bytes_max).read_to_end(&mut start).map(|_| start)
 }

@@ -28,22 +28,22 @@ const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':');
 
 /// The parameters that become fields of `sub`, the JSON object with the backend's settings.
-const OF_SUB: [&str; 6] =
+const BACKEND_PARAMS: [&str; 6] =
     ["endpoint", "region", "force_path_style", "ca_cert", "credentials_path", "storage_class"];
 
 /// The backend parameters that specify where a bucket is.
-const OF_SERVICE: [&str; 3] = ["endpoint", "region", "force_path_style"];
+const SERVICE_PARAMS: [&str; 3] = ["endpoint", "region", "force_path_style"];
 
 /// The parameters that become fields of `keep`.
-const OF_KEEP: [&str; 3] = ["daily", "weekly", "monthly"];
+const KEEP_PARAMS: [&str; 3] = ["daily", "weekly", "monthly"];
 
 /// The parameters that only `-auto-restore` accepts.
-const OF_RESTORE: [&str; 5] = ["at", "before", "timeline", "settings", "continue_on_failure"];
+const RESTORE_PARAMS: [&str; 5] = ["at", "before", "timeline", "settings", "continue_on_failure"];
 
 /// The parameters that are needed to read backups, in addition to the backend parameters.
-const OF_READER: [&str; 2] = ["name", "identity_file"];
+const READER_PARAMS: [&str; 2] = ["name", "identity_file"];
 
-const OF_WRITER: [&str; 10] = [
+const WRITER_PARAMS: [&str; 10] = [
     "keep",
     "recipient",
     "encrypt",
@@ -56,11 +56,12 @@ const OF_WRITER: [&str; 10] = [
     "schedule",
 ];
 
-const PARAMETERS: [&[&str]; 5] = [&OF_WRITER, &OF_KEEP, &OF_SUB, &OF_READER, &OF_RESTORE];
+const PARAMETERS: [&[&str]; 5] =
+    [&WRITER_PARAMS, &KEEP_PARAMS, &BACKEND_PARAMS, &READER_PARAMS, &RESTORE_PARAMS];
 
 pub(crate) struct TargetUrl<'a> {
     /// The text before the parameters.
-    place: &'a str,
+    location: &'a str,
     /// The value of the JSON field `type`.
     kind: &'static str,
     bucket: &'a str,
@@ -71,65 +72,70 @@ pub(crate) struct TargetUrl<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UrlError {
     #[error("a URL must be like s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or file:///FOLDER")]
-    Form,
+    Malformed,
     #[error("a URL takes no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")]
     Secret,
     #[error("a URL names the bucket, not its host: write s3://BUCKET/FOLDER?endpoint=HOST:PORT")]
     Host,
     #[error("a URL must be UTF-8 without control characters, \"#\" or \"..\"; write # as %23")]
-    Letters,
+    InvalidCharacters,
     #[error("the URL has the unknown parameter \"{0}\"; it takes {all}", all = PARAMETERS.concat().join(", "))]
     Unknown(String),
     #[error("{0} is given twice: keep one")]
-    Twice(String),
+    Duplicate(String),
     #[error("{0} must be {1}")]
-    Wrong(String, &'static str),
+    InvalidValue(String, &'static str),
 }
 
 impl<'a> TargetUrl<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, UrlError> {
-        let (place, query) = text.split_once('?').unwrap_or((text, ""));
-        let (scheme, rest) = place.split_once("://").ok_or(UrlError::Form)?;
+        let (location, query) = text.split_once('?').unwrap_or((text, ""));
+        let (scheme, rest) = location.split_once("://").ok_or(UrlError::Malformed)?;
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
         let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
         let kind = match (scheme.to_ascii_lowercase().as_str(), bucket) {
             _ if bucket.contains([':', '@']) && rest.contains('@') => return Err(UrlError::Secret),
             ("s3", _) if bucket.contains(':') => return Err(UrlError::Host),
             ("file", "" | "localhost") if !path.is_empty() => "file",
-            _ if bucket.is_empty() || !bucket.chars().all(is_plain) => return Err(UrlError::Form),
+            _ if bucket.is_empty() || !bucket.chars().all(is_plain) => {
+                return Err(UrlError::Malformed);
+            }
             ("s3", _) => "s3",
             ("gs", _) => "gcs",
-            _ => return Err(UrlError::Form),
+            _ => return Err(UrlError::Malformed),
         };
         let mut segments: Vec<_> = decode(path)?.split('/').map(str::to_owned).collect();
-        segments.retain(|it| !it.is_empty() && it != ".");
-        if segments.iter().any(|it| it == "..") {
-            return Err(UrlError::Letters);
+        segments.retain(|segment| !segment.is_empty() && segment != ".");
+        if segments.iter().any(|segment| segment == "..") {
+            return Err(UrlError::InvalidCharacters);
         }
-        let mut url = Self { place, kind, bucket, segments, parameters: Vec::new() };
+        let mut url = Self { location, kind, bucket, segments, parameters: Vec::new() };
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             url.add(name, decode(value)?)?;
         }
         if url.value("encrypt").is_some() && url.value("recipient").is_some() {
-            return Err(UrlError::Wrong("encrypt".to_owned(), "left out if there is a recipient"));
+            return Err(UrlError::InvalidValue(
+                "encrypt".to_owned(),
+                "left out if there is a recipient",
+            ));
         }
         Ok(url)
     }
 
     pub(crate) fn add(&mut self, name: &'a str, value: String) -> Result<(), UrlError> {
-        let wanted = match name {
+        let expected = match name {
             "access_key_id" | "secret_access_key" => return Err(UrlError::Secret),
             "endpoint" if value.contains('@') => return Err(UrlError::Secret),
             _ if !PARAMETERS.concat().contains(&name) => {
                 return Err(UrlError::Unknown(name.escape_debug().to_string()));
             }
             _ if name != "recipient" && self.value(name).is_some() => {
-                return Err(UrlError::Twice(name.to_owned()));
+                return Err(UrlError::Duplicate(name.to_owned()));
             }
             _ if value.is_empty() => "given a value",
             _ if value.starts_with("AGE-SECRET-KEY-") => "no secret key",
-            _ if self.kind == "file" && OF_SUB.contains(&name) => "left out for a folder",
+            _ if self.kind == "file" && BACKEND_PARAMS.contains(&name) => "left out for a folder",
             "keep" if !value.ends_with(char::is_alphabetic) => "a duration, such as 30d",
             "keep" if bare_minutes(&value).is_some() => {
                 "like 180d for six months, or 0h6m for six minutes"
@@ -141,24 +147,27 @@ impl<'a> TargetUrl<'a> {
                 return Ok(());
             }
         };
-        Err(UrlError::Wrong(name.to_owned(), wanted))
+        Err(UrlError::InvalidValue(name.to_owned(), expected))
     }
 
     pub(crate) fn value(&self, name: &str) -> Option<&str> {
-        self.parameters.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+        self.parameters
+            .iter()
+            .find(|parameter| parameter.0 == name)
+            .map(|parameter| parameter.1.as_str())
     }
 
     /// Returns the name of a parameter in this URL that only `-auto-restore` accepts, if there is
     /// one.
     pub(crate) fn restore_parameter(&self) -> Option<&'static str> {
-        OF_RESTORE.into_iter().find(|name| self.value(name).is_some())
+        RESTORE_PARAMS.into_iter().find(|name| self.value(name).is_some())
     }
 
     /// Whether a client may safely use this URL if a node supplies it. The URL must not refer to a
     /// credentials, key or CA file of the client, or to a host that would receive the client's
     /// Google token.
     pub(crate) fn is_safe_from_node(&self) -> bool {
-        let is_safe = |name| name == "name" || self.kind == "s3" && OF_SERVICE.contains(&name);
+        let is_safe = |name| name == "name" || self.kind == "s3" && SERVICE_PARAMS.contains(&name);
         self.parameters.iter().all(|(name, _)| is_safe(*name))
     }
 
@@ -179,8 +188,8 @@ impl<'a> TargetUrl<'a> {
                 "recipient" => recipients.push(value),
                 "identity_file" => target["encrypt"][name] = value,
                 "log" if text == "off" => target[name] = Value::Null,
-                _ if OF_SUB.contains(name) => target["sub"][name] = value,
-                _ if OF_KEEP.contains(name) => keep[name] = value,
+                _ if BACKEND_PARAMS.contains(name) => target["sub"][name] = value,
+                _ if KEEP_PARAMS.contains(name) => keep[name] = value,
                 _ => target[name] = value,
             }
         }
@@ -199,24 +208,24 @@ impl<'a> TargetUrl<'a> {
     }
 
     fn sub_and_name(&self) -> (Value, &str) {
-        let names_backups = |last: &str| ENDINGS.iter().any(|ending| last.ends_with(ending));
-        let (folder, name) = match (self.value("name"), self.segments.split_last()) {
-            (None, Some((last, folder))) if names_backups(last) => (folder, last.as_str()),
+        let is_backup_name = |last: &str| ENDINGS.iter().any(|ending| last.ends_with(ending));
+        let (dir, name) = match (self.value("name"), self.segments.split_last()) {
+            (None, Some((last, dir))) if is_backup_name(last) => (dir, last.as_str()),
             (name, _) => (&self.segments[..], name.unwrap_or(NAME_DEFAULT)),
         };
-        let folder = folder.join("/");
+        let dir = dir.join("/");
         if self.kind == "file" {
-            return (json!({ "dir": format!("/{folder}"), "name": name }), name);
+            return (json!({ "dir": format!("/{dir}"), "name": name }), name);
         }
-        let (field, key) = (if self.kind == "s3" { "path" } else { "name" }, folder + "/" + name);
+        let (field, key) = (if self.kind == "s3" { "path" } else { "name" }, dir + "/" + name);
         (json!({ "bucket": self.bucket, field: key.trim_start_matches('/') }), name)
     }
 
     pub(crate) fn to_text(&self) -> String {
-        let mut text = self.place.to_owned();
+        let mut text = self.location.to_owned();
         for (position, (name, value)) in self.parameters.iter().enumerate() {
-            let mark = if position == 0 { '?' } else { '&' };
-            text += &format!("{mark}{name}={}", utf8_percent_encode(value, ENCODED));
+            let separator = if position == 0 { '?' } else { '&' };
+            text += &format!("{separator}{name}={}", utf8_percent_encode(value, ENCODED));
         }
         text
     }
@@ -230,15 +239,15 @@ pub(crate) fn bare_minutes(keep: &str) -> Option<u32> {
 
 /// Builds the URL of the backups called `name` in a directory such as `s3://bucket/app`. `sub`
 /// looks up the backend's settings by name.
-pub(crate) fn of_place(
-    folder: &str,
+pub(crate) fn for_location(
+    dir: &str,
     name: &str,
     sub: impl Fn(&str) -> Option<String>,
 ) -> Option<String> {
-    let place = utf8_percent_encode(folder, ENCODED).to_string();
-    let mut url = TargetUrl::parse(&place).ok()?;
+    let location = utf8_percent_encode(dir, ENCODED).to_string();
+    let mut url = TargetUrl::parse(&location).ok()?;
     url.add("name", name.to_owned()).ok()?;
-    for name in OF_SERVICE {
+    for name in SERVICE_PARAMS {
         if let Some(value) = sub(name) {
             url.add(name, value).ok()?;
         }
@@ -248,7 +257,9 @@ pub(crate) fn of_place(
 
 /// Whether the text begins with a URL scheme, supported or not.
 pub(crate) fn is_url(text: &str) -> bool {
-    let is_scheme = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric());
+    let is_scheme = |scheme: &str| {
+        !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
     text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
 }
 
@@ -262,7 +273,8 @@ pub(crate) fn url_in(source: &Path) -> Option<&str> {
 pub(crate) fn reader_part(source: &Path) -> String {
     let Some(text) = url_in(source) else { return source.display().to_string() };
     let Ok(mut url) = TargetUrl::parse(text) else { return "URL".to_owned() };
-    url.parameters.retain(|(name, _)| OF_SUB.contains(name) || OF_READER.contains(name));
+    url.parameters
+        .retain(|(name, _)| BACKEND_PARAMS.contains(name) || READER_PARAMS.contains(name));
     url.to_text()
 }
 
@@ -270,7 +282,7 @@ pub(crate) fn reader_part(source: &Path) -> String {
 fn decode(text: &str) -> Result<String, UrlError> {
     match percent_decode_str(text).decode_utf8() {
         Ok(plain) if !text.contains('#') && !plain.contains(char::is_control) => Ok(plain.into()),
-        Ok(_) | Err(_) => Err(UrlError::Letters),
+        Ok(_) | Err(_) => Err(UrlError::InvalidCharacters),
     }
 }
 
@@ -283,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn all_spellings_name_one_place() {
+    fn equivalent_urls_give_the_same_location() {
         let usual = json!({ "bucket": "b", "path": "app/quorlite.db.gz" });
         for end in ["app", "app/", "/./%61pp//?", "app?recipient=age1x", "app/quorlite.db.gz/"] {
             assert_eq!(target(&format!("s3://b/{end}"))["sub"], usual, "{end}");
@@ -325,8 +337,8 @@ mod tests {
             ("s3://b?recipient=", "given a value"),
             ("file:///a?region=r", "for a folder"),
         ] {
-            let said = TargetUrl::parse(url).err().expect(url).to_string();
-            assert!(said.contains(words) && !said.contains("hush"), "{url}: {said}");
+            let message = TargetUrl::parse(url).err().expect(url).to_string();
+            assert!(message.contains(words) && !message.contains("hush"), "{url}: {message}");
             assert_eq!(reader_part(url.as_ref()), "URL");
         }
     }

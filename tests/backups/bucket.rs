@@ -75,10 +75,10 @@ struct Shared {
 impl Bucket {
     pub(crate) fn start() -> Self {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/s3-server");
-        let found = Command::new(script).stderr(Stdio::inherit()).output();
-        let found = found.expect("the script can be run");
-        assert!(found.status.success(), "{script} cannot provide an S3 server");
-        let program = String::from_utf8(found.stdout).expect("a path is text");
+        let output = Command::new(script).stderr(Stdio::inherit()).output();
+        let output = output.expect("the script can be run");
+        assert!(output.status.success(), "{script} cannot provide an S3 server");
+        let program = String::from_utf8(output.stdout).expect("a path is text");
         let root = tempfile::tempdir().expect("a folder can be made");
         std::fs::create_dir(root.path().join(BUCKET)).expect("a bucket is a folder");
         let port = free_port();
@@ -117,12 +117,12 @@ impl Bucket {
     /// Lists the names of all objects.
     pub(crate) fn names(&self) -> Vec<String> {
         let mut names = Vec::new();
-        let mut folders = vec![self.root.path().join(BUCKET)];
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).expect("a bucket can be listed") {
+        let mut dirs = vec![self.root.path().join(BUCKET)];
+        while let Some(dir) = dirs.pop() {
+            for entry in std::fs::read_dir(dir).expect("a bucket can be listed") {
                 let path = entry.expect("a bucket can be listed").path();
                 if path.is_dir() {
-                    folders.push(path);
+                    dirs.push(path);
                 } else {
                     let name = path.strip_prefix(self.root.path().join(BUCKET));
                     names.push(name.expect("it is below").to_string_lossy().into_owned());
@@ -166,29 +166,29 @@ impl FaultProxy {
 
     /// Switches the proxy to TLS as `localhost`. Returns the certificate in PEM.
     pub(crate) fn encrypt(&self) -> String {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
-        let made = made.expect("a certificate can be made");
+        let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
+        let certified = certified.expect("a certificate can be made");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der());
+        let key = rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring knows the suites")
             .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key.expect("a key is one"))
+            .with_single_cert(vec![certified.cert.der().clone()], key.expect("a key is one"))
             .expect("they belong together");
         *self.shared.tls.lock().expect("no thread panicked") = Some(Arc::new(config));
-        made.cert.pem()
+        certified.cert.pem()
     }
 
     /// Injects `fault` into the next `times` requests whose request line contains `words`.
-    pub(crate) fn spoil(&self, words: &[&str], times: u32, fault: Fault) {
+    pub(crate) fn inject(&self, words: &[&str], times: u32, fault: Fault) {
         let words = words.iter().map(|&word| word.to_owned()).collect();
         let mut rules = self.shared.rules.lock().expect("no thread panicked");
         rules.push(Rule { words, fault, times });
     }
 
     /// Removes all fault rules.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn clear_faults(&self) {
         self.shared.rules.lock().expect("no thread panicked").clear();
     }
 
@@ -196,8 +196,8 @@ impl FaultProxy {
     pub(crate) fn last(&self, words: &[&str]) -> String {
         let seen = self.shared.seen.lock().expect("no thread panicked");
         let mut lines = seen.iter().rev();
-        let found = lines.find(|line| words.iter().all(|word| line.contains(word)));
-        found.unwrap_or_else(|| panic!("no request with {words:?}")).clone()
+        let latest = lines.find(|line| words.iter().all(|word| line.contains(word)));
+        latest.unwrap_or_else(|| panic!("no request with {words:?}")).clone()
     }
 
     /// Counts the request lines that contain `words`.
@@ -211,12 +211,12 @@ fn serve(caller: TcpStream, server: SocketAddr, shared: &Shared) -> std::io::Res
     let tls = shared.tls.lock().expect("no thread panicked").clone();
     let Some(tls) = tls else {
         let mut reader = BufReader::new(caller);
-        pass(&mut reader, server, shared)?;
+        handle_request(&mut reader, server, shared)?;
         return reader.get_ref().shutdown(Shutdown::Both);
     };
     let connection = rustls::ServerConnection::new(tls).expect("the configuration is good");
     let mut reader = BufReader::new(rustls::StreamOwned::new(connection, caller));
-    pass(&mut reader, server, shared)?;
+    handle_request(&mut reader, server, shared)?;
     reader.get_mut().conn.send_close_notify();
     reader.get_mut().flush()
 }
@@ -230,18 +230,18 @@ pub(crate) fn error(code: &str, message: &str) -> String {
 }
 
 /// Handles one request, which a proxy `CONNECT` may precede.
-fn pass<S: Read + Write>(
+fn handle_request<S: Read + Write>(
     reader: &mut BufReader<S>,
     server: SocketAddr,
     shared: &Shared,
 ) -> std::io::Result<()> {
     let Some((head, length)) = read_head(reader)? else { return Ok(()) };
     let first = head[0].clone();
-    let shown = first.split("&X-Amz-Signature").next().expect("a first part").to_owned();
-    shared.seen.lock().expect("no thread panicked").push(shown);
+    let unsigned_line = first.split("&X-Amz-Signature").next().expect("a first part").to_owned();
+    shared.seen.lock().expect("no thread panicked").push(unsigned_line);
     if first.starts_with("CONNECT ") {
         reader.get_mut().write_all(b"HTTP/1.1 200 Connected\r\n\r\n")?;
-        return pass(reader, server, shared);
+        return handle_request(reader, server, shared);
     }
     let fault = shared.fault(&first);
     let mut body = reader.by_ref().take(length);
@@ -290,11 +290,11 @@ fn read_head(reader: &mut impl BufRead) -> std::io::Result<Option<(Vec<String>, 
         if line == "\r\n" {
             return Ok(Some((head, length)));
         }
-        let small = line.to_ascii_lowercase();
-        if let Some(value) = small.strip_prefix("content-length:") {
+        let lowercase = line.to_ascii_lowercase();
+        if let Some(value) = lowercase.strip_prefix("content-length:") {
             length = value.trim().parse().expect("a length is a number");
         }
-        if !small.starts_with("connection:") {
+        if !lowercase.starts_with("connection:") {
             head.push(line);
         }
     }
@@ -312,11 +312,11 @@ fn answer(caller: &mut impl Write, status: u16, text: &str) -> std::io::Result<(
 impl Shared {
     fn fault(&self, line: &str) -> Option<Fault> {
         let mut rules = self.rules.lock().expect("no thread panicked");
-        let found = rules
+        let rule = rules
             .iter_mut()
             .find(|rule| rule.times > 0 && rule.words.iter().all(|word| line.contains(word)))?;
-        found.times -= 1;
-        Some(found.fault.clone())
+        rule.times -= 1;
+        Some(rule.fault.clone())
     }
 }
 

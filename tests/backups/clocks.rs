@@ -11,7 +11,7 @@ use crate::support::{database, eventually};
 const YEAR: i32 = 365 * 24 * 3600;
 
 #[test]
-fn years_forth_and_back_cost_no_write_and_no_backup() {
+fn clock_jumps_of_years_lose_no_write_and_no_backup() {
     let (target, faults) = (TestTarget::new(), Faults::prepare());
     let config = target.config(&json!({ "timestamp": true, "keep": 2 }));
     let mut server = Options::default()
@@ -46,7 +46,7 @@ fn reads_and_writes_see_one_time() {
     server.execute(&["CREATE TABLE t(at)"]);
     let now = "CAST(unixepoch('subsec') * 1000 AS INT)";
     // Returns the time of a write between two reads, and the warning.
-    let look = |server: &Server| {
+    let write_time = |server: &Server| {
         let number = |sql: &str| server.value(sql).as_i64().expect("a number");
         let before = number(&format!("SELECT {now}"));
         server.execute(&[&format!("REPLACE INTO t(rowid, at) VALUES(1, {now})")]);
@@ -55,20 +55,20 @@ fn reads_and_writes_see_one_time() {
         (written, server.get("/status?key=store.quorlite.clock").json()["warning"].take())
     };
     faults.begin("one", Fault::Clock(YEAR));
-    let (ahead, _) = look(&server);
+    let (ahead, _) = write_time(&server);
 
     faults.begin("one", Fault::Clock(YEAR - 59));
-    assert!(look(&server).0 >= ahead, "a small step is smoothed");
+    assert!(write_time(&server).0 >= ahead, "a small step is smoothed");
 
     faults.begin("one", Fault::Clock(0));
     server.restart();
-    let (right, warning) = look(&server);
+    let (right, warning) = write_time(&server);
     assert!(right < ahead - i64::from(YEAR) * 999 && warning.is_null(), "{right}: {warning}");
     server.await_line("time in SQL follows it");
 
     faults.begin("one", Fault::Clock(-50 * YEAR));
     server.restart();
-    let (unset, warning) = look(&server);
+    let (unset, warning) = write_time(&server);
     assert!(unset >= right && warning.to_string().contains("ahead of the clock"), "{warning}");
-    eventually("time goes on", WAIT_MAX, || (look(&server).0 > unset).then_some(()));
+    eventually("time goes on", WAIT_MAX, || (write_time(&server).0 > unset).then_some(()));
 }

@@ -26,7 +26,7 @@ fn is_leader(server: &Server) -> bool {
 }
 
 #[test]
-fn only_the_leader_takes_backups_and_the_next_goes_on() {
+fn only_the_leader_takes_backups_and_the_next_leader_continues() {
     let target = TestTarget::new();
     let config = target.config(&json!({ "timestamp": true, "keep": 3 }));
     let mut nodes = cluster(&config);
@@ -46,8 +46,8 @@ fn only_the_leader_takes_backups_and_the_next_goes_on() {
     assert_eq!((target.backups(), counter(leader, "num_uploads_ok")), (before, 0));
     let sequence = status(leader)["sequence"].as_u64();
     leader.execute(&["INSERT INTO t(v) VALUES(2)"]);
-    let shown = await_backup(leader);
-    assert!(shown["sequence"].as_u64() > sequence, "{shown}");
+    let report = await_backup(leader);
+    assert!(report["sequence"].as_u64() > sequence, "{report}");
 }
 
 /// Waits for a new leader that has committed its first entry and so accepts writes.
@@ -57,13 +57,13 @@ pub(super) fn new_leader(nodes: &[Server]) -> &Server {
 }
 
 #[test]
-fn every_node_knows_what_commands_were_handed() {
+fn every_node_has_the_catalogue_of_a_command_target() {
     let target = TestTarget::new();
-    fs::create_dir(target.folder()).expect("it can be made");
-    let folder = target.folder().display().to_string();
+    fs::create_dir(target.dir()).expect("it can be made");
+    let dir = target.dir().display().to_string();
     let sub = json!({
-        "command": format!("cat > {folder}/$QUORLITE_BACKUP_NAME"),
-        "remove": format!("rm {folder}/$QUORLITE_BACKUP_NAME"),
+        "command": format!("cat > {dir}/$QUORLITE_BACKUP_NAME"),
+        "remove": format!("rm {dir}/$QUORLITE_BACKUP_NAME"),
     });
     let more = json!({ "timestamp": true, "keep": 2 });
     let mut nodes = cluster(&target.exec_config(&sub, &more));

@@ -15,33 +15,33 @@ use crate::support::{database, eventually};
 /// Waits for a backup to fail and returns the error message.
 fn await_failure(server: &Server) -> String {
     eventually("a failure", WAIT_MAX, || {
-        let shown = status(server);
-        let error = shown["last_error"].as_str().map(str::to_owned);
-        error.filter(|_| shown["failures"].as_u64() >= Some(1))
+        let report = status(server);
+        let error = report["last_error"].as_str().map(str::to_owned);
+        error.filter(|_| report["failures"].as_u64() >= Some(1))
     })
 }
 
 #[test]
-fn a_command_is_handed_the_copy_and_told_what_it_is() {
+fn a_command_receives_the_backup_and_its_description() {
     let target = TestTarget::new();
-    let (out, told) = (target.beside("out.gz"), target.beside("told"));
-    let command = format!("env > {} && cat > {}", told.display(), out.display());
+    let (out, env_file) = (target.sibling("out.gz"), target.sibling("told"));
+    let command = format!("env > {} && cat > {}", env_file.display(), out.display());
     let sub = json!({ "command": ["sh", "-c", command], "name": "n.gz" });
     let server = server(&target.exec_config(&sub, &json!({})));
     server.execute(&["INSERT INTO t(v) VALUES('one')"]);
-    let shown = await_backup(&server);
-    assert_eq!(shown["upload_destination"], "exec:sh, name:n.gz");
-    let unpacked = unpack(&out, &target.beside("unpacked"));
+    let report = await_backup(&server);
+    assert_eq!(report["upload_destination"], "exec:sh, name:n.gz");
+    let unpacked = unpack(&out, &target.sibling("unpacked"));
     let copy = database::open(&unpacked);
     assert_eq!(database::rows(&copy, "SELECT v FROM t"), ["Text(\"one\")"]);
-    let told = fs::read_to_string(told).expect("it is there");
-    let sha256 = shown["last_sha256"].as_str().expect("a digest");
+    let environment = fs::read_to_string(env_file).expect("it is there");
+    let sha256 = report["last_sha256"].as_str().expect("a digest");
     for line in [
         "QUORLITE_BACKUP_NAME=n.gz".to_owned(),
-        format!("QUORLITE_BACKUP_INDEX={}", shown["last_index"].as_str().expect("a text")),
+        format!("QUORLITE_BACKUP_INDEX={}", report["last_index"].as_str().expect("a text")),
         format!("QUORLITE_BACKUP_SHA256={sha256}"),
     ] {
-        assert!(told.lines().any(|told| told == line), "{line}: {told}");
+        assert!(environment.lines().any(|variable| variable == line), "{line}: {environment}");
     }
 }
 
@@ -71,7 +71,7 @@ fn commands_that_fail_or_do_not_read_or_hang_are_failures() {
 #[test]
 fn a_command_ends_with_the_server() {
     let target = TestTarget::new();
-    let id = target.beside("id");
+    let id = target.sibling("id");
     let command = format!("echo $$ > {0}.new && mv {0}.new {0}; sleep 600 & wait", id.display());
     let sub = json!({ "command": command });
     let mut server = server(&target.exec_config(&sub, &json!({})));
@@ -82,10 +82,10 @@ fn a_command_ends_with_the_server() {
 }
 
 #[test]
-fn a_command_never_takes_a_part_for_the_whole() {
+fn a_command_never_stores_a_partial_backup_as_complete() {
     for signal in [Signal::TERM, Signal::KILL] {
         let target = TestTarget::new();
-        let (copy, id) = (target.beside("copy"), target.beside("id"));
+        let (copy, id) = (target.sibling("copy"), target.sibling("id"));
         // Every process of the pipeline must be killed, not only the first.
         let command = format!(
             "echo $$ > {}; cat | cat > {1}.new && mv {1}.new {1}",
@@ -97,7 +97,7 @@ fn a_command_never_takes_a_part_for_the_whole() {
         let mut server = server(&target.exec_config(&sub, &more));
         server.execute(&["INSERT INTO t(v) VALUES(randomblob(3000000))"]);
         eventually("a part is there", WAIT_MAX, || {
-            let part = fs::metadata(target.beside("copy.new")).ok()?;
+            let part = fs::metadata(target.sibling("copy.new")).ok()?;
             (part.len() > 100_000).then_some(())
         });
         // Write the marker only now, because until now a complete backup of the empty table could
@@ -115,9 +115,10 @@ fn a_command_never_takes_a_part_for_the_whole() {
 }
 
 #[test]
-fn another_command_has_no_copy_yet() {
+fn a_changed_command_gets_a_new_backup() {
     let target = TestTarget::new();
-    let sub = |name: &str| json!({ "command": format!("cat > {}", target.beside(name).display()) });
+    let sub =
+        |name: &str| json!({ "command": format!("cat > {}", target.sibling(name).display()) });
     let mut server = server(&target.exec_config(&sub("old"), &json!({})));
     let before = await_backup(&server)["sequence"].as_u64();
     target.exec_config(&sub("new"), &json!({}));
@@ -125,11 +126,11 @@ fn another_command_has_no_copy_yet() {
     eventually("the copy is at the new place too", WAIT_MAX, || {
         (status(&server)["sequence"].as_u64() > before).then_some(())
     });
-    unpack(&target.beside("new"), &target.beside("unpacked"));
+    unpack(&target.sibling("new"), &target.sibling("unpacked"));
 }
 
 #[test]
-fn it_is_shown_since_when_one_is_running() {
+fn the_status_shows_when_the_running_backup_began() {
     let target = TestTarget::new();
     let server = server(&target.exec_config(&json!({ "command": "sleep 600" }), &json!({})));
     let since = eventually("one is running", WAIT_MAX, || {
@@ -139,13 +140,13 @@ fn it_is_shown_since_when_one_is_running() {
 }
 
 #[test]
-fn old_copies_are_removed_by_a_command_also_after_a_restart() {
+fn old_backups_are_removed_by_a_command_also_after_a_restart() {
     let target = TestTarget::new();
-    fs::create_dir(target.folder()).expect("it can be made");
-    let folder = target.folder().display().to_string();
+    fs::create_dir(target.dir()).expect("it can be made");
+    let dir = target.dir().display().to_string();
     let sub = json!({
-        "command": format!("cat > {folder}/${{QUORLITE_BACKUP_NAME}}"),
-        "remove": format!("rm {folder}/${{QUORLITE_BACKUP_NAME}}"),
+        "command": format!("cat > {dir}/${{QUORLITE_BACKUP_NAME}}"),
+        "remove": format!("rm {dir}/${{QUORLITE_BACKUP_NAME}}"),
     });
     let more: Value = json!({ "timestamp": true, "keep": { "count": 2 } });
     let mut server = server(&target.exec_config(&sub, &more));

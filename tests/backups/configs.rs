@@ -9,22 +9,22 @@ use crate::backups::test_target::{TestTarget, server};
 use crate::support::server::run;
 
 #[test]
-fn a_bad_file_ends_the_start() {
+fn an_invalid_file_aborts_startup() {
     let target = TestTarget::new();
-    let folder = target.beside("node").display().to_string();
+    let data_dir = target.sibling("node").display().to_string();
     let bad = target.config(&json!({ "kepe": 3 }));
-    let missing = target.beside("nowhere").display().to_string();
+    let missing = target.sibling("nowhere").display().to_string();
     let parse = "failed to start auto-backups: failed to parse auto-backup file: ";
     for (file, expected) in [(bad.as_str(), parse), (missing.as_str(), "nowhere does not exist")] {
         let arguments = ["-http-addr", "127.0.0.1:0", "-raft-addr", "localhost:0"];
-        let arguments = [&arguments[..], &["-auto-backup", file, &folder]].concat();
+        let arguments = [&arguments[..], &["-auto-backup", file, &data_dir]].concat();
         let (code, _, errors) = run(&arguments);
         let last = errors.lines().last().unwrap_or_default();
         assert_eq!(code, Some(1), "{errors}");
         assert!(last.contains(expected), "{errors}");
     }
     fs::write(&bad, "{").expect("a file can be written");
-    let (code, _, errors) = run(&["-auto-backup", &bad, &folder]);
+    let (code, _, errors) = run(&["-auto-backup", &bad, &data_dir]);
     assert!(code == Some(1) && errors.contains(parse), "{errors}");
 }
 

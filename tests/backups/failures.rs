@@ -11,34 +11,34 @@ use crate::support::disk::Disk;
 use crate::support::eventually;
 
 #[test]
-fn a_file_in_the_way_is_an_error_until_it_goes() {
+fn a_file_in_place_of_the_directory_is_an_error_until_it_is_removed() {
     let target = TestTarget::new();
-    fs::write(target.folder(), "in the way").expect("a file can be written");
+    fs::write(target.dir(), "in the way").expect("a file can be written");
     let server = server(&target.config(&json!({ "interval": "1h" })));
     server.await_line("automatic backups have nowhere to go yet");
-    let shown = eventually("three failures", WAIT_MAX, || {
-        let shown = status(&server);
-        (shown["failures"].as_u64() >= Some(4)).then_some(shown)
+    let report = eventually("three failures", WAIT_MAX, || {
+        let report = status(&server);
+        (report["failures"].as_u64() >= Some(4)).then_some(report)
     });
-    let error = shown["last_error"].as_str().expect("a sentence");
+    let error = report["last_error"].as_str().expect("a sentence");
     assert!(error.contains("copies"), "{error}");
     server.await_line("failed to upload to dir:");
     assert!(counter(&server, "num_uploads_fail") >= 2 && counter(&server, "num_sum_get_fail") >= 2);
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
-    fs::remove_file(target.folder()).expect("it is there");
-    fs::create_dir(target.folder()).expect("it can be made");
-    let shown = eventually("a backup", WAIT_MAX, || {
-        let shown = status(&server);
-        (shown["failures"] == 0).then_some(shown)
+    fs::remove_file(target.dir()).expect("it is there");
+    fs::create_dir(target.dir()).expect("it can be made");
+    let report = eventually("a backup", WAIT_MAX, || {
+        let report = status(&server);
+        (report["failures"] == 0).then_some(report)
     });
-    assert_eq!(shown["last_error"], json!(null));
+    assert_eq!(report["last_error"], json!(null));
     assert_eq!(target.backups(), ["b.gz"]);
 }
 
 #[test]
 fn failures_are_retried_with_pauses_that_grow() {
     let target = TestTarget::new();
-    fs::write(target.folder(), "in the way").expect("a file can be written");
+    fs::write(target.dir(), "in the way").expect("a file can be written");
     let begin = std::time::Instant::now();
     let server = server(&target.config(&json!({ "interval": "1h" })));
     eventually("some failures", WAIT_MAX, || {
@@ -50,20 +50,20 @@ fn failures_are_retried_with_pauses_that_grow() {
 }
 
 #[test]
-fn a_folder_that_is_missing_is_a_failure_until_it_is_there_again() {
+fn a_missing_directory_is_a_failure_until_it_returns() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({})));
     server.await_line("the folder for backups was not there and is made");
     await_backup(&server);
     // Simulate an unmounted disk. If the server recreated the directory, it would write to the
     // wrong disk.
-    fs::remove_dir_all(target.folder()).expect("it is there");
+    fs::remove_dir_all(target.dir()).expect("it is there");
     let error = eventually("a failure", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)
     });
     assert!(error.contains("is not there: mount its disk"), "{error}");
-    assert!(!target.folder().exists(), "it is not made anew");
-    fs::create_dir(target.folder()).expect("it can be made");
+    assert!(!target.dir().exists(), "it is not made anew");
+    fs::create_dir(target.dir()).expect("it can be made");
     await_backup(&server);
     eventually("the copy is there again", WAIT_MAX, || {
         (target.backups() == ["b.gz"]).then_some(())
@@ -71,34 +71,34 @@ fn a_folder_that_is_missing_is_a_failure_until_it_is_there_again() {
 }
 
 #[test]
-fn a_full_disk_leaves_the_old_copy_and_nothing_else() {
+fn a_full_disk_leaves_the_old_backup_and_no_partial_file() {
     let Some(disk) = Disk::mount(8) else { return };
     let target = TestTarget::new();
-    let folder = disk.path().join("copies");
-    let sub = json!({ "dir": folder, "name": "b" });
+    let dir = disk.path().join("copies");
+    let sub = json!({ "dir": dir, "name": "b" });
     let server = server(&target.config(&json!({ "sub": sub, "compress": "none" })));
     await_backup(&server);
-    let old = fs::read(folder.join("b")).expect("it is there");
+    let old = fs::read(dir.join("b")).expect("it is there");
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(3000000))"]);
     await_backup(&server);
-    let large = fs::read(folder.join("b")).expect("it is there");
+    let large = fs::read(dir.join("b")).expect("it is there");
     assert!(large.len() > old.len());
     disk.fill(1 << 20);
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
-    let shown = eventually("no room is told of", WAIT_MAX, || {
-        let shown = status(&server);
-        (shown["failures"].as_u64() >= Some(2)).then_some(shown)
+    let report = eventually("no room is told of", WAIT_MAX, || {
+        let report = status(&server);
+        (report["failures"].as_u64() >= Some(2)).then_some(report)
     });
-    let error = shown["last_error"].as_str().expect("a sentence");
+    let error = report["last_error"].as_str().expect("a sentence");
     assert!(error.contains("no room at the target"), "{error}");
-    assert!(fs::read(folder.join("b")).is_ok_and(|bytes| bytes == large), "the old copy stays");
-    assert!(!folder.join(".upload-b").exists());
+    assert!(fs::read(dir.join("b")).is_ok_and(|bytes| bytes == large), "the old copy stays");
+    assert!(!dir.join(".upload-b").exists());
     disk.release();
     await_backup(&server);
 }
 
 #[test]
-fn keeping_less_makes_room_on_a_full_disk() {
+fn keeping_fewer_backups_frees_space_on_a_full_disk() {
     let Some(disk) = Disk::mount(8) else { return };
     let target = TestTarget::new();
     let sub = json!({ "dir": disk.path().join("copies"), "name": "b" });
@@ -110,10 +110,10 @@ fn keeping_less_makes_room_on_a_full_disk() {
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(2200000))"]);
     for turn in 0..4 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({turn})")]);
-        let looks = || counter(&server, "num_uploads_skipped");
-        let before = looks();
+        let skip_count = || counter(&server, "num_uploads_skipped");
+        let before = skip_count();
         eventually("a copy, or no room", WAIT_MAX, || {
-            (status(&server)["failures"] != 0 || looks() >= before + 2).then_some(())
+            (status(&server)["failures"] != 0 || skip_count() >= before + 2).then_some(())
         });
     }
     let error = eventually("it is full", WAIT_MAX, || {
@@ -140,26 +140,26 @@ fn retries_do_not_copy_the_database_again() {
 }
 
 #[test]
-fn no_room_for_the_staged_copy_is_said_before_any_work() {
+fn a_lack_of_space_for_staging_is_reported_before_any_work() {
     let target = TestTarget::new();
     let sub = json!({ "command": "cat >/dev/null" });
     let server = server(&target.exec_config(&sub, &json!({ "min_free": "9000T" })));
-    let shown = eventually("a failure", WAIT_MAX, || {
-        let shown = status(&server);
-        (shown["failures"].as_u64() >= Some(1)).then_some(shown)
+    let report = eventually("a failure", WAIT_MAX, || {
+        let report = status(&server);
+        (report["failures"].as_u64() >= Some(1)).then_some(report)
     });
-    let error = shown["last_error"].as_str().expect("a sentence");
+    let error = report["last_error"].as_str().expect("a sentence");
     assert!(error.contains("no room for the backup in"), "{error}");
     assert!(!server.directory().join("auto-backup.tmp").exists());
     server.execute(&["INSERT INTO t(v) VALUES(1)"]);
 }
 
 #[test]
-fn a_copy_that_was_cut_short_is_listed_as_broken_also_after_a_restart() {
+fn a_truncated_backup_is_listed_as_broken_also_after_a_restart() {
     let target = TestTarget::new();
     let mut server = server(&target.config(&json!({ "timestamp": true })));
     let name = await_backup(&server)["last_name"].as_str().expect("a name").to_owned();
-    fs::write(target.folder().join(&name), [0; 10]).expect("a file can be written");
+    fs::write(target.dir().join(&name), [0; 10]).expect("a file can be written");
     for _ in 0..2 {
         await_backup(&server);
         let all = server.get("/overview").json();

@@ -19,26 +19,26 @@ fn a_backup_is_taken_verified_described_and_restored() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({})));
     server.execute(&["INSERT INTO t(v) VALUES('one'), ('two')"]);
-    let shown = await_backup(&server);
+    let report = await_backup(&server);
     assert_eq!(target.names(), ["METADATA.json", "b.gz", "b.gz.catalogue.json"]);
-    let folder = target.folder().display().to_string();
-    assert_eq!(shown["upload_destination"], format!("dir:{folder}, file:b.gz"));
-    assert_eq!(shown["upload_interval"], "100ms");
-    assert_eq!(shown["last_verified"], true, "{shown}");
-    let file = fs::metadata(target.folder().join("b.gz")).expect("it is there");
+    let dir = target.dir().display().to_string();
+    assert_eq!(report["upload_destination"], format!("dir:{dir}, file:b.gz"));
+    assert_eq!(report["upload_interval"], "100ms");
+    assert_eq!(report["last_verified"], true, "{report}");
+    let file = fs::metadata(target.dir().join("b.gz")).expect("it is there");
     assert_eq!(file.permissions().mode() & 0o777, 0o600);
     assert_eq!(counter(&server, "last_upload_bytes"), file.len());
     assert!(counter(&server, "num_uploads_ok") >= 1 && counter(&server, "num_uploads_fail") == 0);
 
-    let metadata = fs::read(target.folder().join("METADATA.json")).expect("it is there");
+    let metadata = fs::read(target.dir().join("METADATA.json")).expect("it is there");
     let metadata: Value = serde_json::from_slice(&metadata).expect("it is JSON");
-    assert_eq!(metadata["id"], shown["last_index"]);
-    assert_eq!(metadata["name"], format!("{folder}/b.gz"));
+    assert_eq!(metadata["id"], report["last_index"]);
+    assert_eq!(metadata["name"], format!("{dir}/b.gz"));
     let entry = &target.catalogue()["copies"][0];
     assert_eq!((&entry["verified"], &entry["tables"]), (&json!(true), &json!({ "t": 2 })));
     let unpacked = target.unpack("b.gz");
     assert_eq!(database::rows(&database::open(&unpacked), "SELECT v FROM t").len(), 2);
-    let sum = Command::new("sha256sum").arg(target.folder().join("b.gz")).output();
+    let sum = Command::new("sha256sum").arg(target.dir().join("b.gz")).output();
     let sum = String::from_utf8(sum.expect("sha256sum runs").stdout).expect("text");
     assert!(sum.starts_with(entry["stored_sha256"].as_str().expect("a digest")), "{sum}");
 
@@ -46,7 +46,7 @@ fn a_backup_is_taken_verified_described_and_restored() {
     for name in ["uploader_verified_age_seconds", "uploader_num_uploads_ok_total"] {
         assert!(metrics.contains(&format!("quorlite_{name} ")), "{name}");
     }
-    restore(&target.folder().join("b.gz"), &[("one", 1), ("two", 1)]);
+    restore(&target.dir().join("b.gz"), &[("one", 1), ("two", 1)]);
 }
 
 /// Restores a backup into a fresh server with `quorlite restore`.
@@ -96,19 +96,19 @@ fn without_a_change_nothing_is_taken_even_after_a_restart() {
     assert_eq!((target.backups(), counter(&server, "num_uploads_ok")), (before.clone(), 0));
 
     // A deleted backup is replaced even if the database has not changed.
-    fs::remove_file(target.folder().join(&before[0])).expect("it is there");
+    fs::remove_file(target.dir().join(&before[0])).expect("it is there");
     eventually("another copy", WAIT_MAX, || (!target.backups().is_empty()).then_some(()));
 }
 
 #[test]
-fn old_copies_go_and_those_that_are_read_stay() {
+fn old_backups_are_removed_unless_they_are_being_read() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({ "timestamp": true, "keep": 2 })));
     await_backup(&server);
     let first = target.backups().remove(0);
     let digits = first.strip_suffix("_b.gz").expect("a time before the name");
     assert!(digits.len() >= 14 && digits.starts_with("20"), "{first}");
-    let reader = fs::File::open(target.folder().join(&first)).expect("it is there");
+    let reader = fs::File::open(target.dir().join(&first)).expect("it is there");
     flock(&reader, FlockOperation::LockShared).expect("it can be locked");
     for turn in 0..4 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({turn})")]);
@@ -128,7 +128,7 @@ fn old_copies_go_and_those_that_are_read_stay() {
         .as_array()
         .expect("a list")
         .iter()
-        .filter_map(|c| c["name"].as_str())
+        .filter_map(|backup| backup["name"].as_str())
         .collect();
     let mut sorted = listed.clone();
     sorted.sort_unstable();
@@ -136,7 +136,7 @@ fn old_copies_go_and_those_that_are_read_stay() {
 }
 
 #[test]
-fn copies_stand_at_one_moment_while_writes_go_on() {
+fn backups_are_consistent_during_concurrent_writes() {
     let target = TestTarget::new();
     let more = json!({ "timestamp": true, "vacuum": true, "no_compress": true });
     let server = server(&target.config(&more));
@@ -158,8 +158,8 @@ fn copies_stand_at_one_moment_while_writes_go_on() {
     await_backup(&server);
     let mut compared = 0;
     for name in target.backups() {
-        let path = target.folder().join(&name);
-        database::assert_sound(&path);
+        let path = target.dir().join(&name);
+        database::assert_intact(&path);
         let sql = "SELECT (SELECT count(*) FROM a) - (SELECT count(*) FROM z)";
         let copy = database::open(&path);
         // The first backups may be older than the tables.
@@ -172,7 +172,7 @@ fn copies_stand_at_one_moment_while_writes_go_on() {
 }
 
 #[test]
-fn copies_are_packed_and_streamed_as_asked() {
+fn backups_are_compressed_and_verified_as_configured() {
     for (more, magic) in [
         (json!({ "compress": "zstd" }), &[0x28, 0xb5, 0x2f, 0xfd][..]),
         (json!({ "compress": "none", "verify": false }), b"SQLite format 3"),
@@ -181,36 +181,36 @@ fn copies_are_packed_and_streamed_as_asked() {
         let target = TestTarget::new();
         let server = server(&target.config(&more));
         server.execute(&["INSERT INTO t(v) VALUES('one')"]);
-        let shown = await_backup(&server);
-        assert_eq!(shown["last_verified"], more["verify"] != false, "{more}");
-        let bytes = fs::read(target.folder().join("b.gz")).expect("it is there");
+        let report = await_backup(&server);
+        assert_eq!(report["last_verified"], more["verify"] != false, "{more}");
+        let bytes = fs::read(target.dir().join("b.gz")).expect("it is there");
         assert!(bytes.starts_with(magic), "{more}: {:?}", &bytes[..16]);
         if more["verify"] == false {
-            restore(&target.folder().join("b.gz"), &[("one", 1)]);
+            restore(&target.dir().join("b.gz"), &[("one", 1)]);
         }
     }
 }
 
 #[test]
-fn a_database_that_shrinks_by_half_is_told_of() {
+fn a_database_that_shrinks_by_half_causes_a_warning() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({ "vacuum": true })));
     server.execute(&["INSERT INTO t(v) VALUES(zeroblob(1000000))"]);
     await_backup(&server);
     server.execute(&["DELETE FROM t"]);
-    let shown = await_backup(&server);
-    assert!(shown["warning"].as_str().is_some_and(|text| text.contains("shrunk")), "{shown}");
+    let report = await_backup(&server);
+    assert!(report["warning"].as_str().is_some_and(|text| text.contains("shrunk")), "{report}");
     server.await_line("shrunk by more than half");
 }
 
 #[test]
-fn a_rate_is_kept() {
+fn an_upload_respects_max_rate() {
     let target = TestTarget::new();
     let more = json!({ "interval": "1s", "max_rate": "100K", "compress": "none" });
     let server = server(&target.config(&more));
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(150000))"]);
-    let shown = await_backup(&server);
-    let spent = shown["last_upload_duration"].as_str().expect("a duration");
+    let report = await_backup(&server);
+    let spent = report["last_upload_duration"].as_str().expect("a duration");
     let seconds: f64 = spent.strip_suffix('s').and_then(|n| n.parse().ok()).expect("some seconds");
     assert!(seconds > 1.3, "{spent}");
 }

@@ -28,7 +28,7 @@ fn insert(server: &Server, value: &str) -> Value {
 }
 
 #[test]
-fn a_new_cluster_keeps_the_copy_of_the_one_before() {
+fn a_new_cluster_keeps_the_backup_of_the_previous_cluster() {
     let target = TestTarget::new();
     let mut server = server(&target.config(&json!({})));
     insert(&server, "precious");
@@ -50,36 +50,36 @@ fn a_new_cluster_keeps_the_copy_of_the_one_before() {
 }
 
 #[test]
-fn a_copy_whose_time_has_changed_is_known_by_its_content() {
+fn a_backup_whose_mtime_has_changed_is_recognised_by_its_content() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({})));
     insert(&server, "one");
     // Shifts the modification time, as FAT does when daylight saving time begins.
-    let path = target.folder().join("b.gz");
+    let path = target.dir().join("b.gz");
     let file = fs::File::options().write(true).open(&path).expect("it is there");
     let hour = std::time::Duration::from_secs(3600);
-    let time = file.metadata().and_then(|found| found.modified()).expect("it has a time");
+    let time = file.metadata().and_then(|metadata| metadata.modified()).expect("it has a time");
     file.set_modified(time + hour).expect("it can be set");
     insert(&server, "two");
     assert_eq!(target.backups(), ["b.gz"], "it was replaced as ever");
 }
 
 #[test]
-fn a_file_that_nobody_knows_is_kept_as_well() {
+fn an_unknown_file_under_the_backup_name_is_kept() {
     let target = TestTarget::new();
-    fs::create_dir(target.folder()).expect("it can be made");
-    fs::write(target.folder().join("b.gz"), "of rqlite").expect("it can be written");
+    fs::create_dir(target.dir()).expect("it can be made");
+    fs::write(target.dir().join("b.gz"), "of rqlite").expect("it can be written");
     let server = server(&target.config(&json!({})));
     insert(&server, "one");
     insert(&server, "two");
     let copies = target.backups();
     assert_eq!(copies.len(), 2, "{copies:?}");
     let kept = copies.iter().find(|name| *name != "b.gz").expect("it has another name");
-    assert_eq!(fs::read(target.folder().join(kept)).expect("it is there"), b"of rqlite");
+    assert_eq!(fs::read(target.dir().join(kept)).expect("it is there"), b"of rqlite");
 }
 
 #[test]
-fn a_leader_that_was_paused_replaces_no_newer_copy() {
+fn a_leader_that_was_paused_replaces_no_newer_backup() {
     let target = TestTarget::new();
     // The rate limit makes a backup take several seconds.
     let config = target.config(&json!({ "max_rate": "60K", "compress": "none" }));
@@ -103,14 +103,14 @@ fn a_leader_that_was_paused_replaces_no_newer_copy() {
         others.iter().find(leads)
     });
     insert(leader, "newer");
-    let copy = || fs::read(target.folder().join("b.gz")).expect("it is there");
+    let copy = || fs::read(target.dir().join("b.gz")).expect("it is there");
     let newer = copy();
     first.signal(Signal::CONT);
     eventually("it gives up", WAIT_MAX, || first.log().contains("failed to upload").then_some(()));
     await_backup(leader);
     assert!(copy() == newer, "the newer copy has been replaced");
-    let found = database::open(&target.folder().join("b.gz"));
-    assert_eq!(database::rows(&found, "SELECT v FROM t WHERE id=2"), [r#"Text("newer")"#]);
+    let backup = database::open(&target.dir().join("b.gz"));
+    assert_eq!(database::rows(&backup, "SELECT v FROM t WHERE id=2"), [r#"Text("newer")"#]);
 }
 
 fn copy_all(from: &Path, to: &Path) {
@@ -119,12 +119,12 @@ fn copy_all(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_data_directory_that_was_put_back_is_not_taken_for_what_came_after() {
+fn a_rolled_back_data_directory_is_backed_up_although_indexes_repeat() {
     let target = TestTarget::new();
     let mut server = server(&target.config(&json!({ "timestamp": true })));
     insert(&server, "monday");
     server.terminate(Signal::TERM);
-    let saved = target.beside("saved");
+    let saved = target.sibling("saved");
     copy_all(server.directory(), &saved);
     server.start();
     let friday = insert(&server, "friday");
@@ -139,7 +139,7 @@ fn a_data_directory_that_was_put_back_is_not_taken_for_what_came_after() {
 }
 
 #[test]
-fn a_clock_that_is_behind_at_boot_keeps_no_backup_away() {
+fn a_clock_that_is_behind_at_boot_does_not_delay_backups() {
     let (target, faults) = (TestTarget::new(), Faults::prepare());
     let config = target.config(&json!({}));
     let mut server = Options::default()
@@ -176,21 +176,21 @@ fn alter(target: &TestTarget, name: &str) {
     let unpacked = target.unpack(name);
     database::open(&unpacked).execute_batch("UPDATE t SET v='9000'").expect("it can be changed");
     let packed = Command::new("gzip").args(["-c", unpacked.to_str().expect("text")]).output();
-    fs::write(target.folder().join(name), packed.expect("gzip runs").stdout).expect("written");
+    fs::write(target.dir().join(name), packed.expect("gzip runs").stdout).expect("written");
 }
 
 #[test]
-fn an_altered_copy_is_not_restored_but_the_one_before() {
+fn an_altered_backup_is_skipped_for_the_previous_one() {
     let target = TestTarget::new();
     let server = server(&target.config(&json!({ "timestamp": true })));
     insert(&server, "1000");
     let newest = insert(&server, "2000")["last_name"].as_str().expect("a name").to_owned();
     drop(server);
     alter(&target, &newest);
-    let sub = json!({ "dir": target.folder(), "name": "b.gz" });
+    let sub = json!({ "dir": target.dir(), "name": "b.gz" });
     let restoring = || {
         let mut server = Options::default().build();
-        let [flag, path] = flags(server.scratch(), &json!({ "type": "file", "sub": sub }));
+        let [flag, path] = flags(server.temp_dir(), &json!({ "type": "file", "sub": sub }));
         server.change_flags(&[&flag, &path]);
         server
     };
@@ -199,19 +199,19 @@ fn an_altered_copy_is_not_restored_but_the_one_before() {
     assert_eq!(fresh.query("SELECT v FROM t"), json!([["1000"]]));
     fresh.await_line("it has changed since it was stored");
 
-    fs::write(target.folder().join("b.gz.catalogue.json"), "{\"version\"").expect("written");
+    fs::write(target.dir().join("b.gz.catalogue.json"), "{\"version\"").expect("written");
     let mut fresh = restoring();
-    assert!(!fresh.start_or_end(), "nobody knows which copy is the newest");
+    assert!(!fresh.start_or_exit(), "nobody knows which copy is the newest");
     fresh.await_line("is not understood");
 }
 
 #[test]
-fn disks_that_are_used_in_turn_keep_their_own_lists() {
+fn rotated_disks_keep_separate_catalogues() {
     let target = TestTarget::new();
-    let disks = ["a", "b"].map(|name| target.beside(name));
+    let disks = ["a", "b"].map(|name| target.sibling(name));
     let mount = |disk: &Path| {
-        fs::remove_file(target.folder()).ok();
-        symlink(disk, target.folder()).expect("a link can be made");
+        fs::remove_file(target.dir()).ok();
+        symlink(disk, target.dir()).expect("a link can be made");
     };
     disks.iter().for_each(|disk| fs::create_dir(disk).expect("it can be made"));
     mount(&disks[0]);
@@ -231,31 +231,31 @@ fn disks_that_are_used_in_turn_keep_their_own_lists() {
 }
 
 #[test]
-fn a_disk_that_was_not_mounted_at_boot_is_missed() {
+fn a_disk_that_was_not_mounted_at_boot_is_detected() {
     let target = TestTarget::new();
     let device = |path: &Path| fs::metadata(path).expect("it is there").dev();
-    let places = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new);
-    let other = places.into_iter().find(|place| device(place) != device(&std::env::temp_dir()));
+    let candidates = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new);
+    let other = candidates.into_iter().find(|dir| device(dir) != device(&std::env::temp_dir()));
     let disk = tempfile::tempdir_in(other.expect("there is a second file system"))
         .expect("a folder can be made");
-    symlink(disk.path(), target.folder()).expect("a link can be made");
+    symlink(disk.path(), target.dir()).expect("a link can be made");
     let mut server = server(&target.config(&json!({})));
     assert_ne!(device(disk.path()), device(server.directory()), "these are two file systems");
     insert(&server, "one");
     server.terminate(Signal::TERM);
-    let below = target.beside("below");
+    let below = target.sibling("below");
     fs::create_dir(&below).expect("it can be made");
-    fs::remove_file(target.folder()).expect("the disk goes");
-    symlink(&below, target.folder()).expect("a link can be made");
+    fs::remove_file(target.dir()).expect("the disk goes");
+    symlink(&below, target.dir()).expect("a link can be made");
     server.start();
     server.execute(&["INSERT INTO t(v) VALUES('two')"]);
-    let why = eventually("it is missed", WAIT_MAX, || {
+    let error = eventually("it is missed", WAIT_MAX, || {
         status(&server)["last_error"].as_str().map(str::to_owned)
     });
-    assert!(why.contains("was on another disk before: mount it"), "{why}");
+    assert!(error.contains("was on another disk before: mount it"), "{error}");
     assert_eq!(fs::read_dir(&below).expect("it is there").count(), 0, "no copy went there");
-    fs::remove_file(target.folder()).expect("a link can be removed");
-    symlink(disk.path(), target.folder()).expect("the disk comes");
+    fs::remove_file(target.dir()).expect("a link can be removed");
+    symlink(disk.path(), target.dir()).expect("the disk comes");
     await_backup(&server);
-    unpack(&target.folder().join("b.gz"), &target.beside("unpacked"));
+    unpack(&target.dir().join("b.gz"), &target.sibling("unpacked"));
 }

@@ -46,9 +46,9 @@ fn a_pin_is_listed_restored_and_deleted_by_its_name() {
     assert!(listed.contains("1 row   verified      before-upgrade"), "{listed}");
     target.unpack(FILE);
 
-    let stored = fs::read(target.folder().join(FILE)).unwrap();
+    let stored = fs::read(target.dir().join(FILE)).unwrap();
     assert!(run(&node, "backups now --pin before-upgrade", 1).contains("backups unpin"));
-    assert_eq!(fs::read(target.folder().join(FILE)).unwrap(), stored);
+    assert_eq!(fs::read(target.dir().join(FILE)).unwrap(), stored);
     for name in ["../x", "Upper", "a_b", &"a".repeat(65)] {
         run(&node, &format!("backups now --pin {name}"), 2);
         assert_eq!(node.post("/backups/pins", &json!({ "name": name })).status(), 400);
@@ -107,14 +107,14 @@ fn a_pin_survives_a_failover_and_the_loss_of_the_cluster_and_the_catalogue() {
     assert_eq!(target.backups().len(), 2, "{:?}", target.backups());
     assert_eq!(pins(leader)[0]["name"], "before-upgrade");
     drop(nodes);
-    fs::remove_file(target.folder().join("b.gz.catalogue.json")).unwrap();
+    fs::remove_file(target.dir().join("b.gz.catalogue.json")).unwrap();
     assert_restores(&Server::fresh(), &format!("--from {config}"));
 }
 
 #[test]
 fn an_encrypted_pin_at_an_append_only_target_survives_prune() {
     let (target, fresh) = (TestTarget::new(), Server::fresh());
-    let key = target.beside("key").display().to_string();
+    let key = target.sibling("key").display().to_string();
     let recipient = run(&fresh, &format!("keygen -q -o {key}"), 0);
     let config = target.config(&json!({
         "timestamp": true, "keep": 1, "append_only": true,
@@ -141,7 +141,7 @@ fn a_changed_or_missing_pin_is_reported_and_never_restored() {
     pin_one_row(&node);
     await_backup(&node);
     assert!(run(&node, &verify, 0).contains("intact pinned backups: 1"));
-    let path = target.folder().join(FILE);
+    let path = target.dir().join(FILE);
     let mut stored = fs::read(&path).unwrap();
     let value = memchr::memmem::rfind(&stored, b"old").unwrap();
     stored[value] = b'O';
@@ -178,7 +178,7 @@ fn a_missing_directory_is_not_taken_for_a_missing_pin() {
     let config = target.config(&json!({ "interval": "1h" }));
     let node = server(&config);
     pin_one_row(&node);
-    fs::rename(target.folder(), target.beside("away")).unwrap();
+    fs::rename(target.dir(), target.sibling("away")).unwrap();
     assert!(run(&node, "backups unpin before-upgrade", 1).contains("mount"));
     assert!(
         run(&node, &format!("restore --pin before-upgrade --from {config}"), 3).contains("mount")
@@ -189,8 +189,8 @@ fn a_missing_directory_is_not_taken_for_a_missing_pin() {
 fn a_command_gets_a_pin_only_if_it_stores_each_name_separately() {
     for timestamp in [true, false] {
         let target = TestTarget::new();
-        fs::create_dir(target.folder()).unwrap();
-        let file = format!("f={}/$QUORLITE_BACKUP_NAME", target.folder().display());
+        fs::create_dir(target.dir()).unwrap();
+        let file = format!("f={}/$QUORLITE_BACKUP_NAME", target.dir().display());
         let sub = json!({
             "command": format!("{file}; cat > $f.part && mv $f.part $f"),
             "fetch": format!("{file}; cat $f 2>/dev/null || [ ! -e $f ]"),

@@ -17,16 +17,16 @@ use crate::support::server::{Options, Server};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Creates a database file with 2000 rows and returns its bytes.
-pub(crate) fn database(folder: &Path) -> Vec<u8> {
+pub(crate) fn database(dir: &Path) -> Vec<u8> {
     let sql = "CREATE TABLE t(a INTEGER PRIMARY KEY, b); WITH RECURSIVE n(i) AS (SELECT 1 UNION \
                ALL SELECT i + 1 FROM n WHERE i < 2000) INSERT INTO t SELECT i, randomblob(400) \
                FROM n; CREATE INDEX i ON t(b);";
-    database::create(&folder.join("made.sqlite"), sql)
+    database::create(&dir.join("made.sqlite"), sql)
 }
 
 /// Writes a restore configuration and returns the flags that select it.
-pub(crate) fn flags(folder: &Path, config: &Value) -> [String; 2] {
-    let path = folder.join("restore.json");
+pub(crate) fn flags(dir: &Path, config: &Value) -> [String; 2] {
+    let path = dir.join("restore.json");
     fs::write(&path, config.to_string()).expect("a file can be written");
     ["-auto-restore".to_owned(), path.to_str().expect("a path is text").to_owned()]
 }
@@ -34,7 +34,7 @@ pub(crate) fn flags(folder: &Path, config: &Value) -> [String; 2] {
 /// Builds an unstarted server with this restore configuration and an empty directory.
 fn prepared(config: &Value) -> Server {
     let mut server = Options::default().build();
-    let [flag, path] = flags(server.scratch(), config);
+    let [flag, path] = flags(server.temp_dir(), config);
     server.change_flags(&[&flag, &path]);
     server
 }
@@ -71,20 +71,20 @@ fn pack(program: &str, path: &Path) -> Vec<u8> {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
+fn a_new_node_restores_the_object_only_at_its_first_start() {
     let bucket = Bucket::start();
-    let folder = tempfile::tempdir().unwrap();
-    database(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    database(dir.path());
     let sub = bucket.sub("db.gz");
-    put(&sub, &copy("db.gz", None), &pack("gzip", &folder.path().join("made.sqlite"))).unwrap();
+    put(&sub, &copy("db.gz", None), &pack("gzip", &dir.path().join("made.sqlite"))).unwrap();
     // The restore must retry after a temporary S3 error.
     let slow = Fault::Answer(503, error("SlowDown", "x"));
-    bucket.proxy.spoil(&["GET"], 1, slow);
+    bucket.proxy.inject(&["GET"], 1, slow);
     let mut server = prepared(&json!({"version": 1, "type": "s3", "sub": sub}));
     server.start();
     assert_is_restored(&server);
     assert!(counter(&server, "downloader", "download_bytes") > 500_000);
-    let asked = bucket.proxy.count(&["GET"]);
+    let get_count = bucket.proxy.count(&["GET"]);
     server.execute(&["DELETE FROM t WHERE a > 10"]);
     server.restart();
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(10));
@@ -94,16 +94,20 @@ fn a_new_node_begins_with_the_object_and_never_takes_it_again() {
     server.kill9();
     server.start();
     assert_eq!(server.query("SELECT * FROM sqlite_schema"), json!([]));
-    assert_eq!(bucket.proxy.count(&["GET"]), asked, "the service is asked at the first start only");
+    assert_eq!(
+        bucket.proxy.count(&["GET"]),
+        get_count,
+        "the service is asked at the first start only"
+    );
 }
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_bucket_without_a_catalogue_gives_its_newest_timestamped_copy() {
-    let (bucket, folder) = (Bucket::start(), tempfile::tempdir().unwrap());
+fn without_a_catalogue_the_newest_timestamped_backup_is_restored() {
+    let (bucket, dir) = (Bucket::start(), tempfile::tempdir().unwrap());
     let sub = bucket.sub("app/db");
-    let old = database::create(&folder.path().join("old"), "CREATE TABLE t(a)");
-    put(&sub, &copy("20250201000000_db", None), &database(folder.path())).unwrap();
+    let old = database::create(&dir.path().join("old"), "CREATE TABLE t(a)");
+    put(&sub, &copy("20250201000000_db", None), &database(dir.path())).unwrap();
     put(&sub, &copy("20250101000000_db", None), &old).unwrap();
     let mut server = prepared(&json!({"version": 1, "type": "s3", "sub": sub}));
     server.start();
@@ -111,13 +115,13 @@ fn a_bucket_without_a_catalogue_gives_its_newest_timestamped_copy() {
 }
 
 #[test]
-fn files_and_commands_are_sources_too_packed_or_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let plain = database(folder.path());
-    let path = folder.path().join("made.sqlite");
-    fs::write(folder.path().join("db.gz"), pack("gzip", &path)).unwrap();
+fn files_and_commands_are_sources_with_or_without_compression() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain = database(dir.path());
+    let path = dir.path().join("made.sqlite");
+    fs::write(dir.path().join("db.gz"), pack("gzip", &path)).unwrap();
     let packed = zstd::encode_all(plain.as_slice(), 3).unwrap();
-    fs::write(folder.path().join("db.zst"), packed).unwrap();
+    fs::write(dir.path().join("db.zst"), packed).unwrap();
     let catalogue = json!({"version": 1, "copies": [
         {"name": "no", "sequence": 5},
         {"name": "gone", "sequence": 4, "state": "taken", "verified": true},
@@ -126,13 +130,13 @@ fn files_and_commands_are_sources_too_packed_or_not() {
         {"name": "text", "sequence": 1, "state": "taken", "verified": true},
     ]});
     // These files are older than the catalogued backups and are not databases.
-    fs::write(folder.path().join("db"), "old").unwrap();
-    fs::write(folder.path().join("text"), "old").unwrap();
-    fs::write(folder.path().join("db.catalogue.json"), catalogue.to_string()).unwrap();
-    let at = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    fs::write(dir.path().join("db"), "old").unwrap();
+    fs::write(dir.path().join("text"), "old").unwrap();
+    fs::write(dir.path().join("db.catalogue.json"), catalogue.to_string()).unwrap();
+    let at = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     for (kind, sub) in [
         ("file", json!({"path": at("db.gz")})),
-        ("file", json!({"dir": folder.path(), "name": "made.sqlite"})),
+        ("file", json!({"dir": dir.path(), "name": "made.sqlite"})),
         ("file", json!({"path": at("db")})),
         ("exec", json!({"command": ["cat", at("db.zst")]})),
         (
@@ -148,14 +152,14 @@ fn files_and_commands_are_sources_too_packed_or_not() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_copy_that_cannot_be_had_ends_the_start_and_leaves_nothing() {
+fn an_unusable_backup_aborts_startup_and_leaves_no_files() {
     let bucket = Bucket::start();
-    let folder = tempfile::tempdir().unwrap();
-    let plain = database(folder.path());
-    let good = folder.path().join("made.sqlite");
+    let dir = tempfile::tempdir().unwrap();
+    let plain = database(dir.path());
+    let good = dir.path().join("made.sqlite");
     let at = |name: &str, bytes: &[u8]| {
-        fs::write(folder.path().join(name), bytes).unwrap();
-        json!({"path": folder.path().join(name)})
+        fs::write(dir.path().join(name), bytes).unwrap();
+        json!({"path": dir.path().join(name)})
     };
     let mut damaged = plain.clone();
     damaged[8192..12_288].fill(0x55);
@@ -189,7 +193,7 @@ fn a_copy_that_cannot_be_had_ends_the_start_and_leaves_nothing() {
         assert_eq!(leftovers(&server), Vec::<PathBuf>::new(), "{word}");
         server.kill9();
         config["continue_on_failure"] = json!(true);
-        let [flag, path] = flags(server.scratch(), &config);
+        let [flag, path] = flags(server.temp_dir(), &config);
         server.change_flags(&[&flag, &path]);
         server.start();
         assert_eq!(server.query("SELECT * FROM sqlite_schema"), json!([]), "{word}");
@@ -198,10 +202,10 @@ fn a_copy_that_cannot_be_had_ends_the_start_and_leaves_nothing() {
 }
 
 #[test]
-fn nothing_is_written_before_the_copy_and_a_crash_only_delays_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let plain = database(folder.path());
-    let config = json!({"type": "file", "sub": {"path": folder.path().join("made.sqlite")}});
+fn writes_are_refused_until_the_restore_and_a_crash_only_delays_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain = database(dir.path());
+    let config = json!({"type": "file", "sub": {"path": dir.path().join("made.sqlite")}});
     let mut server = prepared(&config);
     // Simulates a crash that left a staged backup, which was then corrupted.
     let staged = server.directory().join("restore/copy");
@@ -237,17 +241,17 @@ fn nothing_is_written_before_the_copy_and_a_crash_only_delays_it() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_start_that_is_killed_at_any_moment_is_made_up_for_by_the_next() {
-    let folder = tempfile::tempdir().unwrap();
-    database(folder.path());
+fn a_restore_that_is_killed_at_any_time_completes_at_the_next_start() {
+    let dir = tempfile::tempdir().unwrap();
+    database(dir.path());
     let expected = {
-        let config = json!({"type": "file", "sub": {"path": folder.path().join("made.sqlite")}});
+        let config = json!({"type": "file", "sub": {"path": dir.path().join("made.sqlite")}});
         let mut server = prepared(&config);
         server.start();
         digest(&server)
     };
     // The source is slow, so that kills hit the download, check, load and cleanup phases.
-    let path = folder.path().join("made.sqlite");
+    let path = dir.path().join("made.sqlite");
     let slow = format!("head -c 300000 '{0}'; sleep 0.1; tail -c +300001 '{0}'", path.display());
     let config = json!({"type": "exec", "sub": {"command": slow}});
     for delay in (0..24).map(|step| Duration::from_millis(20 * step)) {
@@ -262,7 +266,7 @@ fn a_start_that_is_killed_at_any_moment_is_made_up_for_by_the_next() {
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_fetches_no_longer() {
+fn sigterm_cancels_the_download() {
     let mut server = prepared(&json!({"type": "exec", "sub": {"command": "sleep 600"}}));
     server.spawn();
     eventually("it fetches", WAIT_MAX, || server.log().contains("fetching").then_some(()));
@@ -273,10 +277,10 @@ fn a_node_that_is_told_to_stop_fetches_no_longer() {
 
 #[test]
 fn a_node_that_gives_up_its_unused_cluster_still_restores() {
-    let (folder, mut server) = (tempfile::tempdir().unwrap(), Server::fresh());
-    database(folder.path());
-    let config = json!({"type": "file", "sub": {"path": folder.path().join("made.sqlite")}});
-    let (file, other) = (folder.path().join("restore.json"), Server::fresh());
+    let (dir, mut server) = (tempfile::tempdir().unwrap(), Server::fresh());
+    database(dir.path());
+    let config = json!({"type": "file", "sub": {"path": dir.path().join("made.sqlite")}});
+    let (file, other) = (dir.path().join("restore.json"), Server::fresh());
     fs::write(&file, config.to_string()).unwrap();
     server.kill9();
     let join = other.raft().to_string();

@@ -14,16 +14,16 @@ use crate::support::server::{Options, Server};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Builds three servers that bootstrap together. Those in `restoring` get `-auto-restore`.
-fn prepared(restoring: &[usize], folder: &std::path::Path) -> Vec<Server> {
+fn prepared(restoring: &[usize], dir: &std::path::Path) -> Vec<Server> {
     let mut servers: Vec<Server> = (0..3).map(|_| Options::default().build()).collect();
     let addresses: Vec<String> = servers.iter().map(|server| server.raft().to_string()).collect();
     let addresses = addresses.join(",");
-    let config = json!({"type": "file", "sub": {"path": folder.join("made.sqlite")}});
-    for (place, server) in servers.iter_mut().enumerate() {
-        let restore = flags(server.scratch(), &config);
+    let config = json!({"type": "file", "sub": {"path": dir.join("made.sqlite")}});
+    for (index, server) in servers.iter_mut().enumerate() {
+        let restore = flags(server.temp_dir(), &config);
         let mut all = vec!["-bootstrap-expect", "3", "-join", &addresses];
         all.extend(["-raft-heartbeat-timeout", "2s", "-raft-election-timeout", "2s"]);
-        if restoring.contains(&place) {
+        if restoring.contains(&index) {
             all.extend([restore[0].as_str(), restore[1].as_str()]);
         }
         server.change_flags(&all);
@@ -36,10 +36,10 @@ fn loads(servers: &[Server]) -> u64 {
 }
 
 #[test]
-fn a_cluster_that_begins_loads_one_copy_once() {
-    let folder = tempfile::tempdir().unwrap();
-    database(folder.path());
-    let mut servers = prepared(&[0, 1, 2], folder.path());
+fn a_bootstrapping_cluster_loads_the_backup_once() {
+    let dir = tempfile::tempdir().unwrap();
+    database(dir.path());
+    let mut servers = prepared(&[0, 1, 2], dir.path());
     servers.iter_mut().for_each(Server::spawn);
     servers.iter_mut().for_each(Server::await_ready);
     for server in &servers {
@@ -73,11 +73,11 @@ fn a_cluster_that_begins_loads_one_copy_once() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_crash_of_the_one_that_loads_leaves_it_to_the_others() {
-    let folder = tempfile::tempdir().unwrap();
-    database(folder.path());
+fn the_restore_completes_if_the_loading_node_crashes() {
+    let dir = tempfile::tempdir().unwrap();
+    database(dir.path());
     for delay in [0, 100, 200, 400] {
-        let mut servers = prepared(&[0, 1, 2], folder.path());
+        let mut servers = prepared(&[0, 1, 2], dir.path());
         servers.iter_mut().for_each(Server::spawn);
         let leader = eventually("a node leads", WAIT_MAX, || {
             servers.iter().position(|server| server.log().contains("founding cluster"))
@@ -99,10 +99,10 @@ fn a_crash_of_the_one_that_loads_leaves_it_to_the_others() {
 }
 
 #[test]
-fn a_copy_never_comes_over_what_was_written_first() {
-    let folder = tempfile::tempdir().unwrap();
-    database(folder.path());
-    let mut servers = prepared(&[2], folder.path());
+fn a_backup_never_overwrites_an_earlier_write() {
+    let dir = tempfile::tempdir().unwrap();
+    database(dir.path());
+    let mut servers = prepared(&[2], dir.path());
     servers.iter_mut().for_each(Server::spawn);
     // Any node may win the election, so the backup may or may not be restored.
     eventually("somebody has written, or restored", WAIT_MAX, || {

@@ -54,7 +54,7 @@ fn with(mut sub: Value, name: &str, value: Value) -> Value {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn copies_of_every_size_come_back_as_they_were() {
+fn backups_of_every_size_round_trip() {
     let bucket = Bucket::start();
     let noise = noise(LARGE);
     for (name, bytes, is_known) in [
@@ -67,7 +67,7 @@ fn copies_of_every_size_come_back_as_they_were() {
     ] {
         let sub = bucket.sub(&format!("a b/{name}"));
         let copy = copy(name, is_known.then_some(bytes));
-        put(&sub, &copy, &noise[..bytes]).unwrap_or_else(|why| panic!("{name}: {why}"));
+        put(&sub, &copy, &noise[..bytes]).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(read(&sub).unwrap().unwrap() == noise[..bytes], "{name}");
         assert_eq!(bucket.file(&format!("a b/{name}")).metadata().unwrap().len(), bytes as u64);
     }
@@ -103,7 +103,7 @@ fn names_catalogue_and_removal_work_as_a_target_must() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_copy_that_came_in_between_is_not_replaced() {
+fn a_backup_that_arrives_during_the_upload_is_not_replaced() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db.gz");
     let mut target = open_target("s3", sub.clone(), &context()).unwrap();
@@ -121,7 +121,7 @@ fn a_copy_that_came_in_between_is_not_replaced() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn refusals_are_sentences_without_keys() {
+fn errors_are_readable_and_reveal_no_keys() {
     let bucket = Bucket::start();
     let good = bucket.sub("db");
     let wrong_secret = with(good.clone(), "secret_access_key", json!("WRONGWRONG"));
@@ -156,7 +156,7 @@ fn keys_that_may_only_create_are_enough() {
     let bucket = Bucket::start();
     let denied = || Fault::Answer(403, error("AccessDenied", "Access Denied."));
     for words in [&["HEAD"][..], &["GET"], &["DELETE"]] {
-        bucket.proxy.spoil(words, u32::MAX, denied());
+        bucket.proxy.inject(words, u32::MAX, denied());
     }
     let mut target = open_target("s3", bucket.sub("db"), &context()).unwrap();
     assert_eq!(target.catalogue(), Ok(None));

@@ -25,7 +25,7 @@ pub(super) fn server(sub: &Value, more: &Value) -> Server {
         config[name] = value.clone();
     }
     let mut server = Options::default().build();
-    let path = server.scratch().join("backup.json");
+    let path = server.temp_dir().join("backup.json");
     fs::write(&path, config.to_string()).expect("a file can be written");
     server.change_flags(&["-auto-backup", path.to_str().expect("a path is text")]);
     server.start();
@@ -36,7 +36,7 @@ pub(super) fn server(sub: &Value, more: &Value) -> Server {
 pub(super) fn restored(sub: &Value) -> Server {
     let mut server = Options::default().build();
     let config = json!({"type": "s3", "sub": sub});
-    let [flag, path] = restore::flags(server.scratch(), &config);
+    let [flag, path] = restore::flags(server.temp_dir(), &config);
     server.change_flags(&[&flag, &path]);
     server.start();
     server
@@ -60,9 +60,9 @@ fn forty_megabytes_go_up_in_parts_and_come_back_as_they_were() {
     let sub = bucket.sub("nightly/db.gz");
     let source = server(&sub, &json!({}));
     fill(&source, 40);
-    let shown = await_backup(&source);
-    assert_eq!(shown["upload_destination"], "s3://copies/nightly/db.gz");
-    assert_eq!(shown["last_verified"], true, "{shown}");
+    let report = await_backup(&source);
+    assert_eq!(report["upload_destination"], "s3://copies/nightly/db.gz");
+    assert_eq!(report["last_verified"], true, "{report}");
     assert!(bucket.proxy.count(&["PUT", "partNumber=5"]) >= 1, "it went in parts");
     assert_eq!(bucket.names(), ["nightly/db.gz", "nightly/db.gz.catalogue.json"]);
     let copy = restored(&sub);
@@ -72,7 +72,7 @@ fn forty_megabytes_go_up_in_parts_and_come_back_as_they_were() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_catalogue_that_may_not_be_read_for_a_moment_is_not_begun_anew() {
+fn a_catalogue_that_is_briefly_unreadable_is_not_overwritten() {
     let bucket = Bucket::start();
     let mut source = server(&bucket.sub("db.gz"), &json!({"timestamp": true}));
     source.execute(&["CREATE TABLE t(a)"]);
@@ -87,13 +87,13 @@ fn a_catalogue_that_may_not_be_read_for_a_moment_is_not_begun_anew() {
     };
     let before = listed();
     let denied = Fault::Answer(403, error("AccessDenied", "x"));
-    bucket.proxy.spoil(&["GET", "catalogue.json"], u32::MAX, denied);
+    bucket.proxy.inject(&["GET", "catalogue.json"], u32::MAX, denied);
     source.restart();
     source.execute(&["INSERT INTO t VALUES(2)"]);
     eventually("the denial shows", WAIT_MAX, || {
         status(&source)["last_error"].as_str()?.contains("AccessDenied").then_some(())
     });
-    bucket.proxy.mend();
+    bucket.proxy.clear_faults();
     await_backup(&source);
     assert_eq!(listed(), before + 1, "older copies are still known");
 }
@@ -105,14 +105,14 @@ fn a_leader_that_begins_while_reads_are_refused_keeps_the_catalogue() {
     let first = server(&bucket.sub("db.gz"), &json!({ "timestamp": true, "keep": 9 }));
     first.execute(&["CREATE TABLE t(a)"]);
     await_backup(&first);
-    let (config, join) = (first.scratch().join("backup.json"), first.raft().to_string());
+    let (config, join) = (first.temp_dir().join("backup.json"), first.raft().to_string());
     let flags =
         ["-node-id", "2", "-join", &join, "-auto-backup", config.to_str().expect("it is text")];
     let second = Options::default().flags(&flags).start();
     let has_read = || fs::read_to_string(second.directory().join("backup-places.json")).ok();
     eventually("the follower reads", WAIT_MAX, || has_read()?.contains("readable").then_some(()));
     let before = fs::read(bucket.file("db.gz.catalogue.json")).expect("it is there");
-    bucket.proxy.spoil(
+    bucket.proxy.inject(
         &["GET", "catalogue.json"],
         u32::MAX,
         Fault::Answer(403, error("AccessDenied", "x")),
@@ -130,7 +130,7 @@ fn a_leader_that_begins_while_reads_are_refused_keeps_the_catalogue() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_new_cluster_keeps_the_object_of_the_one_before() {
+fn a_new_cluster_keeps_the_object_of_the_previous_cluster() {
     let bucket = Bucket::start();
     let sub = bucket.sub("a b/db.gz");
     let first = server(&sub, &json!({}));
@@ -149,7 +149,7 @@ fn a_new_cluster_keeps_the_object_of_the_one_before() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
+fn the_newest_backup_is_restored_and_old_ones_are_removed() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db.zst");
     let more = json!({"timestamp": true, "keep": 2, "compress": "zstd"});
@@ -179,16 +179,16 @@ fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_service_that_refuses_is_shown_without_keys_and_recovers() {
     let bucket = Bucket::start();
-    bucket.proxy.spoil(&["PUT"], u32::MAX, Fault::Answer(403, error("AccessDenied", "No.")));
+    bucket.proxy.inject(&["PUT"], u32::MAX, Fault::Answer(403, error("AccessDenied", "No.")));
     let source = server(&bucket.sub("db"), &json!({}));
     source.execute(&["CREATE TABLE t(a)"]);
-    let shown = eventually("a failure is shown", WAIT_MAX, || {
-        let shown = status(&source);
-        (shown["failures"].as_u64() > Some(0)).then_some(shown)
+    let report = eventually("a failure is shown", WAIT_MAX, || {
+        let report = status(&source);
+        (report["failures"].as_u64() > Some(0)).then_some(report)
     });
-    assert!(shown.to_string().contains("AccessDenied (403): No"), "{shown}");
+    assert!(report.to_string().contains("AccessDenied (403): No"), "{report}");
     assert!(counter(&source, "num_uploads_fail") >= 1);
-    bucket.proxy.mend();
+    bucket.proxy.clear_faults();
     await_backup(&source);
     let (log, status) = (source.log(), source.get("/status").text());
     for secret in [ID, SECRET, "X-Amz-Signature"] {
@@ -198,12 +198,12 @@ fn a_service_that_refuses_is_shown_without_keys_and_recovers() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn large_copies_take_little_memory_up_and_down() {
+fn large_backups_need_little_memory_to_upload_and_download() {
     let bucket = Bucket::start();
     let sub = bucket.sub("large");
     let mut source = Options::default().start();
     fill(&source, 300);
-    let path = source.scratch().join("backup.json");
+    let path = source.temp_dir().join("backup.json");
     let config = json!({
         "type": "s3", "interval": "1s", "min_free": 0, "no_compress": true, "sub": sub,
     });
@@ -228,8 +228,8 @@ fn large_copies_take_little_memory_up_and_down() {
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn keys_and_the_proxy_come_from_the_environment() {
     let bucket = Bucket::start();
-    let folder = tempfile::tempdir().unwrap();
-    let plain = restore::database(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let plain = restore::database(dir.path());
     s3::put(&bucket.sub("db"), &s3::copy("db", None), &plain).unwrap();
     let variables = [
         ("AWS_ACCESS_KEY_ID", ID.to_owned()),
@@ -244,7 +244,7 @@ fn keys_and_the_proxy_come_from_the_environment() {
         "endpoint": "http://s3.nowhere.example", "bucket": "copies", "path": "$NAME_OF_IT",
         "force_path_style": true,
     });
-    let [flag, path] = restore::flags(server.scratch(), &json!({"type": "s3", "sub": sub}));
+    let [flag, path] = restore::flags(server.temp_dir(), &json!({"type": "s3", "sub": sub}));
     server.change_flags(&[&flag, &path]);
     server.start();
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(2000));

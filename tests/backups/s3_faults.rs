@@ -15,15 +15,15 @@ fn slow_down() -> Fault {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_service_that_fails_for_a_while_is_asked_again() {
+fn requests_are_retried_after_temporary_errors() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
-    bucket.proxy.spoil(&["POST", "uploads"], 1, slow_down());
-    bucket.proxy.spoil(&["PUT", "partNumber=1"], 1, Fault::CutRequest(5_000_000));
-    bucket.proxy.spoil(&["PUT", "partNumber=2"], 1, Fault::Answer(500, String::new()));
-    bucket.proxy.spoil(&["PUT", "partNumber=3"], 1, Fault::CutAnswer(0));
-    bucket.proxy.spoil(&["POST", "uploadId"], 1, Fault::Answer(200, error("InternalError", "x")));
-    bucket.proxy.spoil(&["HEAD"], 1, Fault::Answer(429, String::new()));
+    bucket.proxy.inject(&["POST", "uploads"], 1, slow_down());
+    bucket.proxy.inject(&["PUT", "partNumber=1"], 1, Fault::CutRequest(5_000_000));
+    bucket.proxy.inject(&["PUT", "partNumber=2"], 1, Fault::Answer(500, String::new()));
+    bucket.proxy.inject(&["PUT", "partNumber=3"], 1, Fault::CutAnswer(0));
+    bucket.proxy.inject(&["POST", "uploadId"], 1, Fault::Answer(200, error("InternalError", "x")));
+    bucket.proxy.inject(&["HEAD"], 1, Fault::Answer(429, String::new()));
     put(&sub, &copy("db", None), &noise).unwrap();
     assert!(read(&sub).unwrap().unwrap() == noise, "the copy is whole");
     for words in [&["POST", "uploads"][..], &["partNumber=1"], &["partNumber=2"], &["HEAD"]] {
@@ -35,18 +35,18 @@ fn a_service_that_fails_for_a_while_is_asked_again() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn the_lost_answer_to_the_last_request_is_no_failure() {
+fn a_lost_response_to_the_last_request_is_no_failure() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     let lost = Fault::AnswerAfter(502, "<html>a proxy</html>".to_owned());
-    bucket.proxy.spoil(&["POST", "uploadId"], 1, lost);
+    bucket.proxy.inject(&["POST", "uploadId"], 1, lost);
     put(&sub, &copy("db", None), &noise).unwrap();
     assert!(read(&sub).unwrap().unwrap() == noise, "the copy is whole");
 }
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
+fn a_failed_upload_leaves_no_parts_and_keeps_the_old_backup() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     put(&sub, &copy("db", None), b"old").unwrap();
@@ -57,10 +57,10 @@ fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
         (&["POST", "uploads"], Fault::Answer(403, error("RequestTimeTooSkewed", "x")), "clock"),
         (&["POST", "uploads"], Fault::Answer(307, String::new()), "not followed"),
     ] {
-        bucket.proxy.spoil(words, u32::MAX, fault);
+        bucket.proxy.inject(words, u32::MAX, fault);
         let error = put(&sub, &copy("db", None), &noise).unwrap_err();
         assert!(error.contains(expected), "{error}");
-        bucket.proxy.mend();
+        bucket.proxy.clear_faults();
         assert_eq!(bucket.parts(), 0, "no parts are left after: {error}");
         assert_eq!(read(&sub).unwrap().unwrap(), b"old", "{error}");
     }
@@ -70,10 +70,10 @@ fn an_upload_that_fails_leaves_nothing_and_the_old_copy_stays() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_service_that_stands_still_is_given_up_and_asked_again() {
+fn a_stalled_request_times_out_and_is_retried() {
     let bucket = Bucket::start();
     let sub = bucket.sub("db");
-    bucket.proxy.spoil(&["PUT"], 1, Fault::Stall(Duration::from_secs(600)));
+    bucket.proxy.inject(&["PUT"], 1, Fault::Stall(Duration::from_secs(600)));
     let began = Instant::now();
     put(&sub, &copy("db", None), b"copy").unwrap();
     let took = began.elapsed();
@@ -83,20 +83,20 @@ fn a_service_that_stands_still_is_given_up_and_asked_again() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_transfer_that_breaks_goes_on_where_it_was() {
+fn a_broken_download_resumes_where_it_stopped() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     put(&sub, &copy("db", None), &noise).unwrap();
-    bucket.proxy.spoil(&["GET", "/db?"], 1, slow_down());
+    bucket.proxy.inject(&["GET", "/db?"], 1, slow_down());
     for _ in 0..3 {
-        bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
+        bucket.proxy.inject(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
     }
-    bucket.proxy.spoil(&["GET", "/db?"], 2, slow_down());
-    bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(0));
+    bucket.proxy.inject(&["GET", "/db?"], 2, slow_down());
+    bucket.proxy.inject(&["GET", "/db?"], 1, Fault::CutAnswer(0));
     assert!(read(&sub).unwrap().unwrap() == noise, "the copy is whole");
     assert_eq!(bucket.proxy.count(&["GET", "/db?"]), 8);
     // A download that makes no progress is abandoned.
-    bucket.proxy.spoil(&["GET", "/db?"], u32::MAX, Fault::CutAnswer(0));
+    bucket.proxy.inject(&["GET", "/db?"], u32::MAX, Fault::CutAnswer(0));
     let error = read(&sub).unwrap_err();
     assert!(error.contains("broke off after 0 bytes"), "{error}");
 }
@@ -107,21 +107,21 @@ fn an_object_that_is_replaced_in_between_is_not_mixed_with_the_new_one() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("db"), noise(LARGE));
     put(&sub, &copy("db", None), &noise).unwrap();
-    bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
+    bucket.proxy.inject(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
     // S3 rejects the resumed download because the ETag no longer matches.
-    bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::Answer(412, error("PreconditionFailed", "x")));
+    bucket.proxy.inject(&["GET", "/db?"], 1, Fault::Answer(412, error("PreconditionFailed", "x")));
     let error = read(&sub).unwrap_err();
     assert!(error.contains("replaced while it was read"), "{error}");
 }
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
+fn parts_left_by_a_crash_are_removed_before_the_next_upload_of_that_key() {
     let bucket = Bucket::start();
     let (sub, noise) = (bucket.sub("x/db"), noise(LARGE));
     // Leave an upload neither completed nor aborted, as a crash would.
-    bucket.proxy.spoil(&["POST", "uploadId"], 1, Fault::Answer(400, error("InvalidPart", "x")));
-    bucket.proxy.spoil(&["DELETE", "uploadId"], 1, Fault::Answer(403, error("AccessDenied", "x")));
+    bucket.proxy.inject(&["POST", "uploadId"], 1, Fault::Answer(400, error("InvalidPart", "x")));
+    bucket.proxy.inject(&["DELETE", "uploadId"], 1, Fault::Answer(403, error("AccessDenied", "x")));
     put(&sub, &copy("1_db", None), &noise).unwrap_err();
     assert_eq!(bucket.parts(), 3);
     let line = bucket.proxy.last(&["POST", "uploadId="]);
@@ -135,7 +135,7 @@ fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
         listed.concat()
     );
     // The test server cannot list multipart uploads, so the proxy fakes the list.
-    bucket.proxy.spoil(&["GET", "uploads"], 1, Fault::Answer(200, listed));
+    bucket.proxy.inject(&["GET", "uploads"], 1, Fault::Answer(200, listed));
     put(&sub, &copy("1_db", None), &noise).unwrap();
     assert_eq!(bucket.parts(), 0, "no parts are left");
     assert_eq!(bucket.proxy.count(&["DELETE"]), 2, "what may be another cluster's is left alone");
@@ -147,18 +147,18 @@ fn what_a_crash_has_left_is_removed_before_the_next_upload_of_the_same() {
 fn a_bucket_that_is_gone_is_not_an_empty_one() {
     let bucket = Bucket::start();
     let gone = Fault::Answer(404, error("NoSuchBucket", "The specified bucket does not exist."));
-    bucket.proxy.spoil(&["/"], u32::MAX, gone);
+    bucket.proxy.inject(&["/"], u32::MAX, gone);
     let error = read(&bucket.sub("db")).unwrap_err();
     assert!(error.contains("make the bucket"), "{error}");
 }
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_service_with_a_certificate_of_its_own_is_trusted_by_name_only() {
+fn a_self_signed_certificate_needs_ca_cert_and_a_matching_name() {
     let bucket = Bucket::start();
     let certificate = bucket.proxy.encrypt();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("ca.pem");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("ca.pem");
     std::fs::write(&path, certificate).unwrap();
     let mut sub = bucket.sub("db");
     let port = bucket.proxy.address.port();

@@ -17,7 +17,7 @@ use crate::support::server::Server;
 /// Returns a server whose upload is stuck at its second part, because the proxy keeps cutting that
 /// request.
 fn in_outage(bucket: &Bucket) -> Server {
-    bucket.proxy.spoil(&["partNumber=2"], u32::MAX, Fault::CutRequest(1000));
+    bucket.proxy.inject(&["partNumber=2"], u32::MAX, Fault::CutRequest(1000));
     let source = server(&bucket.sub("db"), &json!({"compress": "none"}));
     fill(&source, 9);
     eventually("the outage shows", Duration::from_secs(300), || {
@@ -28,17 +28,17 @@ fn in_outage(bucket: &Bucket) -> Server {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn upload_and_download_go_on_after_the_quick_attempts() {
+fn upload_and_download_continue_after_the_quick_retries_have_failed() {
     let bucket = Bucket::start();
     let source = in_outage(&bucket);
-    bucket.proxy.mend();
+    bucket.proxy.clear_faults();
     await_backup(&source);
     assert_eq!(bucket.proxy.count(&["partNumber=1"]), 1);
     assert_eq!(counter(&source, "num_uploads_fail"), 0);
     let expected = digest(&source);
     drop(source);
-    bucket.proxy.spoil(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
-    bucket.proxy.spoil(&["GET", "/db?"], 5, Fault::CutRequest(0));
+    bucket.proxy.inject(&["GET", "/db?"], 1, Fault::CutAnswer(3_000_000));
+    bucket.proxy.inject(&["GET", "/db?"], 5, Fault::CutRequest(0));
     let new = restored(&bucket.sub("db"));
     assert_eq!(digest(&new), expected);
     new.await_line("to go on from there");
@@ -73,13 +73,13 @@ fn the_log_and_the_backups_share_one_limit() {
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn a_backup_gets_its_class_and_one_in_glacier_is_named() {
+fn a_backup_gets_its_storage_class_and_one_in_glacier_is_reported() {
     let bucket = Bucket::start();
     let mut sub = bucket.sub("db");
     sub["storage_class"] = json!("REDUCED_REDUNDANCY");
     put(&sub, &copy("db", None), b"copy").unwrap();
     assert_eq!(bucket.proxy.count(&["PUT", "x-amz-storage-class"]), 1);
-    bucket.proxy.spoil(
+    bucket.proxy.inject(
         &["GET", "/db?"],
         u32::MAX,
         Fault::Answer(403, error("InvalidObjectState", "x")),

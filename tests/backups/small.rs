@@ -17,11 +17,11 @@ use crate::support::{database, eventually};
 
 /// The number of rows of table `t` in the newest backup.
 fn newest_rows(target: &TestTarget, config: &str) -> i64 {
-    let file = target.beside("newest.db");
+    let file = target.sibling("newest.db");
     fs::remove_file(&file).ok();
     let words = ["restore", "--from", config, "--newest-copy", "-o", "newest.db"];
-    let ran = quorlite_alone(&target.beside(""), &words).run();
-    assert_eq!(ran.status, Some(0), "{ran:?}");
+    let output = quorlite_alone(&target.sibling(""), &words).run();
+    assert_eq!(output.status, Some(0), "{output:?}");
     let count = database::open(&file).query_row("SELECT count(*) FROM t", [], |row| row.get(0));
     count.expect("it has the table")
 }
@@ -45,13 +45,13 @@ fn a_database_of_one_megabyte_does_everything_on_a_disk_of_32() {
         &["restore", "--yes", "copy.db"],
         &["undo", "--yes"],
     ] {
-        let ran = quorlite(&server, words).run();
-        assert_eq!(ran.status, Some(0), "{words:?}: {ran:?}");
+        let output = quorlite(&server, words).run();
+        assert_eq!(output.status, Some(0), "{words:?}: {output:?}");
     }
 }
 
 #[test]
-fn a_box_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_start() {
+fn a_host_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_start() {
     let (target, faults) = (TestTarget::new(), Faults::prepare());
     let config = target.config(&json!({ "interval": null, "schedule": "15 3 29 2 *" }));
     let options = Options::default().environment(faults.environment("one"));
@@ -67,12 +67,12 @@ fn a_box_that_was_off_at_the_time_of_its_first_backup_takes_it_at_the_next_start
 }
 
 #[test]
-fn neither_a_stale_catalogue_nor_a_verified_copy_hides_a_later_one() {
+fn neither_a_stale_catalogue_nor_a_verified_backup_hides_a_later_backup() {
     let target = TestTarget::new();
     let mut server = server(&target.config(&json!({ "timestamp": true })));
     await_backup(&server);
     server.kill9();
-    let catalogue = target.folder().join("b.gz.catalogue.json");
+    let catalogue = target.dir().join("b.gz.catalogue.json");
     let stale = fs::read(&catalogue).unwrap();
     let config = target.config(&json!({ "timestamp": true, "verify": false }));
     server.start();
@@ -86,7 +86,7 @@ fn neither_a_stale_catalogue_nor_a_verified_copy_hides_a_later_one() {
 }
 
 #[test]
-fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
+fn files_are_written_without_chmod_links_or_renameat2() {
     if !has_strace() {
         return;
     }
@@ -100,7 +100,7 @@ fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
         "/^link(at)?$:error=EPERM",
         "/^f?setxattr$:error=EOPNOTSUPP",
     ];
-    let careful = cfg!(target_arch = "x86_64").then_some("renameat2:error=EINVAL");
+    let no_renameat2 = cfg!(target_arch = "x86_64").then_some("renameat2:error=EINVAL");
     for (file, words) in [
         ("cron.db", &["backup"][..]),
         ("cron.db", &["backup"]),
@@ -108,11 +108,13 @@ fn files_are_published_where_there_are_no_modes_links_or_careful_renames() {
         ("copy.db", &["restore", "--from", &config, "--newest-copy"]),
     ] {
         let mut command = Command::new("strace");
-        command.args(["-f", "-qq", "-o", "/dev/null"]).current_dir(target.beside(""));
-        command.args(refusals.into_iter().chain(careful).map(|it| format!("--inject={it}")));
+        command.args(["-f", "-qq", "-o", "/dev/null"]).current_dir(target.sibling(""));
+        command.args(
+            refusals.into_iter().chain(no_renameat2).map(|fault| format!("--inject={fault}")),
+        );
         command.args([client_program(), "-H", &server.http().to_string()]);
-        let ran = command.args(words).args(["-o", file]).output().unwrap();
-        assert!(ran.status.success(), "{words:?}: {ran:?}");
-        database::assert_sound(&target.beside(file));
+        let output = command.args(words).args(["-o", file]).output().unwrap();
+        assert!(output.status.success(), "{words:?}: {output:?}");
+        database::assert_intact(&target.sibling(file));
     }
 }

@@ -13,7 +13,7 @@ use crate::support::database;
 use crate::support::server::Server;
 
 fn url(target: &TestTarget) -> String {
-    format!("file://{}?min_free=0", target.folder().display())
+    format!("file://{}?min_free=0", target.dir().display())
 }
 
 /// Writes a row, and asserts that a restore from the target then has `rows` rows and that no file
@@ -22,7 +22,7 @@ fn url(target: &TestTarget) -> String {
 fn assert_restorable(node: &Server, target: &TestTarget, rows: usize) {
     node.execute(&["INSERT INTO t VALUES(0)"]);
     client(node, &[], "backups sync", 0);
-    let file = target.beside(&format!("{rows}.db"));
+    let file = target.sibling(&format!("{rows}.db"));
     client(node, &[], &format!("restore --from {} -o {}", url(target), file.display()), 0);
     assert_eq!(database::rows(&database::open(&file), "SELECT 1 FROM t").len(), rows);
     client(node, &[], "backups now", 0);
@@ -36,11 +36,11 @@ fn add_accepts_a_new_directory_and_the_old_one_may_return() {
     let add = format!("backups add {}", url(&target));
     client(&node, &[], &add, 0);
     write_two_rows(&node);
-    fs::create_dir(target.beside("two")).unwrap();
+    fs::create_dir(target.sibling("two")).unwrap();
     for (rows, away, back) in [(3, "one", "two"), (4, "two", "one"), (5, "one", "two")] {
         node.terminate(Signal::TERM);
-        fs::rename(target.folder(), target.beside(away)).unwrap();
-        fs::rename(target.beside(back), target.folder()).unwrap();
+        fs::rename(target.dir(), target.sibling(away)).unwrap();
+        fs::rename(target.sibling(back), target.dir()).unwrap();
         node.start();
         if rows == 3 {
             assert!(client(&node, &[], "backups sync", 1).contains("quorlite backups accept 1"));
@@ -52,15 +52,15 @@ fn add_accepts_a_new_directory_and_the_old_one_may_return() {
 }
 
 #[test]
-fn accept_serves_a_directory_that_was_emptied_or_removed_while_the_node_runs() {
+fn accept_works_for_a_directory_that_was_emptied_or_removed_while_the_node_runs() {
     let target = TestTarget::new();
     let node = node_with(&url(&target), "").start();
     write_two_rows(&node);
     client(&node, &[], "backups accept 2", 1);
     for (rows, is_removed) in [(3, false), (4, true)] {
-        fs::remove_dir_all(target.folder()).unwrap();
+        fs::remove_dir_all(target.dir()).unwrap();
         if !is_removed {
-            fs::create_dir(target.folder()).unwrap();
+            fs::create_dir(target.dir()).unwrap();
         }
         let advice = if is_removed { "mount its disk" } else { "quorlite backups accept 1" };
         assert!(client(&node, &[], "backups sync", 1).contains(advice));
@@ -73,15 +73,15 @@ fn accept_serves_a_directory_that_was_emptied_or_removed_while_the_node_runs() {
 fn no_command_accepts_the_mount_point_of_a_missing_disk() {
     let (target, node) = (TestTarget::new(), Server::fresh());
     let device = |path: &Path| fs::metadata(path).unwrap().dev();
-    let places = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new);
-    let other = places.into_iter().find(|place| device(place) != device(node.scratch()));
+    let candidates = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new);
+    let other = candidates.into_iter().find(|dir| device(dir) != device(node.temp_dir()));
     let disk = tempfile::tempdir_in(other.expect("there is a second file system")).unwrap();
-    symlink(disk.path(), target.folder()).unwrap();
+    symlink(disk.path(), target.dir()).unwrap();
     let add = format!("backups add {}", url(&target));
     client(&node, &[], &add, 0);
     write_two_rows(&node);
-    fs::remove_file(target.folder()).unwrap();
-    fs::create_dir(target.folder()).unwrap();
+    fs::remove_file(target.dir()).unwrap();
+    fs::create_dir(target.dir()).unwrap();
     for line in [&add, "backups accept 1"] {
         assert!(client(&node, &[], line, 1).contains("mount it"), "{line}");
     }
@@ -91,8 +91,8 @@ fn no_command_accepts_the_mount_point_of_a_missing_disk() {
 
 #[test]
 fn a_directory_in_memory_gets_a_warning_and_fails_nothing() {
-    let (folder, node) = (tempfile::tempdir_in("/dev/shm").unwrap(), Server::fresh());
-    let add = format!("backups add file://{}?min_free=0", folder.path().display());
+    let (dir, node) = (tempfile::tempdir_in("/dev/shm").unwrap(), Server::fresh());
+    let add = format!("backups add file://{}?min_free=0", dir.path().display());
     assert!(client(&node, &[], &add, 0).contains("a reboot destroys the backups"));
     write_two_rows(&node);
     assert!(client(&node, &[], "doctor", 0).contains("a reboot destroys the backups"));

@@ -28,18 +28,18 @@ impl TestTarget {
     }
 
     /// The directory in which the backups are stored. `new` does not create it.
-    pub(crate) fn folder(&self) -> PathBuf {
+    pub(crate) fn dir(&self) -> PathBuf {
         self.home.path().join("copies")
     }
 
     /// Returns the path of a temporary file next to the backup directory.
-    pub(crate) fn beside(&self, name: &str) -> PathBuf {
+    pub(crate) fn sibling(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
     /// Writes a configuration of type `file` with the extra fields `more`. Returns its path.
     pub(crate) fn config(&self, more: &Value) -> String {
-        let sub = json!({ "dir": self.folder(), "name": "b.gz" });
+        let sub = json!({ "dir": self.dir(), "name": "b.gz" });
         self.write(json!({ "type": "file", "interval": "100ms", "min_free": 0, "sub": sub }), more)
     }
 
@@ -52,7 +52,7 @@ impl TestTarget {
         for (name, value) in more.as_object().expect("fields") {
             config[name] = value.clone();
         }
-        let path = self.beside("backup.json");
+        let path = self.sibling("backup.json");
         fs::write(&path, config.to_string()).expect("a file can be written");
         path.to_str().expect("it is text").to_owned()
     }
@@ -66,7 +66,7 @@ impl TestTarget {
 
     /// Lists all files in the backup directory.
     pub(crate) fn names(&self) -> Vec<String> {
-        let Ok(entries) = fs::read_dir(self.folder()) else { return Vec::new() };
+        let Ok(entries) = fs::read_dir(self.dir()) else { return Vec::new() };
         let mut names: Vec<String> = entries
             .map(|entry| entry.expect("it can be read").file_name().to_string_lossy().into_owned())
             .collect();
@@ -76,13 +76,13 @@ impl TestTarget {
 
     /// Returns the catalogue, or null if there is none yet.
     pub(crate) fn catalogue(&self) -> Value {
-        let text = fs::read(self.folder().join("b.gz.catalogue.json")).unwrap_or_default();
+        let text = fs::read(self.dir().join("b.gz.catalogue.json")).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
     /// Decompresses a backup and returns the path of the result.
     pub(crate) fn unpack(&self, name: &str) -> PathBuf {
-        unpack(&self.folder().join(name), &self.beside("unpacked"))
+        unpack(&self.dir().join(name), &self.sibling("unpacked"))
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn unpack(packed: &Path, to: &Path) -> PathBuf {
     let mut bytes = Vec::new();
     MultiGzDecoder::new(packed).read_to_end(&mut bytes).expect("the copy is whole");
     fs::write(to, bytes).expect("a file can be written");
-    database::assert_sound(to);
+    database::assert_intact(to);
     to.to_owned()
 }
 
@@ -118,11 +118,11 @@ pub(crate) fn counter(server: &Server, name: &str) -> u64 {
 /// find no change show this. A single check is not enough, because it may have started before the
 /// last write.
 pub(crate) fn await_backup(server: &Server) -> Value {
-    let looks =
+    let skip_count =
         || counter(server, "num_uploads_skipped") + counter(server, "num_uploads_skipped_id");
-    let before = looks();
+    let before = skip_count();
     eventually("a backup of everything", WAIT_MAX, || {
         let now = status(server);
-        (looks() >= before + 2 && now["failures"] == 0).then_some(now)
+        (skip_count() >= before + 2 && now["failures"] == 0).then_some(now)
     })
 }

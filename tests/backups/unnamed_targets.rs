@@ -16,7 +16,7 @@ fn run(node: &Server, line: &str) -> RunOutput {
 fn each_command_finds_an_archive_whose_key_only_the_client_has() {
     let node = Server::fresh();
     run(&node, "verify").fails(2, "--from");
-    let (key, home) = (run(&node, "keygen -q -o key").expect(), node.scratch().display());
+    let (key, home) = (run(&node, "keygen -q -o key").expect(), node.temp_dir().display());
     node.execute(&[
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
         "INSERT INTO t VALUES (1, 'old')",
@@ -35,8 +35,8 @@ fn each_command_finds_an_archive_whose_key_only_the_client_has() {
         ("history", "UPDATE"),
         (&format!("revert {entry}"), ""),
     ] {
-        let said = run(&node, &format!("{line} --identity key")).expect();
-        assert!(said.contains(words), "{line}: {said}");
+        let stdout = run(&node, &format!("{line} --identity key")).expect();
+        assert!(stdout.contains(words), "{line}: {stdout}");
     }
     assert_eq!(node.value("SELECT v FROM t"), "old");
     run(&node, "prune --delay 7d").fails(2, "--from");
@@ -47,9 +47,9 @@ fn each_command_finds_an_archive_whose_key_only_the_client_has() {
 fn verify_fails_for_a_target_that_it_cannot_read() {
     let target = TestTarget::new();
     let node = server(&target.exec_config(&json!({ "command": "cat > /dev/null" }), &json!({})));
-    run(&node, &format!("backups add file://{}", target.folder().display())).expect();
-    let ran = run(&node, "verify");
-    assert!(ran.status == Some(2) && ran.stdout.contains("is sound"), "{}", ran.stderr);
+    run(&node, &format!("backups add file://{}", target.dir().display())).expect();
+    let output = run(&node, "verify");
+    assert!(output.status == Some(2) && output.stdout.contains("is sound"), "{}", output.stderr);
 }
 
 #[test]

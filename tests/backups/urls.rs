@@ -20,12 +20,12 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", ID), ("AWS_SECRET_ACCESS_
 #[track_caller]
 pub(super) fn client(node: &Server, variables: &[(&str, &str)], line: &str, status: i32) -> String {
     let mut command = Command::new(client_program());
-    command.env_clear().env("HOME", node.scratch()).envs(KEYS).envs(variables.iter().copied());
+    command.env_clear().env("HOME", node.temp_dir()).envs(KEYS).envs(variables.iter().copied());
     command.args(["-H", "127.0.0.1", "-p", &node.http().port().to_string()]).args(line.split(' '));
     let output = command.output().expect("the client runs");
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
-    assert!(output.status.code() == Some(status) && !said.contains(SECRET), "{line}: {said}");
-    said
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    assert!(output.status.code() == Some(status) && !printed.contains(SECRET), "{line}: {printed}");
+    printed
 }
 
 pub(super) fn node_with(backup: &str, restore: &str) -> Options {
@@ -56,7 +56,7 @@ fn one_url_serves_to_add_read_restore_and_remove() {
     let (bucket, old, new) = (Bucket::start(), Server::fresh(), Server::fresh());
     let (endpoint, url) =
         (format!("http://{}", bucket.proxy.address), format!("s3://{BUCKET}/app"));
-    let key = old.scratch().join("key").display().to_string();
+    let key = old.temp_dir().join("key").display().to_string();
     let recipient = client(&old, &[], &format!("keygen -q -o {key}"), 0);
     let add = format!(
         "backups add {url}/ --endpoint {endpoint} --keep 7d --recipient {}",
@@ -66,8 +66,8 @@ fn one_url_serves_to_add_read_restore_and_remove() {
     let add_usual = add.replace(" --keep 7d", "");
     assert!(client(&old, &[], &add_usual, 0).contains(&format!("?endpoint={endpoint}")));
     let by_variable = add_usual.replace(&format!(" --endpoint {endpoint}"), "");
-    let said = client(&old, &[("AWS_ENDPOINT_URL", &endpoint)], &by_variable, 0);
-    assert!(said.contains(&format!("?endpoint={endpoint}")), "{said}");
+    let output = client(&old, &[("AWS_ENDPOINT_URL", &endpoint)], &by_variable, 0);
+    assert!(output.contains(&format!("?endpoint={endpoint}")), "{output}");
     assert!(client(&old, &[], &add_usual, 0).contains("unchanged"));
     client(&old, &[], &add, 0);
     assert!(client(&old, &[], &add_usual, 2).contains("another retention"));
@@ -87,7 +87,7 @@ fn one_url_serves_to_add_read_restore_and_remove() {
     }
     client(&new, &set, &format!("restore --from {url}"), 0);
     let third = node_with("", &format!("{url}?endpoint={endpoint}&identity_file={key}")).start();
-    assert_eq!([new, third].map(|it| it.value("SELECT count(*) FROM t")), [2, 2]);
+    assert_eq!([new, third].map(|node| node.value("SELECT count(*) FROM t")), [2, 2]);
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn a_node_starts_empty_only_if_its_own_bucket_shows_no_backup() {
     assert_no_start(node_with(&url.replace("/app", "/other"), &url), "no archive");
     let no_bucket = url.replace(BUCKET, "none");
     assert_no_start(node_with(&no_bucket, &no_bucket), "failed to start auto-restore");
-    bucket.proxy.spoil(&["list-type"], u32::MAX, Fault::Answer(403, error("AccessDenied", "no")));
+    bucket.proxy.inject(&["list-type"], u32::MAX, Fault::Answer(403, error("AccessDenied", "no")));
     assert_no_start(node_with(&url, &url), "failed to start auto-restore");
-    bucket.proxy.mend();
+    bucket.proxy.clear_faults();
     write_two_rows(&node_with(&url, &url).start());
     assert_eq!(node_with(&url, &url).start().value("SELECT count(*) FROM t"), 2);
 }
@@ -119,17 +119,17 @@ fn a_gs_url_takes_its_key_from_the_usual_variable() {
 }
 
 #[test]
-fn the_file_of_backups_restores_its_log_and_so_does_a_url_of_that_target() {
+fn the_backup_config_and_a_url_of_the_target_both_restore_the_archive() {
     let target = TestTarget::new();
     let file =
         target.config(&json!({ "interval": "1h", "timestamp": true, "log": "1s", "keep": 3 }));
     assert_no_start(node_with(&file, &file), "is missing or not mounted");
-    fs::create_dir(target.folder()).unwrap();
+    fs::create_dir(target.dir()).unwrap();
     write_two_rows(&node_with(&file, &file).start());
-    let folder = format!("file://{}", target.folder().display());
-    assert_no_start(node_with(&folder, &folder), "no archive");
+    let dir = format!("file://{}", target.dir().display());
+    assert_no_start(node_with(&dir, &dir), "no archive");
     for (source, rows) in
-        [(file, 2), (format!("{folder}/b.gz"), 2), (format!("{folder}?name=b.gz&log=off"), 1)]
+        [(file, 2), (format!("{dir}/b.gz"), 2), (format!("{dir}?name=b.gz&log=off"), 1)]
     {
         assert_eq!(
             node_with("", &source).start().value("SELECT count(*) FROM t"),
@@ -141,11 +141,11 @@ fn the_file_of_backups_restores_its_log_and_so_does_a_url_of_that_target() {
 
 #[test]
 fn add_explains_mistakes_and_keeps_a_target_append_only() {
-    let (node, folder) = (Server::fresh(), tempfile::tempdir().unwrap());
-    let folder = folder.path().display();
-    let url = format!("file://{folder}");
+    let (node, dir) = (Server::fresh(), tempfile::tempdir().unwrap());
+    let dir = dir.path().display();
+    let url = format!("file://{dir}");
     for (words, status, expected) in [
-        (folder.to_string(), 2, &*format!("write {url}")),
+        (dir.to_string(), 2, &*format!("write {url}")),
         (format!("{url} --keep 1y"), 2, "such as 365d"),
         (format!("{url} --max-rate fast"), 1, "max_rate for the target must be"),
         (format!("{url}/daily?log=off&keep=7d"), 0, "read back"),
@@ -153,16 +153,16 @@ fn add_explains_mistakes_and_keeps_a_target_append_only() {
         (url.clone(), 2, "--append-only again"),
         (format!("{url}?append_only=false"), 0, "changed"),
     ] {
-        let said = client(&node, &[], &format!("backups add {words}"), status);
-        assert!(said.contains(expected), "{words}: {said}");
+        let output = client(&node, &[], &format!("backups add {words}"), status);
+        assert!(output.contains(expected), "{words}: {output}");
     }
     assert!(client(&node, &[], "backups targets", 0).contains("keep 7d, full backups 24h"));
 }
 
 #[test]
 fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let url = format!("file://{}", folder.path().display());
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", dir.path().display());
     for _ in 0..3 {
         client(&node_with(&url, &url).start(), &[], "backups sync", 0);
     }
@@ -172,7 +172,7 @@ fn a_restored_empty_database_is_backed_up_and_a_new_one_is_not() {
 }
 
 #[test]
-fn a_second_add_says_again_that_the_memory_is_too_small() {
+fn a_second_add_reports_again_that_the_memory_is_too_small() {
     let node = Options::default().flags(&["-memory-max", &least_budget()]).start();
     let add = format!("backups add s3://bucket/app --endpoint http://{}", node.http());
     client(&node, &[], &format!("{add} --force"), 0);

@@ -64,7 +64,7 @@ pub(crate) fn check(history: &[Operation]) -> Result<(), String> {
 /// Drops operations that constrain nothing: unanswered reads, mismatches against a value never
 /// written, and unanswered writes that were never observed (they can be ordered last).
 fn simplified(mut operations: Vec<Operation>) -> Vec<Operation> {
-    let written: HashSet<u64> = operations.iter().filter_map(may_write).collect();
+    let written: HashSet<u64> = operations.iter().filter_map(possibly_written_value).collect();
     operations.retain(|operation| match (operation.call, operation.answer) {
         (Call::Cas(from, _), Answer::Mismatch) => written.contains(&from),
         _ => true,
@@ -92,7 +92,7 @@ fn simplified(mut operations: Vec<Operation>) -> Vec<Operation> {
 }
 
 /// Returns the value that `operation` wrote or may have written.
-fn may_write(operation: &Operation) -> Option<u64> {
+fn possibly_written_value(operation: &Operation) -> Option<u64> {
     match (operation.call, operation.answer) {
         (Call::Read, _) | (_, Answer::Mismatch) => None,
         (Call::Write(value) | Call::Cas(_, value), _) => Some(value),
@@ -124,45 +124,49 @@ impl List {
     fn new(operations: &[Operation]) -> Self {
         let mut order: Vec<(u64, bool, usize)> = Vec::new();
         for (number, operation) in operations.iter().enumerate() {
-            let is_open = operation.answer == Answer::Unknown;
+            let is_unanswered = operation.answer == Answer::Unknown;
             order.push((operation.begin, false, 2 * number + 1));
-            order.push((if is_open { u64::MAX } else { operation.end }, true, 2 * number + 2));
+            order.push((
+                if is_unanswered { u64::MAX } else { operation.end },
+                true,
+                2 * number + 2,
+            ));
         }
         // On equal timestamps calls sort before returns, which can only allow more orders.
         order.sort_unstable();
         let count = 2 * operations.len() + 1;
         let mut list = Self { next: vec![0; count], previous: vec![0; count] };
         let mut last = 0;
-        for (_, _, place) in order {
-            list.next[last] = place;
-            list.previous[place] = last;
-            last = place;
+        for (_, _, position) in order {
+            list.next[last] = position;
+            list.previous[position] = last;
+            last = position;
         }
         list
     }
 
-    fn take_out(&mut self, place: usize) {
-        let (previous, next) = (self.previous[place], self.next[place]);
+    fn unlink(&mut self, position: usize) {
+        let (previous, next) = (self.previous[position], self.next[position]);
         self.next[previous] = next;
         self.previous[next] = previous;
     }
 
-    fn put_back(&mut self, place: usize) {
-        let (previous, next) = (self.previous[place], self.next[place]);
-        self.next[previous] = place;
-        self.previous[next] = place;
+    fn relink(&mut self, position: usize) {
+        let (previous, next) = (self.previous[position], self.next[position]);
+        self.next[previous] = position;
+        self.previous[next] = position;
     }
 
     /// Removes the call at position `call` and its return from the list.
     fn lift(&mut self, call: usize) {
-        self.take_out(call);
-        self.take_out(call + 1);
+        self.unlink(call);
+        self.unlink(call + 1);
     }
 
     /// Reverses `lift`.
     fn unlift(&mut self, call: usize) {
-        self.put_back(call + 1);
-        self.put_back(call);
+        self.relink(call + 1);
+        self.relink(call);
     }
 }
 
@@ -173,29 +177,29 @@ fn check_key(operations: &[Operation]) -> Result<(), String> {
     let mut lifted: Vec<(usize, State)> = Vec::new();
     let mut state: State = None;
     let mut set: u128 = 0;
-    let mut place = list.next[0];
+    let mut position = list.next[0];
     let mut deepest = (0, Vec::new());
-    let before_it = interchangeable(operations);
+    let predecessors = chain_unobserved_writes(operations);
     let mut is_lifted = vec![false; operations.len()];
-    while place != 0 {
-        let number = (place - 1) / 2;
-        let is_call = place % 2 == 1;
+    while position != 0 {
+        let number = (position - 1) / 2;
+        let is_call = position % 2 == 1;
         if !is_call && operations[number].answer == Answer::Unknown {
             // The remaining calls have no response, so they need not have taken effect.
             return Ok(());
         }
         if is_call {
-            let is_next = before_it[number].is_none_or(|before| is_lifted[before]);
+            let is_next = predecessors[number].is_none_or(|before| is_lifted[before]);
             let after = apply(&operations[number], state).filter(|_| is_next);
-            let with = set ^ mark(number);
-            if let Some(after) = after.filter(|after| tried.insert((with, *after))) {
-                lifted.push((place, state));
+            let next_set = set ^ call_hash(number);
+            if let Some(after) = after.filter(|after| tried.insert((next_set, *after))) {
+                lifted.push((position, state));
                 is_lifted[number] = true;
-                (state, set) = (after, with);
-                list.lift(place);
-                place = list.next[0];
+                (state, set) = (after, next_set);
+                list.lift(position);
+                position = list.next[0];
             } else {
-                place = list.next[place];
+                position = list.next[position];
             }
             continue;
         }
@@ -208,9 +212,9 @@ fn check_key(operations: &[Operation]) -> Result<(), String> {
         };
         state = before;
         is_lifted[(call - 1) / 2] = false;
-        set ^= mark((call - 1) / 2);
+        set ^= call_hash((call - 1) / 2);
         list.unlift(call);
-        place = list.next[call];
+        position = list.next[call];
     }
     Ok(())
 }
@@ -218,7 +222,7 @@ fn check_key(operations: &[Operation]) -> Result<(), String> {
 /// Chains the unanswered, unobserved writes by their start time, and returns for each operation its
 /// predecessor in that chain, if any. Such writes can only explain a mismatch, and any of them will
 /// do, so the search tries them in this one fixed order.
-fn interchangeable(operations: &[Operation]) -> Vec<Option<usize>> {
+fn chain_unobserved_writes(operations: &[Operation]) -> Vec<Option<usize>> {
     let mut seen = HashSet::new();
     for operation in operations {
         match (operation.call, operation.answer) {
@@ -227,12 +231,12 @@ fn interchangeable(operations: &[Operation]) -> Vec<Option<usize>> {
             _ => {}
         }
     }
-    let is_alike = |operation: &Operation| match (operation.call, operation.answer) {
+    let is_unobserved = |operation: &Operation| match (operation.call, operation.answer) {
         (Call::Write(value), Answer::Unknown) => !seen.contains(&value),
         _ => false,
     };
     let mut order: Vec<usize> =
-        (0..operations.len()).filter(|number| is_alike(&operations[*number])).collect();
+        (0..operations.len()).filter(|number| is_unobserved(&operations[*number])).collect();
     order.sort_by_key(|number| operations[*number].begin);
     let mut before = vec![None; operations.len()];
     for pair in order.windows(2) {
@@ -242,7 +246,7 @@ fn interchangeable(operations: &[Operation]) -> Vec<Option<usize>> {
 }
 
 /// Returns a pseudo-random number for a call. The XOR over a set of calls identifies the set.
-fn mark(number: usize) -> u128 {
+fn call_hash(number: usize) -> u128 {
     let half = |seed: u64| {
         let mut mixed = (number as u64).wrapping_add(seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -19,7 +19,7 @@ impl Random {
     }
 }
 
-fn place(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).expect("it is small")
 }
 
@@ -30,10 +30,10 @@ fn history(seed: u64, count: usize, keys: u64) -> Vec<Operation> {
     let mut planned: Vec<(u64, Operation)> = Vec::new();
     for number in 0..count as u64 {
         let client = random.below(CLIENTS);
-        let begin = free_at[place(client)] + 1 + random.below(20);
+        let begin = free_at[to_usize(client)] + 1 + random.below(20);
         let effect = begin + 1 + random.below(30);
         let end = effect + 1 + random.below(30);
-        free_at[place(client)] = end;
+        free_at[to_usize(client)] = end;
         let key = random.below(keys);
         let call = match random.below(4) {
             0 | 1 => Call::Read,
@@ -43,10 +43,10 @@ fn history(seed: u64, count: usize, keys: u64) -> Vec<Operation> {
         planned.push((effect, Operation { client, key, call, answer: Answer::Done, begin, end }));
     }
     planned.sort_by_key(|(effect, operation)| (*effect, operation.client));
-    let mut registers = vec![None; place(keys)];
+    let mut registers = vec![None; to_usize(keys)];
     let mut history = Vec::new();
     for (_, mut operation) in planned {
-        let register = &mut registers[place(operation.key)];
+        let register = &mut registers[to_usize(operation.key)];
         if let Call::Cas(from, to) = operation.call
             && random.below(2) == 0
         {
@@ -77,7 +77,7 @@ fn history(seed: u64, count: usize, keys: u64) -> Vec<Operation> {
 }
 
 /// Returns the value that `operation` is known to have written.
-fn writes(operation: &Operation) -> Option<u64> {
+fn written_value(operation: &Operation) -> Option<u64> {
     match (operation.call, operation.answer) {
         (Call::Write(value) | Call::Cas(_, value), Answer::Done) => Some(value),
         _ => None,
@@ -90,12 +90,12 @@ fn two_writes_and_a_read(
     history: &[Operation],
     random: &mut Random,
 ) -> Option<(Operation, Operation, usize)> {
-    let at = place(random.below(history.len() as u64));
+    let at = to_usize(random.below(history.len() as u64));
     let read = (at..history.len()).find(|at| matches!(history[*at].answer, Answer::Found(_)))?;
     let before = |end: u64| {
         let key = history[read].key;
-        let of_key = history.iter().rev().filter(move |other| other.key == key);
-        of_key.clone().find(move |other| other.end < end && writes(other).is_some())
+        let same_key = history.iter().rev().filter(move |other| other.key == key);
+        same_key.clone().find(move |other| other.end < end && written_value(other).is_some())
     };
     let second = before(history[read].begin)?;
     let first = before(second.begin)?;
@@ -103,10 +103,10 @@ fn two_writes_and_a_read(
 }
 
 #[test]
-fn good_histories_pass() {
+fn linearizable_histories_pass() {
     for seed in 0..300 {
-        let found = check(&history(seed, 300, 1 + seed % 3));
-        assert_eq!(found, Ok(()), "seed {seed}");
+        let result = check(&history(seed, 300, 1 + seed % 3));
+        assert_eq!(result, Ok(()), "seed {seed}");
     }
 }
 
@@ -119,10 +119,10 @@ fn planted_anomalies_are_found() {
         let Some((first, second, read)) = two_writes_and_a_read(&history, &mut random) else {
             continue;
         };
-        let kind = place(seed % 5);
-        let old = writes(&first);
+        let kind = to_usize(seed % 5);
+        let old = written_value(&first);
         let end = history[read].end;
-        let later = |history: &mut Vec<Operation>, value, after| {
+        let append_read = |history: &mut Vec<Operation>, value, after| {
             let answer = Answer::Found(value);
             let (begin, end) = (after + 1, after + 2);
             history.push(Operation {
@@ -139,7 +139,7 @@ fn planted_anomalies_are_found() {
             0 => history[read].answer = Answer::Found(old),
             // A lost write: no read sees the second write, not even a later one.
             1 => {
-                let lost = Answer::Found(writes(&second));
+                let lost = Answer::Found(written_value(&second));
                 history[read].answer = lost;
                 for other in history.iter_mut().filter(|other| other.answer == lost) {
                     other.answer = Answer::Found(old);
@@ -147,15 +147,15 @@ fn planted_anomalies_are_found() {
             }
             // A duplicate: the first write takes effect again after the second was seen.
             2 => {
-                later(&mut history, writes(&second), second.end);
-                later(&mut history, old, second.end + 3);
+                append_read(&mut history, written_value(&second), second.end);
+                append_read(&mut history, old, second.end + 3);
             }
             // A phantom: a value that was never written.
             3 => history[read].answer = Answer::Found(Some(1_000_000)),
             // A reordering: later reads see the second write and then the first.
             _ => {
-                later(&mut history, writes(&second), end);
-                later(&mut history, old, end + 3);
+                append_read(&mut history, written_value(&second), end);
+                append_read(&mut history, old, end + 3);
             }
         }
         assert!(check(&history).is_err(), "seed {seed}, kind {kind}");
@@ -168,7 +168,7 @@ fn planted_anomalies_are_found() {
 }
 
 #[test]
-fn unknown_outcomes_may_come_late_or_never() {
+fn unanswered_writes_may_take_effect_late_or_never() {
     let operation =
         |client, call, answer, begin, end| Operation { client, key: 0, call, answer, begin, end };
     let write = operation(0, Call::Write(7), Answer::Unknown, 0, 0);
@@ -183,7 +183,7 @@ fn unknown_outcomes_may_come_late_or_never() {
 }
 
 #[test]
-fn a_hundred_thousand_operations_take_little_time() {
+fn a_hundred_thousand_operations_are_checked_quickly() {
     let history = history(1, 100_000, 1);
     let begin = std::time::Instant::now();
     assert_eq!(check(&history), Ok(()));

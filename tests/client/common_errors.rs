@@ -28,10 +28,10 @@ fn a_missing_leader_is_traced_to_the_voters_that_do_not_answer() {
 }
 
 #[test]
-fn verify_of_manual_backups_names_the_command_that_checks_one() {
+fn verify_of_manual_backups_suggests_a_dry_run_restore() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)"]);
-    let directory = server.scratch().join("kept");
+    let directory = server.temp_dir().join("kept");
     fs::create_dir(&directory).unwrap();
     let url = format!("file://{}", directory.display());
     quorlite(&server, &["verify", "--from", &url]).run().fails(7, "mount it");

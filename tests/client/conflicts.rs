@@ -96,7 +96,7 @@ fn run(server: &Server, words: &[&str]) -> RunOutput {
 }
 
 /// Runs the setup SQL, the mistake and the later writes. Returns the Raft index of the mistake.
-fn play(server: &Server, start: &str, mistake: &str, later: &str) -> String {
+fn run_scenario(server: &Server, start: &str, mistake: &str, later: &str) -> String {
     server.execute(&[start]);
     let entry =
         server.post("/db/execute?raft_index", &json!([mistake])).json()["raft_index"].to_string();
@@ -105,18 +105,18 @@ fn play(server: &Server, start: &str, mistake: &str, later: &str) -> String {
 }
 
 fn file_for(server: &Server, name: &str) -> String {
-    server.scratch().join(format!("{name}.db")).display().to_string()
+    server.temp_dir().join(format!("{name}.db")).display().to_string()
 }
 
-fn read(file: &str, sql: &str) -> String {
+fn query_file(file: &str, sql: &str) -> String {
     Connection::open(file).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
 }
 
 #[test]
-fn the_proved_rows_come_back_with_their_share_of_each_sum() {
+fn conflict_free_rows_are_restored_with_their_share_of_sums() {
     let server = Options::default().flags(&["-fk"]).start();
     for [mistake, later, state, listed] in CASES {
-        let entry = play(&server, SHOP, mistake, later);
+        let entry = run_scenario(&server, SHOP, mistake, later);
         let (wrong, file) = (server.value(STATE), file_for(&server, &entry));
         let refused = run(&server, &["revert", &entry]);
         let count = format!("proved, {} in doubt", listed.matches('[').count());
@@ -130,7 +130,7 @@ fn the_proved_rows_come_back_with_their_share_of_each_sum() {
         assert_eq!(server.value(STATE), wrong);
         run(&server, &["revert", &entry, "--conflicts", &file]).expect();
         assert_eq!(
-            (server.value(STATE), read(&file, LISTED).as_str()),
+            (server.value(STATE), query_file(&file, LISTED).as_str()),
             (json!(state), *listed),
             "{later}"
         );
@@ -144,15 +144,16 @@ fn a_refusal_prints_only_a_command_that_helps() {
         INSERT INTO t VALUES(1, 'a', 1), (2, 'b', 2)";
     let (rows, set) = ("SELECT group_concat(concat(id, v, w)) FROM t", "UPDATE t SET v = 'z'");
     let (insert, edit) = ("INSERT INTO t(v) VALUES('c')", "UPDATE t SET w = 9 WHERE id = 3");
-    let (one, both) = ("UPDATE t SET v = 0 WHERE id = 2", "UPDATE t SET v = 0, w = 0 WHERE id = 2");
+    let (set_one, set_both) =
+        ("UPDATE t SET v = 0 WHERE id = 2", "UPDATE t SET v = 0, w = 0 WHERE id = 2");
     for (mistake, later, ending, state) in [
         ("DELETE FROM t WHERE id = 2", insert, "--new-ids", "1a1,2b2,3c"),
         (insert, edit, "--drop-edits", "1a1,2b2"),
-        (both, set, "--keep-columns", "1z1,2z2"),
-        (one, set, "FROM", "1z1,2z2"),
+        (set_both, set, "--keep-columns", "1z1,2z2"),
+        (set_one, set, "FROM", "1z1,2z2"),
         ("DELETE FROM t WHERE id = 2", "INSERT INTO t VALUES(2, 'c', 3)", "FROM", "1a1,2c3"),
     ] {
-        let entry = play(&server, start, mistake, later);
+        let entry = run_scenario(&server, start, mistake, later);
         let preview = server.post_bytes(&format!("/db/archive/preview?index={entry}"), b"").json();
         assert_eq!(preview["can_revert_part"], false, "{preview}");
         let refusal = enter(&server, &format!("quorlite revert {entry}")).stderr;
@@ -162,17 +163,18 @@ fn a_refusal_prints_only_a_command_that_helps() {
         assert!(ending != "FROM" || output.contains('b'), "{output}");
         assert_eq!(server.value(rows), state, "{refusal}");
     }
-    let entry = play(&server, SHOP, "DELETE FROM o WHERE id = 3", "DELETE FROM c WHERE id = 2");
+    let entry =
+        run_scenario(&server, SHOP, "DELETE FROM o WHERE id = 3", "DELETE FROM c WHERE id = 2");
     let refused = run(&server, &["restore", "--before", &entry, "--table=o", "--only-missing"]);
     assert!(refused.stderr.contains("by hand") && !refused.stderr.contains("--conflicts"));
 }
 
 #[test]
-fn the_file_has_exact_values_and_can_be_had_again() {
+fn the_file_has_exact_values_and_can_be_written_again() {
     let (server, delete) = (Server::fresh(), "DELETE FROM t WHERE v = 2");
     let start =
         "CREATE TABLE t(k TEXT PRIMARY KEY, v); INSERT INTO t VALUES('a', x'00ff'), ('b', 2)";
-    let entry = play(
+    let entry = run_scenario(
         &server,
         start,
         "UPDATE t SET v = 0",
@@ -190,10 +192,13 @@ fn the_file_has_exact_values_and_can_be_had_again() {
         server.execute(&["UPDATE t SET v = v + 1 WHERE k = 'b'"]);
         let versions =
             "SELECT concat_ws(' ', quote(o.v), w.v, p.v) FROM old_t o, wrong_t w, present_t p";
-        assert_eq!(read(file, versions), "X'00FF' 0 0.1");
-        assert_eq!(read(file, "SELECT key || present FROM conflicts"), r#"["a"]{"k":"a","v":0.1}"#);
+        assert_eq!(query_file(file, versions), "X'00FF' 0 0.1");
         assert_eq!(
-            read(file, "SELECT group_concat(sql) FROM statements"),
+            query_file(file, "SELECT key || present FROM conflicts"),
+            r#"["a"]{"k":"a","v":0.1}"#
+        );
+        assert_eq!(
+            query_file(file, "SELECT group_concat(sql) FROM statements"),
             delete.replace('2', "?")
         );
     }
@@ -203,18 +208,20 @@ fn the_file_has_exact_values_and_can_be_had_again() {
     );
     let changes = server.get("/db/history").json()["changes"].take();
     let mut changes = changes.as_array().unwrap().iter();
-    let own = changes.find(|it| it["sql"].to_string().contains("revert of")).unwrap()["entry"]
-        .to_string();
-    run(&server, &["revert", &own, "--keep-columns"]).expect();
+    let revert_entry =
+        changes.find(|change| change["sql"].to_string().contains("revert of")).unwrap()["entry"]
+            .to_string();
+    run(&server, &["revert", &revert_entry, "--keep-columns"]).expect();
     let again = run(&server, &["revert", &entry, "--conflicts", &file_for(&server, "third")]);
     again.fails(1, "taken back already");
 }
 
 #[test]
-fn it_finishes_while_the_application_sets_the_same_rows() {
+fn a_revert_finishes_while_the_same_rows_are_updated() {
     let (server, is_done) = (Server::fresh(), AtomicBool::new(false));
     let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t SELECT value, value FROM generate_series(1, 600)";
-    let entry = play(&server, start, "UPDATE t SET v = 0", "UPDATE t SET v = -1 WHERE id = 1");
+    let entry =
+        run_scenario(&server, start, "UPDATE t SET v = 0", "UPDATE t SET v = -1 WHERE id = 1");
     let file = file_for(&server, "conflicts");
     let written = std::thread::scope(|scope| {
         let application = scope.spawn(|| {
@@ -228,14 +235,21 @@ fn it_finishes_while_the_application_sets_the_same_rows() {
         application.join().unwrap()
     });
     assert_eq!(server.value(&format!("SELECT sum(v = iif(id > {written}, id, -1)) FROM t")), 600);
-    assert_eq!(read(&file, "SELECT concat(max(v), max(id) = count(*)) FROM present_t"), "-11");
+    assert_eq!(
+        query_file(&file, "SELECT concat(max(v), max(id) = count(*)) FROM present_t"),
+        "-11"
+    );
 }
 
 #[test]
-fn a_restore_that_was_undone_is_not_in_the_way() {
+fn an_undone_restore_does_not_block_a_revert() {
     let server = Server::fresh();
-    let entry =
-        play(&server, SHOP, "DELETE FROM o WHERE id < 3", "INSERT INTO o(c, n) VALUES(1, 5)");
+    let entry = run_scenario(
+        &server,
+        SHOP,
+        "DELETE FROM o WHERE id < 3",
+        "INSERT INTO o(c, n) VALUES(1, 5)",
+    );
     run(&server, &["restore", "--before", &entry]).expect();
     server.execute(&["DELETE FROM o"]);
     run(&server, &["revert", &entry]).fails(1, "replaced the whole database");
@@ -245,7 +259,7 @@ fn a_restore_that_was_undone_is_not_in_the_way() {
 }
 
 #[test]
-fn a_restore_of_tables_leaves_the_rows_in_doubt_too() {
+fn a_table_restore_also_skips_conflicting_rows() {
     let server = Options::default().flags(&["-fk"]).start();
     for ([mistake, later, state, _], options, listed) in [
         (CASES[0], &[][..], "o[3]"),
@@ -253,7 +267,7 @@ fn a_restore_of_tables_leaves_the_rows_in_doubt_too() {
         (CASES[1], &["--only-missing"], "o[1]"),
         (CASES[4], &["--only-missing"], "o[4]"),
     ] {
-        let entry = play(&server, SHOP, mistake, later);
+        let entry = run_scenario(&server, SHOP, mistake, later);
         let restore = [&["restore", "--before", &entry, "--table", "o"], options].concat();
         let (refused, file) = (run(&server, &restore), file_for(&server, &entry));
         assert!(
@@ -262,7 +276,7 @@ fn a_restore_of_tables_leaves_the_rows_in_doubt_too() {
         );
         run(&server, &[&restore[..], &["--conflicts", &file]].concat()).expect();
         assert_eq!(
-            (server.value(STATE), read(&file, LISTED).as_str()),
+            (server.value(STATE), query_file(&file, LISTED).as_str()),
             (json!(state), listed),
             "{later}"
         );
@@ -276,14 +290,14 @@ fn a_large_revert_keeps_the_indexes_and_their_statistics() {
         "DROP TABLE IF EXISTS t; CREATE TABLE t(id INTEGER PRIMARY KEY, v); CREATE INDEX i ON t(v);
         INSERT INTO t SELECT value, value FROM generate_series(1, 20001); ANALYZE";
     for mistake in ["DELETE FROM t", "UPDATE t SET v = 0", "INSERT INTO t(v) SELECT v FROM t"] {
-        run(&server, &["revert", &play(&server, start, mistake, "")]).expect();
+        run(&server, &["revert", &run_scenario(&server, start, mistake, "")]).expect();
         let sql = "SELECT concat_ws(' ', count(*), min(v = id), (SELECT stat FROM sqlite_stat1)) FROM t INDEXED BY i";
         assert_eq!(server.value(sql), "20001 1 20001 1", "{mistake}");
     }
 }
 
 #[test]
-fn what_triggers_have_written_stays_with_its_rows() {
+fn trigger_effects_stay_consistent_with_their_rows() {
     let server = Options::default().flags(&["-fk"]).start();
     let moves = "DROP TRIGGER u;
         CREATE TRIGGER u AFTER UPDATE ON o BEGIN INSERT INTO log VALUES(new.n - old.n); END;
@@ -314,31 +328,35 @@ fn what_triggers_have_written_stays_with_its_rows() {
             "a3,z3,c4 a1,a2,c4 x,y",
         ],
     ] {
-        let entry = play(&server, &format!("{SHOP}; {more}"), mistake, later);
+        let entry = run_scenario(&server, &format!("{SHOP}; {more}"), mistake, later);
         run(&server, &["revert", &entry, "--conflicts", &file_for(&server, &entry)]).expect();
         assert_eq!(server.value(STATE), state, "{mistake}");
     }
 }
 
 #[test]
-fn a_missing_parent_does_not_come_back_with_the_sum_of_children_that_it_has_lost() {
+fn a_parent_is_not_restored_with_the_sum_of_lost_children() {
     let server = Options::default().flags(&["-fk"]).start();
-    let entry =
-        play(&server, &SHOP.replace("CASCADE", "SET NULL"), "DELETE FROM c WHERE id = 1", "");
+    let entry = run_scenario(
+        &server,
+        &SHOP.replace("CASCADE", "SET NULL"),
+        "DELETE FROM c WHERE id = 1",
+        "",
+    );
     let ran =
         run(&server, &["restore", "--before", &entry, "--table=c", "--table=o", "--only-missing"]);
     assert!(ran.status == Some(1) && ran.stderr.contains("keeps c.spent"), "{ran:?}");
 }
 
 #[test]
-fn a_restore_gives_no_child_that_a_trigger_has_deleted_to_a_newer_parent() {
+fn a_child_deleted_by_a_trigger_is_not_given_to_a_new_parent() {
     let server = Server::fresh();
     let start =
         "CREATE TABLE p(id INTEGER PRIMARY KEY, v); CREATE TABLE k(id INTEGER PRIMARY KEY, p);
         CREATE TRIGGER x AFTER DELETE ON p BEGIN DELETE FROM k WHERE p = old.id; END;
         INSERT INTO p VALUES(1, 'old'); INSERT INTO k VALUES(1, 1)";
     let (entry, file) = (
-        play(&server, start, "DELETE FROM p", "INSERT INTO p(v) VALUES('new')"),
+        run_scenario(&server, start, "DELETE FROM p", "INSERT INTO p(v) VALUES('new')"),
         file_for(&server, "conflicts"),
     );
     run(
@@ -356,7 +374,7 @@ fn a_restore_gives_no_child_that_a_trigger_has_deleted_to_a_newer_parent() {
     )
     .expect();
     assert_eq!(
-        (server.value("SELECT count(*) FROM k"), read(&file, LISTED).as_str()),
+        (server.value("SELECT count(*) FROM k"), query_file(&file, LISTED).as_str()),
         (json!(0), "k[1]p[1]")
     );
 }
@@ -416,23 +434,23 @@ fn a_restored_total_equals_the_lines_that_are_restored_with_it() {
         for (later, expected) in cases {
             let start = format!("{INVOICES}; {triggers} {INVOICE_ROWS}");
             let mistake = "DELETE FROM invoice WHERE id > 1";
-            let entry = play(&server, &start, mistake, &format!("{new_invoice}; {later}"));
+            let entry = run_scenario(&server, &start, mistake, &format!("{new_invoice}; {later}"));
             let file = file_for(&server, &entry);
             let tables = ["--table=invoice", "--table=line", "--only-missing"];
             let options = ["restore", "--before", &entry, "--conflicts", &file];
             run(&server, &[&options[..], &tables].concat()).expect();
 
-            let (found, case) = (server.value(totals), format!("{triggers}\n{later}"));
-            let found = found.as_str().unwrap();
-            for invoice in found.split(' ') {
+            let (actual, case) = (server.value(totals), format!("{triggers}\n{later}"));
+            let actual = actual.as_str().unwrap();
+            for invoice in actual.split(' ') {
                 let (total, lines) = invoice.split_once(':').unwrap().1.split_once('=').unwrap();
-                assert_eq!(total, lines, "{found}\n{case}");
+                assert_eq!(total, lines, "{actual}\n{case}");
             }
             if can_subtract && !expected.is_empty() {
-                assert_eq!(found, expected, "{case}");
+                assert_eq!(actual, expected, "{case}");
             }
             let restored = server.value("SELECT sum(cents) FROM line WHERE cents > 7");
-            let listed = read(&file, "SELECT concat(sum(cents)) FROM old_line");
+            let listed = query_file(&file, "SELECT concat(sum(cents)) FROM old_line");
             assert_eq!(restored.as_i64().unwrap() + listed.parse::<i64>().unwrap(), 1730, "{case}");
         }
     }
@@ -447,7 +465,7 @@ fn a_restore_of_whole_tables_subtracts_a_line_whose_key_is_in_use() {
     );
     let later = "INSERT INTO invoice DEFAULT VALUES; INSERT INTO line VALUES(3, 4, 7, 'x');
         INSERT INTO note VALUES(3)";
-    let entry = play(&server, &start, "DELETE FROM invoice WHERE id > 1", later);
+    let entry = run_scenario(&server, &start, "DELETE FROM invoice WHERE id > 1", later);
     let file = file_for(&server, &entry);
     let tables = ["--table=invoice", "--table=line"];
     run(&server, &[&["restore", "--before", &entry, "--conflicts", &file][..], &tables].concat())
@@ -468,7 +486,7 @@ fn a_revert_leaves_out_a_total_from_which_no_trigger_can_subtract_a_line() {
         INSERT INTO invoice(id) VALUES(1), (2), (3);
         INSERT INTO line VALUES(1, 1, 1), (3, 2, 10), (4, 2, 20), (5, 3, 7)";
     let mistake = "DELETE FROM invoice WHERE id > 1";
-    let entry = play(&server, start, mistake, "INSERT INTO line VALUES(3, 1, 5)");
+    let entry = run_scenario(&server, start, mistake, "INSERT INTO line VALUES(3, 1, 5)");
     run(&server, &["revert", &entry, "--conflicts", "left.db"]).expect();
     let totals = "SELECT group_concat(concat_ws('|', id, total,
         (SELECT sum(n) FROM line WHERE invoice = invoice.id)), ' ') FROM invoice";

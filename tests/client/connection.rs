@@ -13,7 +13,7 @@ use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, quorlite_alone};
 
 /// Starts a fake server that reports `name` as the leader.
-fn named(name: &'static str) -> Fake {
+fn fake_leader(name: &'static str) -> Fake {
     Fake::start(move |_| reply("200 OK", &[], &leader(name)))
 }
 

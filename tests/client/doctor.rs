@@ -11,7 +11,7 @@ use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 /// Timeout for all waits. Only a failing test waits this long.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(120);
 
 pub(super) fn run(node: &Server, arguments: &[&str]) -> RunOutput {
     quorlite(node, arguments).environment("QUORLITE_USER", "root:root").run()
@@ -20,81 +20,84 @@ pub(super) fn run(node: &Server, arguments: &[&str]) -> RunOutput {
 /// Waits until `doctor` reports a problem that contains `words`. Returns the arguments of the
 /// command that it advises.
 fn advice(node: &Server, words: &str) -> String {
-    eventually(words, PATIENCE, || {
-        let said = run(node, &["doctor", "-q"]);
-        let fix = said.stdout.lines().skip_while(|line| !line.contains(words)).nth(1)?;
-        assert_eq!(said.status, Some(4));
+    eventually(words, WAIT_MAX, || {
+        let output = run(node, &["doctor", "-q"]);
+        let fix = output.stdout.lines().skip_while(|line| !line.contains(words)).nth(1)?;
+        assert_eq!(output.status, Some(4));
         Some(fix.rsplit_once(": quorlite ").unwrap().1.to_owned())
     })
 }
 
 /// Runs a client command, and retries until it succeeds because the leader may change.
-pub(super) fn follow(node: &Server, command: &str) {
+pub(super) fn run_until_ok(node: &Server, command: &str) {
     let arguments: Vec<_> = command.split(' ').collect();
-    eventually(command, PATIENCE, || (run(node, &arguments).status == Some(0)).then_some(()));
+    eventually(command, WAIT_MAX, || (run(node, &arguments).status == Some(0)).then_some(()));
 }
 
 /// Waits until `doctor -q` succeeds, and asserts that it prints nothing.
-pub(super) fn await_silence(node: &Server) {
-    let said = eventually("doctor finds nothing", PATIENCE, || {
-        let said = run(node, &["doctor", "-q"]);
-        println!("{}", said.stdout);
-        (said.status == Some(0)).then_some(said)
+pub(super) fn await_no_problems(node: &Server) {
+    let output = eventually("doctor finds nothing", WAIT_MAX, || {
+        let output = run(node, &["doctor", "-q"]);
+        println!("{}", output.stdout);
+        (output.status == Some(0)).then_some(output)
     });
-    assert_eq!(said.stdout + &said.stderr, "");
+    assert_eq!(output.stdout + &output.stderr, "");
 }
 
 /// Atomically writes a JSON file in the node's temporary directory, and returns its path.
 fn write(node: &Server, name: &str, content: &Value) -> String {
-    let path = node.scratch().join(name);
-    let draft = path.with_extension("draft");
-    fs::write(&draft, content.to_string()).unwrap();
-    fs::rename(draft, &path).unwrap();
+    let path = node.temp_dir().join(name);
+    let temporary = path.with_extension("draft");
+    fs::write(&temporary, content.to_string()).unwrap();
+    fs::rename(temporary, &path).unwrap();
     path.to_str().unwrap().to_owned()
 }
 
 /// Creates the directory `nas`, and returns the configuration of a backup target in it.
 fn target(node: &Server) -> Value {
-    let folder = node.scratch().join("nas");
-    fs::create_dir(&folder).unwrap();
-    let sub = json!({"dir": folder, "name": "db.gz"});
+    let dir = node.temp_dir().join("nas");
+    fs::create_dir(&dir).unwrap();
+    let sub = json!({"dir": dir, "name": "db.gz"});
     json!({"type": "file", "interval": "1h", "timestamp": true, "log": "1s", "sub": sub})
 }
 
 #[test]
-fn its_advice_leads_to_silence_alone_and_in_a_cluster() {
+fn its_advice_fixes_the_problems_of_a_node_and_a_cluster() {
     let mut first = Server::fresh();
     first.execute(&["CREATE TABLE t (a)"]);
-    let url = format!("file://{}?name=db.gz&log=1s", first.scratch().join("nas").display());
-    follow(&first, &advice(&first, "Backups: none are taken").replace("URL", &url));
-    await_silence(&first);
+    let url = format!("file://{}?name=db.gz&log=1s", first.temp_dir().join("nas").display());
+    run_until_ok(&first, &advice(&first, "Backups: none are taken").replace("URL", &url));
+    await_no_problems(&first);
 
-    let [nas, away] = ["nas", "away"].map(|name| first.scratch().join(name));
+    let [nas, away] = ["nas", "away"].map(|name| first.temp_dir().join(name));
     fs::rename(&nas, &away).unwrap();
     fs::write(&nas, "no folder").unwrap();
     let command = advice(&first, "Backups: ");
     fs::remove_file(&nas).unwrap();
     fs::rename(&away, &nas).unwrap();
-    follow(&first, &command);
-    await_silence(&first);
+    run_until_ok(&first, &command);
+    await_no_problems(&first);
 
     let join = first.raft().to_string();
     let [mut second, third] =
         ["2", "3"].map(|id| Options::default().flags(&["-node-id", id, "-join", &join]).start());
-    eventually("all vote", PATIENCE, || {
+    eventually("all vote", WAIT_MAX, || {
         (third.get("/nodes").text().matches("\"voter\":true").count() == 3).then_some(())
     });
-    await_silence(&third);
+    await_no_problems(&third);
     first.kill9();
     second.kill9();
     assert_eq!(advice(&third, "too few voters answer"), "takeover");
-    let said = run(&third, &["doctor", "--json"]);
-    let verdict: Value = serde_json::from_str(&said.stdout).unwrap();
-    assert_eq!((said.status, &verdict["members"]["2"]["state"]), (Some(4), &json!("unreachable")));
+    let output = run(&third, &["doctor", "--json"]);
+    let verdict: Value = serde_json::from_str(&output.stdout).unwrap();
+    assert_eq!(
+        (output.status, &verdict["members"]["2"]["state"]),
+        (Some(4), &json!("unreachable"))
+    );
 }
 
 #[test]
-fn files_that_differ_are_reported_everywhere_until_they_are_mended() {
+fn files_that_differ_are_reported_everywhere_until_fixed() {
     const PROBE: &str = "/readyz?backup_max_age=1h";
     let [mut first, mut second] =
         [(); 2].map(|()| Options::default().login("root", "root").build());
@@ -116,7 +119,7 @@ fn files_that_differ_are_reported_everywhere_until_they_are_mended() {
     first.execute(&["CREATE TABLE t (a)"]);
     start(&mut second, &["-node-id=2", "-join", &join, "-join-as=root"]);
     let until = |what: &str, holds: &dyn Fn() -> bool| {
-        eventually(what, PATIENCE, || holds().then_some(()));
+        eventually(what, WAIT_MAX, || holds().then_some(()));
     };
     until("the probe passes", &|| first.get(PROBE).status() == 200);
 
@@ -134,72 +137,83 @@ fn files_that_differ_are_reported_everywhere_until_they_are_mended() {
     assert!(!first.get("/overview").text().contains("fiona"));
 
     write(&second, "backup", &target);
-    follow(&second, &(advice(&first, "the users differ") + " --yes"));
+    run_until_ok(&second, &(advice(&first, "the users differ") + " --yes"));
     until("all is equal", &|| first.get("/doctor").text().contains(r#""state":"equal""#));
     until("the alarms end", &|| shown() == "[]" && first.get(PROBE).status() == 200);
     assert_eq!(all.map(|words| first.log().matches(words).count()), [1, 1]);
 }
 
 #[test]
-fn a_pair_passes_beside_the_copies_of_a_cluster_until_that_writes_again() {
+fn a_claimed_target_is_healthy_until_the_old_cluster_writes() {
     let old = Server::fresh();
     let target =
         json!({"type": "file", "interval": "1h", "timestamp": true, "sub": target(&old)["sub"]});
     let back_up = |node: &Server| {
         node.execute(&["CREATE TABLE IF NOT EXISTS t (a)", "INSERT INTO t VALUES (1)"]);
-        follow(node, "backups now");
+        run_until_ok(node, "backups now");
     };
     let add = |node: &Server| {
         write(node, "FILE", &target);
         node.execute(&["CREATE TABLE t (a)"]);
-        follow(node, "backups add FILE");
+        run_until_ok(node, "backups add FILE");
         back_up(node);
     };
     add(&old);
     let new = Server::fresh();
     add(&new);
     advice(&new, "a restore would ask");
-    follow(&new, "backups claim --yes");
+    run_until_ok(&new, "backups claim --yes");
     let flags = ["-node-id=2", "-raft-non-voter", "-join", &new.raft().to_string()];
-    await_silence(&Options::default().flags(&flags).start());
+    await_no_problems(&Options::default().flags(&flags).start());
     back_up(&old);
     back_up(&new);
     advice(&new, "another cluster has written");
 }
 
 #[test]
-fn a_voter_that_cannot_write_to_its_folder_is_a_problem_until_it_can() {
+fn an_unwritable_backup_directory_on_a_voter_is_a_problem() {
     let [mut first, mut second] = [(); 2].map(|()| Options::default().build());
-    let [its, own] = [&first, &second].map(|node| write(node, "backup", &target(node)));
-    let folder = second.scratch().join("nas");
-    fs::remove_dir(&folder).unwrap();
-    fs::write(&folder, "no folder").unwrap();
-    first.change_flags(&["-node-id=1", "-auto-backup", &its]);
+    let [first_config, second_config] =
+        [&first, &second].map(|node| write(node, "backup", &target(node)));
+    let dir = second.temp_dir().join("nas");
+    fs::remove_dir(&dir).unwrap();
+    fs::write(&dir, "no folder").unwrap();
+    first.change_flags(&["-node-id=1", "-auto-backup", &first_config]);
     first.start();
     let join = first.raft().to_string();
-    second.change_flags(&["-node-id=2", "-raft-priority=0", "-join", &join, "-auto-backup", &own]);
+    second.change_flags(&[
+        "-node-id=2",
+        "-raft-priority=0",
+        "-join",
+        &join,
+        "-auto-backup",
+        &second_config,
+    ]);
     second.start();
     let words = "node 2 takes no backups";
     assert_eq!(advice(&second, words), "doctor");
-    eventually(words, PATIENCE, || first.get("/status?key=settings_differ").text().find(words));
-    fs::remove_file(&folder).unwrap();
-    eventually("it is mended", PATIENCE, || first.get("/doctor").text().find(r#""state":"equal""#));
+    eventually(words, WAIT_MAX, || first.get("/status?key=settings_differ").text().find(words));
+    fs::remove_file(&dir).unwrap();
+    eventually("it is mended", WAIT_MAX, || first.get("/doctor").text().find(r#""state":"equal""#));
 }
 
 #[test]
-fn a_user_that_the_file_no_longer_decides_is_a_problem_until_a_command_follows() {
+fn an_auth_file_change_without_effect_is_a_problem_until_fixed() {
     let mut node = Options::default().login("root", "root").build();
     let [root, joiner, fiona] = ["root", "node", "fiona"]
-        .map(|it| json!({"username": it, "password": it, "perms": ["all"]}));
+        .map(|name| json!({"username": name, "password": name, "perms": ["all"]}));
     let file = write(&node, "users", &json!([root, joiner, fiona]));
     node.change_flags(&["-auth", &file, "-join-as=node"]);
     node.start();
-    follow(&node, "users perms fiona query");
+    run_until_ok(&node, "users perms fiona query");
     write(&node, "users", &json!([root, joiner]));
-    follow(&node, &advice(&node, "has no effect").replace("NAME", "fiona"));
-    follow(&node, "users remove node --force");
-    fs::write(node.scratch().join("password"), "node").unwrap();
-    follow(&node, &advice(&node, "-join-as").replace("NAME", "node").replace(" - ", " password "));
-    let said = node.get("/doctor").text();
-    assert!(!said.contains("has no effect") && !said.contains("-join-as"), "{said}");
+    run_until_ok(&node, &advice(&node, "has no effect").replace("NAME", "fiona"));
+    run_until_ok(&node, "users remove node --force");
+    fs::write(node.temp_dir().join("password"), "node").unwrap();
+    run_until_ok(
+        &node,
+        &advice(&node, "-join-as").replace("NAME", "node").replace(" - ", " password "),
+    );
+    let output = node.get("/doctor").text();
+    assert!(!output.contains("has no effect") && !output.contains("-join-as"), "{output}");
 }

@@ -50,7 +50,7 @@ fn read_head(mut stream: &TcpStream) -> String {
 
 /// Starts a server for one request, which reads up to `bytes` of the body, sends `answer` and
 /// closes the connection. Its thread returns the number of body bytes read.
-pub(crate) fn lying(
+pub(crate) fn serve_once(
     answer: impl AsRef<[u8]> + Send + 'static,
     bytes: u64,
 ) -> (SocketAddr, JoinHandle<u64>) {

@@ -10,7 +10,7 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::doctor::{PATIENCE, await_silence, follow, run};
+use super::doctor::{WAIT_MAX, await_no_problems, run, run_until_ok};
 use crate::backups::gcs::Mock;
 use crate::support::disk::Disk;
 use crate::support::eventually;
@@ -20,22 +20,27 @@ use crate::tls::certificates::Authority;
 /// Returns the finding of this `kind` from a `list` of `/doctor`, such as `problems` or `notes`.
 fn find(node: &Server, list: &str, kind: &str) -> Option<Value> {
     let verdict = node.get("/doctor").json();
-    verdict[list].as_array().expect("a list").iter().find(|it| it["kind"] == kind).cloned()
+    verdict[list]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .find(|finding| finding["kind"] == kind)
+        .cloned()
 }
 
 /// Waits for a finding. Returns its id, and the part of its fix after the last colon, which is
 /// usually a command.
 fn await_finding(node: &Server, list: &str, kind: &str) -> [String; 2] {
-    let found = eventually(kind, PATIENCE, || find(node, list, kind));
+    let finding = eventually(kind, WAIT_MAX, || find(node, list, kind));
     ["id", "fix"].map(|key| {
-        found[key].as_str().expect("a text").rsplit(": ").next().expect("a text").to_owned()
+        finding[key].as_str().expect("a text").rsplit(": ").next().expect("a text").to_owned()
     })
 }
 
 fn shell(node: &Server, line: &str) {
     let ran = Command::new("sh")
         .args(["-c", line])
-        .current_dir(node.scratch())
+        .current_dir(node.temp_dir())
         .output()
         .expect("sh runs");
     assert!(ran.status.success(), "{line}: {ran:?}");
@@ -44,11 +49,11 @@ fn shell(node: &Server, line: &str) {
 fn with_backups(options: Options) -> Server {
     let node = options.start();
     node.execute(&["CREATE TABLE t (a)"]);
-    follow(&node, &format!("backups add file://{}", node.scratch().join("nas").display()));
+    run_until_ok(&node, &format!("backups add file://{}", node.temp_dir().join("nas").display()));
     node
 }
 
-fn joined(first: &Server, id: &str) -> Server {
+fn start_joined(first: &Server, id: &str) -> Server {
     Options::default().flags(&["-node-id", id, "-join", &first.raft().to_string()]).start()
 }
 
@@ -60,56 +65,56 @@ fn assert_other_probes_pass(node: &Server) {
 #[test]
 fn two_accepted_voters_do_not_hide_a_third_that_dies() {
     let mut first = with_backups(Options::default());
-    let second = joined(&first, "2");
+    let second = start_joined(&first, "2");
     let [id, _] = await_finding(&second, "problems", "few-voters");
     let accept = format!("doctor --accept {id}");
     assert!(run(&first, &["doctor", "-q"]).stdout.contains(&accept));
-    follow(&second, &accept);
-    await_silence(&first);
-    follow(&second, &format!("doctor --unaccept {id}"));
+    run_until_ok(&second, &accept);
+    await_no_problems(&first);
+    run_until_ok(&second, &format!("doctor --unaccept {id}"));
     assert_eq!(await_finding(&first, "problems", "few-voters")[0], id);
-    follow(&second, &accept);
-    follow(&first, "snapshot");
+    run_until_ok(&second, &accept);
+    run_until_ok(&first, "snapshot");
     first.restart();
-    await_silence(&first);
-    await_silence(&second);
+    await_no_problems(&first);
+    await_no_problems(&second);
     assert!(run(&first, &["doctor"]).stdout.contains(&format!("  id: {id}\n")));
 
-    let mut third = joined(&first, "3");
-    await_silence(&third);
+    let mut third = start_joined(&first, "3");
+    await_no_problems(&third);
     assert!(run(&first, &["doctor"]).stdout.contains("(not found now)"));
     third.kill9();
     await_finding(&first, "problems", "voter-missing");
-    follow(&first, "remove 3");
+    run_until_ok(&first, "remove 3");
     assert_ne!(await_finding(&first, "problems", "few-voters")[0], id);
 }
 
 #[test]
-fn what_prevents_a_restore_cannot_be_accepted() {
+fn a_finding_that_prevents_a_restore_cannot_be_accepted() {
     let node = with_backups(Options::default());
-    fs::remove_dir_all(node.scratch().join("nas")).unwrap();
+    fs::remove_dir_all(node.temp_dir().join("nas")).unwrap();
     let [id, _] = await_finding(&node, "problems", "backup-in-doubt");
     for (option, id, words) in [
         ("--accept", id.as_str(), "cannot be accepted"),
         ("--accept", "few-voters", "no finding has that id"),
         ("--unaccept", id.as_str(), "no accepted finding"),
     ] {
-        let said = run(&node, &["doctor", option, id]);
-        assert!(said.status == Some(1) && said.stderr.contains(words), "{said:?}");
+        let output = run(&node, &["doctor", option, id]);
+        assert!(output.status == Some(1) && output.stderr.contains(words), "{output:?}");
     }
     assert_eq!(run(&node, &["doctor"]).status, Some(4));
 }
 
 #[test]
-fn an_owner_who_backs_up_from_cron_can_accept_that_there_is_no_target() {
+fn the_lack_of_a_backup_target_can_be_accepted() {
     let node = Server::fresh();
     let [id, _] = await_finding(&node, "problems", "no-backups");
     assert_eq!(run(&node, &["doctor"]).status, Some(4));
     let metrics = node.get("/metrics").text();
     assert!(metrics.contains("quorlite_findings{kind=\"no-backups\",level=\"problem\"} 1\n"));
     assert!(metrics.contains("\nquorlite_problems 1\n"), "{metrics}");
-    follow(&node, &format!("doctor --accept {id}"));
-    await_silence(&node);
+    run_until_ok(&node, &format!("doctor --accept {id}"));
+    await_no_problems(&node);
     assert_eq!(run(&node, &["backups", "sync"]).status, Some(1));
     assert_eq!(node.get("/readyz?backup_max_age=26h").status(), 503);
 }
@@ -117,14 +122,20 @@ fn an_owner_who_backs_up_from_cron_can_accept_that_there_is_no_target() {
 #[test]
 fn a_warning_stays_a_note_until_its_fix_is_followed() {
     let mut node = with_backups(Options::default().flags(&["-tx-idle-timeout=1m"]));
-    follow(&node, "settings set tx-idle-timeout 2m");
+    run_until_ok(&node, "settings set tx-idle-timeout 2m");
     node.restart();
     fs::set_permissions(node.directory(), fs::Permissions::from_mode(0o755)).unwrap();
-    await_silence(&node);
+    await_no_problems(&node);
     assert!(run(&node, &["doctor"]).stdout.contains("is on the disk of the data"));
     shell(&node, &await_finding(&node, "notes", "readable-file")[1]);
-    follow(&node, &await_finding(&node, "notes", "flag-overridden")[1].replace("quorlite ", ""));
-    follow(&node, &format!("doctor --accept {}", await_finding(&node, "notes", "same-disk")[0]));
+    run_until_ok(
+        &node,
+        &await_finding(&node, "notes", "flag-overridden")[1].replace("quorlite ", ""),
+    );
+    run_until_ok(
+        &node,
+        &format!("doctor --accept {}", await_finding(&node, "notes", "same-disk")[0]),
+    );
     for kind in ["readable-file", "flag-overridden", "same-disk"] {
         assert_eq!(find(&node, "notes", kind), None);
     }
@@ -136,34 +147,34 @@ fn a_voter_that_cannot_reach_its_bucket_is_a_problem_until_it_can() {
     let (first, bucket, mut second) = (Server::fresh(), Mock::start(), Options::default().build());
     bucket.refuse_reads(Some(400));
     let target = json!({"type": "gcs", "interval": "1h", "sub": bucket.sub("db.gz")});
-    let (file, join) = (second.scratch().join("target"), first.raft().to_string());
+    let (file, join) = (second.temp_dir().join("target"), first.raft().to_string());
     fs::write(&file, target.to_string()).unwrap();
     let file = file.to_str().unwrap();
     second.change_flags(&["-node-id=2", "-raft-priority=0", "-join", &join, "-auto-backup", file]);
     second.start();
     await_finding(&first, "problems", "out-of-reach");
     bucket.refuse_reads(None);
-    eventually("it is mended", PATIENCE, || {
+    eventually("it is mended", WAIT_MAX, || {
         find(&first, "problems", "out-of-reach").is_none().then_some(())
     });
 }
 
-fn file_in(node: &Server, folder: &str, ending: &str) -> PathBuf {
-    let mut all = fs::read_dir(node.directory().join(folder))
+fn file_in(node: &Server, dir: &str, ending: &str) -> PathBuf {
+    let mut all = fs::read_dir(node.directory().join(dir))
         .expect("it is listed")
-        .map(|it| it.expect("it is listed").path());
-    all.find(|it| it.to_string_lossy().ends_with(ending)).expect("the node has it")
+        .map(|entry| entry.expect("it is listed").path());
+    all.find(|path| path.to_string_lossy().ends_with(ending)).expect("the node has it")
 }
 
 #[test]
 fn the_fix_for_a_deleted_file_keeps_all_rows() {
-    for (folder, ending) in [("raft", ".log"), ("db", "-wal"), ("db", ".sqlite")] {
+    for (dir, ending) in [("raft", ".log"), ("db", "-wal"), ("db", ".sqlite")] {
         let mut node = Server::fresh();
         node.execute(&["CREATE TABLE t AS SELECT 1 AS a"]);
-        follow(&node, "snapshot");
+        run_until_ok(&node, "snapshot");
         node.execute(&["INSERT INTO t VALUES (2)"]);
         assert_eq!(find(&node, "problems", "file-deleted"), None);
-        let path = file_in(&node, folder, ending);
+        let path = file_in(&node, dir, ending);
         fs::remove_file(&path).unwrap();
         node.execute(&["INSERT INTO t VALUES (4)"]);
         // The backup creates a new file under the name of the deleted WAL.
@@ -177,7 +188,7 @@ fn the_fix_for_a_deleted_file_keeps_all_rows() {
         node.execute(&["INSERT INTO t VALUES (8)"]);
         node.terminate(Signal::TERM);
         if ending == ".sqlite" {
-            fs::rename(node.scratch().join("FILE"), &path).unwrap();
+            fs::rename(node.temp_dir().join("FILE"), &path).unwrap();
         }
         node.start();
         assert_eq!(node.value("SELECT sum(a) FROM t"), 15, "{ending}");
@@ -186,9 +197,9 @@ fn the_fix_for_a_deleted_file_keeps_all_rows() {
 }
 
 /// Returns the contents of each file under a directory, by path.
-fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
-    for path in fs::read_dir(folder).expect("it is listed").flatten().map(|it| it.path()) {
+    for path in fs::read_dir(dir).expect("it is listed").flatten().map(|entry| entry.path()) {
         if path.is_dir() {
             all.extend(contents(&path));
         } else {
@@ -199,18 +210,18 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn a_node_writes_nothing_into_a_directory_that_takes_the_place_of_its_own() {
+fn a_node_writes_nothing_into_a_swapped_data_directory() {
     let mut other = Server::fresh();
     other.execute(&["CREATE TABLE t AS SELECT 7 AS a"]);
     other.terminate(Signal::TERM);
     let before = contents(other.directory());
-    let [own, link] = ["own", "link"].map(|name| other.scratch().join(name));
-    let point_to = |folder: &Path| {
-        symlink(folder, link.with_extension("new")).unwrap();
+    let [original, link] = ["own", "link"].map(|name| other.temp_dir().join(name));
+    let point_to = |dir: &Path| {
+        symlink(dir, link.with_extension("new")).unwrap();
         fs::rename(link.with_extension("new"), &link).unwrap();
     };
-    fs::create_dir(&own).unwrap();
-    point_to(&own);
+    fs::create_dir(&original).unwrap();
+    point_to(&original);
     let mut node = Options::default().directory(&link).start();
     node.execute(&["CREATE TABLE t(a)"]);
     // A node that is shutting down immediately writes files by path. An idle node has to detect the
@@ -223,17 +234,17 @@ fn a_node_writes_nothing_into_a_directory_that_takes_the_place_of_its_own() {
             node.signal(Signal::TERM);
         }
         node.signal(Signal::CONT);
-        assert_eq!(node.wait(PATIENCE).code(), Some(74), "{}", node.log());
+        assert_eq!(node.wait(WAIT_MAX).code(), Some(74), "{}", node.log());
         node.await_line(&format!("another directory is at {} now", link.display()));
-        node.await_line(&format!("which is at {}.", own.canonicalize().unwrap().display()));
+        node.await_line(&format!("which is at {}.", original.canonicalize().unwrap().display()));
         assert!(contents(other.directory()) == before);
-        point_to(&own);
+        point_to(&original);
         node.kill9();
         node.start();
     }
     assert_eq!(node.value("SELECT sum(a) FROM t"), 2);
-    fs::rename(&own, own.with_extension("moved")).unwrap();
-    assert_eq!(node.wait(PATIENCE).code(), Some(74), "{}", node.log());
+    fs::rename(&original, original.with_extension("moved")).unwrap();
+    assert_eq!(node.wait(WAIT_MAX).code(), Some(74), "{}", node.log());
     node.await_line("own.moved. To go on with them, put it back");
 }
 
@@ -241,27 +252,27 @@ fn a_node_writes_nothing_into_a_directory_that_takes_the_place_of_its_own() {
 fn a_disk_without_inodes_or_write_access_fails_only_doctor() {
     let Some(disk) = Disk::mount(256) else { return };
     let node = with_backups(Options::default().directory(&disk.path().join("data")));
-    await_silence(&node);
+    await_no_problems(&node);
     assert_eq!(find(&node, "notes", "same-disk"), None);
     let on_disk = |line: &str| shell(&node, &format!("cd {} && {line}", disk.path().display()));
     on_disk("mount -o remount,nr_inodes=300 . && mkdir many && cd many && ! touch $(seq 300)");
     shell(&node, &await_finding(&node, "problems", "few-inodes")[1]);
     assert_other_probes_pass(&node);
     on_disk("rm -r many");
-    await_silence(&node);
+    await_no_problems(&node);
 
     on_disk("mount -o bind,ro data data");
     await_finding(&node, "problems", "read-only-disk");
     assert_other_probes_pass(&node);
     on_disk("mount -o remount,bind,rw data");
-    await_silence(&node);
+    await_no_problems(&node);
 }
 
 #[test]
 fn the_certificate_in_use_is_a_problem_until_it_is_renewed() {
     let authority = Authority::new();
-    let old = authority.vouch("old", |it| it.not_after = rcgen::date_time_ymd(2001, 1, 1));
-    let (new, flags) = (authority.vouch("new", |_| {}), old.flags("node"));
+    let old = authority.issue("old", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
+    let (new, flags) = (authority.issue("new", |_| {}), old.flags("node"));
     let flags: Vec<_> = flags.iter().map(String::as_str).collect();
     let node = with_backups(Options::default().flags(&flags));
     await_finding(&node, "problems", "cert-expired");
@@ -270,11 +281,11 @@ fn the_certificate_in_use_is_a_problem_until_it_is_renewed() {
     await_finding(&node, "problems", "not-in-effect");
     assert!(find(&node, "problems", "cert-expired").is_some(), "the key is still the old one");
     fs::copy(&new.key, &old.key).unwrap();
-    await_silence(&node);
+    await_no_problems(&node);
 }
 
 #[test]
-fn the_log_names_who_has_changed_what_and_no_secret() {
+fn the_log_records_who_changed_what_but_no_secrets() {
     let node = with_backups(Options::default().login("root", "root"));
     node.await_line("a caller without a login at 127.0.0.1 has given the cluster the target ");
     let post = |path: &str, body: Value| {
@@ -295,12 +306,12 @@ fn the_log_names_who_has_changed_what_and_no_secret() {
         ("settings unset past-keep", r#"removed the setting "past-keep""#),
         (endpoint.as_str(), "set cdc-config to an endpoint"),
     ] {
-        follow(&node, command);
+        run_until_ok(&node, command);
         node.await_line(&format!("user \"root\" at 127.0.0.1 has {words}\n"));
     }
     let flags = ["-node-id=2", "-raft-non-voter", "-join", &node.raft().to_string()];
-    follow(&Options::default().flags(&flags).start(), "users remove *");
+    run_until_ok(&Options::default().flags(&flags).start(), "users remove *");
     node.await_line("user \"root\" through the member at 127.0.0.1 has removed the user \"*\"");
     let log = node.log();
-    assert!(["SECRET", "$sha256$", "$2b$"].iter().all(|it| !log.contains(it)), "{log}");
+    assert!(["SECRET", "$sha256$", "$2b$"].iter().all(|secret| !log.contains(secret)), "{log}");
 }

@@ -7,7 +7,7 @@ use crate::support::server::{self, Server};
 
 /// Returns the arguments of the last `quorlite` command in the error output. No argument may
 /// contain a space.
-fn advised(ran: &RunOutput) -> Vec<&str> {
+fn advised_arguments(ran: &RunOutput) -> Vec<&str> {
     ran.stderr.rsplit_once("quorlite ").unwrap().1.split_whitespace().collect()
 }
 
@@ -15,7 +15,7 @@ fn advised(ran: &RunOutput) -> Vec<&str> {
 fn a_wrong_guess_prints_a_command_that_works() {
     let server = Server::fresh();
     let run = |words: &[&str]| quorlite(&server, words).run();
-    let alone = |words: &[&str]| super::program::quorlite_alone(server.scratch(), words).run();
+    let alone = |words: &[&str]| super::program::quorlite_alone(server.temp_dir(), words).run();
     run(&["-c", "CREATE TABLE t(a)"]).fails(8, "\n  quorlite execute 'CREATE TABLE t(a)' -H ");
     run(&["-h", "localhost", "tables"]).fails(2, " -H localhost\n");
     run(&["dance"]).fails(2, "\n  backup ");
@@ -23,21 +23,21 @@ fn a_wrong_guess_prints_a_command_that_works() {
     for guess in [&["save", "a.db"][..], &["verify", "a.db"], &["member", "list"], &["vacuum"]] {
         let ran = run(guess);
         ran.fails(2, ":\n  quorlite ");
-        alone(&advised(&ran)).expect();
+        alone(&advised_arguments(&ran)).expect();
     }
     let ran = run(&["backup", "list"]);
-    assert_eq!((ran.status, advised(&ran)[0]), (Some(0), "backups"));
+    assert_eq!((ran.status, advised_arguments(&ran)[0]), (Some(0), "backups"));
     for (words, status, right) in [
         (&["--tls-cert", "c", "d"][..], 2, "\n  quorlited -http-cert c d\n"),
         (&["export", "a.db"], 1, "\n  quorlite backup a.db\n"),
     ] {
-        let (code, _, said) = server::run(words);
-        assert!(code == Some(status) && said.ends_with(right), "{said}");
+        let (code, _, stderr) = server::run(words);
+        assert!(code == Some(status) && stderr.ends_with(right), "{stderr}");
     }
 }
 
 #[test]
-fn a_wrong_password_is_told_from_a_missing_permission() {
+fn a_wrong_password_is_distinguished_from_a_missing_permission() {
     let server = Server::fresh();
     let run = |login: &str, words: &[&str]| {
         quorlite(&server, words).environment("QUORLITE_USER", login).run()
@@ -51,7 +51,7 @@ fn a_wrong_password_is_told_from_a_missing_permission() {
     assert_eq!(run("eve:wrong", &["status"]).stderr.replace("eve", "ann"), wrong.stderr);
     let refused = run(ann, &["status"]);
     refused.fails(5, "ann lacks the permission status");
-    let mut grant = advised(&refused);
+    let mut grant = advised_arguments(&refused);
     assert_eq!((grant[3], grant.pop()), ("query,status", Some("ADMIN")));
     grant.push(admin);
     run("", &grant).expect();
@@ -62,13 +62,13 @@ fn a_wrong_password_is_told_from_a_missing_permission() {
 fn only_a_terminal_gets_the_short_status() {
     let server = Server::fresh();
     let host = server.http().to_string();
-    let mut terminal = Pty::start(server.scratch(), &["-H", &host, "status"]);
+    let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "status"]);
     terminal.expect("leader, ready");
     terminal.expect("quorlite status --json");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert!(terminal.text().lines().count() <= 22, "{}", terminal.text());
-    let mut terminal = Pty::start(server.scratch(), &["-H", &host, "status", "--json"]);
+    let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "status", "--json"]);
     terminal.expect("\"compile_options\"");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert!(quorlite(&server, &["status"]).run().expect().starts_with("{\n  \"build\""));
 }

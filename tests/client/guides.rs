@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::manual::run;
 use super::program::quorlite_alone;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
-use crate::cluster::logs::bring_lost_writes_back;
+use crate::cluster::logs::recover_lost_writes;
 use crate::support::server::{Options, Server};
 use crate::support::{corrupt, eventually};
 
@@ -32,8 +32,8 @@ pub(crate) fn succeed(server: &Server, typed: &str) -> String {
 }
 
 /// Creates a symlink `data` to the server's data directory, because the guides use that name.
-pub(crate) fn call_it_data(server: &Server) {
-    symlink(server.directory(), server.scratch().join("data")).unwrap();
+pub(crate) fn link_data_dir(server: &Server) {
+    symlink(server.directory(), server.temp_dir().join("data")).unwrap();
 }
 
 /// Starts the server with the flags of `typed`, a command `quorlited FLAGS data`, but on free
@@ -64,8 +64,8 @@ struct Incident {
 impl Incident {
     fn new() -> Self {
         let mut server = Options::default().build();
-        let config = server.scratch().join("backup.json").display().to_string();
-        let sub = json!({"dir": server.scratch().join("target"), "name": "db.gz"});
+        let config = server.temp_dir().join("backup.json").display().to_string();
+        let sub = json!({"dir": server.temp_dir().join("target"), "name": "db.gz"});
         let fields =
             json!({"type": "file", "sub": sub, "interval": "24h", "timestamp": true, "log": "1s"});
         fs::write(&config, fields.to_string()).unwrap();
@@ -89,18 +89,18 @@ impl Incident {
     }
 
     fn entry_with(&self, text: &str) -> String {
-        let found = succeed(&self.server, &format!("quorlite -q history --json --grep '{text}'"));
-        serde_json::from_str::<Value>(found.lines().next().unwrap()).unwrap()["entry"].to_string()
+        let history = succeed(&self.server, &format!("quorlite -q history --json --grep '{text}'"));
+        serde_json::from_str::<Value>(history.lines().next().unwrap()).unwrap()["entry"].to_string()
     }
 
     /// Runs a command of the page `rescue`, with values for its placeholders.
-    fn mend(&self, command: &str, entry: &str) -> String {
+    fn run_fix(&self, command: &str, entry: &str) -> String {
         let typed = command.replace("10:42", &self.moment).replace("ENTRY", entry);
         let typed = typed.replace("FILE", "good.db").replace("NAME", "t");
         succeed(&self.server, &format!("{}\nquorlite {typed}", self.export))
     }
 
-    fn rot_a_page(&mut self) {
+    fn corrupt_a_page(&mut self) {
         self.server.change_flags(&["-scrub-rate", "0"]);
         self.server.restart();
         self.server.post_bytes("/snapshot", b"");
@@ -112,7 +112,7 @@ impl Incident {
     }
 
     fn break_the_index_of_the_backup(&self) {
-        let file = rusqlite::Connection::open(self.server.scratch().join("good.db")).unwrap();
+        let file = rusqlite::Connection::open(self.server.temp_dir().join("good.db")).unwrap();
         let change = "UPDATE sqlite_schema SET sql = 'CREATE INDEX i ON t(-id)' WHERE name = 'i'";
         file.execute_batch(&format!("PRAGMA writable_schema=ON; {change}")).unwrap();
         drop(file);
@@ -139,11 +139,11 @@ fn rescue(what: &str, command: &str) {
         "a table went wrong long ago" => "1,2,3",
         "all is wrong since some time" | "all went wrong long ago" => "1,2,3",
         "the wrong file was restored" => {
-            incident.mend("restore FILE", &entry);
+            incident.run_fix("restore FILE", &entry);
             "1,3,9"
         }
         "a revert was wrong" => {
-            incident.mend("revert ENTRY", &entry);
+            incident.run_fix("revert ENTRY", &entry);
             entry = incident.entry_with("revert of entry");
             "1,3,9"
         }
@@ -154,7 +154,7 @@ fn rescue(what: &str, command: &str) {
             "1,3,9"
         }
         "a lone node has a bad page" => {
-            incident.rot_a_page();
+            incident.corrupt_a_page();
             "1,3,9"
         }
         "a backup has a broken index" => {
@@ -163,7 +163,7 @@ fn rescue(what: &str, command: &str) {
         }
         _ => panic!("no test lets this happen: {what}"),
     };
-    let printed = incident.mend(command, &entry);
+    let printed = incident.run_fix(command, &entry);
     assert!(!command.starts_with("diff") || printed.contains("1 row removed: 2"), "{printed}");
     assert_eq!(incident.server.value(IDS), expected, "{what}: {printed}");
     assert_eq!(incident.server.value("SELECT * FROM quiet"), "needle", "{what}");
@@ -175,7 +175,7 @@ fn lose_one_of_two(command: &str) {
     cluster.kill9(1);
     let address = cluster.node(2).http.to_string();
     eventually("the other box takes over", CONVERGE_MAX, || {
-        let ran = quorlite_alone(cluster.scratch(), &["-H", &address, command, "-y"]).run();
+        let ran = quorlite_alone(cluster.temp_dir(), &["-H", &address, command, "-y"]).run();
         assert!(ran.status == Some(0) || ran.stderr.contains("a majority"), "{ran:?}");
         (ran.status == Some(0)).then_some(())
     });
@@ -184,7 +184,7 @@ fn lose_one_of_two(command: &str) {
 }
 
 #[test]
-fn each_mishap_is_mended_by_its_command() {
+fn each_incident_is_fixed_by_its_command() {
     let page = quorlite::manual::find("rescue").unwrap().text;
     let tables = page.split("\n\n").filter(|part| part.starts_with("| what happened"));
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
@@ -194,7 +194,7 @@ fn each_mishap_is_mended_by_its_command() {
         for command in cells[2].split('`').skip(1).step_by(2) {
             match cells[1] {
                 "one of two boxes is lost" => lose_one_of_two(command),
-                "a node reports `lost_writes`" => bring_lost_writes_back(false, command),
+                "a node reports `lost_writes`" => recover_lost_writes(false, command),
                 what => rescue(what, command),
             }
         }

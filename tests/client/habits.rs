@@ -16,7 +16,7 @@ fn ctrl_c_stops_the_script_and_kill_gives_a_status() {
     let host = server.http().to_string();
     let start = |starter: &[&str], words: &[&str]| {
         let words = [&["-H", host.as_str()], words].concat();
-        let mut terminal = Pty::start_under(server.scratch(), starter, &words);
+        let mut terminal = Pty::start_under(server.temp_dir(), starter, &words);
         terminal.expect("begun");
         terminal
     };
@@ -30,20 +30,20 @@ fn ctrl_c_stops_the_script_and_kill_gives_a_status() {
     ] {
         let mut terminal = start(&bash, words);
         terminal.press("\x03");
-        terminal.dies_of_ctrl_c();
+        terminal.assert_killed_by_sigint();
     }
     assert_eq!(server.value("SELECT count(holder) FROM quorlite_locks"), 0);
     let catching = "trap 'exit 0' INT; echo begun; for i in $(seq 600); do sleep 0.1; done";
     let mut terminal = start(&bash, &["lock", "a", "--", "sh", "-c", catching]);
     terminal.press("\x03");
-    terminal.ends(77);
+    terminal.assert_exits(77);
     let mut terminal = start(&[], &watch);
     terminal.signal(Signal::INT);
-    terminal.ends(9);
+    terminal.assert_exits(9);
 }
 
 #[test]
-fn numbers_of_bc_and_awk_are_parameters() {
+fn negative_numbers_from_bc_and_awk_are_parameters() {
     let server = Server::fresh();
     let run = |words: &[&str]| quorlite(&server, words).run();
     for number in ["-.5", "-1e-05", "-1.5E+10", "-0,5", "-inf", "-nan"] {
@@ -59,13 +59,13 @@ fn numbers_of_bc_and_awk_are_parameters() {
 }
 
 #[test]
-fn any_file_name_is_a_key() {
+fn any_file_name_can_be_an_idempotency_key() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);
     let names: [&[u8]; 9] =
         [b"a", b" a ", b"\"a\"", b"a\n", b"\xc3\xa4", b"\xe4", b"\xf6", &[b'a'; 256], &[b'a'; 257]];
     for name in names.iter().chain(&names) {
-        let mut execute = command(server.scratch());
+        let mut execute = command(server.temp_dir());
         execute.args(["-H", &server.http().to_string(), "execute", "INSERT INTO t VALUES(1)"]);
         let ran =
             execute.arg(OsStr::from_bytes(&[&b"--once="[..], name].concat())).output().unwrap();
@@ -77,7 +77,7 @@ fn any_file_name_is_a_key() {
 #[test]
 fn a_host_may_be_a_url() {
     let server = Server::fresh();
-    let (address, home) = (server.http(), server.scratch());
+    let (address, home) = (server.http(), server.temp_dir());
     let run = |words: &[&str]| quorlite_alone(home, &[words, &["leader"]].concat());
     for url in [format!("http://{address}"), format!("//{address}/"), format!("{address}/")] {
         run(&["--host", &url]).run().expect();

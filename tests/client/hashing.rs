@@ -8,20 +8,23 @@ use crate::client::pty::Pty;
 use crate::support::server::Options;
 
 #[test]
-fn what_was_hashed_lets_the_same_password_in() {
+fn a_hash_accepts_only_its_password() {
     let mut server = Options::default().login("one", "sesame").build();
     let hashed = |kind: &str, password: &str| {
-        let call = quorlite_alone(server.scratch(), &["hash-password", "--kind", kind]);
+        let call = quorlite_alone(server.temp_dir(), &["hash-password", "--kind", kind]);
         call.input(format!("{password}\nnot this line")).run().expect().trim_end().to_owned()
     };
-    let (one, other) = (hashed("argon2id", "sesame"), hashed("bcrypt", "ses:ame"));
-    assert!(one.starts_with("$argon2id$v=19$") && other.starts_with("$2b$12$"), "{one} {other}");
-    assert_ne!(one, hashed("argon2id", "sesame"), "each has a salt of its own");
+    let (argon, bcrypt) = (hashed("argon2id", "sesame"), hashed("bcrypt", "ses:ame"));
+    assert!(
+        argon.starts_with("$argon2id$v=19$") && bcrypt.starts_with("$2b$12$"),
+        "{argon} {bcrypt}"
+    );
+    assert_ne!(argon, hashed("argon2id", "sesame"), "each has a salt of its own");
     let users = json!([
-        { "username": "one", "password": one, "perms": ["all"] },
-        { "username": "other", "password": other, "perms": ["leader-ops"] },
+        { "username": "one", "password": argon, "perms": ["all"] },
+        { "username": "other", "password": bcrypt, "perms": ["leader-ops"] },
     ]);
-    let path = server.scratch().join("users.json");
+    let path = server.temp_dir().join("users.json");
     std::fs::write(&path, users.to_string()).unwrap();
     server.change_flags(&["-auth", path.to_str().unwrap()]);
     server.start();
@@ -31,7 +34,7 @@ fn what_was_hashed_lets_the_same_password_in() {
 }
 
 #[test]
-fn on_a_terminal_it_is_typed_twice_and_never_shown() {
+fn on_a_terminal_the_password_is_typed_twice_and_hidden() {
     let home = tempfile::tempdir().unwrap();
     let mut terminal = Pty::start(home.path(), &["hash-password"]);
     terminal.expect("Password: ");
@@ -39,7 +42,7 @@ fn on_a_terminal_it_is_typed_twice_and_never_shown() {
     terminal.expect("The same again: ");
     terminal.press("sesame\r");
     terminal.expect("$argon2id$");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert!(!terminal.text().contains("sesame"));
     let mut terminal = Pty::start(home.path(), &["hash-password"]);
     terminal.expect("Password: ");
@@ -47,11 +50,11 @@ fn on_a_terminal_it_is_typed_twice_and_never_shown() {
     terminal.expect("The same again: ");
     terminal.press("seesaw\r");
     terminal.expect("the second one differs from the first");
-    terminal.ends(2);
+    terminal.assert_exits(2);
 }
 
 #[test]
-fn what_cannot_be_a_password_is_refused() {
+fn invalid_passwords_and_hash_kinds_are_refused() {
     let home = tempfile::tempdir().unwrap();
     let hash = |kind: &str, input: &str| {
         quorlite_alone(home.path(), &["hash-password", "--kind", kind]).input(input).run()

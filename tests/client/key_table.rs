@@ -19,7 +19,7 @@ fn is_repeat(server: &Server, key: &str) -> bool {
     reply.header("Idempotent-Replayed") == "true"
 }
 
-fn with_key(key: &str) -> Server {
+fn server_with_key(key: &str) -> Server {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);
     assert!(!is_repeat(&server, key), "{key} is new");
@@ -52,7 +52,7 @@ fn assert_hidden(server: &Server, name: &str) {
 
 #[test]
 fn keys_are_hidden_and_survive_vacuum_and_backups() {
-    let server = with_key("a");
+    let server = server_with_key("a");
     assert_hidden(&server, "sqlite_quorlite_keys");
     server.execute(&["ANALYZE", "PRAGMA page_size=1024", "VACUUM"]);
     assert_eq!(server.value("PRAGMA page_size"), 1024);
@@ -66,14 +66,14 @@ fn keys_are_hidden_and_survive_vacuum_and_backups() {
 }
 
 #[test]
-fn a_dump_has_the_table_of_0_4_0_which_is_no_data_and_is_renamed_in_place() {
-    let dump = with_key("a").get("/db/backup?fmt=sql").text();
+fn a_dump_has_the_0_4_0_table_which_is_hidden_and_later_renamed() {
+    let dump = server_with_key("a").get("/db/backup?fmt=sql").text();
     assert!(dump.contains(OLD_TABLE), "{dump}");
     rusqlite::Connection::open_in_memory().unwrap().execute_batch(&dump).unwrap();
     let server = Server::fresh();
     load(&server, dump.as_bytes());
     assert_hidden(&server, "quorlite_keys");
-    let file = server.scratch().join("old.db");
+    let file = server.temp_dir().join("old.db");
     std::fs::write(&file, server.get("/db/backup").body).unwrap();
     let file = file.to_str().unwrap();
     let described = quorlite(&server, &["restore", "--dry-run", file]).run().expect();
@@ -93,7 +93,7 @@ fn a_dump_has_the_table_of_0_4_0_which_is_no_data_and_is_renamed_in_place() {
 
 #[test]
 fn a_load_adds_the_keys_of_its_dump_under_the_name_in_use() {
-    let [a, b] = ["a", "b"].map(|key| with_key(key).get("/db/backup?fmt=sql").body);
+    let [a, b] = ["a", "b"].map(|key| server_with_key(key).get("/db/backup?fmt=sql").body);
     let server = Server::fresh();
     load(&server, &a);
     server.execute(&["CREATE TABLE u(a)"]);
@@ -110,7 +110,7 @@ fn a_load_adds_the_keys_of_its_dump_under_the_name_in_use() {
 
 #[test]
 fn a_users_own_table_of_that_name_is_left_alone() {
-    let first = with_key("a");
+    let first = server_with_key("a");
     assert_eq!(first.value("SELECT count(*) FROM quorlite_keys"), 1);
     first.execute(&["CREATE TABLE quorlite_keys(own)"]);
     let second = Server::fresh();
@@ -137,7 +137,7 @@ fn the_old_table_keeps_its_name_while_a_users_index_needs_it() {
 
 #[test]
 fn hidden_tables_change_neither_a_natural_join_nor_an_old_migration() {
-    let server = with_key("a");
+    let server = server_with_key("a");
     quorlite(&server, &["lock", "job", "--", "true"]).run().expect();
     server.execute(&[
         "CREATE TABLE n AS SELECT 77 AS oid, 't' AS name",
@@ -150,8 +150,8 @@ fn hidden_tables_change_neither_a_natural_join_nor_an_old_migration() {
 }
 
 #[test]
-fn a_dump_into_a_database_without_tables_sets_the_keys_back() {
-    let server = with_key("a");
+fn loading_a_dump_into_an_empty_database_resets_the_keys() {
+    let server = server_with_key("a");
     // This table comes before the keys in the dump.
     server.execute(&["CREATE TABLE first(a)"]);
     let dump = server.get("/db/backup?fmt=sql").text();
@@ -172,7 +172,7 @@ fn a_dump_into_a_database_without_tables_sets_the_keys_back() {
 
 #[test]
 fn a_failed_load_and_a_restore_of_the_only_table_keep_the_keys() {
-    let server = with_key("a");
+    let server = server_with_key("a");
     quorlite(&server, &["backup", "t.db"]).run().expect();
     server.execute(&["DROP TABLE t"]);
     assert!(server.post_bytes("/db/load", b"CREATE TABLE t(a); wrong;").text().contains("error"));
@@ -185,7 +185,7 @@ fn a_script_adds_the_keys_of_its_dump_under_the_plain_name() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE u(a)"]);
     for key in ["a", "b"] {
-        let dump = with_key(key).get("/db/backup?fmt=sql").text();
+        let dump = server_with_key(key).get("/db/backup?fmt=sql").text();
         server.execute(&["DROP TABLE IF EXISTS t"]);
         let run = || quorlite(&server, &["script", "-"]).input(&dump).run();
         run().expect();
@@ -197,8 +197,8 @@ fn a_script_adds_the_keys_of_its_dump_under_the_plain_name() {
 }
 
 #[test]
-fn the_plain_name_works_beside_columns_of_that_name_and_in_the_schema() {
-    let server = with_key("a");
+fn the_plain_name_works_with_same_named_columns_and_in_views() {
+    let server = server_with_key("a");
     server.execute(&[
         "CREATE TABLE c(quorlite_keys)",
         "INSERT INTO c(quorlite_keys) SELECT quorlite_keys.key FROM main.quorlite_keys",

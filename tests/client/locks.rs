@@ -21,7 +21,7 @@ fn lock(server: &Server, options: &[&str], script: &str) -> Call {
 /// Starts a lock holder whose shell has a child that ignores SIGTERM. Returns the holder and the
 /// child's `/proc` directory.
 fn hold(server: &Server, lease: &str) -> (Running, String) {
-    let file = server.scratch().join("child");
+    let file = server.temp_dir().join("child");
     fs::remove_file(&file).ok();
     let script = "(trap '' TERM; exec sleep 600) & echo $! > child; wait";
     let holder = lock(server, &["--lease", lease], script).start();
@@ -30,7 +30,7 @@ fn hold(server: &Server, lease: &str) -> (Running, String) {
 }
 
 #[test]
-fn the_command_gives_its_status_and_gets_a_rising_number() {
+fn the_command_returns_its_status_and_gets_a_rising_fence() {
     let server = Server::fresh();
     let fence = || lock(&server, &[], "echo $QUORLITE_FENCE").run().expect().trim().parse::<u64>();
     assert!(fence().unwrap() < fence().unwrap());
@@ -47,7 +47,7 @@ fn the_command_gives_its_status_and_gets_a_rising_number() {
 }
 
 #[test]
-fn a_plain_run_keeps_the_time_that_stops_a_late_run() {
+fn a_run_without_at_least_preserves_kept_until() {
     let server = Server::fresh();
     let end_after = |options: &[&str]| {
         lock(&server, options, "true").run().expect();
@@ -70,7 +70,7 @@ fn a_signal_is_passed_on_and_frees_the_lock() {
 }
 
 #[test]
-fn the_command_of_a_client_that_is_killed_or_stopped_ends_before_the_next_begins() {
+fn the_command_of_a_dead_holder_ends_before_the_next_begins() {
     let server = Server::fresh();
     for signal in [Signal::KILL, Signal::STOP] {
         let (holder, child) = hold(&server, "6s");
@@ -109,7 +109,7 @@ fn listed(server: &Server) -> Value {
 }
 
 #[test]
-fn a_lock_is_no_data_and_outlives_a_restore_and_a_restart() {
+fn a_lock_is_not_in_backups_and_survives_restore_and_restart() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);
     assert_eq!(listed(&server), json!([]));
@@ -130,7 +130,7 @@ fn a_lock_is_no_data_and_outlives_a_restore_and_a_restart() {
 }
 
 #[test]
-fn stored_locks_move_once_and_an_old_backup_does_not_set_them_back() {
+fn stored_locks_migrate_once_and_an_old_backup_cannot_reset_them() {
     let server = Server::fresh();
     let rows = "INSERT INTO quorlite_locks VALUES('x', NULL, 'a', 9e15, 9, 9, 0), \
                 ('y', 'box 7 r', 'b', 5, 86400000, unixepoch() * 1000, 0)";
@@ -196,7 +196,7 @@ fn a_transaction_that_has_read_an_old_fence_cannot_write() {
 }
 
 #[test]
-fn released_and_abandoned_locks_give_up_their_room() {
+fn released_and_abandoned_locks_are_evicted() {
     let server = Server::fresh();
     let add = |holder: &str, renewed: &str| {
         let sql = format!(
@@ -218,7 +218,7 @@ fn released_and_abandoned_locks_give_up_their_room() {
 }
 
 #[test]
-fn a_waiter_says_once_for_whom_it_waits() {
+fn a_waiter_reports_the_holder_once() {
     let server = Server::fresh();
     let _holder = hold(&server, "6s");
     let ran = lock(&server, &["--timeout", "3s"], "echo both").run();
@@ -255,7 +255,7 @@ fn with_fencing_trigger() -> Server {
 }
 
 #[test]
-fn no_table_takes_the_name_of_the_locks() {
+fn the_name_of_the_locks_table_is_reserved() {
     let server = with_fencing_trigger();
     let run = |sql| quorlite(&server, &["execute", sql]).run();
     run("CREATE TABLE u(fence); CREATE TABLE IF NOT EXISTS `quorlite_locks`(name, fence)").expect();
@@ -270,7 +270,7 @@ fn no_table_takes_the_name_of_the_locks() {
 }
 
 #[test]
-fn an_outdated_table_that_stays_passes_no_fence_and_stops_no_lock() {
+fn an_outdated_table_passes_no_fence_check_and_blocks_no_lock() {
     let server = with_fencing_trigger();
     let load = |end: &str| {
         let row = "INSERT INTO quorlite_locks VALUES('x', NULL, 'a', 5, 9, 9, 0)";

@@ -17,10 +17,10 @@ use crate::support::server::Server;
 const ROWS: usize = 6000;
 
 /// Contains every character that the client looks for when it splits a response into parts.
-const SIGNS: &str = r#"],["\"},{\"#;
+const DELIMITERS: &str = r#"],["\"},{\"#;
 
 /// Returns a query for `rows` rows, each with its number and the expression `value`.
-fn counted(rows: usize, value: &str) -> String {
+fn numbered_rows(rows: usize, value: &str) -> String {
     format!(
         "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < {rows}) \
          SELECT n, {value} AS v FROM c"
@@ -28,13 +28,13 @@ fn counted(rows: usize, value: &str) -> String {
 }
 
 fn text() -> String {
-    SIGNS.repeat(20)
+    DELIMITERS.repeat(20)
 }
 
 #[test]
-fn the_parts_leave_no_trace_in_any_format() {
+fn streaming_does_not_change_the_output_in_any_format() {
     let server = Server::fresh();
-    let sql = counted(ROWS, &format!("'{}'", text()));
+    let sql = numbered_rows(ROWS, &format!("'{}'", text()));
     let print = |options: &[&str]| quorlite(&server, &[&["query", &sql], options].concat()).run();
     let json: Vec<Value> = serde_json::from_str(&print(&["-f", "json"]).expect()).unwrap();
     assert!(json.iter().zip(1..).all(|(row, n)| row["n"] == n && row["v"] == text()));
@@ -61,11 +61,11 @@ fn the_parts_leave_no_trace_in_any_format() {
 }
 
 #[test]
-fn an_error_after_some_rows_says_that_they_are_incomplete() {
+fn an_error_after_some_rows_reports_incomplete_output() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);
     quorlite(&server, &["backup", "copy.db"]).run().expect();
-    let sql = counted(ROWS, &format!("iif(n < {ROWS}, '{}', json('x'))", text()));
+    let sql = numbered_rows(ROWS, &format!("iif(n < {ROWS}, '{}', json('x'))", text()));
     let shell = quorlite(&server, &[]).input(format!("{sql};\n")).run();
     assert_eq!(shell.status, Some(1), "even the lenient shell");
     let two = format!("SELECT 0; {sql}; SELECT 'last'");
@@ -81,7 +81,7 @@ fn an_error_after_some_rows_says_that_they_are_incomplete() {
 }
 
 #[test]
-fn a_result_that_breaks_off_fails_and_is_not_asked_for_again() {
+fn a_truncated_result_fails_and_is_not_retried() {
     let home = tempfile::tempdir().unwrap();
     let mut body = r#"{"results":[{"columns":["n","v"],"values":["#.to_owned();
     (0..ROWS).for_each(|n| write!(body, "[{n},\"{:200}\"],", "").unwrap());
@@ -103,8 +103,8 @@ fn a_result_that_breaks_off_fails_and_is_not_asked_for_again() {
 fn memory_does_not_grow_with_the_result() {
     let server = Server::fresh();
     let port = server.http().port().to_string();
-    let mut client = command(server.scratch());
-    let endless = counted(usize::MAX >> 1, "hex(zeroblob(500))");
+    let mut client = command(server.temp_dir());
+    let endless = numbered_rows(usize::MAX >> 1, "hex(zeroblob(500))");
     client.args(["-H", "127.0.0.1", "-p", &port, "query", "-f", "list", &endless]);
     let mut client = client.stdout(Stdio::piped()).spawn().unwrap();
     let mut output = client.stdout.take().unwrap();
@@ -122,15 +122,15 @@ fn memory_does_not_grow_with_the_result() {
 }
 
 #[test]
-fn a_reader_that_rests_lets_the_server_finish_and_gets_all_rows() {
+fn a_blocked_stdout_lets_the_server_finish_and_loses_no_rows() {
     let server = Server::fresh();
     // The result is larger than the socket buffers.
-    server.execute(&[&format!("CREATE TABLE t AS {}", counted(4000, "hex(zeroblob(1000))"))]);
-    for (entrance, other_lines) in
+    server.execute(&[&format!("CREATE TABLE t AS {}", numbered_rows(4000, "hex(zeroblob(1000))"))]);
+    for (arguments, other_lines) in
         [(&["query", "-f", "list", "SELECT * FROM t"][..], 0), (&["dump"], 4)]
     {
-        let mut client = command(server.scratch());
-        client.args(["-H", &server.http().to_string()]).args(entrance);
+        let mut client = command(server.temp_dir());
+        client.args(["-H", &server.http().to_string()]).args(arguments);
         let mut client = Running(client.stdout(Stdio::piped()).spawn().unwrap());
         let mut output = client.0.stdout.take().unwrap();
         output.read_exact(&mut [0]).unwrap();
@@ -138,6 +138,6 @@ fn a_reader_that_rests_lets_the_server_finish_and_gets_all_rows() {
             server.get("/ps").json()["work"].as_array().unwrap().is_empty().then_some(())
         });
         let lines = std::io::read_to_string(output).unwrap().lines().count();
-        assert_eq!((client.status(), lines), (Some(0), 4000 + other_lines), "{entrance:?}");
+        assert_eq!((client.status(), lines), (Some(0), 4000 + other_lines), "{arguments:?}");
     }
 }

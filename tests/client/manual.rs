@@ -14,7 +14,7 @@ use quorlite::manual::{PAGES, find};
 use crate::client::program::quorlite_alone;
 use crate::support::programs::client_program;
 use crate::support::server::{self, Server};
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 const README_LINES_MAX: usize = 150;
 
@@ -55,13 +55,16 @@ fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 fn both_programs_list_and_print_every_page() {
     let home = tempfile::tempdir().unwrap();
     let client = |words: &[&str]| quorlite_alone(home.path(), words).run();
-    let own = client(&["help"]).expect();
-    let (code, servers, err) = server::run(&["help"]);
+    let client_help = client(&["help"]).expect();
+    let (code, server_help, err) = server::run(&["help"]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
-    assert!(servers.contains("\n  -http-addr "), "the flags are there: {servers}");
+    assert!(server_help.contains("\n  -http-addr "), "the flags are there: {server_help}");
     for page in PAGES {
         let listed = format!("\n  {:<12} {}\n", page.name, page.about);
-        assert!(own.contains(&listed) && servers.contains(&listed), "{listed} is listed");
+        assert!(
+            client_help.contains(&listed) && server_help.contains(&listed),
+            "{listed} is listed"
+        );
         assert_eq!(client(&["help", page.name]).expect(), page.text);
         let printed = server::run(&["help", page.name]);
         assert_eq!(printed, (Some(0), page.text.to_owned(), String::new()));
@@ -79,7 +82,7 @@ fn both_programs_list_and_print_every_page() {
 
 #[test]
 fn links_lead_to_files_and_every_page_is_in_the_readme() {
-    let mut named = Vec::new();
+    let mut linked = Vec::new();
     for file in files() {
         let text = read(&file);
         for (number, line) in prose(&text) {
@@ -87,7 +90,7 @@ fn links_lead_to_files_and_every_page_is_in_the_readme() {
                 let target = file.parent().unwrap().join(link);
                 assert!(target.is_file(), "{}:{number}: {link} is not there", file.display());
                 if file.ends_with("README.md") {
-                    named.push(target);
+                    linked.push(target);
                 } else {
                     let page = link.strip_suffix(".md").and_then(find);
                     assert!(page.is_some(), "{}:{number}: {link} is no page", file.display());
@@ -95,13 +98,13 @@ fn links_lead_to_files_and_every_page_is_in_the_readme() {
             }
         }
     }
-    let unnamed: Vec<_> =
-        files().into_iter().skip(1).filter(|file| !named.contains(file)).collect();
-    assert!(unnamed.is_empty(), "README.md does not name {unnamed:?}");
+    let unlinked: Vec<_> =
+        files().into_iter().skip(1).filter(|file| !linked.contains(file)).collect();
+    assert!(unlinked.is_empty(), "README.md does not name {unlinked:?}");
 }
 
 #[test]
-fn the_readme_is_short_and_every_terminal_shows_a_page() {
+fn the_readme_is_short_and_pages_fit_a_terminal() {
     let readme = read(&root().join("README.md"));
     let lines = readme.lines().count();
     assert!(lines <= README_LINES_MAX, "README.md has {lines} lines of {README_LINES_MAX}");
@@ -135,7 +138,8 @@ fn the_page_of_the_api_has_every_endpoint_and_parameter() {
     assert!(rows.len() > 20, "the table of routes is read: {rows:?}");
     let (routes, params) = (rows.len(), source("params.rs"));
     let (names, _) = params.split_once("\nfn decode(").unwrap();
-    let arms = names.lines().map(str::trim).filter(|it| it.starts_with('"') && it.contains(" => "));
+    let arms =
+        names.lines().map(str::trim).filter(|line| line.starts_with('"') && line.contains(" => "));
     rows.extend(arms.map(|arm| format!("| `{}", arm.split('"').nth(1).unwrap())));
     assert!(rows.len() > routes + 40, "the parameters are read: {rows:?}");
     for row in rows {
@@ -146,7 +150,7 @@ fn the_page_of_the_api_has_every_endpoint_and_parameter() {
 
 #[test]
 fn examples_print_what_the_pages_show() {
-    if lacks("curl") {
+    if skip_if_missing("curl") {
         return;
     }
     let mut differences = Vec::new();
@@ -155,21 +159,21 @@ fn examples_print_what_the_pages_show() {
         if !text.contains("\n```console\n") {
             continue;
         }
-        let found = replay(&text);
-        if found != text && std::env::var_os("UPDATE_GOLDEN").is_some() {
-            fs::write(&file, &found).unwrap();
-        } else if found != text {
-            let line = found.lines().zip(text.lines()).take_while(|(new, old)| new == old).count();
+        let actual = replay(&text);
+        if actual != text && std::env::var_os("UPDATE_GOLDEN").is_some() {
+            fs::write(&file, &actual).unwrap();
+        } else if actual != text {
+            let line = actual.lines().zip(text.lines()).take_while(|(new, old)| new == old).count();
             let show = |text: &str| text.lines().nth(line).unwrap_or("the end").to_owned();
-            let (path, expected, found) = (file.display(), show(&text), show(&found));
-            differences.push(format!("{path}:{}:\n  {expected}\n  {found}", line + 1));
+            let (path, expected, actual) = (file.display(), show(&text), show(&actual));
+            differences.push(format!("{path}:{}:\n  {expected}\n  {actual}", line + 1));
         }
     }
     assert!(differences.is_empty(), "expected, and found:\n{}", differences.join("\n"));
 }
 
 #[test]
-fn blocks_of_code_are_what_they_say() {
+fn code_blocks_are_valid_in_their_language() {
     for file in files() {
         let text = read(&file);
         for block in text.split("\n```").skip(1).step_by(2) {
@@ -226,48 +230,48 @@ fn is_open(typed: &str) -> bool {
 
 /// Runs a command. Returns its output with the date and address replaced by those in the manual.
 pub(super) fn run(server: &Server, typed: &str) -> String {
-    let folder = Path::new(client_program()).parent().expect("it is in a folder").display();
+    let dir = Path::new(client_program()).parent().expect("it is in a folder").display();
     let path = std::env::var("PATH").expect("there is a PATH");
     let address = server.http().to_string();
     let mut typed = typed.replace("localhost:4001", &address);
-    if let Some(day) = day_of_backup(server.scratch()) {
+    if let Some(day) = day_of_backup(server.temp_dir()) {
         typed = typed.replace(DAY, &day);
     }
     let mut command = Command::new("sh");
-    command.env_clear().env("PATH", format!("{folder}:{path}")).env("QUORLITE_HOST", &address);
-    command.args(["-c", &format!("exec 2>&1\n{typed}")]).env("HOME", server.scratch());
-    let ran = command.current_dir(server.scratch()).stdin(Stdio::null()).output();
+    command.env_clear().env("PATH", format!("{dir}:{path}")).env("QUORLITE_HOST", &address);
+    command.args(["-c", &format!("exec 2>&1\n{typed}")]).env("HOME", server.temp_dir());
+    let ran = command.current_dir(server.temp_dir()).stdin(Stdio::null()).output();
     let mut printed = String::from_utf8(ran.expect("the shell starts").stdout).expect("it is text");
-    if let Some(day) = day_of_backup(server.scratch()) {
+    if let Some(day) = day_of_backup(server.temp_dir()) {
         printed = printed.replace(&day, DAY);
     }
     // The client adds connection options to a suggested command only for a non-default node. The
     // manual assumes the default one.
     printed = printed.replace(&format!(" -H 127.0.0.1 -p {} -s http", server.http().port()), "");
     printed = printed.replace(&address, "127.0.0.1:4001");
-    let mut steady = String::new();
+    let mut normalised = String::new();
     for line in printed.lines() {
         if let Some((start, time)) = line.rsplit_once(" of ")
             && time.parse::<jiff::Timestamp>().is_ok()
         {
-            steady.push_str(&format!("{start} of {TIME}\n"));
+            normalised.push_str(&format!("{start} of {TIME}\n"));
             continue;
         }
         // Normalize the duration at the end of the line, which varies between runs.
-        let is_timed = |mark: &&&str| line.contains(**mark);
-        let mark = ["verified, ", " bytes in "].iter().find(is_timed);
-        let start = mark.and_then(|mark| Some((line.split_once(mark)?.0, mark)));
+        let is_timed = |marker: &&&str| line.contains(**marker);
+        let marker = ["verified, ", " bytes in "].iter().find(is_timed);
+        let start = marker.and_then(|marker| Some((line.split_once(marker)?.0, marker)));
         match start {
-            Some((start, mark)) => steady.push_str(&format!("{start}{mark}1ms\n")),
-            None => steady.push_str(&format!("{line}\n")),
+            Some((start, marker)) => normalised.push_str(&format!("{start}{marker}1ms\n")),
+            None => normalised.push_str(&format!("{line}\n")),
         }
     }
-    steady
+    normalised
 }
 
 /// Returns the date in the name of a backup that an example has made, if any.
-fn day_of_backup(folder: &Path) -> Option<String> {
+fn day_of_backup(dir: &Path) -> Option<String> {
     let names =
-        fs::read_dir(folder).ok()?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        fs::read_dir(dir).ok()?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     names.filter_map(|name| Some(name.strip_prefix("app-")?.strip_suffix(".db")?.to_owned())).next()
 }

@@ -16,8 +16,8 @@ use crate::support::server::{START_MAX, Server};
 
 const FILL: &str = "INSERT INTO t SELECT randomblob(3000) FROM generate_series(1, 1000)";
 
-fn start(server: &Server, folder: &Path) -> (Running, PathBuf) {
-    let path = folder.join("mirror.db");
+fn start(server: &Server, dir: &Path) -> (Running, PathBuf) {
+    let path = dir.join("mirror.db");
     let mirror = quorlite(server, &["mirror", path.to_str().unwrap()]).start();
     eventually("it is there", START_MAX, || path.exists().then_some(()));
     (mirror, path)
@@ -33,11 +33,11 @@ fn await_value(reader: &Connection, sql: &str, wanted: i64) {
 }
 
 fn errors(server: &Server) -> String {
-    fs::read_to_string(server.scratch().join("errors")).unwrap()
+    fs::read_to_string(server.temp_dir().join("errors")).unwrap()
 }
 
 fn restore(server: &Server, sql: &str) {
-    let path = server.scratch().join("other.db");
+    let path = server.temp_dir().join("other.db");
     fs::remove_file(&path).ok();
     Connection::open(&path).unwrap().execute_batch(sql).unwrap();
     assert!(server.post_bytes("/db/load", &fs::read(path).unwrap()).is_success());
@@ -47,9 +47,9 @@ fn restore(server: &Server, sql: &str) {
 fn an_open_reader_follows_every_kind_of_change_without_a_comparison() {
     let server = Server::fresh();
     server.execute(&["PRAGMA auto_vacuum=FULL", "VACUUM", "CREATE TABLE t(a)"]);
-    let (_mirror, path) = start(&server, server.scratch());
+    let (_mirror, path) = start(&server, server.temp_dir());
     let reader = Connection::open(path).unwrap();
-    for (sql, question, wanted) in [
+    for (sql, query, wanted) in [
         (FILL, "SELECT count(*) FROM t", 1000),
         ("ALTER TABLE t ADD b DEFAULT 7", "SELECT max(b) FROM t", 7),
         ("DELETE FROM t WHERE rowid > 10", "SELECT count(*) FROM t", 10),
@@ -58,7 +58,7 @@ fn an_open_reader_follows_every_kind_of_change_without_a_comparison() {
         ("DROP TABLE t; VACUUM", "SELECT count(*) FROM sqlite_schema WHERE name = 't'", 0),
     ] {
         server.execute(&[sql]);
-        await_value(&reader, question, wanted);
+        await_value(&reader, query, wanted);
     }
     assert_eq!(errors(&server), "");
 }
@@ -67,7 +67,7 @@ fn an_open_reader_follows_every_kind_of_change_without_a_comparison() {
 fn a_restore_with_the_same_schema_version_reaches_open_readers() {
     let server = Server::fresh();
     restore(&server, "CREATE TABLE t(a, b); INSERT INTO t VALUES(1, zeroblob(99999))");
-    let (_mirror, path) = start(&server, server.scratch());
+    let (_mirror, path) = start(&server, server.temp_dir());
     let reader = Connection::open(&path).unwrap();
     await_value(&reader, "SELECT a FROM t", 1);
     restore(&server, "CREATE TABLE t(b, a); INSERT INTO t VALUES(2, 3)");
@@ -76,18 +76,18 @@ fn a_restore_with_the_same_schema_version_reaches_open_readers() {
     await_value(&reader, "SELECT a + (SELECT count(*) FROM u) FROM t", 4);
     assert_eq!(errors(&server), "");
     restore(&server, "PRAGMA page_size=1024; CREATE TABLE t(a); INSERT INTO t VALUES(5)");
-    let anew = || value(&Connection::open(&path).ok()?, "SELECT a FROM t");
+    let read_afresh = || value(&Connection::open(&path).ok()?, "SELECT a FROM t");
     eventually("it is made anew", START_MAX, || {
-        (path.exists() && anew() == Some(5.into())).then_some(())
+        (path.exists() && read_afresh() == Some(5.into())).then_some(())
     });
     assert_eq!(value(&reader, "SELECT a FROM t"), None, "an old reader must not read old data");
 }
 
 #[test]
-fn writes_and_damage_of_others_are_put_right_also_after_a_kill() {
+fn outside_writes_and_damage_are_repaired_even_after_a_kill() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)", FILL, "CREATE TABLE n AS SELECT 0 AS n"]);
-    let (mut mirror, path) = start(&server, server.scratch());
+    let (mut mirror, path) = start(&server, server.temp_dir());
     let open = || File::options().write(true).open(&path).unwrap();
     let harms: [&dyn Fn(); 6] = [
         &|| Connection::open(&path).unwrap().execute_batch("DROP TABLE t").unwrap(),
@@ -97,40 +97,40 @@ fn writes_and_damage_of_others_are_put_right_also_after_a_kill() {
         &|| open().set_len(20_000).unwrap(),
         &|| fs::remove_file(&path).unwrap(),
     ];
-    let both = [false, true].into_iter().flat_map(|is_killed| harms.map(|it| (is_killed, it)));
+    let both = [false, true].into_iter().flat_map(|is_killed| harms.map(|harm| (is_killed, harm)));
     for (round, (is_killed, harm)) in (1..).zip(both) {
         if is_killed {
             drop(mirror);
             harm();
-            mirror = start(&server, server.scratch()).0;
+            mirror = start(&server, server.temp_dir()).0;
         } else {
             harm();
         }
         server.execute(&["UPDATE n SET n = n + 1"]);
-        await_sound(&path, 2 * round - 1);
+        await_intact(&path, 2 * round - 1);
         // A second write ensures that the next damage comes after the checkpoint that ends the
         // mirror's comparison with the server.
         server.execute(&["UPDATE n SET n = n + 1"]);
-        await_sound(&path, 2 * round);
+        await_intact(&path, 2 * round);
     }
 }
 
-fn await_sound(path: &Path, count: i64) {
+fn await_intact(path: &Path, count: i64) {
     let sql = "SELECT n FROM n, pragma_integrity_check WHERE integrity_check = 'ok' \
                    AND (SELECT count(*) FROM t) = 1000";
     eventually(&format!("write {count}"), START_MAX, || {
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
-        let found = value(&Connection::open_with_flags(path, flags).ok()?, sql);
-        (found == Some(count.into())).then_some(())
+        let actual = value(&Connection::open_with_flags(path, flags).ok()?, sql);
+        (actual == Some(count.into())).then_some(())
     });
 }
 
 #[test]
-fn it_overwrites_no_other_file_runs_once_and_tells_its_age() {
+fn a_mirror_overwrites_nothing_is_exclusive_and_reports_its_age() {
     let mut server = Server::fresh();
-    fs::write(server.scratch().join("own.db"), "precious").unwrap();
+    fs::write(server.temp_dir().join("own.db"), "precious").unwrap();
     quorlite(&server, &["mirror", "own.db"]).run().fails(1, "is no mirror");
-    let (mirror, _) = start(&server, server.scratch());
+    let (mirror, _) = start(&server, server.temp_dir());
     quorlite(&server, &["mirror", "--once", "mirror.db"]).run().fails(1, "another process");
     server.kill9();
     let age =
@@ -144,22 +144,22 @@ fn it_overwrites_no_other_file_runs_once_and_tells_its_age() {
 #[test]
 fn a_run_that_has_made_no_mirror_claims_no_later_file() {
     let mut server = Server::fresh();
-    let path = server.scratch().join("own.db");
+    let path = server.temp_dir().join("own.db");
     let once = ["mirror", "--once", path.to_str().unwrap()];
     server.kill9();
     assert_eq!(quorlite(&server, &once).run().status, Some(3));
     server.start();
-    let own = Connection::open(&path).unwrap();
-    own.execute_batch("CREATE TABLE mine AS SELECT 1").unwrap();
+    let user_db = Connection::open(&path).unwrap();
+    user_db.execute_batch("CREATE TABLE mine AS SELECT 1").unwrap();
     quorlite(&server, &once).run().fails(1, "is no mirror");
-    await_value(&own, "SELECT * FROM mine", 1);
+    await_value(&user_db, "SELECT * FROM mine", 1);
 }
 
 #[test]
-fn new_readers_follow_whatever_is_removed_and_another_encoding() {
+fn new_readers_follow_after_deleted_files_or_a_new_encoding() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t AS SELECT 0 a"]);
-    let (mirror, path) = start(&server, server.scratch());
+    let (mirror, path) = start(&server, server.temp_dir());
     let change = |to: i64| {
         server.execute(&[&format!("UPDATE t SET a = {to}")]);
         eventually("a new reader sees it", START_MAX, || {
@@ -182,7 +182,7 @@ fn new_readers_follow_whatever_is_removed_and_another_encoding() {
 }
 
 #[test]
-fn on_a_full_disk_it_stays_whole_and_catches_up_later() {
+fn on_a_full_disk_a_mirror_stays_intact_and_catches_up_later() {
     let Some(disk) = Disk::mount(32) else { return };
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)", FILL]);
@@ -203,8 +203,8 @@ const COUNT: &str = "SELECT count(*) FROM t";
 fn copies(path: &Path, word: &str) -> Vec<PathBuf> {
     let start = format!("{}.{word}", path.display());
     let is_copy = |name: &str| name.starts_with(&start) && name.ends_with(char::is_numeric);
-    let all = fs::read_dir(path.parent().unwrap()).unwrap().map(|it| it.unwrap().path());
-    all.filter(|it| is_copy(it.to_str().unwrap())).collect()
+    let all = fs::read_dir(path.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
+    all.filter(|file| is_copy(file.to_str().unwrap())).collect()
 }
 
 fn only_copy(path: &Path, word: &str) -> PathBuf {
@@ -225,7 +225,7 @@ fn start_empty(server: &mut Server) {
 #[test]
 fn the_rows_outlive_a_node_that_restarts_empty_and_can_be_restored() {
     let mut server = Server::fresh();
-    let (_mirror, path) = start(&server, server.scratch());
+    let (_mirror, path) = start(&server, server.temp_dir());
     let reader = Connection::open(&path).unwrap();
     server.execute(&["CREATE TABLE t(a)", FILL]);
     await_value(&reader, COUNT, 1000);
@@ -242,11 +242,11 @@ fn the_rows_outlive_a_node_that_restarts_empty_and_can_be_restored() {
 }
 
 #[test]
-fn a_restarted_mirror_notices_a_node_that_was_set_back_and_has_written_more() {
+fn a_restarted_mirror_detects_a_rolled_back_node_with_new_writes() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);
-    let (mirror, path) = start(&server, server.scratch());
-    let (reader, image) = (Connection::open(&path).unwrap(), server.scratch().join("image"));
+    let (mirror, path) = start(&server, server.temp_dir());
+    let (reader, image) = (Connection::open(&path).unwrap(), server.temp_dir().join("image"));
     server.kill9();
     let copied = Command::new("cp").arg("-a").args([server.directory(), &image]).status();
     assert!(copied.unwrap().success());
@@ -268,7 +268,7 @@ fn a_restarted_mirror_notices_a_node_that_was_set_back_and_has_written_more() {
 #[test]
 fn a_mirror_without_an_origin_is_kept_once_and_ordinary_events_keep_nothing() {
     let mut server = Server::fresh();
-    let path = server.scratch().join("mirror.db");
+    let path = server.temp_dir().join("mirror.db");
     server.execute(&["CREATE TABLE t(a)", FILL]);
     once(&server, &path).expect();
     fs::remove_file(path.with_extension("db-mirror-origin")).unwrap();
@@ -284,7 +284,7 @@ fn a_mirror_without_an_origin_is_kept_once_and_ordinary_events_keep_nothing() {
 #[test]
 fn a_damaged_mirror_of_another_cluster_is_kept_as_it_is() {
     let mut server = Server::fresh();
-    let path = server.scratch().join("mirror.db");
+    let path = server.temp_dir().join("mirror.db");
     server.execute(&["CREATE TABLE t(a)", FILL]);
     once(&server, &path).expect();
     File::options().write(true).open(&path).unwrap().write_all_at(&[0; 50], 0).unwrap();
@@ -295,7 +295,7 @@ fn a_damaged_mirror_of_another_cluster_is_kept_as_it_is() {
 }
 
 #[test]
-fn without_room_for_the_copy_the_mirror_stays_as_it_is() {
+fn without_space_for_a_copy_the_mirror_is_unchanged() {
     let Some(disk) = Disk::mount(32) else { return };
     let (mut server, path) = (Server::fresh(), disk.path().join("mirror.db"));
     server.execute(&["CREATE TABLE t(a)", FILL]);
@@ -311,12 +311,12 @@ fn without_room_for_the_copy_the_mirror_stays_as_it_is() {
 }
 
 #[test]
-fn commands_that_read_a_file_take_a_live_mirror_with_its_wal() {
+fn commands_read_a_live_mirror_together_with_its_wal() {
     let (server, other) = (Server::fresh(), Server::fresh());
     restore(&server, "PRAGMA page_size=1024; CREATE TABLE t(a)");
-    let (_mirror, path) = start(&server, server.scratch());
+    let (_mirror, path) = start(&server, server.temp_dir());
     let reader = Connection::open(&path).unwrap();
-    let link = other.scratch().join("link.db");
+    let link = other.temp_dir().join("link.db");
     std::os::unix::fs::symlink(&path, &link).unwrap();
     let sql = "SELECT count(*) FROM t";
     for (rows, file, option) in

@@ -66,7 +66,7 @@ fn status_prints_everything_or_single_values() {
 }
 
 #[test]
-fn nodes_and_the_leader_are_named() {
+fn nodes_and_leader_print_the_members() {
     let server = Server::fresh();
     let (api, raft) = (server.http(), server.raft());
     let expected = format!(
@@ -82,7 +82,7 @@ fn nodes_and_the_leader_are_named() {
 }
 
 #[test]
-fn a_cluster_is_looked_after() {
+fn nodes_remove_and_stepdown_work_in_a_cluster() {
     let first = Server::fresh();
     let join = first.raft().to_string();
     let second = Options::default().flags(&["-node-id", "two", "-join", &join]).start();
@@ -116,7 +116,7 @@ fn a_cluster_is_looked_after() {
 }
 
 #[test]
-fn a_single_node_cannot_hand_over_but_cut_its_log() {
+fn a_single_node_cannot_step_down_but_can_compact_its_log() {
     let server = Server::fresh();
     quorlite(&server, &["stepdown"]).run().fails(1, "stepdown: cannot find peer");
     server.execute(&["CREATE TABLE t(a)"]);
@@ -133,7 +133,7 @@ fn a_single_node_cannot_hand_over_but_cut_its_log() {
 }
 
 #[test]
-fn readiness_is_told_by_word_and_status() {
+fn readiness_is_reported_by_output_and_exit_status() {
     let server = Server::fresh();
     assert_eq!(quorlite(&server, &["ready"]).run().expect(), "ready\n");
     assert_eq!(quorlite(&server, &["ready", "--sync"]).run().expect(), "ready\n");
@@ -155,7 +155,7 @@ fn readiness_is_told_by_word_and_status() {
 }
 
 #[test]
-fn what_answers_anything_with_200_is_no_node() {
+fn a_bare_200_response_does_not_count_as_success() {
     let home = tempfile::tempdir().unwrap();
     let portal = Fake::start(|_| reply("200 OK", &[], b"<html>login</html>"));
     let port = portal.address.port().to_string();
@@ -178,11 +178,11 @@ fn what_answers_anything_with_200_is_no_node() {
 #[test]
 fn a_third_node_that_wins_the_election_is_asked_to_step_down_too() {
     let home = tempfile::tempdir().unwrap();
-    let asked = std::sync::atomic::AtomicUsize::new(0);
+    let requests = std::sync::atomic::AtomicUsize::new(0);
     let cluster = Fake::start(move |_| {
         // The client asks for the leader before and after each request to step down.
-        let orders = asked.fetch_add(1, std::sync::atomic::Ordering::SeqCst) / 2;
-        let leader = ["old", "third", "new"][orders];
+        let stepdowns = requests.fetch_add(1, std::sync::atomic::Ordering::SeqCst) / 2;
+        let leader = ["old", "third", "new"][stepdowns];
         reply("200 OK", &[], format!(r#"{{"id":"{leader}"}}"#).as_bytes())
     });
     let port = cluster.address.port().to_string();
@@ -191,7 +191,7 @@ fn a_third_node_that_wins_the_election_is_asked_to_step_down_too() {
 }
 
 #[test]
-fn waiting_ends_with_time_or_with_what_time_cannot_mend() {
+fn waiting_ends_on_timeout_or_on_a_permanent_error() {
     let home = tempfile::tempdir().unwrap();
     let dead = free_port().to_string();
     let run =

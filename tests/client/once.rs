@@ -17,7 +17,7 @@ fn server() -> Server {
     server
 }
 
-fn keyed(server: &Server, target: &str, key: &str, sql: &[&str]) -> Reply {
+fn post_with_key(server: &Server, target: &str, key: &str, sql: &[&str]) -> Reply {
     server.request("POST", target, &[("Idempotency-Key", key)], json!(sql).to_string().as_bytes())
 }
 
@@ -26,17 +26,22 @@ fn rows(server: &Server) -> serde_json::Value {
 }
 
 #[test]
-fn ten_clients_with_one_key_write_once_and_get_one_answer_also_after_a_kill() {
+fn one_key_writes_once_for_ten_clients_and_after_a_kill() {
     let mut server = server();
     let answers: Vec<Reply> = std::thread::scope(|scope| {
-        let all = [(); 10].map(|()| scope.spawn(|| keyed(&server, "/db/execute", "k", &[PAY])));
-        all.map(|one| one.join().unwrap()).into()
+        let all =
+            [(); 10].map(|()| scope.spawn(|| post_with_key(&server, "/db/execute", "k", &[PAY])));
+        all.map(|thread| thread.join().unwrap()).into()
     });
-    let repeats = answers.iter().filter(|it| it.header("Idempotent-Replayed") == "true").count();
-    assert!(repeats == 9 && answers.iter().all(|it| it.text() == answers[0].text()));
+    let repeats =
+        answers.iter().filter(|reply| reply.header("Idempotent-Replayed") == "true").count();
+    assert!(repeats == 9 && answers.iter().all(|reply| reply.text() == answers[0].text()));
     server.kill9();
     server.start();
-    assert_eq!(keyed(&server, "/db/once/execute", "\"k\"", &[PAY]).text(), answers[0].text());
+    assert_eq!(
+        post_with_key(&server, "/db/once/execute", "\"k\"", &[PAY]).text(),
+        answers[0].text()
+    );
     assert_eq!(
         answers[0].json()["results"][0]["values"],
         json!([[server.value("SELECT a FROM t")]])
@@ -44,46 +49,49 @@ fn ten_clients_with_one_key_write_once_and_get_one_answer_also_after_a_kill() {
     for (target, sql) in
         [("/db/execute", "DELETE FROM t"), ("/db/execute?transaction", PAY), ("/db/request", PAY)]
     {
-        assert_eq!(keyed(&server, target, "k", &[sql]).status(), 422, "{target}");
+        assert_eq!(post_with_key(&server, target, "k", &[sql]).status(), 422, "{target}");
     }
     assert_eq!(rows(&server), 1);
     assert_eq!(quorlite(&server, &["history"]).run().expect().matches("INSERT").count(), 1);
 }
 
 #[test]
-fn a_failure_is_an_answer_too_and_a_restore_forgets_later_keys() {
+fn failures_are_replayed_and_a_restore_forgets_later_keys() {
     let server = server();
     let both = [PAY, "INSERT INTO later VALUES(1)"];
-    let first = keyed(&server, "/db/execute?transaction", "early", &both).text();
+    let first = post_with_key(&server, "/db/execute?transaction", "early", &both).text();
     let backup = server.get("/db/backup");
     server.execute(&["CREATE TABLE later(a)"]);
-    assert_eq!(keyed(&server, "/db/execute?transaction", "early", &both).text(), first);
-    keyed(&server, "/db/execute", "late", &[PAY]);
+    assert_eq!(post_with_key(&server, "/db/execute?transaction", "early", &both).text(), first);
+    post_with_key(&server, "/db/execute", "late", &[PAY]);
     assert!(server.post_bytes("/db/load", &backup.body).is_success());
     for (key, target, sql, is_known) in [
         ("early", "/db/execute?transaction", &both[..], "true"),
         ("late", "/db/execute", &[PAY], ""),
     ] {
-        assert_eq!(keyed(&server, target, key, sql).header("Idempotent-Replayed"), is_known);
+        assert_eq!(
+            post_with_key(&server, target, key, sql).header("Idempotent-Replayed"),
+            is_known
+        );
     }
     assert_eq!(rows(&server), 1);
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused_and_writes_nothing() {
+fn invalid_uses_of_a_key_are_refused_and_write_nothing() {
     let server = server();
     for key in ["", "\"\"", &"k".repeat(256), "gr\u{f6}\u{df}e"] {
-        assert_eq!(keyed(&server, "/db/execute", key, &[PAY]).status(), 400, "{key}");
+        assert_eq!(post_with_key(&server, "/db/execute", key, &[PAY]).status(), 400, "{key}");
     }
     for target in ["/db/execute?queue", "/db/load", "/v2/pipeline"] {
-        assert_eq!(keyed(&server, target, "k", &[PAY]).status(), 400, "{target}");
+        assert_eq!(post_with_key(&server, target, "k", &[PAY]).status(), 400, "{target}");
     }
     assert_eq!(server.post("/db/once/execute", &json!([PAY])).status(), 400);
     let large = "INSERT INTO t VALUES(1) RETURNING zeroblob(900000)";
-    assert_eq!(keyed(&server, "/db/execute", "k", &[PAY, large]).status(), 413);
-    keyed(&server, "/db/execute", "k", &[PAY]);
+    assert_eq!(post_with_key(&server, "/db/execute", "k", &[PAY, large]).status(), 413);
+    post_with_key(&server, "/db/execute", "k", &[PAY]);
     server.execute(&["DELETE FROM t", "UPDATE quorlite_keys SET answer = 'changed'"]);
-    assert_eq!(keyed(&server, "/db/execute", "k", &[PAY]).status(), 409);
+    assert_eq!(post_with_key(&server, "/db/execute", "k", &[PAY]).status(), 409);
     assert_eq!(rows(&server), 0);
     quorlite(&server, &["execute", "--once=", PAY]).run().fails(2, "cannot be empty");
     for words in [["--once", "k", PAY], ["INSERT INTO t VALUES(?)", "--once", "k"]] {
@@ -93,23 +101,26 @@ fn what_cannot_be_kept_is_refused_and_writes_nothing() {
 }
 
 #[test]
-fn a_full_table_refuses_new_keys_until_old_ones_go() {
+fn a_full_table_refuses_new_keys_until_old_ones_are_deleted() {
     let server = server();
     for key in ["a", "b"] {
-        keyed(&server, "/db/execute", key, &[PAY]);
+        post_with_key(&server, "/db/execute", key, &[PAY]);
     }
     server.execute(&["UPDATE quorlite_keys SET place = 1000001 WHERE key = 'b'"]);
-    let refusal = keyed(&server, "/db/execute", "c", &[PAY]);
-    assert_eq!((refusal.status(), keyed(&server, "/db/execute", "a", &[PAY]).status()), (507, 200));
+    let refusal = post_with_key(&server, "/db/execute", "c", &[PAY]);
+    assert_eq!(
+        (refusal.status(), post_with_key(&server, "/db/execute", "a", &[PAY]).status()),
+        (507, 200)
+    );
     server.execute(&["UPDATE quorlite_keys SET at = at - 7200 WHERE key = 'a'"]);
     let advice = refusal.text();
     server.execute(&[&advice[advice.find("DELETE").unwrap()..]]);
-    assert_eq!(keyed(&server, "/db/execute", "c", &[PAY]).status(), 200);
+    assert_eq!(post_with_key(&server, "/db/execute", "c", &[PAY]).status(), 200);
     server.execute(&[
         "UPDATE quorlite_keys SET at = at - 90000",
         "UPDATE quorlite_keys SET place = 1 WHERE key = 'b'",
     ]);
-    assert_eq!(keyed(&server, "/db/execute", "d", &[PAY]).status(), 200);
+    assert_eq!(post_with_key(&server, "/db/execute", "d", &[PAY]).status(), 200);
     assert_eq!(server.value("SELECT group_concat(key ORDER BY key) FROM quorlite_keys"), "c,d");
 }
 
@@ -118,7 +129,7 @@ fn keys_belong_to_their_user() {
     let mut server = Options::default().login("a", "secret").build();
     let users =
         ["a", "b"].map(|name| json!({"username": name, "password": "secret", "perms": ["all"]}));
-    let file = server.scratch().join("users.json");
+    let file = server.temp_dir().join("users.json");
     std::fs::write(&file, json!(users).to_string()).unwrap();
     server.change_flags(&["-auth", file.to_str().unwrap()]);
     server.start();
@@ -144,7 +155,7 @@ fn a_script_runs_once_for_its_key() {
 }
 
 #[test]
-fn the_client_repeats_one_key_and_names_it_and_an_old_server_is_refused() {
+fn the_client_retries_with_one_key_and_refuses_an_old_server() {
     let home = tempfile::tempdir().unwrap();
     let run = |fake: &Fake| {
         let words = ["-H", &fake.address.to_string(), "execute", "--once", "--once-for", "3s", PAY];
@@ -155,9 +166,9 @@ fn the_client_repeats_one_key_and_names_it_and_an_old_server_is_refused() {
     ran.fails(6, "--once=");
     let key = ran.stderr.rsplit_once('=').unwrap().1.trim();
     assert!(lost.heads().iter().all(|head| head.contains(key)));
-    let (folder, host) = (tempfile::tempdir().unwrap(), lost.address.to_string());
+    let (dir, host) = (tempfile::tempdir().unwrap(), lost.address.to_string());
     let words = ["-H", &host, "execute", "--once=my $file", "--once-for=0s", PAY];
-    quorlite_alone(folder.path(), &words).run().fails(6, "--once='my $file'");
+    quorlite_alone(dir.path(), &words).run().fails(6, "--once='my $file'");
     let old = Fake::start(|head| match head.starts_with("POST /db/execute") {
         true => reply("200 OK", &[], br#"{"results":[{}]}"#),
         false => reply("404 Not Found", &[], b""),
@@ -178,8 +189,8 @@ fn a_write_whose_client_has_gone_is_dropped_and_a_strong_read_is_final() {
     };
     let baton = step(&json!(null), "BEGIN IMMEDIATE");
     quorlite(&server, &["-t", "1s", "execute", PAY]).run().fails(6, "--level strong");
-    let look = || server.get("/db/query?level=strong&q=SELECT+count(*)+FROM+t").json();
-    assert_eq!(look()["results"][0]["values"], json!([[0]]));
+    let strong_read = || server.get("/db/query?level=strong&q=SELECT+count(*)+FROM+t").json();
+    assert_eq!(strong_read()["results"][0]["values"], json!([[0]]));
     step(&baton, "COMMIT");
     let long = "INSERT INTO t SELECT sum(value) FROM generate_series(1, 30000000)";
     let mut client = server.client();
@@ -187,7 +198,7 @@ fn a_write_whose_client_has_gone_is_dropped_and_a_strong_read_is_final() {
     let counted = || server.get("/debug/vars?key=http").json()["http"]["execute_stmts_rx"].clone();
     eventually("it has arrived", START_MAX, || (counted() == 2).then_some(()));
     drop(client);
-    let seen = look()["results"][0]["values"][0][0].clone();
+    let seen = strong_read()["results"][0]["values"][0][0].clone();
     server.execute(&["SELECT 1"]);
     assert_eq!(rows(&server), seen);
 }

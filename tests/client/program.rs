@@ -12,7 +12,7 @@ use crate::support::server::Server;
 /// Command prefix that restores default signal handling. Without it the client would inherit
 /// ignored signals when the tests run in the background or under `nohup`. The path is absolute,
 /// because `Command` would otherwise fork the whole test process to search a modified `PATH`.
-pub(crate) const HEARING: [&str; 2] = ["/usr/bin/env", "--default-signal=HUP,INT,TERM"];
+pub(crate) const DEFAULT_SIGNALS: [&str; 2] = ["/usr/bin/env", "--default-signal=HUP,INT,TERM"];
 
 /// A builder for one run of the client.
 pub(crate) struct Call {
@@ -30,7 +30,7 @@ pub(crate) struct RunOutput {
 
 /// Builds a client command that is isolated from the user's home directory and environment.
 pub(crate) fn command(home: &Path) -> Command {
-    let [starter, option] = HEARING;
+    let [starter, option] = DEFAULT_SIGNALS;
     let mut command = Command::new(starter);
     command.args([option, client_program()]);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
@@ -40,7 +40,7 @@ pub(crate) fn command(home: &Path) -> Command {
 
 /// Builds the call `quorlite -H 127.0.0.1 -p PORT ...`, to run in the server's temporary directory.
 pub(crate) fn quorlite(server: &Server, arguments: &[&str]) -> Call {
-    let mut command = command(server.scratch());
+    let mut command = command(server.temp_dir());
     command.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]).args(arguments);
     Call { command, input: Vec::new() }
 }

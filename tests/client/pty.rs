@@ -74,26 +74,26 @@ impl Pty {
 
     /// Waits until `text` appears after the previous match.
     pub(crate) fn expect(&mut self, text: &str) {
-        let found = self.wait_for(text);
-        self.seen = found.unwrap_or_else(|| panic!("{text:?} is not in {:?}", self.text()));
+        let match_end = self.wait_for(text);
+        self.seen = match_end.unwrap_or_else(|| panic!("{text:?} is not in {:?}", self.text()));
     }
 
     /// Returns the output without control sequences.
     pub(crate) fn text(&self) -> String {
         let printed = self.printed.lock().expect("nobody panics with it");
-        plain(&String::from_utf8_lossy(&printed))
+        strip_controls(&String::from_utf8_lossy(&printed))
     }
 
     /// Asserts that the client exits with this status.
-    pub(crate) fn ends(&mut self, status: i32) {
-        assert_eq!(self.end().code(), Some(status), "{:?}", self.text());
+    pub(crate) fn assert_exits(&mut self, status: i32) {
+        assert_eq!(self.wait().code(), Some(status), "{:?}", self.text());
     }
 
-    pub(crate) fn dies_of_ctrl_c(&mut self) {
-        assert_eq!(self.end().signal(), Some(Signal::INT.as_raw()), "{:?}", self.text());
+    pub(crate) fn assert_killed_by_sigint(&mut self) {
+        assert_eq!(self.wait().signal(), Some(Signal::INT.as_raw()), "{:?}", self.text());
     }
 
-    fn end(&mut self) -> ExitStatus {
+    fn wait(&mut self) -> ExitStatus {
         eventually("the client ends", PRINT_MAX, || {
             self.child.try_wait().expect("a child can be waited for")
         })
@@ -144,7 +144,7 @@ fn command(home: &Path, starter: &[&str], arguments: &[&str]) -> Command {
     command
         .env("TERM", "xterm")
         .arg("--ctty")
-        .args(program::HEARING)
+        .args(program::DEFAULT_SIGNALS)
         .args(starter)
         .arg(client_program())
         .args(arguments);
@@ -152,24 +152,24 @@ fn command(home: &Path, starter: &[&str], arguments: &[&str]) -> Command {
 }
 
 /// Strips carriage returns and ECMA-48 control sequences, including an incomplete last one.
-fn plain(text: &str) -> String {
-    let mut found = String::new();
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        match letter {
+fn strip_controls(text: &str) -> String {
+    let mut stripped = String::new();
+    let mut chars = text.chars();
+    while let Some(character) = chars.next() {
+        match character {
             '\x1b' => {
-                if letters.next() == Some('[') {
-                    letters.by_ref().find(|letter| ('@'..='~').contains(letter));
+                if chars.next() == Some('[') {
+                    chars.by_ref().find(|character| ('@'..='~').contains(character));
                 }
             }
             '\r' | '\x07' => {}
-            letter => found.push(letter),
+            character => stripped.push(character),
         }
     }
-    found
+    stripped
 }
 
 #[test]
-fn control_sequences_are_no_text() {
-    assert_eq!(plain("a\x1b[36mb\x1b[0m\r\nc\x1b[?2004h\x1b[1"), "ab\nc");
+fn control_sequences_are_stripped() {
+    assert_eq!(strip_controls("a\x1b[36mb\x1b[0m\r\nc\x1b[?2004h\x1b[1"), "ab\nc");
 }

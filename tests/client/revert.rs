@@ -34,12 +34,12 @@ fn state(server: &Server) -> Value {
     server.value("SELECT concat(group_concat(n), '/', (SELECT count(*) FROM sales)) FROM t")
 }
 
-fn refused(ran: &RunOutput, words: &str) {
+fn assert_refused(ran: &RunOutput, words: &str) {
     assert!(ran.status == Some(1) && ran.stderr.contains(words), "{ran:?}");
 }
 
 #[test]
-fn the_last_write_is_taken_back_once() {
+fn the_last_write_is_reverted_once() {
     let server = shop();
     run(&server, &["execute", "DELETE FROM t"]).expect();
     run(&server, &["execute", "DELETE FROM sales WHERE what = 1"]).expect();
@@ -57,24 +57,24 @@ fn without_users_a_write_of_the_application_is_not_the_last_one() {
     let server = shop();
     write(&server, "INSERT INTO sales VALUES (1)");
     write(&server, "INSERT INTO sales VALUES (2)");
-    refused(&run(&server, &["revert", "last", "--yes"]), "may be an application's");
+    assert_refused(&run(&server, &["revert", "last", "--yes"]), "may be an application's");
     run(&server, &["execute", "DELETE FROM t"]).expect();
     write(&server, "INSERT INTO sales VALUES (3)");
-    refused(&run(&server, &["revert", "last", "--yes"]), "VALUES (3)");
+    assert_refused(&run(&server, &["revert", "last", "--yes"]), "VALUES (3)");
     let host = server.http().to_string();
-    let mut terminal = Pty::start(server.scratch(), &["-H", &host, "revert", "last"]);
+    let mut terminal = Pty::start(server.temp_dir(), &["-H", &host, "revert", "last"]);
     terminal.expect("Go on?");
     run(&server, &["execute", "INSERT INTO sales VALUES (4)"]).expect();
     terminal.press("y\n");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert_eq!(state(&server), "10,20/4");
 }
 
 #[test]
-fn users_keep_their_writes_from_each_other() {
+fn revert_distinguishes_the_writes_of_different_users() {
     let mut server = Options::default().login("app", "secret").build();
     let user = |name| json!({ "username": name, "password": "secret", "perms": ["all"] });
-    let file = server.scratch().join("users.json");
+    let file = server.temp_dir().join("users.json");
     std::fs::write(&file, json!([user("app"), user("ann")]).to_string()).unwrap();
     server.change_flags(&["-auth", file.to_str().unwrap()]);
     server.start();
@@ -94,10 +94,10 @@ fn users_keep_their_writes_from_each_other() {
 }
 
 #[test]
-fn the_history_names_the_user_of_each_kind_of_write() {
+fn the_history_records_the_user_of_each_kind_of_write() {
     let mut server = Options::default().login("ann", "secret").build();
     let users = json!([{ "username": "ann", "password": "secret", "perms": ["all"] }]);
-    let file = server.scratch().join("users.json");
+    let file = server.temp_dir().join("users.json");
     std::fs::write(&file, users.to_string()).unwrap();
     server.change_flags(&["-auth", file.to_str().unwrap()]);
     server.start();
@@ -121,10 +121,10 @@ fn the_history_names_the_user_of_each_kind_of_write() {
 }
 
 #[test]
-fn writes_of_the_shell_and_of_scripts_are_the_callers() {
+fn revert_last_finds_writes_of_the_shell_and_of_scripts() {
     let server = shop();
     run(&server, &["execute", "INSERT INTO sales VALUES (1)"]).expect();
-    let (file, sql) = (server.scratch().join("wrong.sql"), "BEGIN;\nDELETE FROM t;\nCOMMIT;\n");
+    let (file, sql) = (server.temp_dir().join("wrong.sql"), "BEGIN;\nDELETE FROM t;\nCOMMIT;\n");
     std::fs::write(&file, sql).unwrap();
     for mistake in [
         quorlite(&server, &[]).input("DELETE FROM t;\n"),
@@ -141,21 +141,21 @@ fn writes_of_the_shell_and_of_scripts_are_the_callers() {
 #[test]
 fn a_refusal_begins_with_the_later_writes_that_may_be_meant() {
     let server = shop();
-    let doubts = |entry: &str, refusal| {
+    let assert_lists = |entry: &str, refusal| {
         let ran = run(&server, &["revert", "last"]);
-        refused(&ran, refusal);
+        assert_refused(&ran, refusal);
         let listed = ran.stderr.find(&format!("entry {entry}: DELETE FROM t"));
         assert!(listed.is_some() && listed < ran.stderr.find(refusal), "{ran:?}");
     };
     run(&server, &["execute", "UPDATE t SET n = 0 WHERE id = 2"]).expect();
     let entry = write(&server, "DELETE FROM t WHERE n < 20");
-    doubts(&entry, "row 2: it has been deleted");
+    assert_lists(&entry, "row 2: it has been deleted");
     run(&server, &["revert", &entry]).expect();
-    doubts(&write(&server, "DELETE FROM t"), "already");
+    assert_lists(&write(&server, "DELETE FROM t"), "already");
     run(&server, &["restore", "--before", &entry, "--yes"]).expect();
     run(&server, &["revert", "last"]).fails(1, "quorlite undo");
     write(&server, "INSERT INTO sales VALUES (1)");
-    refused(&run(&server, &["revert", "last"]), "replaced the whole database");
+    assert_refused(&run(&server, &["revert", "last"]), "replaced the whole database");
     assert_eq!(state(&server), "10,0/1");
 }
 
@@ -168,12 +168,12 @@ fn a_revert_and_its_repeat_take_one_line_each() {
     let line = format!("/* revert of entry {entry} with new ids */\n");
     assert!(run(&server, &["history"]).expect().contains(&line));
     let again = run(&server, &["revert", &entry, "--new-ids"]);
-    refused(&again, "taken back already");
+    assert_refused(&again, "taken back already");
     assert!(again.stdout.is_empty() && again.stderr.lines().count() == 1, "{again:?}");
 }
 
 #[test]
-fn a_range_is_one_transaction_and_takes_no_other_write_unasked() {
+fn a_range_is_atomic_and_includes_other_writes_only_on_request() {
     let server = shop();
     let add = |amount: u32| write(&server, &format!("UPDATE t SET n = n + {amount}"));
     let (first, sale) = (add(100), write(&server, "INSERT INTO sales VALUES (1)"));
@@ -187,8 +187,8 @@ fn a_range_is_one_transaction_and_takes_no_other_write_unasked() {
     assert_eq!(state(&server), "109,120/1");
     let changes = server.get("/db/history").json()["changes"].take();
     assert_eq!(changes[1]["sql"], "UPDATE t SET n = n - 1 WHERE id = 1");
-    refused(&revert(&second, &last), "taken back already");
-    refused(&revert(&inner, &inner), "taken back already");
+    assert_refused(&revert(&second, &last), "taken back already");
+    assert_refused(&revert(&inner, &inner), "taken back already");
     run(&server, &["revert", &format!("{first}..{sale}"), "--whole-range"]).expect();
     assert_eq!(state(&server), "9,20/0");
 }
@@ -198,12 +198,12 @@ fn only_what_was_shown_is_applied() {
     let server = shop();
     let (entry, host) = (write(&server, "UPDATE t SET n = 0"), server.http().to_string());
     let words = ["-H", &host, "revert", &entry, "--keep-columns"];
-    let mut terminal = Pty::start(server.scratch(), &words);
+    let mut terminal = Pty::start(server.temp_dir(), &words);
     terminal.expect("Go on?");
     write(&server, "UPDATE t SET n = 5 WHERE id = 2");
     terminal.press("y\n");
     terminal.expect("since the preview");
-    terminal.ends(1);
+    terminal.assert_exits(1);
     assert_eq!(state(&server), "0,5/0");
     run(&server, &words[2..]).expect();
     assert_eq!(state(&server), "10,5/0");

@@ -83,9 +83,9 @@ fn plain(template: &str) -> String {
 fn decorated(template: &str, random: &mut Random) -> String {
     let mut sql = String::new();
     for word in template.split('~') {
-        sql.extend([SPACES[random.place(SPACES.len())], word]);
+        sql.extend([SPACES[random.index(SPACES.len())], word]);
     }
-    if let Some(length) = LENGTHS.get(random.place(2 * LENGTHS.len())) {
+    if let Some(length) = LENGTHS.get(random.index(2 * LENGTHS.len())) {
         sql += &format!("/*{}*/", ";".repeat(length - sql.len() - "/**/".len()));
     }
     sql
@@ -143,7 +143,7 @@ fn the_form_of_the_statements_does_not_change_a_revert() {
     for seed in 0..seeds {
         let mut random = Random(seed);
         let mut draw = |from: &[&str]| {
-            from[random.place(from.len())].replace('#', &(1 + random.below(3)).to_string())
+            from[random.index(from.len())].replace('#', &(1 + random.below(3)).to_string())
         };
         let (mistake, later) = (draw(&MISTAKES), [(); 3].map(|()| draw(&LATER)));
         let plain_later = later.each_ref().map(|template| plain(template));
@@ -154,15 +154,15 @@ fn the_form_of_the_statements_does_not_change_a_revert() {
         }
         for batching in BATCHINGS {
             let forms = later.each_ref().map(|template| decorated(template, &mut random));
-            let found = revert(&server, &decorated(&mistake, &mut random), &forms, batching);
-            assert_eq!(found, expected, "seed {seed}, {batching:?}: {mistake}: {later:?}");
+            let actual = revert(&server, &decorated(&mistake, &mut random), &forms, batching);
+            assert_eq!(actual, expected, "seed {seed}, {batching:?}: {mistake}: {later:?}");
         }
     }
     assert!(2 * reverted >= seeds, "only {reverted} of {seeds} were reverted");
 }
 
 #[test]
-fn work_that_a_failed_statement_has_kept_counts_as_a_write() {
+fn changes_kept_by_a_failed_statement_count_as_a_write() {
     let server = Server::fresh();
     server.execute(&[
         SETUP,

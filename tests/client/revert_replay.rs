@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::program::quorlite;
 use crate::promises::terminal::enter;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database, environment_number};
 
@@ -150,8 +150,8 @@ const WRITES: &[&str] = &[
 /// The result of one trial, ordered from best to worst. The last two fail the test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    AtOnceUntouched,
-    AtOnceTouched,
+    RevertedUntouched,
+    RevertedTouched,
     RefusedTouched,
     RefusedNeedlessly,
     Wrong,
@@ -170,7 +170,7 @@ struct Trial<'s> {
 }
 
 #[test]
-fn no_revert_is_wrong_and_untouched_rows_are_reverted_at_once() {
+fn no_revert_is_wrong_and_untouched_rows_are_always_reverted() {
     let server = Options::default().flags(&["-fk"]).start();
     let (first, mut counts) = (environment_number("REPLAY_FIRST", 0), BTreeMap::new());
     for seed in first..first + environment_number("REPLAY_SEEDS", 50) {
@@ -180,10 +180,13 @@ fn no_revert_is_wrong_and_untouched_rows_are_reverted_at_once() {
         let is_shown =
             outcome == Outcome::RefusedTouched && std::env::var_os("REPLAY_SHOW").is_some();
         if outcome > Outcome::RefusedTouched || is_shown {
-            say(&format!("REPLAY_FIRST={seed}: {outcome:?}\n{}", trial.transcript.join("\n")));
+            print_stderr(&format!(
+                "REPLAY_FIRST={seed}: {outcome:?}\n{}",
+                trial.transcript.join("\n")
+            ));
         }
     }
-    say(&format!("{counts:?}"));
+    print_stderr(&format!("{counts:?}"));
     assert!(counts.keys().all(|outcome| *outcome <= Outcome::RefusedTouched), "{counts:?}");
 }
 
@@ -258,7 +261,7 @@ impl<'s> Trial<'s> {
 
     fn fill(&mut self, template: &str) -> String {
         self.serial += 1;
-        let replace = |letter| match letter {
+        let replace = |symbol| match symbol {
             '?' => (self.random.below(20) + 1).to_string(),
             '~' => format!("w{}", self.random.below(4)),
             '#' => self.serial.to_string(),
@@ -285,7 +288,7 @@ impl<'s> Trial<'s> {
 
     /// Runs a random write, and returns whether it has touched the rows of the mistake.
     fn write_later(&mut self, mistaken_rows: &BTreeSet<String>) -> bool {
-        let template = WRITES[self.random.place(WRITES.len())];
+        let template = WRITES[self.random.index(WRITES.len())];
         let with_id = self.fill(template);
         let sql = with_id.replace('@', "NULL");
         let changed = self.with_mistake.write(&sql);
@@ -318,18 +321,18 @@ impl<'s> Trial<'s> {
         self.transcript.push(output.stderr.clone());
         let is_reverted = output.status == Some(0);
         let reference = if is_reverted { &self.without_mistake } else { &self.with_mistake };
-        let (found, expected) = (self.server_state(), reference.state());
-        if found != expected || !is_reverted && output.status != Some(1) {
-            self.transcript.push(format!("only found: {:?}", &found - &expected));
-            self.transcript.push(format!("only expected: {:?}", &expected - &found));
+        let (actual, expected) = (self.server_state(), reference.state());
+        if actual != expected || !is_reverted && output.status != Some(1) {
+            self.transcript.push(format!("only found: {:?}", &actual - &expected));
+            self.transcript.push(format!("only expected: {:?}", &expected - &actual));
             return Outcome::Wrong;
         }
         if !is_reverted {
-            self.follow_advice(&output.stderr, &found);
+            self.follow_advice(&output.stderr, &actual);
         }
         match (is_reverted, is_touched) {
-            (true, false) => Outcome::AtOnceUntouched,
-            (true, true) => Outcome::AtOnceTouched,
+            (true, false) => Outcome::RevertedUntouched,
+            (true, true) => Outcome::RevertedTouched,
             (false, true) => Outcome::RefusedTouched,
             (false, false) => Outcome::RefusedNeedlessly,
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, command, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 use crate::support::{database, eventually};
 
 /// Scripts, each with whether it succeeds. Each runs on the database that the earlier ones left.
@@ -62,14 +62,14 @@ fn orders(server: &Server) -> serde_json::Value {
 
 #[test]
 fn a_file_gives_the_same_database_as_sqlite3() {
-    if lacks("sqlite3") {
+    if skip_if_missing("sqlite3") {
         return;
     }
     for arguments in [&["script", "-"][..], &["--batch"]] {
         let server = Server::fresh();
-        let [truth, copy] = ["truth.db", "copy.db"].map(|name| server.scratch().join(name));
+        let [truth, copy] = ["truth.db", "copy.db"].map(|name| server.temp_dir().join(name));
         for (script, succeeds) in SCRIPTS {
-            let path = server.scratch().join("script.sql");
+            let path = server.temp_dir().join("script.sql");
             std::fs::write(&path, script).unwrap();
             let input = std::fs::File::open(path).unwrap();
             Command::new("sqlite3").arg("-bail").arg(&truth).stdin(input).output().unwrap();
@@ -104,7 +104,7 @@ fn an_input_with_nothing_but_foreign_keys_sets_the_cluster() {
         assert_eq!(server.value("PRAGMA foreign_keys"), 0, "{arguments:?}");
     }
     quorlite(&server, &["--batch"]).input("PRAGMA foreign_keys=ON;\n.dump d.sql\n").run().expect();
-    std::fs::write(server.scratch().join("on.sql"), "PRAGMA foreign_keys=ON;").unwrap();
+    std::fs::write(server.temp_dir().join("on.sql"), "PRAGMA foreign_keys=ON;").unwrap();
     quorlite(&server, &["--batch"]).input(".read on.sql\nDELETE FROM t;").run().expect();
     assert_eq!(server.value("PRAGMA foreign_keys"), 0);
     quorlite(&server, &[]).input(".read on.sql\n").run().expect();
@@ -137,7 +137,7 @@ fn an_export_with_children_before_their_parents_loads_under_foreign_keys() {
     };
     let server = Options::default().flags(&["-fk"]).start();
     let restore = |sql: &str| {
-        std::fs::write(server.scratch().join("export.sql"), sql).unwrap();
+        std::fs::write(server.temp_dir().join("export.sql"), sql).unwrap();
         quorlite(&server, &["restore", "--yes", "export.sql"]).run()
     };
     let refused = restore(&export("('ann')"));
@@ -145,7 +145,7 @@ fn an_export_with_children_before_their_parents_loads_under_foreign_keys() {
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 0);
     let whole = export("('ann'), ('bob')");
     restore(&whole).expect();
-    let [truth, copy] = ["truth.db", "copy.db"].map(|name| server.scratch().join(name));
+    let [truth, copy] = ["truth.db", "copy.db"].map(|name| server.temp_dir().join(name));
     database::create(&truth, &format!("PRAGMA foreign_keys=OFF; {whole}"));
     quorlite(&server, &["backup", "copy.db"]).run().expect();
     assert_eq!(database::contents(&copy), database::contents(&truth));
@@ -195,7 +195,7 @@ fn the_shell_shows_its_transaction_and_rolls_it_back() {
     assert!(ran.stderr.contains("it was rolled back"), "{}", ran.stderr);
     assert_eq!(orders(&server), 2);
 
-    let file = server.scratch().join("delete.sql");
+    let file = server.temp_dir().join("delete.sql");
     std::fs::write(&file, "DELETE FROM orders;").unwrap();
     let input = format!("BEGIN;\n.restore {}\nROLLBACK;\n", file.display());
     let ran = quorlite(&server, &["--batch"]).input(input).run();
@@ -208,7 +208,7 @@ fn the_shell_shows_its_transaction_and_rolls_it_back() {
 }
 
 #[test]
-fn a_transaction_above_the_limit_of_a_request_is_still_whole() {
+fn a_transaction_above_the_request_limit_is_still_atomic() {
     let server = with_orders(Options::default().flags(&["-http-max-statements", "10"]).start());
     let inserts = "INSERT INTO orders VALUES(3);\n".repeat(50);
     let run = |end: &str, flags: &[&str]| {
@@ -228,7 +228,7 @@ fn a_transaction_above_the_limit_of_a_request_is_still_whole() {
 fn across_a_change_of_leader(arguments: &[&str], first: &str, rest: &str) -> (Option<i32>, String) {
     let old = with_orders(Server::fresh());
     let new = Options::default().flags(&["-join", &old.raft().to_string()]).start();
-    let mut client = command(old.scratch());
+    let mut client = command(old.temp_dir());
     client.args(["-H", &old.http().to_string(), "--http-timeout", "10m"]).args(arguments);
     client.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = client.spawn().unwrap();
@@ -254,9 +254,9 @@ fn across_a_change_of_leader(arguments: &[&str], first: &str, rest: &str) -> (Op
 fn assert_lost(arguments: &[&str], filler: &str, status: i32) {
     let first = format!("BEGIN;\nDELETE FROM orders WHERE a = 1;\nSELECT 17;\n{filler}");
     let rest = "DELETE FROM orders;\nCOMMIT;\nDELETE FROM orders;\n";
-    let (ended, said) = across_a_change_of_leader(arguments, &first, rest);
-    let is_told = said.contains("transaction is lost") || said.contains("was rolled back");
-    assert!(ended == Some(status) && is_told, "{said}");
+    let (ended, output) = across_a_change_of_leader(arguments, &first, rest);
+    let is_reported = output.contains("transaction is lost") || output.contains("was rolled back");
+    assert!(ended == Some(status) && is_reported, "{output}");
 }
 
 #[test]
@@ -265,13 +265,13 @@ fn a_change_of_leader_leaves_nothing_of_a_transaction() {
     assert_lost(&[], "", 0);
     assert_lost(&["sqlite3", "app.db"], ".print | 17 |\n", 1);
     let first = "CREATE TEMP TABLE orders(a);\nSELECT 17;\n";
-    let (_, said) = across_a_change_of_leader(&[], first, &"DELETE FROM orders;\n".repeat(2));
-    assert!(said.contains("temporary tables are lost"), "{said}");
+    let (_, output) = across_a_change_of_leader(&[], first, &"DELETE FROM orders;\n".repeat(2));
+    assert!(output.contains("temporary tables are lost"), "{output}");
 }
 
 #[test]
 #[ignore = "long: `script` sends a part of a transaction only when it has 64 MiB of it"]
-fn nor_of_one_in_a_script() {
+fn a_change_of_leader_leaves_nothing_of_a_script_transaction() {
     let filler = format!("SELECT 1 WHERE 0 /*{}*/;\n", " ".repeat(13 << 20)).repeat(5);
     assert_lost(&["script", "-"], &filler, 1);
 }

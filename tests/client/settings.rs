@@ -17,12 +17,12 @@ fn settings(server: &Server, words: &str) -> RunOutput {
 /// Returns a setting's value and its source, as a JSON pair.
 fn shown(server: &Server, name: &str) -> Value {
     let all: Value = serde_json::from_str(&settings(server, "--json").expect()).unwrap();
-    let row = all["settings"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();
+    let row = all["settings"].as_array().unwrap().iter().find(|row| row["name"] == name).unwrap();
     json!([row["value"], row["source"]])
 }
 
 #[test]
-fn a_value_overrides_the_flag_at_once_and_outlives_a_restore_and_a_crash() {
+fn a_setting_overrides_its_flag_and_survives_restore_and_crash() {
     let mut server = Options::default().flags(&["-recursive-triggers"]).start();
     server.execute(&["CREATE TABLE t(n); CREATE TRIGGER more AFTER INSERT ON t WHEN new.n < 5 \
                       BEGIN INSERT INTO t VALUES(new.n + 1); END"]);
@@ -71,17 +71,17 @@ fn limits_and_schedules_follow_without_a_restart() {
 }
 
 #[test]
-fn a_wrong_value_and_power_over_the_box_are_refused() {
+fn invalid_values_and_access_to_the_host_are_refused() {
     let server = Server::fresh();
     let before = settings(&server, "").expect();
-    for (words, status, why) in [
+    for (words, status, reason) in [
         ("set memory-max 1G", 1, "no setting has that name"),
         ("set fk on", 1, "PRAGMA foreign_keys"),
         ("set tx-idle-timeout 5", 1, "a duration"),
         ("set recursive-triggers", 2, "set NAME VALUE"),
         ("set cdc-config absent.json", 8, "absent.json"),
     ] {
-        settings(&server, words).fails(status, why);
+        settings(&server, words).fails(status, reason);
     }
     let url = format!("https://{}/", server.http());
     for value in [
@@ -97,7 +97,7 @@ fn a_wrong_value_and_power_over_the_box_are_refused() {
 }
 
 #[test]
-fn a_copy_that_meets_an_old_orphan_names_the_setting_that_lets_it_pass() {
+fn copying_an_old_orphan_suggests_the_setting_that_allows_it() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE old(p REFERENCES p); \
                       CREATE TABLE new(p REFERENCES p); INSERT INTO old VALUES(9)"]);
@@ -116,10 +116,10 @@ fn a_copy_that_meets_an_old_orphan_names_the_setting_that_lets_it_pass() {
 }
 
 #[test]
-fn an_import_shows_the_differences_and_takes_the_chosen_box() {
+fn an_import_shows_the_differences_and_uses_the_chosen_node() {
     let leader = Options::default().flags(&["-recursive-triggers"]).start();
     let file = |name: &str, value: Value| {
-        let path = leader.scratch().join(name);
+        let path = leader.temp_dir().join(name);
         fs::write(&path, value.to_string()).unwrap();
         path.display().to_string()
     };
@@ -127,7 +127,7 @@ fn an_import_shows_the_differences_and_takes_the_chosen_box() {
     let hash = quorlite(&leader, &["hash-password"]).input("hashed-one\n").run().expect();
     let boss = json!({ "username": "boss", "password": hash.trim(), "perms": ["all"] });
     let users = file("users.json", json!([app, boss, { "username": "*", "perms": ["all"] }]));
-    let sub = json!({ "dir": leader.scratch().join("copies"), "name": "b.gz" });
+    let sub = json!({ "dir": leader.temp_dir().join("copies"), "name": "b.gz" });
     let target =
         file("b.json", json!({ "type": "file", "interval": "1h", "min_free": 0, "sub": sub }));
     let replica = Options::default()
@@ -135,7 +135,8 @@ fn an_import_shows_the_differences_and_takes_the_chosen_box() {
         .flags(&["-auth", &users, "-auto-backup", &target])
         .start();
     let plan = eventually("both know their releases", START_MAX, || {
-        Some(settings(&replica, "import --dry-run")).filter(|it| it.stderr.contains("users differ"))
+        Some(settings(&replica, "import --dry-run"))
+            .filter(|ran| ran.stderr.contains("users differ"))
     });
     assert!(!plan.expect().contains("plain-one"));
     assert!(settings(&replica, "import").stderr.contains("add --yes"));
@@ -161,12 +162,12 @@ fn an_import_shows_the_differences_and_takes_the_chosen_box() {
 
 #[test]
 fn an_import_asks_about_uncompared_passwords_and_fails_if_it_keeps_what_differs() {
-    let scratch = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let start = |password: &str, interval: &str, more: &[&str]| {
-        let [users, target] = [password, interval].map(|name| scratch.path().join(name));
+        let [users, target] = [password, interval].map(|name| temp_dir.path().join(name));
         let app = json!({ "username": "app", "password": password, "perms": ["all"] });
         fs::write(&users, json!([app, { "username": "*", "perms": ["all"] }]).to_string()).unwrap();
-        let sub = json!({ "dir": scratch.path().join("copies"), "name": "b.gz" });
+        let sub = json!({ "dir": temp_dir.path().join("copies"), "name": "b.gz" });
         let plan = json!({ "type": "file", "interval": interval, "min_free": 0, "sub": sub });
         fs::write(&target, plan.to_string()).unwrap();
         let files = ["-auth", users.to_str().unwrap(), "-auto-backup", target.to_str().unwrap()];
@@ -175,7 +176,7 @@ fn an_import_asks_about_uncompared_passwords_and_fails_if_it_keeps_what_differs(
     let leader = start("new", "1h", &[]);
     let replica = start("old", "2h", &["-raft-non-voter", "-join", &leader.raft().to_string()]);
     let refusal = eventually("both know their releases", START_MAX, || {
-        Some(settings(&replica, "import").stderr).filter(|it| it.contains("not compared"))
+        Some(settings(&replica, "import").stderr).filter(|stderr| stderr.contains("not compared"))
     });
     assert!(refusal.contains("add --yes"), "{refusal}");
     for _ in 0..2 {

@@ -31,7 +31,7 @@ impl Drop for Running {
 
 /// Runs a workload until `condition` is true on the server.
 fn interrupt(server: &Server, workload: &str, condition: &str) {
-    let mut bench = command(server.scratch());
+    let mut bench = command(server.temp_dir());
     bench.args(SMALL).arg(server.http().to_string()).stdin(Stdio::null());
     bench.args(["--workload", workload, "--seconds", &DEADLINE.as_secs().to_string()]);
     let _running = Running(bench.spawn().unwrap());
@@ -118,7 +118,7 @@ fn every_workload_reports_and_leaves_the_tables_of_others() {
 }
 
 #[test]
-fn an_error_at_the_end_of_a_reply_is_no_success() {
+fn an_error_at_the_end_of_a_reply_counts_as_a_failure() {
     let home = tempfile::tempdir().unwrap();
     let failed = json!({"results": [{"values": [["x".repeat(1000)]]}, {"error": "late"}]});
     let fake = Fake::start(move |head| {

@@ -18,9 +18,9 @@ fn a_stale_socket_is_replaced_and_nothing_else() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("api.sock");
     let name = path.to_str().unwrap();
-    let refuses = |more: &[&str], why: &str| {
+    let refuses = |more: &[&str], reason: &str| {
         let mut other = with_socket(name, more);
-        assert!(!other.start_or_end() && other.log().contains(why), "{}", other.log());
+        assert!(!other.start_or_exit() && other.log().contains(reason), "{}", other.log());
     };
     let mut server = with_socket(name, &["-http-socket-mode", "606"]);
     server.start();

@@ -23,18 +23,18 @@ pub(crate) fn check(path: &Path) -> Option<String> {
             Block::Command(lines) => blocks.push(format!("{lines}\n{}", run(&server, &lines))),
         }
     }
-    let found = blocks.join("\n") + "\n";
-    if found == text {
+    let actual = blocks.join("\n") + "\n";
+    if actual == text {
         return None;
     }
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(path, found).expect("the transcript can be written");
+        fs::write(path, actual).expect("the transcript can be written");
         return None;
     }
-    let line = found.lines().zip(text.lines()).take_while(|(new, old)| new == old).count();
+    let line = actual.lines().zip(text.lines()).take_while(|(new, old)| new == old).count();
     let show = |text: &str| text.lines().nth(line).unwrap_or("the end").to_owned();
     let (path, number) = (path.display(), line + 1);
-    Some(format!("{path}:{number}:\n  expected {}\n  found    {}", show(&text), show(&found)))
+    Some(format!("{path}:{number}:\n  expected {}\n  found    {}", show(&text), show(&actual)))
 }
 
 enum Block {
@@ -69,11 +69,11 @@ fn commands(text: &str) -> Vec<Block> {
 fn run(server: &Server, lines: &str) -> String {
     let typed: Vec<&str> = lines.lines().map(|line| &line[2..]).collect();
     let mut command = Command::new("sh");
-    let folder = Path::new(client_program()).parent().expect("it is in a folder").display();
+    let dir = Path::new(client_program()).parent().expect("it is in a folder").display();
     let path = std::env::var("PATH").expect("there is a PATH");
-    command.env_clear().env("PATH", format!("{folder}:{path}"));
-    command.env("HOME", server.scratch()).env("QUORLITE_HOST", server.http().to_string());
-    command.args(["-c", &typed.join("\n")]).current_dir(server.scratch()).stdin(Stdio::null());
+    command.env_clear().env("PATH", format!("{dir}:{path}"));
+    command.env("HOME", server.temp_dir()).env("QUORLITE_HOST", server.http().to_string());
+    command.args(["-c", &typed.join("\n")]).current_dir(server.temp_dir()).stdin(Stdio::null());
     let ran = command.output().expect("the shell starts");
     let mut printed = String::from_utf8_lossy(&ran.stdout).into_owned();
     if !printed.is_empty() && !printed.ends_with('\n') {

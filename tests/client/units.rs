@@ -40,7 +40,7 @@ fn options() {
     let all = help(&[]).expect();
     let lines = all.lines().take_while(|line| !line.starts_with("Options"));
     let commands = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    for command in commands.filter(|it| !["", "help", "sqlite3"].contains(it)) {
+    for command in commands.filter(|name| !["", "help", "sqlite3"].contains(name)) {
         for (option, value) in options_in(&help(&[command]).expect()) {
             help(&[command, option, value]).expect();
             count += usize::from(option != "--http-timeout");
@@ -50,17 +50,19 @@ fn options() {
 }
 
 #[test]
-fn settings_and_parameters() {
+fn settings_and_parameters_accept_days_and_megabytes() {
     let (node, mut count) = (Server::fresh(), 0);
     for setting in node.get("/settings").json()["settings"].as_array().unwrap() {
-        let set = |it| node.post("/settings", &json!({ "name": setting["name"], "value": it }));
+        let set =
+            |value| node.post("/settings", &json!({ "name": setting["name"], "value": value }));
         for (older, value) in [("168h", "7d"), ("10240K", "10MB")] {
             let expected = set(older);
             assert_eq!(set(value).text(), expected.text());
             count += usize::from(expected.status() == 200);
         }
     }
-    let arms = include_str!("../../src/api/params.rs").lines().filter(|it| it.contains("\" =>"));
+    let arms =
+        include_str!("../../src/api/params.rs").lines().filter(|line| line.contains("\" =>"));
     for name in arms.filter_map(|arm| arm.split('"').nth(1)) {
         let status = |value| node.get(&format!("/settings?{name}={value}")).status();
         assert_eq!(status("7d"), status("168h"), "{name}");
@@ -70,19 +72,19 @@ fn settings_and_parameters() {
 }
 
 #[test]
-fn files_and_urls() {
+fn target_files_and_urls_accept_days_and_megabytes() {
     let target = TestTarget::new();
     let file = target.config(&json!({
         "interval": "7d", "log": "7d", "keep": "7.5d", "min_free": "10MB", "max_rate": "10MB",
         "timestamp": true,
     }));
     let node = Options::default().flags(&["-auto-backup", &file]).start();
-    let url = format!("file://{}?", target.beside("usb").display());
+    let url = format!("file://{}?", target.sibling("usb").display());
     let add = |more| quorlite(&node, &["backups", "add", &format!("{url}{more}")]).run().expect();
     add("interval=7d&log=7d&keep=7.5d&min_free=10MB&max_rate=10MB");
     // The stored record uses the units of release 0.5.0, so adding the target in those units
     // changes nothing.
-    let said =
+    let output =
         add("interval=168h0m0s&log=168h0m0s&keep=180h0m0s&min_free=10485760&max_rate=10485760");
-    assert!(said.contains("unchanged"), "{said}");
+    assert!(output.contains("unchanged"), "{output}");
 }

@@ -13,10 +13,10 @@ use crate::support::programs::client_program;
 use crate::support::server::{START_MAX, Server};
 
 #[test]
-fn each_change_is_printed_at_once_and_a_restart_is_outlasted() {
+fn each_change_is_printed_immediately_even_across_a_restart() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"]);
-    let mut watch = command(server.scratch());
+    let mut watch = command(server.temp_dir());
     watch.args(["-H", &server.http().to_string(), "watch", "-f", "list", "--timeout", "5m"]);
     watch.args(["--until", "SELECT a = 3 FROM t; -- done", "SELECT a * ? FROM t", "10"]);
     let mut child = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -32,7 +32,7 @@ fn each_change_is_printed_at_once_and_a_restart_is_outlasted() {
 }
 
 #[test]
-fn the_exit_status_tells_how_the_wait_ended() {
+fn the_exit_status_shows_how_the_wait_ended() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)"]);
     let watch = |arguments: &[&str]| quorlite(&server, &[&["watch"], arguments].concat());
@@ -88,7 +88,7 @@ fn a_signal_ends_the_command_and_its_processes() {
     let server = Server::fresh();
     let script = "sleep 600 & echo $! > child; wait";
     let mut watch = quorlite(&server, &["watch", "--exec", script, "SELECT 1"]).start();
-    let file = server.scratch().join("child");
+    let file = server.temp_dir().join("child");
     let read = || std::fs::read_to_string(&file).ok().filter(|text| text.ends_with('\n'));
     let child = format!("/proc/{}", eventually("it runs", START_MAX, read).trim());
     watch.signal(rustix::process::Signal::TERM);
@@ -97,7 +97,7 @@ fn a_signal_ends_the_command_and_its_processes() {
 }
 
 #[test]
-fn a_frozen_node_is_left_and_a_silent_one_is_not() {
+fn watch_leaves_a_frozen_node_but_not_an_idle_one() {
     let [first, second] = [1, 2].map(|number| {
         let server = Server::fresh();
         server.execute(&[&format!("CREATE TABLE t AS SELECT {number} AS a")]);

@@ -12,53 +12,53 @@ use crate::cluster::scenario::{Scenario, seed};
 use crate::support::{Random, eventually};
 
 /// Timeout for a node to exit after a failed start, and for the other waits in this file.
-const ENDS_MAX: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn start(nodes: usize) -> Cluster {
     Cluster::start(Plan { nodes, seed: seed(), ..Plan::steady() }).expect("links need nothing")
 }
 
 /// Starts a node whose join must fail. Waits for it to exit and returns its log.
-fn refused(cluster: &mut Cluster, number: usize, join: &str) -> String {
+fn join_must_fail(cluster: &mut Cluster, number: usize, join: &str) -> String {
     let flags = ["-join-attempts", "2", "-join-interval", "100ms", "-join", join];
     let node = cluster.node_mut(number);
     node.join = Vec::new();
     node.launch_options.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     cluster.spawn(number);
-    let status = cluster.node_mut(number).await_end(ENDS_MAX);
+    let status = cluster.node_mut(number).await_exit(TIMEOUT);
     assert!(!status.success(), "joining {join:?} ended with {status}");
-    cluster.node(number).said()
+    cluster.node(number).log_text()
 }
 
 #[test]
-fn joining_nonsense_is_refused_with_a_reason() {
+fn joining_an_invalid_address_fails_with_a_reason() {
     let mut cluster = start(1);
     let http = cluster.node(1).http.to_string();
-    let nobody = crate::support::server::free_port();
+    let unused_port = crate::support::server::free_port();
     for (join, expected) in [
         ("nonsense", "nonsense"),
         ("127.0.0.1:notaport", "notaport"),
-        (&format!("127.0.0.1:{nobody}") as &str, &nobody.to_string() as &str),
+        (&format!("127.0.0.1:{unused_port}") as &str, &unused_port.to_string() as &str),
         (&http, &http),
     ] {
         let number = cluster.add_node();
-        let said = refused(&mut cluster, number, join);
-        assert!(said.contains(expected), "joining {join}: {said}");
+        let log = join_must_fail(&mut cluster, number, join);
+        assert!(log.contains(expected), "joining {join}: {log}");
         cluster.node_mut(number).retire();
     }
     let number = cluster.add_node();
-    let own = cluster.node(number).advertised.to_string();
-    let said = refused(&mut cluster, number, &own);
-    assert!(said.contains("itself"), "joining itself: {said}");
+    let own_address = cluster.node(number).advertised.to_string();
+    let log = join_must_fail(&mut cluster, number, &own_address);
+    assert!(log.contains("itself"), "joining itself: {log}");
     cluster.node_mut(number).retire();
-    assert_eq!(cluster.node(1).ask("/nodes").as_object().map(serde_json::Map::len), Some(1));
+    assert_eq!(cluster.node(1).get_json("/nodes").as_object().map(serde_json::Map::len), Some(1));
     assert!(cluster.try_write(1, "CREATE TABLE t (n)"), "the node it was tried with");
 }
 
 /// A second node with an id that is in use must not split the cluster.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_name_that_is_taken_is_no_second_member() {
+fn a_duplicate_node_id_does_not_add_a_member() {
     let Some(mut scenario) = Scenario::begin("name taken", Plan::steady()) else { return };
     let leader = scenario.cluster.leader();
     let followers = scenario.cluster.others(leader);
@@ -70,9 +70,9 @@ fn a_name_that_is_taken_is_no_second_member() {
     node.launch_options.flags = ["-node-id", &copied].map(str::to_owned).to_vec();
     scenario.spawn(number);
     // The new node may be rejected or replace the old one. Either way there are three members.
-    scenario.pass(4_000);
+    scenario.run_for(4_000);
     scenario.await_writes(50);
-    let listed = scenario.cluster.node(leader).ask("/nodes?ver=2")["nodes"].clone();
+    let listed = scenario.cluster.node(leader).get_json("/nodes?ver=2")["nodes"].clone();
     assert_eq!(listed.as_array().map(Vec::len), Some(3), "{listed}");
     scenario.cluster.node_mut(number).retire();
     // The original owner of the id rejoins.
@@ -83,22 +83,22 @@ fn a_name_that_is_taken_is_no_second_member() {
 
 #[test]
 fn a_node_with_data_does_not_join_another_cluster() {
-    let (mut one, other) = (start(1), start(1));
-    one.node(1).execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
+    let (mut cluster, other) = (start(1), start(1));
+    cluster.node(1).execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
     // On the first pass the write is only in the Raft log. After the clean stop it is in the
     // database file.
-    one.node_mut(1).kill9();
+    cluster.node_mut(1).kill9();
     for _ in 0..2 {
-        let said = refused(&mut one, 1, &other.node(1).advertised.to_string());
-        assert!(said.contains("has data, but -join names another cluster"), "{said}");
-        let nobody = format!("127.0.0.1:{}", crate::support::server::free_port());
-        one.node_mut(1).launch_options.flags = vec!["-join".to_owned(), nobody];
-        one.spawn(1);
-        one.await_all_ready(ENDS_MAX);
-        assert_eq!(one.node(1).rows("SELECT n FROM t"), json!([[1]]), "its own data");
-        one.node_mut(1).terminate();
+        let log = join_must_fail(&mut cluster, 1, &other.node(1).advertised.to_string());
+        assert!(log.contains("has data, but -join names another cluster"), "{log}");
+        let unused_address = format!("127.0.0.1:{}", crate::support::server::free_port());
+        cluster.node_mut(1).launch_options.flags = vec!["-join".to_owned(), unused_address];
+        cluster.spawn(1);
+        cluster.await_all_ready(TIMEOUT);
+        assert_eq!(cluster.node(1).rows("SELECT n FROM t"), json!([[1]]), "its own data");
+        cluster.node_mut(1).terminate();
     }
-    assert_eq!(other.node(1).ask("/nodes").as_object().map(serde_json::Map::len), Some(1));
+    assert_eq!(other.node(1).get_json("/nodes").as_object().map(serde_json::Map::len), Some(1));
 }
 
 /// Misroutes a leader's messages for a follower to a node of another cluster.
@@ -108,34 +108,34 @@ fn messages_of_another_cluster_change_nothing() {
     let Some(scenario) = Scenario::begin("two clusters", Plan::default()) else { return };
     let mut other = start(3);
     other.node(other.leader()).execute(&["CREATE TABLE t (n)"]);
-    let (term, before) = (other.term(), other.converge(ENDS_MAX));
+    let (term, before) = (other.term(), other.converge(TIMEOUT));
     let leader = scenario.cluster.leader();
-    let lost = scenario.cluster.others(leader)[0];
+    let misrouted = scenario.cluster.others(leader)[0];
     let all = [1, 2, 3];
     for number in all {
         scenario.cluster.links().set(
             number,
-            lost,
+            misrouted,
             crate::cluster::links::Rule {
                 is_refused: true,
                 ..crate::cluster::links::Rule::default()
             },
         );
     }
-    scenario.pass(100);
-    scenario.cluster.links().retarget(lost, other.node(lost).raft);
+    scenario.run_for(100);
+    scenario.cluster.links().retarget(misrouted, other.node(misrouted).raft);
     scenario.cluster.links().heal();
-    scenario.pass(3_000);
+    scenario.run_for(3_000);
     scenario.await_writes(50);
-    assert_eq!(other.converge(ENDS_MAX)["digest"], before["digest"], "the other cluster's data");
+    assert_eq!(other.converge(TIMEOUT)["digest"], before["digest"], "the other cluster's data");
     assert_eq!(other.term(), term, "the other cluster's term");
-    scenario.cluster.links().retarget(lost, scenario.cluster.node(lost).raft);
+    scenario.cluster.links().retarget(misrouted, scenario.cluster.node(misrouted).raft);
     scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn bytes_without_sense_cost_nothing() {
+fn garbage_on_the_raft_port_does_not_disturb_the_cluster() {
     let Some(scenario) = Scenario::begin("strange bytes", Plan::steady()) else { return };
     let mut random = Random(seed());
     let term = scenario.cluster.term();
@@ -168,7 +168,7 @@ fn bytes_without_sense_cost_nothing() {
 fn a_bad_peers_file_stops_the_start_and_changes_nothing() {
     let mut cluster = start(3);
     cluster.node(cluster.leader()).execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
-    cluster.converge(ENDS_MAX);
+    cluster.converge(TIMEOUT);
     let victim = 3;
     cluster.node_mut(victim).kill9();
     let path = cluster.node(victim).directory().join("raft/peers.json");
@@ -187,19 +187,19 @@ fn a_bad_peers_file_stops_the_start_and_changes_nothing() {
     ] {
         std::fs::write(&path, bad).expect("the folder is there");
         cluster.spawn(victim);
-        let status = cluster.node_mut(victim).await_end(ENDS_MAX);
+        let status = cluster.node_mut(victim).await_exit(TIMEOUT);
         assert!(!status.success(), "{bad:?} ended with {status}");
-        let said = cluster.node(victim).said();
-        let last = said.lines().last().unwrap_or_default();
+        let log = cluster.node(victim).log_text();
+        let last = log.lines().last().unwrap_or_default();
         assert!(last.contains("peers.json"), "{bad:?}: {last}");
     }
     std::fs::remove_file(&path).expect("it is left for the operator");
     cluster.spawn(victim);
-    cluster.converge(ENDS_MAX);
+    cluster.converge(TIMEOUT);
     assert_eq!(cluster.node(victim).rows("SELECT n FROM t"), json!([[1]]));
     // The membership is unchanged.
-    eventually("three voters", ENDS_MAX, || {
-        let nodes = cluster.node(1).ask("/nodes");
+    eventually("three voters", TIMEOUT, || {
+        let nodes = cluster.node(1).get_json("/nodes");
         (nodes.as_object().map(serde_json::Map::len) == Some(3)).then_some(())
     });
 }

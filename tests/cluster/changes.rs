@@ -31,7 +31,7 @@ type Received = Arc<Mutex<(u16, Vec<Value>)>>;
 struct Endpoint {
     received: Received,
     flags: Vec<&'static str>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Endpoint {
@@ -40,8 +40,8 @@ impl Endpoint {
         config["endpoint"] =
             json!(format!("http://{}/secret", listener.local_addr().expect("it is bound")));
         config["transmit_min_backoff"] = json!("50ms");
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let path = folder.path().join("cdc.json");
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let path = dir.path().join("cdc.json");
         fs::write(&path, config.to_string()).expect("the folder is writable");
         let received = Arc::new(Mutex::new((status, Vec::new())));
         let shared = Arc::clone(&received);
@@ -53,20 +53,16 @@ impl Endpoint {
             }
         })
         .expect("a thread starts");
-        Self {
-            received,
-            flags: vec!["-cdc-config", path.display().to_string().leak()],
-            _folder: folder,
-        }
+        Self { received, flags: vec!["-cdc-config", path.display().to_string().leak()], _dir: dir }
     }
 
-    fn answer(&self, status: u16) {
+    fn set_status(&self, status: u16) {
         lock(&self.received).0 = status;
     }
 
     /// Waits for the insert of row `last`. Returns the row id or error of each event, without
     /// repeats.
-    fn until(&self, last: u64) -> Vec<Value> {
+    fn await_row(&self, last: u64) -> Vec<Value> {
         eventually("the last event arrives", WAIT_MAX, || {
             let (received, mut seen) = (lock(&self.received), BTreeSet::new());
             let groups = received
@@ -117,19 +113,19 @@ fn killed_leaders_lose_no_event() {
             let leader = cluster.leader();
             cluster.kill9(leader);
             cluster.spawn(leader);
-            endpoint.answer(if id == 20 { 500 } else { 200 });
+            endpoint.set_status(if id == 20 { 500 } else { 200 });
         }
     }
-    assert_eq!(endpoint.until(40), Vec::from_iter(1..=40));
+    assert_eq!(endpoint.await_row(40), Vec::from_iter(1..=40));
     cluster.await_all_ready(WAIT_MAX);
     for node in &cluster.nodes {
-        let is_empty = || (node.ask("/status")["cdc"]["queue_bytes"] == 0).then_some(());
+        let is_empty = || (node.get_json("/status")["cdc"]["queue_bytes"] == 0).then_some(());
         eventually("every node drops the delivered events", WAIT_MAX, is_empty);
     }
 }
 
 #[test]
-fn a_leader_that_got_a_copy_fetches_the_events_before_it() {
+fn a_leader_that_installed_a_snapshot_fetches_earlier_events() {
     let endpoint = Endpoint::start(500, json!({}));
     let mut cluster =
         Cluster::start(Plan { flags: endpoint.flags.clone(), ..Plan::steady() }).unwrap();
@@ -141,13 +137,14 @@ fn a_leader_that_got_a_copy_fetches_the_events_before_it() {
     let leader = cluster.node(cluster.leader());
     assert!(leader.request("POST", "/db/load", &leader.get("/db/backup").body).is_success());
     cluster.spawn(late);
-    let has_copy = || cluster.node(late).said().contains("took over the leader's").then_some(());
-    eventually("the node gets a copy", WAIT_MAX, has_copy);
+    let has_snapshot =
+        || cluster.node(late).log_text().contains("took over the leader's").then_some(());
+    eventually("the node gets a copy", WAIT_MAX, has_snapshot);
     cluster.await_all_ready(WAIT_MAX);
     cluster.transfer(cluster.leader(), late);
     insert(&cluster, 31);
-    endpoint.answer(200);
-    assert_eq!(endpoint.until(31), Vec::from_iter(1..=31));
+    endpoint.set_status(200);
+    assert_eq!(endpoint.await_row(31), Vec::from_iter(1..=31));
 }
 
 #[test]
@@ -165,8 +162,8 @@ fn events_outlast_a_hanging_endpoint_a_load_and_restarts() {
     server.start();
     server.execute(&["INSERT INTO t(id) VALUES(3002)"]);
     server.restart();
-    endpoint.answer(200);
-    assert_eq!(endpoint.until(3002), Vec::from_iter(1..=3002));
+    endpoint.set_status(200);
+    assert_eq!(endpoint.await_row(3002), Vec::from_iter(1..=3002));
     assert_eq!(lock(&endpoint.received).1[0]["service_id"], "shop");
 }
 
@@ -179,8 +176,8 @@ fn the_endpoint_learns_of_dropped_events() {
     // The restart ends any attempt that still holds the event in memory.
     server.restart();
     server.execute(&["INSERT INTO t(id) VALUES(2)"]);
-    endpoint.answer(200);
-    let events = endpoint.until(2);
+    endpoint.set_status(200);
+    let events = endpoint.await_row(2);
     assert!(events[0].as_str().unwrap().contains("read the tables again"), "{events:?}");
 }
 
@@ -193,7 +190,7 @@ fn the_endpoint_learns_of_writes_without_capture() {
     server.change_flags(&endpoint.flags);
     server.start();
     server.execute(&["INSERT INTO t(id) VALUES(2)"]);
-    let events = endpoint.until(2);
+    let events = endpoint.await_row(2);
     assert!(
         events[0].as_str().unwrap().contains("needs this version and -cdc-config"),
         "{events:?}"
@@ -211,13 +208,13 @@ fn the_endpoint_learns_of_a_lost_state_and_of_a_restore() {
     server.start();
     assert!(server.post_bytes("/db/load", &server.get("/db/backup").body).is_success());
     server.execute(&["INSERT INTO t(id) VALUES(2)"]);
-    endpoint.answer(200);
-    let events = json!(endpoint.until(2)).to_string();
+    endpoint.set_status(200);
+    let events = json!(endpoint.await_row(2)).to_string();
     assert!(events.contains("no node has") && events.contains("was restored"), "{events}");
 }
 
 #[test]
-fn the_endpoint_learns_of_a_batch_that_was_given_up() {
+fn the_endpoint_learns_of_a_batch_dropped_after_retries() {
     let config = json!({ "transmit_max_retries": 1, "transmit_timeout": "2m" });
     let endpoint = Endpoint::start(500, config);
     let server = Options::default().flags(&endpoint.flags).start();
@@ -226,26 +223,26 @@ fn the_endpoint_learns_of_a_batch_that_was_given_up() {
         (server.get("/debug/vars").json()["cdc.service"]["dropped_failed_to_send"] == 1)
             .then_some(())
     });
-    endpoint.answer(200);
+    endpoint.set_status(200);
     server.execute(&["INSERT INTO t(id) VALUES(2)"]);
-    assert!(endpoint.until(2)[0].as_str().unwrap().contains("transmit_max_retries"));
+    assert!(endpoint.await_row(2)[0].as_str().unwrap().contains("transmit_max_retries"));
 }
 
 #[test]
 fn a_command_gets_a_batch_again_after_it_failed() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let command =
-        format!("cd {}; mkdir tried && exit 1; cat > new && mv new got", folder.path().display());
-    let path = folder.path().join("cdc.json");
+        format!("cd {}; mkdir tried && exit 1; cat > new && mv new got", dir.path().display());
+    let path = dir.path().join("cdc.json");
     fs::write(&path, json!({ "endpoint": "exec", "command": command }).to_string()).unwrap();
     let server = Options::default().flags(&["-cdc-config", path.to_str().unwrap()]).start();
     server.execute(&[TABLE, "INSERT INTO t VALUES(1, 'a')"]);
-    let got =
-        eventually("the command succeeds", WAIT_MAX, || fs::read(folder.path().join("got")).ok());
+    let delivered =
+        eventually("the command succeeds", WAIT_MAX, || fs::read(dir.path().join("got")).ok());
     let event =
         json!({"op": "INSERT", "table": "t", "new_row_id": 1, "after": {"id": 1, "v": "a"}});
     assert_eq!(
-        serde_json::from_slice::<Value>(&got).unwrap()["payload"][0]["events"],
+        serde_json::from_slice::<Value>(&delivered).unwrap()["payload"][0]["events"],
         json!([event])
     );
 }
@@ -263,11 +260,11 @@ fn only_the_committed_rows_of_a_transaction_are_events() {
     let [one, two, three, four] = [1, 2, 3, 4].map(|id| format!("INSERT INTO t(id) VALUES({id})"));
     stream.all(&[TABLE, "BEGIN", &one, "ROLLBACK"]);
     stream.all(&["BEGIN", &two, "SAVEPOINT a", &three, "ROLLBACK TO a", &four, "COMMIT"]);
-    assert_eq!(endpoint.until(4), [2, 4]);
+    assert_eq!(endpoint.await_row(4), [2, 4]);
 }
 
 #[test]
-fn the_setting_starts_moves_and_ends_the_events_without_a_loss() {
+fn enabling_changing_and_disabling_cdc_config_loses_no_event() {
     let (broken, working) = (Endpoint::start(500, json!({})), Endpoint::start(200, json!({})));
     let mut server = Options::default().start();
     let set = |server: &Server, value| {
@@ -284,7 +281,8 @@ fn the_setting_starts_moves_and_ends_the_events_without_a_loss() {
     server.start();
     set(&server, working.flags[1]);
     write(&server, 3);
-    let shown = ["/settings", "/status", "/db/history"].map(|it| server.get(it).text()).concat();
+    let shown =
+        ["/settings", "/status", "/db/history"].map(|path| server.get(path).text()).concat();
     assert!(!(shown + &server.log()).contains("/secret"));
     eventually("the end", WAIT_MAX, || {
         (server.post("/settings", &end).status() == 200).then_some(())
@@ -293,11 +291,11 @@ fn the_setting_starts_moves_and_ends_the_events_without_a_loss() {
     write(&server, 4);
     set(&server, working.flags[1]);
     write(&server, 5);
-    assert_eq!(working.until(5), [2, 3, 5]);
+    assert_eq!(working.await_row(5), [2, 3, 5]);
 }
 
 #[test]
-fn a_box_that_was_off_delivers_all_events_since_the_setting() {
+fn a_node_that_was_down_delivers_all_events_since_cdc_began() {
     let endpoint = Endpoint::start(500, json!({}));
     let mut cluster = Cluster::start(Plan::steady()).unwrap();
     insert(&cluster, 1);
@@ -314,8 +312,8 @@ fn a_box_that_was_off_delivers_all_events_since_the_setting() {
     // A load compacts the log, so the setting reaches the stopped node in a snapshot.
     post("/db/load", &cluster.node(cluster.leader()).get("/db/backup").body);
     cluster.spawn(late);
-    let has_it = || cluster.node(late).said().find("took over the leader's");
-    eventually("the node gets a copy", WAIT_MAX, has_it);
+    let has_snapshot = || cluster.node(late).log_text().find("took over the leader's");
+    eventually("the node gets a copy", WAIT_MAX, has_snapshot);
     cluster.await_all_ready(WAIT_MAX);
     let successor = json!({ "id": cluster.node(late).id() }).to_string();
     eventually("that box leads", WAIT_MAX, || {
@@ -326,6 +324,6 @@ fn a_box_that_was_off_delivers_all_events_since_the_setting() {
         (leader == late).then_some(())
     });
     insert(&cluster, 6);
-    endpoint.answer(200);
-    assert_eq!(endpoint.until(6), Vec::from_iter(2..=6));
+    endpoint.set_status(200);
+    assert_eq!(endpoint.await_row(6), Vec::from_iter(2..=6));
 }

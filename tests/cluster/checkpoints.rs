@@ -17,8 +17,8 @@ const COMMITTED: std::ops::Range<usize> = 68..84;
 
 const SECTOR_BYTES: usize = 512;
 
-fn raft(node: &Node) -> Value {
-    node.ask_patiently("/status")["store"]["raft"].take()
+fn raft_status(node: &Node) -> Value {
+    node.get_json_slow("/status")["store"]["raft"].take()
 }
 
 /// Starts only this node, queries it and kills it. Returns the rows of its first response, and the
@@ -43,7 +43,7 @@ fn after_a_power_cut_a_lone_node_serves_what_was_committed_and_no_more() {
     for node in &cluster.nodes {
         eventually("a checkpoint", CONVERGE_MAX, || {
             node.request("POST", "/snapshot", b"");
-            let raft = raft(node);
+            let raft = raft_status(node);
             (raft["last_snapshot_index"] == raft["last_log_index"]).then_some(())
         });
     }
@@ -54,9 +54,10 @@ fn after_a_power_cut_a_lone_node_serves_what_was_committed_and_no_more() {
     let watermark = |node: &Node| node.directory().join("raft/watermark");
     for (number, node) in (1..).zip(&cluster.nodes) {
         eventually("the committed entry is on the disk", CONVERGE_MAX, || {
-            let last = raft(node)["last_log_index"].as_u64()?.to_le_bytes();
+            let last = raft_status(node)["last_log_index"].as_u64()?.to_le_bytes();
             let bytes = fs::read(watermark(node)).unwrap();
-            let has_last = bytes.chunks(SECTOR_BYTES).any(|it| it[COMMITTED].ends_with(&last));
+            let has_last =
+                bytes.chunks(SECTOR_BYTES).any(|sector| sector[COMMITTED].ends_with(&last));
             (has_last && cluster.is_synced(number, &watermark(node))).then_some(())
         });
     }
@@ -89,13 +90,13 @@ fn after_a_power_cut_a_lone_node_serves_what_was_committed_and_no_more() {
     assert_eq!(cluster.node(leader).rows("SELECT v FROM t"), rows);
 }
 
-fn bytes_in(folder: &Path) -> u64 {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
-    files.filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum()
+fn bytes_in(dir: &Path) -> u64 {
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
+    files.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
 }
 
 #[test]
-fn a_vacuum_shrinks_the_files_of_busy_nodes_and_the_advice_frees_the_past() {
+fn vacuum_shrinks_files_of_busy_nodes_and_its_advice_trims_the_undo_log() {
     for nodes in [1, 3] {
         let plan = Plan { nodes, flags: vec!["-raft-snap-int", "1h"], ..Plan::steady() };
         let Some(mut cluster) = Cluster::start(plan) else { return };
@@ -103,20 +104,20 @@ fn a_vacuum_shrinks_the_files_of_busy_nodes_and_the_advice_frees_the_past() {
         cluster.converge(CONVERGE_MAX);
         // Only node 1 makes a checkpoint, so on the others the rows never reach the main file.
         cluster.node(1).request("POST", "/snapshot", b"");
-        let asked = cluster.others(cluster.leader()).pop().unwrap_or(1);
-        let host = cluster.node(asked).http.to_string();
+        let contacted = cluster.others(cluster.leader()).pop().unwrap_or(1);
+        let host = cluster.node(contacted).http.to_string();
         let run = |words: &[&str]| {
-            let ran = quorlite_alone(cluster.scratch(), words).run();
-            assert_eq!(ran.status, Some(0), "{words:?}: {}", ran.stderr);
-            ran.stderr
+            let output = quorlite_alone(cluster.temp_dir(), words).run();
+            assert_eq!(output.status, Some(0), "{words:?}: {}", output.stderr);
+            output.stderr
         };
         let execute = |sql| run(&["-H", &host, "execute", sql]);
         assert!(!execute("DELETE FROM t").contains("past"));
-        let said = execute("VACUUM");
-        assert!(said.contains("still holds its old pages, and takes 5."), "{said}");
-        let are_small = |folders: &[&str]| {
+        let stderr = execute("VACUUM");
+        assert!(stderr.contains("still holds its old pages, and takes 5."), "{stderr}");
+        let are_small = |dirs: &[&str]| {
             let bytes = |node: &Node, name: &str| bytes_in(&node.directory().join(name));
-            let is_small = |node| folders.iter().all(|name| bytes(node, name) < 1_000_000);
+            let is_small = |node| dirs.iter().all(|name| bytes(node, name) < 1_000_000);
             cluster.nodes.iter().all(is_small).then_some(())
         };
         eventually("the files are small", CONVERGE_MAX, || {
@@ -124,7 +125,7 @@ fn a_vacuum_shrinks_the_files_of_busy_nodes_and_the_advice_frees_the_past() {
             assert!(!execute("INSERT INTO t VALUES(1)").contains("past"));
             are_small(&["db", "raft", "bodies"])
         });
-        let (_, advice) = said.split_once("so far: quorlite ").unwrap();
+        let (_, advice) = stderr.split_once("so far: quorlite ").unwrap();
         run(&advice.lines().next().unwrap().split(' ').collect::<Vec<_>>());
         eventually("the past is small", CONVERGE_MAX, || are_small(&["past"]));
     }

@@ -24,7 +24,7 @@ fn plan() -> Plan {
 }
 
 /// Writes the row to be corrupted into every node's main database file.
-fn plant(cluster: &Cluster) {
+fn plant_needle(cluster: &Cluster) {
     let leader = cluster.leader();
     cluster.node(leader).execute(&[
         "CREATE TABLE quiet (id INTEGER PRIMARY KEY, v TEXT)",
@@ -34,9 +34,10 @@ fn plant(cluster: &Cluster) {
     ]);
     for node in &cluster.nodes {
         eventually("the row is in the main file", WORK_MAX, || {
-            let has_it = has_table(node, "quiet");
+            let is_applied = has_table(node, "quiet");
             node.request("POST", "/snapshot", b"");
-            (has_it && corrupt::count_text(&corrupt::database_in(node.directory()), NEEDLE) == 1)
+            (is_applied
+                && corrupt::count_text(&corrupt::database_in(node.directory()), NEEDLE) == 1)
                 .then_some(())
         });
     }
@@ -48,32 +49,32 @@ fn has_table(node: &Node, name: &str) -> bool {
     node.rows(&sql) == json!([[1]])
 }
 
-fn rot(cluster: &Cluster, number: usize) {
+fn corrupt_needle(cluster: &Cluster, number: usize) {
     let path = corrupt::database_in(cluster.node(number).directory());
     assert_eq!(corrupt::flip_text(&path, NEEDLE), 1, "the row is in the main file");
 }
 
 /// Returns a node's scrub status.
-fn known(cluster: &Cluster, number: usize) -> Value {
-    cluster.nodes.iter().filter_map(Node::pid).for_each(crate::support::hurry);
-    cluster.node(number).ask("/status?key=store.quorlite.scrub")
+fn scrub_status(cluster: &Cluster, number: usize) -> Value {
+    cluster.nodes.iter().filter_map(Node::pid).for_each(crate::support::raise_priority);
+    cluster.node(number).get_json("/status?key=store.quorlite.scrub")
 }
 
 /// Runs a scrub (a check of the whole database) on a node and returns its report.
 fn scrub(cluster: &Cluster, number: usize) -> Value {
-    let before = known(cluster, number)["finished"].as_u64();
-    let begun = cluster.node(number).request("POST", "/scrub", b"");
-    assert_eq!(begun.status(), 202, "{}", begun.text());
+    let before = scrub_status(cluster, number)["finished"].as_u64();
+    let reply = cluster.node(number).request("POST", "/scrub", b"");
+    assert_eq!(reply.status(), 202, "{}", reply.text());
     eventually("the scrub ends", WORK_MAX, || {
-        let known = known(cluster, number);
-        (known["finished"].as_u64() > before).then(|| known["last"].clone())
+        let status = scrub_status(cluster, number);
+        (status["finished"].as_u64() > before).then(|| status["last"].clone())
     })
 }
 
-fn await_sound(cluster: &Cluster, number: usize) {
+fn await_repaired(cluster: &Cluster, number: usize) {
     eventually("it is repaired", WORK_MAX, || {
-        let known = known(cluster, number);
-        (known["repairing"] == false && known["damage"].is_null()).then_some(())
+        let status = scrub_status(cluster, number);
+        (status["repairing"] == false && status["damage"].is_null()).then_some(())
     });
     let row = cluster.node(number).rows("SELECT v FROM quiet WHERE id = 501");
     assert_eq!(row, json!([[NEEDLE]]), "what it holds now");
@@ -91,32 +92,32 @@ fn assert_not_served(cluster: &Cluster, number: usize) {
 
 /// Corrupts the row in a stopped node's file, and rewrites its checkpoint record (`Mark`) in the
 /// format of 0.2.0, without page checksums. The node then cannot detect the corruption by itself.
-fn rot_unseen(cluster: &Cluster, number: usize) {
-    rot(cluster, number);
-    let folder = cluster.node(number).directory().join("db");
-    let mark = quorlite::db::mark::Mark::read(&folder).expect("it has a mark");
-    mark.write(&folder).expect("it can be written");
+fn corrupt_undetectably(cluster: &Cluster, number: usize) {
+    corrupt_needle(cluster, number);
+    let dir = cluster.node(number).directory().join("db");
+    let mark = quorlite::db::mark::Mark::read(&dir).expect("it has a mark");
+    mark.write(&dir).expect("it can be written");
 }
 
 #[test]
-fn three_nodes_with_other_damaged_pages_heal_each_other_under_load() {
+fn three_nodes_with_different_damaged_pages_heal_each_other() {
     let Some(scenario) =
         Scenario::begin("rot everywhere", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
-    plant(&scenario.cluster);
+    plant_needle(&scenario.cluster);
     let texts = [NEEDLE, "111 and some more text", "333 and some more text"];
     for (node, text) in scenario.cluster.nodes.iter().zip(texts) {
         assert_eq!(corrupt::flip_text(&corrupt::database_in(node.directory()), text), 1);
     }
     for (number, text) in (1..).zip(texts) {
-        let found = scrub(&scenario.cluster, number);
-        assert_eq!(found["findings"], json!([]), "{found}");
+        let report = scrub(&scenario.cluster, number);
+        assert_eq!(report["findings"], json!([]), "{report}");
         let node = scenario.cluster.node(number);
         assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), text), 1);
-        assert_eq!(known(&scenario.cluster, number)["pages_healed"], 1);
-        assert!(node.is_ready() && !node.said().contains("exchanged"), "{}", node.said());
+        assert_eq!(scrub_status(&scenario.cluster, number)["pages_healed"], 1);
+        assert!(node.is_ready() && !node.log_text().contains("exchanged"), "{}", node.log_text());
     }
     scenario.await_writes(50);
     scenario.end();
@@ -125,63 +126,63 @@ fn three_nodes_with_other_damaged_pages_heal_each_other_under_load() {
 #[test]
 fn a_leader_whose_disk_keeps_failing_lets_another_lead() {
     let Some(cluster) = Cluster::start(plan()) else { return };
-    let worn = cluster.node(cluster.leader());
-    worn.execute(&["CREATE TABLE large AS SELECT randomblob(600000)"]);
-    plant(&cluster);
-    corrupt::overwrite(&corrupt::database_in(worn.directory()), 4096, &vec![0; 120 * 4096]);
-    assert_eq!(scrub(&cluster, worn.number)["findings"], json!([]));
-    let leader = cluster.node(cluster.other_leader(worn.number));
+    let failing = cluster.node(cluster.leader());
+    failing.execute(&["CREATE TABLE large AS SELECT randomblob(600000)"]);
+    plant_needle(&cluster);
+    corrupt::overwrite(&corrupt::database_in(failing.directory()), 4096, &vec![0; 120 * 4096]);
+    assert_eq!(scrub(&cluster, failing.number)["findings"], json!([]));
+    let leader = cluster.node(cluster.other_leader(failing.number));
     let port = leader.http.port().to_string();
     let listed =
-        quorlite_alone(cluster.scratch(), &["-H", "127.0.0.1", "-p", &port, "nodes"]).run();
-    assert!(listed.stderr.contains(&format!("120 on node {}", worn.id())), "{}", listed.stderr);
-    worn.await_line("replace it");
+        quorlite_alone(cluster.temp_dir(), &["-H", "127.0.0.1", "-p", &port, "nodes"]).run();
+    assert!(listed.stderr.contains(&format!("120 on node {}", failing.id())), "{}", listed.stderr);
+    failing.await_line("replace it");
 }
 
 #[test]
-fn a_scrub_says_which_tables_and_nodes_it_has_left_out() {
+fn a_scrub_reports_which_tables_and_nodes_it_skipped() {
     let Some(mut cluster) = Cluster::start(plan()) else { return };
-    plant(&cluster);
-    let own = cluster.leader();
-    let [first, second] = cluster.others(own)[..] else { panic!("there are three") };
-    let port = cluster.node(own).http.port().to_string();
+    plant_needle(&cluster);
+    let leader = cluster.leader();
+    let [first, second] = cluster.others(leader)[..] else { panic!("there are three") };
+    let port = cluster.node(leader).http.port().to_string();
     let warnings = |cluster: &Cluster| {
-        let ran =
-            quorlite_alone(cluster.scratch(), &["-H", "127.0.0.1", "-p", &port, "scrub"]).run();
-        assert_eq!(ran.status, Some(0), "{ran:?}");
-        ran.stderr
+        let output =
+            quorlite_alone(cluster.temp_dir(), &["-H", "127.0.0.1", "-p", &port, "scrub"]).run();
+        assert_eq!(output.status, Some(0), "{output:?}");
+        output.stderr
     };
     eventually("a whole scrub is silent", WORK_MAX, || warnings(&cluster).is_empty().then_some(()));
 
-    let path = cluster.scratch().join("foreign.db");
+    let path = cluster.temp_dir().join("foreign.db");
     let sql = "CREATE TABLE odd(a); CREATE INDEX i ON odd(a COLLATE rtrim);
         PRAGMA writable_schema = 1; UPDATE sqlite_schema SET sql = replace(sql, 'rtrim', 'absent')";
     rusqlite::Connection::open(&path).unwrap().execute_batch(sql).unwrap();
-    let loaded = cluster.node(own).request("POST", "/db/load", &std::fs::read(path).unwrap());
+    let loaded = cluster.node(leader).request("POST", "/db/load", &std::fs::read(path).unwrap());
     assert_eq!(loaded.status(), 200, "{}", loaded.text());
 
     cluster.kill9(first);
     let partial = format!("compared only with {}:", cluster.node(second).id());
     eventually(&partial, WORK_MAX, || warnings(&cluster).contains(&partial).then_some(()));
-    let log = cluster.node(own).said();
+    let log = cluster.node(leader).log_text();
     assert!(log.contains(&format!("not compared with {}: ", cluster.node(first).id())), "{log}");
 
     cluster.kill9(second);
-    let said = warnings(&cluster);
-    assert!(said.contains("no other node was compared"), "{said}");
-    for said in [said, cluster.node(own).said()] {
-        assert!(said.contains("table odd was checked only by its checksums"), "{said}");
+    let output = warnings(&cluster);
+    assert!(output.contains("no other node was compared"), "{output}");
+    for output in [output, cluster.node(leader).log_text()] {
+        assert!(output.contains("table odd was checked only by its checksums"), "{output}");
     }
 }
 
 #[test]
-fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader() {
+fn members_without_databases_keep_their_logs_and_await_a_healthy_leader() {
     let Some(mut cluster) = Cluster::start(plan()) else { return };
-    plant(&cluster);
+    plant_needle(&cluster);
     // Only the two victims will have the row `late`, and only in their logs.
-    let [sound, victim] = cluster.others(cluster.leader())[..] else { panic!("there are three") };
+    let [healthy, victim] = cluster.others(cluster.leader())[..] else { panic!("there are three") };
     let victims = [cluster.leader(), victim];
-    cluster.kill9(sound);
+    cluster.kill9(healthy);
     cluster.node(victims[0]).execute(&["INSERT INTO quiet(v) VALUES('late')"]);
     for number in victims {
         cluster.kill9(number);
@@ -189,7 +190,9 @@ fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader()
     for number in victims {
         std::fs::remove_file(corrupt::database_in(cluster.node(number).directory())).unwrap();
         cluster.spawn(number);
-        eventually("it runs", WORK_MAX, || known(&cluster, number)["damage"].as_str().map(drop));
+        eventually("it runs", WORK_MAX, || {
+            scrub_status(&cluster, number)["damage"].as_str().map(drop)
+        });
         let read = cluster.node(number).get("/db/query?level=none&q=SELECT%20*%20FROM%20quiet");
         assert!(read.text().contains("is damaged"), "{}", read.text());
         let node = cluster.node(number);
@@ -201,7 +204,7 @@ fn members_without_their_databases_keep_their_logs_and_wait_for_a_sound_leader()
         assert_eq!(backup.status(), 500, "{}", backup.text());
         assert!(backup.text().contains("is damaged"), "{}", backup.text());
     }
-    cluster.spawn(sound);
+    cluster.spawn(healthy);
     cluster.converge(2 * WORK_MAX);
     for node in &cluster.nodes {
         assert_eq!(node.rows("SELECT count(*), max(v) FROM quiet"), json!([[502, "late"]]));
@@ -213,29 +216,29 @@ fn a_leader_heals_a_page_before_it_writes_to_it() {
     let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
         return;
     };
-    plant(&cluster);
+    plant_needle(&cluster);
     let victim = cluster.others(cluster.leader())[0];
     cluster.kill9(victim);
-    rot(&cluster, victim);
+    corrupt_needle(&cluster, victim);
     cluster.spawn(victim);
     cluster.await_all_ready(WORK_MAX);
     cluster.transfer(cluster.leader(), victim);
     cluster.node(victim).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
     cluster.converge(WORK_MAX);
     for number in 1..=3 {
-        await_sound(&cluster, number);
-        assert_eq!(known(&cluster, number)["pages_healed"], u8::from(number == victim));
+        await_repaired(&cluster, number);
+        assert_eq!(scrub_status(&cluster, number)["pages_healed"], u8::from(number == victim));
     }
 }
 
 #[test]
-fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
+fn a_node_fetches_the_leaders_database_if_no_peer_has_its_page() {
     let Some(mut cluster) = Cluster::start(plan()) else { return };
-    plant(&cluster);
+    plant_needle(&cluster);
     let leader = cluster.leader();
     let victim = cluster.others(leader)[0];
     cluster.kill9(victim);
-    rot(&cluster, victim);
+    corrupt_needle(&cluster, victim);
     cluster.node(leader).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
     for number in cluster.others(victim) {
         let file = corrupt::database_in(cluster.node(number).directory());
@@ -248,19 +251,19 @@ fn a_node_whose_page_nobody_has_any_more_takes_the_leaders_database() {
     cluster.node(leader).execute(&["CREATE TABLE over_the_old_frames AS SELECT zeroblob(99999)"]);
     cluster.spawn(victim);
     cluster.converge(WORK_MAX);
-    await_sound(&cluster, victim);
+    await_repaired(&cluster, victim);
     cluster.node(victim).await_line("exchanged");
 }
 
 #[test]
-fn sound_followers_keep_their_pages_when_only_the_leader_has_others() {
+fn healthy_followers_keep_their_pages_if_only_the_leader_differs() {
     let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
         return;
     };
-    plant(&cluster);
+    plant_needle(&cluster);
     let wrong = cluster.others(cluster.leader())[0];
     cluster.node_mut(wrong).terminate();
-    rot_unseen(&cluster, wrong);
+    corrupt_undetectably(&cluster, wrong);
     cluster.spawn(wrong);
     cluster.await_all_ready(WORK_MAX);
     cluster.transfer(cluster.leader(), wrong);
@@ -268,20 +271,20 @@ fn sound_followers_keep_their_pages_when_only_the_leader_has_others() {
     for number in cluster.others(wrong) {
         let node = cluster.node(number);
         eventually("it has asked the others", WORK_MAX, || {
-            known(&cluster, number);
-            node.said().contains("no majority has applied entry").then_some(())
+            scrub_status(&cluster, number);
+            node.log_text().contains("no majority has applied entry").then_some(())
         });
         assert_not_served(&cluster, number);
         assert_eq!(corrupt::count_text(&corrupt::database_in(node.directory()), NEEDLE), 1);
-        assert!(!node.said().contains("exchanged"), "{}", node.said());
+        assert!(!node.log_text().contains("exchanged"), "{}", node.log_text());
     }
     // Follow the advice in the error message.
-    let sound = cluster.others(wrong)[0];
-    cluster.kill9(sound);
-    let file = cluster.scratch().join("rescued.db");
-    let paths = [cluster.node(sound).directory(), &file].map(|path| path.to_str().unwrap());
-    let (_, _, said) = crate::support::server::run(&["rescue", paths[0], paths[1]]);
-    assert!(file.exists() && corrupt::count_text(&file, NEEDLE) == 1, "{said}");
+    let healthy = cluster.others(wrong)[0];
+    cluster.kill9(healthy);
+    let file = cluster.temp_dir().join("rescued.db");
+    let paths = [cluster.node(healthy).directory(), &file].map(|path| path.to_str().unwrap());
+    let (_, _, output) = crate::support::server::run(&["rescue", paths[0], paths[1]]);
+    assert!(file.exists() && corrupt::count_text(&file, NEEDLE) == 1, "{output}");
 }
 
 #[test]
@@ -289,7 +292,7 @@ fn an_index_page_that_all_nodes_have_lost_is_rebuilt() {
     let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
         return;
     };
-    plant(&cluster);
+    plant_needle(&cluster);
     cluster.node(cluster.leader()).execute(&["CREATE INDEX loud ON quiet(upper(v))"]);
     for node in &cluster.nodes {
         eventually("it has the index", WORK_MAX, || has_table(node, "loud").then_some(()));
@@ -310,56 +313,60 @@ fn an_index_page_that_all_nodes_have_lost_is_rebuilt() {
         node.request("POST", "/scrub", b"");
     }
     eventually("it is rebuilt", WORK_MAX, || {
-        cluster.nodes.iter().filter_map(Node::pid).for_each(crate::support::hurry);
-        cluster.nodes.iter().any(|node| node.said().contains("is rebuilt without")).then_some(())
+        cluster.nodes.iter().filter_map(Node::pid).for_each(crate::support::raise_priority);
+        cluster
+            .nodes
+            .iter()
+            .any(|node| node.log_text().contains("is rebuilt without"))
+            .then_some(())
     });
     for number in all {
-        await_sound(&cluster, number);
+        await_repaired(&cluster, number);
         assert_eq!(cluster.node(number).rows("PRAGMA integrity_check"), json!([["ok"]]));
     }
 }
 
 #[test]
-fn a_follower_gives_way_to_a_majority_that_has_applied_the_entry() {
+fn a_diverged_follower_is_repaired_once_a_majority_applied_the_entry() {
     let Some(mut cluster) = Cluster::start(Plan { flags: plan().flags, ..Plan::steady() }) else {
         return;
     };
-    plant(&cluster);
+    plant_needle(&cluster);
     let leader = cluster.leader();
     let wrong = cluster.others(leader)[0];
     cluster.node_mut(wrong).terminate();
-    rot_unseen(&cluster, wrong);
+    corrupt_undetectably(&cluster, wrong);
     cluster.node(leader).execute(&["UPDATE quiet SET v = upper(v) WHERE id = 500"]);
     cluster.spawn(wrong);
     eventually("it takes the others' data", WORK_MAX, || {
-        crate::support::hurry(cluster.node(wrong).pid()?);
-        cluster.node(wrong).said().contains("was exchanged").then_some(())
+        crate::support::raise_priority(cluster.node(wrong).pid()?);
+        cluster.node(wrong).log_text().contains("was exchanged").then_some(())
     });
-    await_sound(&cluster, wrong);
+    await_repaired(&cluster, wrong);
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired() {
+fn damage_that_checksums_miss_is_found_by_comparison_and_repaired() {
     let Some(mut scenario) =
         Scenario::begin("rot while down", Plan { flags: plan().flags, ..Plan::steady() })
     else {
         return;
     };
-    plant(&scenario.cluster);
+    plant_needle(&scenario.cluster);
     let victim = scenario.cluster.others(scenario.cluster.leader())[0];
     scenario.cluster.node_mut(victim).terminate();
-    rot_unseen(&scenario.cluster, victim);
+    corrupt_undetectably(&scenario.cluster, victim);
     scenario.spawn(victim);
     scenario.cluster.await_all_ready(WORK_MAX);
     let differs = eventually("a comparison is made", WORK_MAX, || {
-        let found = scrub(&scenario.cluster, victim);
-        (found["comparison"]["result"] != "unknown").then_some(found)
+        let report = scrub(&scenario.cluster, victim);
+        (report["comparison"]["result"] != "unknown").then_some(report)
     });
     let id = scenario.cluster.node(victim).id();
     assert_eq!(differs["comparison"]["result"], "differ", "{differs}");
     assert_eq!(differs["comparison"]["nodes"], json!([id]), "{differs}");
-    await_sound(&scenario.cluster, victim);
+    await_repaired(&scenario.cluster, victim);
     scenario.end();
 }
 
@@ -367,15 +374,15 @@ fn a_bit_that_no_checksum_shows_is_found_by_comparing_and_repaired() {
 #[ignore = "long: scripts/check --all runs it"]
 fn a_repair_outlives_a_kill_and_a_change_of_leader() {
     let Some(mut scenario) = Scenario::begin("repair and kills", plan()) else { return };
-    plant(&scenario.cluster);
+    plant_needle(&scenario.cluster);
     let leader = scenario.cluster.leader();
     let victim = scenario.cluster.others(leader)[0];
     for turn in 0..4 {
-        let begun = scenario.cluster.node(victim).request("POST", "/repair", b"");
-        assert_eq!(begun.status(), 202, "{}", begun.text());
+        let reply = scenario.cluster.node(victim).request("POST", "/repair", b"");
+        assert_eq!(reply.status(), 202, "{}", reply.text());
         if turn % 2 == 0 {
             let milliseconds = scenario.random.below(60);
-            scenario.pass(milliseconds);
+            scenario.run_for(milliseconds);
             scenario.kill9(victim);
             scenario.spawn(victim);
         } else {
@@ -384,7 +391,7 @@ fn a_repair_outlives_a_kill_and_a_change_of_leader() {
             scenario.spawn(now);
         }
         eventually("nothing is repaired any more", WORK_MAX, || {
-            (known(&scenario.cluster, victim)["repairing"] == false).then_some(())
+            (scrub_status(&scenario.cluster, victim)["repairing"] == false).then_some(())
         });
         scenario.cluster.await_all_ready(WORK_MAX);
         scenario.await_writes(20);
@@ -402,17 +409,17 @@ fn a_node_that_awaits_its_database_lets_others_lead() {
         scenario.cluster.transfer(scenario.cluster.leader(), last);
     }
     scenario.cluster.node_mut(last).pause();
-    let begun = scenario.cluster.node(victim).request("POST", "/repair", b"");
-    assert_eq!(begun.status(), 202, "{}", begun.text());
+    let reply = scenario.cluster.node(victim).request("POST", "/repair", b"");
+    assert_eq!(reply.status(), 202, "{}", reply.text());
     eventually("it applies nothing", WORK_MAX, || {
-        scenario.cluster.node(victim).said().contains("is to be exchanged").then_some(())
+        scenario.cluster.node(victim).log_text().contains("is to be exchanged").then_some(())
     });
     scenario.kill9(last);
     scenario.await_writes(50);
     eventually("it is repaired by another", WORK_MAX, || {
-        (known(&scenario.cluster, victim)["repairing"] == false).then_some(())
+        (scrub_status(&scenario.cluster, victim)["repairing"] == false).then_some(())
     });
-    assert_eq!(known(&scenario.cluster, victim)["last_repair_failure"], Value::Null);
+    assert_eq!(scrub_status(&scenario.cluster, victim)["last_repair_failure"], Value::Null);
     scenario.end();
 }
 
@@ -434,16 +441,16 @@ fn a_body_with_a_flipped_bit_is_fetched_again() {
         has_table(scenario.cluster.node(victim), "loaded").then_some(())
     });
     scenario.kill9(victim);
-    corrupt::lose_proof_of_wal(scenario.cluster.node(victim).directory());
+    corrupt::lose_wal_states(scenario.cluster.node(victim).directory());
     let bodies = std::fs::read_dir(scenario.cluster.node(victim).directory().join("bodies"));
     let body = bodies.expect("the folder is there").next().expect("a body is kept");
     corrupt::flip(&body.expect("it can be read").path(), 50);
     scenario.spawn(victim);
     scenario.cluster.await_all_ready(WORK_MAX);
-    let has_said = |what: &str| scenario.cluster.node(victim).said().contains(what);
-    assert!(has_said("is damaged: its SHA-256 does not match its name"));
+    let has_logged = |text: &str| scenario.cluster.node(victim).log_text().contains(text);
+    assert!(has_logged("is damaged: its SHA-256 does not match its name"));
     // The body may arrive before the peer's response to the request for it.
-    eventually("another hands it over", WORK_MAX, || has_said("hands over body").then_some(()));
+    eventually("another hands it over", WORK_MAX, || has_logged("hands over body").then_some(()));
     scenario.end();
 }
 
@@ -462,14 +469,14 @@ fn a_node_whose_identity_no_peer_lists_refuses_and_joins_again_as_new() {
         corrupt::flip(&directory.join(name), 30);
     }
     let mut files = std::fs::read_dir(directory.join("db")).unwrap().flatten();
-    let name = files.find(|it| it.file_name().to_string_lossy().starts_with("member-"));
+    let name = files.find(|file| file.file_name().to_string_lossy().starts_with("member-"));
     std::fs::remove_file(name.unwrap().path()).unwrap();
     scenario.cluster.move_node(victim);
     scenario.cluster.spawn(victim);
-    let status = scenario.cluster.node_mut(victim).await_end(WORK_MAX);
+    let status = scenario.cluster.node_mut(victim).await_exit(WORK_MAX);
     assert!(!status.success(), "it starts without an identity");
-    let said = scenario.cluster.node(victim).said();
-    assert!(said.contains("identity is damaged") && said.contains("quorlited forget"), "{said}");
+    let log = scenario.cluster.node(victim).log_text();
+    assert!(log.contains("identity is damaged") && log.contains("quorlited forget"), "{log}");
 
     let forget = std::process::Command::new(server_program())
         .arg("forget")

@@ -6,7 +6,7 @@ use crate::cluster::harness::{Cluster, Plan};
 use crate::support::eventually;
 
 /// Timeout for an event to be counted on a busy machine.
-const COUNTED_MAX: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts a sole voter, which cannot lose its leadership, and a read replica that joins by
 /// snapshot.
@@ -19,17 +19,17 @@ fn leader_and_replica() -> Cluster {
     cluster.node_mut(2).join = vec![cluster.node(1).advertised];
     cluster.node_mut(2).launch_options.flags.push("-raft-non-voter".to_owned());
     cluster.spawn(2);
-    cluster.await_all_ready(COUNTED_MAX);
+    cluster.await_all_ready(TIMEOUT);
     cluster
 }
 
 fn count(cluster: &Cluster, node: usize, name: &str) -> u64 {
     let (map, key) = name.split_once('.').expect("a name is map.key");
-    eventually(name, COUNTED_MAX, || cluster.node(node).ask("/debug/vars")[map][key].as_u64())
+    eventually(name, TIMEOUT, || cluster.node(node).get_json("/debug/vars")[map][key].as_u64())
 }
 
 fn await_more(cluster: &Cluster, node: usize, name: &str, than: u64) {
-    eventually(name, COUNTED_MAX, || (count(cluster, node, name) > than).then_some(()));
+    eventually(name, TIMEOUT, || (count(cluster, node, name) > than).then_some(()));
 }
 
 #[test]
@@ -78,14 +78,14 @@ fn a_forwarded_request_counts_once_on_each_side() {
         ("GET", "/db/backup", "", "backup", "backups"),
         ("POST", "/db/load", "CREATE TABLE u (a);", "load", "loads"),
     ] {
-        let of_clients = format!("http.{plural}");
-        let before = count(&cluster, 1, &of_clients);
+        let client_counter = format!("http.{plural}");
+        let before = count(&cluster, 1, &client_counter);
         let reply = cluster.node(2).request(method, target, body.as_bytes());
         assert_eq!(reply.status(), 200, "{target}");
-        assert_eq!(count(&cluster, 2, &of_clients), 1, "{target}");
+        assert_eq!(count(&cluster, 2, &client_counter), 1, "{target}");
         assert_eq!(count(&cluster, 2, &format!("proxy.remote_{plural}")), 1, "{target}");
         assert_eq!(count(&cluster, 1, &format!("cluster.num_{kind}_req")), 1, "{target}");
-        assert_eq!(count(&cluster, 1, &of_clients), before, "{target}");
+        assert_eq!(count(&cluster, 1, &client_counter), before, "{target}");
     }
     assert_eq!(count(&cluster, 1, "http.request_stmts_rx"), 1);
     for name in ["store.num_verify_leader", "mux.num_connections_handled", "db.checkpoint_total"] {

@@ -25,7 +25,7 @@ fn block_writer(leader: &Node, target: &str) -> Client {
 fn await_blocker(node: &Node) {
     eventually("the statement runs", CONVERGE_MAX, || {
         let blocks = |work: &Value| work["blocks_writes"] == true && work["node"] == node.id();
-        node.ask("/ps")["work"].as_array()?.iter().any(blocks).then_some(())
+        node.get_json("/ps")["work"].as_array()?.iter().any(blocks).then_some(())
     });
 }
 

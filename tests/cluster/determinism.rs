@@ -62,12 +62,12 @@ const ENVIRONMENTS: [[(&str, &str); 3]; 3] = [
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn nodes_that_differ_hold_the_same() {
+fn nodes_in_different_environments_hold_the_same_data() {
     let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
-    for (number, own) in (1..).zip(ENVIRONMENTS) {
+    for (number, variables) in (1..).zip(ENVIRONMENTS) {
         let node = cluster.node_mut(number);
-        let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        node.launch_options.environment.extend(own);
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        node.launch_options.environment.extend(variables);
         if number == 3 {
             node.launch_options.prefix = vec!["prlimit".to_owned(), "--as=1500000000".to_owned()];
         }
@@ -75,19 +75,19 @@ fn nodes_that_differ_hold_the_same() {
         cluster.spawn(number);
         cluster.await_all_ready(CONVERGE_MAX);
     }
-    for place in 1..=3 {
+    for current in 1..=3 {
         let leader = cluster.leader();
-        if leader != place {
-            cluster.transfer(leader, place);
+        if leader != current {
+            cluster.transfer(leader, current);
         }
         for statements in REQUESTS {
             let statements: Vec<String> =
-                statements.iter().map(|sql| sql.replace('#', &place.to_string())).collect();
+                statements.iter().map(|sql| sql.replace('#', &current.to_string())).collect();
             let body = json!(statements).to_string();
-            let reply = cluster.node(place).request("POST", "/db/execute", body.as_bytes());
+            let reply = cluster.node(current).request("POST", "/db/execute", body.as_bytes());
             assert!(reply.status() == 200, "{statements:?}: {}", reply.text());
             // A restarted node may load different planner statistics.
-            let other = cluster.others(place)[usize::from(statements.len().is_multiple_of(2))];
+            let other = cluster.others(current)[usize::from(statements.len().is_multiple_of(2))];
             cluster.kill9(other);
             cluster.spawn(other);
             cluster.await_all_ready(CONVERGE_MAX);
@@ -99,12 +99,12 @@ fn nodes_that_differ_hold_the_same() {
              INSERT INTO f SELECT i FROM n"
         ]);
         let body = body.to_string();
-        cluster.node(place).request("POST", "/db/execute?db_timeout=1ms", body.as_bytes());
+        cluster.node(current).request("POST", "/db/execute?db_timeout=1ms", body.as_bytes());
         cluster.converge(CONVERGE_MAX);
     }
     for number in 1..=3 {
-        let known = cluster.node(number).ask("/status?key=store");
-        assert!(!known.to_string().contains("damaged"), "{known}");
+        let status = cluster.node(number).get_json("/status?key=store");
+        assert!(!status.to_string().contains("damaged"), "{status}");
         let count = cluster.node(number).rows("SELECT count(*) > 1000 FROM joined");
         assert_eq!(count, json!([[1]]), "n{number}");
     }

@@ -21,8 +21,10 @@ use crate::cluster::harness::{Cluster, NetworkKind, Plan};
 use crate::cluster::scenario::seed;
 use crate::support::client::Reply;
 use crate::support::faults::Fault;
-use crate::support::golden::say;
-use crate::support::{Random, corrupt, database, environment_number, eventually, hurry, server};
+use crate::support::golden::print_stderr;
+use crate::support::{
+    Random, corrupt, database, environment_number, eventually, raise_priority, server,
+};
 
 const HEAL_MAX: Duration = Duration::from_secs(120);
 
@@ -91,7 +93,7 @@ enum Outcome {
 
 struct FaultFixture {
     cluster: Cluster,
-    truth: Connection,
+    reference: Connection,
     random: Random,
     /// The states that a node may show while it catches up.
     states: Vec<Value>,
@@ -99,7 +101,7 @@ struct FaultFixture {
     writes: Vec<String>,
     outcome: Outcome,
     /// How often the victim's process has exited by itself in this trial.
-    ends: u32,
+    exits: u32,
 }
 
 impl DiskFault {
@@ -112,7 +114,7 @@ impl DiskFault {
         let pages: Vec<&[u8]> = bytes.chunks(PAGE_BYTES).collect();
         // A log file ends with preallocated zeros, which are not worth damaging.
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
-        let (at, page) = (random.place(used), random.place(used.div_ceil(PAGE_BYTES)));
+        let (at, page) = (random.index(used), random.index(used.div_ceil(PAGE_BYTES)));
         match self {
             Self::Flipped => corrupt::flip(path, at),
             Self::Zeroed => {
@@ -142,21 +144,21 @@ impl DiskFault {
 
 impl FaultFixture {
     fn open(plan: Plan) -> Option<Self> {
-        let (flags, network) = (vec!["-scrub-rate", "0"], NetworkKind::Nothing);
+        let (flags, network) = (vec!["-scrub-rate", "0"], NetworkKind::Loopback);
         let plan = Plan { flags, network, has_faults: true, ..plan };
-        let (cluster, truth) = (Cluster::start(plan)?, Connection::open_in_memory().unwrap());
-        truth.execute_batch(SCHEMA).unwrap();
+        let (cluster, reference) = (Cluster::start(plan)?, Connection::open_in_memory().unwrap());
+        reference.execute_batch(SCHEMA).unwrap();
         cluster.node(cluster.leader()).execute(&[SCHEMA]);
         let (random, outcome) = (Random(seed()), Outcome::HealedOrNoEffect);
         // A follower may briefly not have the table yet, so NULL is a valid state.
         let (states, writes) = (vec![Value::Null], Vec::new());
-        let mut fixture = Self { cluster, truth, random, states, writes, outcome, ends: 0 };
-        fixture.await_truth_everywhere();
+        let mut fixture = Self { cluster, reference, random, states, writes, outcome, exits: 0 };
+        fixture.await_all_current();
         Some(fixture)
     }
 
     fn pick<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.random.place(all.len())]
+        all[self.random.index(all.len())]
     }
 
     fn is_alone(&self) -> bool {
@@ -175,15 +177,15 @@ impl FaultFixture {
     }
 
     fn backup(&self) -> PathBuf {
-        self.cluster.scratch().join("backup.db")
+        self.cluster.temp_dir().join("backup.db")
     }
 
     /// The path of the latest backup taken from the victim's own files.
-    fn copy(&self) -> PathBuf {
-        self.cluster.scratch().join("copy.db")
+    fn victim_backup(&self) -> PathBuf {
+        self.cluster.temp_dir().join("copy.db")
     }
 
-    fn note(&mut self, outcome: Outcome) {
+    fn record_outcome(&mut self, outcome: Outcome) {
         self.outcome = self.outcome.max(outcome);
     }
 
@@ -191,19 +193,19 @@ impl FaultFixture {
     /// the advice that it prints.
     fn supervise(&mut self, number: usize) {
         let node = self.cluster.node_mut(number);
-        if node.ended().is_some() {
-            self.ends += 1;
-            if self.ends > 1 {
+        if node.exit_status().is_some() {
+            self.exits += 1;
+            if self.exits > 1 {
                 return self.restore(number);
             }
-            self.note(Outcome::HealedByRestart);
+            self.record_outcome(Outcome::HealedByRestart);
             return self.cluster.spawn(number);
         }
-        let damage = node.ask("/status?key=store.quorlite.scrub")["damage"].take();
+        let damage = node.get_json("/status?key=store.quorlite.scrub")["damage"].take();
         if self.is_alone() && !damage.is_null() {
             let backup = self.backup().display().to_string();
             let is_repaired = self.client(&["repair", "--from", &backup]);
-            self.note(Outcome::RepairedByAdvice);
+            self.record_outcome(Outcome::RepairedByAdvice);
             if !is_repaired {
                 self.cluster.kill9(number);
                 self.restore(number);
@@ -215,22 +217,22 @@ impl FaultFixture {
     fn client(&self, words: &[&str]) -> bool {
         let port = self.cluster.node(1).http.port().to_string();
         let words = [&["-H", "127.0.0.1", "-p", &port], words].concat();
-        let ran = quorlite_alone(self.cluster.scratch(), &words).run();
-        say(&format!("{words:?}: {}", ran.stderr));
-        ran.status == Some(0)
+        let output = quorlite_alone(self.cluster.temp_dir(), &words).run();
+        print_stderr(&format!("{words:?}: {}", output.stderr));
+        output.status == Some(0)
     }
 
     /// Checks that `quorlited rescue` recovers what the node's message promises. Then restores the
     /// backup and repeats the later writes.
     fn restore(&mut self, number: usize) {
         let node = self.cluster.node(number);
-        let (said, directory) = (node.said(), node.directory().display().to_string());
-        let advice = said.lines().rfind(|line| line.contains("restore")).unwrap_or_default();
-        say(advice);
-        assert!(self.is_alone(), "its peers have the data: {said}");
-        let file = self.cluster.scratch().join("rescued.db");
+        let (log, directory) = (node.log_text(), node.directory().display().to_string());
+        let advice = log.lines().rfind(|line| line.contains("restore")).unwrap_or_default();
+        print_stderr(advice);
+        assert!(self.is_alone(), "its peers have the data: {log}");
+        let file = self.cluster.temp_dir().join("rescued.db");
         let rescued = server::run(&["rescue", &directory, &file.display().to_string()]);
-        say(&format!("rescue: file {}, {rescued:?}", file.exists()));
+        print_stderr(&format!("rescue: file {}, {rescued:?}", file.exists()));
         if rescued.0 == Some(0) || advice.contains("To keep all that is left") {
             assert!(self.states.contains(&read_file(&file)), "{WRONG}: rescue has other rows");
         }
@@ -241,7 +243,7 @@ impl FaultFixture {
         self.cluster.await_all_ready(HEAL_MAX);
         assert!(self.client(&["restore", "--yes", &self.backup().display().to_string()]));
         self.writes.iter().for_each(|sql| self.cluster.node(number).execute(&[sql]));
-        self.note(Outcome::RestoredByAdvice);
+        self.record_outcome(Outcome::RestoredByAdvice);
     }
 
     /// Writes to the reference database and to the cluster. The update is idempotent, so it is
@@ -249,18 +251,18 @@ impl FaultFixture {
     fn write(&mut self, victim: usize) {
         let (id, value) = (self.random.below(ROWS) + 1, self.random.next());
         let sql = format!("UPDATE t SET v = 'then {value}' WHERE id IN ({id}, {id} + 150)");
-        self.truth.execute(&sql, []).unwrap();
-        self.states.push(self.truth());
-        let asked = self.cluster.others(victim).first().copied().unwrap_or(victim);
+        self.reference.execute(&sql, []).unwrap();
+        self.states.push(self.expected_state());
+        let contacted = self.cluster.others(victim).first().copied().unwrap_or(victim);
         eventually("the write is acknowledged", HEAL_MAX, || {
             self.supervise(victim);
-            self.cluster.try_write(asked, &sql).then_some(())
+            self.cluster.try_write(contacted, &sql).then_some(())
         });
         self.writes.push(sql);
     }
 
-    fn truth(&self) -> Value {
-        json!(self.truth.query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
+    fn expected_state(&self) -> Value {
+        json!(self.reference.query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
     }
 
     /// Reads from a node and asserts that the result is a recent state. Returns `None` if the node
@@ -268,47 +270,48 @@ impl FaultFixture {
     fn read(&mut self, number: usize) -> Option<Value> {
         self.supervise(number);
         let (node, body) = (self.cluster.node(number), json!([READ]).to_string());
-        node.pid().inspect(|pid| hurry(*pid));
+        node.pid().inspect(|pid| raise_priority(*pid));
         let is_ready = node.is_ready();
         let reply = node.try_request("POST", "/db/query?level=none", body.as_bytes()).ok()?;
         let read = Some(reply).filter(Reply::is_success)?.json();
         let read = &read["results"][0]["values"][0][0];
-        assert!(self.states.contains(read) || *read == self.truth(), "{WRONG}: {read}");
+        assert!(self.states.contains(read) || *read == self.expected_state(), "{WRONG}: {read}");
         is_ready.then(|| read.clone())
     }
 
-    fn await_truth_everywhere(&mut self) {
+    fn await_all_current(&mut self) {
         for number in 1..=self.cluster.nodes.len() {
             eventually("it answers with the last write", HEAL_MAX, || {
-                (self.read(number)? == self.truth()).then_some(())
+                (self.read(number)? == self.expected_state()).then_some(())
             });
         }
     }
 
     /// Waits until a backup of the node's own files, saved to `file`, matches the reference
     /// database.
-    fn await_sound_files(&mut self, number: usize, file: &Path) {
+    fn await_intact_files(&mut self, number: usize, file: &Path) {
         eventually("its files are sound", HEAL_MAX, || {
             self.supervise(number);
             let node = self.cluster.node(number);
-            node.try_request("POST", "/snapshot", b"").ok().filter(|it| it.status() < 300)?;
-            let copy = node.try_request("GET", "/db/backup?noleader", b"").ok()?;
-            fs::write(file, Some(copy).filter(|copy| copy.status() == 200)?.body).unwrap();
+            node.try_request("POST", "/snapshot", b"").ok().filter(|reply| reply.status() < 300)?;
+            let backup = node.try_request("GET", "/db/backup?noleader", b"").ok()?;
+            fs::write(file, Some(backup).filter(|backup| backup.status() == 200)?.body).unwrap();
             let read = read_file(file);
             assert!(self.states.contains(&read), "{WRONG}: the backup holds {read}");
-            (read == self.truth()).then_some(())
+            (read == self.expected_state()).then_some(())
         });
     }
 
     /// Begins a trial with two writes: one that reaches the main file, and one that stays in the
     /// log and perhaps the WAL. Returns the SQL of the second.
     fn prepare(&mut self, victim: usize) -> String {
-        (self.outcome, self.ends, self.states) = (Outcome::HealedOrNoEffect, 0, vec![self.truth()]);
+        (self.outcome, self.exits, self.states) =
+            (Outcome::HealedOrNoEffect, 0, vec![self.expected_state()]);
         self.write(victim);
-        self.await_truth_everywhere();
+        self.await_all_current();
         self.cluster.node(victim).request("POST", "/snapshot", b"");
         self.write(victim);
-        self.await_truth_everywhere();
+        self.await_all_current();
         // A restarted node lags briefly, but is never behind its checkpoint.
         self.states.remove(0);
         fs::write(self.backup(), self.cluster.node(victim).get("/db/backup?noleader").body)
@@ -319,19 +322,21 @@ impl FaultFixture {
     /// Waits until the victim accepts writes and has intact files. A single node may have lost the
     /// write `droppable`, but no other.
     fn recover(&mut self, victim: usize, droppable: Option<&str>) {
-        if self.is_alone() && eventually("it answers", HEAL_MAX, || self.read(1)) != self.truth() {
+        if self.is_alone()
+            && eventually("it answers", HEAL_MAX, || self.read(1)) != self.expected_state()
+        {
             let dropped = droppable.unwrap_or_else(|| panic!("{WRONG}: a write is lost"));
             self.cluster.node(1).execute(&[dropped]);
-            self.note(Outcome::LastWriteDropped);
+            self.record_outcome(Outcome::LastWriteDropped);
         }
         self.write(victim);
-        self.await_truth_everywhere();
-        self.await_sound_files(victim, &self.copy());
+        self.await_all_current();
+        self.await_intact_files(victim, &self.victim_backup());
     }
 
     fn await_all_voters(&self, victim: usize) {
         eventually("all vote", HEAL_MAX, || {
-            let listed = self.cluster.node(victim).ask("/nodes?ver=2");
+            let listed = self.cluster.node(victim).get_json("/nodes?ver=2");
             (listed["nodes"].as_array()?.len() == self.cluster.nodes.len()).then_some(())
         });
     }
@@ -351,7 +356,9 @@ impl FaultFixture {
         };
         let leader = self.cluster.leader();
         let victim = self.pick(&[leader, *self.cluster.others(leader).first().unwrap_or(&leader)]);
-        say(&format!("{fault:?} in {name} of node {victim}, {when:?}; node {leader} leads"));
+        print_stderr(&format!(
+            "{fault:?} in {name} of node {victim}, {when:?}; node {leader} leads"
+        ));
         let older = fs::read(self.file(victim, name)).unwrap_or_default();
         let last_write = self.prepare(victim);
         let path = self.file(victim, name);
@@ -375,37 +382,42 @@ impl FaultFixture {
         if when == When::Running {
             self.cluster.node_mut(victim).terminate();
             self.cluster.spawn(victim);
-            self.await_truth_everywhere();
+            self.await_all_current();
         }
         self.await_all_voters(victim);
         name
     }
 
-    fn sit(&mut self) {
+    fn run_trials(&mut self) {
         let mut table = BTreeMap::<_, u64>::new();
         for _ in 0..environment_number("DISK_FAULTS", 12) {
             let name = self.trial();
             *table.entry((name, self.outcome)).or_default() += 1;
         }
         for ((name, outcome), count) in table {
-            say(&format!("of {} nodes: {name} {outcome:?} {count}", self.cluster.nodes.len()));
+            print_stderr(&format!(
+                "of {} nodes: {name} {outcome:?} {count}",
+                self.cluster.nodes.len()
+            ));
         }
     }
 }
 
 fn read_file(file: &Path) -> Value {
     let connection = database::open(file);
-    let found = connection.query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0));
-    assert_eq!(found.as_deref(), Ok("ok"), "{WRONG}: {file:?}");
+    let result = connection.query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0));
+    assert_eq!(result.as_deref(), Ok("ok"), "{WRONG}: {file:?}");
     json!(connection.query_row(READ, [], |row| row.get::<_, String>(0)).unwrap())
 }
 
 #[test]
-fn no_fault_of_one_disk_gives_a_wrong_answer_spreads_or_needs_a_human() {
-    FaultFixture::open(Plan::default()).iter_mut().for_each(FaultFixture::sit);
+fn a_cluster_heals_any_fault_of_one_disk_without_wrong_answers() {
+    FaultFixture::open(Plan::default()).iter_mut().for_each(FaultFixture::run_trials);
 }
 
 #[test]
-fn a_single_node_heals_a_fault_of_its_disk_or_says_the_way_out() {
-    FaultFixture::open(Plan { nodes: 1, ..Plan::default() }).iter_mut().for_each(FaultFixture::sit);
+fn a_single_node_heals_a_disk_fault_or_advises_how_to_recover() {
+    FaultFixture::open(Plan { nodes: 1, ..Plan::default() })
+        .iter_mut()
+        .for_each(FaultFixture::run_trials);
 }

@@ -20,7 +20,7 @@ fn start() -> Option<Cluster> {
 }
 
 #[test]
-fn bodies_that_all_members_have_applied_go_away() {
+fn bodies_that_all_members_have_applied_are_deleted() {
     let Some(mut cluster) = start() else { return };
     for _ in 0..3 {
         cluster.node(cluster.leader()).execute(&["UPDATE t SET b = randomblob(5000000)"]);
@@ -45,7 +45,7 @@ fn join_on(cluster: &mut Cluster, disk: &Disk) -> usize {
 }
 
 #[test]
-fn a_follower_without_room_says_so_and_catches_up_with_a_small_database() {
+fn a_full_follower_reports_it_and_catches_up_once_the_database_shrinks() {
     let Some(disk) = Disk::mount(12) else { return };
     // The first change is too large to receive, and the second too large to apply.
     for function in ["randomblob", "zeroblob"] {
@@ -75,7 +75,7 @@ fn a_follower_without_room_says_so_and_catches_up_with_a_small_database() {
 }
 
 #[test]
-fn a_member_that_misses_a_write_on_full_disks_needs_no_copy() {
+fn a_member_that_misses_a_write_on_full_disks_needs_no_snapshot() {
     let Some(mut cluster) = Cluster::start(Plan { megabytes: 96, ..Plan::steady() }) else {
         return;
     };
@@ -119,7 +119,7 @@ fn start_with_small_followers(disks: &[Disk]) -> Option<Cluster> {
         join_on(&mut cluster, disk);
     }
     eventually("all nodes are voters", CONVERGE_MAX, || {
-        let nodes = cluster.node(1).ask("/nodes");
+        let nodes = cluster.node(1).get_json("/nodes");
         cluster.nodes.iter().all(|node| nodes[node.id()]["voter"] == true).then_some(())
     });
     Some(cluster)
@@ -131,7 +131,7 @@ fn a_change_that_no_majority_can_store_fails_with_the_reason() {
     let disks = [first, second];
     let Some(mut cluster) = start_with_small_followers(&disks) else { return };
     let large = "CREATE TABLE large AS SELECT randomblob(14000000)";
-    let file = cluster.scratch().join("large.db");
+    let file = cluster.temp_dir().join("large.db");
     rusqlite::Connection::open(&file).unwrap().execute_batch(large).unwrap();
     for (target, body) in [
         ("/db/execute", json!([large]).to_string().into_bytes()),

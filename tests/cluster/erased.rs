@@ -10,7 +10,7 @@ use crate::client::program::quorlite_alone;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::support::{corrupt, eventually};
 
-fn filled(plan: Plan) -> Option<Cluster> {
+fn cluster_with_data(plan: Plan) -> Option<Cluster> {
     let flags = vec!["-disk-free-min", "1M", "-disk-reserve", "0"];
     let mut cluster = Cluster::start(Plan { flags, ..plan })?;
     cluster.node(cluster.leader()).execute(&[
@@ -24,10 +24,12 @@ fn filled(plan: Plan) -> Option<Cluster> {
 /// Overwrites with `byte` every file whose path in the data directory begins with one of
 /// `prefixes`.
 fn erase(directory: &Path, prefixes: &[&str], byte: u8) {
-    for folder in ["", "db", "raft", "past"] {
-        for file in fs::read_dir(directory.join(folder)).into_iter().flatten().flatten() {
-            let (path, name) = (file.path(), Path::new(folder).join(file.file_name()));
-            if path.is_file() && prefixes.iter().any(|it| name.to_string_lossy().starts_with(it)) {
+    for dir in ["", "db", "raft", "past"] {
+        for file in fs::read_dir(directory.join(dir)).into_iter().flatten().flatten() {
+            let (path, name) = (file.path(), Path::new(dir).join(file.file_name()));
+            if path.is_file()
+                && prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
+            {
                 let length = fs::read(&path).expect("it can be read").len();
                 corrupt::overwrite(&path, 0, &vec![byte; length]);
             }
@@ -41,14 +43,14 @@ fn write(cluster: &Cluster, sql: &str) {
 
 /// The size of the last delta (the pages that differ from a peer's database) that the node fetched.
 fn last_delta_bytes(cluster: &Cluster, number: usize) -> u64 {
-    let said = cluster.node(number).said();
-    let (_, rest) = said.rsplit_once("by a delta of ").expect("it has taken a delta");
+    let log = cluster.node(number).log_text();
+    let (_, rest) = log.rsplit_once("by a delta of ").expect("it has taken a delta");
     rest.split(' ').next().and_then(|bytes| bytes.parse().ok()).expect("a number")
 }
 
 #[test]
 fn a_member_comes_back_whichever_files_are_erased() {
-    let Some(mut cluster) = filled(Plan::default()) else { return };
+    let Some(mut cluster) = cluster_with_data(Plan::default()) else { return };
     // Node 1 has no `-join` flag. In each round, the write needs the previous victim for its
     // majority.
     let rounds: [(usize, &[&str]); 4] = [
@@ -71,7 +73,7 @@ fn a_member_comes_back_whichever_files_are_erased() {
 
 #[test]
 fn a_member_comes_back_at_a_new_address() {
-    let Some(mut cluster) = filled(Plan::default()) else { return };
+    let Some(mut cluster) = cluster_with_data(Plan::default()) else { return };
     let rounds: [(usize, &[&str]); 4] =
         [(2, &[""]), (3, &["db/mark"]), (2, &["identity"]), (3, &["raft/"])];
     for (victim, files) in rounds {
@@ -91,10 +93,10 @@ fn a_member_comes_back_at_a_new_address() {
 
 #[test]
 fn a_member_with_files_of_another_keeps_its_own_identity() {
-    let Some(mut cluster) = filled(Plan::default()) else { return };
-    let folders = [2, 3].map(|number| cluster.node(number).directory().join("db"));
+    let Some(mut cluster) = cluster_with_data(Plan::default()) else { return };
+    let dirs = [2, 3].map(|number| cluster.node(number).directory().join("db"));
     let owners = || {
-        let files = folders.iter().flat_map(|it| fs::read_dir(it).unwrap().flatten());
+        let files = dirs.iter().flat_map(|dir| fs::read_dir(dir).unwrap().flatten());
         let names = files.map(|file| file.file_name().into_string().unwrap());
         Vec::from_iter(names.filter(|name| name.starts_with("member-")))
     };
@@ -111,7 +113,7 @@ fn a_member_with_files_of_another_keeps_its_own_identity() {
 }
 
 #[test]
-fn two_new_boxes_elect_a_leader_whichever_loses_its_log() {
+fn two_new_nodes_elect_a_leader_whichever_loses_its_log() {
     for victim in [1, 2] {
         let Some(mut cluster) = Cluster::start(Plan { nodes: 2, ..Plan::default() }) else {
             return;
@@ -133,8 +135,8 @@ fn two_new_boxes_elect_a_leader_whichever_loses_its_log() {
 }
 
 #[test]
-fn one_of_two_boxes_comes_back_without_a_leader() {
-    let Some(mut cluster) = filled(Plan { nodes: 2, ..Plan::default() }) else { return };
+fn one_of_two_nodes_recovers_without_a_leader() {
+    let Some(mut cluster) = cluster_with_data(Plan { nodes: 2, ..Plan::default() }) else { return };
     write(&cluster, "UPDATE t SET v = 'last'");
     // Compact node 1's log, so that it no longer has the entry that node 2 has reached.
     cluster.node(1).request("POST", "/snapshot?trailing_logs=1", b"");
@@ -150,8 +152,8 @@ fn one_of_two_boxes_comes_back_without_a_leader() {
 }
 
 #[test]
-fn a_member_keeps_its_database_until_a_majority_is_sound() {
-    let Some(mut cluster) = filled(Plan::default()) else { return };
+fn a_member_keeps_its_database_until_a_majority_is_healthy() {
+    let Some(mut cluster) = cluster_with_data(Plan::default()) else { return };
     cluster.node_mut(2).terminate();
     cluster.kill9(3);
     erase(cluster.node(2).directory(), &["db/mark"], 0xff);
@@ -159,14 +161,14 @@ fn a_member_keeps_its_database_until_a_majority_is_sound() {
     let before = fs::read(&file).unwrap();
     cluster.spawn(2);
     eventually("it says why it waits", CONVERGE_MAX, || {
-        cluster.node(2).said().contains("1 of the other voters are sound").then_some(())
+        cluster.node(2).log_text().contains("1 of the other voters are sound").then_some(())
     });
     assert!(fs::read(&file).unwrap() == before, "it has changed its database");
 
     // A caller that merely claims to be a member gets no data.
     let call = |number: usize, name, question| {
-        let (address, way) = (cluster.node(number).advertised.to_string(), Default::default());
-        quorlite::transport::call(&address, name, &question, way, CONVERGE_MAX)
+        let (address, options) = (cluster.node(number).advertised.to_string(), Default::default());
+        quorlite::transport::call(&address, name, &question, options, CONVERGE_MAX)
     };
     let listed = call(1, "offer", json!(null)).unwrap()["membership"]["members"][1].clone();
     let node = ["id", "incarnation"].map(|name| listed[name].as_str().unwrap()).join("/");
@@ -181,13 +183,14 @@ fn a_member_keeps_its_database_until_a_majority_is_sound() {
 }
 
 #[test]
-fn a_node_that_has_taken_over_takes_nothing_from_the_one_left_behind() {
-    let Some(mut cluster) = filled(Plan { nodes: 2, ..Plan::default() }) else { return };
+fn after_a_takeover_a_node_copies_no_data_from_its_former_peer() {
+    let Some(mut cluster) = cluster_with_data(Plan { nodes: 2, ..Plan::default() }) else { return };
     cluster.kill9(1);
     let address = cluster.node(2).http.to_string();
     eventually("the node takes over", CONVERGE_MAX, || {
-        let ran = quorlite_alone(cluster.scratch(), &["-H", &address, "takeover", "--yes"]).run();
-        (ran.status == Some(0)).then_some(())
+        let output =
+            quorlite_alone(cluster.temp_dir(), &["-H", &address, "takeover", "--yes"]).run();
+        (output.status == Some(0)).then_some(())
     });
     write(&cluster, "UPDATE t SET v = 'only here'");
     cluster.node_mut(2).terminate();
@@ -198,14 +201,14 @@ fn a_node_that_has_taken_over_takes_nothing_from_the_one_left_behind() {
     eventually("the other node runs", CONVERGE_MAX, || cluster.role(1));
     cluster.spawn(2);
     eventually("it says why it waits", CONVERGE_MAX, || {
-        cluster.node(2).said().contains("0 of the other voters are sound").then_some(())
+        cluster.node(2).log_text().contains("0 of the other voters are sound").then_some(())
     });
     assert!(fs::read(&file).unwrap() == before, "it has changed its database");
 }
 
 #[test]
 fn the_founder_comes_back_after_a_crash_of_all_nodes() {
-    let Some(mut cluster) = filled(Plan::default()) else { return };
+    let Some(mut cluster) = cluster_with_data(Plan::default()) else { return };
     for number in [3, 2, 1] {
         cluster.kill9(number);
     }
@@ -220,7 +223,7 @@ fn the_founder_comes_back_after_a_crash_of_all_nodes() {
 
 #[test]
 fn a_member_that_has_lost_its_log_does_not_vote() {
-    let Some(mut cluster) = filled(Plan::default()) else { return };
+    let Some(mut cluster) = cluster_with_data(Plan::default()) else { return };
     cluster.kill9(3);
     write(&cluster, "UPDATE t SET v = 'last'");
     cluster.kill9(2);
@@ -229,7 +232,7 @@ fn a_member_that_has_lost_its_log_does_not_vote() {
     cluster.spawn(3);
     cluster.spawn(2);
     eventually("it is in doubt", CONVERGE_MAX, || {
-        cluster.node(2).said().contains("may have lost entries or a vote").then_some(())
+        cluster.node(2).log_text().contains("may have lost entries or a vote").then_some(())
     });
     cluster.spawn(1);
     cluster.await_all_ready(CONVERGE_MAX);
@@ -238,8 +241,10 @@ fn a_member_that_has_lost_its_log_does_not_vote() {
 }
 
 #[test]
-fn a_member_without_room_for_a_snapshot_takes_a_delta() {
-    let Some(mut cluster) = filled(Plan { megabytes: 32, ..Plan::default() }) else { return };
+fn a_member_without_space_for_a_snapshot_fetches_a_delta() {
+    let Some(mut cluster) = cluster_with_data(Plan { megabytes: 32, ..Plan::default() }) else {
+        return;
+    };
     cluster.node_mut(3).terminate();
     let directory = cluster.node(3).directory().to_owned();
     assert_eq!(corrupt::flip_text(&corrupt::database_in(&directory), "first row"), 1);
@@ -260,7 +265,7 @@ fn a_member_without_room_for_a_snapshot_takes_a_delta() {
 
 #[test]
 fn a_single_node_needs_its_log_only_after_a_crash() {
-    let Some(mut cluster) = filled(Plan { nodes: 1, ..Plan::default() }) else { return };
+    let Some(mut cluster) = cluster_with_data(Plan { nodes: 1, ..Plan::default() }) else { return };
     for (rows, byte) in [(1, 0), (2, 0xff)] {
         cluster.node_mut(1).terminate();
         erase(cluster.node(1).directory(), &["raft/", "identity", "db/sums", "past/"], byte);
@@ -272,6 +277,6 @@ fn a_single_node_needs_its_log_only_after_a_crash() {
     cluster.kill9(1);
     erase(cluster.node(1).directory(), &["raft/"], 0);
     cluster.spawn(1);
-    assert!(!cluster.node_mut(1).await_end(CONVERGE_MAX).success());
+    assert!(!cluster.node_mut(1).await_exit(CONVERGE_MAX).success());
     cluster.node(1).await_line("Acknowledged writes may be lost");
 }

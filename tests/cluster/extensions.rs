@@ -62,7 +62,7 @@ const SCHEMA: &str =
     CREATE VIEW v AS SELECT twice(a) FROM t";
 
 #[test]
-fn files_folders_and_archives_are_loaded() {
+fn files_directories_and_archives_are_loaded() {
     let built = BuiltExtension::new();
     built.pack().unwrap();
     for (source, form) in
@@ -75,8 +75,8 @@ fn files_folders_and_archives_are_loaded() {
         server.execute(&["DROP VIEW v; DROP TABLE t"]);
         assert!(server.post_bytes("/db/load", &backup.body).is_success(), "{form}");
         assert_eq!(server.value("SELECT * FROM v"), 4);
-        let own = json!([["SELECT load_extension(?)", built.path("twice.so")]]);
-        assert!(server.post("/db/query", &own).text().contains("not authorized"));
+        let load_by_sql = json!([["SELECT load_extension(?)", built.path("twice.so")]]);
+        assert!(server.post("/db/query", &load_by_sql).text().contains("not authorized"));
     }
 }
 
@@ -110,7 +110,7 @@ fn a_virtual_table_of_an_extension_is_dumped_without_it() {
 }
 
 #[test]
-fn a_bad_file_ends_the_start_with_its_reason() {
+fn an_invalid_file_fails_the_start_with_a_reason() {
     let built = BuiltExtension::new();
     let good = fs::read(built.path("twice.so")).unwrap();
     let mut foreign = good.clone();
@@ -151,6 +151,7 @@ fn a_node_without_the_extension_keeps_the_data_and_refuses_to_change_it() {
     assert_eq!(cluster.node(bare).rows("SELECT a FROM t"), json!([[2]]));
     let differing = json!({ cluster.node(bare).id(): [] });
     eventually("the difference is reported", CONVERGE_MAX, || {
-        (cluster.node(first).ask("/status")["extensions"]["differing"] == differing).then_some(())
+        (cluster.node(first).get_json("/status")["extensions"]["differing"] == differing)
+            .then_some(())
     });
 }

@@ -15,7 +15,7 @@ use quorlite::db::mark::Mark;
 use crate::client::program::{RunOutput, quorlite_alone};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::{Random, environment_number, eventually};
 
 const NAMES: &str = "SELECT name FROM t";
@@ -36,7 +36,7 @@ fn start(plan: Plan) -> Cluster {
 
 fn quorlite(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
     let address = cluster.node(number).http.to_string();
-    quorlite_alone(cluster.scratch(), &[&["-H", &address], words].concat()).run()
+    quorlite_alone(cluster.temp_dir(), &[&["-H", &address], words].concat()).run()
 }
 
 fn try_insert(cluster: &Cluster, number: usize, name: &str) -> bool {
@@ -57,7 +57,7 @@ fn insert(cluster: &Cluster, numbers: &[usize], name: &str) {
 
 /// The rows on a node, or an empty set if the node does not respond.
 fn names_on(cluster: &Cluster, number: usize) -> Names {
-    let answer = cluster.node(number).ask("/db/query?level=none&q=SELECT+name+FROM+t");
+    let answer = cluster.node(number).get_json("/db/query?level=none&q=SELECT+name+FROM+t");
     let rows = answer["results"][0]["values"].as_array().into_iter().flatten();
     rows.map(|row| row[0].as_str().unwrap().to_owned()).collect()
 }
@@ -68,15 +68,15 @@ fn names_in(file: &Path) -> Names {
     query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 /// Kills a node and copies its data directory. Does not restart the node.
 fn take_image(cluster: &mut Cluster, number: usize, name: &str) -> PathBuf {
     cluster.kill9(number);
-    let image = cluster.scratch().join(format!("image-{number}-{name}"));
-    copy(cluster.node(number).directory(), &image);
+    let image = cluster.temp_dir().join(format!("image-{number}-{name}"));
+    copy_dir(cluster.node(number).directory(), &image);
     image
 }
 
@@ -84,7 +84,7 @@ fn take_image(cluster: &mut Cluster, number: usize, name: &str) -> PathBuf {
 fn restore_image(cluster: &mut Cluster, number: usize, image: &Path) {
     cluster.kill9(number);
     cluster.node_mut(number).wipe();
-    copy(image, cluster.node(number).directory());
+    copy_dir(image, cluster.node(number).directory());
 }
 
 fn await_names(cluster: &mut Cluster, expected: &Names) {
@@ -96,7 +96,7 @@ fn await_names(cluster: &mut Cluster, expected: &Names) {
     cluster.converge(CONVERGE_MAX);
 }
 
-fn why_not_ready(cluster: &Cluster, number: usize) -> String {
+fn readiness_report(cluster: &Cluster, number: usize) -> String {
     let reply = cluster.node(number).try_request("GET", "/readyz", b"");
     reply.map_or_else(|error| error.to_string(), |reply| reply.text())
 }
@@ -108,8 +108,8 @@ fn follow_advice(cluster: &Cluster, message: &str) {
         if words[0] == "takeover" {
             words.push("--yes");
         }
-        let ran = quorlite_alone(cluster.scratch(), &words).run();
-        assert_eq!(ran.status, Some(0), "{command}: {ran:?}");
+        let output = quorlite_alone(cluster.temp_dir(), &words).run();
+        assert_eq!(output.status, Some(0), "{command}: {output:?}");
     }
 }
 
@@ -133,8 +133,8 @@ fn a_term_that_is_used_twice_is_noticed_and_the_lost_writes_are_reported() {
     let mut cluster = start(Plan::default());
     fork(&mut cluster, |cluster| {
         insert(cluster, &[1, 2], "paid");
-        let ran = quorlite(cluster, 1, &["settings", "set", "past-keep", "3d"]);
-        assert_eq!(ran.status, Some(0), "{ran:?}");
+        let output = quorlite(cluster, 1, &["settings", "set", "past-keep", "3d"]);
+        assert_eq!(output.status, Some(0), "{output:?}");
     });
     cluster.spawn(1);
     await_names(&mut cluster, &names(["new"]));
@@ -171,7 +171,7 @@ fn a_lost_lock_is_reported() {
 
 /// Restores node 1 from an image taken when it was the only voter. Node 2 has the later row `paid`
 /// and ignores node 1. Node 3 also has `paid`, but is stopped.
-fn meet_former_sole_voter() -> Cluster {
+fn restore_former_sole_voter() -> Cluster {
     let mut cluster = start(Plan::default());
     ["n2", "n3"].iter().for_each(|id| run(&cluster, 1, &["demote", id]));
     insert(&cluster, &[1, 2, 3], "early");
@@ -188,7 +188,7 @@ fn meet_former_sole_voter() -> Cluster {
 
 #[test]
 fn a_takeover_against_a_stopped_side_of_a_fork_reports_that_sides_writes() {
-    let mut cluster = meet_former_sole_voter();
+    let mut cluster = restore_former_sole_voter();
     insert(&cluster, &[1], "new");
     cluster.kill9(1);
     run(&cluster, 2, &["takeover", "--yes"]);
@@ -200,8 +200,8 @@ fn a_takeover_against_a_stopped_side_of_a_fork_reports_that_sides_writes() {
 }
 
 #[test]
-fn a_majority_does_not_give_way_to_an_image_of_its_former_sole_voter() {
-    let mut cluster = meet_former_sole_voter();
+fn a_majority_does_not_yield_to_an_image_of_its_former_sole_voter() {
+    let mut cluster = restore_former_sole_voter();
     cluster.spawn(3);
     await_names(&mut cluster, &names(["early", "paid"]));
     assert!(saved_names(&cluster, 2).is_empty() && saved_names(&cluster, 3).is_empty());
@@ -221,7 +221,7 @@ fn a_forked_member_that_the_leader_does_not_list_says_how_to_rejoin() {
     insert(&cluster, &[1, 2], "new");
     cluster.spawn(3);
     let message = eventually("it explains the fork", CONVERGE_MAX, || {
-        Some(why_not_ready(&cluster, 3)).filter(|text| text.contains("leads without committed"))
+        Some(readiness_report(&cluster, 3)).filter(|text| text.contains("leads without committed"))
     });
     follow_advice(&cluster, message.split("To keep").next().unwrap());
     await_names(&mut cluster, &names(["new"]));
@@ -235,18 +235,18 @@ fn a_forked_member_that_the_leader_does_not_list_says_how_to_rejoin() {
 fn a_database_on_another_page_chain_is_saved_before_its_repair() {
     let mut cluster = start(Plan::default());
     insert(&cluster, &[1, 2, 3], "paid");
-    let odd = cluster.others(cluster.leader())[0];
+    let diverged = cluster.others(cluster.leader())[0];
     cluster.converge(CONVERGE_MAX);
-    cluster.node_mut(odd).terminate();
-    let folder = cluster.node(odd).directory().join("db");
-    let mut mark = Mark::read(&folder).unwrap();
+    cluster.node_mut(diverged).terminate();
+    let dir = cluster.node(diverged).directory().join("db");
+    let mut mark = Mark::read(&dir).unwrap();
     mark.standing.chain = mark.standing.chain.map(|chain| !chain);
-    mark.write(&folder).unwrap();
-    insert(&cluster, &cluster.others(odd), "new");
-    cluster.spawn(odd);
+    mark.write(&dir).unwrap();
+    insert(&cluster, &cluster.others(diverged), "new");
+    cluster.spawn(diverged);
     await_names(&mut cluster, &names(["new", "paid"]));
     assert_doctor_reports(&cluster, &["lost-writes-1.sqlite", "had left the cluster's"]);
-    assert_eq!(saved_names(&cluster, odd), names(["paid"]));
+    assert_eq!(saved_names(&cluster, diverged), names(["paid"]));
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn forked_members_explain_their_stalemate_and_the_advice_works() {
     cluster.spawn(1);
     let [message, other] = [1, 3].map(|number| {
         eventually("it explains why there is no leader", CONVERGE_MAX, || {
-            Some(why_not_ready(&cluster, number)).filter(|text| text.contains("cannot elect"))
+            Some(readiness_report(&cluster, number)).filter(|text| text.contains("cannot elect"))
         })
     });
     assert_eq!(message, other, "both nodes give the same advice");
@@ -289,7 +289,7 @@ fn a_fork_without_lost_writes_raises_no_alarm() {
     cluster.spawn(1);
     await_names(&mut cluster, &names(["new"]));
     assert!(cluster.node(1).directory().join("before-rejoin-1.sqlite").exists());
-    assert_eq!(cluster.node(1).ask("/status").to_string().find("lost-writes"), None);
+    assert_eq!(cluster.node(1).get_json("/status").to_string().find("lost-writes"), None);
 }
 
 /// Removes the files in which a node has saved its data, and returns their rows.
@@ -347,7 +347,8 @@ impl ImageTrial {
         insert(&self.cluster, &present, &name);
         let restored = self.some_nodes();
         let survivors = (1..=3).filter(|number| !restored.contains(number));
-        let must_survive: Names = survivors.flat_map(|at| names_on(&self.cluster, at)).collect();
+        let must_survive: Names =
+            survivors.flat_map(|node| names_on(&self.cluster, node)).collect();
         for number in 1..=3 {
             if restored.contains(&number) {
                 let images = &self.images[&number];
@@ -378,19 +379,19 @@ impl ImageTrial {
     fn settle(&mut self, must_survive: &Names) {
         let (mut outcome, name) = ("identical", self.next_name());
         eventually("all nodes take a write", CONVERGE_MAX, || {
-            let mut messages = (1..=3).map(|number| why_not_ready(&self.cluster, number));
+            let mut messages = (1..=3).map(|number| readiness_report(&self.cluster, number));
             let is_final = |text: &String| text.contains("cannot elect") && !text.contains("Start");
             if let Some(message) = messages.find(is_final) {
                 outcome = "stalemate, advice followed";
                 follow_advice(&self.cluster, &message);
             }
-            let has_it = |number| names_on(&self.cluster, number).contains(&name);
-            (try_insert(&self.cluster, 1, &name) && (1..=3).all(has_it)).then_some(())
+            let has_row = |number| names_on(&self.cluster, number).contains(&name);
+            (try_insert(&self.cluster, 1, &name) && (1..=3).all(has_row)).then_some(())
         });
         self.cluster.converge(CONVERGE_MAX);
         let mut all = names_on(&self.cluster, 1);
         let is_alarmed = (1..=3).any(|number| {
-            self.cluster.node(number).ask("/status").to_string().contains("lost-wri")
+            self.cluster.node(number).get_json("/status").to_string().contains("lost-wri")
         });
         assert!(all.is_superset(must_survive) || is_alarmed, "silent loss");
         for number in 1..=3 {
@@ -420,5 +421,5 @@ fn random_image_restores_end_with_identical_databases_or_a_reported_fork() {
     for _ in 0..environment_number("IMAGE_RESTORES", 5) {
         trial.round();
     }
-    say(&format!("seed {seed}: {:?}", trial.outcomes));
+    print_stderr(&format!("seed {seed}: {:?}", trial.outcomes));
 }

@@ -28,12 +28,12 @@ fn start(plan: Plan) -> Option<(Cluster, usize)> {
 }
 
 /// Makes the node block in every read, write and sync of a file below `dir`.
-fn hang(cluster: &Cluster, number: usize, folder: &Path) {
-    fs::write(folder.join(".hung"), "").unwrap();
+fn hang(cluster: &Cluster, number: usize, dir: &Path) {
+    fs::write(dir.join(".hung"), "").unwrap();
     cluster.begin_fault(number, Fault::Hang);
 }
 
-fn await_red(cluster: &Cluster, number: usize) {
+fn await_not_ready(cluster: &Cluster, number: usize) {
     eventually("the node is not ready", CONVERGE_MAX, || {
         let reply = cluster.node(number).try_request("GET", "/readyz", b"").ok()?;
         (reply.status() == 503 && reply.text().contains(HUNG)).then_some(())
@@ -41,7 +41,7 @@ fn await_red(cluster: &Cluster, number: usize) {
 }
 
 #[test]
-fn a_leader_hands_over_when_its_disk_hangs_with_its_stderr() {
+fn a_leader_steps_down_when_its_disk_and_stderr_hang() {
     let Some((mut cluster, leader)) = start(Plan::default()) else { return };
     let stderr = fs::read_link(format!("/proc/{}/fd/2", cluster.node(leader).pid().unwrap()));
     hang(&cluster, leader, stderr.unwrap().parent().unwrap());
@@ -49,10 +49,10 @@ fn a_leader_hands_over_when_its_disk_hangs_with_its_stderr() {
     let body = json!([INSERT]).to_string();
     // The caller gets its answer while the disk still hangs.
     cluster.node(leader).request("POST", "/db/execute", body.as_bytes());
-    await_red(&cluster, leader);
+    await_not_ready(&cluster, leader);
     let other = cluster.others(leader)[0];
     eventually("the others write", CONVERGE_MAX, || cluster.try_write(other, INSERT).then_some(()));
-    assert!(!cluster.node(leader).said().contains(HUNG), "its stderr hangs");
+    assert!(!cluster.node(leader).log_text().contains(HUNG), "its stderr hangs");
     cluster.end_fault(leader);
     cluster.await_all_ready(CONVERGE_MAX);
     cluster.converge(CONVERGE_MAX);
@@ -61,7 +61,7 @@ fn a_leader_hands_over_when_its_disk_hangs_with_its_stderr() {
 
 /// Stalls the disks of the leader and of `followers` other nodes, and asserts that the leader stays
 /// in office and completes its write afterwards.
-fn leader_waits(nodes: usize, followers: usize) {
+fn assert_leader_waits(nodes: usize, followers: usize) {
     let Some((cluster, leader)) = start(Plan { nodes, ..Plan::steady() }) else { return };
     let (term, stalled) =
         (cluster.term(), [&[leader], &cluster.others(leader)[..followers]].concat());
@@ -69,7 +69,7 @@ fn leader_waits(nodes: usize, followers: usize) {
     thread::scope(|scope| {
         let write = scope.spawn(|| cluster.try_write(leader, INSERT));
         thread::sleep(NOTICED_AFTER);
-        await_red(&cluster, leader);
+        await_not_ready(&cluster, leader);
         let read = cluster.node(leader).get("/db/query?q=SELECT+count(*)+FROM+t");
         assert_eq!(read.json()["results"][0]["values"], json!([[0]]), "{}", read.text());
         stalled.iter().for_each(|number| cluster.end_fault(*number));
@@ -80,30 +80,30 @@ fn leader_waits(nodes: usize, followers: usize) {
 
 #[test]
 fn the_leader_of_two_waits_for_its_disk() {
-    leader_waits(2, 0);
+    assert_leader_waits(2, 0);
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn the_leader_of_three_waits_if_another_disk_stands_still_too() {
-    leader_waits(3, 1);
+fn the_leader_of_three_waits_if_another_disk_stalls_too() {
+    assert_leader_waits(3, 1);
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_backup_folder_that_hangs_leaves_the_node_ready() {
+fn a_hanging_backup_directory_leaves_the_node_ready() {
     let Some((mut cluster, node)) = start(Plan { nodes: 1, ..Plan::steady() }) else { return };
-    let [folder, file] = ["usb", "backup.json"].map(|name| cluster.scratch().join(name));
-    let target = json!({ "version": 1, "type": "file", "interval": "1s", "sub": { "dir": folder, "name": "a.db" } });
-    fs::create_dir(&folder).unwrap();
+    let [dir, file] = ["usb", "backup.json"].map(|name| cluster.temp_dir().join(name));
+    let target = json!({ "version": 1, "type": "file", "interval": "1s", "sub": { "dir": dir, "name": "a.db" } });
+    fs::create_dir(&dir).unwrap();
     fs::write(&file, target.to_string()).unwrap();
     cluster.kill9(node);
     cluster.node_mut(node).launch_options.flags.push(format!("-auto-backup={}", file.display()));
     cluster.spawn(node);
     cluster.await_all_ready(CONVERGE_MAX);
-    hang(&cluster, node, &folder);
+    hang(&cluster, node, &dir);
     cluster.node(node).execute(&[INSERT]);
-    eventually("a call hangs", CONVERGE_MAX, || folder.join(".hung.met").exists().then_some(()));
+    eventually("a call hangs", CONVERGE_MAX, || dir.join(".hung.met").exists().then_some(()));
     thread::sleep(NOTICED_AFTER);
     assert!(cluster.node(node).is_ready());
 }

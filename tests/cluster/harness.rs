@@ -18,7 +18,7 @@ use crate::cluster::namespaces::Namespaces;
 use crate::cluster::node::{LaunchOptions, Node};
 use crate::support::disk::Disk;
 use crate::support::faults::{Fault, Faults};
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::free_port;
 use crate::support::synced::PowerCut;
 use crate::support::{Random, eventually};
@@ -30,7 +30,7 @@ const START_MAX: Duration = Duration::from_secs(120);
 pub(crate) const CONVERGE_MAX: Duration = Duration::from_secs(120);
 
 /// HTTP and Raft ports inside a network namespace, where they are always free.
-const SPACE_PORTS: (u16, u16) = (4001, 4002);
+const NAMESPACE_PORTS: (u16, u16) = (4001, 4002);
 
 /// The kind of network between the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) enum NetworkKind {
     /// Network namespaces.
     Namespaces,
     /// Plain loopback, where connections to a dead node are refused immediately.
-    Nothing,
+    Loopback,
 }
 
 /// The configuration of a test cluster.
@@ -105,7 +105,7 @@ pub(crate) struct Cluster {
     power: Vec<PowerCut>,
     random: Random,
     plan: Plan,
-    home: TempDir,
+    temp_dir: TempDir,
 }
 
 impl Cluster {
@@ -126,8 +126,9 @@ impl Cluster {
         // survive the loss of its leader.
         for node in &cluster.nodes {
             eventually("every node knows that all vote", START_MAX, || {
-                let listed = node.ask("/nodes?ver=2");
-                let voters = listed["nodes"].as_array()?.iter().filter(|it| it["voter"] == true);
+                let listed = node.get_json("/nodes?ver=2");
+                let voters =
+                    listed["nodes"].as_array()?.iter().filter(|node| node["voter"] == true);
                 (voters.count() == cluster.nodes.len()).then_some(())
             });
         }
@@ -140,20 +141,20 @@ impl Cluster {
             // Skips the test if this user cannot mount disks.
             Disk::mount(1)?;
         }
-        let place =
+        let parent =
             if plan.is_on_disk { env!("CARGO_TARGET_TMPDIR").into() } else { std::env::temp_dir() };
-        let home = tempfile::tempdir_in(place).expect("a temporary directory can be made");
+        let temp_dir = tempfile::tempdir_in(parent).expect("a temporary directory can be made");
         let (mut links, mut namespaces) = (None, None);
         match plan.network {
             NetworkKind::Links => links = Some(Links::new(plan.seed)),
             // Two spare namespaces for nodes that join later.
             NetworkKind::Namespaces => namespaces = Some(Namespaces::make(plan.nodes + 2)?),
-            NetworkKind::Nothing => {}
+            NetworkKind::Loopback => {}
         }
         let faults = plan.has_faults.then(Faults::prepare);
         let (nodes, disks, full) = (Vec::new(), Vec::new(), BTreeSet::new());
         let (power, random) = (Vec::new(), Random(plan.seed));
-        Some(Self { nodes, disks, full, links, namespaces, faults, power, random, plan, home })
+        Some(Self { nodes, disks, full, links, namespaces, faults, power, random, plan, temp_dir })
     }
 
     /// Adds a node without starting it and returns its number.
@@ -161,12 +162,13 @@ impl Cluster {
         let number = self.nodes.len() + 1;
         let loopback = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let (http, raft) = match &self.namespaces {
-            Some(namespaces) => {
-                (namespaces.socket(number, SPACE_PORTS.0), namespaces.socket(number, SPACE_PORTS.1))
-            }
+            Some(namespaces) => (
+                namespaces.socket(number, NAMESPACE_PORTS.0),
+                namespaces.socket(number, NAMESPACE_PORTS.1),
+            ),
             None => (loopback(), loopback()),
         };
-        let mut node = Node::new(number, http, raft, self.home.path());
+        let mut node = Node::new(number, http, raft, self.temp_dir.path());
         if let Some(links) = &self.links {
             node.advertised = links.add(number, raft);
         }
@@ -233,8 +235,8 @@ impl Cluster {
     }
 
     /// A temporary directory that is removed with the cluster.
-    pub(crate) fn scratch(&self) -> &std::path::Path {
-        self.home.path()
+    pub(crate) fn temp_dir(&self) -> &std::path::Path {
+        self.temp_dir.path()
     }
 
     /// Returns a node by its number, which starts at 1.
@@ -254,7 +256,7 @@ impl Cluster {
     pub(crate) fn spawn(&mut self, number: usize) {
         self.node_mut(number).spawn();
         if let Some(links) = &self.links {
-            links.is_process(number, self.node(number).pid().expect("it was started"));
+            links.set_process(number, self.node(number).pid().expect("it was started"));
         }
     }
 
@@ -287,7 +289,7 @@ impl Cluster {
             let id = node.id();
             if node.is_running() {
                 eventually(&format!("{id} is ready"), deadline, || {
-                    let ended = node.ended();
+                    let ended = node.exit_status();
                     assert!(ended.is_none(), "{id} ended with {ended:?} instead of starting");
                     node.is_ready().then_some(())
                 });
@@ -297,7 +299,7 @@ impl Cluster {
 
     /// The role and term that a node reports for itself, or `None` if it does not respond.
     pub(crate) fn role(&self, number: usize) -> Option<(String, u64)> {
-        let raft = self.node(number).ask("/status?key=store.raft");
+        let raft = self.node(number).get_json("/status?key=store.raft");
         Some((raft["state"].as_str()?.to_owned(), raft["term"].as_u64()?))
     }
 
@@ -356,9 +358,9 @@ impl Cluster {
 
     /// Sends node `contacted` a request to transfer leadership to `target`, and waits for the
     /// transfer.
-    pub(crate) fn transfer(&self, asked: usize, target: usize) {
+    pub(crate) fn transfer(&self, contacted: usize, target: usize) {
         let body = json!({ "id": self.node(target).id() }).to_string();
-        let reply = self.node(asked).request("POST", "/leader?wait", body.as_bytes());
+        let reply = self.node(contacted).request("POST", "/leader?wait", body.as_bytes());
         assert_eq!(reply.status(), 200, "a transfer: {}", reply.text());
         eventually("the one named leads", Duration::from_secs(60), || {
             (self.current_leader() == Some(target)).then_some(())
@@ -374,9 +376,9 @@ impl Cluster {
             }
             self.release_disk(number);
             self.node_mut(number).resume();
-            let ended = self.node_mut(number).ended();
+            let ended = self.node_mut(number).exit_status();
             if let Some(ended) = ended {
-                say(&format!("{} had ended by itself: {ended}", self.node(number).id()));
+                print_stderr(&format!("{} had ended by itself: {ended}", self.node(number).id()));
             }
             if self.node(number).pid().is_none() && !self.node(number).is_retired() {
                 self.spawn(number);
@@ -392,12 +394,12 @@ impl Cluster {
         let left = || deadline.saturating_sub(begin.elapsed());
         loop {
             let first = self.leader();
-            let index = self.node(first).ask_patiently("/db/digest")["index"].clone();
+            let index = self.node(first).get_json_slow("/db/digest")["index"].clone();
             let seconds = left().as_secs().max(1);
             let target = format!("/db/digest?timeout={seconds}s&index={index}");
             let running = self.nodes.iter().filter(|node| node.is_running());
             let digests: Vec<(String, Value)> =
-                running.map(|node| (node.id(), node.ask_patiently(&target))).collect();
+                running.map(|node| (node.id(), node.get_json_slow(&target))).collect();
             let distinct = |key: &str| {
                 let values = digests.iter().map(|(_, digest)| digest[key].to_string());
                 values.collect::<BTreeSet<_>>()
@@ -424,7 +426,7 @@ impl Cluster {
         for (id, other) in &dumps[1..] {
             let differing = text.lines().zip(other.lines()).filter(|(a, b)| a != b).take(3);
             for (a, b) in differing {
-                say(&format!("{first}: {a}\n{id}: {b}"));
+                print_stderr(&format!("{first}: {a}\n{id}: {b}"));
             }
         }
     }

@@ -32,7 +32,7 @@ const DEFINITE: [&str; 4] = [
 
 impl Outcome {
     /// Classifies a response or I/O error.
-    pub(crate) fn of(reply: io::Result<Reply>) -> Self {
+    pub(crate) fn from_reply(reply: io::Result<Reply>) -> Self {
         let reply = match reply {
             Ok(reply) => reply,
             Err(error) => return Self::Unknown(format!("no answer: {:?}", error.kind())),
@@ -68,7 +68,7 @@ pub(crate) struct Record {
     /// Ids that were acknowledged.
     pub(crate) inserted: BTreeSet<u64>,
     /// Ids whose insert has an unknown outcome.
-    pub(crate) maybe: BTreeSet<u64>,
+    pub(crate) unknown: BTreeSet<u64>,
     /// Ids that were refused.
     pub(crate) refused: BTreeSet<u64>,
     /// Number of acknowledged reads and writes.
@@ -84,7 +84,7 @@ impl Record {
         self.operations.extend(other.operations);
         self.weak.extend(other.weak);
         self.inserted.extend(other.inserted);
-        self.maybe.extend(other.maybe);
+        self.unknown.extend(other.unknown);
         self.refused.extend(other.refused);
         self.done += other.done;
         for (reason, count) in other.reasons {
@@ -94,15 +94,15 @@ impl Record {
     }
 
     /// Counts an unacknowledged operation under its reason.
-    pub(crate) fn note(&mut self, reason: &str) {
+    pub(crate) fn count_failure(&mut self, reason: &str) {
         // Mask indexes, times and ports, so that equal reasons are counted together.
-        let bare: String =
+        let masked: String =
             reason.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).take(120).collect();
-        *self.reasons.entry(bare).or_default() += 1;
+        *self.reasons.entry(masked).or_default() += 1;
     }
 
     /// Asserts that no weak read returned a value before the write of that value began.
-    pub(crate) fn assert_weak_reads_make_sense(&self) {
+    pub(crate) fn assert_weak_reads_valid(&self) {
         let mut written = BTreeMap::new();
         for operation in &self.operations {
             if let Call::Write(value) | Call::Cas(_, value) = operation.call {
@@ -117,16 +117,16 @@ impl Record {
 
     /// Asserts that `stored` has no duplicates, contains every acknowledged id, and otherwise
     /// contains only ids whose outcome is unknown.
-    pub(crate) fn assert_inserts(&self, found: &[u64]) {
-        let unique: BTreeSet<u64> = found.iter().copied().collect();
-        assert_eq!(unique.len(), found.len(), "something was inserted twice");
+    pub(crate) fn assert_inserts(&self, stored: &[u64]) {
+        let unique: BTreeSet<u64> = stored.iter().copied().collect();
+        assert_eq!(unique.len(), stored.len(), "something was inserted twice");
         let lost: Vec<_> = self.inserted.difference(&unique).take(5).collect();
         assert!(lost.is_empty(), "acknowledged and lost: {lost:?} of {}", self.inserted.len());
         let refused: Vec<_> = self.refused.intersection(&unique).take(5).collect();
         assert!(refused.is_empty(), "refused and there: {refused:?}");
-        let sent = |id: &u64| self.inserted.contains(id) || self.maybe.contains(id);
-        let strange: Vec<_> = unique.iter().filter(|id| !sent(id)).take(5).collect();
-        assert!(strange.is_empty(), "never sent: {strange:?}");
+        let sent = |id: &u64| self.inserted.contains(id) || self.unknown.contains(id);
+        let unsent: Vec<_> = unique.iter().filter(|id| !sent(id)).take(5).collect();
+        assert!(unsent.is_empty(), "never sent: {unsent:?}");
     }
 }
 
@@ -134,21 +134,21 @@ impl Record {
 mod tests {
     use super::*;
 
-    fn record(inserted: &[u64], maybe: &[u64], refused: &[u64]) -> Record {
+    fn record(inserted: &[u64], unknown: &[u64], refused: &[u64]) -> Record {
         Record {
             inserted: inserted.iter().copied().collect(),
-            maybe: maybe.iter().copied().collect(),
+            unknown: unknown.iter().copied().collect(),
             refused: refused.iter().copied().collect(),
             ..Record::default()
         }
     }
 
-    fn fails(record: &Record, found: &[u64]) -> bool {
-        std::panic::catch_unwind(|| record.assert_inserts(found)).is_err()
+    fn fails(record: &Record, stored: &[u64]) -> bool {
+        std::panic::catch_unwind(|| record.assert_inserts(stored)).is_err()
     }
 
     #[test]
-    fn planted_losses_are_found() {
+    fn lost_duplicate_and_unexpected_inserts_are_detected() {
         let record = record(&[1, 2], &[3], &[4]);
         record.assert_inserts(&[1, 2]);
         record.assert_inserts(&[2, 3, 1]);

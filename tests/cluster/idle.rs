@@ -64,26 +64,26 @@ fn an_idle_cluster_sends_little_and_seldom_wakes() {
 
 #[test]
 fn an_idle_cluster_writes_nothing() {
-    let plan = Plan { network: NetworkKind::Nothing, is_on_disk: true, ..Plan::steady() };
+    let plan = Plan { network: NetworkKind::Loopback, is_on_disk: true, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(1).execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
     cluster.converge(crate::cluster::harness::CONVERGE_MAX);
-    let look = || -> Vec<Writes> {
+    let measure = || -> Vec<Writes> {
         let nodes = (1..=3).map(|number| cluster.node(number));
-        nodes.map(|node| Writes::of(node.pid().expect("it runs"), node.directory())).collect()
+        nodes.map(|node| Writes::capture(node.pid().expect("it runs"), node.directory())).collect()
     };
-    let mut before = look();
+    let mut before = measure();
     eventually("the cluster comes to rest", Duration::from_secs(90), || {
         std::thread::sleep(Duration::from_secs(3));
-        let now = look();
+        let now = measure();
         (std::mem::replace(&mut before, now.clone()) == now).then_some(())
     });
     std::thread::sleep(IDLE);
     let is_more = |(now, then): (&Writes, &Writes)| now.has_grown_since(then);
-    let idle = look();
+    let idle = measure();
     assert!(!idle.iter().zip(&before).any(is_more), "it has written: {before:?}, {idle:?}");
     cluster.node(2).execute(&["INSERT INTO t VALUES(2)"]);
     eventually("a write is written by all", Duration::from_secs(60), || {
-        look().iter().zip(&before).all(is_more).then_some(())
+        measure().iter().zip(&before).all(is_more).then_some(())
     });
 }

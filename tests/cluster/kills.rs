@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::scenario::{Scenario, seed};
 use crate::cluster::workload::Workload;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::{Random, environment_number};
 
 /// Number of leader kills used to measure failover time.
@@ -25,7 +25,7 @@ fn one_node_under_load_agrees_with_its_clients() {
     };
     for _ in 0..5 {
         let milliseconds = scenario.random.below(400);
-        scenario.pass(milliseconds);
+        scenario.run_for(milliseconds);
         scenario.kill9(1);
         scenario.spawn(1);
     }
@@ -44,7 +44,7 @@ fn leaders_and_followers_are_killed() {
             scenario.await_writes(20);
         }
         let milliseconds = scenario.random.below(600);
-        scenario.pass(milliseconds);
+        scenario.run_for(milliseconds);
         scenario.spawn(victim);
     }
     scenario.end();
@@ -52,7 +52,7 @@ fn leaders_and_followers_are_killed() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn two_of_five_are_killed_and_the_others_go_on() {
+fn writes_continue_after_two_of_five_nodes_are_killed() {
     let Some(mut scenario) = Scenario::begin("kills of five", Plan { nodes: 5, ..Plan::default() })
     else {
         return;
@@ -70,11 +70,11 @@ fn two_of_five_are_killed_and_the_others_go_on() {
 }
 
 #[test]
-fn all_are_killed_at_once_again_and_again() {
+fn all_nodes_are_repeatedly_killed_together() {
     let Some(mut scenario) = Scenario::begin("all killed", Plan::default()) else { return };
     for _ in 0..4 {
         let milliseconds = 300 + scenario.random.below(1_500);
-        scenario.pass(milliseconds);
+        scenario.run_for(milliseconds);
         for number in 1..=3 {
             scenario.kill9(number);
         }
@@ -88,7 +88,7 @@ fn all_are_killed_at_once_again_and_again() {
 /// Cuts the power of single nodes and of all at once. Unsynced data may be lost.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn the_power_fails_on_some_and_on_all() {
+fn power_cuts_lose_no_acknowledged_write() {
     let flags =
         vec!["-raft-snap", "200", "-raft-snap-int", "50ms", "-raft-snap-wal-size", "100000"];
     let plan = Plan { has_power_cuts: true, flags, ..Plan::default() };
@@ -96,7 +96,7 @@ fn the_power_fails_on_some_and_on_all() {
     let mut sectors = 0;
     for turn in 0..6 {
         let milliseconds = 200 + scenario.random.below(800);
-        scenario.pass(milliseconds);
+        scenario.run_for(milliseconds);
         let leader = scenario.cluster.leader();
         let victims = match turn % 3 {
             0 => vec![leader],
@@ -111,14 +111,14 @@ fn the_power_fails_on_some_and_on_all() {
         }
         scenario.await_writes(20);
     }
-    say(&format!("power cuts damaged {sectors} sectors"));
+    print_stderr(&format!("power cuts damaged {sectors} sectors"));
     assert!(sectors > 0, "nothing was damaged: does the library see the writes?");
     scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn nodes_stand_still_longer_than_an_election_takes() {
+fn nodes_are_paused_for_longer_than_an_election() {
     let Some(mut scenario) = Scenario::begin("pauses", Plan::default()) else { return };
     for turn in 0..5 {
         let leader = scenario.cluster.leader();
@@ -128,15 +128,15 @@ fn nodes_stand_still_longer_than_an_election_takes() {
         // Pause until clients have returned to this node. On resume it then sees their requests
         // before it notices how much time has passed.
         let milliseconds = 2_500 + scenario.random.below(1_000);
-        scenario.pass(milliseconds);
+        scenario.run_for(milliseconds);
         scenario.cluster.node_mut(victim).resume();
-        scenario.pass(300);
+        scenario.run_for(300);
     }
     scenario.end();
 }
 
 #[test]
-fn a_rolling_restart_is_hardly_noticed() {
+fn writes_continue_during_a_rolling_restart() {
     let Some(mut scenario) = Scenario::begin("rolling restart", Plan::default()) else { return };
     for number in 1..=3 {
         let status = scenario.cluster.node_mut(number).terminate();
@@ -150,8 +150,8 @@ fn a_rolling_restart_is_hardly_noticed() {
 
 /// Measures the time from killing the leader until another node acknowledges a write.
 #[test]
-fn another_leader_is_soon_found() {
-    let plan = Plan { network: NetworkKind::Nothing, seed: seed(), ..Plan::steady() };
+fn failover_is_faster_than_the_election_timeout() {
+    let plan = Plan { network: NetworkKind::Loopback, seed: seed(), ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(cluster.leader()).execute(&["CREATE TABLE t (n)"]);
     let mut random = Random(seed());
@@ -160,10 +160,10 @@ fn another_leader_is_soon_found() {
         let leader = cluster.leader();
         assert!(cluster.try_write(leader, "INSERT INTO t VALUES(1)"), "a healthy leader writes");
         std::thread::sleep(Duration::from_millis(300 + random.below(300)));
-        let mut asked = cluster.others(leader).into_iter().cycle();
+        let mut survivors = cluster.others(leader).into_iter().cycle();
         cluster.node_mut(leader).kill9();
         let killed = Instant::now();
-        while !cluster.try_write(asked.next().expect("two"), "INSERT INTO t VALUES(2)") {
+        while !cluster.try_write(survivors.next().expect("two"), "INSERT INTO t VALUES(2)") {
             assert!(killed.elapsed() < Duration::from_secs(90), "nobody leads");
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -173,7 +173,7 @@ fn another_leader_is_soon_found() {
     }
     times.sort_unstable();
     let median = times[times.len() / 2];
-    say(&format!(
+    print_stderr(&format!(
         "kill -9 of the leader to the next acknowledged write: median {median:.2?} of {times:.2?}"
     ));
     assert!(times[0] < FAILOVER_MAX, "{times:?}");
@@ -183,7 +183,7 @@ fn another_leader_is_soon_found() {
 /// Runs the workload without faults, as a baseline for the other tests.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn nothing_happens_and_no_request_fails() {
+fn without_faults_requests_succeed_and_no_election_occurs() {
     let Some(mut cluster) = Cluster::start(Plan { seed: seed(), ..Plan::default() }) else {
         return;
     };

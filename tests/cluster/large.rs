@@ -9,14 +9,14 @@ use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::scenario::seed;
 use crate::support::client::Client;
 use crate::support::faults::Fault;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::{Random, StopOnDrop, environment_number};
 
 /// Default number of rounds.
 const ROUNDS: u64 = 3;
 
 /// Response timeout when each sync takes seconds.
-const PATIENCE: Duration = Duration::from_mins(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(2);
 
 fn insert(cluster: &Cluster, leader: usize, bytes: u64) {
     cluster.node(leader).execute(&[&format!("INSERT INTO large VALUES(randomblob({bytes}))")]);
@@ -26,7 +26,7 @@ fn insert(cluster: &Cluster, leader: usize, bytes: u64) {
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn a_restarted_follower_applies_all_that_is_in_its_log() {
-    let plan = Plan { network: crate::cluster::harness::NetworkKind::Nothing, ..Plan::steady() };
+    let plan = Plan { network: crate::cluster::harness::NetworkKind::Loopback, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(cluster.leader()).execute(&["CREATE TABLE large (b)"]);
     let mut random = Random(seed());
@@ -58,13 +58,13 @@ fn a_restarted_follower_applies_all_that_is_in_its_log() {
             rows = 0;
         }
     }
-    say(&format!("large rows: the last cluster has {rows}, and every node all of them"));
+    print_stderr(&format!("large rows: the last cluster has {rows}, and every node all of them"));
 }
 
 /// Followers with faster disks than the leader's build up uncommitted entries.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn followers_apply_all_that_comes_faster_than_it_is_committed() {
+fn followers_apply_entries_that_arrive_faster_than_they_commit() {
     let plan = Plan { has_faults: true, election_timeout: "10s", ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     let leader = cluster.leader();
@@ -76,7 +76,8 @@ fn followers_apply_all_that_comes_faster_than_it_is_committed() {
             scope.spawn(|| {
                 let http = cluster.node(leader).http;
                 let body = json!(["INSERT INTO large VALUES(randomblob(120000))"]).to_string();
-                let mut client = Client::connect_within(http, PATIENCE).expect("it listens");
+                let mut client =
+                    Client::connect_within(http, RESPONSE_TIMEOUT).expect("it listens");
                 let reply = client.request("POST", "/db/execute", &[], body.as_bytes());
                 assert!(reply.expect("it answers").is_success());
             });
@@ -95,10 +96,10 @@ fn the_same_file_is_restored_again() {
     let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
     let leader = cluster.leader();
     cluster.node(leader).execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
-    let copy = cluster.node(leader).get("/db/backup");
-    assert_eq!(copy.status(), 200, "{}", copy.text());
+    let backup = cluster.node(leader).get("/db/backup");
+    assert_eq!(backup.status(), 200, "{}", backup.text());
     for mistake in 2..5 {
-        let reply = cluster.node(leader).request("POST", "/db/load", &copy.body);
+        let reply = cluster.node(leader).request("POST", "/db/load", &backup.body);
         assert!(reply.is_success(), "{}", reply.text());
         cluster.converge(CONVERGE_MAX);
         for number in 1..=3 {
@@ -116,32 +117,32 @@ fn the_same_file_is_restored_again() {
 
 /// A backup taken during restores holds exactly one database, at the index it reports.
 #[test]
-fn backups_amid_restores_are_whole() {
+fn backups_during_restores_are_consistent() {
     let Some(cluster) = Cluster::start(Plan { nodes: 1, ..Plan::default() }) else { return };
     let node = cluster.node(1);
     node.execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
-    let copy = node.get("/db/backup");
+    let backup = node.get("/db/backup");
     let is_over = AtomicBool::new(false);
-    let copies = AtomicU64::new(0);
+    let backups = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..3 {
             scope.spawn(|| {
                 while !is_over.load(Ordering::Relaxed) {
                     let reply = node.get("/db/backup");
                     assert_eq!(reply.status(), 200, "{}", reply.text());
-                    copies.fetch_add(1, Ordering::Relaxed);
+                    backups.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
         // The guard stops the threads even if an assertion fails.
         let end = StopOnDrop(&is_over);
         for number in 0..30 {
-            let reply = node.request("POST", "/db/load", &copy.body);
+            let reply = node.request("POST", "/db/load", &backup.body);
             assert!(reply.is_success(), "{}", reply.text());
             node.execute(&[&format!("UPDATE t SET n = {number}")]);
         }
         drop(end);
     });
-    assert!(copies.into_inner() > 0, "no copy was taken");
-    assert!(!node.said().contains("damaged"), "a sound database was called damaged");
+    assert!(backups.into_inner() > 0, "no copy was taken");
+    assert!(!node.log_text().contains("damaged"), "a sound database was called damaged");
 }

@@ -19,13 +19,13 @@ use crate::cluster::sockets;
 use crate::support::Random;
 
 /// Polling interval of the proxies.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A gap of this length starts a new message, which gets its own delay.
-const PAUSE: Duration = Duration::from_millis(1);
+const MESSAGE_GAP: Duration = Duration::from_millis(1);
 
 /// Maximum bytes of a connection that are recorded for replay.
-const ECHO_BYTES_MAX: usize = 256 << 10;
+const REPLAY_BYTES_MAX: usize = 256 << 10;
 
 /// The faults applied to traffic from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) struct Rule {
     /// Rate limit per connection, or 0 for none.
     pub(crate) bytes_per_second: u64,
     /// Replays one in this many connections later on a new connection. 0 disables replay.
-    pub(crate) echo_one_in: u64,
+    pub(crate) replay_one_in: u64,
 }
 
 /// The network of one cluster.
@@ -51,7 +51,7 @@ struct Shared {
     state: Mutex<State>,
     random: Mutex<Random>,
     is_over: AtomicBool,
-    echoes: AtomicU64,
+    replays: AtomicU64,
 }
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ impl Links {
             state: Mutex::default(),
             random: Mutex::new(Random(seed)),
             is_over: AtomicBool::new(false),
-            echoes: AtomicU64::new(0),
+            replays: AtomicU64::new(0),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -91,7 +91,7 @@ impl Links {
     }
 
     /// Records the node's current process id.
-    pub(crate) fn is_process(&self, node: usize, process: u32) {
+    pub(crate) fn set_process(&self, node: usize, process: u32) {
         self.lock().processes.insert(node, process);
     }
 
@@ -113,8 +113,8 @@ impl Links {
     }
 
     /// Returns the number of replayed connections.
-    pub(crate) fn echoes(&self) -> u64 {
-        self.shared.echoes.load(Ordering::Relaxed)
+    pub(crate) fn replays(&self) -> u64 {
+        self.shared.replays.load(Ordering::Relaxed)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -135,7 +135,7 @@ struct LinkDirection {
     source: TcpStream,
     sink: TcpStream,
     /// The forwarded bytes, if this connection is recorded for replay.
-    said: Option<Arc<Mutex<Vec<u8>>>>,
+    recording: Option<Arc<Mutex<Vec<u8>>>>,
 }
 
 impl Shared {
@@ -160,7 +160,7 @@ impl Shared {
         while !self.is_over() {
             if let Ok((stream, peer)) = listener.accept() {
                 let shared = Arc::clone(&self);
-                start(move || shared.connection(stream, peer, node));
+                start(move || shared.proxy_connection(stream, peer, node));
             } else {
                 let mut waiting = [PollFd::new(listener, PollFlags::IN)];
                 poll(&mut waiting, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).ok();
@@ -169,51 +169,61 @@ impl Shared {
     }
 
     /// Proxies one connection to `node`.
-    fn connection(self: Arc<Self>, near: TcpStream, peer: SocketAddr, node: usize) {
+    fn proxy_connection(self: Arc<Self>, client: TcpStream, peer: SocketAddr, node: usize) {
         let target = lock(&self.state).targets[&node];
         // Connect before the costly owner lookup, because dead nodes are retried many times a
         // second.
-        let Ok(far) = TcpStream::connect_timeout(&target, Duration::from_secs(5)) else { return };
-        let from = near.local_addr().ok().and_then(|own| self.who(peer, own));
+        let Ok(server) = TcpStream::connect_timeout(&target, Duration::from_secs(5)) else {
+            return;
+        };
+        let from = client.local_addr().ok().and_then(|local| self.source_node(peer, local));
         // A closed connection has no owner. Drop it while rules are active, so it cannot bypass
         // them.
-        let is_nobodys = from.is_none() && !lock(&self.state).rules.is_empty();
-        if is_nobodys || self.rule(from, Some(node)).is_refused {
+        let is_unowned = from.is_none() && !lock(&self.state).rules.is_empty();
+        if is_unowned || self.rule(from, Some(node)).is_refused {
             return;
         }
-        let (Ok(near_again), Ok(far_again)) = (near.try_clone(), far.try_clone()) else { return };
-        let one_in = self.rule(from, Some(node)).echo_one_in;
-        let is_echoed = one_in > 0 && self.below(one_in) == 0;
-        let said = is_echoed.then(|| Arc::new(Mutex::new(Vec::new())));
+        let (Ok(client_clone), Ok(server_clone)) = (client.try_clone(), server.try_clone()) else {
+            return;
+        };
+        let one_in = self.rule(from, Some(node)).replay_one_in;
+        let is_replayed = one_in > 0 && self.below(one_in) == 0;
+        let recording = is_replayed.then(|| Arc::new(Mutex::new(Vec::new())));
         let to = Some(node);
-        let there = LinkDirection { from, to, source: near, sink: far, said: said.clone() };
-        let back =
-            LinkDirection { from: to, to: from, source: far_again, sink: near_again, said: None };
+        let forward =
+            LinkDirection { from, to, source: client, sink: server, recording: recording.clone() };
+        let back = LinkDirection {
+            from: to,
+            to: from,
+            source: server_clone,
+            sink: client_clone,
+            recording: None,
+        };
         let shared = Arc::clone(&self);
-        start(move || shared.carry(back));
-        if let Some(said) = said {
+        start(move || shared.forward(back));
+        if let Some(recording) = recording {
             let shared = Arc::clone(&self);
-            start(move || shared.echo(&said, target));
+            start(move || shared.replay(&recording, target));
         }
-        self.carry(there);
+        self.forward(forward);
     }
 
     /// Returns the node that opened the connection from `peer`.
-    fn who(&self, peer: SocketAddr, own: SocketAddr) -> Option<usize> {
+    fn source_node(&self, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
         let processes = self.lock().processes.clone();
-        let owner = sockets::owner(processes.values().copied(), peer, own)?;
+        let owner = sockets::owner(processes.values().copied(), peer, local)?;
         processes.into_iter().find(|(_, process)| *process == owner).map(|(node, _)| node)
     }
 
     /// Copies bytes in one direction until either end closes.
-    fn carry(&self, mut way: LinkDirection) {
-        way.source.set_nodelay(true).ok();
-        way.source.set_read_timeout(Some(Duration::from_millis(100))).ok();
+    fn forward(&self, mut direction: LinkDirection) {
+        direction.source.set_nodelay(true).ok();
+        direction.source.set_read_timeout(Some(Duration::from_millis(100))).ok();
         let mut bytes = vec![0; 64 << 10];
         let mut last = Instant::now();
         let mut is_first = true;
-        while !self.is_over() && !self.rule(way.from, way.to).is_refused {
-            let count = match way.source.read(&mut bytes) {
+        while !self.is_over() && !self.rule(direction.from, direction.to).is_refused {
+            let count = match direction.source.read(&mut bytes) {
                 Ok(0) => break,
                 Ok(count) => count,
                 Err(error)
@@ -223,26 +233,28 @@ impl Shared {
                 }
                 Err(_) => break,
             };
-            let is_new = is_first || last.elapsed() > PAUSE;
+            let is_new = is_first || last.elapsed() > MESSAGE_GAP;
             is_first = false;
-            if !self.hold(&way, count, is_new) || way.sink.write_all(&bytes[..count]).is_err() {
+            if !self.hold(&direction, count, is_new)
+                || direction.sink.write_all(&bytes[..count]).is_err()
+            {
                 break;
             }
-            if let Some(said) = &way.said {
-                let mut said = lock(said);
-                if said.len() + count <= ECHO_BYTES_MAX {
-                    said.extend_from_slice(&bytes[..count]);
+            if let Some(recording) = &direction.recording {
+                let mut recording = lock(recording);
+                if recording.len() + count <= REPLAY_BYTES_MAX {
+                    recording.extend_from_slice(&bytes[..count]);
                 }
             }
             last = Instant::now();
         }
-        way.source.shutdown(Shutdown::Both).ok();
-        way.sink.shutdown(Shutdown::Both).ok();
+        direction.source.shutdown(Shutdown::Both).ok();
+        direction.sink.shutdown(Shutdown::Both).ok();
     }
 
     /// Delays `count` bytes as the rule requires. Returns false if they must be dropped.
-    fn hold(&self, way: &LinkDirection, count: usize, is_new: bool) -> bool {
-        let rule = self.rule(way.from, way.to);
+    fn hold(&self, direction: &LinkDirection, count: usize, is_new: bool) -> bool {
+        let rule = self.rule(direction.from, direction.to);
         if is_new && !rule.delay_max.is_zero() {
             let longest = u64::try_from(rule.delay_max.as_micros()).expect("a short time");
             std::thread::sleep(Duration::from_micros(self.below(longest)));
@@ -250,24 +262,24 @@ impl Shared {
         let microseconds = (count as u64 * 1_000_000).checked_div(rule.bytes_per_second);
         std::thread::sleep(Duration::from_micros(microseconds.unwrap_or(0)));
         loop {
-            let rule = self.rule(way.from, way.to);
+            let rule = self.rule(direction.from, direction.to);
             if rule.is_refused || self.is_over() {
                 return false;
             }
             if !rule.is_cut {
                 return true;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Replays recorded bytes later on a new connection. Skips forwarded client requests: TCP never
     /// duplicates them, and only Raft messages are designed to tolerate duplicates.
-    fn echo(&self, said: &Mutex<Vec<u8>>, target: SocketAddr) {
+    fn replay(&self, recording: &Mutex<Vec<u8>>, target: SocketAddr) {
         std::thread::sleep(Duration::from_millis(50 + self.below(1_500)));
-        let bytes = lock(said).clone();
-        let is_a_clients = bytes.windows(8).any(|window| window == b"/forward");
-        if is_a_clients || bytes.is_empty() || self.is_over() {
+        let bytes = lock(recording).clone();
+        let is_client_request = bytes.windows(8).any(|window| window == b"/forward");
+        if is_client_request || bytes.is_empty() || self.is_over() {
             return;
         }
         if let Ok(mut stream) = TcpStream::connect_timeout(&target, Duration::from_secs(1)) {
@@ -275,7 +287,7 @@ impl Shared {
             stream.set_read_timeout(Some(Duration::from_millis(500))).ok();
             let mut answer = Vec::new();
             stream.read_to_end(&mut answer).ok();
-            self.echoes.fetch_add(1, Ordering::Relaxed);
+            self.replays.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -285,11 +297,11 @@ fn start(work: impl FnOnce() + Send + 'static) {
 }
 
 #[test]
-fn bytes_are_held_one_way_and_given_on_later() {
+fn a_cut_holds_bytes_in_one_direction_until_it_heals() {
     let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let links = Links::new(1);
     let address = links.add(2, server.local_addr().unwrap());
-    links.is_process(1, std::process::id());
+    links.set_process(1, std::process::id());
     let mut near = TcpStream::connect(address).unwrap();
     let (mut far, _) = server.accept().unwrap();
     let mut byte = [0; 1];

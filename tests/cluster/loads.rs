@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::cluster::harness::{Cluster, Plan};
 use crate::cluster::scenario::{Scenario, seed};
 use crate::support::client::Client;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::{StopOnDrop, database, eventually};
 
 /// Socket timeout during a backup or load.
@@ -23,15 +23,15 @@ const SLOW_ROWS: u32 = 2_000;
 const SLOW_MAX: Duration = Duration::from_secs(240);
 
 /// The stop flag and success counters of the background backups and loads.
-struct Disturbance {
+struct BackgroundJobs {
     is_over: AtomicBool,
     backups: AtomicU64,
     loads: AtomicU64,
 }
 
-impl Disturbance {
-    fn run(&self, addresses: &[std::net::SocketAddr], scratch: &std::path::Path) {
-        let path = scratch.join("copy.db");
+impl BackgroundJobs {
+    fn run(&self, addresses: &[std::net::SocketAddr], temp_dir: &std::path::Path) {
+        let path = temp_dir.join("copy.db");
         for turn in 0.. {
             if self.is_over.load(Ordering::Relaxed) {
                 return;
@@ -50,14 +50,14 @@ impl Disturbance {
             if reply.status() != 200 {
                 continue;
             }
-            assert_whole(&reply.body, target, &path);
+            assert_consistent(&reply.body, target, &path);
             self.backups.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
 /// Asserts that a fully received backup is a consistent snapshot.
-fn assert_whole(bytes: &[u8], target: &str, path: &std::path::Path) {
+fn assert_consistent(bytes: &[u8], target: &str, path: &std::path::Path) {
     if target.contains("sql") {
         assert!(bytes.ends_with(b"COMMIT;\n"), "{target} is cut short and looks whole");
         return;
@@ -66,17 +66,17 @@ fn assert_whole(bytes: &[u8], target: &str, path: &std::path::Path) {
         std::fs::remove_file(format!("{}{suffix}", path.display())).ok();
     }
     std::fs::write(path, bytes).expect("a file can be written");
-    database::assert_sound(path);
+    database::assert_intact(path);
     let connection = database::open(path);
     let sql = "SELECT (SELECT sum(n) FROM account), (SELECT count(*) % 2 FROM texts)";
-    let found = connection.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
-    let found: (i64, i64) = found.expect("a backup can be read");
-    assert_eq!(found, (800, 0), "{target} is torn");
+    let values = connection.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
+    let values: (i64, i64) = values.expect("a backup can be read");
+    assert_eq!(values, (800, 0), "{target} is torn");
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn backups_and_loads_go_on_while_nodes_die() {
+fn backups_and_loads_continue_while_nodes_are_killed() {
     let Some(mut scenario) = Scenario::begin("backups", Plan::default()) else { return };
     let leader = scenario.cluster.leader();
     let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4000)
@@ -87,43 +87,43 @@ fn backups_and_loads_go_on_while_nodes_die() {
         fill,
     ]);
     let addresses: Vec<_> = scenario.cluster.nodes.iter().map(|node| node.http).collect();
-    let scratch = tempfile::tempdir().expect("a temporary directory can be made");
-    let disturbance = Disturbance {
+    let temp_dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let jobs = BackgroundJobs {
         is_over: AtomicBool::new(false),
         backups: AtomicU64::new(0),
         loads: AtomicU64::new(0),
     };
     std::thread::scope(|scope| {
-        let thread = scope.spawn(|| disturbance.run(&addresses, scratch.path()));
-        let end = StopOnDrop(&disturbance.is_over);
-        scenario.pass(2_000);
+        let thread = scope.spawn(|| jobs.run(&addresses, temp_dir.path()));
+        let end = StopOnDrop(&jobs.is_over);
+        scenario.run_for(2_000);
         for turn in 0..4 {
             let leader = scenario.cluster.leader();
             let victim = if turn % 2 == 0 { leader } else { scenario.cluster.others(leader)[0] };
             scenario.kill9(victim);
             scenario.await_writes(20);
             scenario.spawn(victim);
-            scenario.pass(1_500);
+            scenario.run_for(1_500);
         }
         eventually("some backups and loads succeed", SLOW_MAX, || {
-            let is_enough = disturbance.backups.load(Ordering::Relaxed) >= 3
-                && disturbance.loads.load(Ordering::Relaxed) >= 1;
+            let is_enough = jobs.backups.load(Ordering::Relaxed) >= 3
+                && jobs.loads.load(Ordering::Relaxed) >= 1;
             (is_enough || thread.is_finished()).then_some(())
         });
         drop(end);
         thread.join().expect("no copy is torn");
     });
-    let (backups, loads) = (disturbance.backups.into_inner(), disturbance.loads.into_inner());
-    say(&format!("backups: {backups} copies were whole, {loads} texts were loaded"));
+    let (backups, loads) = (jobs.backups.into_inner(), jobs.loads.into_inner());
+    print_stderr(&format!("backups: {backups} copies were whole, {loads} texts were loaded"));
     scenario.end();
 }
 
 /// Returns a backup of the leader's database with the epoch changed.
 fn next_epoch(cluster: &Cluster, epoch: i64) -> Vec<u8> {
-    let copy = cluster.node(cluster.leader()).get("/db/backup?fmt=delete");
-    assert_eq!(copy.status(), 200, "{}", copy.text());
-    let path = cluster.scratch().join("epoch.db");
-    std::fs::write(&path, copy.body).expect("a file can be written");
+    let backup = cluster.node(cluster.leader()).get("/db/backup?fmt=delete");
+    assert_eq!(backup.status(), 200, "{}", backup.text());
+    let path = cluster.temp_dir().join("epoch.db");
+    std::fs::write(&path, backup.body).expect("a file can be written");
     let connection = Connection::open(&path).expect("a backup opens");
     connection.execute("UPDATE epoch SET n = ?", [epoch]).expect("a backup can be changed");
     connection.close().expect("nothing is in use");
@@ -149,10 +149,10 @@ fn files_are_loaded_whole_or_not_at_all() {
         let leader = cluster.leader();
         let others = cluster.others(leader);
         let file = next_epoch(&cluster, epoch + 1);
-        let asked = if turn % 2 == 0 { others[0] } else { leader };
+        let contacted = if turn % 2 == 0 { others[0] } else { leader };
         let victim = [None, None, Some(leader), Some(others[0]), Some(others[1]), Some(leader)]
             [usize::try_from(turn).expect("small")];
-        let address = cluster.node(asked).http;
+        let address = cluster.node(contacted).http;
         let is_done = std::thread::scope(|scope| {
             let load = scope.spawn(|| {
                 let mut client = Client::connect_within(address, SILENCE_MAX).ok()?;
@@ -165,18 +165,18 @@ fn files_are_loaded_whole_or_not_at_all() {
             }
             load.join().expect("no panic")
         });
-        say(&format!("load {turn} through n{asked}, n{victim:?} killed: {is_done:?}"));
+        print_stderr(&format!("load {turn} through n{contacted}, n{victim:?} killed: {is_done:?}"));
         if let Some(victim) = victim {
             cluster.spawn(victim);
         }
         cluster.converge(Duration::from_secs(90));
-        let found = cluster.node(1).rows("SELECT n, (SELECT count(*) FROM bulk) FROM epoch");
-        let found = (found[0][0].as_i64(), found[0][1].as_i64());
+        let values = cluster.node(1).rows("SELECT n, (SELECT count(*) FROM bulk) FROM epoch");
+        let values = (values[0][0].as_i64(), values[0][1].as_i64());
         let is_done = is_done.is_some_and(|(_, is_success, _)| is_success);
-        assert_eq!(found.1, Some(20), "the rows");
-        assert!(found.0 == Some(epoch + 1) || !is_done && found.0 == Some(epoch), "{found:?}");
+        assert_eq!(values.1, Some(20), "the rows");
+        assert!(values.0 == Some(epoch + 1) || !is_done && values.0 == Some(epoch), "{values:?}");
         assert!(is_done || victim.is_some(), "nobody died, and it was not loaded");
-        epoch = found.0.expect("a number");
+        epoch = values.0.expect("a number");
     }
 }
 
@@ -245,12 +245,12 @@ fn a_long_statement_causes_no_election() {
         assert!(reply.is_success(), "{}", reply.text());
         begin.elapsed()
     });
-    say(&format!("an index took {took:.1?} at the leader"));
+    print_stderr(&format!("an index took {took:.1?} at the leader"));
     assert!(took > Duration::from_secs(2), "{took:?} shows nothing");
     eventually("the followers have it too", SLOW_MAX, || {
         let sql = "SELECT count(*) FROM sqlite_schema WHERE name = 'long_one'";
-        let found = |node: &crate::cluster::node::Node| node.rows(sql) == json!([[1]]);
-        scenario.cluster.nodes.iter().all(found).then_some(())
+        let has_index = |node: &crate::cluster::node::Node| node.rows(sql) == json!([[1]]);
+        scenario.cluster.nodes.iter().all(has_index).then_some(())
     });
     assert_eq!(scenario.cluster.term(), term, "an election because of a long statement");
     // `Scenario::end` checks every index, which would take as long as building this one.

@@ -16,7 +16,7 @@ use crate::support::{corrupt, eventually};
 /// Enough rows to fill several blocks of the log.
 const ROWS: usize = 30;
 
-const IN_DOUBT: &str = "may have lost entries or a vote";
+const DISTRUSTS_LOG: &str = "may have lost entries or a vote";
 
 /// A cluster with an empty table, which a checkpoint covers on every node.
 fn cluster() -> Option<Cluster> {
@@ -52,8 +52,8 @@ fn fill(cluster: &Cluster, round: &str) {
 fn await_rows(cluster: &Cluster, number: usize, rows: usize) {
     let target = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t";
     eventually("the node has all rows", CONVERGE_MAX, || {
-        let found = cluster.node(number).ask(target);
-        (found["results"][0]["values"] == json!([[rows]])).then_some(())
+        let response = cluster.node(number).get_json(target);
+        (response["results"][0]["values"] == json!([[rows]])).then_some(())
     });
 }
 
@@ -101,11 +101,11 @@ fn a_leader_or_follower_with_a_damaged_log_heals_and_counts_again() {
 }
 
 #[test]
-fn a_follower_that_is_put_back_from_an_image_catches_up() {
+fn a_follower_restored_from_a_disk_image_catches_up() {
     let Some(mut cluster) = cluster() else { return };
     let victim = cluster.others(cluster.leader())[0];
     let (directory, image) =
-        (cluster.node(victim).directory().to_owned(), cluster.scratch().join("image"));
+        (cluster.node(victim).directory().to_owned(), cluster.temp_dir().join("image"));
     cluster.kill9(victim);
     assert!(Command::new("cp").arg("-a").args([&directory, &image]).status().unwrap().success());
     cluster.spawn(victim);
@@ -131,7 +131,7 @@ fn stop_with_two_copies(cluster: &mut Cluster) -> [usize; 3] {
     await_rows(cluster, leader, ROWS);
     cluster.kill9(victim);
     cluster.kill9(leader);
-    corrupt::lose_proof_of_wal(cluster.node(victim).directory());
+    corrupt::lose_wal_states(cluster.node(victim).directory());
     [leader, victim, lagging]
 }
 
@@ -151,16 +151,16 @@ fn start_without_electing(cluster: &mut Cluster, victim: usize, lagging: usize) 
             (role == "Candidate").then_some(())
         });
     }
-    cluster.node(victim).await_line(IN_DOUBT);
+    cluster.node(victim).await_line(DISTRUSTS_LOG);
 }
 
 fn client(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
     let host = cluster.node(number).http.to_string();
-    quorlite_alone(cluster.scratch(), &[&["-H", &host], words].concat()).run()
+    quorlite_alone(cluster.temp_dir(), &[&["-H", &host], words].concat()).run()
 }
 
 #[test]
-fn a_node_that_has_lost_entries_elects_nobody_who_lacks_them() {
+fn a_node_that_lost_entries_elects_no_leader_without_them() {
     for kind in ["flipped", "zeros", "0xFF", "zeros in the watermark too"] {
         let Some(mut cluster) = cluster() else { return };
         let [leader, victim, lagging] = stop_with_two_copies(&mut cluster);
@@ -215,20 +215,20 @@ fn two_of_three_elect_a_leader_after_a_power_cut_that_tears_their_last_write() {
     fill(&cluster, "after the cut");
     for number in left {
         await_rows(&cluster, number, 2 * ROWS);
-        assert!(!cluster.node(number).said().contains(IN_DOUBT), "node {number}");
+        assert!(!cluster.node(number).log_text().contains(DISTRUSTS_LOG), "node {number}");
     }
 }
 
 #[test]
 fn a_member_keeps_the_writes_that_the_others_have_lost_without_a_trace() {
     for is_compacted in [false, true] {
-        bring_lost_writes_back(is_compacted, "restore FILE --table NAME --only-missing");
+        recover_lost_writes(is_compacted, "restore FILE --table NAME --only-missing");
     }
 }
 
 /// Makes a cluster lose writes that one member still has. Asserts that this member's alarm
 /// recommends `command`, and that running it recovers the writes.
-pub(crate) fn bring_lost_writes_back(is_compacted: bool, command: &str) {
+pub(crate) fn recover_lost_writes(is_compacted: bool, command: &str) {
     let Some(mut cluster) = cluster() else { return };
     let [keeper, victim, lagging] = stop_with_two_copies(&mut cluster);
     erase_half(&cluster, victim, 0);
@@ -243,7 +243,7 @@ pub(crate) fn bring_lost_writes_back(is_compacted: bool, command: &str) {
     }
     cluster.spawn(keeper);
     let alarm = |cluster: &Cluster| {
-        cluster.node(keeper).ask("/status?key=store.quorlite")["lost_writes"].take()
+        cluster.node(keeper).get_json("/status?key=store.quorlite")["lost_writes"].take()
     };
     let advice =
         eventually("the alarm", CONVERGE_MAX, || alarm(&cluster).as_str().map(str::to_owned));
@@ -293,9 +293,9 @@ fn a_leader_that_cannot_read_an_entry_or_its_body_sends_the_database() {
         cluster.await_all_ready(CONVERGE_MAX);
         cluster.converge(CONVERGE_MAX);
         await_rows(&cluster, lagging, ROWS * (round + 1));
-        let said = cluster.node(leader).said();
-        let has_dropped = said.matches("the log now begins after entry").count() > round;
-        assert!(has_dropped || cluster.leader() != leader, "{kind}: {said}");
-        assert!(cluster.node_mut(leader).ended().is_none(), "{kind}: {said}");
+        let log = cluster.node(leader).log_text();
+        let has_dropped = log.matches("the log now begins after entry").count() > round;
+        assert!(has_dropped || cluster.leader() != leader, "{kind}: {log}");
+        assert!(cluster.node_mut(leader).exit_status().is_none(), "{kind}: {log}");
     }
 }

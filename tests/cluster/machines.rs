@@ -39,7 +39,7 @@ fn full_disk(name: &'static str, is_leader: bool) {
         let now = scenario.cluster.other_leader(victim);
         assert_ne!(now, victim, "a leader that cannot write leads on");
     }
-    scenario.pass(2_000);
+    scenario.run_for(2_000);
     scenario.await_writes(50);
     scenario.cluster.release_disk(victim);
     scenario.end();
@@ -59,7 +59,7 @@ fn a_leaders_disk_is_full() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn all_disks_are_full_and_then_are_not() {
+fn the_cluster_recovers_after_all_disks_were_full() {
     if !may_mount() {
         return;
     }
@@ -97,31 +97,31 @@ fn with_faults() -> Plan {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn the_leaders_disk_stands_still() {
+fn writes_continue_while_the_leaders_disk_stalls() {
     let Some(scenario) = Scenario::begin("stalled disk", with_faults()) else { return };
     for _ in 0..2 {
         let leader = scenario.cluster.leader();
         scenario.cluster.begin_fault(leader, Fault::Stall);
         // Either another node takes over, or the followers commit without the leader's disk.
         scenario.await_writes(30);
-        scenario.pass(3_000);
+        scenario.run_for(3_000);
         scenario.await_writes(30);
         scenario.cluster.end_fault(leader);
-        scenario.pass(500);
+        scenario.run_for(500);
     }
     scenario.end();
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_followers_disk_stands_still() {
+fn a_stalled_follower_disk_causes_no_election() {
     let Some(scenario) = Scenario::begin("stalled follower", with_faults()) else { return };
     let leader = scenario.cluster.leader();
     let follower = scenario.cluster.others(leader)[0];
     let term = scenario.cluster.term();
     scenario.cluster.begin_fault(follower, Fault::Stall);
     scenario.await_writes(100);
-    scenario.pass(3_000);
+    scenario.run_for(3_000);
     scenario.await_writes(50);
     scenario.cluster.end_fault(follower);
     assert_eq!(scenario.cluster.term(), term, "an election because of a follower's disk");
@@ -130,14 +130,14 @@ fn a_followers_disk_stands_still() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn slow_disks_only_slow_down() {
+fn slow_disks_cause_no_election() {
     let Some(scenario) = Scenario::begin("slow disks", with_faults()) else { return };
     let term = scenario.cluster.term();
     for number in 1..=3 {
         scenario.cluster.begin_fault(number, Fault::Slow(150));
     }
     scenario.await_writes(30);
-    scenario.pass(3_000);
+    scenario.run_for(3_000);
     assert_eq!(scenario.cluster.term(), term, "an election because of slow disks");
     scenario.end();
 }
@@ -145,7 +145,7 @@ fn slow_disks_only_slow_down() {
 /// A sync on an SD card can take seconds, while the election timeout is one second.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn disks_that_are_slower_than_an_election_are_written_to() {
+fn writes_succeed_on_disks_slower_than_the_election_timeout() {
     let Some(cluster) = Cluster::start(with_faults()) else { return };
     cluster.node(cluster.leader()).execute(&["CREATE TABLE t (n)"]);
     for number in 1..=3 {
@@ -171,23 +171,23 @@ fn disks_that_are_slower_than_an_election_are_written_to() {
 
 /// A failed sync cannot be retried safely, so the process exits and the other nodes continue.
 #[test]
-fn the_leaders_disk_breaks() {
+fn a_leader_exits_when_a_sync_fails() {
     let Some(mut scenario) = Scenario::begin("broken disk", with_faults()) else { return };
     let leader = scenario.cluster.leader();
     scenario.cluster.begin_fault(leader, Fault::Fail);
-    let status = scenario.cluster.node_mut(leader).await_end(Duration::from_secs(90));
+    let status = scenario.cluster.node_mut(leader).await_exit(Duration::from_secs(90));
     assert!(!status.success(), "a node whose disk is broken ended with {status}");
-    scenario.workload.is_reborn(&scenario.cluster, leader);
+    scenario.workload.record_restart(&scenario.cluster, leader);
     scenario.await_writes(50);
-    let said = scenario.cluster.node(leader).said();
-    assert!(said.contains("sync"), "it does not say what was wrong");
+    let log = scenario.cluster.node(leader).log_text();
+    assert!(log.contains("sync"), "it does not say what was wrong");
     scenario.end();
 }
 
 /// One wrong clock must not make the time in SQL go backwards, even when the leader changes.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn clocks_are_set_and_nobody_minds() {
+fn clock_steps_never_move_sql_time_backwards() {
     let Some(scenario) = Scenario::begin("clocks", with_faults()) else { return };
     let mut random = Random(scenario.cluster.term());
     let leader = scenario.cluster.leader();
@@ -207,7 +207,7 @@ fn clocks_are_set_and_nobody_minds() {
         write(leader, "a write before the clock is set");
         scenario.cluster.begin_fault(leader, Fault::Clock(seconds));
         write(leader, "a write after the clock was set");
-        scenario.pass(500 + random.below(1_000));
+        scenario.run_for(500 + random.below(1_000));
         scenario.await_writes(20);
     }
     // Transfer the leadership to a node whose clock was never changed.
@@ -232,7 +232,7 @@ fn year(cluster: &Cluster, number: usize) -> i64 {
 
 /// The first node last checked its clock while it was still the only member.
 #[test]
-fn a_clock_that_jumps_just_after_others_joined_is_not_believed() {
+fn a_clock_jump_just_after_others_joined_is_ignored() {
     let Some(cluster) = Cluster::start(with_faults()) else { return };
     let wrong = cluster.leader();
     cluster.node(wrong).execute(&["CREATE TABLE time (year TEXT)"]);
@@ -323,14 +323,14 @@ fn faults_reach_the_process() {
     });
     cluster.begin_fault(1, Fault::Fail);
     assert!(!cluster.try_write(1, "INSERT INTO t VALUES(3)"), "acknowledged by a broken disk");
-    assert!(!cluster.node_mut(1).await_end(Duration::from_secs(90)).success(), "it ends");
+    assert!(!cluster.node_mut(1).await_exit(Duration::from_secs(90)).success(), "it ends");
 }
 
 /// Checks only that a cluster works on addresses other than loopback.
 #[test]
-fn a_cluster_over_a_bridge_is_a_cluster() {
+fn a_cluster_works_across_network_namespaces() {
     let plan = Plan { network: NetworkKind::Namespaces, ..Plan::default() };
     let Some(scenario) = Scenario::begin("bridge of namespaces", plan) else { return };
-    scenario.pass(1_000);
+    scenario.run_for(1_000);
     scenario.end();
 }

@@ -11,28 +11,29 @@ use crate::cluster::scenario::Scenario;
 use crate::support::eventually;
 
 /// Timeout for a membership change to reach all nodes.
-const KNOWN_MAX: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The members as node `contacted` lists them, sorted: id, address and whether the member votes.
-fn members(cluster: &Cluster, asked: usize) -> Vec<(String, String, bool)> {
-    let nodes = cluster.node(asked).ask("/nodes?nonvoters&ver=2&timeout=2s")["nodes"].clone();
+fn members(cluster: &Cluster, contacted: usize) -> Vec<(String, String, bool)> {
+    let nodes =
+        cluster.node(contacted).get_json("/nodes?nonvoters&ver=2&timeout=2s")["nodes"].clone();
     let text = |node: &Value, key: &str| node[key].as_str().unwrap_or("").to_owned();
     let nodes = nodes.as_array().cloned().unwrap_or_default();
-    let mut found: Vec<_> = nodes
+    let mut listed: Vec<_> = nodes
         .iter()
         .map(|node| (text(node, "id"), text(node, "addr"), node["voter"] == json!(true)))
         .collect();
-    found.sort();
-    found
+    listed.sort();
+    listed
 }
 
-fn ids(cluster: &Cluster, asked: usize) -> Vec<String> {
-    members(cluster, asked).into_iter().map(|(id, _, _)| id).collect()
+fn ids(cluster: &Cluster, contacted: usize) -> Vec<String> {
+    members(cluster, contacted).into_iter().map(|(id, _, _)| id).collect()
 }
 
-fn remove(cluster: &Cluster, asked: usize, id: &str) {
+fn remove(cluster: &Cluster, contacted: usize, id: &str) {
     let body = json!({ "id": id }).to_string();
-    let reply = cluster.node(asked).request("DELETE", "/remove", body.as_bytes());
+    let reply = cluster.node(contacted).request("DELETE", "/remove", body.as_bytes());
     assert_eq!(reply.status(), 200, "removing {id}: {}", reply.text());
 }
 
@@ -44,7 +45,7 @@ fn members_come_and_go_under_load() {
     // One node joins through a follower, and one through the leader.
     let fourth = scenario.add(followers[0], &[]);
     let fifth = scenario.add(leader, &[]);
-    eventually("all five vote", KNOWN_MAX, || {
+    eventually("all five vote", TIMEOUT, || {
         let known = members(&scenario.cluster, followers[1]);
         (known.len() == 5 && known.iter().all(|(_, _, votes)| *votes)).then_some(())
     });
@@ -61,8 +62,8 @@ fn members_come_and_go_under_load() {
     scenario.await_writes(50);
     assert_eq!(ids(&scenario.cluster, next).len(), 3, "{:?}", ids(&scenario.cluster, next));
     // After this kill the quorum depends on the new members.
-    let still = [followers[1], fourth, fifth];
-    let victim = still.into_iter().find(|number| ![leader, next].contains(number));
+    let remaining = [followers[1], fourth, fifth];
+    let victim = remaining.into_iter().find(|number| ![leader, next].contains(number));
     let victim = victim.expect("two follow");
     scenario.kill9(victim);
     scenario.await_writes(50);
@@ -94,9 +95,9 @@ fn a_node_that_the_others_need_is_not_removed() {
 /// In the first pass nodes send the secret without requiring it. In the second they require it.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_secret_is_given_to_a_running_cluster_node_by_node() {
+fn a_cluster_secret_is_rolled_out_node_by_node() {
     let Some(mut scenario) = Scenario::begin("secret", Plan::default()) else { return };
-    let file = scenario.cluster.scratch().join("secret");
+    let file = scenario.cluster.temp_dir().join("secret");
     fs::write(&file, "what all nodes know").expect("the folder is there");
     let file = file.display().to_string();
     for flags in [
@@ -109,7 +110,7 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
             scenario.cluster.node_mut(number).launch_options.flags =
                 flags.iter().map(|&flag| flag.to_owned()).collect();
             scenario.spawn(number);
-            scenario.cluster.await_all_ready(KNOWN_MAX);
+            scenario.cluster.await_all_ready(TIMEOUT);
             scenario.await_writes(20);
         }
     }
@@ -121,8 +122,13 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
     scenario.cluster.node_mut(away).launch_options.flags =
         vec!["-cluster-secret".to_owned(), other];
     scenario.spawn(away);
-    eventually("it says so", KNOWN_MAX, || {
-        scenario.cluster.node(away).said().contains("because it sends another secret").then_some(())
+    eventually("it says so", TIMEOUT, || {
+        scenario
+            .cluster
+            .node(away)
+            .log_text()
+            .contains("because it sends another secret")
+            .then_some(())
     });
     scenario.kill9(away);
     scenario.cluster.node_mut(away).launch_options.flags = vec!["-cluster-secret".to_owned(), file];
@@ -133,7 +139,7 @@ fn a_secret_is_given_to_a_running_cluster_node_by_node() {
 /// The node does not know that it was removed, so it campaigns.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_removed_node_disturbs_nobody() {
+fn a_removed_node_causes_no_election() {
     let Some(mut scenario) = Scenario::begin("removed", Plan::default()) else { return };
     let leader = scenario.cluster.leader();
     let others = scenario.cluster.others(leader);
@@ -144,7 +150,7 @@ fn a_removed_node_disturbs_nobody() {
     scenario.cluster.node_mut(gone).join = Vec::new();
     scenario.spawn(gone);
     // Wait until the removed node has had time to search for its former peers.
-    scenario.pass(7_000);
+    scenario.run_for(7_000);
     scenario.await_writes(50);
     assert_eq!(ids(&scenario.cluster, leader).len(), 2, "it has come back by itself");
     let now = [leader, others[1]].map(|number| scenario.cluster.role(number));
@@ -171,28 +177,28 @@ fn a_read_replica_follows_and_never_leads() {
     for &number in &voters {
         scenario.kill9(number);
     }
-    scenario.pass(2_500);
+    scenario.run_for(2_500);
     let write = "UPDATE counter SET n = n + 1";
     assert!(!scenario.cluster.try_write(leader, write), "written without a majority of voters");
     assert!(scenario.cluster.node(replica).get("/db/query?level=none&q=SELECT%201").is_success());
     for &number in &voters {
         scenario.spawn(number);
     }
-    scenario.cluster.await_all_ready(KNOWN_MAX);
+    scenario.cluster.await_all_ready(TIMEOUT);
     scenario.kill9(replica);
     scenario.await_writes(20);
     scenario.end();
 }
 
 #[test]
-fn leadership_is_handed_on_under_load() {
+fn leadership_is_transferred_under_load() {
     let Some(scenario) = Scenario::begin("transfers", Plan::steady()) else { return };
     for turn in 0..6 {
         let leader = scenario.cluster.leader();
         let others = scenario.cluster.others(leader);
         // Send the request to each of the three nodes in turn.
-        let asked = [leader, others[0], others[1]][turn % 3];
-        scenario.cluster.transfer(asked, others[turn % 2]);
+        let contacted = [leader, others[0], others[1]][turn % 3];
+        scenario.cluster.transfer(contacted, others[turn % 2]);
         scenario.await_writes(20);
     }
     scenario.end();
@@ -200,21 +206,21 @@ fn leadership_is_handed_on_under_load() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn nodes_move_one_by_one() {
+fn nodes_change_their_addresses_one_by_one() {
     let Some(mut scenario) = Scenario::begin("moves", Plan::default()) else { return };
     for number in 1..=3 {
-        let asked = scenario.cluster.others(number)[0];
-        let address = scenario.cluster.node(asked).advertised;
+        let contacted = scenario.cluster.others(number)[0];
+        let address = scenario.cluster.node(contacted).advertised;
         let status = scenario.cluster.node_mut(number).terminate();
         assert!(status.success(), "n{number} ended with {status}");
         scenario.await_writes(20);
         scenario.cluster.move_node(number);
         scenario.cluster.node_mut(number).join = vec![address];
         scenario.spawn(number);
-        scenario.cluster.await_all_ready(KNOWN_MAX);
+        scenario.cluster.await_all_ready(TIMEOUT);
         let moved = scenario.cluster.node(number).advertised.to_string();
-        eventually("the new address is known", KNOWN_MAX, || {
-            let known = members(&scenario.cluster, asked);
+        eventually("the new address is known", TIMEOUT, || {
+            let known = members(&scenario.cluster, contacted);
             known.iter().any(|(_, address, _)| *address == moved).then_some(())
         });
     }
@@ -225,7 +231,7 @@ fn nodes_move_one_by_one() {
 /// Every node always starts with the same join list, which includes its own address.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn members_are_started_as_ever_and_never_give_up() {
+fn members_restart_with_the_same_join_list_and_never_give_up() {
     let Some(mut scenario) = Scenario::begin("restarts", Plan::default()) else { return };
     let list: Vec<_> = scenario.cluster.nodes.iter().map(|node| node.advertised).collect();
     for node in &mut scenario.cluster.nodes {
@@ -237,7 +243,7 @@ fn members_are_started_as_ever_and_never_give_up() {
         }
         let back: Vec<usize> = (1..=3).filter(|number| Some(*number) != away).collect();
         back.iter().for_each(|number| scenario.spawn(*number));
-        scenario.cluster.await_all_ready(KNOWN_MAX);
+        scenario.cluster.await_all_ready(TIMEOUT);
         scenario.await_writes(20);
     }
     // A member that reaches no peer keeps waiting after its join attempt fails.
@@ -245,8 +251,8 @@ fn members_are_started_as_ever_and_never_give_up() {
         scenario.kill9(number);
     }
     scenario.spawn(3);
-    scenario.pass(2_000);
-    assert_eq!(scenario.cluster.node_mut(3).ended(), None, "a member has given up");
+    scenario.run_for(2_000);
+    assert_eq!(scenario.cluster.node_mut(3).exit_status(), None, "a member has given up");
     scenario.end();
 }
 
@@ -269,10 +275,10 @@ fn a_majority_that_has_moved_is_found_again() {
         scenario.spawn(number);
     }
     scenario.spawn(leader);
-    scenario.cluster.await_all_ready(KNOWN_MAX);
+    scenario.cluster.await_all_ready(TIMEOUT);
     let expected: Vec<String> =
         scenario.cluster.nodes.iter().map(|node| node.advertised.to_string()).collect();
-    eventually("everybody is listed where it is", KNOWN_MAX, || {
+    eventually("everybody is listed where it is", TIMEOUT, || {
         let known = members(&scenario.cluster, leader);
         let known: Vec<String> = known.into_iter().map(|(_, address, _)| address).collect();
         (known == expected).then_some(())
@@ -281,7 +287,7 @@ fn a_majority_that_has_moved_is_found_again() {
 }
 
 #[test]
-fn all_nodes_move_at_once() {
+fn all_nodes_change_their_addresses_with_peers_json() {
     let Some(mut scenario) = Scenario::begin("all moved", Plan::default()) else { return };
     for number in 1..=3 {
         scenario.kill9(number);
@@ -299,7 +305,7 @@ fn all_nodes_move_at_once() {
         fs::write(path, Value::from(peers.clone()).to_string()).expect("the folder is there");
         scenario.spawn(number);
     }
-    scenario.cluster.await_all_ready(KNOWN_MAX);
+    scenario.cluster.await_all_ready(TIMEOUT);
     let listed = members(&scenario.cluster, 1);
     for node in &scenario.cluster.nodes {
         let expected = (node.id(), node.advertised.to_string(), true);
@@ -314,10 +320,10 @@ fn all_nodes_move_at_once() {
 /// log must not fork.
 #[test]
 fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
-    let plan = Plan { network: NetworkKind::Nothing, ..Plan::default() };
+    let plan = Plan { network: NetworkKind::Loopback, ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     let recovered = cluster.leader();
-    eventually("all three vote", KNOWN_MAX, || {
+    eventually("all three vote", TIMEOUT, || {
         let known = members(&cluster, recovered);
         (known.iter().filter(|(_, _, votes)| *votes).count() == 3).then_some(())
     });
@@ -330,24 +336,24 @@ fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
     let path = node.directory().join("raft/peers.json");
     fs::write(&path, peers.to_string()).expect("the folder is there");
     cluster.spawn(recovered);
-    let status = cluster.node_mut(recovered).await_end(KNOWN_MAX);
-    let said = cluster.node(recovered).said();
-    assert!(!status.success() && said.contains("follows a leader, at"), "{said}");
+    let status = cluster.node_mut(recovered).await_exit(TIMEOUT);
+    let log = cluster.node(recovered).log_text();
+    assert!(!status.success() && log.contains("follows a leader, at"), "{log}");
     assert!(path.exists(), "nothing was changed");
     // Repeat while the other nodes are down, and restart them later.
     for &number in &others {
         cluster.kill9(number);
     }
     cluster.spawn(recovered);
-    cluster.await_all_ready(KNOWN_MAX);
+    cluster.await_all_ready(TIMEOUT);
     for &number in &others {
         cluster.spawn(number);
     }
-    eventually("the others hear of it", KNOWN_MAX, || {
-        let is_told = |number: &usize| cluster.node(*number).said().contains("has been removed");
-        others.iter().any(is_told).then_some(())
+    eventually("the others hear of it", TIMEOUT, || {
+        let knows = |number: &usize| cluster.node(*number).log_text().contains("has been removed");
+        others.iter().any(knows).then_some(())
     });
-    eventually("nobody else leads", KNOWN_MAX, || {
+    eventually("nobody else leads", TIMEOUT, || {
         let roles = others.iter().filter_map(|number| cluster.role(*number));
         let roles: Vec<String> = roles.map(|(role, _)| role).collect();
         (roles == ["Follower", "Follower"]).then_some(())
@@ -358,7 +364,7 @@ fn members_set_by_hand_on_some_nodes_make_no_second_majority() {
 
 /// Two of three nodes are lost permanently. The third continues alone with all its data.
 #[test]
-fn the_last_of_three_goes_on_alone() {
+fn the_last_of_three_continues_alone_with_peers_json() {
     let Some(mut scenario) = Scenario::begin("alone", Plan::default()) else { return };
     let leader = scenario.cluster.leader();
     for number in scenario.cluster.others(leader) {
@@ -371,26 +377,26 @@ fn the_last_of_three_goes_on_alone() {
     fs::write(path, peers.to_string()).expect("the folder is there");
     scenario.cluster.node_mut(leader).join = Vec::new();
     scenario.spawn(leader);
-    scenario.cluster.await_all_ready(KNOWN_MAX);
+    scenario.cluster.await_all_ready(TIMEOUT);
     assert_eq!(ids(&scenario.cluster, leader), [scenario.cluster.node(leader).id()]);
     scenario.end();
 }
 
 #[test]
-fn a_node_without_its_disk_comes_back_under_its_name() {
+fn a_wiped_node_rejoins_under_its_old_id() {
     let Some(mut scenario) = Scenario::begin("wiped", Plan::default()) else { return };
     for _ in 0..2 {
         let leader = scenario.cluster.leader();
-        let asked = scenario.cluster.others(leader)[0];
-        let address = scenario.cluster.node(asked).advertised;
+        let contacted = scenario.cluster.others(leader)[0];
+        let address = scenario.cluster.node(contacted).advertised;
         scenario.kill9(leader);
         scenario.cluster.node_mut(leader).wipe();
         scenario.await_writes(20);
         scenario.cluster.node_mut(leader).join = vec![address];
         scenario.spawn(leader);
-        scenario.cluster.await_all_ready(KNOWN_MAX);
-        eventually("it is a voter again, once", KNOWN_MAX, || {
-            let known = members(&scenario.cluster, asked);
+        scenario.cluster.await_all_ready(TIMEOUT);
+        eventually("it is a voter again, once", TIMEOUT, || {
+            let known = members(&scenario.cluster, contacted);
             let votes = known.iter().filter(|(_, _, votes)| *votes).count();
             (known.len() == 3 && votes == 3).then_some(())
         });
@@ -423,10 +429,10 @@ fn a_follower_that_stayed_away_too_long_gets_a_snapshot() {
         scenario.spawn(away);
         // Kill the follower again during the snapshot transfer.
         let milliseconds = scenario.random.below(400);
-        scenario.pass(milliseconds);
+        scenario.run_for(milliseconds);
         scenario.kill9(away);
         scenario.spawn(away);
-        scenario.cluster.await_all_ready(KNOWN_MAX);
+        scenario.cluster.await_all_ready(TIMEOUT);
     }
     scenario.end();
 }

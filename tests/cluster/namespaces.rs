@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use crate::support::skipping::skip;
 
 /// The number of networks that this process has created.
-static MADE: AtomicU32 = AtomicU32::new(0);
+static CREATED: AtomicU32 = AtomicU32::new(0);
 
 /// The network of one cluster, removed on drop.
 pub(crate) struct Namespaces {
@@ -25,13 +25,13 @@ pub(crate) struct Namespaces {
 impl Namespaces {
     /// Creates the network. Prints the reason and returns `None` if that is not permitted.
     pub(crate) fn make(nodes: usize) -> Option<Self> {
-        let number = std::process::id().wrapping_mul(8) + MADE.fetch_add(1, Ordering::Relaxed);
+        let number = std::process::id().wrapping_mul(8) + CREATED.fetch_add(1, Ordering::Relaxed);
         let subnet = u8::try_from(number % 250).expect("below 250");
         let namespaces = Self { name: format!("ql{}", number % 1_000_000), subnet, nodes };
         match namespaces.set_up() {
             Ok(()) => Some(namespaces),
-            Err(why) => {
-                skip(&format!("no network namespaces here (needs root, ip, nft): {why}"));
+            Err(error) => {
+                skip(&format!("no network namespaces here (needs root, ip, nft): {error}"));
                 None
             }
         }
@@ -53,15 +53,15 @@ impl Namespaces {
         run("ip", &["addr", "add", &format!("198.18.{subnet}.254/24"), "dev", &outer])?;
         run("ip", &["link", "set", &outer, "up"])?;
         for node in 1..=self.nodes {
-            let (space, port) = (self.space(node), format!("p{node}"));
-            run("ip", &["netns", "add", &space])?;
-            run("ip", &["-n", &space, "link", "set", "lo", "up"])?;
+            let (namespace, port) = (self.namespace(node), format!("p{node}"));
+            run("ip", &["netns", "add", &namespace])?;
+            run("ip", &["-n", &namespace, "link", "set", "lo", "up"])?;
             let pair = ["link", "add", "eth0", "type", "veth", "peer", "name", &port];
-            run("ip", &[&["-n", &space][..], &pair, &["netns", &hub]].concat())?;
+            run("ip", &[&["-n", &namespace][..], &pair, &["netns", &hub]].concat())?;
             run("ip", &["-n", &hub, "link", "set", &port, "master", "bridge0", "up"])?;
             let address = format!("{}/24", self.address(node));
-            run("ip", &["-n", &space, "addr", "add", &address, "dev", "eth0"])?;
-            run("ip", &["-n", &space, "link", "set", "eth0", "up"])?;
+            run("ip", &["-n", &namespace, "addr", "add", &address, "dev", "eth0"])?;
+            run("ip", &["-n", &namespace, "link", "set", "eth0", "up"])?;
             self.nft(node, "add table inet test")?;
             let chain = "add chain inet test in { type filter hook input priority 0; }";
             self.nft(node, chain)?;
@@ -78,7 +78,7 @@ impl Namespaces {
         format!("{}-0", self.name)
     }
 
-    fn space(&self, node: usize) -> String {
+    fn namespace(&self, node: usize) -> String {
         format!("{}-{node}", self.name)
     }
 
@@ -92,16 +92,16 @@ impl Namespaces {
 
     /// Returns a prefix that execs a command in this node's namespace.
     pub(crate) fn prefix(&self, node: usize) -> Vec<String> {
-        let space = self.space(node);
-        ["ip", "netns", "exec", &space].iter().map(|&word| word.to_owned()).collect()
+        let namespace = self.namespace(node);
+        ["ip", "netns", "exec", &namespace].iter().map(|&word| word.to_owned()).collect()
     }
 
     fn nft(&self, node: usize, rule: &str) -> Result<(), String> {
-        run("ip", &["netns", "exec", &self.space(node), "nft", rule])
+        run("ip", &["netns", "exec", &self.namespace(node), "nft", rule])
     }
 
-    fn add_rule(&self, from: usize, to: usize, what: &str) {
-        let rule = format!("add rule inet test in ip saddr {} {what}", self.address(from));
+    fn add_rule(&self, from: usize, to: usize, action: &str) {
+        let rule = format!("add rule inet test in ip saddr {} {action}", self.address(from));
         self.nft(to, &rule).expect("a rule can be added");
     }
 
@@ -111,7 +111,7 @@ impl Namespaces {
     }
 
     /// Drops this percentage of the packets between all nodes.
-    pub(crate) fn lose(&self, percent: u8) {
+    pub(crate) fn drop_percent(&self, percent: u8) {
         for to in 1..=self.nodes {
             for from in (1..=self.nodes).filter(|&from| from != to) {
                 self.add_rule(from, to, &format!("numgen random mod 100 < {percent} drop"));
@@ -128,7 +128,7 @@ impl Namespaces {
             self.subnet
         );
         for node in 1..=self.nodes {
-            run("ip", &["netns", "exec", &self.space(node), "sh", "-ec", &script])
+            run("ip", &["netns", "exec", &self.namespace(node), "sh", "-ec", &script])
                 .expect("the rate can be limited");
         }
     }
@@ -143,7 +143,7 @@ impl Namespaces {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         for node in 0..=self.nodes {
-            run("ip", &["netns", "del", &self.space(node)]).ok();
+            run("ip", &["netns", "del", &self.namespace(node)]).ok();
         }
         run("ip", &["link", "del", &format!("{}h", self.name)]).ok();
     }

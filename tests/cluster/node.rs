@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::support::client::{Client, Reply};
 use crate::support::eventually;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::programs::server_program;
 
 /// Socket timeout for the test's own requests.
@@ -91,14 +91,14 @@ impl Node {
     }
 
     /// Returns the node's log output since its first start.
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn log_text(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
     /// Waits until the log contains `text`. A line may reach the log after the change that it
     /// reports has become visible.
-    pub(crate) fn await_line(&self, words: &str) {
-        eventually(words, ANSWER_MAX, || self.said().contains(words).then_some(()));
+    pub(crate) fn await_line(&self, text: &str) {
+        eventually(text, ANSWER_MAX, || self.log_text().contains(text).then_some(()));
     }
 
     /// Starts the process without waiting for readiness.
@@ -142,7 +142,7 @@ impl Node {
     }
 
     /// Returns the exit status if the process has exited.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         let ended = self.process.as_mut()?.try_wait().expect("a child can be waited for");
         if ended.is_some() {
             self.process = None;
@@ -151,8 +151,8 @@ impl Node {
     }
 
     /// Waits for the process to exit.
-    pub(crate) fn await_end(&mut self, deadline: Duration) -> ExitStatus {
-        eventually("the node ends by itself", deadline, || self.ended())
+    pub(crate) fn await_exit(&mut self, deadline: Duration) -> ExitStatus {
+        eventually("the node ends by itself", deadline, || self.exit_status())
     }
 
     pub(crate) fn kill9(&mut self) {
@@ -178,7 +178,7 @@ impl Node {
     /// Signals the process to stop and waits for it to exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
-        self.await_end(Duration::from_secs(60))
+        self.await_exit(Duration::from_secs(60))
     }
 
     /// Freezes the process, as swapping or a VM migration would.
@@ -242,12 +242,12 @@ impl Node {
     }
 
     /// Sends a GET and returns the JSON body, or null if there is no response.
-    pub(crate) fn ask(&self, target: &str) -> Value {
+    pub(crate) fn get_json(&self, target: &str) -> Value {
         self.try_request("GET", target, b"").map_or(Value::Null, |reply| reply.json())
     }
 
     /// Like [`Self::get_json`], with a longer timeout for responses that take long to compute.
-    pub(crate) fn ask_patiently(&self, target: &str) -> Value {
+    pub(crate) fn get_json_slow(&self, target: &str) -> Value {
         self.request_within(ANSWER_MAX, "GET", target, b"")
             .map_or(Value::Null, |reply| reply.json())
     }
@@ -276,10 +276,10 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.kill9();
         if std::thread::panicking() {
-            let said = self.said();
-            let lines: Vec<&str> = said.lines().collect();
+            let log = self.log_text();
+            let lines: Vec<&str> = log.lines().collect();
             let shown = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
-            say(&format!("-- log of {}:\n{shown}", self.id()));
+            print_stderr(&format!("-- log of {}:\n{shown}", self.id()));
         }
     }
 }

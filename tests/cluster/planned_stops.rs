@@ -70,7 +70,7 @@ fn under_load(cluster: &mut Cluster, change: fn(&mut Cluster)) -> u64 {
 
 #[test]
 fn a_step_down_a_stop_and_a_removal_fail_no_request() {
-    let mut plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
+    let mut plan = Plan { network: NetworkKind::Loopback, ..Plan::steady() };
     // The write queue looks for a leader only if it has not written recently, so flush it rarely.
     plan.flags.extend(["-write-queue-timeout=5s", "-write-queue-batch-size=1000"]);
     let Some(mut cluster) = Cluster::start(plan) else { return };
@@ -91,8 +91,8 @@ fn a_step_down_a_stop_and_a_removal_fail_no_request() {
 }
 
 /// Returns a cluster whose transaction timeouts are too long for a test to reach, and its leader.
-fn patient_cluster() -> Option<(Cluster, usize)> {
-    let mut plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
+fn cluster_with_long_timeouts() -> Option<(Cluster, usize)> {
+    let mut plan = Plan { network: NetworkKind::Loopback, ..Plan::steady() };
     plan.flags.extend(["-tx-blocking-idle-timeout=1h", "-tx-blocking-timeout=1h"]);
     let cluster = Cluster::start(plan)?;
     let leader = cluster.leader();
@@ -102,7 +102,7 @@ fn patient_cluster() -> Option<(Cluster, usize)> {
 
 #[test]
 fn a_follower_that_stops_ends_its_transactions_and_no_others() {
-    let Some((mut cluster, leader)) = patient_cluster() else { return };
+    let Some((mut cluster, leader)) = cluster_with_long_timeouts() else { return };
     let [stopping, staying] = cluster.others(leader)[..] else { panic!("there are three nodes") };
     let [mut writing, mut moved] = [(); 2].map(|()| Stream::to(cluster.node(stopping).http));
     moved.all(&["BEGIN", "SELECT * FROM t"]);
@@ -134,8 +134,8 @@ fn begin_load(address: SocketAddr) -> impl FnOnce() {
 }
 
 #[test]
-fn writes_go_on_while_a_hand_over_waits_for_a_late_upload() {
-    let Some((cluster, leader)) = patient_cluster() else { return };
+fn writes_continue_while_a_leadership_transfer_waits_for_an_upload() {
+    let Some((cluster, leader)) = cluster_with_long_timeouts() else { return };
     let (node, next) = (cluster.node(leader), cluster.others(leader)[0]);
     let end_early_load = begin_load(node.http);
     thread::scope(|scope| {
@@ -153,18 +153,19 @@ fn writes_go_on_while_a_hand_over_waits_for_a_late_upload() {
 }
 
 #[test]
-fn a_hand_over_does_not_wait_for_an_idle_mirror() {
-    let Some((cluster, leader)) = patient_cluster() else { return };
+fn a_leadership_transfer_does_not_wait_for_an_idle_mirror() {
+    let Some((cluster, leader)) = cluster_with_long_timeouts() else { return };
     let (node, mut checksums) = (cluster.node(leader), Vec::new());
     delta::checksums(std::io::empty(), 0).read_to_end(&mut checksums).unwrap();
     let first = node.request("POST", "/db/mirror", &checksums).body;
-    let numbers = first[..24].as_chunks().0.iter().map(|it| u64::from_le_bytes(*it).to_string());
+    let numbers =
+        first[..24].as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes).to_string());
     let position = numbers.collect::<Vec<_>>().join("-");
     let mut mirror = Client::connect(node.http).unwrap();
     // The watch times out just before a leader would stop waiting for the request.
     mirror.send("GET", "/db/mirror?watch=19s", &[("If-Match", &position)], None).unwrap();
     eventually("the mirror waits", WAIT_MAX, || {
-        (node.ask("/status")["http"]["watch"]["waiting"] == 1).then_some(())
+        (node.get_json("/status")["http"]["watch"]["waiting"] == 1).then_some(())
     });
     cluster.transfer(leader, cluster.others(leader)[0]);
     node.execute(&[INSERT]);

@@ -16,7 +16,7 @@ use crate::support::{Random, environment_number, eventually};
 /// others.
 fn clients(cluster: &Cluster) -> impl Fn(usize, &[&str]) -> Call + Sync + use<> {
     let all: Vec<_> = cluster.nodes.iter().map(|node| node.http.to_string()).collect();
-    let home = cluster.scratch().to_owned();
+    let home = cluster.temp_dir().to_owned();
     move |first, words| {
         let known = ["-q", "-H", &all[first % all.len()], "-a", &all.join(",")];
         quorlite_alone(&home, &[&known, words].concat())
@@ -24,7 +24,11 @@ fn clients(cluster: &Cluster) -> impl Fn(usize, &[&str]) -> Call + Sync + use<> 
 }
 
 /// Runs `work` on several threads while the leader is killed or cut off in turn.
-fn amid_failures(cluster: &mut Cluster, threads: usize, work: impl Fn(usize, &AtomicBool) + Sync) {
+fn during_failures(
+    cluster: &mut Cluster,
+    threads: usize,
+    work: impl Fn(usize, &AtomicBool) + Sync,
+) {
     let (is_over, work) = (&AtomicBool::new(false), &work);
     std::thread::scope(|scope| {
         for number in 0..threads {
@@ -58,7 +62,7 @@ fn payments_happen_once_and_a_mirror_shows_only_whole_ones() {
     let schema = "CREATE TABLE accounts AS SELECT value id, 100 due, zeroblob(2000) note \
                   FROM generate_series(0, 9); CREATE TABLE paid(payer)";
     client(0, &["execute", "--once", "--transaction", schema]).run().expect();
-    let path = cluster.scratch().join("mirror.db");
+    let path = cluster.temp_dir().join("mirror.db");
     client(1, &["mirror", "--once", "mirror.db"]).run().expect();
     let _mirror = client(1, &["mirror", "mirror.db"]).start();
     let number = |reader: &rusqlite::Connection, sql: &str| {
@@ -66,7 +70,7 @@ fn payments_happen_once_and_a_mirror_shows_only_whole_ones() {
         reader.query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap()
     };
     let sent = std::sync::atomic::AtomicI64::new(0);
-    amid_failures(&mut cluster, 5, |payer, is_over| {
+    during_failures(&mut cluster, 5, |payer, is_over| {
         let reader = rusqlite::Connection::open(&path).unwrap();
         let pay = format!(
             "UPDATE accounts SET due = due - 1 WHERE id = {payer}; INSERT INTO paid VALUES({payer}); \
@@ -91,7 +95,7 @@ fn piped_lines_are_stored_once_and_in_order() {
     let client = clients(&cluster);
     client(0, &["execute", "--once", "CREATE TABLE t(n INTEGER)"]).run().expect();
     let sent = std::sync::atomic::AtomicI64::new(0);
-    amid_failures(&mut cluster, 1, |_, is_over| {
+    during_failures(&mut cluster, 1, |_, is_over| {
         let mut logger = client(0, &["import", "--follow", "--batch=5", "-", "t"]).start_piped();
         while !is_over.load(Ordering::Relaxed) && sent.load(Ordering::Relaxed) < 1000 {
             logger.feed(&format!("{{\"n\":{}}}\n", sent.fetch_add(1, Ordering::Relaxed) + 1));
@@ -117,11 +121,11 @@ fn a_followed_file_is_stored_once_through_kills_and_rotations() {
         (environment_number("FOLLOW_KILLS", 2), environment_number("CLUSTER_SEED", 1));
     let mut cluster = Cluster::start(Plan::default()).expect("proxies need no rights");
     let (client, home, mut random) =
-        (clients(&cluster), cluster.scratch().to_owned(), Random(seed));
-    let act = |script: &str| {
-        let ran =
+        (clients(&cluster), cluster.temp_dir().to_owned(), Random(seed));
+    let shell = |script: &str| {
+        let output =
             std::process::Command::new("sh").args(["-ec", script]).current_dir(&home).status();
-        assert!(ran.unwrap().success(), "{script}");
+        assert!(output.unwrap().success(), "{script}");
     };
     let await_line = |line: u64| {
         let sql = format!("SELECT max(n) >= {line} FROM t");
@@ -130,18 +134,18 @@ fn a_followed_file_is_stored_once_through_kills_and_rotations() {
     };
     let start = |node| client(node, &["import", "--follow", "--batch=7", "m", "t"]).start();
     client(0, &["execute", "--once", "CREATE TABLE t(n INTEGER, note TEXT)"]).run().expect();
-    act("echo n,note >m; echo 1,x >>m");
+    shell("echo n,note >m; echo 1,x >>m");
     let (mut importer, mut lines, mut rotations) = (Some(start(0)), 1, 0);
     await_line(1);
     let mut write = |random: &mut Random| {
         let (first, last) = (lines + 1, lines + 1 + random.below(100));
-        act(&format!("seq -f %.0f,x {first} {last} >>m"));
+        shell(&format!("seq -f %.0f,x {first} {last} >>m"));
         if random.below(2) == 0 {
             for (age, end) in (1..=rotations).rev().flat_map(|age| [(age, ""), (age, ".gz")]) {
                 let [from, to] = [age, age + 1].map(|age| home.join(format!("m.{age}{end}")));
                 fs::rename(from, to).ok();
             }
-            act(ROTATIONS[random.place(ROTATIONS.len())]);
+            shell(ROTATIONS[random.index(ROTATIONS.len())]);
             rotations += 1;
         }
         lines = last;
@@ -160,14 +164,14 @@ fn a_followed_file_is_stored_once_through_kills_and_rotations() {
         for _ in 0..random.below(4) {
             write(&mut random);
         }
-        importer.get_or_insert_with(|| start(random.place(3)));
+        importer.get_or_insert_with(|| start(random.index(3)));
     }
     await_line(lines);
     cluster.converge(CONVERGE_MAX);
-    let said = fs::read_to_string(home.join("errors")).unwrap();
-    println!("{said}seed {seed}: {kills} kills of each, {rotations} rotations, {lines} lines");
-    let found = cluster.node(1).rows("SELECT count(*), sum(n = rowid) FROM t");
-    assert_eq!(found, json!([[lines, lines]]));
+    let errors = fs::read_to_string(home.join("errors")).unwrap();
+    println!("{errors}seed {seed}: {kills} kills of each, {rotations} rotations, {lines} lines");
+    let counts = cluster.node(1).rows("SELECT count(*), sum(n = rowid) FROM t");
+    assert_eq!(counts, json!([[lines, lines]]));
 }
 
 #[test]
@@ -175,21 +179,22 @@ fn commands_under_one_lock_never_overlap() {
     let mut cluster = Cluster::start(Plan::default()).expect("proxies need no rights");
     let client = clients(&cluster);
     let job = "for step in 1 2 3 4 5; do echo $QUORLITE_FENCE >> steps; sleep 0.05; done";
-    amid_failures(&mut cluster, 3, |number, is_over| {
+    during_failures(&mut cluster, 3, |number, is_over| {
         while !is_over.load(Ordering::Relaxed) {
-            let ran = client(number, &["lock", "x", "--lease", "4s", "--", "sh", "-c", job]).run();
-            assert!(matches!(ran.status, Some(0 | 12)), "{ran:?}");
+            let output =
+                client(number, &["lock", "x", "--lease", "4s", "--", "sh", "-c", job]).run();
+            assert!(matches!(output.status, Some(0 | 12)), "{output:?}");
         }
     });
-    let steps = fs::read_to_string(cluster.scratch().join("steps")).unwrap();
+    let steps = fs::read_to_string(cluster.temp_dir().join("steps")).unwrap();
     assert!(steps.lines().count() > 5 && steps.lines().is_sorted(), "{steps}");
 }
 
 #[test]
 fn a_follower_vouches_for_the_user_of_its_socket() {
-    let plan = Plan { network: NetworkKind::Nothing, ..Plan::steady() };
+    let plan = Plan { network: NetworkKind::Loopback, ..Plan::steady() };
     let mut cluster = Cluster::start(plan).expect("it needs nothing");
-    let (users, home) = (cluster.scratch().join("users.json"), cluster.scratch().to_owned());
+    let (users, home) = (cluster.temp_dir().join("users.json"), cluster.temp_dir().to_owned());
     let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
     let everybody = json!({"username": "*", "perms": ["status", "ready", "join", "query"]});
     let app = json!({"username": "app", "password": hash, "perms": ["execute", "backup"]});

@@ -14,10 +14,10 @@ use crate::support::hrana::Stream;
 
 const WAIT_MAX: Duration = Duration::from_secs(180);
 
-fn quorlite(cluster: &Cluster, asked: usize, arguments: &[&str]) -> RunOutput {
+fn quorlite(cluster: &Cluster, contacted: usize, arguments: &[&str]) -> RunOutput {
     let (home, port) = (
         tempfile::tempdir().expect("a folder can be made"),
-        cluster.node(asked).http.port().to_string(),
+        cluster.node(contacted).http.port().to_string(),
     );
     quorlite_alone(home.path(), &[&["-H", "127.0.0.1", "-p", &port], arguments].concat()).run()
 }
@@ -42,8 +42,8 @@ fn restart(cluster: &mut Cluster, number: usize, flags: &[&str]) {
 fn await_roles(cluster: &Cluster, votes: &[bool]) {
     for node in &cluster.nodes {
         eventually(&format!("{} knows the roles {votes:?}", node.id()), WAIT_MAX, || {
-            let nodes = node.ask("/nodes?nonvoters&ver=2");
-            let known = nodes["nodes"].as_array()?.iter().map(|it| it["voter"] == true);
+            let nodes = node.get_json("/nodes?nonvoters&ver=2");
+            let known = nodes["nodes"].as_array()?.iter().map(|node| node["voter"] == true);
             known.eq(votes.iter().copied()).then_some(())
         });
     }
@@ -55,14 +55,14 @@ fn await_leader(cluster: &Cluster, number: usize) {
 }
 
 /// Promotes a replica as soon as it has caught up.
-fn promote(cluster: &Cluster, asked: usize, id: &str) {
-    let is_done = || quorlite(cluster, asked, &["promote", id]).status == Some(0);
+fn promote(cluster: &Cluster, contacted: usize, id: &str) {
+    let is_done = || quorlite(cluster, contacted, &["promote", id]).status == Some(0);
     eventually("the promotion", WAIT_MAX, || is_done().then_some(()));
 }
 
 #[test]
 fn two_nodes_swap_their_roles_and_keep_them_across_restarts() {
-    let plan = Plan { nodes: 1, network: NetworkKind::Nothing, ..Plan::steady() };
+    let plan = Plan { nodes: 1, network: NetworkKind::Loopback, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     add(&mut cluster, &["-raft-non-voter"]);
     quorlite(&cluster, 2, &["demote", "n1"]).fails(1, "n1 is the only voter");
@@ -71,8 +71,8 @@ fn two_nodes_swap_their_roles_and_keep_them_across_restarts() {
     quorlite(&cluster, 1, &["promote", "n2"]).fails(1, "n2 does not answer");
     cluster.spawn(2);
     promote(&cluster, 2, "n2");
-    for (asked, order) in [(1, ["promote", "n2"]), (2, ["demote", "n1"])] {
-        assert_eq!(quorlite(&cluster, asked, &order).expect(), "");
+    for (contacted, command) in [(1, ["promote", "n2"]), (2, ["demote", "n1"])] {
+        assert_eq!(quorlite(&cluster, contacted, &command).expect(), "");
     }
     await_leader(&cluster, 2);
     for number in [1, 2] {
@@ -89,7 +89,7 @@ fn two_nodes_swap_their_roles_and_keep_them_across_restarts() {
 
 #[test]
 fn a_node_that_leaves_at_each_stop_returns_in_its_role() {
-    let plan = Plan { nodes: 1, network: NetworkKind::Nothing, ..Plan::steady() };
+    let plan = Plan { nodes: 1, network: NetworkKind::Loopback, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     add(&mut cluster, &["-raft-cluster-remove-shutdown", "-raft-non-voter"]);
     add(&mut cluster, &["-raft-cluster-remove-shutdown"]);
@@ -104,16 +104,16 @@ fn a_node_that_leaves_at_each_stop_returns_in_its_role() {
 }
 
 #[test]
-fn a_hand_over_waits_for_a_transaction_and_fails_no_write() {
+fn a_priority_transfer_waits_for_a_transaction_and_fails_no_write() {
     let flags = vec!["-raft-priority", "0"];
-    let plan = Plan { nodes: 1, network: NetworkKind::Nothing, flags, ..Plan::steady() };
+    let plan = Plan { nodes: 1, network: NetworkKind::Loopback, flags, ..Plan::steady() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     cluster.node(1).execute(&["CREATE TABLE t(a)"]);
     let mut stream = Stream::to(cluster.node(1).http);
     stream.all(&["BEGIN", "SELECT * FROM t"]);
     add(&mut cluster, &["-raft-priority", "7"]);
     add(&mut cluster, &["-raft-priority", "1"]);
-    assert_eq!(cluster.node(3).ask("/status?key=store.quorlite.priority"), 1);
+    assert_eq!(cluster.node(3).get_json("/status?key=store.quorlite.priority"), 1);
     let table = quorlite(&cluster, 3, &["nodes"]).expect();
     assert!(table.lines().any(|line| line.starts_with("n2") && line.ends_with(" 7")), "{table}");
     // The leadership transfer is due after two election timeouts.
@@ -156,15 +156,15 @@ fn a_preferred_voter_leads_only_once_it_reaches_all() {
     let term = cluster.term();
     // The leadership transfer would be due after ten election timeouts.
     thread::sleep(Duration::from_secs(13));
-    let log = cluster.node(leader).said();
+    let log = cluster.node(leader).log_text();
     assert!(!log.contains("is asked to lead") || cluster.term() > term + 1, "{log}");
     cluster.heal_network();
     await_leader(&cluster, preferred);
 }
 
 #[test]
-fn priority_zero_leads_if_it_alone_has_the_newest_entries_and_then_hands_over() {
-    let plan = Plan { nodes: 2, network: NetworkKind::Nothing, ..Plan::default() };
+fn priority_zero_leads_only_until_another_node_has_its_entries() {
+    let plan = Plan { nodes: 2, network: NetworkKind::Loopback, ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
     add(&mut cluster, &["-raft-priority", "0"]);
     await_roles(&cluster, &[true; 3]);

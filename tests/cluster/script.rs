@@ -47,18 +47,18 @@ fn stop(mut child: Child, signal: Signal) -> Option<i32> {
 }
 
 /// Counts the processes whose command line contains this directory.
-fn processes_in(folder: &str) -> usize {
+fn processes_in(dir: &str) -> usize {
     let entries = std::fs::read_dir("/proc").expect("the kernel lists processes").flatten();
     let lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
-    lines.filter(|line| String::from_utf8_lossy(line).contains(folder)).count()
+    lines.filter(|line| String::from_utf8_lossy(line).contains(dir)).count()
 }
 
 #[test]
-fn three_nodes_start_and_stop_together_and_go_on_where_they_were() {
+fn three_nodes_start_and_stop_together_and_keep_their_data() {
     let home = home_with_ports();
-    let folder = home.path().to_str().expect("a temporary directory's name is text").to_owned();
+    let dir = home.path().to_str().expect("a temporary directory's name is text").to_owned();
     for turn in 0..2 {
-        let mut child = run(&["-p", "0", "-d", &folder, "3"]);
+        let mut child = run(&["-p", "0", "-d", &dir, "3"]);
         let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         let mut addresses = Vec::new();
         let mut all = Vec::new();
@@ -89,12 +89,12 @@ fn three_nodes_start_and_stop_together_and_go_on_where_they_were() {
         assert_eq!(stop(child, Signal::INT), Some(0), "how it ended");
         let rest: Vec<String> = rest.expect("there is a thread").join().expect("no panic");
         assert_eq!(rest.last().map(String::as_str), Some("cluster: all nodes have stopped"));
-        assert_eq!(processes_in(&folder), 0, "nodes are left");
+        assert_eq!(processes_in(&dir), 0, "nodes are left");
     }
 }
 
 #[test]
-fn one_that_does_not_start_stops_all() {
+fn a_node_that_fails_to_start_stops_the_cluster() {
     let mut child = run(&["-q", "-p", "0", "2", "-nonsense"]);
     let status = eventually("the script ends", Duration::from_secs(90), || {
         child.try_wait().expect("a child can be waited for")
@@ -110,19 +110,22 @@ fn one_that_does_not_start_stops_all() {
 }
 
 #[test]
-fn one_that_ends_by_itself_ends_all() {
+fn a_node_that_dies_stops_the_cluster() {
     let home = home_with_ports();
-    let folder = home.path().to_str().expect("a temporary directory's name is text").to_owned();
-    let mut child = run(&["-q", "-p", "0", "-d", &folder, "2"]);
+    let dir = home.path().to_str().expect("a temporary directory's name is text").to_owned();
+    let mut child = run(&["-q", "-p", "0", "-d", &dir, "2"]);
     let pid = eventually("both nodes run", Duration::from_secs(90), || {
         let entries = std::fs::read_dir("/proc").expect("the kernel lists processes").flatten();
-        let found = entries.filter_map(|entry| {
+        let pids = entries.filter_map(|entry| {
             let line = std::fs::read(entry.path().join("cmdline")).ok()?;
             let line = String::from_utf8_lossy(&line).into_owned();
-            let is_it = line.starts_with(server_program()) && line.contains(&format!("{folder}/2"));
-            is_it.then(|| entry.file_name().to_string_lossy().parse::<i32>().ok()).flatten()
+            let is_second_node =
+                line.starts_with(server_program()) && line.contains(&format!("{dir}/2"));
+            is_second_node
+                .then(|| entry.file_name().to_string_lossy().parse::<i32>().ok())
+                .flatten()
         });
-        found.last()
+        pids.last()
     });
     let pid = Pid::from_raw(pid).expect("a process has an id");
     kill_process(pid, Signal::KILL).expect("the script's node can be killed");
@@ -130,5 +133,5 @@ fn one_that_ends_by_itself_ends_all() {
         child.try_wait().expect("a child can be waited for")
     });
     assert_eq!(status.code(), Some(1), "how it ended");
-    assert_eq!(processes_in(&folder), 0, "nodes are left");
+    assert_eq!(processes_in(&dir), 0, "nodes are left");
 }

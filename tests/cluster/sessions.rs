@@ -21,21 +21,23 @@ fn start() -> Option<(Cluster, usize, Stream)> {
 }
 
 /// Retries a statement while it fails because there is no leader.
-fn patiently(stream: &mut Stream, sql: &str) -> Result<Value, String> {
+fn run_retrying(stream: &mut Stream, sql: &str) -> Result<Value, String> {
     eventually(sql, WAIT_MAX, || {
-        Some(stream.run(sql)).filter(|it| *it != Err("503 UNAVAILABLE".into()))
+        Some(stream.run(sql)).filter(|result| *result != Err("503 UNAVAILABLE".into()))
     })
 }
 
 #[test]
-fn a_new_leader_has_no_transaction_but_takes_a_plain_session() {
+fn a_leader_change_loses_transactions_but_keeps_plain_sessions() {
     let Some((mut cluster, mut leader, mut stream)) = start() else { return };
     let mut plain = stream.copy();
     plain.all(&["INSERT INTO t VALUES(7)", "PRAGMA foreign_keys=OFF"]);
     for is_killed in [false, true] {
         stream.all(&["BEGIN", "DELETE FROM t"]);
-        let next =
-            cluster.others(leader).into_iter().find(|it| cluster.node(*it).http != stream.address);
+        let next = cluster
+            .others(leader)
+            .into_iter()
+            .find(|number| cluster.node(*number).http != stream.address);
         if is_killed {
             cluster.kill9(leader);
         } else {
@@ -44,14 +46,14 @@ fn a_new_leader_has_no_transaction_but_takes_a_plain_session() {
         leader = cluster.other_leader(leader);
         // A request may find the dead leader's connection still open.
         let state = "SELECT last_insert_rowid(), * FROM t, pragma_foreign_keys";
-        let found = eventually("the follower knows it", WAIT_MAX, || plain.run(state).ok());
-        assert_eq!(found, json!([[7, 7, 0]]));
+        let rows = eventually("the follower knows it", WAIT_MAX, || plain.run(state).ok());
+        assert_eq!(rows, json!([[7, 7, 0]]));
         for sql in ["INSERT INTO t VALUES(8)", "COMMIT"] {
-            assert_eq!(patiently(&mut stream, sql).unwrap_err(), "TRANSACTION_LOST");
+            assert_eq!(run_retrying(&mut stream, sql).unwrap_err(), "TRANSACTION_LOST");
         }
-        patiently(&mut stream, "ROLLBACK").unwrap();
+        run_retrying(&mut stream, "ROLLBACK").unwrap();
     }
-    assert_eq!(patiently(&mut stream, "SELECT * FROM t"), Ok(json!([[7]])));
+    assert_eq!(run_retrying(&mut stream, "SELECT * FROM t"), Ok(json!([[7]])));
 }
 
 #[test]
@@ -85,14 +87,14 @@ fn a_commit_without_a_majority_is_neither_confirmed_nor_denied() {
     let Some((mut cluster, leader, _)) = start() else { return };
     let mut stream = Stream::to(cluster.node(leader).http);
     stream.all(&["BEGIN", "INSERT INTO t VALUES(1)", "INSERT INTO t VALUES(2)"]);
-    cluster.others(leader).into_iter().for_each(|it| cluster.node_mut(it).pause());
+    cluster.others(leader).into_iter().for_each(|number| cluster.node_mut(number).pause());
     let reply = stream
         .post("/v2/pipeline", &json!({"baton": stream.baton, "requests": [execute("COMMIT")]}));
     // On a slow machine, the leader may step down before the COMMIT arrives.
     let is_unknown = reply.status() == 500;
     assert!(is_unknown || reply.text().contains("TRANSACTION_LOST"), "{}", reply.text());
     assert_eq!(is_unknown, reply.json()["code"] == "OUTCOME_UNKNOWN");
-    cluster.others(leader).into_iter().for_each(|it| cluster.node_mut(it).resume());
+    cluster.others(leader).into_iter().for_each(|number| cluster.node_mut(number).resume());
     cluster.converge(CONVERGE_MAX);
     let rows = cluster.node(leader).rows("SELECT * FROM t");
     assert!(rows == json!([]) || (is_unknown && rows == json!([[1], [2]])), "{rows}");
@@ -146,7 +148,7 @@ fn a_repeated_commit_is_not_denied_by_the_next_leader_or_without_one() {
     repeating.address = cluster.node(next).http;
     assert_eq!(repeating.fail("COMMIT"), "500 OUTCOME_UNKNOWN");
     cluster.kill9(next);
-    let last = cluster.others(leader).into_iter().find(|it| *it != next).unwrap();
+    let last = cluster.others(leader).into_iter().find(|number| *number != next).unwrap();
     repeating.address = cluster.node(last).http;
     assert_eq!(repeating.fail("COMMIT"), "500 OUTCOME_UNKNOWN");
 }

@@ -18,7 +18,7 @@ use crate::support::eventually;
 use crate::support::faults::{Fault, Faults};
 use crate::support::ports::free_port;
 use crate::support::programs::{client_program, server_program};
-use crate::support::skipping::{lacks, skip};
+use crate::support::skipping::{skip, skip_if_missing};
 
 mod changes;
 mod clones;
@@ -29,11 +29,11 @@ mod sudo;
 mod total_loss;
 mod users;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One host: a data directory, its ports, and its process if that is running.
 struct SetupNode {
-    scratch: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
     http: String,
     raft: String,
     environment: Vec<(String, String)>,
@@ -43,7 +43,7 @@ struct SetupNode {
 /// The exit code, standard output and standard error.
 type RunOutput = (Option<i32>, String, String);
 
-fn ran(command: &mut Command) -> RunOutput {
+fn run_command(command: &mut Command) -> RunOutput {
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
@@ -51,12 +51,12 @@ fn ran(command: &mut Command) -> RunOutput {
 
 /// Repeats a command while the other members are too slow to confirm the token.
 fn with_majority(command: &mut Command) -> RunOutput {
-    eventually("a majority", PATIENCE, || {
-        Some(ran(command)).filter(|(_, _, err)| !err.contains("a majority must confirm"))
+    eventually("a majority", TIMEOUT, || {
+        Some(run_command(command)).filter(|(_, _, err)| !err.contains("a majority must confirm"))
     })
 }
 
-fn done((code, out, err): RunOutput) -> String {
+fn expect_success((code, out, err): RunOutput) -> String {
     assert_eq!(code, Some(0), "{err}");
     out.trim().to_owned()
 }
@@ -65,7 +65,7 @@ impl SetupNode {
     fn new() -> Self {
         let [http, raft] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
         Self {
-            scratch: tempfile::tempdir().unwrap(),
+            temp_dir: tempfile::tempdir().unwrap(),
             http,
             raft,
             environment: Vec::new(),
@@ -74,7 +74,7 @@ impl SetupNode {
     }
 
     fn data(&self) -> PathBuf {
-        self.scratch.path().join("data")
+        self.temp_dir.path().join("data")
     }
 
     fn read(&self, name: &str) -> String {
@@ -94,26 +94,26 @@ impl SetupNode {
     }
 
     fn init(&self) -> String {
-        done(ran(&mut self.set_up("init", &[])))
+        expect_success(run_command(&mut self.set_up("init", &[])))
     }
 
     /// Asserts that `join` fails with `reason`, shows no part of the token, and sets nothing up.
-    fn refuses(&self, token: &str, why: &str) {
+    fn assert_join_fails(&self, token: &str, reason: &str) {
         let before = self.read("setup/ca.pem");
-        let (code, out, err) = ran(&mut self.set_up("join", &[token]));
-        assert!(code == Some(1) && out.is_empty() && err.contains(why), "{code:?} {out} {err}");
+        let (code, out, err) = run_command(&mut self.set_up("join", &[token]));
+        assert!(code == Some(1) && out.is_empty() && err.contains(reason), "{code:?} {out} {err}");
         assert!(!err.contains(&token[40..60]), "{err}");
         assert_eq!(self.read("setup/ca.pem"), before);
     }
 
     fn spawn(&mut self, flags: &[&str]) {
-        let log = File::create(self.scratch.path().join("log")).unwrap();
+        let log = File::create(self.temp_dir.path().join("log")).unwrap();
         self.node = Some(self.server(flags).stderr(log).spawn().unwrap());
     }
 
     fn await_line(&self, line: &str) {
-        let log = || fs::read_to_string(self.scratch.path().join("log")).unwrap();
-        eventually(line, PATIENCE, || log().contains(line).then_some(()));
+        let log = || fs::read_to_string(self.temp_dir.path().join("log")).unwrap();
+        eventually(line, TIMEOUT, || log().contains(line).then_some(()));
     }
 
     fn start(&mut self) {
@@ -129,7 +129,7 @@ impl SetupNode {
 
     fn joined(token: &str) -> Self {
         let mut node = Self::new();
-        done(with_majority(&mut node.set_up("join", &[token])));
+        expect_success(with_majority(&mut node.set_up("join", &[token])));
         node.start();
         node
     }
@@ -142,7 +142,7 @@ impl SetupNode {
     }
 
     fn client(&self, words: &[&str]) -> String {
-        done(self.try_client(words))
+        expect_success(self.try_client(words))
     }
 
     fn try_client(&self, words: &[&str]) -> RunOutput {
@@ -152,11 +152,11 @@ impl SetupNode {
             Some(file) => command.env("QUORLITE_CONFIG", file),
             None => command.env("QUORLITE_CONFIG", "").env("QUORLITE_HOST", &self.http),
         };
-        ran(&mut command)
+        run_command(&mut command)
     }
 
     fn await_voters(&self, count: usize) {
-        eventually("the voters", PATIENCE, || {
+        eventually("the voters", TIMEOUT, || {
             let is_known = self.read("setup/members").lines().count() == count - 1;
             (is_known && self.try_client(&["nodes"]).1.lines().count() == count + 1).then_some(())
         });
@@ -170,7 +170,7 @@ impl Drop for SetupNode {
 }
 
 /// Sets up and starts the first node of a cluster. Returns the node and its join token.
-fn founded() -> (SetupNode, String) {
+fn start_founder() -> (SetupNode, String) {
     let mut first = SetupNode::new();
     let token = first.init();
     first.start();
@@ -178,31 +178,31 @@ fn founded() -> (SetupNode, String) {
 }
 
 #[test]
-fn bad_tokens_and_boxes_that_are_off_get_a_sentence() {
-    let (mut first, token) = founded();
+fn join_explains_bad_tokens_and_unreachable_hosts() {
+    let (mut first, token) = start_founder();
     assert_eq!((token.lines().count(), first.init()), (1, token.clone()));
     let second = SetupNode::new();
-    second.refuses(&token[..token.len() - 5], "cut or mistyped");
-    second.refuses(&token[3..], "cut or mistyped");
+    second.assert_join_fails(&token[..token.len() - 5], "cut or mistyped");
+    second.assert_join_fails(&token[3..], "cut or mistyped");
     let mut other = SetupNode::new();
     other.http.clone_from(&first.http);
-    second.refuses(&other.init(), "not a member of the token's cluster");
-    other.refuses(&token, "set up for another cluster");
+    second.assert_join_fails(&other.init(), "not a member of the token's cluster");
+    other.assert_join_fails(&token, "set up for another cluster");
     first.kill();
-    second.refuses(&token, "does not answer");
+    second.assert_join_fails(&token, "does not answer");
     assert!(!second.data().exists());
-    let (code, _, err) = ran(&mut second.set_up("init", &["-join", "a:1"]));
+    let (code, _, err) = run_command(&mut second.set_up("init", &["-join", "a:1"]));
     assert!(code == Some(1) && err.contains("-join is not for init"), "{err}");
 
     first.start();
-    let file = second.scratch.path().join("token");
+    let file = second.temp_dir.path().join("token");
     fs::write(&file, format!("{token}\n")).unwrap();
-    done(ran(second.set_up("join", &["-"]).stdin(File::open(&file).unwrap())));
-    done(ran(&mut second.set_up("join", &[file.to_str().unwrap()])));
+    expect_success(run_command(second.set_up("join", &["-"]).stdin(File::open(&file).unwrap())));
+    expect_success(run_command(&mut second.set_up("join", &[file.to_str().unwrap()])));
 }
 
 #[test]
-fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
+fn a_host_that_presents_the_right_ca_without_its_key_gets_no_secret() {
     let (first, impostor, second) = (SetupNode::new(), SetupNode::new(), SetupNode::new());
     let (token, _) = (first.init(), impostor.init());
     let pem = impostor.read("setup/node.pem");
@@ -211,8 +211,8 @@ fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
     let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
     let (config, listener) = (Arc::new(config.unwrap()), TcpListener::bind(&first.http).unwrap());
     let authority = first.read("setup/ca.pem");
-    let heard = quorlite::os::spawn("impostor", move || {
-        let mut heard = Vec::new();
+    let received = quorlite::os::spawn("impostor", move || {
+        let mut received = Vec::new();
         for socket in listener.incoming().take(2) {
             let session = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
             let mut stream = rustls::StreamOwned::new(session, socket.unwrap());
@@ -220,43 +220,43 @@ fn a_host_that_shows_the_right_authority_without_its_key_gets_no_secret() {
             let mut first_byte = [0];
             if stream.read_exact(&mut first_byte).is_ok() {
                 stream.write_all((head + &authority).as_bytes()).unwrap();
-                stream.read_to_end(&mut heard).ok();
+                stream.read_to_end(&mut received).ok();
             }
         }
-        String::from_utf8(heard).unwrap()
+        String::from_utf8(received).unwrap()
     });
-    second.refuses(&token, "was told no secret");
-    let heard = heard.unwrap().join().unwrap();
-    assert!(heard.contains("/setup/ca") && !heard.contains("/setup/join"), "{heard}");
+    second.assert_join_fails(&token, "was told no secret");
+    let received = received.unwrap().join().unwrap();
+    assert!(received.contains("/setup/ca") && !received.contains("/setup/join"), "{received}");
 }
 
 #[test]
 fn a_replaced_token_fails_also_on_a_member_that_was_off() {
-    let (mut first, old) = founded();
+    let (mut first, old) = start_founder();
     let (mut second, mut third) = (SetupNode::joined(&old), SetupNode::joined(&old));
     second.await_voters(3);
     first.kill();
-    let new = done(ran(&mut second.server(&["init", "-new-token"])));
+    let new = expect_success(run_command(&mut second.server(&["init", "-new-token"])));
     second.kill();
     third.kill();
     first.spawn(&[]);
     first.await_line("HTTP API available");
     let fourth = SetupNode::new();
-    fourth.refuses(&old, "a majority must confirm");
+    fourth.assert_join_fails(&old, "a majority must confirm");
     third.start();
-    fourth.refuses(&old, "was replaced");
-    done(ran(&mut fourth.set_up("join", &[&new])));
+    fourth.assert_join_fails(&old, "was replaced");
+    expect_success(run_command(&mut fourth.set_up("join", &[&new])));
 }
 
 #[test]
 fn init_secures_a_node_with_data_and_join_refuses_it() {
-    let (_other, token) = founded();
+    let (_other, token) = start_founder();
     let mut lone = SetupNode::new();
     lone.start_plain();
     lone.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
-    lone.refuses(&token, "holds data");
+    lone.assert_join_fails(&token, "holds data");
     lone.kill();
-    lone.refuses(&token, "holds data");
+    lone.assert_join_fails(&token, "holds data");
     lone.start_plain();
     let second = SetupNode::joined(&lone.init());
     assert_eq!(second.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
@@ -269,20 +269,20 @@ fn init_refuses_a_member_of_a_cluster_that_it_has_not_made() {
     let (http, raft) = (second.http.clone(), second.raft.clone());
     second.spawn(&["-http-addr", &http, "-raft-addr", &raft, "-join", &first.raft]);
     second.client(&["ready", "--wait", "2m"]);
-    let (code, _, err) = ran(&mut first.set_up("init", &[]));
+    let (code, _, err) = run_command(&mut first.set_up("init", &[]));
     assert!(code == Some(1) && err.contains("several nodes"), "{err}");
 }
 
 #[test]
 fn a_founder_without_its_data_waits_for_the_others() {
-    let (mut first, token) = founded();
+    let (mut first, token) = start_founder();
     let mut others = [SetupNode::joined(&token), SetupNode::joined(&token)];
     first.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
     first.await_voters(3);
     others[0].await_voters(3);
     others.iter_mut().for_each(SetupNode::kill);
     first.kill();
-    done(ran(&mut first.server(&["forget"])));
+    expect_success(run_command(&mut first.server(&["forget"])));
     first.spawn(&[]);
     first.await_line("waiting for a cluster to belong to");
     for other in &mut others {
@@ -293,12 +293,12 @@ fn a_founder_without_its_data_waits_for_the_others() {
 }
 
 #[test]
-fn a_box_that_has_run_alone_serves_nothing_while_its_cluster_is_away() {
-    let (mut first, token) = founded();
+fn a_formerly_single_node_serves_nothing_until_it_has_joined() {
+    let (mut first, token) = start_founder();
     let mut second = SetupNode::new();
     second.start_plain();
     second.kill();
-    done(ran(&mut second.set_up("join", &[&token])));
+    expect_success(run_command(&mut second.set_up("join", &[&token])));
     first.kill();
     second.spawn(&[]);
     second.await_line("waiting for a cluster to belong to");
@@ -309,17 +309,17 @@ fn a_running_empty_node_restores_and_takes_an_id_from_init() {
     let mut old = SetupNode::new();
     old.start_plain();
     old.client(&["execute", "CREATE TABLE kept AS SELECT 7 AS n"]);
-    let (folder, file) = (old.scratch.path(), old.scratch.path().join("restore.json"));
-    old.client(&["backup", folder.join("db").to_str().unwrap()]);
-    let target = serde_json::json!({ "type": "file", "sub": { "dir": folder, "name": "db" } });
+    let (dir, file) = (old.temp_dir.path(), old.temp_dir.path().join("restore.json"));
+    old.client(&["backup", dir.join("db").to_str().unwrap()]);
+    let target = serde_json::json!({ "type": "file", "sub": { "dir": dir, "name": "db" } });
     fs::write(&file, target.to_string()).unwrap();
-    let (code, _, err) = ran(&mut old.set_up("init", &["-node-id", "new"]));
+    let (code, _, err) = run_command(&mut old.set_up("init", &["-node-id", "new"]));
     assert!(code == Some(1) && err.contains("an id never changes"), "{err}");
 
     let mut first = SetupNode::new();
     first.start_plain();
     let flags = ["-node-id", "new", "-auto-restore", file.to_str().unwrap()];
-    let second = SetupNode::joined(&done(ran(&mut first.set_up("init", &flags))));
+    let second = SetupNode::joined(&expect_success(run_command(&mut first.set_up("init", &flags))));
     assert_eq!(second.client(&["query", "-f", "csv", "SELECT n FROM kept"]), "n\n7");
     first.await_voters(2);
     first.kill();
@@ -328,33 +328,33 @@ fn a_running_empty_node_restores_and_takes_an_id_from_init() {
 }
 
 #[test]
-fn without_a_secret_a_node_gives_only_its_authority() {
-    if lacks("curl") {
+fn without_a_secret_a_node_serves_only_its_ca_certificate() {
+    if skip_if_missing("curl") {
         return;
     }
-    let (first, _) = founded();
-    let ask = |path: &str, body: &str| {
+    let (first, _) = start_founder();
+    let post = |path: &str, body: &str| {
         let mut curl = Command::new("curl");
         curl.args(["--noproxy", "*", "-sw", "%{http_code}", "-d", body, "--cacert"]);
         curl.arg(first.data().join("setup/ca.pem")).arg(format!("https://{}{path}", first.http));
-        done(ran(&mut curl))
+        expect_success(run_command(&mut curl))
     };
-    assert_eq!(ask("/setup/ca", ""), first.read("setup/ca.pem") + "200");
+    assert_eq!(post("/setup/ca", ""), first.read("setup/ca.pem") + "200");
     let secret = first.read("setup/token.secret");
     for path in ["/setup/join", "/setup/token", "/setup/new-token", "/setup/keys"] {
         for body in ["", "no digits", &"0".repeat(32), &"0".repeat(64)] {
-            assert_eq!(ask(path, body), "the token is wrong, or was replaced\n403");
+            assert_eq!(post(path, body), "the token is wrong, or was replaced\n403");
         }
     }
-    assert!(ask("/setup/new-token", secret.trim().split_once(' ').unwrap().1).ends_with("403"));
-    assert_eq!(ask("/db/query", "[]"), "401");
+    assert!(post("/setup/new-token", secret.trim().split_once(' ').unwrap().1).ends_with("403"));
+    assert_eq!(post("/db/query", "[]"), "401");
     assert_eq!(first.read("setup/token.secret"), secret);
 }
 
 #[test]
 fn a_flag_at_the_start_overrides_and_the_client_follows() {
     let mut first = SetupNode::new();
-    done(ran(&mut first.set_up("init", &["-node-id", "kept"])));
+    expect_success(run_command(&mut first.set_up("init", &["-node-id", "kept"])));
     let moved = format!("127.0.0.1:{}", free_port());
     first.spawn(&["-http-addr", &moved]);
     first.await_line("HTTP API available");
@@ -363,7 +363,7 @@ fn a_flag_at_the_start_overrides_and_the_client_follows() {
 }
 
 #[test]
-fn boxes_in_1970_and_today_join_each_other() {
+fn hosts_with_clocks_in_1970_and_today_join_each_other() {
     let faults = Faults::prepare();
     let today = i32::try_from(quorlite::os::wall_clock().as_secs()).unwrap_or(i32::MAX);
     let (mut first, mut third) = (SetupNode::new(), SetupNode::new());
@@ -374,35 +374,35 @@ fn boxes_in_1970_and_today_join_each_other() {
     first.start();
     first.await_line("1970");
     let second = SetupNode::joined(&token);
-    done(ran(&mut third.set_up("join", &[&second.init()])));
+    expect_success(run_command(&mut third.set_up("join", &[&second.init()])));
     third.start();
     third.await_voters(3);
 }
 
 /// Runs `command` and kills it at its `nth` rename. Returns whether it succeeded before that.
 fn survives(command: &Command, nth: usize) -> bool {
-    outlives(command, "?rename,?renameat,?renameat2", nth)
+    survives_calls(command, "?rename,?renameat,?renameat2", nth)
 }
 
 /// Like [`survives`], for any system calls.
-fn outlives(command: &Command, calls: &str, nth: usize) -> bool {
+fn survives_calls(command: &Command, calls: &str, nth: usize) -> bool {
     let inject = format!("inject={calls}:signal=KILL:when={nth}");
     let mut strace = Command::new("strace");
     strace.args(["-o", "/dev/null", "-e", &inject]).arg(server_program()).args(command.get_args());
-    ran(&mut strace).0 == Some(0)
+    run_command(&mut strace).0 == Some(0)
 }
 
 #[test]
-fn repeating_mends_a_kill_at_each_step() {
+fn rerunning_init_or_join_recovers_from_a_kill_at_any_step() {
     if Command::new("strace").arg("-V").output().is_err() {
         return skip("strace is missing");
     }
-    let (_first, token) = founded();
+    let (_first, token) = start_founder();
     for (command, words) in [("init", &[][..]), ("join", &[token.as_str()])] {
         let is_last = |nth: &usize| {
             let mut node = SetupNode::new();
             let has_survived = survives(&node.set_up(command, words), *nth);
-            done(ran(&mut node.set_up(command, words)));
+            expect_success(run_command(&mut node.set_up(command, words)));
             let names = |path: &Path| fs::read_dir(path).unwrap().count();
             assert_eq!(names(&node.data()), 2, "only setup and client.conf");
             node.spawn(&["-join="]);
@@ -415,35 +415,35 @@ fn repeating_mends_a_kill_at_each_step() {
 
 #[test]
 fn mistakes_in_flags_and_names_change_nothing() {
-    let (first, token) = founded();
-    let (flags, file) = (first.read("setup/flags"), first.scratch.path().join("backup.json"));
+    let (first, token) = start_founder();
+    let (flags, file) = (first.read("setup/flags"), first.temp_dir.path().join("backup.json"));
     fs::write(&file, "{").unwrap();
     for wrong in [["-auto-backup", file.to_str().unwrap()], ["-http-addr", "192.0.2.1:4001"]] {
-        let (code, _, err) = ran(&mut first.set_up("init", &wrong));
+        let (code, _, err) = run_command(&mut first.set_up("init", &wrong));
         assert!(code == Some(1) && err.contains("nothing was changed"), "{err}");
         assert_eq!(first.read("setup/flags"), flags);
     }
     let other = SetupNode::new();
-    let (code, _, err) = ran(&mut other.set_up("init", &["-new-token"]));
+    let (code, _, err) = run_command(&mut other.set_up("init", &["-new-token"]));
     assert!(code == Some(1) && err.contains("no token to replace"), "{err}");
-    let (code, _, err) = ran(&mut other.server(&["-join", &token]));
+    let (code, _, err) = run_command(&mut other.server(&["-join", &token]));
     assert!(code == Some(1) && err.contains("join TOKEN") && !err.contains(&token), "{err}");
     assert!(!other.data().exists());
 }
 
 #[test]
-fn init_remembers_no_bad_flags_of_the_socket() {
+fn init_does_not_store_invalid_socket_flags() {
     let node = SetupNode::new();
-    for (mode, why) in [("rw", "octal"), ("600", "need -http-socket")] {
-        let (code, _, err) = ran(&mut node.set_up("init", &["-http-socket-mode", mode]));
-        assert!(code == Some(1) && err.contains(why) && !node.data().exists(), "{err}");
+    for (mode, reason) in [("rw", "octal"), ("600", "need -http-socket")] {
+        let (code, _, err) = run_command(&mut node.set_up("init", &["-http-socket-mode", mode]));
+        assert!(code == Some(1) && err.contains(reason) && !node.data().exists(), "{err}");
     }
 }
 
 #[test]
 fn a_node_restarts_only_with_a_socket_that_it_can_serve() {
-    let (first, _) = founded();
-    let (flags, socket) = (first.read("setup/flags"), first.scratch.path().join("api.sock"));
+    let (first, _) = start_founder();
+    let (flags, socket) = (first.read("setup/flags"), first.temp_dir.path().join("api.sock"));
     let offer = |rest: &str| {
         let all = format!("{flags}-http-socket={}{rest}\n", socket.display());
         fs::write(first.data().join("setup/flags"), all).unwrap();
@@ -451,15 +451,15 @@ fn a_node_restarts_only_with_a_socket_that_it_can_serve() {
     };
     fs::write(socket.with_extension("sock.txt"), "precious").unwrap();
     let listening = format!("failed to listen on {}", socket.display());
-    for (rest, why) in [
+    for (rest, reason) in [
         ("\n-http-socket-mode=rw", "fatal: -http-socket-mode takes"),
         ("\n-http-socket-user=nobody", "-http-socket-user: the file of -auth has no user"),
         ("/below", &format!("{listening}/below")),
         (".txt", &format!("{listening}.txt: it exists")),
     ] {
         offer(rest);
-        first.await_line(&format!("not taken up: {why}"));
+        first.await_line(&format!("not taken up: {reason}"));
     }
     offer("\n-http-socket-user=admin");
-    eventually("the socket", PATIENCE, || socket.exists().then_some(()));
+    eventually("the socket", TIMEOUT, || socket.exists().then_some(()));
 }

@@ -15,7 +15,7 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 const WRITE: [&str; 2] = ["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"];
 
 fn plan(nodes: usize) -> Plan {
-    Plan { nodes, network: NetworkKind::Nothing, ..Plan::default() }
+    Plan { nodes, network: NetworkKind::Loopback, ..Plan::default() }
 }
 
 /// Starts nodes without `-join`, so that each forms a single-node cluster.
@@ -34,9 +34,9 @@ fn await_row(cluster: &mut Cluster, numbers: &[usize]) {
     for &number in numbers {
         let node = cluster.node_mut(number);
         eventually("the node has the row", WAIT_MAX, || {
-            assert_eq!(node.ended(), None, "node {number}");
-            let found = node.ask("/db/query?level=none&q=SELECT+n+FROM+t");
-            (found["results"][0]["values"] == json!([[1]]) && node.is_ready()).then_some(())
+            assert_eq!(node.exit_status(), None, "node {number}");
+            let response = node.get_json("/db/query?level=none&q=SELECT+n+FROM+t");
+            (response["results"][0]["values"] == json!([[1]]) && node.is_ready()).then_some(())
         });
     }
 }
@@ -51,13 +51,13 @@ fn restart_with_list(cluster: &mut Cluster, number: usize) {
     cluster.spawn(number);
     let started = "node HTTP API available";
     eventually("it has started again", WAIT_MAX, || {
-        assert_eq!(cluster.node_mut(number).ended(), None, "node {number}");
-        (cluster.node(number).said().matches(started).count() == 2).then_some(())
+        assert_eq!(cluster.node_mut(number).exit_status(), None, "node {number}");
+        (cluster.node(number).log_text().matches(started).count() == 2).then_some(())
     });
 }
 
 #[test]
-fn empty_nodes_join_the_one_with_data_whenever_it_restarts() {
+fn empty_nodes_join_the_node_with_data_in_any_restart_order() {
     for order in [[3, 1, 2], [1, 3, 2], [1, 2, 3]] {
         let mut cluster = lone_nodes(3);
         cluster.node(3).execute(&WRITE);
@@ -67,7 +67,7 @@ fn empty_nodes_join_the_one_with_data_whenever_it_restarts() {
 }
 
 #[test]
-fn empty_nodes_wait_for_the_one_that_is_off() {
+fn empty_nodes_wait_for_a_stopped_node_that_may_have_data() {
     let mut cluster = lone_nodes(3);
     cluster.node(3).execute(&WRITE);
     cluster.kill9(3);
@@ -122,10 +122,10 @@ fn a_founder_with_a_new_disk_rejoins_as_a_learner() {
 #[test]
 fn a_founder_with_a_new_disk_serves_nobody_while_its_peer_has_no_majority() {
     let cluster = lose_first_disk(2);
-    let (node, way_out) = (cluster.node(1), "restart it with -join");
+    let (node, advice) = (cluster.node(1), "restart it with -join");
     eventually("it is not ready", WAIT_MAX, || {
         let reply = node.try_request("GET", "/readyz", b"").ok()?;
-        (reply.status() == 503 && reply.text().contains(way_out)).then_some(())
+        (reply.status() == 503 && reply.text().contains(advice)).then_some(())
     });
     for (method, target, body) in [
         ("POST", "/db/execute", r#"["CREATE TABLE t (n)"]"#),
@@ -138,17 +138,17 @@ fn a_founder_with_a_new_disk_serves_nobody_while_its_peer_has_no_majority() {
     ] {
         let reply = node.request(method, target, body.as_bytes());
         let (status, text) = (reply.status(), reply.text());
-        assert!(status >= 500 && text.contains(way_out), "{target}: {status} {text}");
+        assert!(status >= 500 && text.contains(advice), "{target}: {status} {text}");
     }
 }
 
 #[test]
-fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
-    let plan = Plan { nodes: 3, network: NetworkKind::Nothing, ..Plan::steady() };
+fn an_old_copy_does_not_replace_its_stopped_original() {
+    let plan = Plan { nodes: 3, network: NetworkKind::Loopback, ..Plan::steady() };
     let mut cluster = Cluster::start(plan).expect("it needs nothing");
     let leader = cluster.leader();
     let [original, third] = cluster.others(leader)[..] else { panic!("there are three") };
-    let (directory, old) = (cluster.node(original).directory(), cluster.scratch().join("old"));
+    let (directory, old) = (cluster.node(original).directory(), cluster.temp_dir().join("old"));
     let directory = directory.to_owned();
     cluster.kill9(original);
     assert!(Command::new("cp").arg("-a").args([&directory, &old]).status().unwrap().success());
@@ -169,7 +169,7 @@ fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
     (node.raft, node.advertised) = (elsewhere, elsewhere);
     node.set_directory(&old);
     node.spawn();
-    assert!(!node.await_end(WAIT_MAX).success());
+    assert!(!node.await_exit(WAIT_MAX).success());
     node.await_line("it is an old copy");
     (node.raft, node.advertised) = (home, home);
     node.set_directory(&directory);
@@ -179,17 +179,17 @@ fn an_old_copy_does_not_take_the_place_of_an_original_that_is_off() {
 
 /// Writes an `-auto-restore` file whose backup has the table but no row. Returns its path.
 fn restore_file(cluster: &Cluster) -> String {
-    let folder = cluster.scratch();
-    let copy = rusqlite::Connection::open(folder.join("copy.db")).expect("it opens");
-    copy.execute_batch(WRITE[0]).expect("it is SQL");
-    let file = folder.join("restore.json");
-    let config = json!({ "type": "file", "sub": { "dir": folder, "name": "copy.db" } });
+    let dir = cluster.temp_dir();
+    let backup = rusqlite::Connection::open(dir.join("copy.db")).expect("it opens");
+    backup.execute_batch(WRITE[0]).expect("it is SQL");
+    let file = dir.join("restore.json");
+    let config = json!({ "type": "file", "sub": { "dir": dir, "name": "copy.db" } });
     std::fs::write(&file, config.to_string()).expect("it is written");
     file.display().to_string()
 }
 
 #[test]
-fn a_founder_that_has_restored_a_backup_gives_way_to_its_cluster() {
+fn a_founder_that_restored_a_backup_yields_to_its_cluster() {
     let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
     cluster.node(1).execute(&WRITE);
     cluster.converge(WAIT_MAX);
@@ -229,7 +229,7 @@ fn a_replica_with_the_last_copy_stops_its_empty_voter_and_takes_over() {
         (reply.status() == 503 && reply.text().contains("quorlite takeover")).then_some(())
     });
     cluster.node(replica).await_line("quorlite takeover");
-    assert!(!cluster.node(replica).said().contains("was removed"));
+    assert!(!cluster.node(replica).log_text().contains("was removed"));
     cluster.node(replica).request("POST", "/takeover", b"");
     await_row(&mut cluster, &[1, replica]);
 }
@@ -254,7 +254,7 @@ fn a_node_that_waits_for_its_cluster_answers_no_read() {
 }
 
 #[test]
-fn two_wiped_nodes_that_have_found_each_other_give_way_also_after_a_restart() {
+fn two_wiped_nodes_that_formed_a_cluster_yield_even_after_a_restart() {
     let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
     cluster.node(1).execute(&WRITE);
     cluster.converge(WAIT_MAX);
@@ -291,23 +291,23 @@ fn a_node_of_another_cluster_takes_no_forwarded_write() {
 }
 
 #[test]
-fn a_node_notices_that_the_others_were_put_back_from_images() {
-    return_to_two_images(0);
+fn a_node_notices_that_the_others_were_restored_from_images() {
+    restore_two_from_images(0);
 }
 
 #[test]
-fn two_images_go_on_although_the_returning_node_wins_an_election() {
+fn two_restored_nodes_continue_even_if_the_third_wins_an_election() {
     // Each start raises the term and adds entries, so the node's log is both newer and longer.
-    return_to_two_images(5);
+    restore_two_from_images(5);
 }
 
 /// Restores nodes 1 and 2 from disk images and writes to them. Node 3 has seen `restarts` more
 /// starts of the cluster, and must save the write that the other two have lost.
-fn return_to_two_images(restarts: usize) {
+fn restore_two_from_images(restarts: usize) {
     let mut cluster = Cluster::start(plan(3)).expect("it needs nothing");
     cluster.node(1).execute(&WRITE[..1]);
     cluster.converge(WAIT_MAX);
-    let images = [1, 2].map(|number| cluster.scratch().join(format!("image-{number}")));
+    let images = [1, 2].map(|number| cluster.temp_dir().join(format!("image-{number}")));
     (1..=3).for_each(|number| _ = cluster.kill9(number));
     for (number, image) in (1..).zip(&images) {
         let directory = cluster.node(number).directory();
@@ -341,7 +341,7 @@ fn return_to_two_images(restarts: usize) {
 
 /// Takes a disk image of node 1, and restarts the node.
 fn take_image(cluster: &mut Cluster) -> PathBuf {
-    let image = cluster.scratch().join("image");
+    let image = cluster.temp_dir().join("image");
     cluster.node_mut(1).terminate();
     let directory = cluster.node(1).directory();
     let copied = Command::new("cp").arg("-a").args([directory, &image]).status();
@@ -352,7 +352,7 @@ fn take_image(cluster: &mut Cluster) -> PathBuf {
 }
 
 /// Kills all nodes, and starts only node 1, from the image.
-fn put_back(cluster: &mut Cluster, image: &Path) {
+fn restart_from_image(cluster: &mut Cluster, image: &Path) {
     (1..=cluster.nodes.len()).for_each(|number| _ = cluster.kill9(number));
     cluster.node_mut(1).set_directory(image);
     cluster.spawn(1);
@@ -362,7 +362,7 @@ fn put_back(cluster: &mut Cluster, image: &Path) {
 fn join_first(cluster: &mut Cluster, flags: &[&str]) {
     let number = cluster.add_node();
     cluster.node_mut(number).join = vec![cluster.node(1).advertised];
-    cluster.node_mut(number).launch_options.flags.extend(flags.iter().map(|&it| it.to_owned()));
+    cluster.node_mut(number).launch_options.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
     cluster.spawn(number);
     cluster.await_all_ready(WAIT_MAX);
 }
@@ -374,7 +374,7 @@ fn lost_value(cluster: &Cluster, number: usize) -> i64 {
 }
 
 #[test]
-fn a_replica_notices_that_its_voter_was_put_back_and_has_written_past_it() {
+fn a_replica_notices_that_its_voter_was_restored_and_overtook_it() {
     let mut cluster = lone_nodes(1);
     cluster.node(1).execute(&WRITE[..1]);
     join_first(&mut cluster, &["-raft-non-voter"]);
@@ -382,7 +382,7 @@ fn a_replica_notices_that_its_voter_was_put_back_and_has_written_past_it() {
     cluster.node(1).execute(&["INSERT INTO t VALUES(2)"]);
     cluster.converge(WAIT_MAX);
     let lost_term = cluster.role(1).unwrap().1;
-    put_back(&mut cluster, &image);
+    restart_from_image(&mut cluster, &image);
     assert_eq!(cluster.role(1).unwrap().1, lost_term, "the term is used twice");
     cluster.node(1).execute(&["INSERT INTO t VALUES(3)"]);
     cluster.node(1).execute(&["UPDATE t SET n = 1"]);
@@ -401,12 +401,12 @@ fn an_image_from_before_the_others_joined_does_not_stay_a_second_leader() {
     (0..2).for_each(|_| join_first(&mut cluster, &[]));
     for node in &cluster.nodes {
         eventually("it knows that all vote", WAIT_MAX, || {
-            let listed = node.ask("/nodes?ver=2");
-            let voters = listed["nodes"].as_array()?.iter().filter(|it| it["voter"] == true);
+            let listed = node.get_json("/nodes?ver=2");
+            let voters = listed["nodes"].as_array()?.iter().filter(|node| node["voter"] == true);
             (voters.count() == 3).then_some(())
         });
     }
-    put_back(&mut cluster, &image);
+    restart_from_image(&mut cluster, &image);
     cluster.node(1).execute(&["INSERT INTO t VALUES(2)"]);
     (2..=3).for_each(|number| cluster.spawn(number));
     await_row(&mut cluster, &[1, 2, 3]);

@@ -15,7 +15,7 @@ const ARRIVAL_MAX: Duration = Duration::from_secs(120);
 const BREAK_EVERY: Duration = Duration::from_secs(1);
 
 /// Starts one node with `rows` rows of 1 MB, and prepares a second node to join it.
-fn begin(flags: &[&'static str], rows: usize) -> Option<(Cluster, usize)> {
+fn prepare_newcomer(flags: &[&'static str], rows: usize) -> Option<(Cluster, usize)> {
     let plan = Plan { nodes: 1, flags: flags.to_vec(), ..Plan::steady() };
     let mut cluster = Cluster::start(plan)?;
     cluster.node(1).execute(&["CREATE TABLE large (b)"]);
@@ -36,25 +36,26 @@ fn break_connections(cluster: &Cluster, to: usize, rule: Rule) {
     cluster.links().set(1, to, rule);
 }
 
-fn copies_sent(cluster: &Cluster) -> Value {
-    cluster.node(1).ask("/debug/vars")["transport"]["snapshots_sent"].clone()
+fn snapshots_sent(cluster: &Cluster) -> Value {
+    cluster.node(1).get_json("/debug/vars")["transport"]["snapshots_sent"].clone()
 }
 
 #[test]
-fn a_new_member_does_not_vote_before_it_has_what_was_written_before_it_joined() {
-    let Some((mut cluster, newcomer)) = begin(&[], 0) else { return };
+fn a_new_member_votes_only_once_it_has_all_earlier_writes() {
+    let Some((mut cluster, newcomer)) = prepare_newcomer(&[], 0) else { return };
     for _ in 0..16 {
         cluster.node(1).execute(&["INSERT INTO large VALUES(randomblob(250000))"]);
     }
     let last_entry = |cluster: &Cluster, number| {
-        let status = cluster.node(number).ask_patiently("/status");
+        let status = cluster.node(number).get_json_slow("/status");
         status["store"]["raft"]["last_log_index"].as_u64().unwrap()
     };
     let written = last_entry(&cluster, 1);
     cluster.links().set(1, newcomer, Rule { bytes_per_second: 1_000_000, ..Rule::default() });
     cluster.spawn(newcomer);
     eventually("it votes", ARRIVAL_MAX, || {
-        (cluster.node(1).ask("/nodes?nonvoters&timeout=1ms")["n2"]["voter"] == true).then_some(())
+        (cluster.node(1).get_json("/nodes?nonvoters&timeout=1ms")["n2"]["voter"] == true)
+            .then_some(())
     });
     assert!(last_entry(&cluster, newcomer) >= written);
 }
@@ -62,18 +63,18 @@ fn a_new_member_does_not_vote_before_it_has_what_was_written_before_it_joined() 
 /// The snapshot transfer exceeds the age and WAL limits for backups. Meanwhile connections break,
 /// and the log grows beyond its normal retention.
 #[test]
-fn a_new_member_on_a_slow_link_is_sent_one_copy() {
+fn a_new_member_on_a_slow_link_is_sent_one_snapshot() {
     let flags = ["-backup-age-max", "200ms", "-backup-wal-max", "50000"];
-    let Some((mut cluster, newcomer)) = begin(&flags, 6) else { return };
+    let Some((mut cluster, newcomer)) = prepare_newcomer(&flags, 6) else { return };
     let slow = Rule { bytes_per_second: 2_000_000, ..Rule::default() };
     cluster.links().set(1, newcomer, slow);
     // Compact the log, or the new member might get its first entries from the log instead.
     cluster.node(1).request("POST", "/snapshot", b"");
     cluster.spawn(newcomer);
     let (began, mut broke_at) = (Instant::now(), Instant::now());
-    let (mut said, mut rows) = (String::new(), 6);
+    let (mut progress, mut rows) = (String::new(), 6);
     while !cluster.node(newcomer).is_ready() {
-        assert!(began.elapsed() < ARRIVAL_MAX, "it is not ready; it said: {said}");
+        assert!(began.elapsed() < ARRIVAL_MAX, "it is not ready; it said: {progress}");
         // Write more slowly than the link can carry.
         cluster.node(1).execute(&["INSERT INTO large VALUES(randomblob(1000))"]);
         rows += 1;
@@ -82,15 +83,15 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
         if let Ok(reply) = cluster.node(newcomer).try_request("GET", "/readyz", b"")
             && reply.text().contains("of the database have come from node n1")
         {
-            said = reply.text();
+            progress = reply.text();
         }
         if broke_at.elapsed() > BREAK_EVERY {
             break_connections(&cluster, newcomer, slow);
             broke_at = Instant::now();
         }
     }
-    assert!(said.contains("store not ready"), "it says how much has come: {said:?}");
-    assert_eq!(copies_sent(&cluster), json!(1));
+    assert!(progress.contains("store not ready"), "it says how much has come: {progress:?}");
+    assert_eq!(snapshots_sent(&cluster), json!(1));
     // The backup limits would also abort the digest computation.
     cluster.node_mut(newcomer).launch_options.flags.clear();
     cluster.kill9(newcomer);
@@ -98,10 +99,10 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
     let count = "SELECT count(*) FROM large";
     eventually("the new member has all rows", CONVERGE_MAX, || {
         let target = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20large";
-        (cluster.node(newcomer).ask(target)["results"][0]["values"] == json!([[rows]]))
+        (cluster.node(newcomer).get_json(target)["results"][0]["values"] == json!([[rows]]))
             .then_some(())
     });
-    assert_eq!(copies_sent(&cluster), json!(1), "what was written meanwhile came from the log");
+    assert_eq!(snapshots_sent(&cluster), json!(1), "what was written meanwhile came from the log");
     cluster.node_mut(1).launch_options.flags.clear();
     cluster.kill9(1);
     cluster.spawn(1);
@@ -112,7 +113,7 @@ fn a_new_member_on_a_slow_link_is_sent_one_copy() {
 /// Sending the entry takes longer than any one connection lasts.
 #[test]
 fn a_large_entry_arrives_over_a_link_that_breaks() {
-    let Some((mut cluster, replica)) = begin(&[], 0) else { return };
+    let Some((mut cluster, replica)) = prepare_newcomer(&[], 0) else { return };
     cluster.node_mut(replica).launch_options.flags.push("-raft-non-voter=true".to_owned());
     cluster.spawn(replica);
     cluster.await_all_ready(ARRIVAL_MAX);
@@ -133,8 +134,8 @@ fn a_large_entry_arrives_over_a_link_that_breaks() {
 /// afterwards.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_restarted_leader_has_the_log_that_others_lack() {
-    let Some((mut cluster, replica)) = begin(&[], 1) else { return };
+fn a_restarted_leader_keeps_the_entries_that_a_replica_needs() {
+    let Some((mut cluster, replica)) = prepare_newcomer(&[], 1) else { return };
     cluster.node_mut(replica).launch_options.flags.push("-raft-non-voter=true".to_owned());
     cluster.spawn(replica);
     cluster.converge(CONVERGE_MAX);
@@ -148,5 +149,5 @@ fn a_restarted_leader_has_the_log_that_others_lack() {
     cluster.spawn(replica);
     cluster.converge(CONVERGE_MAX);
     assert_eq!(cluster.node(replica).rows("SELECT count(*) FROM large"), json!([[19]]));
-    assert_eq!(copies_sent(&cluster), json!(0));
+    assert_eq!(snapshots_sent(&cluster), json!(0));
 }

@@ -15,7 +15,7 @@ use crate::cluster::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::cluster::links::Rule;
 use crate::cluster::scenario::{Scenario, seed};
 use crate::support::faults::Fault;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::programs::client_program;
 use crate::support::{environment_number, eventually};
 
@@ -28,7 +28,7 @@ const DISK_MEGABYTES: u32 = 256;
 const SECONDS_BEFORE_FAULT: u64 = 35;
 const SECONDS_OF_FAULT: u64 = 15;
 
-const LINES_A_SECOND: u64 = 5;
+const LINES_PER_SECOND: u64 = 5;
 
 /// The allowed growth in threads and open files, which vary with the connections. A leak of one per
 /// round exceeds it.
@@ -80,90 +80,90 @@ impl Drop for Job {
 }
 
 /// Plays the operator: runs programs that use the cluster, and counts the input lines fed to them.
-struct Owner {
-    folder: PathBuf,
+struct Operator {
+    dir: PathBuf,
     hosts: Vec<String>,
     writers: Vec<Job>,
     others: Vec<Job>,
     lines: u64,
 }
 
-impl Owner {
+impl Operator {
     fn begin(cluster: &Cluster) -> Self {
         cluster.node(1).execute(&SCHEMA);
         let hosts = cluster.nodes.iter().map(|node| node.http.to_string()).collect();
-        let folder = cluster.scratch().to_owned();
-        let mut owner = Self { folder, hosts, writers: vec![], others: vec![], lines: 0 };
+        let dir = cluster.temp_dir().to_owned();
+        let mut operator = Self { dir, hosts, writers: vec![], others: vec![], lines: 0 };
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut till = Command::new("python3");
         till.arg("-B").arg(root.join("tests/python/till.py"));
-        till.arg(format!("http://{}", owner.hosts.join(",")));
+        till.arg(format!("http://{}", operator.hosts.join(",")));
         till.env("PYTHONPATH", root.join("src/python"));
-        let logger = owner.client(&["import", "--follow", "--no-header", "-", "readings"]);
-        owner.writers = vec![owner.start("till", till), owner.start("logger", logger)];
-        owner.others = vec![
-            owner.start("mirror", owner.client(&["mirror", "mirror.db"])),
-            owner.start("watch", owner.client(&["watch", "SELECT sold FROM till"])),
+        let logger = operator.client(&["import", "--follow", "--no-header", "-", "readings"]);
+        operator.writers = vec![operator.start("till", till), operator.start("logger", logger)];
+        operator.others = vec![
+            operator.start("mirror", operator.client(&["mirror", "mirror.db"])),
+            operator.start("watch", operator.client(&["watch", "SELECT sold FROM till"])),
         ];
-        owner
+        operator
     }
 
     fn client(&self, words: &[&str]) -> Command {
         let mut command = Command::new(client_program());
         command.args(["-H", &self.hosts[0], "-a", &self.hosts[1..].join(",")]).args(words);
-        command.current_dir(&self.folder).env("HOME", &self.folder);
+        command.current_dir(&self.dir).env("HOME", &self.dir);
         command
     }
 
     fn start(&self, name: &'static str, mut command: Command) -> Job {
-        let log = File::create(self.folder.join(name)).expect("a log can be made");
+        let log = File::create(self.dir.join(name)).expect("a log can be made");
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         Job(name, command.spawn().expect("a job can be started"))
     }
 
-    fn must(&self, words: &[&str]) {
+    fn must_run(&self, words: &[&str]) {
         let output = self.client(words).output().expect("the client can be run");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{words:?} ended with {}: {said}", output.status);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{words:?} ended with {}: {stderr}", output.status);
     }
 
-    fn said(&self, name: &str) -> String {
-        fs::read_to_string(self.folder.join(name)).unwrap_or_default()
+    fn job_log(&self, name: &str) -> String {
+        fs::read_to_string(self.dir.join(name)).unwrap_or_default()
     }
 
     fn feed(&mut self, seconds: u64) {
-        for _ in 0..seconds * LINES_A_SECOND {
+        for _ in 0..seconds * LINES_PER_SECOND {
             self.lines += 1;
             for Job(name, child) in &mut self.writers {
                 let pipe = child.stdin.as_mut().expect("it has a pipe");
                 if writeln!(pipe, "{}", self.lines).is_err() {
-                    let said = fs::read_to_string(self.folder.join(*name));
-                    panic!("the {name} has ended: {said:?}");
+                    let stderr = fs::read_to_string(self.dir.join(*name));
+                    panic!("the {name} has ended: {stderr:?}");
                 }
             }
-            std::thread::sleep(Duration::from_millis(1000 / LINES_A_SECOND));
+            std::thread::sleep(Duration::from_millis(1000 / LINES_PER_SECOND));
         }
     }
 
     fn make_and_revert_a_mistake(&self) {
         const MISTAKE: &str = "UPDATE stock SET n = 0 WHERE id % 50 = 0";
-        self.must(&["execute", MISTAKE]);
+        self.must_run(&["execute", MISTAKE]);
         let output = self.client(&["revert", "--yes", "last"]).output().expect("it can be run");
         if !output.status.success() {
             // With concurrent anonymous writers, `revert last` is ambiguous. Run the command that
             // it suggests for this statement.
-            let said = String::from_utf8_lossy(&output.stderr);
-            let advice = said.lines().skip_while(|line| !line.ends_with(MISTAKE)).nth(1);
-            let words = advice.expect(&said).split_whitespace().skip(1);
-            self.must(&words.take_while(|word| *word != "-H").collect::<Vec<_>>());
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let advice = stderr.lines().skip_while(|line| !line.ends_with(MISTAKE)).nth(1);
+            let words = advice.expect(&stderr).split_whitespace().skip(1);
+            self.must_run(&words.take_while(|word| *word != "-H").collect::<Vec<_>>());
         }
     }
 
     fn do_chores(&self) {
         self.make_and_revert_a_mistake();
-        self.must(&["lock", "cron", "--", "true"]);
-        self.must(&["backup", "-o", "cron.db"]);
-        self.must(&["backups", "sync"]);
+        self.must_run(&["lock", "cron", "--", "true"]);
+        self.must_run(&["backup", "-o", "cron.db"]);
+        self.must_run(&["backups", "sync"]);
     }
 
     fn expected(&self) -> String {
@@ -172,17 +172,17 @@ impl Owner {
 
     /// Runs `SUMMARY` on `file` with plain SQLite.
     fn summary(&self, file: &str) -> rusqlite::Result<String> {
-        rusqlite::Connection::open(self.folder.join(file))?.query_row(SUMMARY, [], |row| row.get(0))
+        rusqlite::Connection::open(self.dir.join(file))?.query_row(SUMMARY, [], |row| row.get(0))
     }
 
     fn end(mut self, target: &str) {
         for mut job in std::mem::take(&mut self.writers) {
             drop(job.1.stdin.take());
             let status = eventually(job.0, CONVERGE_MAX, || job.1.try_wait().expect("a child"));
-            assert!(status.success(), "{}: {}", job.0, self.said(job.0));
+            assert!(status.success(), "{}: {}", job.0, self.job_log(job.0));
         }
         self.do_chores();
-        self.must(&["restore", "--from", target, "-o", "restored.db"]);
+        self.must_run(&["restore", "--from", target, "-o", "restored.db"]);
         for file in ["cron.db", "restored.db"] {
             assert_eq!(self.summary(file), Ok(self.expected()), "{file}");
         }
@@ -190,9 +190,12 @@ impl Owner {
         eventually("the mirror has all rows", CONVERGE_MAX, is_mirrored);
         for mut job in std::mem::take(&mut self.others) {
             let ended = job.1.try_wait().expect("a child");
-            assert_eq!(ended, None, "{}: {}", job.0, self.said(job.0));
+            assert_eq!(ended, None, "{}: {}", job.0, self.job_log(job.0));
         }
-        say(&format!("{} lines: each is once in a backup, the archive and the mirror", self.lines));
+        print_stderr(&format!(
+            "{} lines: each is once in a backup, the archive and the mirror",
+            self.lines
+        ));
     }
 }
 
@@ -207,7 +210,7 @@ struct Usage {
 }
 
 impl Usage {
-    fn of(cluster: &Cluster, number: usize) -> Self {
+    fn measure(cluster: &Cluster, number: usize) -> Self {
         let node = cluster.node(number);
         let process = PathBuf::from(format!("/proc/{}", node.pid().expect("it runs")));
         let status = fs::read_to_string(process.join("status")).expect("it runs");
@@ -227,11 +230,11 @@ impl Usage {
 }
 
 /// The sizes of all files below `dir`, except those that the node removes meanwhile.
-fn sizes_under(folder: &Path) -> Vec<u64> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn sizes_under(dir: &Path) -> Vec<u64> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = entries.flat_map(|entry| match entry.metadata() {
-        Ok(found) if found.is_dir() => sizes_under(&entry.path()),
-        Ok(found) => vec![found.len()],
+        Ok(metadata) if metadata.is_dir() => sizes_under(&entry.path()),
+        Ok(metadata) => vec![metadata.len()],
         Err(_) => vec![],
     });
     sizes.collect()
@@ -249,32 +252,33 @@ fn assert_no_growth(rounds: &[Usage]) {
 #[test]
 #[ignore = "an hour: scripts/soak runs it"]
 fn three_small_nodes_lose_and_leak_nothing() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be made");
-    let target = &*format!("file://{}", folder.path().display()).leak();
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let target = &*format!("file://{}", dir.path().display()).leak();
     let flags = vec!["-memory-max", "64M", "-auto-backup", target];
     let megabytes = DISK_MEGABYTES;
     let plan = Plan { flags, has_faults: true, megabytes, seed: seed(), ..Plan::default() };
     let Some(mut cluster) = Cluster::start(plan) else { return };
-    let mut owner = Owner::begin(&cluster);
+    let mut operator = Operator::begin(&cluster);
     let (mut survivor, mut written) = (Vec::new(), 0);
     let (first, minutes) = (cluster.node(1).pid(), environment_number("SOAK_MINUTES", 60));
     for (minute, (name, inject)) in (1..=minutes).zip(FAULTS.iter().cycle()) {
-        let mut scenario = Scenario::go_on(name, cluster, seed().wrapping_mul(7_919) + minute);
-        owner.feed(SECONDS_BEFORE_FAULT);
-        let node = [scenario.cluster.leader(), 1 + scenario.random.place(3)];
-        let node = node[scenario.random.place(2)];
+        let mut scenario =
+            Scenario::from_cluster(name, cluster, seed().wrapping_mul(7_919) + minute);
+        operator.feed(SECONDS_BEFORE_FAULT);
+        let node = [scenario.cluster.leader(), 1 + scenario.random.index(3)];
+        let node = node[scenario.random.index(2)];
         inject(&mut scenario, node);
-        owner.feed(SECONDS_OF_FAULT);
+        operator.feed(SECONDS_OF_FAULT);
         scenario.heal();
         scenario.cluster.await_all_ready(CONVERGE_MAX);
         scenario.await_writes(20);
-        owner.do_chores();
+        operator.do_chores();
         let ended = scenario.end();
         (cluster, written) = (ended.0, written + ended.1);
-        let usages = [1, 2, 3].map(|number| Usage::of(&cluster, number));
+        let usages = [1, 2, 3].map(|number| Usage::measure(&cluster, number));
         for (number, usage) in (1..).zip(usages) {
             let Usage { peak_kib, threads, open_files, files, disk_kib } = usage;
-            say(&format!(
+            print_stderr(&format!(
                 "minute {minute}, node {number}: peak {peak_kib} KiB, {threads} threads, \
                  {open_files} open files, {files} files of {disk_kib} KiB"
             ));
@@ -284,6 +288,6 @@ fn three_small_nodes_lose_and_leak_nothing() {
     }
     assert_eq!(cluster.node(1).pid(), first, "node 1 has ended by itself");
     assert_no_growth(&survivor);
-    owner.end(target);
-    say(&format!("{minutes} faults, {written} acknowledged writes, 0 lost"));
+    operator.end(target);
+    print_stderr(&format!("{minutes} faults, {written} acknowledged writes, 0 lost"));
 }

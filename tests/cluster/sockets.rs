@@ -22,10 +22,10 @@ const INODE_AT: usize = HEADER_BYTES + 68;
 /// Returns the process whose socket has the addresses `local` and `remote`.
 pub(crate) fn owner(
     mut processes: impl Iterator<Item = u32>,
-    here: SocketAddr,
-    there: SocketAddr,
+    local: SocketAddr,
+    remote: SocketAddr,
 ) -> Option<u32> {
-    let inode = inode(here, there).ok().filter(|inode| *inode != 0)?;
+    let inode = inode(local, remote).ok().filter(|inode| *inode != 0)?;
     let wanted = format!("socket:[{inode}]");
     processes.find(|process| {
         let Ok(entries) = fs::read_dir(format!("/proc/{process}/fd")) else { return false };
@@ -37,12 +37,12 @@ pub(crate) fn owner(
 
 /// Looks up one socket's inode through netlink. `/proc/net/tcp` is slow, and omits sockets when
 /// thousands of connections have just closed.
-fn inode(here: SocketAddr, there: SocketAddr) -> io::Result<u32> {
-    let (SocketAddr::V4(here), SocketAddr::V4(there)) = (here, there) else {
+fn inode(local: SocketAddr, remote: SocketAddr) -> io::Result<u32> {
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else {
         return Err(io::ErrorKind::Unsupported.into());
     };
     let kernel = socket(AddressFamily::NETLINK, SocketType::DGRAM, Some(netlink::SOCK_DIAG))?;
-    send(&kernel, &question(here, there), SendFlags::empty())?;
+    send(&kernel, &diag_request(local, remote), SendFlags::empty())?;
     let mut answer = [0; 512];
     let (count, _) = recv(&kernel, &mut answer, RecvFlags::empty())?;
     let is_socket = answer[4..6] == BY_FAMILY.to_ne_bytes();
@@ -52,13 +52,13 @@ fn inode(here: SocketAddr, there: SocketAddr) -> io::Result<u32> {
 }
 
 /// Builds the request: a `nlmsghdr` and an `inet_diag_req_v2` of `linux/inet_diag.h`.
-fn question(here: SocketAddrV4, there: SocketAddrV4) -> Vec<u8> {
+fn diag_request(local: SocketAddrV4, remote: SocketAddrV4) -> Vec<u8> {
     let (inet, tcp) = (2, 6);
     let mut body = vec![inet, tcp, 0, 0];
     // Sockets in every state.
     body.extend(u32::MAX.to_ne_bytes());
-    body.extend([here.port().to_be_bytes(), there.port().to_be_bytes()].concat());
-    for address in [here, there] {
+    body.extend([local.port().to_be_bytes(), remote.port().to_be_bytes()].concat());
+    for address in [local, remote] {
         body.extend(address.ip().octets());
         body.extend([0; 12]);
     }

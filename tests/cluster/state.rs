@@ -15,12 +15,12 @@ const SECRET: &str = "k7-never-shown-q2";
 
 /// Adds a backup target whose heartbeat URL contains the secret.
 fn add_target(node: &Server) -> Reply {
-    let folder = node.scratch().join("copies");
-    fs::create_dir_all(&folder).unwrap();
+    let dir = node.temp_dir().join("copies");
+    fs::create_dir_all(&dir).unwrap();
     let target = json!({
         "min_free": 0, "type": "file", "interval": "1h", "timestamp": true, "log": "100ms",
         "no_compress": true, "heartbeat": format!("http://{}/{SECRET}", node.http()),
-        "sub": { "dir": folder, "name": "b.db" },
+        "sub": { "dir": dir, "name": "b.db" },
     });
     node.post("/backups/targets", &json!({ "targets": [target], "force": true }))
 }
@@ -43,19 +43,19 @@ fn mirror_position(node: &Server) -> String {
     [0, 8, 16].map(number).join("-")
 }
 
-fn files_in(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).unwrap().map(|found| found.unwrap().path());
+fn files_in(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 
 /// Whether `bytes` contain `text`, either directly or inside a zstd frame.
-fn holds(bytes: &[u8], text: &str) -> bool {
+fn contains_text(bytes: &[u8], text: &str) -> bool {
     let is_frame = |at: &usize| bytes[*at..].starts_with(b"\x28\xb5\x2f\xfd");
     String::from_utf8_lossy(bytes).contains(text)
         || (0..bytes.len()).filter(is_frame).any(|at| {
-            let mut clear = Vec::new();
-            zstd::stream::copy_decode(&bytes[at..], &mut clear).ok();
-            holds(&clear, text)
+            let mut unpacked = Vec::new();
+            zstd::stream::copy_decode(&bytes[at..], &mut unpacked).ok();
+            contains_text(&unpacked, text)
         })
 }
 
@@ -99,8 +99,8 @@ fn a_snapshot_brings_the_settings_and_a_member_keeps_them_without_a_leader() {
     let early = crash(early);
     leader.execute(&["CREATE TABLE t (v)"]);
     // A load compacts the log, so the next replica needs a snapshot.
-    let copy = leader.get("/db/backup").body;
-    assert_eq!(leader.request("POST", "/db/load", &[], &copy).status(), 200);
+    let backup = leader.get("/db/backup").body;
+    assert_eq!(leader.request("POST", "/db/load", &[], &backup).status(), 200);
     let mut nodes = [early, crash(replica_of(&leader))];
     leader.kill9();
     for node in &mut nodes {
@@ -130,7 +130,7 @@ fn a_secret_is_only_in_private_files_of_the_data_directory() {
     node.execute(&["CREATE TABLE t (v)"]);
     let mirror = mirror_position(&node);
     let read = |path: &Path| fs::read(path).unwrap_or_default();
-    let archive = node.scratch().join("first");
+    let archive = node.temp_dir().join("first");
     fs::create_dir(&archive).unwrap();
     let first = json!({
         "min_free": 0, "type": "file", "interval": "1h", "timestamp": true, "log": "100ms",
@@ -140,7 +140,7 @@ fn a_secret_is_only_in_private_files_of_the_data_directory() {
     let await_archive = |sql: &str| {
         eventually("the archive has a write", START_MAX, || {
             node.execute(&[sql]);
-            files_in(&archive).iter().any(|path| holds(&read(path), sql)).then_some(())
+            files_in(&archive).iter().any(|path| contains_text(&read(path), sql)).then_some(())
         });
     };
     await_archive("INSERT INTO t VALUES (1)");
@@ -149,25 +149,27 @@ fn a_secret_is_only_in_private_files_of_the_data_directory() {
     eventually("a backup", START_MAX, || {
         (node.post_bytes("/backups", b"").status() == 200).then_some(())
     });
-    let is_clean = |bytes: &[u8]| !holds(bytes, SECRET) && !holds(bytes, "settings_version\\\"");
+    let is_clean = |bytes: &[u8]| {
+        !contains_text(bytes, SECRET) && !contains_text(bytes, "settings_version\\\"")
+    };
     let routes = "/status /nodes /overview /metrics /debug/vars /backups /backups/targets \
         /db/backup /db/backup?fmt=sql /db/history /db/archive /db/digest";
     for route in routes.split(' ') {
         let request =
             format!("GET {route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        let whole = crate::support::client::exchange(node.http(), request.as_bytes()).unwrap();
-        assert!(whole.starts_with(b"HTTP/1.1 200") && is_clean(&whole), "{route}");
+        let response = crate::support::client::exchange(node.http(), request.as_bytes()).unwrap();
+        assert!(response.starts_with(b"HTTP/1.1 200") && is_clean(&response), "{route}");
     }
     let steps = node.request("GET", "/db/mirror", &[("If-Match", &mirror)], b"");
     assert!(steps.status() == 200 && is_clean(&steps.body), "{}", steps.text());
     assert!(is_clean(&call(&node, "info", &json!({})).body));
     node.kill9();
-    let (data, rescued) = (node.directory().to_str().unwrap(), node.scratch().join("rescued.db"));
+    let (data, rescued) = (node.directory().to_str().unwrap(), node.temp_dir().join("rescued.db"));
     let (_, log, _) = run(&["log", data]);
     assert!(log.contains(" state ") && is_clean(log.as_bytes()), "{log}");
-    let (_, report, said) = run(&["rescue", data, rescued.to_str().unwrap()]);
-    assert!((report + &said).contains("none of this one's users"));
-    let mut holders = files_in(node.scratch());
+    let (_, report, stderr) = run(&["rescue", data, rescued.to_str().unwrap()]);
+    assert!((report + &stderr).contains("none of this one's users"));
+    let mut holders = files_in(node.temp_dir());
     holders.retain(|path| !is_clean(&read(path)));
     assert!(holders.contains(&node.directory().join("db/mark")));
     for path in holders {

@@ -19,7 +19,7 @@ const ALL: &str = "SELECT name FROM t ORDER BY name";
 
 fn quorlite(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
     let address = cluster.node(number).http.to_string();
-    quorlite_alone(cluster.scratch(), &[&["-H", &address], words].concat()).run()
+    quorlite_alone(cluster.temp_dir(), &[&["-H", &address], words].concat()).run()
 }
 
 fn insert(cluster: &Cluster, number: usize, name: &str) {
@@ -50,34 +50,38 @@ fn cut(cluster: &Cluster) {
 /// stderr.
 fn take_over(cluster: &Cluster, number: usize) -> String {
     eventually("the node takes over", CONVERGE_MAX, || {
-        let ran = quorlite(cluster, number, &["takeover", "--yes"]);
-        assert!(ran.status == Some(0) || ran.stderr.contains("a majority"), "{ran:?}");
-        (ran.status == Some(0)).then_some(ran.stderr)
+        let output = quorlite(cluster, number, &["takeover", "--yes"]);
+        assert!(output.status == Some(0) || output.stderr.contains("a majority"), "{output:?}");
+        (output.status == Some(0)).then_some(output.stderr)
     })
 }
 
 /// Waits until the node reports `reason` for not being ready, and checks that it refuses reads and
 /// writes.
-fn await_stopped(cluster: &Cluster, number: usize, why: &str) {
+fn await_stopped(cluster: &Cluster, number: usize, reason: &str) {
     let node = cluster.node(number);
     eventually("the node knows of the takeover", CONVERGE_MAX, || {
         let reply = node.try_request("GET", "/readyz", b"").ok()?;
-        (reply.status() == 503 && reply.text().contains(why)).then_some(())
+        (reply.status() == 503 && reply.text().contains(reason)).then_some(())
     });
-    node.await_line(why);
+    node.await_line(reason);
     let listed = quorlite(cluster, number, &["nodes"]);
-    assert!(listed.status == Some(0) && listed.stderr.contains(why), "{listed:?}");
+    assert!(listed.status == Some(0) && listed.stderr.contains(reason), "{listed:?}");
     assert_eq!(listed.stderr.lines().count(), 1, "{listed:?}");
-    let overview = node.ask("/overview");
-    for said in [&overview["superseded"], &overview["members"][&node.id()]["not_ready"]] {
-        assert!(said.as_str().is_some_and(|said| said.contains(why)), "{overview}");
+    let overview = node.get_json("/overview");
+    for field in [&overview["superseded"], &overview["members"][&node.id()]["not_ready"]] {
+        assert!(field.as_str().is_some_and(|text| text.contains(reason)), "{overview}");
     }
-    quorlite(cluster, number, &["execute", "INSERT INTO t VALUES ('refused')"]).fails(4, why);
+    quorlite(cluster, number, &["execute", "INSERT INTO t VALUES ('refused')"]).fails(4, reason);
     let levels = ["weak", "linearizable", "strong", "none&freshness=1h"];
     let reads = levels.map(|level| format!("/db/query?level={level}"));
     for target in reads.iter().map(String::as_str).chain(["/db/execute?queue&noleader"]) {
         let reply = node.request("POST", target, json!([ALL]).to_string().as_bytes());
-        assert!(reply.status() == 503 && reply.text().contains(why), "{target}: {}", reply.text());
+        assert!(
+            reply.status() == 503 && reply.text().contains(reason),
+            "{target}: {}",
+            reply.text()
+        );
     }
 }
 
@@ -111,7 +115,7 @@ fn no_lock_runs_its_command_within_a_lease_after_a_takeover() {
 }
 
 #[test]
-fn a_founder_with_a_new_disk_is_called_back_after_a_takeover() {
+fn a_founder_with_a_new_disk_rejoins_after_a_takeover() {
     let mut cluster = voters(2);
     cluster.kill9(1);
     take_over(&cluster, 2);
@@ -124,7 +128,7 @@ fn a_founder_with_a_new_disk_is_called_back_after_a_takeover() {
     cluster.spawn(2);
     insert(&cluster, 2, "later");
     eventually("it is called back", CONVERGE_MAX, || {
-        let rows = cluster.node(1).ask("/db/query?level=none&q=SELECT+count(*)+FROM+t");
+        let rows = cluster.node(1).get_json("/db/query?level=none&q=SELECT+count(*)+FROM+t");
         (rows["results"][0]["values"] == json!([[2]])).then_some(())
     });
     assert_all_have(&mut cluster, &["both", "later"]);
@@ -142,7 +146,7 @@ fn one_of_two_is_lost_and_regained() {
     quorlite(&cluster, 2, &["takeover"]).fails(2, "It has every committed write");
     assert!(!cluster.node(2).is_ready(), "nothing was changed");
     take_over(&cluster, 2);
-    assert!(cluster.node_mut(2).ended().is_none(), "it is the same process");
+    assert!(cluster.node_mut(2).exit_status().is_none(), "it is the same process");
     cluster.kill9(2);
     cluster.spawn(2);
     insert(&cluster, 2, "later");
@@ -165,9 +169,9 @@ fn one_of_two_is_lost_and_regained() {
 }
 
 #[test]
-fn a_kill_after_an_accepted_order_only_delays_it() {
+fn a_kill_only_delays_an_accepted_takeover_or_rejoin() {
     let mut cluster = voters(2);
-    let order_and_kill = |cluster: &mut Cluster, number, target| {
+    let request_and_kill = |cluster: &mut Cluster, number, target| {
         eventually("the order is accepted", CONVERGE_MAX, || {
             (cluster.node(number).request("POST", target, b"").status() == 202).then_some(())
         });
@@ -175,19 +179,19 @@ fn a_kill_after_an_accepted_order_only_delays_it() {
         cluster.spawn(number);
     };
     cluster.kill9(2);
-    order_and_kill(&mut cluster, 1, "/takeover");
+    request_and_kill(&mut cluster, 1, "/takeover");
     insert(&cluster, 1, "later");
     cluster.spawn(2);
     await_stopped(&cluster, 2, "node n1 has taken over");
-    order_and_kill(&mut cluster, 2, "/rejoin");
+    request_and_kill(&mut cluster, 2, "/rejoin");
     assert_all_have(&mut cluster, &["both", "later"]);
     assert_eq!(names_in(&cluster.node(2).directory().join("before-rejoin-1.sqlite")), ["both"]);
 }
 
 #[test]
-fn a_voter_behind_a_cut_link_stops_and_the_histories_stay_apart() {
+fn a_partitioned_voter_stops_and_the_timelines_stay_separate() {
     let mut cluster = Cluster::prepare(Plan::default()).expect("proxies need no rights");
-    let path = |name: &str| cluster.scratch().join(name).display().to_string();
+    let path = |name: &str| cluster.temp_dir().join(name).display().to_string();
     let (backups, archive) = (path("backups"), path("backups.json"));
     let sub = json!({ "dir": backups, "name": "db" });
     let plan =
@@ -209,7 +213,7 @@ fn a_voter_behind_a_cut_link_stops_and_the_histories_stay_apart() {
             let timeline = format!("--timeline={}", list.lines().nth(position)?);
             let words =
                 ["query", "-f", "csv", "--from", &archive, "--at", "latest", &timeline, ALL];
-            (quorlite_alone(cluster.scratch(), &words).run().stdout == rows).then_some(())
+            (quorlite_alone(cluster.temp_dir(), &words).run().stdout == rows).then_some(())
         });
     };
     await_archived(&cluster, 0, "name\nboth\n");
@@ -239,7 +243,7 @@ fn a_voter_behind_a_cut_link_stops_and_the_histories_stay_apart() {
 #[test]
 fn two_takeovers_stop_both_nodes_until_one_is_chosen() {
     let mut cluster = voters(2);
-    let (cdc, events) = (cluster.scratch().join("cdc.json"), cluster.scratch().join("events"));
+    let (cdc, events) = (cluster.temp_dir().join("cdc.json"), cluster.temp_dir().join("events"));
     let endpoint = json!({ "endpoint": "exec", "command": format!("cat >> {}", events.display()) });
     fs::write(&cdc, endpoint.to_string()).unwrap();
     for number in [1, 2] {
@@ -305,7 +309,7 @@ fn the_rest_of_a_minority_follows_the_survivor() {
 }
 
 #[test]
-fn a_survivor_that_has_moved_tells_the_other_box_and_clients_go_past_that() {
+fn a_moved_survivor_notifies_the_other_node_and_clients_skip_that_node() {
     let mut cluster = voters(2);
     // Only node 2 has `-join`, and that flag holds node 1's old address.
     cluster.kill9(2);
@@ -323,7 +327,7 @@ fn a_survivor_that_has_moved_tells_the_other_box_and_clients_go_past_that() {
 }
 
 #[test]
-fn a_removed_node_that_has_taken_over_stops_and_the_members_go_on() {
+fn a_removed_node_that_took_over_stops_and_the_members_continue() {
     let mut cluster = voters(3);
     cluster.kill9(2);
     cluster.kill9(3);
@@ -345,7 +349,7 @@ fn a_removed_node_that_has_taken_over_stops_and_the_members_go_on() {
 #[test]
 fn takeover_keeps_queued_writes_and_refuses_a_restart_that_would_fail() {
     let mut cluster = voters(2);
-    let users = cluster.scratch().join("users.json");
+    let users = cluster.temp_dir().join("users.json");
     let all = r#"[{"username": "*", "perms": ["all"]}]"#;
     fs::write(&users, all).unwrap();
     cluster.kill9(1);
@@ -360,9 +364,9 @@ fn takeover_keeps_queued_writes_and_refuses_a_restart_that_would_fail() {
     eventually("writes are queued", CONVERGE_MAX, || {
         cluster.node(2).try_request("POST", "/db/execute?queue&noleader", queued).ok()
     });
-    let asked = quorlite(&cluster, 2, &["takeover"]);
-    assert!(asked.stderr.contains("without -auto-backup and -cdc-config"), "{asked:?}");
-    asked.fails(2, "in its queue are written then: 2");
+    let unconfirmed = quorlite(&cluster, 2, &["takeover"]);
+    assert!(unconfirmed.stderr.contains("without -auto-backup and -cdc-config"), "{unconfirmed:?}");
+    unconfirmed.fails(2, "in its queue are written then: 2");
     fs::write(&users, "[{").unwrap();
     quorlite(&cluster, 2, &["takeover", "--yes"]).fails(1, "would not start again");
     fs::write(&users, all).unwrap();
@@ -394,12 +398,12 @@ fn backups_from_before_two_takeovers_are_listed_and_kept_without_a_warning() {
     // Returns the names of the earlier ones.
     let await_list = |cluster: &Cluster, earlier: usize| -> Vec<String> {
         eventually("the leader lists the copies", CONVERGE_MAX, || {
-            let all = cluster.node(2).ask("/overview");
+            let all = cluster.node(2).get_json("/overview");
             let target = &all["members"][all["leader"].as_str()?]["backups"][0];
-            let copies = target["copies"].as_array().filter(|_| target["kept"] == 1)?;
+            let backups = target["copies"].as_array().filter(|_| target["kept"] == 1)?;
             assert_eq!((&target["warning"], &target["others"]), (&Value::Null, &json!(0)));
-            let before = copies.iter().filter(|copy| copy["before_takeover"] == true);
-            let names: Vec<_> = before.filter_map(|it| it["name"].as_str()).collect();
+            let before = backups.iter().filter(|backup| backup["before_takeover"] == true);
+            let names: Vec<_> = before.filter_map(|backup| backup["name"].as_str()).collect();
             (names.len() == earlier).then(|| names.into_iter().map(str::to_owned).collect())
         })
     };
@@ -413,7 +417,7 @@ fn backups_from_before_two_takeovers_are_listed_and_kept_without_a_warning() {
         insert(&cluster, 2, &format!("round {round}"));
     }
     let earlier = await_list(&cluster, 2);
-    fs::remove_file(test_target.folder().join(&earlier[0])).expect("keep has left it");
+    fs::remove_file(test_target.dir().join(&earlier[0])).expect("keep has left it");
     assert_eq!(await_list(&cluster, 1), earlier[1..]);
     assert!(test_target.backups().contains(&earlier[1]));
 }

@@ -14,7 +14,7 @@ use crate::cluster::scenario::{Scenario, seed};
 use crate::support::disk::Disk;
 use crate::support::environment_number;
 use crate::support::faults::Fault;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 
 /// Default duration.
 const SECONDS: u64 = 40;
@@ -43,7 +43,7 @@ struct Tally {
 
 impl Tally {
     fn report(&self, begin: Instant) {
-        say(&format!(
+        print_stderr(&format!(
             "seed {}: {} rounds in {:.0?}: {} kills, {} pauses, {} disturbed links, {} faults of \
              disks, {} clocks set, {} transfers, {} disks lost; {} acknowledged writes, 0 lost",
             seed(),
@@ -62,13 +62,13 @@ impl Tally {
 }
 
 /// Picks a random node.
-fn any(scenario: &mut Scenario) -> usize {
+fn random_node(scenario: &mut Scenario) -> usize {
     let nodes = scenario.cluster.nodes.len() as u64;
     1 + usize::try_from(scenario.random.below(nodes)).expect("small")
 }
 
 fn disturb_a_link(scenario: &mut Scenario) {
-    let (from, to) = (any(scenario), any(scenario));
+    let (from, to) = (random_node(scenario), random_node(scenario));
     if from == to {
         return;
     }
@@ -78,7 +78,7 @@ fn disturb_a_link(scenario: &mut Scenario) {
         2 => Rule { is_refused: true, ..Rule::default() },
         3 => Rule {
             delay_max: Duration::from_millis(milliseconds),
-            echo_one_in: 2,
+            replay_one_in: 2,
             ..Rule::default()
         },
         _ => Rule { bytes_per_second: 20_000 + 1_000 * milliseconds, ..Rule::default() },
@@ -93,21 +93,21 @@ fn disturb_a_link(scenario: &mut Scenario) {
 fn kill_some(scenario: &mut Scenario, tally: &mut Tally) {
     let nodes = scenario.cluster.nodes.len();
     let count = [1, 1, 1, 2, nodes][usize::try_from(scenario.random.below(5)).expect("small")];
-    let first = any(scenario);
+    let first = random_node(scenario);
     let victims: Vec<usize> = (0..count).map(|step| 1 + (first - 1 + step) % nodes).collect();
     for &victim in &victims {
         scenario.kill9(victim);
         tally.kills += 1;
     }
     let milliseconds = scenario.random.below(1_500);
-    scenario.pass(milliseconds);
+    scenario.run_for(milliseconds);
     for &victim in &victims {
         scenario.spawn(victim);
     }
 }
 
 fn disk_fault(scenario: &mut Scenario) {
-    let number = any(scenario);
+    let number = random_node(scenario);
     match scenario.random.below(4) {
         0 => scenario.cluster.begin_fault(number, Fault::Stall),
         1 => scenario.cluster.begin_fault(number, Fault::Fail),
@@ -119,9 +119,9 @@ fn disk_fault(scenario: &mut Scenario) {
 /// Wipes a node and rejoins it. The cluster must be healthy, or a majority could lose data.
 fn lose_a_disk(scenario: &mut Scenario) {
     scenario.cluster.heal_network();
-    let number = any(scenario);
-    let asked = scenario.cluster.others(number)[0];
-    let address = scenario.cluster.node(asked).advertised;
+    let number = random_node(scenario);
+    let contacted = scenario.cluster.others(number)[0];
+    let address = scenario.cluster.node(contacted).advertised;
     scenario.kill9(number);
     scenario.cluster.node_mut(number).wipe();
     scenario.cluster.node_mut(number).join = vec![address];
@@ -132,7 +132,7 @@ fn one_fault(scenario: &mut Scenario, tally: &mut Tally) {
     match scenario.random.below(16) {
         0..=4 => kill_some(scenario, tally),
         5..=6 => {
-            let number = any(scenario);
+            let number = random_node(scenario);
             if scenario.cluster.node(number).is_running() {
                 scenario.cluster.node_mut(number).pause();
                 tally.pauses += 1;
@@ -147,37 +147,41 @@ fn one_fault(scenario: &mut Scenario, tally: &mut Tally) {
             tally.disks += 1;
         }
         13 => {
-            let number = any(scenario);
+            let number = random_node(scenario);
             let hours = i32::try_from(scenario.random.below(5)).expect("small") - 2;
             scenario.cluster.begin_fault(number, Fault::Clock(hours * 3600));
             tally.clocks += 1;
         }
         14 => {
-            let (asked, target) = (any(scenario), any(scenario));
-            if scenario.cluster.node(asked).is_running() {
+            let (contacted, target) = (random_node(scenario), random_node(scenario));
+            if scenario.cluster.node(contacted).is_running() {
                 let body = json!({ "id": scenario.cluster.node(target).id() }).to_string();
                 // The transfer is allowed to fail.
-                let _asked =
-                    scenario.cluster.node(asked).try_request("POST", "/leader", body.as_bytes());
+                let _reply = scenario.cluster.node(contacted).try_request(
+                    "POST",
+                    "/leader",
+                    body.as_bytes(),
+                );
                 tally.transfers += 1;
             }
         }
         _ => {
-            let number = any(scenario);
+            let number = random_node(scenario);
             if scenario.cluster.node(number).is_running() {
                 let target = "/snapshot?trailing_logs=5";
-                let _asked = scenario.cluster.node(number).try_request("POST", target, b"");
+                let _reply = scenario.cluster.node(number).try_request("POST", target, b"");
             }
         }
     }
 }
 
 fn round(cluster: Cluster, number: u64, tally: &mut Tally) -> Cluster {
-    let mut scenario = Scenario::go_on("torture", cluster, seed().wrapping_mul(7_919) + number);
+    let mut scenario =
+        Scenario::from_cluster("torture", cluster, seed().wrapping_mul(7_919) + number);
     for _ in 0..FAULTS {
         one_fault(&mut scenario, tally);
         let milliseconds = scenario.random.below(1_500);
-        scenario.pass(milliseconds);
+        scenario.run_for(milliseconds);
         // Most faults end before the round does.
         if scenario.random.below(2) == 0 {
             scenario.heal();
@@ -198,7 +202,7 @@ fn round(cluster: Cluster, number: u64, tally: &mut Tally) -> Cluster {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn whatever_happens_nothing_acknowledged_is_lost() {
+fn random_faults_lose_no_acknowledged_write() {
     let seconds = environment_number("CLUSTER_TORTURE_MINUTES", 0) * 60;
     let seconds = if seconds == 0 { SECONDS } else { seconds };
     let megabytes = if Disk::mount(1).is_some() { MEGABYTES } else { 0 };

@@ -14,16 +14,16 @@ fn a_watch_on_a_follower_outlasts_the_leader() {
     let Some(mut cluster) = Cluster::start(Plan::steady()) else { return };
     let leader = cluster.leader();
     let follower = cluster.others(leader)[0];
-    let [leads, follows] = [leader, follower].map(|at| cluster.node(at).http.to_string());
+    let [leads, follows] = [leader, follower].map(|number| cluster.node(number).http.to_string());
     let ready = |arguments: &[&str]| {
         let arguments = [arguments, &["ready", "--leader"]].concat();
-        quorlite_alone(cluster.scratch(), &arguments).run().status
+        quorlite_alone(cluster.temp_dir(), &arguments).run().status
     };
     assert_eq!(ready(&["-H", &leads]), Some(0));
     assert_eq!(ready(&["-H", &follows, "-a", &leads]), Some(4));
 
     cluster.node(leader).execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"]);
-    let mut watch = command(cluster.scratch());
+    let mut watch = command(cluster.temp_dir());
     watch.args(["-H", &follows, "watch", "-f", "list", "--timeout", "5m", "SELECT a FROM t"]);
     watch.args(["--until", "SELECT a = 3 FROM t"]);
     let mut child = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -37,7 +37,7 @@ fn a_watch_on_a_follower_outlasts_the_leader() {
     assert!(child.wait().unwrap().success());
 
     let ready =
-        quorlite_alone(cluster.scratch(), &["-H", &leads, "-a", &follows, "ready", "--leader"]);
+        quorlite_alone(cluster.temp_dir(), &["-H", &leads, "-a", &follows, "ready", "--leader"]);
     ready.run().fails(3, "cannot reach");
 }
 

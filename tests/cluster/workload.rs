@@ -18,7 +18,7 @@ use crate::checker::linear::{self, Answer, Call, Operation};
 use crate::cluster::harness::Cluster;
 use crate::cluster::history::{Outcome, Record};
 use crate::support::client::Client;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::{Random, environment_number, eventually};
 
 /// Timeout after which a client switches to another node.
@@ -39,7 +39,7 @@ const ACCOUNTS: u64 = 8;
 const BALANCE: i64 = 100;
 
 /// Number of clients that are pinned to one node.
-const STAYING: u64 = 3;
+const PINNED_CLIENTS: u64 = 3;
 
 /// One row in this many repeats its id up to `LARGE_TIMES_MAX` times (over half a megabyte), so
 /// that entry sizes vary.
@@ -111,14 +111,25 @@ impl Workload {
             is_over: AtomicBool::new(false),
             written: AtomicU64::new(0),
         });
-        let works = [register, register, register, insert, transfer, look, stay, stay, stay];
+        let works = [
+            register,
+            register,
+            register,
+            insert,
+            transfer,
+            check_local_read,
+            use_pinned_node,
+            use_pinned_node,
+            use_pinned_node,
+        ];
         let clients = (1..).zip(works).map(|(number, work)| {
             let shared = Arc::clone(&shared);
             let random = Random(seed.wrapping_mul(1_000).wrapping_add(number));
             let mut session = Session::new(shared, number, random);
             // Each pinned client gets a different node.
-            let is_staying = number > works.len() as u64 - STAYING;
-            session.home = is_staying.then(|| usize::try_from(number % STAYING).expect("small"));
+            let is_pinned = number > works.len() as u64 - PINNED_CLIENTS;
+            session.pinned_node =
+                is_pinned.then(|| usize::try_from(number % PINNED_CLIENTS).expect("small"));
             spawn("client", move || session.run(work)).expect("there is a thread")
         });
         Self { clients: clients.collect(), shared }
@@ -126,13 +137,13 @@ impl Workload {
 
     /// Tells the clients that this node was stopped or restarted: refreshes all addresses and
     /// increments the node's run number.
-    pub(crate) fn is_reborn(&self, cluster: &Cluster, number: usize) {
+    pub(crate) fn record_restart(&self, cluster: &Cluster, number: usize) {
         let mut targets = self.shared.targets();
-        for (place, node) in cluster.nodes.iter().enumerate() {
-            if place == targets.len() {
+        for (index, node) in cluster.nodes.iter().enumerate() {
+            if index == targets.len() {
                 targets.push((node.http, 1));
             }
-            targets[place].0 = node.http;
+            targets[index].0 = node.http;
         }
         targets[number - 1].1 += 1;
     }
@@ -183,9 +194,9 @@ struct Session {
     record: Record,
     connection: Option<(Target, usize, Client)>,
     /// How many unique numbers this client has generated.
-    given: u64,
+    generated: u64,
     /// The node that this client is pinned to, if any.
-    home: Option<usize>,
+    pinned_node: Option<usize>,
     /// The register key and value that this client saw last.
     seen: (u64, Option<u64>),
     /// The last counter value read, by node and run number.
@@ -200,8 +211,8 @@ impl Session {
             random,
             record: Record::default(),
             connection: None,
-            given: 0,
-            home: None,
+            generated: 0,
+            pinned_node: None,
             seen: (0, None),
             counters: std::collections::BTreeMap::new(),
         }
@@ -227,8 +238,8 @@ impl Session {
 
     /// Returns a number that is unique across all clients.
     fn unique(&mut self) -> u64 {
-        self.given += 1;
-        self.number << 32 | self.given
+        self.generated += 1;
+        self.number << 32 | self.generated
     }
 
     fn key(&mut self) -> u64 {
@@ -241,13 +252,13 @@ impl Session {
         if self.connection.is_none() {
             let targets = self.shared.targets().clone();
             let any = usize::try_from(self.random.below(targets.len() as u64)).expect("small");
-            let place = self.home.map_or(any, |home| home % targets.len());
-            let target = targets[place];
+            let index = self.pinned_node.map_or(any, |home| home % targets.len());
+            let target = targets[index];
             let client = Client::connect_within(target.0, SILENCE_MAX).ok()?;
-            self.connection = Some((target, place, client));
+            self.connection = Some((target, index, client));
         }
-        let ((_, life), place, _) = self.connection.as_ref().expect("just connected");
-        Some((*place, *life))
+        let ((_, run), index, _) = self.connection.as_ref().expect("just connected");
+        Some((*index, *run))
     }
 
     /// Sends a request. Returns `None` if it was not sent because connecting failed.
@@ -255,13 +266,17 @@ impl Session {
         self.connect()?;
         let (_, _, client) = self.connection.as_mut().expect("just connected");
         let headers = [("Content-Type", "application/json")];
-        let outcome =
-            Outcome::of(client.request("POST", target, &headers, body.to_string().as_bytes()));
-        if let Outcome::Failed(why) | Outcome::Unknown(why) = &outcome {
-            self.record.note(why);
+        let outcome = Outcome::from_reply(client.request(
+            "POST",
+            target,
+            &headers,
+            body.to_string().as_bytes(),
+        ));
+        if let Outcome::Failed(reason) | Outcome::Unknown(reason) = &outcome {
+            self.record.count_failure(reason);
             // At level none, a lagging node may not have the tables yet.
-            if why.contains("statement failed") && !target.contains("level=none") {
-                self.record.violations.push(format!("{body}: {why}"));
+            if reason.contains("statement failed") && !target.contains("level=none") {
+                self.record.violations.push(format!("{body}: {reason}"));
             }
         }
         Some(outcome)
@@ -277,7 +292,7 @@ impl Session {
     }
 
     /// Records a register operation that has just ended.
-    fn note(&mut self, key: u64, call: Call, answer: Answer, begin: u64) {
+    fn record_operation(&mut self, key: u64, call: Call, answer: Answer, begin: u64) {
         let (client, end) = (self.number, self.shared.now());
         self.record.operations.push(Operation { client, key, call, answer, begin, end });
     }
@@ -297,8 +312,8 @@ fn register(session: &mut Session) -> bool {
     }
 }
 
-fn value_of(results: &Value, place: usize) -> Option<u64> {
-    results[place]["values"][0][0].as_u64()
+fn value_of(results: &Value, index: usize) -> Option<u64> {
+    results[index]["values"][0][0].as_u64()
 }
 
 fn read(session: &mut Session, key: u64) -> bool {
@@ -309,7 +324,7 @@ fn read(session: &mut Session, key: u64) -> bool {
     let Some(Outcome::Done(results)) = session.send(&target, &body) else { return false };
     let value = value_of(&results, 0);
     session.seen = (key, value);
-    session.note(key, Call::Read, Answer::Found(value), begin);
+    session.record_operation(key, Call::Read, Answer::Found(value), begin);
     true
 }
 
@@ -334,7 +349,7 @@ fn write(session: &mut Session, key: u64) -> bool {
         Some(Outcome::Unknown(_)) => Answer::Unknown,
         Some(Outcome::Failed(_)) | None => return false,
     };
-    session.note(key, Call::Write(value), answer, begin);
+    session.record_operation(key, Call::Write(value), answer, begin);
     session.seen = (key, Some(value));
     answer == Answer::Done
 }
@@ -360,15 +375,15 @@ fn swap(session: &mut Session, key: u64) -> bool {
                 session.record.violations.push(format!("{from} to {to}: {results}"));
             }
             if is_swapped {
-                session.note(key, Call::Cas(from, to), Answer::Done, begin);
+                session.record_operation(key, Call::Cas(from, to), Answer::Done, begin);
             } else {
-                session.note(key, Call::Read, Answer::Found(value), begin);
+                session.record_operation(key, Call::Read, Answer::Found(value), begin);
             }
             session.seen = (key, value);
             true
         }
         Some(Outcome::Unknown(_)) => {
-            session.note(key, Call::Cas(from, to), Answer::Unknown, begin);
+            session.record_operation(key, Call::Cas(from, to), Answer::Unknown, begin);
             false
         }
         Some(Outcome::Failed(_)) | None => false,
@@ -376,7 +391,7 @@ fn swap(session: &mut Session, key: u64) -> bool {
 }
 
 /// Reads or writes through the pinned node, even if that node is unknowingly partitioned.
-fn stay(session: &mut Session) -> bool {
+fn use_pinned_node(session: &mut Session) -> bool {
     if session.random.below(4) == 0 {
         return insert(session);
     }
@@ -399,7 +414,7 @@ fn insert(session: &mut Session) -> bool {
         None => false,
         Some(Outcome::Done(_)) => session.record.inserted.insert(id),
         Some(Outcome::Failed(_)) => !session.record.refused.insert(id),
-        Some(Outcome::Unknown(_)) => !session.record.maybe.insert(id),
+        Some(Outcome::Unknown(_)) => !session.record.unknown.insert(id),
     }
 }
 
@@ -416,8 +431,8 @@ fn transfer(session: &mut Session) -> bool {
 }
 
 /// Checks with a local read that transactions are atomic and the counter never decreases.
-fn look(session: &mut Session) -> bool {
-    let Some(place_and_life) = session.connect() else { return false };
+fn check_local_read(session: &mut Session) -> bool {
+    let Some(node_run) = session.connect() else { return false };
     let sql = "SELECT (SELECT sum(n) FROM account), (SELECT n FROM counter)";
     let outcome = session.send("/db/query?level=none", &json!([sql]));
     let Some(Outcome::Done(results)) = outcome else { return false };
@@ -426,11 +441,11 @@ fn look(session: &mut Session) -> bool {
     let Some(count) = count else { return false };
     let expected = BALANCE * i64::try_from(ACCOUNTS).expect("few");
     if *sum != json!(expected) {
-        session.record.violations.push(format!("a sum of {sum} at node {place_and_life:?}"));
+        session.record.violations.push(format!("a sum of {sum} at node {node_run:?}"));
     }
-    let last = session.counters.entry(place_and_life).or_default();
+    let last = session.counters.entry(node_run).or_default();
     if count < *last {
-        let text = format!("the counter fell from {last} to {count} at node {place_and_life:?}");
+        let text = format!("the counter fell from {last} to {count} at node {node_run:?}");
         session.record.violations.push(text);
     }
     *last = count;
@@ -439,11 +454,11 @@ fn look(session: &mut Session) -> bool {
 
 /// Asserts every guarantee against the clients' record and prints a summary.
 pub(crate) fn verify(cluster: &Cluster, record: &Record, name: &str) {
-    say(&format!(
+    print_stderr(&format!(
         "{name}: {} operations done, {} rows acknowledged, {} unknown, {} on registers; else: {:?}",
         record.done,
         record.inserted.len(),
-        record.maybe.len(),
+        record.unknown.len(),
         record.operations.len(),
         record.reasons
     ));
@@ -451,16 +466,16 @@ pub(crate) fn verify(cluster: &Cluster, record: &Record, name: &str) {
     let node = cluster.nodes.iter().find(|node| node.is_running()).expect("one runs");
     let rows = node.rows("SELECT id FROM log");
     let rows = rows.as_array().expect("rows").iter();
-    let found: Vec<u64> = rows.map(|row| row[0].as_u64().expect("an id")).collect();
-    record.assert_inserts(&found);
+    let stored: Vec<u64> = rows.map(|row| row[0].as_u64().expect("an id")).collect();
+    record.assert_inserts(&stored);
     let sql = "SELECT id FROM log WHERE b IS NOT
         CASE n WHEN 0 THEN '' ELSE replace(printf('%.*c', n, 'x'), 'x', id) END";
     assert_eq!(node.rows(sql), json!([]), "rows with other contents than were written");
     let sum = node.rows("SELECT sum(n) FROM account");
     assert_eq!(sum[0][0], json!(BALANCE * i64::try_from(ACCOUNTS).expect("few")), "the sum");
     assert_eq!(node.rows("PRAGMA integrity_check"), json!([["ok"]]), "integrity");
-    record.assert_weak_reads_make_sense();
-    if let Err(why) = linear::check(&record.operations) {
-        panic!("not linearizable: {why}");
+    record.assert_weak_reads_valid();
+    if let Err(error) = linear::check(&record.operations) {
+        panic!("not linearizable: {error}");
     }
 }

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
 
-use crate::console::PATIENCE;
+use crate::console::WAIT_MAX;
 use crate::support::client::Client;
 use crate::support::eventually;
 use crate::support::server::free_port;
@@ -57,9 +57,9 @@ fn check_network(errors: &str) {
 ///
 /// Chromium drops its requests, even on loopback, when a network interface of the host changes, and
 /// the network partition tests cause such changes. No other failure is retried.
-pub(crate) fn scenario(tell: fn()) {
-    eventually("the machine's interfaces stay as they are", PATIENCE, || {
-        match catch_unwind(tell) {
+pub(crate) fn scenario(test: fn()) {
+    eventually("the machine's interfaces stay as they are", WAIT_MAX, || {
+        match catch_unwind(test) {
             Ok(()) => Some(()),
             Err(cause) if cause.is::<NetworkChanged>() => None,
             Err(cause) => resume_unwind(cause),
@@ -93,7 +93,7 @@ impl Browser {
             home,
             errors: RefCell::default(),
         };
-        eventually("chromedriver listens", PATIENCE, || Client::connect(address).ok());
+        eventually("chromedriver listens", WAIT_MAX, || Client::connect(address).ok());
         let mut flags = FLAGS.to_vec();
         flags.extend(geteuid().is_root().then_some("--no-sandbox"));
         let options = json!({
@@ -117,8 +117,8 @@ impl Browser {
     }
 
     fn post(&self, path: &str, body: &Value) -> Value {
-        let answer = self.try_post(path, body).inspect_err(|why| check_network(why));
-        answer.unwrap_or_else(|why| panic!("{path} {body}: {why}"))
+        let answer = self.try_post(path, body).inspect_err(|error| check_network(error));
+        answer.unwrap_or_else(|error| panic!("{path} {body}: {error}"))
     }
 
     pub(crate) fn visit(&self, url: &str) {
@@ -148,17 +148,17 @@ impl Browser {
     }
 
     /// Polls `probe` until it returns a value, and collects the page's logged errors meanwhile.
-    pub(crate) fn until<T>(&self, what: &str, look: impl Fn() -> Option<T>) -> T {
-        eventually(what, PATIENCE, || {
+    pub(crate) fn until<T>(&self, what: &str, probe: impl Fn() -> Option<T>) -> T {
+        eventually(what, WAIT_MAX, || {
             let log = self.post("/se/log", &json!({"type": "browser"}));
             self.errors.borrow_mut().extend(log.as_array().into_iter().flatten().cloned());
             check_network(&log.to_string());
-            look()
+            probe()
         })
     }
 
     /// Waits for an element whose label begins with `label`, and types into it.
-    pub(crate) fn keys(&self, selector: &str, label: &str, text: &str) {
+    pub(crate) fn type_into(&self, selector: &str, label: &str, text: &str) {
         let id = self.until(&format!("{selector} {label}"), || {
             self.script(FIND, &[selector, label])[ELEMENT].as_str().map(str::to_owned)
         });
@@ -166,26 +166,26 @@ impl Browser {
     }
 
     pub(crate) fn press(&self, label: &str) {
-        self.keys("main button, dialog button, summary", label, ENTER);
+        self.type_into("main button, dialog button, summary", label, ENTER);
     }
 
     pub(crate) fn view(&self, name: &str) {
-        self.keys("nav a", name, ENTER);
+        self.type_into("nav a", name, ENTER);
         self.until(name, || self.script(FIND, &["main", name]).is_object().then_some(()));
     }
 
     /// Pastes SQL into the editor, because typing takes long, and runs it.
     pub(crate) fn run(&self, sql: &str) {
-        self.sees("Run");
+        self.await_text("Run");
         self.until("the editor", || {
             self.script(FIND, &["textarea", "SQL"]).is_object().then_some(())
         });
         self.script("document.querySelector('textarea').value = arguments[0]", &[sql]);
-        self.keys("textarea", "SQL", &format!("{CONTROL}{ENTER}"));
+        self.type_into("textarea", "SQL", &format!("{CONTROL}{ENTER}"));
     }
 
     /// Waits for a text, and checks that the page is no wider than the window.
-    pub(crate) fn sees(&self, text: &str) {
+    pub(crate) fn await_text(&self, text: &str) {
         let has = "return document.body.innerText.includes(arguments[0])";
         self.until(text, || (self.script(has, &[text]) == true).then_some(()));
         let fits = self.script("return document.documentElement.scrollWidth <= 360", &[]);

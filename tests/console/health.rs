@@ -5,7 +5,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::console::PATIENCE;
+use crate::console::WAIT_MAX;
 use crate::console::browser::{Browser, scenario};
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
@@ -16,9 +16,9 @@ const ATTENTION: &str = "The cluster needs attention";
 /// directory exists.
 fn leader_with_duties(retries: Option<u32>) -> Server {
     let mut server = Options::default().build();
-    let path = |name: &str| server.scratch().join(name).to_string_lossy().into_owned();
-    for folder in ["usb", "nas", "events"] {
-        fs::create_dir(path(folder)).expect("it can be made");
+    let path = |name: &str| server.temp_dir().join(name).to_string_lossy().into_owned();
+    for dir in ["usb", "nas", "events"] {
+        fs::create_dir(path(dir)).expect("it can be made");
     }
     let target = |label: &str| {
         let sub = json!({"dir": path(label), "name": "app.db"});
@@ -53,47 +53,53 @@ fn replica(leader: &Server) -> Server {
 }
 
 /// Renames a directory, and then writes a row so that the leader has something to deliver.
-fn move_folder(leader: &Server, from: &str, to: &str) {
-    fs::rename(leader.scratch().join(from), leader.scratch().join(to)).expect("it can be moved");
+fn move_dir(leader: &Server, from: &str, to: &str) {
+    fs::rename(leader.temp_dir().join(from), leader.temp_dir().join(to)).expect("it can be moved");
     leader.execute(&["INSERT INTO t VALUES (2)"]);
 }
 
 fn await_overview(server: &Server, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    eventually(what, PATIENCE, || Some(server.get("/overview").json()).filter(&holds))
+    eventually(what, WAIT_MAX, || Some(server.get("/overview").json()).filter(&holds))
 }
 
 #[test]
 fn a_replica_reports_the_leaders_duties_and_never_guesses() {
     let mut leader = leader_with_duties(Some(0));
     let replica = replica(&leader);
-    let of_leader = |what: &str, holds: &dyn Fn(&Value) -> bool| {
+    let await_leader = |what: &str, holds: &dyn Fn(&Value) -> bool| {
         await_overview(&replica, what, |all| holds(&all["members"]["leader"]))
     };
-    let all = of_leader("a copy is listed", &|it| it["backups"][1]["copies"][0].is_object());
-    let (target, own) = (&all["members"]["leader"]["backups"][1], &all["members"]["replica"]);
+    let all =
+        await_leader("a copy is listed", &|member| member["backups"][1]["copies"][0].is_object());
+    let (target, replica_state) =
+        (&all["members"]["leader"]["backups"][1], &all["members"]["replica"]);
     let copy = &target["copies"][0];
-    let file = leader.scratch().join("nas").join(copy["name"].as_str().unwrap());
+    let file = leader.temp_dir().join("nas").join(copy["name"].as_str().unwrap());
     assert_eq!(copy["stored_bytes"], file.metadata().unwrap().len());
-    assert_eq!((&own["leads"], &own["backups"]), (&json!(false), &Value::Null));
+    assert_eq!((&replica_state["leads"], &replica_state["backups"]), (&json!(false), &Value::Null));
 
-    move_folder(&leader, "nas", "nas-away");
-    of_leader("one target fails", &|it| {
-        it["backups"][1]["last_error"].is_string() && it["backups"][0]["last_error"].is_null()
+    move_dir(&leader, "nas", "nas-away");
+    await_leader("one target fails", &|member| {
+        member["backups"][1]["last_error"].is_string()
+            && member["backups"][0]["last_error"].is_null()
     });
-    move_folder(&leader, "events", "events-away");
-    of_leader("events are dropped", &|it| it["cdc"]["dropping"].is_string());
-    move_folder(&leader, "events-away", "events");
-    of_leader("events arrive", &|it| it["cdc"].is_object() && it["cdc"]["dropping"].is_null());
+    move_dir(&leader, "events", "events-away");
+    await_leader("events are dropped", &|member| member["cdc"]["dropping"].is_string());
+    move_dir(&leader, "events-away", "events");
+    await_leader("events arrive", &|member| {
+        member["cdc"].is_object() && member["cdc"]["dropping"].is_null()
+    });
 
     let join = leader.raft().to_string();
     let mut gone =
         Options::default().flags(&["-join", &join, "-raft-non-voter", "-node-id=gone"]).start();
-    of_leader("a member has all entries", &|it| it["lacking"]["gone"] == 0);
+    await_leader("a member has all entries", &|member| member["lacking"]["gone"] == 0);
     gone.kill9();
-    move_folder(&leader, "usb", "usb-away");
-    of_leader("it lacks one", &|it| it["lacking"]["gone"].as_u64() > Some(0));
-    of_leader("the archive's alarm does not hide the doubt", &|it| {
-        it["backups"][0]["log"]["alarm"].is_string() && it["backups"][0]["doubt"].is_string()
+    move_dir(&leader, "usb", "usb-away");
+    await_leader("it lacks one", &|member| member["lacking"]["gone"].as_u64() > Some(0));
+    await_leader("the archive's alarm does not hide the doubt", &|member| {
+        member["backups"][0]["log"]["alarm"].is_string()
+            && member["backups"][0]["doubt"].is_string()
     });
 
     leader.kill9();
@@ -103,7 +109,7 @@ fn a_replica_reports_the_leaders_duties_and_never_guesses() {
 }
 
 #[test]
-fn the_last_hour_has_the_writes_from_before_the_first_look() {
+fn the_last_hour_includes_writes_from_before_the_first_request() {
     let leader = Server::fresh();
     leader.execute(&["CREATE TABLE t AS SELECT zeroblob(100000) AS a"]);
     assert_eq!(leader.post("/db/execute?queue&wait", &json!(["UPDATE t SET a = a"])).status(), 200);
@@ -122,37 +128,37 @@ fn the_last_hour_has_the_writes_from_before_the_first_look() {
 
 #[test]
 #[ignore = "needs chromedriver"]
-fn the_page_of_a_replica_names_each_trouble() {
+fn the_page_of_a_replica_reports_each_problem() {
     scenario(|| {
         let mut leader = leader_with_duties(None);
         let Some(browser) = Browser::open(&format!("http://{}/", leader.http())) else { return };
-        browser.sees("The cluster is up");
-        browser.sees("The node runs alone");
+        browser.await_text("The cluster is up");
+        browser.await_text("The node runs alone");
         let id = leader.get("/doctor").json()["notes"][0]["id"].as_str().unwrap().to_owned();
-        browser.sees(&format!("quorlite doctor --accept {id}"));
+        browser.await_text(&format!("quorlite doctor --accept {id}"));
         assert_eq!(leader.post("/accepted", &json!({ "id": id })).status(), 200);
-        browser.sees(&format!("quorlite doctor --unaccept {id}"));
+        browser.await_text(&format!("quorlite doctor --unaccept {id}"));
         let replica = replica(&leader);
         browser.visit(&format!("http://{}/console/#backup", replica.http()));
-        browser.sees("Target nas");
-        browser.sees("_app.db");
-        browser.sees("What can be restored");
-        browser.sees("Every moment from");
+        browser.await_text("Target nas");
+        browser.await_text("_app.db");
+        browser.await_text("What can be restored");
+        browser.await_text("Every moment from");
         browser.press("Back up now");
-        browser.sees("Target nas is up to date");
+        browser.await_text("Target nas is up to date");
         browser.view("Status");
-        browser.sees("one voter and a replica");
-        browser.sees("0 entries");
-        browser.sees("peak");
-        for folder in ["usb", "nas", "events"] {
-            move_folder(&leader, folder, &format!("{folder}-away"));
+        browser.await_text("one voter and a replica");
+        browser.await_text("0 entries");
+        browser.await_text("peak");
+        for dir in ["usb", "nas", "events"] {
+            move_dir(&leader, dir, &format!("{dir}-away"));
         }
         for text in [ATTENTION, "Backups (nas): ", "Archive (usb): ", "CDC: events wait"] {
-            browser.sees(text);
+            browser.await_text(text);
         }
-        browser.sees("quorlite backups now");
+        browser.await_text("quorlite backups now");
         leader.kill9();
-        browser.sees("their state is unknown");
+        browser.await_text("their state is unknown");
         an_address_breaks_before_its_port(&browser);
     });
 }

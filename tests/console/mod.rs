@@ -14,12 +14,12 @@ use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 /// Timeout for all waits. Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Starts a server with `flag` set to a file that contains the JSON that `make` returns.
 fn configured(options: Options, flag: &str, make: impl Fn(&Server) -> Value) -> Server {
     let mut server = options.build();
-    let file = server.scratch().join("config.json");
+    let file = server.temp_dir().join("config.json");
     std::fs::write(&file, make(&server).to_string()).expect("it can be written");
     server.change_flags(&[flag, &file.to_string_lossy()]);
     server.start();
@@ -42,26 +42,26 @@ fn with_users(everybody: &[&str]) -> Server {
 /// the Raft index of the deletion.
 fn after_an_accident(options: Options) -> (Server, u64) {
     let server = configured(options, "-auto-backup", |server| {
-        let folder = server.scratch().join("archive");
-        std::fs::create_dir(&folder).expect("it can be made");
-        let sub = json!({"dir": folder, "name": "app.db.gz"});
+        let dir = server.temp_dir().join("archive");
+        std::fs::create_dir(&dir).expect("it can be made");
+        let sub = json!({"dir": dir, "name": "app.db.gz"});
         json!({"type": "file", "sub": sub, "interval": "24h", "timestamp": true, "log": "100ms"})
     });
-    turn_past_off(&server);
+    disable_undo_log(&server);
     await_archive(&server, 0);
     server.execute(&["CREATE TABLE customers (name)"]);
     server.execute(&["INSERT INTO customers VALUES ('fiona'), ('declan')"]);
-    let entry = archived(&server, &json!(["DELETE FROM customers"]));
+    let entry = write_archived(&server, &json!(["DELETE FROM customers"]));
     (server, entry)
 }
 
-fn turn_past_off(server: &Server) {
+fn disable_undo_log(server: &Server) {
     let reply = server.post("/settings", &json!({"name": "past-keep", "value": "0"}));
     assert_eq!(reply.status(), 200, "{}", reply.text());
 }
 
 /// Runs a write, waits until it is in the archive, and returns its Raft index.
-fn archived(server: &Server, statements: &Value) -> u64 {
+fn write_archived(server: &Server, statements: &Value) -> u64 {
     let written = server.post("/db/execute?raft_index", statements).json();
     let entry = written["raft_index"].as_u64().expect("a write has an entry");
     await_archive(server, entry);
@@ -69,7 +69,7 @@ fn archived(server: &Server, statements: &Value) -> u64 {
 }
 
 fn await_archive(server: &Server, entry: u64) {
-    eventually("the archive has a copy and the entry", PATIENCE, || {
+    eventually("the archive has a copy and the entry", WAIT_MAX, || {
         let log = server.get("/status?key=auto_backups.log").json();
         (log["last_entry"].as_u64()? >= entry && server.get("/db/archive").status() == 200)
             .then_some(())
@@ -78,7 +78,7 @@ fn await_archive(server: &Server, entry: u64) {
 
 /// Starts a non-voting follower, so that the leader cannot change however slow the host is.
 fn replica_of(leader: &Server) -> Server {
-    let (join, file) = (leader.raft().to_string(), leader.scratch().join("config.json"));
+    let (join, file) = (leader.raft().to_string(), leader.temp_dir().join("config.json"));
     let flags = ["-join", &join, "-raft-non-voter", "-auto-backup", &file.to_string_lossy()];
     Options::default().flags(&[&flags[..], &["-node-id", "replica"]].concat()).start()
 }

@@ -11,59 +11,59 @@ const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 F
 
 #[test]
 #[ignore = "needs chromedriver"]
-fn data_is_text_exact_or_visibly_cut() {
+fn data_is_shown_as_text_and_is_exact_or_visibly_truncated() {
     scenario(|| {
         let mut server = Server::fresh();
         let Some(browser) = Browser::open(&format!("http://{}/", server.http())) else { return };
-        browser.sees("Backups: none are taken");
+        browser.await_text("Backups: none are taken");
         browser.view("Timeline");
-        browser.sees("No changes yet");
+        browser.await_text("No changes yet");
         browser.view("Query");
         browser.run(&format!(
             "CREATE TABLE \"{MARKUP}\" AS {ENDLESS} SELECT '<b>' || i FROM n LIMIT 1e6"
         ));
-        browser.sees("Done");
+        browser.await_text("Done");
         browser.run("SELECT ~(1 << 63), CAST('a' AS BLOB), null, zeroblob(60000); SELECT nope");
         for text in ["9223372036854775807", "x'61'", "NULL", "no such column: nope"] {
-            browser.sees(text);
+            browser.await_text(text);
         }
         browser.press("60,000 bytes");
-        browser.sees("This is only the start");
+        browser.await_text("This is only the start");
         browser.press("Close");
         browser.run(&format!("{ENDLESS} SELECT i FROM n"));
-        browser.sees("The first 10,000 rows");
+        browser.await_text("The first 10,000 rows");
         browser.press("Next");
-        browser.sees("Rows 101 to 200");
+        browser.await_text("Rows 101 to 200");
 
         browser.view("Schema");
-        browser.sees("1,000,000 rows");
+        browser.await_text("1,000,000 rows");
         browser.press(MARKUP);
         browser.press("Browse rows");
-        browser.sees("<b>100");
+        browser.await_text("<b>100");
         assert_eq!(
             browser.script("return document.querySelectorAll('main img, td b').length", &[]),
             0
         );
         browser.press("Drop table");
         browser.press("Drop");
-        browser.sees("The database is empty");
+        browser.await_text("The database is empty");
         chunks_may_end_anywhere(&browser);
         semicolons_end_only_statements(&browser);
 
         browser.view("Query");
-        browser.keys("[type=checkbox]", "", " ");
+        browser.type_into("[type=checkbox]", "", " ");
         browser.run("CREATE TABLE t (a); SELECT nope");
-        browser.sees("rolled back at statement 2");
+        browser.await_text("rolled back at statement 2");
         browser.run(&format!("CREATE TABLE t AS {ENDLESS} SELECT max(i) FROM n"));
         server.kill9();
-        browser.sees("The outcome is unknown");
+        browser.await_text("The outcome is unknown");
         browser.run("SELECT 1");
-        browser.sees("The request failed");
+        browser.await_text("The request failed");
         browser.view("Backup");
         browser.press("Download");
-        browser.sees("No backup was made");
+        browser.await_text("No backup was made");
         browser.view("Status");
-        browser.sees("The status is not current");
+        browser.await_text("The status is not current");
     });
 }
 
@@ -76,15 +76,15 @@ fn a_runaway_write_ends_by_stop_or_from_the_list() {
         let Some(browser) = Browser::open(&url) else { return };
         let runaway = format!("CREATE TABLE t AS {ENDLESS} SELECT max(i) FROM n");
         browser.run(&runaway);
-        browser.keys("button", "Stop", ENTER);
-        browser.sees("Nothing was written");
+        browser.type_into("button", "Stop", ENTER);
+        browser.await_text("Nothing was written");
         browser.run(&runaway);
         browser.view("Running");
-        browser.sees("holds up writes");
+        browser.await_text("holds up writes");
         // The list is redrawn continually, so one script both finds and clicks the button.
         browser.script("document.querySelector('main .danger').click()", &[]);
         browser.press("End it");
-        browser.sees("Nothing is running");
+        browser.await_text("Nothing is running");
         server.execute(&["CREATE TABLE t (a)"]);
     });
 }
@@ -130,35 +130,36 @@ fn an_admin_restores_a_download_and_a_reader_is_never_refused() {
             |user: &str| Browser::open(&format!("http://{user}:{user}@{}/console/", server.http()));
         let Some(browser) = open("root") else { return };
         browser.view("Users");
-        browser.sees("reader");
+        browser.await_text("reader");
         browser.view("Backup");
         browser.press("Download");
         let file = browser.until("the download is complete", || {
             let mut files =
-                std::fs::read_dir(browser.downloads()).ok()?.flatten().map(|it| it.path());
-            files.find(|it| {
-                it.extension() == Some("db".as_ref()) && it.metadata().is_ok_and(|it| it.len() > 0)
+                std::fs::read_dir(browser.downloads()).ok()?.flatten().map(|entry| entry.path());
+            files.find(|path| {
+                path.extension() == Some("db".as_ref())
+                    && path.metadata().is_ok_and(|metadata| metadata.len() > 0)
             })
         });
         server.execute(&["INSERT INTO t VALUES (2), (3)"]);
         browser.view("Restore");
-        browser.keys("input", "", file.to_str().unwrap());
+        browser.type_into("input", "", file.to_str().unwrap());
         browser.press("Dry run");
-        browser.sees("\u{2212}2 rows");
+        browser.await_text("\u{2212}2 rows");
         browser.press("Restore");
         browser.press("Cancel");
         browser.press("Restore");
         assert_eq!(server.value("SELECT count(*) FROM t"), 3);
         browser.press("Replace the data");
-        browser.sees("Restored quorlite-");
+        browser.await_text("Restored quorlite-");
         assert_eq!(server.value("SELECT count(*) FROM t"), 1);
         drop(browser);
 
         let browser = open("reader").unwrap();
         browser.run("DELETE FROM t");
-        browser.sees("needs the permission execute");
+        browser.await_text("needs the permission execute");
         browser.view("Schema");
-        browser.sees("1 row");
+        browser.await_text("1 row");
         assert_eq!(
             browser.script("return document.querySelector('nav').textContent", &[]),
             "QuerySchemaRunning"
@@ -179,11 +180,11 @@ fn a_user_who_signs_out_leaves_no_password_and_no_text() {
         let Some(browser) = Browser::open(&url) else { return };
         browser.visit(&format!("http://{}/console/#query", server.http()));
         browser.run("SELECT 'secret'");
-        browser.sees("1 row");
-        browser.keys("header button", "Sign out", ENTER);
-        browser.sees("You are signed out");
+        browser.await_text("1 row");
+        browser.type_into("header button", "Sign out", ENTER);
+        browser.await_text("You are signed out");
         browser.press("Sign in");
-        browser.sees("You may not use this view");
+        browser.await_text("You may not use this view");
         let left = "return [(await (await fetch('session')).json()).user,
             JSON.stringify([localStorage, sessionStorage]).includes('secret')]";
         assert_eq!(browser.script(left, &[]), json!([null, false]));
@@ -197,10 +198,10 @@ fn a_password_in_the_address_does_not_undo_signing_out() {
         let server = with_users(&["ready"]);
         let url = format!("http://root:root@{}/console/#query", server.http());
         let Some(browser) = Browser::open(&url) else { return };
-        browser.sees("Run");
+        browser.await_text("Run");
         browser.view("Schema");
-        browser.keys("header button", "Sign out", ENTER);
-        browser.sees("You are signed out");
+        browser.type_into("header button", "Sign out", ENTER);
+        browser.await_text("You are signed out");
         browser.reload();
         assert_eq!(browser.script("return document.querySelector('nav')", &[]), json!(null));
     });
@@ -208,36 +209,36 @@ fn a_password_in_the_address_does_not_undo_signing_out() {
 
 #[test]
 #[ignore = "needs chromedriver"]
-fn the_timeline_of_a_follower_brings_the_customers_back() {
+fn the_timeline_on_a_follower_restores_deleted_rows() {
     scenario(|| {
         let (leader, entry) = after_an_accident(Options::default());
         let follower = replica_of(&leader);
         let url = format!("http://{}/console/#timeline", follower.http());
         let Some(browser) = Browser::open(&url) else { return };
-        browser.keys("input", "Search", &format!("delete{ENTER}"));
+        browser.type_into("input", "Search", &format!("delete{ENTER}"));
         browser.press(&format!("Data before entry {entry}"));
-        browser.sees("+2 rows");
+        browser.await_text("+2 rows");
         browser.view("Query");
         browser.view("Timeline");
-        browser.sees("+2 rows");
+        browser.await_text("+2 rows");
         browser.script("history.back()", &[]);
-        browser.sees("Data then");
+        browser.await_text("Data then");
         browser.script("document.querySelector('[required]').value = '2001-01-01T00:00'", &[]);
         browser.press("Data then");
         browser.press("Data after entry");
-        browser.sees("0 tables");
+        browser.await_text("0 tables");
         browser.press("All changes");
         browser.press(&format!("Data before entry {entry}"));
         browser.press("Run");
-        browser.sees("declan");
+        browser.await_text("declan");
         browser.press("Go back to this point");
         browser.press("Replace the data");
-        browser.sees("The database is back");
+        browser.await_text("The database is back");
         assert_eq!(leader.value("SELECT count(*) FROM customers"), 2);
         browser.press("Undo the last restore");
-        browser.sees("A second undo");
+        browser.await_text("A second undo");
         browser.press("Undo");
-        browser.sees("The previous database is back");
+        browser.await_text("The previous database is back");
         assert_eq!(leader.value("SELECT count(*) FROM customers"), 0);
     });
 }
@@ -253,17 +254,17 @@ fn the_timeline_reverts_an_entry() {
         browser.press(&format!("Revert entry {entry}"));
         browser.press("Revert this entry");
         browser.press("Take it back");
-        browser.sees("is reverted");
+        browser.await_text("is reverted");
         assert_eq!(server.value("SELECT count(*) FROM customers"), 3);
         browser.press("All changes");
         browser.press(&format!("Revert entry {entry}"));
-        browser.sees("it is back already");
+        browser.await_text("it is back already");
     });
 }
 
 #[test]
 #[ignore = "needs chromedriver"]
-fn a_phone_looks_back_and_reverts_on_a_node_without_flags() {
+fn time_travel_and_revert_work_by_default_on_a_narrow_screen() {
     scenario(|| {
         let (server, table) = (Server::fresh(), "customers_of_the_northern_region");
         server.execute(&[
@@ -278,21 +279,21 @@ fn a_phone_looks_back_and_reverts_on_a_node_without_flags() {
         let Some(browser) = Browser::open(&url) else { return };
         browser.press(&format!("Revert entry {entry}"));
         browser.press("Preview with new ids");
-        browser.sees("2 becomes 3");
+        browser.await_text("2 becomes 3");
         let is_shown = "const frame = document.querySelector('[aria-label=Changes]');
             return frame.scrollWidth <= frame.clientWidth";
         assert_eq!(browser.script(is_shown, &[]), true, "all columns are on the screen");
         browser.press("Revert this entry");
         browser.press("Take it back");
-        browser.sees("is reverted");
+        browser.await_text("is reverted");
         assert_eq!(names(), "fiona,declan,ann");
         browser.press("All changes");
         browser.press(&format!("Data before entry {entry}"));
         browser.press("Run");
-        browser.sees("declan");
+        browser.await_text("declan");
         browser.press("Go back to this point");
         browser.press("Replace the data");
-        browser.sees("The database is back");
+        browser.await_text("The database is back");
         assert_eq!(names(), "fiona,declan");
     });
 }
@@ -305,12 +306,12 @@ fn a_revert_shows_the_later_statement_that_it_may_undo() {
         server.execute(&["DELETE FROM customers WHERE rowid = 1"]);
         let url = format!("http://{}/console/#timeline", server.http());
         let Some(browser) = Browser::open(&url) else { return };
-        browser.sees("changed nothing");
+        browser.await_text("changed nothing");
         browser.press(&format!("Revert entry {entry}"));
-        browser.sees("The revert may undo these later statements");
+        browser.await_text("The revert may undo these later statements");
         browser.press("Revert the proved rows");
         browser.press("Take it back");
-        browser.sees("is reverted");
+        browser.await_text("is reverted");
         assert_eq!(server.value("SELECT count(*) FROM customers"), 2);
     });
 }
@@ -345,7 +346,7 @@ fn no_data_is_lost_without_a_warning() {
             ("-- nothing", "has no statement"),
         ] {
             browser.run(text);
-            browser.sees(words);
+            browser.await_text(words);
             assert_eq!(server.value("SELECT count(*) FROM ch"), 1, "{text}");
         }
         assert_eq!(server.value("SELECT count(*) FROM pa"), 0);
@@ -353,26 +354,26 @@ fn no_data_is_lost_without_a_warning() {
             field.value = 'SELECT 1; DELETE FROM ch'; field.setSelectionRange(0, 8)";
         browser.script(select, &[]);
         browser.press("Run");
-        browser.sees("Only the selected text");
+        browser.await_text("Only the selected text");
         assert_eq!(server.value("SELECT count(*) FROM ch"), 1);
 
         browser.view("Schema");
         browser.press("pa");
         browser.press("Drop table");
-        browser.sees("deletes rows of ch, changes rows of grand");
+        browser.await_text("deletes rows of ch, changes rows of grand");
         browser.press("Cancel");
         browser.view("Restore");
         for (name, content, words) in [
             ("drop.sql", b"DROP TABLE IF EXISTS PA;".to_vec(), "pa removed"),
             ("same.gz", server.get("/db/backup?compress").body, "Undo can take that back"),
         ] {
-            let file = server.scratch().join(name);
+            let file = server.temp_dir().join(name);
             std::fs::write(&file, content).unwrap();
-            browser.keys("input", "", file.to_str().unwrap());
-            browser.sees(name);
+            browser.type_into("input", "", file.to_str().unwrap());
+            browser.await_text(name);
             browser.press("Dry run");
-            browser.sees("What a restore changes");
-            browser.sees(words);
+            browser.await_text("What a restore changes");
+            browser.await_text(words);
             assert_eq!(browser.script("return /added/.test(document.body.innerText)", &[]), false);
         }
     });

@@ -4,7 +4,7 @@ use std::net::Shutdown;
 
 use serde_json::{Value, json};
 
-use crate::console::{PATIENCE, after_an_accident, archived, replica_of, with_users};
+use crate::console::{WAIT_MAX, after_an_accident, replica_of, with_users, write_archived};
 use crate::support::client::{Client, Reply};
 use crate::support::disk::Disk;
 use crate::support::server::{Options, Server, basic};
@@ -13,7 +13,7 @@ use crate::support::{corrupt, eventually};
 const COUNT: &str = "SELECT count(*) FROM customers";
 
 #[track_caller]
-fn refused(reply: &Reply, status: u16, words: &str) {
+fn assert_refused(reply: &Reply, status: u16, words: &str) {
     let text = reply.text();
     assert!(reply.status() == status && text.contains(words), "{}: {text}", reply.status());
 }
@@ -31,15 +31,15 @@ fn files_are_guarded_counted_and_revalidated() {
     assert_eq!(server.request("GET", "/console/", &known, b"").status(), 304);
     assert_eq!(server.request("HEAD", "/console/main.js", &known, b"").status(), 200);
     for path in ["/consolex", "/console/mod.rs"] {
-        refused(&server.get(path), 404, "404 page not found");
+        assert_refused(&server.get(path), 404, "404 page not found");
     }
     assert_eq!(server.get("/debug/vars").json()["http"]["ui"], 6);
-    super::turn_past_off(&server);
-    refused(&server.get("/db/archive"), 409, "keeps no archive");
+    super::disable_undo_log(&server);
+    assert_refused(&server.get("/db/archive"), 409, "keeps no archive");
 }
 
 #[test]
-fn the_session_names_only_a_verified_user() {
+fn the_session_reports_only_a_verified_user() {
     let server = with_users(&["ui"]);
     for (password, status, user, permissions) in [
         ("reader", 204, json!("reader"), json!(["query", "ui"])),
@@ -71,22 +71,23 @@ fn a_write_that_the_browser_repeats_runs_once() {
 fn a_dry_run_describes_a_file_and_leaves_nothing() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE customers (name)", "INSERT INTO customers VALUES (1)"]);
-    let files = ["", "compress", "fmt=sql"].map(|it| server.get(&format!("/db/backup?{it}")).body);
+    let files =
+        ["", "compress", "fmt=sql"].map(|form| server.get(&format!("/db/backup?{form}")).body);
     server.execute(&["DELETE FROM customers"]);
     let inspect = |file: &[u8]| server.post_bytes("/db/inspect", file);
     for (file, kind) in files.iter().zip(["database", "database", "sql"]) {
-        let found = inspect(file).json();
-        assert_eq!((&found["kind"], &found["elements"][0]["rows"]), (&json!(kind), &json!(1)));
+        let report = inspect(file).json();
+        assert_eq!((&report["kind"], &report["elements"][0]["rows"]), (&json!(kind), &json!(1)));
     }
-    refused(&inspect(&files[0][..5000]), 400, "cut short");
-    refused(&inspect(b""), 400, "empty");
-    refused(&inspect(b"DELETE FROM customers;"), 400, "fails in an empty database");
+    assert_refused(&inspect(&files[0][..5000]), 400, "cut short");
+    assert_refused(&inspect(b""), 400, "empty");
+    assert_refused(&inspect(b"DELETE FROM customers;"), 400, "fails in an empty database");
     assert_eq!(server.value(COUNT), 0);
     assert!(!server.directory().join("scratch").exists());
 }
 
 #[test]
-fn a_follower_shows_the_past_goes_back_and_undoes_it() {
+fn a_follower_queries_restores_and_undoes_a_historical_state() {
     let (mut leader, entry) = after_an_accident(Options::default());
     let follower = replica_of(&leader);
     assert_eq!(follower.get("/db/archive?grep=delete").json()["changes"][0]["entry"], entry);
@@ -101,44 +102,48 @@ fn a_follower_shows_the_past_goes_back_and_undoes_it() {
     assert_eq!(read(&before("query")), 2);
     for (moment, words) in [("", "one moment"), ("before=9999", "ends at"), ("at=soon", "no time")]
     {
-        refused(&follower.post_bytes(&format!("/db/archive/restore?{moment}"), b""), 400, words);
+        assert_refused(
+            &follower.post_bytes(&format!("/db/archive/restore?{moment}"), b""),
+            400,
+            words,
+        );
     }
 
     let state = follower.post_bytes(&before("state"), b"").json();
     let restore = |header| follower.request("POST", &before("restore"), &[header], b"");
-    refused(&restore(("If-Match", "other")), 412, "nothing was done");
-    refused(&restore(("Sec-Fetch-Site", "cross-site")), 403, "another web site");
+    assert_refused(&restore(("If-Match", "other")), 412, "nothing was done");
+    assert_refused(&restore(("Sec-Fetch-Site", "cross-site")), 403, "another web site");
     assert_eq!(leader.value(COUNT), 0);
     let (weak, list) = (format!("W/{}", state["tag"]), format!("\"x\", {}", state["tag"]));
-    refused(&restore(("If-Match", &weak)), 412, "nothing was done");
+    assert_refused(&restore(("If-Match", &weak)), 412, "nothing was done");
     assert_eq!(restore(("If-Match", &list)).status(), 200);
     assert_eq!(leader.value(COUNT), 2);
-    refused(&restore(("If-Match", state["tag"].as_str().unwrap())), 412, "another restore");
+    assert_refused(&restore(("If-Match", state["tag"].as_str().unwrap())), 412, "another restore");
     assert_eq!(follower.post_bytes("/db/undo", b"").status(), 200);
     assert_eq!(leader.value(COUNT), 0);
 
-    let scratch = leader.directory().join("scratch");
+    let temp_dir = leader.directory().join("scratch");
     leader.kill9();
-    assert!(scratch.exists());
+    assert!(temp_dir.exists());
     leader.start();
-    assert!(!scratch.exists());
+    assert!(!temp_dir.exists());
 }
 
 #[test]
 fn a_rebuilt_state_that_the_disk_damages_is_not_served() {
     let (server, entry) = after_an_accident(Options::default());
     let read = || server.post(&format!("/db/archive/query?before={entry}"), &json!([COUNT]));
-    let sound = read().text();
-    let scratch = server.directory().join("scratch");
+    let intact = read().text();
+    let temp_dir = server.directory().join("scratch");
     // The rebuilt state is normally in the file `copy`. If the first backup predates the switch
     // from SQL entries to page entries, the replay runs SQL, and the state is in a database
     // directory instead.
-    let file = Some(scratch.join("copy"))
-        .filter(|it| it.exists())
-        .unwrap_or_else(|| corrupt::database_in(&scratch));
+    let file = Some(temp_dir.join("copy"))
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| corrupt::database_in(&temp_dir));
     assert!(corrupt::flip_text(&file, "customers") > 0);
-    refused(&read(), 503, "damaged a temporary file");
-    assert_eq!(read().text(), sound);
+    assert_refused(&read(), 503, "damaged a temporary file");
+    assert_eq!(read().text(), intact);
 }
 
 #[test]
@@ -148,43 +153,43 @@ fn pages_list_each_change_once_from_the_log_and_the_archive() {
     let batch = json!(vec!["INSERT INTO customers VALUES (randomblob(6000))"; 60]);
     let mut wanted = Vec::new();
     for round in 0..10 {
-        wanted.extend([archived(&server, &batch); 60]);
+        wanted.extend([write_archived(&server, &batch); 60]);
         if round == 6 {
             // Loading a database empties the Raft log.
             assert_eq!(server.post_bytes("/db/load", &server.get("/db/backup").body).status(), 200);
-            eventually("the log has lost the first batch", PATIENCE, || {
+            eventually("the log has lost the first batch", WAIT_MAX, || {
                 let page = server.get(&format!("/db/history?index={}", wanted[0])).json();
                 (page["changes"] == json!([])).then_some(())
             });
         }
     }
-    let (mut next, mut found) = (Some(0), Vec::new());
+    let (mut next, mut listed) = (Some(0), Vec::new());
     while let Some(index) = next {
         let page = server.get(&format!("/db/archive?grep=RANDOM&index={index}")).json();
         let changes = page["changes"].as_array().unwrap();
         assert!(changes.len() <= 120 && page["gaps"] == json!([]), "{page}");
-        found.extend(changes.iter().map(|change| change["entry"].as_u64().unwrap()));
+        listed.extend(changes.iter().map(|change| change["entry"].as_u64().unwrap()));
         next = page["next"].as_u64();
     }
-    found.reverse();
-    assert_eq!(found, wanted);
+    listed.reverse();
+    assert_eq!(listed, wanted);
 }
 
 #[test]
 #[ignore = "mounts a file system"]
-fn temporary_databases_give_way_to_the_node() {
+fn temporary_databases_are_deleted_when_space_is_low() {
     let Some(disk) = Disk::mount(128) else { return };
     let (server, entry) =
         after_an_accident(Options::default().directory(&disk.path().join("node")));
     let huge = server.post_bytes("/db/inspect", b"CREATE TABLE t AS SELECT zeroblob(150000000);");
-    refused(&huge, 507, "Make room in /");
+    assert_refused(&huge, 507, "Make room in /");
     let state = || server.post_bytes(&format!("/db/archive/state?before={entry}"), b"");
     assert_eq!(state().status(), 200);
     // This leaves less free space than `-disk-free-min` plus a sixteenth of this disk.
     disk.fill(22 << 20);
-    let scratch = server.directory().join("scratch");
-    eventually("the state is removed", PATIENCE, || (!scratch.exists()).then_some(()));
-    refused(&state(), 507, "Make room in /");
+    let temp_dir = server.directory().join("scratch");
+    eventually("the state is removed", WAIT_MAX, || (!temp_dir.exists()).then_some(()));
+    assert_refused(&state(), 507, "Make room in /");
     server.execute(&["INSERT INTO customers VALUES ('ann')"]);
 }
 
@@ -204,12 +209,12 @@ fn a_restore_that_was_abandoned_while_it_waited_does_nothing() {
     let mut restorer = send("restore", b"");
     restorer.raw().shutdown(Shutdown::Write).unwrap();
     drop(reader);
-    refused(&restorer.reply("POST").unwrap(), 503, "hung up");
+    assert_refused(&restorer.reply("POST").unwrap(), 503, "hung up");
     assert_eq!(server.value(COUNT), 0);
 }
 
 #[test]
-fn a_dry_run_names_what_sql_would_destroy() {
+fn a_dry_run_lists_what_sql_would_destroy() {
     let script = br#"/* c */ drop table if exists main."k""v"; CREATE TABLE IF NOT EXISTS t (a);
         INSERT OR IGNORE INTO t VALUES ('; DROP TABLE no'); INSERT OR REPLACE INTO t VALUES (1);
         WITH n AS (SELECT 1) DELETE FROM [t]; UPDATE OR FAIL t SET a = 1; UPDATE t SET a = 2;
@@ -237,18 +242,26 @@ fn a_revert_keeps_later_writes_and_runs_once() {
         preview["changes"][0]["rows"]["added"] == 2 && preview["refusal"].is_null(),
         "{preview}"
     );
-    refused(&post("revert"), 400, "name the entry");
-    refused(&post("revert?index=99999"), 400, "the archive ends at");
+    assert_refused(&post("revert"), 400, "name the entry");
+    assert_refused(&post("revert?index=99999"), 400, "the archive ends at");
     let path = format!("/db/archive/revert?index={entry}");
-    refused(&leader.request("POST", &path, &[("If-Match", "\"other\"")], b""), 412, "new timeline");
+    assert_refused(
+        &leader.request("POST", &path, &[("If-Match", "\"other\"")], b""),
+        412,
+        "new timeline",
+    );
     assert_eq!(leader.value(COUNT), 1);
     assert_eq!(post(&format!("revert?index={entry}")).status(), 200);
-    refused(&post(&format!("revert?index={entry}&force")), 409, "row 'fiona': it is back already");
+    assert_refused(
+        &post(&format!("revert?index={entry}&force")),
+        409,
+        "row 'fiona': it is back already",
+    );
     assert_eq!(leader.value(COUNT), 3);
 }
 
 #[test]
-fn a_search_goes_by_words_and_marks_what_was_rolled_back() {
+fn a_search_matches_words_and_flags_rolled_back_statements() {
     let (server, _) = after_an_accident(Options::default());
     for (text, is_undone) in [
         ("-- try\nBEGIN|?|ROLLBACK;", true),
@@ -260,16 +273,16 @@ fn a_search_goes_by_words_and_marks_what_was_rolled_back() {
     ] {
         let text = text.replace('?', "DELETE\n FROM \"customers\"");
         let text = format!("INSERT INTO customers VALUES (random())|{text}");
-        let entry = archived(&server, &text.split('|').collect());
-        let found = &server.get("/db/archive?grep=delete+customers").json()["changes"][0];
-        assert_eq!(found["entry"], entry, "{text}");
-        assert_eq!(found["rolled_back"] == true, is_undone, "{text}");
+        let entry = write_archived(&server, &text.split('|').collect());
+        let change = &server.get("/db/archive?grep=delete+customers").json()["changes"][0];
+        assert_eq!(change["entry"], entry, "{text}");
+        assert_eq!(change["rolled_back"] == true, is_undone, "{text}");
         assert_eq!(server.value(COUNT) != 0, is_undone, "{text}");
     }
 }
 
 #[test]
-fn exact_values_keep_their_kind_and_a_browser_learns_what_it_lacks() {
+fn exact_values_keep_their_type_and_a_401_shows_the_permission() {
     let server = with_users(&["ready"]);
     server.execute(&["CREATE TABLE t (a TEXT)", "INSERT INTO t VALUES (x'ff00')"]);
     let text = server.get("/db/query?exact&blob_array&q=SELECT+a,-2.0,2,2.5+FROM+t").text();
@@ -277,5 +290,9 @@ fn exact_values_keep_their_kind_and_a_browser_learns_what_it_lacks() {
     let mut stranger = Client::connect(server.http()).unwrap();
     let login = basic("no", "body");
     let headers = [("Accept", "text/html"), ("Authorization", &login)];
-    refused(&stranger.request("GET", "/console/", &headers, b"").unwrap(), 401, "permission ui");
+    assert_refused(
+        &stranger.request("GET", "/console/", &headers, b"").unwrap(),
+        401,
+        "permission ui",
+    );
 }

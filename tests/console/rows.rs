@@ -13,11 +13,11 @@ fn browse(browser: &Browser, server: &Server, name: &str) {
     browser.visit(&format!("http://{}/console/#schema", server.http()));
     browser.press(name);
     browser.press("Browse rows");
-    browser.sees("Rows 1 to");
+    browser.await_text("Rows 1 to");
 }
 
 /// Waits for a page of rows, and returns its first column.
-fn firsts(browser: &Browser) -> Vec<Value> {
+fn first_column(browser: &Browser) -> Vec<Value> {
     let read = "const rows = document.querySelector('.values')?.tBodies[0].rows;
         return rows && [...rows].map((row) => row.cells[0].textContent)";
     browser.until("a page is there", || browser.script(read, &[]).as_array().cloned())
@@ -29,7 +29,7 @@ fn filter(browser: &Browser, column: &str, test: &str, value: &str) -> Vec<Value
         form.onchange()";
     browser.script(choose, &[column, test, value]);
     browser.press("Filter");
-    firsts(browser)
+    first_column(browser)
 }
 
 #[test]
@@ -72,17 +72,17 @@ fn sorted_pages_have_each_row_once() {
             browse(&browser, &server, name);
             for arrow in ["ascending", "descending"] {
                 browser.press("odd");
-                browser.keys(&format!("[aria-sort={arrow}] button"), "odd", "");
+                browser.type_into(&format!("[aria-sort={arrow}] button"), "odd", "");
             }
-            let mut found = firsts(&browser);
+            let mut ids = first_column(&browser);
             for range in ["Rows 101 to 200", "Rows 201 to 250, the last"] {
                 browser.press("Next");
-                browser.sees(range);
-                found.extend(firsts(&browser));
+                browser.await_text(range);
+                ids.extend(first_column(&browser));
             }
-            assert_eq!(json!(found), json!(wanted), "{name}");
+            assert_eq!(json!(ids), json!(wanted), "{name}");
             browser.press("Previous");
-            browser.sees("Rows 101 to 200");
+            browser.await_text("Rows 101 to 200");
         }
     });
 }
@@ -101,7 +101,7 @@ fn a_filter_finds_each_kind_of_value_and_is_never_sql() {
         let Some(browser) = Browser::open("about:blank") else { return };
         browse(&browser, &server, "t");
         for text in ["primary key", "not null", "default 'none'", "generated"] {
-            browser.sees(text);
+            browser.await_text(text);
         }
         let odd = "a\"?";
         for (column, test, value, ids) in [
@@ -128,7 +128,7 @@ fn a_filter_finds_each_kind_of_value_and_is_never_sql() {
 
 #[test]
 #[ignore = "needs chromedriver"]
-fn a_file_is_whole_or_missing_and_repeats_no_write() {
+fn a_download_is_complete_or_absent_and_repeats_no_write() {
     scenario(|| {
         let leader = Server::fresh();
         leader.execute(&["CREATE TABLE t (a)"]);
@@ -141,17 +141,17 @@ fn a_file_is_whole_or_missing_and_repeats_no_write() {
             2.0 AS f, -1e20 AS g, 1e300 AS h, 1e999 AS i, '\\N' AS [j|k], '=1+1' AS [@l]";
         browser.run(&format!("INSERT INTO t VALUES (1) RETURNING {values}"));
         browser.press("Download CSV");
-        let of_page = browser.take_download("result.csv");
-        assert!(of_page.contains(",2.0,"), "{of_page}");
-        assert!(of_page.contains(",'@l\n") && of_page.ends_with(",'=1+1\n"), "{of_page}");
+        let from_page = browser.take_download("result.csv");
+        assert!(from_page.contains(",2.0,"), "{from_page}");
+        assert!(from_page.contains(",'@l\n") && from_page.ends_with(",'=1+1\n"), "{from_page}");
         leader.execute(&[&format!("CREATE TABLE kinds AS SELECT {values}")]);
         browse(&browser, &leader, "kinds");
         browser.press("Download CSV");
-        assert_eq!(browser.take_download("kinds.csv"), of_page);
+        assert_eq!(browser.take_download("kinds.csv"), from_page);
         browser.visit(&url);
 
         browser.run(&format!("INSERT INTO t {NUMBERS} SELECT i FROM n LIMIT 20000 RETURNING a"));
-        browser.sees("The page cannot show or save them");
+        browser.await_text("The page cannot show or save them");
         assert_eq!(browser.script("return /Download/.test(document.body.innerText)", &[]), false);
         browser.run("SELECT a FROM t");
         browser.press("Download CSV");
@@ -160,11 +160,11 @@ fn a_file_is_whole_or_missing_and_repeats_no_write() {
 
         browser.run(&format!("{NUMBERS} SELECT iif(i < 90000, i, json('no' || i)) FROM n"));
         browser.press("Download CSV");
-        browser.sees("No file was saved");
+        browser.await_text("No file was saved");
         browser.run(&format!("{NUMBERS} SELECT i FROM n"));
         browser.press("Download CSV");
-        browser.keys("button", "Stop", ENTER);
-        browser.sees("You stopped the request");
+        browser.type_into("button", "Stop", ENTER);
+        browser.await_text("You stopped the request");
         assert_eq!(std::fs::read_dir(browser.downloads()).unwrap().count(), 0);
     });
 }

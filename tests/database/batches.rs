@@ -80,10 +80,10 @@ fn random_request(random: &mut Random) -> Batch {
 }
 
 /// Prepends a statement that keeps the request from being batched.
-fn marked(request: &Batch) -> Batch {
-    let mut marked = request.clone();
-    marked.statements.insert(0, statement("PRAGMA data_version"));
-    marked
+fn unbatchable(request: &Batch) -> Batch {
+    let mut prefixed = request.clone();
+    prefixed.statements.insert(0, statement("PRAGMA data_version"));
+    prefixed
 }
 
 /// Applies random requests to one database in batches and to another one at a time, and checks that
@@ -102,7 +102,7 @@ fn compare(seed: u64, foreign_keys: &str) {
         rest = later;
         let batched = together.apply(now);
         for (request, batched) in now.iter().zip(batched) {
-            let single = apart.apply(&[marked(request)]).remove(0);
+            let single = apart.apply(&[unbatchable(request)]).remove(0);
             let expected = show(&single.outcomes[1..]);
             assert_eq!(show(&batched.outcomes), expected, "seed {seed}: {request:?}");
             assert_eq!(batched.foreign_keys, single.foreign_keys, "seed {seed}");
@@ -112,7 +112,7 @@ fn compare(seed: u64, foreign_keys: &str) {
 }
 
 #[test]
-fn batches_give_what_single_requests_give() {
+fn batched_requests_have_the_same_results_as_single_ones() {
     for seed in 0..60 {
         compare(seed, "PRAGMA foreign_keys=0");
         compare(seed, "PRAGMA foreign_keys=1");

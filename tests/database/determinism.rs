@@ -69,40 +69,40 @@ fn without_ids(mut outcomes: Vec<String>) -> Vec<String> {
 }
 
 #[test]
-fn batches_and_restarts_do_not_show() {
+fn batching_and_restarts_do_not_change_results() {
     let entries = entries();
     let reference = run(&entries, 0, 1);
     std::thread::sleep(std::time::Duration::from_millis(1_100));
     for seed in 1..6 {
         let other = run(&entries, seed, 12);
-        for (number, (one, two)) in reference.0.iter().zip(&other.0).enumerate() {
-            assert_eq!(one, two, "entry {number}, seed {seed}");
+        for (number, (expected, actual)) in reference.0.iter().zip(&other.0).enumerate() {
+            assert_eq!(expected, actual, "entry {number}, seed {seed}");
         }
-        for (one, two) in reference.1.iter().zip(&other.1) {
-            assert_eq!(one, two, "seed {seed}");
+        for (expected, actual) in reference.1.iter().zip(&other.1) {
+            assert_eq!(expected, actual, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn time_is_the_stamp_and_numbers_are_the_seeds() {
+fn time_and_random_numbers_come_from_the_entry() {
     let mut db = Database::new();
-    let one =
+    let times =
         db.request(&["SELECT datetime('now') a, current_date b, unixepoch('now','subsec') c"]);
-    assert_eq!(one, ["a b c: '2023-11-14 22:13:21' '2023-11-14' 1700000001.001"]);
-    let two = db.request(&["SELECT random() a", "SELECT random() a"]);
-    assert_ne!(two[0], two[1]);
+    assert_eq!(times, ["a b c: '2023-11-14 22:13:21' '2023-11-14' 1700000001.001"]);
+    let numbers = db.request(&["SELECT random() a", "SELECT random() a"]);
+    assert_ne!(numbers[0], numbers[1]);
     db.index -= 1;
-    assert_eq!(db.request(&["SELECT random() a", "SELECT random() a"]), two, "the same entry");
-    assert_ne!(db.request(&["SELECT random() a", "SELECT random() a"]), two, "another entry");
+    assert_eq!(db.request(&["SELECT random() a", "SELECT random() a"]), numbers, "the same entry");
+    assert_ne!(db.request(&["SELECT random() a", "SELECT random() a"]), numbers, "another entry");
 }
 
 #[test]
-fn every_request_starts_at_zero() {
+fn changes_and_last_insert_rowid_start_at_zero_in_each_request() {
     let mut db = Database::new();
-    let ask = "SELECT changes() c, last_insert_rowid() l";
+    let select = "SELECT changes() c, last_insert_rowid() l";
     db.execute(&["CREATE TABLE t(a)"]);
-    assert_eq!(db.request(&["INSERT INTO t VALUES(1),(2)", ask])[1], "c l: 2 2");
-    assert_eq!(db.request(&[ask]), ["c l: 0 0"]);
+    assert_eq!(db.request(&["INSERT INTO t VALUES(1),(2)", select])[1], "c l: 2 2");
+    assert_eq!(db.request(&[select]), ["c l: 0 0"]);
     assert_eq!(db.request(&["INSERT INTO t SELECT total_changes()"]).len(), 1);
 }

@@ -29,7 +29,7 @@ const PARTS: &str = "a n aa '' ; \u{e9} \u{feff} \u{ffff} \u{1f600} \\n \\r \\01
 
 /// Returns a random call of `unistr` or `replace`, which dumps use to write text with line breaks.
 /// Some calls differ slightly from the form that dumps use.
-fn call(random: &mut Random) -> String {
+fn random_text_call(random: &mut Random) -> String {
     let parts: Vec<&str> = PARTS.split(' ').collect();
     let text: String = (0..random.below(6)).map(|_| random.pick(&parts)).collect();
     if random.below(2) == 0 {
@@ -41,7 +41,7 @@ fn call(random: &mut Random) -> String {
     })
 }
 
-fn literal(random: &mut Random) -> String {
+fn random_literal(random: &mut Random) -> String {
     let mut digits = |most: usize| -> String {
         (0..=random.below(most)).map(|_| random.below(10).to_string()).collect()
     };
@@ -52,20 +52,20 @@ fn literal(random: &mut Random) -> String {
         1 => format!("{sign}{whole}.{fraction}"),
         2 => format!("{sign}{long}.{whole}e{}{exponent}", random.pick(&["", "-", "+"])),
         3 => format!("{sign}{whole}.{fraction}E-{exponent}"),
-        4..=6 => call(random),
+        4..=6 => random_text_call(random),
         _ => random.pick(&edges).to_owned(),
     }
 }
 
 /// Every stored value with its type. Reals are compared by their bits.
-fn stored(connection: &Connection) -> Vec<String> {
+fn stored_values(connection: &Connection) -> Vec<String> {
     let mut values = Vec::new();
     for table in ["t", "seen", "exact"] {
         let mut compiled =
             connection.prepare(&format!("SELECT * FROM {table}")).expect("it exists");
         let (count, mut rows) = (compiled.column_count(), compiled.raw_query());
         while let Some(row) = rows.next().expect("it can be read") {
-            values.extend((0..count).map(|place| match row.get_ref_unwrap(place) {
+            values.extend((0..count).map(|column| match row.get_ref_unwrap(column) {
                 ValueRef::Real(real) => format!("{real:e} {:x}", real.to_bits()),
                 other => format!("{other:?}"),
             }));
@@ -75,7 +75,7 @@ fn stored(connection: &Connection) -> Vec<String> {
 }
 
 #[test]
-fn a_failed_row_among_its_like_is_named_and_nothing_stays() {
+fn a_failed_row_among_similar_rows_is_reported_and_all_roll_back() {
     let mut db = Database::new();
     let rows: String = (1..9000).map(|id| format!("INSERT INTO u VALUES({id},'a;');\n")).collect();
     let dump = format!("CREATE TABLE u(id UNIQUE, x);\n{rows}INSERT INTO u VALUES(7,'b');\n{rows}");
@@ -109,19 +109,19 @@ fn compare(schema: &str, statements: &[String]) {
     if expected.starts_with("error") {
         assert_eq!(db.execute(&["DELETE FROM t"]), ["error: no such table: t"], "{schema}");
     } else {
-        let found = stored(&Connection::open(db.path()).expect("it opens"));
-        assert!(found == stored(&plain), "{schema} {}", statements[0]);
+        let actual = stored_values(&Connection::open(db.path()).expect("it opens"));
+        assert!(actual == stored_values(&plain), "{schema} {}", statements[0]);
     }
 }
 
 #[test]
-fn joined_rows_have_the_values_of_plain_sqlite() {
+fn rows_merged_into_one_insert_match_plain_sqlite() {
     let (plain, mut random) = (Connection::open_in_memory().unwrap(), Random(3));
-    let is_plain = |it: &String| {
-        it.parse::<f64>().is_ok() && !it.contains("-.") && !it.starts_with(['+', '.'])
-            || it.ends_with('\'') && !it.contains('|')
+    let is_plain = |text: &String| {
+        text.parse::<f64>().is_ok() && !text.contains("-.") && !text.starts_with(['+', '.'])
+            || text.ends_with('\'') && !text.contains('|')
     };
-    let values = std::iter::repeat_with(|| literal(&mut random)).filter(is_plain);
+    let values = std::iter::repeat_with(|| random_literal(&mut random)).filter(is_plain);
     let values = values.filter(|value| plain.prepare(&format!("VALUES({value})")).is_ok());
     let rows =
         values.map(|value| format!("INSERT INTO t VALUES({},NULL);", [&*value; 5].join(",")));
@@ -134,7 +134,7 @@ fn joined_rows_have_the_values_of_plain_sqlite() {
 }
 
 #[test]
-fn an_odd_row_among_its_like_ends_as_in_plain_sqlite() {
+fn an_unusual_row_among_similar_rows_behaves_as_in_plain_sqlite() {
     let mut random = Random(4);
     for table in [
         "(a INTEGER PRIMARY KEY AUTOINCREMENT, b NOT NULL DEFAULT 3 CHECK(b > 0))",
@@ -164,7 +164,7 @@ fn an_odd_row_among_its_like_ends_as_in_plain_sqlite() {
 }
 
 #[test]
-fn a_parent_takes_rows_before_it_has_its_unique_index() {
+fn a_parent_table_accepts_rows_before_it_has_its_unique_index() {
     let rows: Vec<_> = (0..1000).map(|a| format!("INSERT INTO t VALUES({a},{a});")).collect();
     let tables = "CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE c(x REFERENCES t(b))";
     compare(&format!("PRAGMA foreign_keys=ON; {tables}"), &rows);
@@ -176,7 +176,7 @@ fn every_value_and_every_error_is_that_of_plain_sqlite() {
         let schema = format!("PRAGMA encoding='{encoding}'; {SCHEMA}");
         let (plain, mut random) = (Connection::open_in_memory().unwrap(), Random(seed));
         plain.execute_batch(&schema).unwrap();
-        let [mut asked, mut loaded] = [(); 2].map(|()| {
+        let [mut executed, mut loaded] = [(); 2].map(|()| {
             let mut db = Database::new();
             drop(db.applier.take());
             std::fs::remove_file(db.path()).unwrap();
@@ -187,9 +187,9 @@ fn every_value_and_every_error_is_that_of_plain_sqlite() {
         });
         let mut dump = String::new();
         for _ in 0..6000 {
-            let (value, table) = (literal(&mut random), random.pick(&["t", "t", "exact"]));
+            let (value, table) = (random_literal(&mut random), random.pick(&["t", "t", "exact"]));
             let sql = format!("INSERT INTO {table} VALUES({});\n", [&*value; 5].join(","));
-            let answer = asked.execute(&[&sql]).remove(0);
+            let answer = executed.execute(&[&sql]).remove(0);
             match plain.execute_batch(&sql) {
                 Ok(()) => dump += &sql,
                 Err(rusqlite::Error::SqlInputError { msg, .. }) => {
@@ -201,12 +201,15 @@ fn every_value_and_every_error_is_that_of_plain_sqlite() {
         let applier = loaded.applier.as_mut().unwrap();
         let outcome = applier.apply_script(Stamp::default(), &mut dump.as_bytes()).unwrap();
         assert!(show(&[outcome])[0].ends_with("rows=1"));
-        let expected = stored(&plain);
+        let expected = stored_values(&plain);
         assert!(expected.len() > 15_000, "{}", expected.len());
-        for db in [asked, loaded] {
-            let found = stored(&Connection::open(db.path()).unwrap());
-            assert_eq!(found.iter().zip(&expected).find(|(one, other)| one != other), None);
-            assert_eq!(found.len(), expected.len());
+        for db in [executed, loaded] {
+            let actual = stored_values(&Connection::open(db.path()).unwrap());
+            assert_eq!(
+                actual.iter().zip(&expected).find(|(value, reference)| value != reference),
+                None
+            );
+            assert_eq!(actual.len(), expected.len());
         }
     }
 }

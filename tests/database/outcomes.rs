@@ -12,7 +12,7 @@ fn run(database: &mut Database, sql: &str, parameters: Parameters) -> String {
 }
 
 #[test]
-fn numbers_stay_until_a_statement_has_others() {
+fn row_id_and_row_count_persist_until_a_statement_changes_them() {
     let mut db = Database::new();
     assert_eq!(db.execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY, a UNIQUE)"]), ["id=0 rows=0"]);
     assert_eq!(db.execute(&["INSERT INTO t(a) VALUES('x'),('y')"]), ["id=2 rows=2"]);
@@ -28,7 +28,7 @@ fn numbers_stay_until_a_statement_has_others() {
 }
 
 #[test]
-fn errors_are_sqlites_words_and_the_rest_runs() {
+fn errors_have_sqlites_message_and_later_statements_still_run() {
     let mut db = Database::new();
     db.execute(&[
         "CREATE TABLE foo(id INTEGER PRIMARY KEY, a UNIQUE)",
@@ -91,7 +91,7 @@ fn a_transaction_stops_at_the_first_failure_and_leaves_nothing() {
 }
 
 #[test]
-fn rows_come_back_where_they_should() {
+fn rows_are_returned_for_returning_and_for_queries_in_a_request() {
     let mut db = Database::new();
     db.execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY, \"returning\" VARCHAR(20))"]);
     assert_eq!(db.execute(&["INSERT INTO t VALUES(7,'x')\nRETURNING\nid"]), ["id: 7"]);
@@ -122,7 +122,7 @@ fn rows_come_back_where_they_should() {
 }
 
 #[test]
-fn a_change_is_said_to_be_made_only_where_it_was() {
+fn an_oversized_result_reports_whether_the_change_was_made() {
     let mut db = Database::new();
     db.execute(&["CREATE TABLE t(a)"]);
     let insert = "INSERT INTO t VALUES(1) RETURNING zeroblob(135000000)";
@@ -140,7 +140,7 @@ fn a_change_is_said_to_be_made_only_where_it_was() {
 }
 
 #[test]
-fn parameters_go_where_they_belong() {
+fn positional_named_and_mixed_parameters_are_bound() {
     let mut db = Database::new();
     let integers = |values: &[i64]| {
         Parameters::Positional(values.iter().map(|&v| Value::Integer(v)).collect())
@@ -188,7 +188,7 @@ fn parameters_go_where_they_belong() {
 }
 
 #[test]
-fn text_is_never_broken_and_types_are_declared_ones() {
+fn invalid_utf8_is_replaced_and_declared_types_are_reported() {
     let mut db = Database::new();
     db.execute(&["CREATE TABLE t(a DECIMAL(10,2), b \"Timestamp With TIME zone\", c)"]);
     let mut request =
@@ -247,7 +247,7 @@ fn a_table_whose_row_ids_are_used_up_does_not_stop_the_node() {
 
 /// SQLite reports a lock error when a statement conflicts with itself.
 #[test]
-fn a_statement_in_its_own_way_fails_alone() {
+fn a_statement_that_conflicts_with_itself_fails_alone() {
     let mut db = Database::new();
     db.execute(&[
         "CREATE VIRTUAL TABLE r USING rtree(id, x1, x2)",

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use quorlite::db::readers::{Gone, QueryOptions, ReadError, Readers};
 
-use crate::database::support::{Database, nobody_leaves, query, rows, show, statement};
+use crate::database::support::{Database, never_disconnected, query, rows, show, statement};
 
 const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n) SELECT count(*) FROM n";
 
-fn filled() -> Database {
+fn database_with_rows() -> Database {
     let mut db = Database::new();
     db.execute(&[
         "CREATE TABLE foo(id INTEGER PRIMARY KEY, z TEXT)",
@@ -22,8 +22,8 @@ fn filled() -> Database {
 }
 
 #[test]
-fn writes_are_refused_and_the_rest_runs() {
-    let db = filled();
+fn writes_are_refused_and_later_statements_still_run() {
+    let db = database_with_rows();
     let readers = db.readers();
     let refused = "error: attempt to change database via query operation";
     let writes = [
@@ -54,7 +54,7 @@ fn writes_are_refused_and_the_rest_runs() {
 
 #[test]
 fn results_have_the_shape_of_rqlite() {
-    let db = filled();
+    let db = database_with_rows();
     let readers = db.readers();
     let plain = QueryOptions::default();
     let outcomes = query(
@@ -76,21 +76,21 @@ fn results_have_the_shape_of_rqlite() {
 }
 
 #[test]
-fn a_transaction_sees_one_state_and_leaves_none() {
-    let mut db = filled();
+fn a_read_transaction_sees_one_state_and_does_not_stay_open() {
+    let mut db = database_with_rows();
     let readers = db.readers();
     let grouped = QueryOptions { transaction: true, ..QueryOptions::default() };
-    let ask = "SELECT count(*) n FROM foo";
-    assert_eq!(show(&query(&readers, &[ask, ask], &grouped)), ["n: 2", "n: 2"]);
+    let count = "SELECT count(*) n FROM foo";
+    assert_eq!(show(&query(&readers, &[count, count], &grouped)), ["n: 2", "n: 2"]);
     db.execute(&["DELETE FROM foo WHERE id=1"]);
-    assert_eq!(show(&query(&readers, &["BEGIN", ask], &QueryOptions::default()))[1], "n: 1");
+    assert_eq!(show(&query(&readers, &["BEGIN", count], &QueryOptions::default()))[1], "n: 1");
     db.execute(&["DELETE FROM foo"]);
-    assert_eq!(show(&query(&readers, &[ask], &QueryOptions::default())), ["n: 0"]);
+    assert_eq!(show(&query(&readers, &[count], &QueryOptions::default())), ["n: 0"]);
 }
 
 #[test]
-fn endless_queries_end() {
-    let db = filled();
+fn an_endless_query_ends_on_timeout_or_when_the_client_leaves() {
+    let db = database_with_rows();
     let readers = db.readers();
     let limited =
         QueryOptions { timeout: Some(Duration::from_millis(30)), ..QueryOptions::default() };
@@ -109,14 +109,16 @@ fn endless_queries_end() {
 
 fn run_endless(readers: Arc<Readers>) -> std::thread::JoinHandle<Result<(), ReadError>> {
     let run = move || {
-        readers.query(&[statement(ENDLESS)], &QueryOptions::default(), &nobody_leaves()).map(drop)
+        readers
+            .query(&[statement(ENDLESS)], &QueryOptions::default(), &never_disconnected())
+            .map(drop)
     };
     quorlite::os::spawn("endless", run).expect("a thread")
 }
 
 #[test]
-fn long_reads_are_expelled_short_ones_are_not() {
-    let db = filled();
+fn only_reads_older_than_the_limit_are_interrupted() {
+    let db = database_with_rows();
     let readers = Arc::new(db.readers());
     let endless = run_endless(Arc::clone(&readers));
     while readers.counts().0 == 0 {
@@ -132,7 +134,7 @@ fn long_reads_are_expelled_short_ones_are_not() {
 
 #[test]
 fn shutdown_ends_reads() {
-    let db = filled();
+    let db = database_with_rows();
     let readers = Arc::new(db.readers());
     let endless = run_endless(Arc::clone(&readers));
     while readers.counts().0 == 0 {
@@ -140,13 +142,13 @@ fn shutdown_ends_reads() {
     }
     readers.stop();
     assert_eq!(endless.join().unwrap(), Err(ReadError::Stopped));
-    let refused = readers.query(&[], &QueryOptions::default(), &nobody_leaves());
+    let refused = readers.query(&[], &QueryOptions::default(), &never_disconnected());
     assert_eq!(refused, Err(ReadError::Stopped));
 }
 
 #[test]
-fn reads_follow_the_file_and_wait_their_turn() {
-    let (db, mut other) = (filled(), Database::new());
+fn the_pool_limits_concurrent_reads_and_can_switch_files() {
+    let (db, mut other) = (database_with_rows(), Database::new());
     other.execute(&["CREATE TABLE foo(z)", "INSERT INTO foo VALUES('other')"]);
     let readers = Arc::new(Readers::new(&db.path(), 2));
     let workers: Vec<_> = (0..6)
@@ -154,7 +156,7 @@ fn reads_follow_the_file_and_wait_their_turn() {
             let readers = Arc::clone(&readers);
             let work = move || {
                 for _ in 0..50 {
-                    let reading = readers.begin(&nobody_leaves()).unwrap();
+                    let reading = readers.begin(&never_disconnected()).unwrap();
                     assert!(readers.counts().0 <= 2, "two at a time");
                     drop(reading);
                 }
@@ -175,8 +177,8 @@ fn reads_follow_the_file_and_wait_their_turn() {
 }
 
 #[test]
-fn texts_are_told_apart() {
-    let db = filled();
+fn read_only_statements_are_distinguished_from_writes() {
+    let db = database_with_rows();
     let readers = db.readers();
     let reads = |sql: &str| readers.is_read_only(&statement(sql)).unwrap();
     // A query ignores a pragma that changes a setting, which must not cause the pragma to be cached

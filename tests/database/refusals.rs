@@ -57,7 +57,7 @@ const REFUSED: &[&str] = &[
     "CREATE VIRTUAL TABLE x USING fsdir",
 ];
 
-fn prepared() -> Database {
+fn database_with_virtual_tables() -> Database {
     let mut db = Database::new();
     let setup = [
         "CREATE TABLE t(a)",
@@ -74,7 +74,7 @@ fn prepared() -> Database {
 
 #[test]
 fn refused_statements_change_nothing() {
-    let mut db = prepared();
+    let mut db = database_with_virtual_tables();
     let before = db.contents();
     let settings = [
         "journal_mode",
@@ -106,15 +106,13 @@ fn refused_statements_change_nothing() {
     }
     assert_eq!(db.contents(), before);
     assert_eq!(db.request(&settings), before_settings);
-    let names: Vec<_> = std::fs::read_dir(db.folder.path())
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name())
-        .collect();
+    let names: Vec<_> =
+        std::fs::read_dir(db.dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names.len(), 3, "{names:?}");
 }
 
 #[test]
-fn no_detour_reaches_a_shadow_table() {
+fn shadow_tables_cannot_be_written_indirectly() {
     let (insert, harm) = ("INSERT INTO t VALUES(2)", "DELETE FROM docs_data");
     let trigger = format!("TRIGGER g AFTER INSERT ON main.t BEGIN {harm}; END");
     let (lasting, temporary) = (format!("CREATE {trigger}"), format!("CREATE TEMP {trigger}"));
@@ -135,7 +133,7 @@ fn no_detour_reaches_a_shadow_table() {
             harm,
         ],
     ] {
-        let mut db = prepared();
+        let mut db = database_with_virtual_tables();
         db.execute(&[insert]);
         let outcomes = db.execute(request);
         assert!(outcomes.last().unwrap().contains(" may not "), "{outcomes:?}");
@@ -145,16 +143,16 @@ fn no_detour_reaches_a_shadow_table() {
 }
 
 #[test]
-fn like_keeps_its_meaning_beside_an_index_that_uses_it() {
-    let mut db = prepared();
+fn case_sensitive_like_is_refused_if_an_index_uses_like() {
+    let mut db = database_with_virtual_tables();
     let request = ["CREATE INDEX i ON t(a) WHERE a LIKE 'a%'", "PRAGMA case_sensitive_like=1"];
     assert!(db.execute(&request)[1].contains("use GLOB"));
     assert!(!db.execute(&["PRAGMA case_sensitive_like=OFF"])[0].contains("error"));
 }
 
 #[test]
-fn refusals_are_sentences() {
-    let mut db = prepared();
+fn refusals_have_readable_messages() {
+    let mut db = database_with_virtual_tables();
     assert_eq!(db.execute(&["PRAGMA synchronous=FULL"]), ["error: disallowed pragma"]);
     assert!(scan::disallowed_pragma("/* */ PRAGMA synchronous=FULL"));
     assert_eq!(
@@ -165,8 +163,8 @@ fn refusals_are_sentences() {
 }
 
 #[test]
-fn what_is_allowed_works() {
-    let mut db = prepared();
+fn permitted_statements_and_pragmas_work() {
+    let mut db = database_with_virtual_tables();
     let outcomes = db.execute(&[
         "VACUUM",
         "REINDEX",
@@ -176,7 +174,7 @@ fn what_is_allowed_works() {
         "PRAGMA application_id=4",
     ]);
     assert_eq!(outcomes, ["id=1 rows=1"; 6], "as the insert before them");
-    let asked = [
+    let queries = [
         "PRAGMA user_version",
         "PRAGMA journal_mode",
         "PRAGMA synchronous",
@@ -198,8 +196,8 @@ fn what_is_allowed_works() {
         "integrity_check: 'ok'",
         "name: 'a'",
     ];
-    assert_eq!(db.request(&asked), expected);
-    assert_eq!(show(&query(&db.readers(), &asked, &QueryOptions::default())), expected);
+    assert_eq!(db.request(&queries), expected);
+    assert_eq!(show(&query(&db.readers(), &queries, &QueryOptions::default())), expected);
     assert_eq!(
         db.execute(&[
             "ALTER TABLE t RENAME COLUMN a TO b",
@@ -211,7 +209,7 @@ fn what_is_allowed_works() {
 }
 
 /// Ignored pragmas that libraries such as Django and Laravel set on every connection.
-const PASSED_OVER: &[&str] = &[
+const IGNORED_PRAGMAS: &[&str] = &[
     "PRAGMA busy_timeout=5000",
     "PRAGMA busy_timeout(5000)",
     "PRAGMA cache_size=-20000",
@@ -226,7 +224,7 @@ const PASSED_OVER: &[&str] = &[
 ];
 
 /// Pragmas that writes obey. In a query, their effect must not outlast that query.
-const OBEYED: &[&str] = &[
+const OBEYED_PRAGMAS: &[&str] = &[
     "PRAGMA foreign_keys=ON",
     "PRAGMA defer_foreign_keys=ON",
     "PRAGMA legacy_alter_table=ON",
@@ -235,27 +233,27 @@ const OBEYED: &[&str] = &[
 ];
 
 #[test]
-fn settings_without_effect_here_are_taken_without_a_word() {
+fn pragmas_without_effect_are_accepted_silently() {
     let shown =
         ["busy_timeout", "cache_size", "encoding", "mmap_size", "temp_store", "foreign_keys"];
     let shown = shown.map(|name| format!("PRAGMA {name}"));
     let shown: Vec<&str> = shown.iter().map(String::as_str).collect();
     let mut db = Database::new();
     let before = db.request(&shown);
-    for sql in PASSED_OVER {
+    for sql in IGNORED_PRAGMAS {
         assert_eq!(db.execute(&[sql]), ["id=0 rows=0"], "{sql}");
         assert_eq!(db.request(&[sql]), ["id=0 rows=0"], "{sql}");
         assert_eq!(db.transaction(&[sql]), ["id=0 rows=0"], "{sql}");
     }
     assert_eq!(db.request(&shown), before);
     let readers = db.readers();
-    let ask = |sql: &str| show(&query(&readers, &[sql], &QueryOptions::default())).remove(0);
-    let before: Vec<_> = shown.iter().map(|sql| ask(sql)).collect();
-    for sql in PASSED_OVER.iter().chain(OBEYED) {
-        assert_eq!(ask(sql), "id=0 rows=0", "{sql}");
-        assert_eq!(ask("SELECT 'a' LIKE 'A' AS same"), "same: 1", "{sql}");
+    let run_query = |sql: &str| show(&query(&readers, &[sql], &QueryOptions::default())).remove(0);
+    let before: Vec<_> = shown.iter().map(|sql| run_query(sql)).collect();
+    for sql in IGNORED_PRAGMAS.iter().chain(OBEYED_PRAGMAS) {
+        assert_eq!(run_query(sql), "id=0 rows=0", "{sql}");
+        assert_eq!(run_query("SELECT 'a' LIKE 'A' AS same"), "same: 1", "{sql}");
     }
-    assert_eq!(shown.iter().map(|sql| ask(sql)).collect::<Vec<_>>(), before);
+    assert_eq!(shown.iter().map(|sql| run_query(sql)).collect::<Vec<_>>(), before);
 }
 
 #[test]
@@ -269,7 +267,7 @@ fn a_write_obeys_its_settings_until_its_request_ends() {
 
 #[test]
 fn temporary_tables_and_settings_last_as_long_as_their_request() {
-    let mut db = prepared();
+    let mut db = database_with_virtual_tables();
     let outcomes = db.request(&[
         "CREATE TEMP TABLE mine AS SELECT a + 1 AS a FROM t",
         "PRAGMA recursive_triggers=1",
@@ -287,7 +285,7 @@ const ENDLESS: &str =
 
 #[test]
 fn a_statement_that_works_too_long_fails_alone() {
-    let mut db = prepared();
+    let mut db = database_with_virtual_tables();
     let limited = |statements: &[&str], transaction| Batch {
         transaction,
         instructions_max: 100_000,
@@ -310,12 +308,12 @@ fn a_statement_that_works_too_long_fails_alone() {
 }
 
 #[test]
-fn shutdown_is_a_fault_and_nothing_is_answered() {
-    let mut db = prepared();
+fn a_statement_interrupted_by_shutdown_is_a_fault_without_outcome() {
+    let mut db = database_with_virtual_tables();
     let requests =
         [batch(&["INSERT INTO t VALUES(2)"]), batch(&[&format!("INSERT INTO t {ENDLESS}")])];
     let interrupter = db.interrupter.clone();
-    let ender = quorlite::os::spawn("ender", move || {
+    let stopper = quorlite::os::spawn("ender", move || {
         std::thread::sleep(Duration::from_millis(50));
         interrupter.interrupt();
     });
@@ -325,7 +323,7 @@ fn shutdown_is_a_fault_and_nothing_is_answered() {
     let applier = db.applier.as_mut().unwrap();
     assert_eq!(applier.apply(&tasks).unwrap().len(), 1, "what came before it is told");
     let fault = applier.apply(&tasks[1..]).unwrap_err();
-    ender.unwrap().join().unwrap();
+    stopper.unwrap().join().unwrap();
     assert_eq!(fault.kind, FaultKind::Stopped);
     assert!(started.elapsed() < Duration::from_secs(20));
     assert_eq!(db.query("SELECT group_concat(a) a FROM t"), ["a: '1,2'"]);

@@ -86,7 +86,7 @@ fn a_script_that_fails_leaves_nothing() {
 }
 
 #[test]
-fn a_text_that_cannot_be_read_is_a_fault() {
+fn an_io_error_while_reading_a_script_is_a_fault() {
     let mut db = Database::new();
     db.execute(&["CREATE TABLE t(a)"]);
     let mut source = b"INSERT INTO t VALUES(2);".chain(BadDisk);

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 /// A database and the index of its last applied entry.
 pub(crate) struct Database {
-    pub(crate) folder: TempDir,
+    pub(crate) dir: TempDir,
     pub(crate) applier: Option<Applier>,
     pub(crate) interrupter: Interrupter,
     pub(crate) index: u64,
@@ -23,16 +23,15 @@ pub(crate) struct Database {
 
 impl Database {
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary folder");
         let interrupter = Interrupter::default();
-        let mut database =
-            Self { folder, applier: None, interrupter, index: 0, foreign_keys: false };
+        let mut database = Self { dir, applier: None, interrupter, index: 0, foreign_keys: false };
         database.reopen();
         database
     }
 
     pub(crate) fn path(&self) -> PathBuf {
-        self.folder.path().join("data.sqlite")
+        self.dir.path().join("data.sqlite")
     }
 
     pub(crate) fn reopen(&mut self) {
@@ -125,7 +124,7 @@ pub(crate) fn batch(statements: &[&str]) -> Batch {
 }
 
 /// Returns a disconnect check for a client that stays connected.
-pub(crate) fn nobody_leaves() -> Gone {
+pub(crate) fn never_disconnected() -> Gone {
     Arc::new(|| false)
 }
 
@@ -135,7 +134,7 @@ pub(crate) fn query(
     options: &QueryOptions,
 ) -> Vec<Outcome> {
     let statements: Vec<_> = statements.iter().map(|sql| statement(sql)).collect();
-    readers.query(&statements, options, &nobody_leaves()).expect("readable")
+    readers.query(&statements, options, &never_disconnected()).expect("readable")
 }
 
 pub(crate) fn rows(outcome: &Outcome) -> &Rows {
@@ -147,10 +146,10 @@ pub(crate) fn rows(outcome: &Outcome) -> &Rows {
 
 /// Formats outcomes in a short form: `id=1 rows=2`, `a b: 1 'x' | 2 NULL`, `error: ...`.
 pub(crate) fn show(outcomes: &[Outcome]) -> Vec<String> {
-    outcomes.iter().map(|outcome| show_one(&outcome.result)).collect()
+    outcomes.iter().map(|outcome| show_result(&outcome.result)).collect()
 }
 
-fn show_one(result: &StatementResult) -> String {
+fn show_result(result: &StatementResult) -> String {
     match result {
         StatementResult::Written { last_insert_id, rows_affected } => {
             format!("id={last_insert_id} rows={rows_affected}")
@@ -181,12 +180,12 @@ fn show_value(value: &Value) -> String {
 pub(crate) struct Random(pub u64);
 
 impl Random {
-    pub(crate) fn below(&mut self, sides: usize) -> usize {
+    pub(crate) fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((bits ^ (bits >> 31)) >> 1).expect("63 bits") % sides
+        usize::try_from((bits ^ (bits >> 31)) >> 1).expect("63 bits") % limit
     }
 
     pub(crate) fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {

@@ -7,11 +7,14 @@ use std::process::{Command, Stdio};
 use quorlite::db::dump::{self, Selection};
 use rusqlite::Connection;
 
-use crate::files::support::{Node, assert_sound, digest, folder, generous, has_shell, query};
+use crate::files::support::{
+    Node, assert_intact, digest, has_shell, query, temp_dir, unlimited_pins,
+};
 
-fn text_of(node: &Node, selection: Selection) -> Vec<u8> {
+fn dump_text(node: &Node, selection: Selection) -> Vec<u8> {
     let mut text = Vec::new();
-    let mut pipe = dump::dump(node.snapshot(&generous()), selection).expect("the test is right");
+    let mut pipe =
+        dump::dump(node.snapshot(&unlimited_pins()), selection).expect("the test is right");
     pipe.read_to_end(&mut text).expect("the test is right");
     text
 }
@@ -21,25 +24,25 @@ fn reload(text: &[u8]) -> Connection {
     connection
         .execute_batch(std::str::from_utf8(text).expect("the test is right"))
         .expect("the test is right");
-    assert_sound(&connection);
+    assert_intact(&connection);
     connection
 }
 
-fn assert_equal(one: &Connection, other: &Connection) {
-    let (one, other) = (digest(one), digest(other));
-    for (left, right) in one.iter().zip(&other) {
+fn assert_equal(expected: &Connection, actual: &Connection) {
+    let (expected, actual) = (digest(expected), digest(actual));
+    for (left, right) in expected.iter().zip(&actual) {
         assert_eq!(left, right, "an element or a row");
     }
-    assert_eq!(one.len(), other.len(), "elements and rows");
+    assert_eq!(expected.len(), actual.len(), "elements and rows");
 }
 
 /// Dumps the database that `sql` creates, reloads it in-process and in `sqlite3`, and compares.
 fn round_trip(sql: &str) -> Vec<u8> {
-    let home = folder();
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.writer.execute_batch(sql).expect("the test is right");
     node.index += 1;
-    let text = text_of(&node, Selection::All);
+    let text = dump_text(&node, Selection::All);
     assert_equal(&node.writer, &reload(&text));
     if has_shell() {
         let path = home.path().join("shell");
@@ -74,20 +77,20 @@ fn values_are_exact() {
 
 #[test]
 fn large_values_are_exact() {
-    let home = folder();
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(
         "CREATE TABLE l(x); INSERT INTO l VALUES(randomblob(700001)),
            (replace(hex(zeroblob(200000)), '00', 'it''s ')), (char(233)||hex(randomblob(300000))),
            (CAST(x'ff'||randomblob(300000) AS TEXT)), (hex(randomblob(90000))||char(0)||'x'), (1)",
     );
-    let text = text_of(&node, Selection::All);
+    let text = dump_text(&node, Selection::All);
     assert_equal(&node.writer, &reload(&text));
 }
 
 #[test]
 fn doubles_are_exact() {
-    let home = folder();
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply("CREATE TABLE d(x)");
     let mut bits = 0x9e37_79b9_7f4a_7c15_u64;
@@ -100,12 +103,12 @@ fn doubles_are_exact() {
             node.writer.execute("INSERT INTO d VALUES(?1)", [number]).unwrap();
         }
     }
-    let text = text_of(&node, Selection::All);
+    let text = dump_text(&node, Selection::All);
     assert_equal(&node.writer, &reload(&text));
 }
 
 #[test]
-fn odd_names_and_kinds_of_tables_come_back() {
+fn unusual_names_and_kinds_of_tables_round_trip() {
     round_trip(
         "CREATE TABLE \"it's\"(\"a\"\"b\", \"select\", \"x y\", [z z]);
          INSERT INTO \"it's\" VALUES(1,2,3,4);
@@ -139,7 +142,7 @@ fn odd_names_and_kinds_of_tables_come_back() {
 }
 
 #[test]
-fn lines_look_as_those_of_rqlite() {
+fn the_dump_has_the_same_format_as_rqlites() {
     let text = round_trip(
         "CREATE TABLE foo (id INTEGER NOT NULL PRIMARY KEY, name TEXT);
          INSERT INTO foo VALUES(1,'fiona'); CREATE INDEX ix ON foo(name);",
@@ -153,7 +156,7 @@ fn lines_look_as_those_of_rqlite() {
 }
 
 #[test]
-fn full_text_and_spatial_tables_come_back() {
+fn full_text_and_spatial_tables_round_trip() {
     let text = round_trip(
         "CREATE VIRTUAL TABLE ft USING fts5(title, body, tokenize='porter');
          INSERT INTO ft(rowid, title, body) VALUES(3,'running','dogs run'),(9,'it''s','quote');
@@ -178,7 +181,7 @@ fn full_text_and_spatial_tables_come_back() {
          CREATE TRIGGER keep AFTER INSERT ON docs BEGIN
            INSERT INTO ext(rowid, t) VALUES(new.id, new.t); END;",
     );
-    let again = reload(&text);
+    let reloaded = reload(&text);
     for (table, word, rows) in [
         ("ft", "run", 1),
         ("ft", "quote", 1),
@@ -190,29 +193,29 @@ fn full_text_and_spatial_tables_come_back() {
         ("f3", "lonely", 1),
     ] {
         let sql = format!("SELECT count(*) FROM {table} WHERE {table} MATCH '{word}'");
-        assert_eq!(query(&again, &sql), [format!("Integer({rows})")], "{table} {word}");
+        assert_eq!(query(&reloaded, &sql), [format!("Integer({rows})")], "{table} {word}");
     }
     let other_language = "SELECT docid FROM f4 WHERE f4 MATCH 'three' AND lid = 2";
-    assert_eq!(query(&again, other_language), ["Integer(7)"]);
-    let settings = query(&again, "SELECT k, v FROM ft_config ORDER BY k");
+    assert_eq!(query(&reloaded, other_language), ["Integer(7)"]);
+    let settings = query(&reloaded, "SELECT k, v FROM ft_config ORDER BY k");
     assert!(settings.contains(&"text automerge | Integer(7)".to_owned()), "{settings:?}");
 }
 
 #[test]
-fn polygons_come_back() {
-    let home = folder();
+fn geopoly_tables_round_trip() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(
         "CREATE VIRTUAL TABLE gp USING geopoly(name);
          INSERT INTO gp(_shape, name) VALUES('[[0,0],[1,0],[0.3,1],[0,0]]', 'triangle')",
     );
-    let again = reload(&text_of(&node, Selection::All));
-    assert_equal(&node.writer, &again);
+    let reloaded = reload(&dump_text(&node, Selection::All));
+    assert_equal(&node.writer, &reloaded);
 }
 
 #[test]
-fn utf16_comes_back() {
-    let home = folder();
+fn a_utf16_database_round_trips() {
+    let home = temp_dir();
     let path = home.path().join("utf16");
     let connection = Connection::open(&path).unwrap();
     connection
@@ -223,15 +226,15 @@ fn utf16_comes_back() {
         .unwrap();
     let snapshot = quorlite::db::snapshot::connect(&path).unwrap();
     let at = quorlite::raft::EntryId::default();
-    let snapshot = snapshot.pin(at, &generous()).unwrap();
+    let snapshot = snapshot.pin(at, &unlimited_pins()).unwrap();
     let mut text = Vec::new();
     dump::dump(snapshot, Selection::All).unwrap().read_to_end(&mut text).unwrap();
     assert_equal(&connection, &reload(&text));
 }
 
 #[test]
-fn a_selection_takes_only_what_belongs_to_its_tables() {
-    let home = folder();
+fn a_dump_of_selected_tables_has_only_their_objects() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(
         "CREATE TABLE a(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO a VALUES(3);
@@ -241,19 +244,19 @@ fn a_selection_takes_only_what_belongs_to_its_tables() {
          CREATE TRIGGER tb AFTER INSERT ON b BEGIN SELECT 1; END",
     );
     node.writer.execute_batch("ANALYZE").unwrap();
-    let text = text_of(&node, Selection::Tables(vec!["b".to_owned(), "none".to_owned()]));
-    let again = reload(&text);
-    let names = query(&again, "SELECT name FROM sqlite_schema WHERE name NOT LIKE 'sqlite%'");
+    let text = dump_text(&node, Selection::Tables(vec!["b".to_owned(), "none".to_owned()]));
+    let reloaded = reload(&text);
+    let names = query(&reloaded, "SELECT name FROM sqlite_schema WHERE name NOT LIKE 'sqlite%'");
     assert_eq!(names, ["text b", "text ib", "text tb"]);
-    assert_eq!(query(&again, "SELECT * FROM sqlite_sequence"), ["text b | Integer(9)"]);
-    assert_eq!(query(&again, "SELECT DISTINCT tbl FROM sqlite_stat1"), ["text b"]);
+    assert_eq!(query(&reloaded, "SELECT * FROM sqlite_sequence"), ["text b | Integer(9)"]);
+    assert_eq!(query(&reloaded, "SELECT DISTINCT tbl FROM sqlite_stat1"), ["text b"]);
 }
 
 #[test]
 fn an_index_selected_without_its_content_still_loads() {
-    let home = folder();
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply("CREATE TABLE t(a); CREATE VIRTUAL TABLE i USING fts5(a, content='t')");
-    let again = reload(&text_of(&node, Selection::Tables(vec!["i".to_owned()])));
-    assert_eq!(query(&again, "SELECT name FROM sqlite_schema WHERE name = 'i'"), ["text i"]);
+    let reloaded = reload(&dump_text(&node, Selection::Tables(vec!["i".to_owned()])));
+    assert_eq!(query(&reloaded, "SELECT name FROM sqlite_schema WHERE name = 'i'"), ["text i"]);
 }

@@ -15,7 +15,7 @@ use quorlite::db::work::Interrupter;
 use quorlite::raft::EntryId;
 use rusqlite::Connection;
 
-use crate::files::support::{folder, generous, has_shell, query};
+use crate::files::support::{has_shell, query, temp_dir, unlimited_pins};
 
 const SCHEMA: &str =
     "SELECT type, name, sql FROM sqlite_schema WHERE name <> 'sqlite_stat4' ORDER BY 1, 2";
@@ -24,7 +24,7 @@ fn open(path: &Path) -> Connection {
     Connection::open(path).expect("the database opens")
 }
 
-fn load_here(path: &Path, mut text: &[u8]) {
+fn load_in_quorlite(path: &Path, mut text: &[u8]) {
     let applier = Applier::open(path, WriterSettings::default(), Interrupter::default());
     let outcome = applier.expect("it opens").apply_script(Stamp::default(), &mut text);
     let result = outcome.expect("no fault").result;
@@ -41,17 +41,17 @@ fn load_in_shell(path: &Path, text: &[u8]) {
 
 /// Creates a database with `sql`, dumps `selection`, and loads the dump in Quorlite and in
 /// `sqlite3`. Asserts that `queries` return the same rows as in the source, and returns the dump.
-fn assert_answers_of(selection: Selection, sql: &str, questions: &[&str]) -> String {
-    let home = folder();
+fn assert_selection_round_trips(selection: Selection, sql: &str, queries: &[&str]) -> String {
+    let home = temp_dir();
     let path = home.path().join("source");
     open(&path).execute_batch(&format!("{sql}; PRAGMA journal_mode=WAL")).expect("good SQL");
     let source = open(&path);
     let snapshot = snapshot::connect(&path).expect("it opens");
-    let snapshot = snapshot.pin(EntryId::default(), &generous()).expect("it can be pinned");
+    let snapshot = snapshot.pin(EntryId::default(), &unlimited_pins()).expect("it can be pinned");
     let mut text = String::new();
     let mut pipe = dump::dump(snapshot, selection).expect("the dump begins");
     pipe.read_to_string(&mut text).expect("the dump ends");
-    let mut loads = vec![("here", load_here as fn(&Path, &[u8]))];
+    let mut loads = vec![("here", load_in_quorlite as fn(&Path, &[u8]))];
     if has_shell() {
         loads.push(("shell", load_in_shell));
     }
@@ -59,21 +59,25 @@ fn assert_answers_of(selection: Selection, sql: &str, questions: &[&str]) -> Str
         let path = home.path().join(name);
         load(&path, text.as_bytes());
         let copy = open(&path);
-        for question in questions {
-            let (found, expected) = (query(&copy, question), query(&source, question));
-            let differing = found.iter().zip(&expected).find(|(one, other)| one != other);
-            assert_eq!((differing, found.len()), (None, expected.len()), "{name}: {question}");
+        for select in queries {
+            let (actual, expected) = (query(&copy, select), query(&source, select));
+            let differing = actual.iter().zip(&expected).find(|(row, reference)| row != reference);
+            assert_eq!((differing, actual.len()), (None, expected.len()), "{name}: {select}");
         }
     }
     text
 }
 
-fn assert_answers(sql: &str, questions: &[&str]) -> String {
-    assert_answers_of(Selection::All, sql, &[questions, &["PRAGMA integrity_check"]].concat())
+fn assert_round_trips(sql: &str, queries: &[&str]) -> String {
+    assert_selection_round_trips(
+        Selection::All,
+        sql,
+        &[queries, &["PRAGMA integrity_check"]].concat(),
+    )
 }
 
 #[test]
-fn an_index_of_some_rows_finds_only_those() {
+fn a_full_text_index_of_some_rows_finds_only_those_rows() {
     let sql = "CREATE TABLE post(id INTEGER PRIMARY KEY, body);
         INSERT INTO post VALUES(1, 'cat news'), (2, 'cat draft');
         CREATE VIRTUAL TABLE f USING fts5(body, content=post, content_rowid=id);
@@ -84,14 +88,14 @@ fn an_index_of_some_rows_finds_only_those() {
         INSERT INTO astray(rowid, x) VALUES(7, 'cat'); ANALYZE";
     let search = "SELECT rowid, body, rank FROM f('cat')";
     let others = ["SELECT docid FROM g WHERE g MATCH 'cat'", "SELECT rowid FROM astray('cat')"];
-    assert_answers(sql, &[SCHEMA, search, others[0], others[1]]);
+    assert_round_trips(sql, &[SCHEMA, search, others[0], others[1]]);
     let selection = Selection::Tables(vec!["f".to_owned(), "post".to_owned()]);
-    let text = assert_answers_of(selection, sql, &[search]);
+    let text = assert_selection_round_trips(selection, sql, &[search]);
     assert!(!text.contains("g_seg") && !text.contains("astray"), "{text}");
 }
 
 #[test]
-fn every_kind_of_fts5_table_comes_back() {
+fn every_kind_of_fts5_table_round_trips() {
     for (options, then) in [
         (", content=''", ""),
         (", content='', columnsize=0", ""),
@@ -105,16 +109,16 @@ fn every_kind_of_fts5_table_comes_back() {
     ] {
         let create = format!("CREATE VIRTUAL TABLE f USING fts5(a, b UNINDEXED{options})");
         let search = "SELECT rowid, a, b, rank, fts5_get_locale(f, 0) FROM f('cat')";
-        let questions = [SCHEMA, search, "SELECT * FROM f_config"];
-        assert_answers(&create, &questions);
+        let queries = [SCHEMA, search, "SELECT * FROM f_config"];
+        assert_round_trips(&create, &queries);
         let rows = "INSERT INTO f(rowid, a, b) VALUES(3, 'cat', 'x'), (9, 'cat and dog', 2.5)";
-        assert_answers(&format!("{create}; {rows}; {then}"), &questions);
+        assert_round_trips(&format!("{create}; {rows}; {then}"), &queries);
     }
 }
 
 #[test]
-fn other_virtual_tables_come_back() {
-    assert_answers(
+fn other_virtual_tables_round_trip() {
+    assert_round_trips(
         "CREATE VIRTUAL TABLE less USING fts4(a, content='', languageid=l);
          INSERT INTO less(docid, a, l) VALUES(4, 'cat', 2), (5, 'cat', 0);
          CREATE VIRTUAL TABLE packed USING fts4(a, compress=hex, uncompress=unhex);
@@ -137,8 +141,8 @@ fn other_virtual_tables_come_back() {
 }
 
 #[test]
-fn an_index_with_an_unknown_tokenizer_or_option_comes_back() {
-    assert_answers_of(
+fn an_index_with_an_unknown_tokenizer_or_option_round_trips() {
+    assert_selection_round_trips(
         Selection::All,
         "CREATE VIRTUAL TABLE f USING fts5(a, tokenize=ascii); INSERT INTO f VALUES('cat');
          CREATE VIRTUAL TABLE g USING fts5(a, prefix=2); PRAGMA writable_schema=ON;
@@ -149,7 +153,7 @@ fn an_index_with_an_unknown_tokenizer_or_option_comes_back() {
 }
 
 #[test]
-fn counters_and_statistics_stay_as_they_are() {
+fn sqlite_sequence_and_statistics_are_preserved() {
     let table = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES(5)";
     for change in [
         "DELETE FROM sqlite_sequence",
@@ -158,14 +162,17 @@ fn counters_and_statistics_stay_as_they_are() {
         "DROP TABLE t",
         "DROP TABLE t; INSERT INTO sqlite_sequence VALUES('t', 3)",
     ] {
-        assert_answers(&format!("{table}; {change}"), &[SCHEMA, "SELECT * FROM sqlite_sequence"]);
+        assert_round_trips(
+            &format!("{table}; {change}"),
+            &[SCHEMA, "SELECT * FROM sqlite_sequence"],
+        );
     }
     let sql = format!("{table}; ANALYZE; INSERT INTO sqlite_stat1 VALUES(1, 2, 3), ('gone', 0, 0)");
-    assert_answers(&sql, &["SELECT * FROM sqlite_stat1"]);
+    assert_round_trips(&sql, &["SELECT * FROM sqlite_stat1"]);
 }
 
 #[test]
-fn odd_tables_and_schemas_come_back() {
+fn unusual_tables_and_schemas_round_trip() {
     let columns: Vec<_> = (0..2_000).map(|number| format!("c{number}")).collect();
     let sql = format!(
         "CREATE TABLE down(id INTEGER PRIMARY KEY DESC);
@@ -180,20 +187,20 @@ fn odd_tables_and_schemas_come_back() {
         columns.join(",")
     );
     let rows = ["down", "checked", "made"].map(|table| format!("SELECT rowid, * FROM {table}"));
-    assert_answers_of(
+    assert_selection_round_trips(
         Selection::All,
         &sql,
         &[SCHEMA, &rows[0], &rows[1], &rows[2], "SELECT * FROM wide"],
     );
     let view = "SELECT sql FROM sqlite_schema WHERE tbl_name = 'astray'";
-    assert_answers_of(Selection::Tables(vec!["astray".to_owned()]), &sql, &[view]);
+    assert_selection_round_trips(Selection::Tables(vec!["astray".to_owned()]), &sql, &[view]);
 }
 
 #[test]
 fn utf16_text_is_equal_in_either_encoding() {
     for (encoding, odd) in [("le", "(x'6100FFFF'), (x'610000D8')"), ("be", "(x'FFFE'), (x'DC00')")]
     {
-        assert_answers(
+        assert_round_trips(
             &format!(
                 "PRAGMA encoding='UTF-16{encoding}'; CREATE TABLE t(a);
                  INSERT INTO t VALUES(char(8364, 128512)), (char(65279, 0, 13, 10));
@@ -209,13 +216,13 @@ fn utf16_text_is_equal_in_either_encoding() {
 #[test]
 fn a_long_utf16_text_keeps_its_byte_order_mark() {
     for (encoding, letter) in [("le", "6200"), ("be", "0062")] {
-        for mark in ["FFFE", "FEFF"] {
-            let bytes = format!("{mark}{}", letter.repeat(3000));
+        for bom in ["FFFE", "FEFF"] {
+            let bytes = format!("{bom}{}", letter.repeat(3000));
             let sql = format!(
                 "PRAGMA encoding='UTF-16{encoding}'; CREATE TABLE t(a UNIQUE, n);
                  INSERT INTO t VALUES(CAST(x'{bytes}' AS TEXT), 0); UPDATE t SET n = 1"
             );
-            let text = assert_answers(&sql, &["SELECT * FROM t"]);
+            let text = assert_round_trips(&sql, &["SELECT * FROM t"]);
             let copy = Connection::open_in_memory().unwrap();
             copy.execute_batch(&text).unwrap();
             assert_eq!(query(&copy, "SELECT hex(a) FROM t NOT INDEXED"), [format!("text {bytes}")]);
@@ -224,11 +231,11 @@ fn a_long_utf16_text_keeps_its_byte_order_mark() {
 }
 
 #[test]
-fn a_lone_surrogate_stays_apart_from_the_next_letter() {
+fn a_lone_surrogate_is_not_merged_with_the_next_character() {
     for (encoding, odd) in [("le", "61003DD86200"), ("be", "0061DC000062"), ("le", "00D800D800DC")]
     {
         let rows = format!("VALUES(2, 'z'), (1, CAST(x'{odd}' AS TEXT)), (3, x'{odd}'), (4, '')");
-        let text = assert_answers(
+        let text = assert_round_trips(
             &format!(
                 "PRAGMA encoding='UTF-16{encoding}'; CREATE TABLE t(k, a); INSERT INTO t {rows};
                  CREATE TABLE u(k PRIMARY KEY, a UNIQUE) WITHOUT ROWID; INSERT INTO u {rows};
@@ -244,8 +251,8 @@ fn a_lone_surrogate_stays_apart_from_the_next_letter() {
 }
 
 #[test]
-fn a_long_text_comes_back_whichever_bytes_it_leaves_free() {
-    assert_answers(
+fn a_long_text_round_trips_whichever_ascii_bytes_it_contains() {
+    assert_round_trips(
         "CREATE TABLE t(a);
          WITH RECURSIVE n(i, used) AS (SELECT 127, '' UNION ALL
            SELECT i - 1, used || char(i) FROM n WHERE i > 0)
@@ -258,7 +265,7 @@ fn a_long_text_comes_back_whichever_bytes_it_leaves_free() {
 
 #[test]
 fn a_text_with_a_number_before_a_nul_stays_a_text() {
-    assert_answers(
+    assert_round_trips(
         "CREATE TABLE t(a); INSERT INTO t VALUES('12' || char(0) || 'abc'), ('1.5' || char(0));
          PRAGMA writable_schema=ON; UPDATE sqlite_schema SET sql = 'CREATE TABLE t(a NUMERIC)'",
         &[SCHEMA, "SELECT * FROM t"],
@@ -267,7 +274,7 @@ fn a_text_with_a_number_before_a_nul_stays_a_text() {
 
 #[test]
 fn reals_are_exact_in_an_older_shell_too() {
-    assert_answers(
+    assert_round_trips(
         "CREATE TABLE t(a, b, c);
          WITH RECURSIVE n(i, x) AS (SELECT 0, 1 UNION ALL
            SELECT i + 1, x * 48271 % 2147483647 FROM n WHERE i < 60000)
@@ -281,7 +288,7 @@ fn reals_are_exact_in_an_older_shell_too() {
 }
 
 #[test]
-fn rows_that_an_edited_schema_would_refuse_or_convert_come_back() {
+fn rows_that_an_edited_schema_would_refuse_or_convert_round_trip() {
     for (columns, end) in [
         ("a NOT NULL ON CONFLICT IGNORE, b NOT NULL", ""),
         ("a TEXT, b VARCHAR(9)", ""),
@@ -296,13 +303,13 @@ fn rows_that_an_edited_schema_would_refuse_or_convert_come_back() {
              CREATE INDEX i ON t(b); PRAGMA writable_schema=ON;
              UPDATE sqlite_schema SET sql = replace(sql, 'a, b)', '{columns}){end}') WHERE name = 't'"
         );
-        assert_answers(&sql, &[SCHEMA, "SELECT * FROM t", "SELECT * FROM sqlite_sequence"]);
+        assert_round_trips(&sql, &[SCHEMA, "SELECT * FROM t", "SELECT * FROM sqlite_sequence"]);
     }
-    assert_answers(
+    assert_round_trips(
         "CREATE TABLE t(a); INSERT INTO t VALUES(NULL); PRAGMA writable_schema=ON;
          UPDATE sqlite_schema SET sql = 'create  table if not exists t (a not null) ;'",
         &["SELECT * FROM t"],
     );
     let sql = "CREATE TABLE t(a DATE NOT NULL, b INT); INSERT INTO t VALUES('2026-01-02', 1e30)";
-    assert!(!assert_answers(sql, &["SELECT * FROM t"]).contains("writable_schema"));
+    assert!(!assert_round_trips(sql, &["SELECT * FROM t"]).contains("writable_schema"));
 }

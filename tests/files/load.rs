@@ -11,10 +11,10 @@ use quorlite::db::load::{self, LoadError};
 use quorlite::db::upload::{Kind, Room, Upload};
 use rusqlite::Connection;
 
-use crate::files::support::{assert_sound, folder, query};
+use crate::files::support::{assert_intact, query, temp_dir};
 
-fn make(folder: &Path, sql: &str) -> PathBuf {
-    let path = folder.join("original");
+fn create_database(dir: &Path, sql: &str) -> PathBuf {
+    let path = dir.join("original");
     let connection = Connection::open(&path).expect("the test is right");
     connection.execute_batch(sql).expect("the test is right");
     connection.close().expect("the test is right");
@@ -26,10 +26,10 @@ const ROWS: &str = "CREATE TABLE t(a INTEGER PRIMARY KEY, b TEXT); CREATE INDEX 
     INSERT INTO t SELECT x, hex(randomblob(40)) FROM n;";
 
 /// Stages an upload in `dir` and checks it, as a node does. Returns its kind and the staged file.
-fn load(folder: &Path, source: impl Read) -> Result<(Kind, PathBuf), LoadError> {
-    let room = Room { folder: folder.to_owned(), reserve: 0 };
-    let mut upload = Upload::new(source, room)?;
-    let staged = folder.join("staged?%#");
+fn load(dir: &Path, source: impl Read) -> Result<(Kind, PathBuf), LoadError> {
+    let space = Room { folder: dir.to_owned(), reserve: 0 };
+    let mut upload = Upload::new(source, space)?;
+    let staged = dir.join("staged?%#");
     io::copy(&mut upload, &mut fs::File::create(&staged).expect("the test is right"))?;
     let kind = upload.kind();
     if kind == Kind::Database {
@@ -38,8 +38,8 @@ fn load(folder: &Path, source: impl Read) -> Result<(Kind, PathBuf), LoadError> 
     Ok((kind, staged))
 }
 
-fn refuse(bytes: &[u8]) -> String {
-    load(folder().path(), bytes).expect_err("the file is bad").to_string()
+fn load_error(bytes: &[u8]) -> String {
+    load(temp_dir().path(), bytes).expect_err("the file is bad").to_string()
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -49,9 +49,9 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn good_files_are_taken() {
-    let home = folder();
-    let wal = make(home.path(), &format!("PRAGMA journal_mode=WAL; {ROWS}"));
+fn valid_files_are_accepted() {
+    let home = temp_dir();
+    let wal = create_database(home.path(), &format!("PRAGMA journal_mode=WAL; {ROWS}"));
     let plain = fs::read(&wal).unwrap();
     assert_eq!(plain[18..20], [2, 2], "a WAL database");
     let mut members = gzip(&plain[..10_000]);
@@ -71,7 +71,7 @@ fn good_files_are_taken() {
 }
 
 #[test]
-fn all_that_sqlite_has_is_taken() {
+fn databases_with_any_sqlite_feature_are_accepted() {
     for sql in [
         "PRAGMA encoding='UTF-16be'; CREATE TABLE t(a); INSERT INTO t VALUES('x')",
         "PRAGMA page_size=512; CREATE TABLE t(a)",
@@ -85,63 +85,67 @@ fn all_that_sqlite_has_is_taken() {
          INSERT INTO t VALUES(zeroblob(100000)); CREATE VIEW v AS SELECT 1",
         "PRAGMA ignore_check_constraints=ON; CREATE TABLE t(a CHECK(a > 1)); INSERT INTO t VALUES(0)",
     ] {
-        let home = folder();
-        let path = make(home.path(), sql);
+        let home = temp_dir();
+        let path = create_database(home.path(), sql);
         let (_, staged) = load(home.path(), fs::File::open(path).unwrap()).unwrap();
         let connection = Connection::open(staged).unwrap();
-        assert_sound_or_constrained(&connection);
+        assert_intact_ignoring_checks(&connection);
     }
 }
 
-fn assert_sound_or_constrained(connection: &Connection) {
+fn assert_intact_ignoring_checks(connection: &Connection) {
     connection.execute_batch("PRAGMA ignore_check_constraints=ON").expect("the test is right");
-    assert_sound(connection);
+    assert_intact(connection);
 }
 
 #[test]
-fn cut_and_changed_files_are_refused() {
-    let home = folder();
-    let good = fs::read(make(home.path(), ROWS)).unwrap();
+fn truncated_and_corrupted_files_are_refused() {
+    let home = temp_dir();
+    let good = fs::read(create_database(home.path(), ROWS)).unwrap();
     let pages = good.len() / 4096;
     assert_eq!(
-        refuse(&good[..14]),
+        load_error(&good[..14]),
         "the file is cut short: a database's header has 100 bytes, it has 14"
     );
-    let header_only = refuse(&good[..100]);
+    let header_only = load_error(&good[..100]);
     assert_eq!(
         header_only,
         format!(
             "the file is cut short: its header promises {pages} pages of 4096 bytes, it has 100 bytes"
         )
     );
-    let half = refuse(&good[..good.len() / 2]);
+    let half = load_error(&good[..good.len() / 2]);
     assert!(half.starts_with("the file is cut short: its header promises"), "{half}");
     let mut random = good.clone();
     for (at, byte) in random.iter_mut().enumerate().skip(2 * 4096) {
         *byte = u8::try_from(at * at % 251).unwrap();
     }
-    assert!(refuse(&random).starts_with("the database is damaged"), "{}", refuse(&random));
-    for (size, why) in [([0x20, 0x00], "pages of"), ([0x08, 0x00], "is damaged")] {
+    assert!(load_error(&random).starts_with("the database is damaged"), "{}", load_error(&random));
+    for (size, expected) in [([0x20, 0x00], "pages of"), ([0x08, 0x00], "is damaged")] {
         let mut other = good.clone();
         other[16..18].copy_from_slice(&size);
-        let sentence = refuse(&other);
-        assert!(sentence.contains(why), "{sentence}");
+        let message = load_error(&other);
+        assert!(message.contains(expected), "{message}");
     }
     let mut odd = good.clone();
     odd[17] = 1;
-    assert!(refuse(&odd).contains("a page size of 4097 bytes cannot be"), "{}", refuse(&odd));
+    assert!(
+        load_error(&odd).contains("a page size of 4097 bytes cannot be"),
+        "{}",
+        load_error(&odd)
+    );
     let mut schema = good.clone();
     let at = schema.windows(12).position(|window| window == b"CREATE TABLE").unwrap();
     schema[at..at + 12].copy_from_slice(b"CRXATE TABLE");
-    assert!(refuse(&schema).starts_with("the database is damaged"), "{}", refuse(&schema));
+    assert!(load_error(&schema).starts_with("the database is damaged"), "{}", load_error(&schema));
 }
 
 /// Corrupts a file, given the offset of the first freelist trunk and a table's root page.
-type Spoil = fn(&mut [u8], usize, u32);
+type Corruption = fn(&mut [u8], usize, u32);
 
 /// SQLite's own check misses these page errors when the last schema element is a view.
 #[test]
-fn pages_that_belong_to_nothing_or_to_two_are_found_behind_a_view() {
+fn unused_and_doubly_used_pages_are_found_when_the_schema_ends_with_a_view() {
     const FREE_COUNT: usize = 36;
     let leave_out_one = |bytes: &mut [u8], trunk: usize, _: u32| {
         for at in [FREE_COUNT, trunk + 4] {
@@ -155,16 +159,17 @@ fn pages_that_belong_to_nothing_or_to_two_are_found_behind_a_view() {
         // The first pointer map entry describes page 3.
         bytes[4096 + 5 * (root as usize - 3)] = 5;
     };
-    let cases: [(&str, Spoil, &str); 4] = [
+    let cases: [(&str, Corruption, &str); 4] = [
         ("NONE", leave_out_one, "is never used"),
         ("NONE", list_one_in_use, "is used twice"),
         ("INCREMENTAL", leave_out_one, "is never used"),
         ("INCREMENTAL", make_leaf_of_root, "for something else than a root"),
     ];
-    for (kind, spoil, expected) in cases {
-        let home = folder();
+    for (kind, corrupt, expected) in cases {
+        let home = temp_dir();
         let end = "CREATE TABLE u AS SELECT * FROM t; DROP TABLE u; CREATE VIEW v AS SELECT 1;";
-        let path = make(home.path(), &format!("PRAGMA auto_vacuum={kind}; {ROWS} {end}"));
+        let path =
+            create_database(home.path(), &format!("PRAGMA auto_vacuum={kind}; {ROWS} {end}"));
         load::check(&path, || true).unwrap();
         let sql = "SELECT rootpage FROM sqlite_schema WHERE name = 't'";
         let opened = Connection::open(&path).unwrap();
@@ -172,9 +177,9 @@ fn pages_that_belong_to_nothing_or_to_two_are_found_behind_a_view() {
         opened.close().unwrap();
         let mut bytes = fs::read(&path).unwrap();
         let trunk = u32::from_be_bytes(bytes[32..36].try_into().unwrap()) as usize;
-        spoil(&mut bytes, (trunk - 1) * 4096, root);
+        corrupt(&mut bytes, (trunk - 1) * 4096, root);
         fs::write(&path, &bytes).unwrap();
-        assert_sound(&Connection::open(&path).unwrap());
+        assert_intact(&Connection::open(&path).unwrap());
         let error = load::check(&path, || true).expect_err(expected).to_string();
         assert!(error.contains(expected), "{kind}: {error}");
     }
@@ -186,12 +191,12 @@ fn change_number(bytes: &mut [u8], at: usize, change: impl Fn(u32) -> u32) {
 }
 
 #[test]
-fn what_is_neither_is_refused() {
+fn a_file_that_is_neither_a_database_nor_sql_is_refused() {
     let noise: Vec<u8> = (0..9000_u32).map(|at| (at * 37 % 255) as u8 ^ 0x91).collect();
-    assert!(refuse(&noise).contains("is the file encrypted?"), "{}", refuse(&noise));
-    assert!(refuse(b"SELECT 1;\0").contains("byte 9 is not"), "{}", refuse(b"SELECT 1;\0"));
+    assert!(load_error(&noise).contains("is the file encrypted?"), "{}", load_error(&noise));
+    assert!(load_error(b"SELECT 1;\0").contains("byte 9 is not"), "{}", load_error(b"SELECT 1;\0"));
     assert!(
-        refuse(
+        load_error(
             b"SQLite format 4\0 and so on, a hundred bytes and more of it, which is enough \
         to look at what it is, isn't it"
         )
@@ -212,22 +217,22 @@ impl Read for BrokenUpload<'_> {
 }
 
 #[test]
-fn broken_gzip_is_told_from_a_broken_upload() {
-    let home = folder();
-    let good = gzip(&fs::read(make(home.path(), ROWS)).unwrap());
+fn broken_gzip_is_distinguished_from_a_broken_upload() {
+    let home = temp_dir();
+    let good = gzip(&fs::read(create_database(home.path(), ROWS)).unwrap());
     for length in [2, 9, 10, good.len() / 2, good.len() - 1] {
-        let sentence = refuse(&good[..length]);
-        assert!(sentence.contains("its gzip stream has no end"), "{length}: {sentence}");
+        let message = load_error(&good[..length]);
+        assert!(message.contains("its gzip stream has no end"), "{length}: {message}");
     }
     let mut flipped = good.clone();
     let middle = flipped.len() / 2;
     flipped[middle] ^= 0x10;
     flipped[middle + 1] ^= 0xff;
-    let sentence = refuse(&flipped);
+    let message = load_error(&flipped);
     // The error depends on which bit was flipped.
     let words = ["damaged", "too long", "cut short", "no end"];
-    assert!(words.iter().any(|word| sentence.contains(word)), "{sentence}");
-    assert!(refuse(&gzip(&good)).contains("neither a SQLite database"), "packed twice");
+    assert!(words.iter().any(|word| message.contains(word)), "{message}");
+    assert!(load_error(&gzip(&good)).contains("neither a SQLite database"), "packed twice");
 
     let error = load(home.path(), BrokenUpload(&good[..good.len() / 2])).unwrap_err();
     assert!(
@@ -237,47 +242,47 @@ fn broken_gzip_is_told_from_a_broken_upload() {
 }
 
 #[test]
-fn text_of_windows_and_archives_are_recognised() {
+fn utf16_scripts_and_tar_or_zip_archives_are_recognised() {
     let sql = "CREATE TABLE k(a); INSERT INTO k VALUES('K\u{fc}che');\r\n";
     let utf16: Vec<u8> = sql.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let marked = [b"\xff\xfe", utf16.as_slice()].concat();
-    for bytes in [utf16.clone(), marked.clone(), gzip(&marked)] {
-        let home = folder();
+    let with_bom = [b"\xff\xfe", utf16.as_slice()].concat();
+    for bytes in [utf16.clone(), with_bom.clone(), gzip(&with_bom)] {
+        let home = temp_dir();
         let (kind, staged) = load(home.path(), bytes.as_slice()).unwrap();
         assert_eq!((kind, fs::read_to_string(staged).unwrap().as_str()), (Kind::Script, sql));
     }
-    let odd = refuse(&marked[..marked.len() - 1]);
+    let odd = load_error(&with_bom[..with_bom.len() - 1]);
     assert!(odd.contains("UTF-16LE"), "{odd}");
     let mut tar = vec![0; 1024];
     tar[..6].copy_from_slice(b"app.db");
     tar[257..262].copy_from_slice(b"ustar");
     for (bytes, name) in [(gzip(&tar), "tar xf"), (b"PK\x03\x04rest".to_vec(), "unzip")] {
-        let refused = refuse(&bytes);
+        let refused = load_error(&bytes);
         assert!(refused.contains(name) && refused.contains("archive"), "{refused}");
     }
 }
 
 #[test]
-fn a_bomb_stops_at_the_room_there_is() {
-    let home = folder();
+fn a_gzip_bomb_stops_when_free_space_runs_out() {
+    let home = temp_dir();
     let bomb = gzip(&vec![b' '; 64 << 20]);
-    let room = Room { folder: home.path().to_owned(), reserve: u64::MAX / 2 };
-    let mut upload = Upload::new(bomb.as_slice(), room).unwrap();
+    let space = Room { folder: home.path().to_owned(), reserve: u64::MAX / 2 };
+    let mut upload = Upload::new(bomb.as_slice(), space).unwrap();
     let error = LoadError::from(io::copy(&mut upload, &mut io::sink()).unwrap_err());
     assert!(matches!(error, LoadError::NoSpace { .. }), "{error}");
     // Bytes after the last page are preallocated space. They are dropped, however many there are.
-    let mut roomy = fs::read(make(home.path(), ROWS)).unwrap();
-    let promised = roomy.len() as u64;
-    roomy.resize(64 << 20, 0);
-    let room = Room { folder: home.path().to_owned(), reserve: 0 };
-    let mut upload = Upload::new(io::Cursor::new(gzip(&roomy)), room).unwrap();
-    assert_eq!(io::copy(&mut upload, &mut io::sink()).unwrap(), promised);
+    let mut padded = fs::read(create_database(home.path(), ROWS)).unwrap();
+    let database_bytes = padded.len() as u64;
+    padded.resize(64 << 20, 0);
+    let space = Room { folder: home.path().to_owned(), reserve: 0 };
+    let mut upload = Upload::new(io::Cursor::new(gzip(&padded)), space).unwrap();
+    assert_eq!(io::copy(&mut upload, &mut io::sink()).unwrap(), database_bytes);
 }
 
 #[test]
 fn nothing_of_a_hostile_schema_runs() {
-    let home = folder();
-    let path = make(
+    let home = temp_dir();
+    let path = create_database(
         home.path(),
         "CREATE TABLE t(a); CREATE TABLE evil(a);
          CREATE VIEW v AS SELECT load_extension('x') FROM t;
@@ -294,8 +299,8 @@ fn nothing_of_a_hostile_schema_runs() {
 
 #[test]
 fn a_check_can_be_stopped() {
-    let home = folder();
-    let path = make(
+    let home = temp_dir();
+    let path = create_database(
         home.path(),
         "CREATE TABLE t(a, b); WITH RECURSIVE n(x) AS (VALUES(1) UNION ALL SELECT x+1 FROM n \
          WHERE x<200000) INSERT INTO t SELECT x, x FROM n; CREATE INDEX i ON t(a);",

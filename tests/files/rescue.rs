@@ -16,7 +16,7 @@ use quorlite::storage::{Entry, Log, Options};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-use crate::files::support::folder;
+use crate::files::support::temp_dir;
 
 /// A hand-built data directory with no applied entries.
 struct Directory {
@@ -26,7 +26,7 @@ struct Directory {
 
 impl Directory {
     fn new() -> Self {
-        let home = folder();
+        let home = temp_dir();
         let options = Options { segment_bytes: 4 << 10, ..Options::default() };
         let (mut log, _) = Log::open(&home.path().join("node/raft"), options).expect("it opens");
         log.set_hard_state(&HardState { term: 1, vote: None });
@@ -47,25 +47,25 @@ impl Directory {
         self.log.sync().expect("the disk works");
     }
 
-    fn ask(&mut self, work: Work) {
-        self.ask_by(work, "");
+    fn append_work(&mut self, work: Work) {
+        self.append_request(work, "");
     }
 
     /// Appends a command that carries the raw request text.
-    fn ask_by(&mut self, work: Work, request: &str) {
+    fn append_request(&mut self, work: Work, request: &str) {
         let stamp = Stamp { unix_milliseconds: 1, ..Stamp::default() };
         self.append(EntryKind::Command, &Command { stamp, work }.encode(request.as_bytes()));
     }
 
-    fn run(&mut self, sql: &str) {
+    fn append_sql(&mut self, sql: &str) {
         let statements = vec![Statement::plain(sql)];
         let batch = Batch { statements, ..Batch::default() };
-        self.ask_by(Work::Batch(batch), &serde_json::json!([sql]).to_string());
+        self.append_request(Work::Batch(batch), &serde_json::json!([sql]).to_string());
     }
 
     /// Stores a detached body (the payload of an entry that is kept outside the log), and returns
     /// its SHA-256.
-    fn body(&self, bytes: &[u8]) -> String {
+    fn store_body(&self, bytes: &[u8]) -> String {
         let bodies = Bodies::open(&self.path().join("bodies")).expect("it opens");
         let mut staging = bodies.stage().expect("a file can be made");
         staging.write_all(bytes).expect("it can be written");
@@ -90,50 +90,50 @@ impl Directory {
 
     /// Lists the parent of the data directory.
     fn names(&self) -> Vec<String> {
-        let found = fs::read_dir(self.home.path()).expect("it is there");
+        let entries = fs::read_dir(self.home.path()).expect("it is there");
         let name =
-            |found: std::io::Result<fs::DirEntry>| found.expect("it can be read").file_name();
+            |entry: std::io::Result<fs::DirEntry>| entry.expect("it can be read").file_name();
         let mut names: Vec<String> =
-            found.map(|found| name(found).to_string_lossy().into_owned()).collect();
+            entries.map(|entry| name(entry).to_string_lossy().into_owned()).collect();
         names.sort();
         names
     }
 }
 
-fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder).expect("it is there") {
+fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut contents = Vec::new();
+    for entry in fs::read_dir(dir).expect("it is there") {
         let path = entry.expect("it can be read").path();
         if path.is_dir() {
-            found.extend(files(&path));
+            contents.extend(files(&path));
         } else {
             let bytes = fs::read(&path).expect("it can be read");
-            found.push((path, bytes));
+            contents.push((path, bytes));
         }
     }
-    found.sort();
-    found
+    contents.sort();
+    contents
 }
 
 #[test]
 fn entries_of_all_kinds_are_applied_and_nothing_else_changes() {
     let mut directory = Directory::new();
-    directory.run("CREATE TABLE old(a)");
+    directory.append_sql("CREATE TABLE old(a)");
     let loaded = directory.home.path().join("loaded");
     let source = Connection::open(&loaded).expect("a database can be made");
     source.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES(1)").expect("good SQL");
     drop(source);
-    let sha256 = directory.body(&fs::read(&loaded).expect("it is there"));
+    let sha256 = directory.store_body(&fs::read(&loaded).expect("it is there"));
     fs::remove_file(&loaded).expect("it can be removed");
-    directory.ask(Work::Load { sha256: sha256.clone(), only_if_empty: true });
-    directory.ask(Work::Load { sha256, only_if_empty: false });
+    directory.append_work(Work::Load { sha256: sha256.clone(), only_if_empty: true });
+    directory.append_work(Work::Load { sha256, only_if_empty: false });
     directory.append(EntryKind::Membership, b"{}");
     directory.append(EntryKind::Noop, b"");
-    directory.run("INSERT INTO t VALUES(2)");
-    directory.ask(Work::Read);
-    directory.run("INSERT INTO nowhere VALUES(3)");
-    let sha256 = directory.body(b"INSERT INTO t VALUES(4);\nINSERT INTO t VALUES(5);\n");
-    directory.ask(Work::Script { sha256 });
+    directory.append_sql("INSERT INTO t VALUES(2)");
+    directory.append_work(Work::Read);
+    directory.append_sql("INSERT INTO nowhere VALUES(3)");
+    let sha256 = directory.store_body(b"INSERT INTO t VALUES(4);\nINSERT INTO t VALUES(5);\n");
+    directory.append_work(Work::Script { sha256 });
     let before = directory.files();
 
     let rescued = directory.rescue().expect("it can be rescued");
@@ -146,13 +146,13 @@ fn entries_of_all_kinds_are_applied_and_nothing_else_changes() {
 }
 
 #[test]
-fn what_stands_before_an_entry_that_cannot_be_applied_is_written() {
+fn entries_before_one_that_cannot_be_applied_are_rescued() {
     let mut directory = Directory::new();
-    directory.run("CREATE TABLE t(a)");
-    directory.run("INSERT INTO t VALUES(1)");
+    directory.append_sql("CREATE TABLE t(a)");
+    directory.append_sql("INSERT INTO t VALUES(1)");
     let sha256 = "0".repeat(64);
-    directory.ask(Work::Script { sha256 });
-    directory.run("INSERT INTO t VALUES(2)");
+    directory.append_work(Work::Script { sha256 });
+    directory.append_sql("INSERT INTO t VALUES(2)");
     let rescued = directory.rescue().expect("a part can be rescued");
     assert!(!rescued.is_whole);
     assert!(rescued.text.contains("Entry 3 cannot be applied"), "{}", rescued.text);
@@ -160,16 +160,17 @@ fn what_stands_before_an_entry_that_cannot_be_applied_is_written() {
 }
 
 #[test]
-fn what_stands_before_damage_in_the_log_is_written() {
+fn entries_before_damage_in_the_log_are_rescued() {
     let mut directory = Directory::new();
-    directory.run("CREATE TABLE t(a)");
+    directory.append_sql("CREATE TABLE t(a)");
     for number in 0..200 {
-        directory.run(&format!("INSERT INTO t VALUES({number})"));
+        directory.append_sql(&format!("INSERT INTO t VALUES({number})"));
     }
     let logs = files(&directory.path().join("raft"));
     assert!(logs.len() > 3, "{} segments", logs.len());
     // Flip bits in the bodies of entries, because a flipped bit in a header loses no data.
-    let text_in = |at: usize| logs[at].1.windows(6).rposition(|it| it == b"INSERT").expect("SQL");
+    let text_in =
+        |at: usize| logs[at].1.windows(6).rposition(|window| window == b"INSERT").expect("SQL");
     for (at, offset) in [(2, text_in(2)), (1, text_in(1))] {
         let (path, bytes) = &logs[at];
         let mut bytes = bytes.clone();
@@ -187,8 +188,8 @@ fn what_stands_before_damage_in_the_log_is_written() {
 }
 
 #[test]
-fn a_folder_without_a_node_is_refused() {
-    let home = folder();
+fn a_directory_without_node_data_is_refused() {
+    let home = temp_dir();
     let file = home.path().join("all.db");
     let refusal = |directory: &Path, file: &Path| {
         rescue(directory, file).err().expect("a refusal").to_string()

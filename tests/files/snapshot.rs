@@ -14,32 +14,32 @@ use quorlite::db::snapshot::{Breach, Limits, Pins, WAL_BYTES_WORTH_FREEING};
 use quorlite::db::{compress, vacuum};
 use rusqlite::Connection;
 
-use crate::files::support::{Node, assert_sound, digest, folder, generous, query};
+use crate::files::support::{Node, assert_intact, digest, query, temp_dir, unlimited_pins};
 
 const TABLES: &str =
     "CREATE TABLE a(id INTEGER PRIMARY KEY, x); CREATE TABLE z(id INTEGER PRIMARY KEY, x)";
 
-fn both(index: u64) -> String {
+fn insert_into_both(index: u64) -> String {
     format!("INSERT INTO a VALUES({index}, hex(randomblob(300))); INSERT INTO z VALUES({index}, 1)")
 }
 
 fn write(node: &mut Node, count: u64) {
     for _ in 0..count {
         let index = node.index;
-        node.apply(&both(index));
+        node.apply(&insert_into_both(index));
     }
 }
 
 /// Asserts that the bytes are a valid database with `rows` rows.
 fn check(bytes: &[u8], rows: u64) {
-    let home = folder();
+    let home = temp_dir();
     let path = home.path().join("copy");
     fs::write(&path, bytes).expect("the test is right");
     check_rows(&Connection::open(&path).expect("the test is right"), rows);
 }
 
 fn check_rows(connection: &Connection, rows: u64) {
-    assert_sound(connection);
+    assert_intact(connection);
     for table in ["a", "z"] {
         let sql = format!("SELECT count(*), coalesce(max(id), 0) FROM {table}");
         assert_eq!(
@@ -51,10 +51,10 @@ fn check_rows(connection: &Connection, rows: u64) {
 }
 
 #[test]
-fn copies_are_consistent_under_a_writer() {
-    let home = folder();
+fn backups_are_consistent_despite_concurrent_writes() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
-    let pins = generous();
+    let pins = unlimited_pins();
     node.apply(TABLES);
     write(&mut node, 300);
     for round in 0..100 {
@@ -85,41 +85,44 @@ fn copies_are_consistent_under_a_writer() {
 }
 
 #[test]
-fn odd_page_sizes_and_one_page_stream() {
+fn extreme_page_sizes_and_an_empty_database_can_be_streamed() {
     for page in [512, 65_536] {
-        let home = folder();
+        let home = temp_dir();
         let path = home.path().join("d");
         let connection = Connection::open(&path).unwrap();
         let sql = format!("PRAGMA page_size={page}; PRAGMA journal_mode=WAL; {TABLES}");
         connection.execute_batch(&sql).unwrap();
         for index in 1..400 {
-            connection.execute_batch(&both(index)).unwrap();
+            connection.execute_batch(&insert_into_both(index)).unwrap();
         }
         let pinned = quorlite::db::snapshot::connect(&path).unwrap();
         let at = quorlite::raft::EntryId::default();
-        let snapshot = pinned.pin(at, &generous()).unwrap();
+        let snapshot = pinned.pin(at, &unlimited_pins()).unwrap();
         let mut bytes = Vec::new();
         Pages::new(snapshot, Journal::Delete).unwrap().read_to_end(&mut bytes).unwrap();
         check(&bytes, 399);
     }
-    let home = folder();
+    let home = temp_dir();
     let node = Node::start(home.path());
     let mut bytes = Vec::new();
-    Pages::new(node.snapshot(&generous()), Journal::Wal).unwrap().read_to_end(&mut bytes).unwrap();
+    Pages::new(node.snapshot(&unlimited_pins()), Journal::Wal)
+        .unwrap()
+        .read_to_end(&mut bytes)
+        .unwrap();
     assert_eq!(bytes.len(), 4096, "an empty database is one page");
 }
 
 #[test]
 fn a_vacuumed_copy_is_smaller_and_equal() {
-    let home = folder();
+    let home = temp_dir();
     let mut node = Node::start(home.path());
-    let pins = generous();
+    let pins = unlimited_pins();
     node.apply(TABLES);
     write(&mut node, 3000);
     node.apply("DELETE FROM a WHERE id % 3 <> 0");
     let snapshot = node.snapshot(&pins);
     let plain = snapshot.bytes();
-    let temporary = folder();
+    let temporary = temp_dir();
     let mut copy = vacuum::vacuum(snapshot, temporary.path(), "b'1", 0, || true).unwrap();
     assert_eq!(pins.status().pinned, 0, "the WAL is free before the first byte");
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "nothing is left behind");
@@ -131,16 +134,16 @@ fn a_vacuumed_copy_is_smaller_and_equal() {
     let path = temporary.path().join("copy");
     fs::write(&path, bytes).unwrap();
     let copy = Connection::open(path).unwrap();
-    assert_sound(&copy);
+    assert_intact(&copy);
     assert_eq!(digest(&copy), digest(&node.writer));
 }
 
 #[test]
-fn a_vacuum_without_room_or_without_reader_stops() {
-    let home = folder();
+fn a_vacuum_stops_without_free_space_or_when_its_client_leaves() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(TABLES);
-    let pins = generous();
+    let pins = unlimited_pins();
     let full = vacuum::vacuum(node.snapshot(&pins), home.path(), "v", u64::MAX, || true);
     assert_eq!(full.unwrap_err().kind(), ErrorKind::StorageFull);
     assert!(vacuum::vacuum(node.snapshot(&pins), home.path(), "v", 0, || false).is_err(), "gone");
@@ -149,13 +152,13 @@ fn a_vacuum_without_room_or_without_reader_stops() {
 }
 
 #[test]
-fn gzip_packs_any_stream() {
-    let home = folder();
+fn gzip_compresses_large_and_empty_streams() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(TABLES);
     write(&mut node, 5000);
     let rows = node.index - 1;
-    let pages = Pages::new(node.snapshot(&generous()), Journal::Wal).unwrap();
+    let pages = Pages::new(node.snapshot(&unlimited_pins()), Journal::Wal).unwrap();
     let mut bytes = Vec::new();
     let packed = compress::compress(pages).unwrap();
     MultiGzDecoder::new(packed).read_to_end(&mut bytes).unwrap();
@@ -167,21 +170,21 @@ fn gzip_packs_any_stream() {
     assert!(nothing.is_empty(), "nothing is packed as nothing");
 }
 
-fn limited(wal_bytes_max: u64, age_max: Duration, free_bytes_min: u64) -> Pins {
+fn limited_pins(wal_bytes_max: u64, age_max: Duration, free_bytes_min: u64) -> Pins {
     Pins::new(Limits { wal_bytes_max, age_max, free_bytes_min })
 }
 
 #[test]
-fn the_oldest_copy_is_ended_at_each_limit() {
-    let home = folder();
+fn each_limit_aborts_the_oldest_snapshot() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(TABLES);
     write(&mut node, 2000);
     let hour = Duration::from_secs(3600);
     for (pins, breach, word) in [
-        (limited(WAL_BYTES_WORTH_FREEING, hour, 0), Breach::WalBytes, "WAL"),
-        (limited(u64::MAX, Duration::ZERO, 0), Breach::Age, "too long"),
-        (limited(u64::MAX, hour, 9000), Breach::FreeBytes, "nearly full"),
+        (limited_pins(WAL_BYTES_WORTH_FREEING, hour, 0), Breach::WalBytes, "WAL"),
+        (limited_pins(u64::MAX, Duration::ZERO, 0), Breach::Age, "too long"),
+        (limited_pins(u64::MAX, hour, 9000), Breach::FreeBytes, "nearly full"),
     ] {
         let mut old = Pages::new(node.snapshot(&pins), Journal::Wal).unwrap();
         write(&mut node, 5);
@@ -207,12 +210,12 @@ fn the_oldest_copy_is_ended_at_each_limit() {
 
 /// A transfer over a slow link can take hours. It would never finish if each limit restarted it.
 #[test]
-fn a_copy_for_a_member_is_ended_by_a_full_disk_alone() {
-    let home = folder();
+fn only_a_full_disk_aborts_a_snapshot_for_a_member() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(TABLES);
     write(&mut node, 2000);
-    let pins = limited(0, Duration::ZERO, 9000);
+    let pins = limited_pins(0, Duration::ZERO, 9000);
     let mut copy = Pages::new(node.snapshot_for_member(&pins), Journal::Wal).unwrap();
     assert_eq!(pins.enforce(u64::MAX, 9000), None);
     assert!(pins.has_member_copy());
@@ -224,25 +227,29 @@ fn a_copy_for_a_member_is_ended_by_a_full_disk_alone() {
     copy.read_to_end(&mut bytes).unwrap();
     check(&bytes, 2000);
 
-    let patient = limited(0, Duration::MAX, 9000);
-    let mut copy = Pages::new(node.snapshot_for_member(&patient), Journal::Wal).unwrap();
-    let backup = Pages::new(node.snapshot(&patient), Journal::Wal).unwrap();
+    let no_age_limit = limited_pins(0, Duration::MAX, 9000);
+    let mut copy = Pages::new(node.snapshot_for_member(&no_age_limit), Journal::Wal).unwrap();
+    let backup = Pages::new(node.snapshot(&no_age_limit), Journal::Wal).unwrap();
     let wal_bytes = WAL_BYTES_WORTH_FREEING + 1;
-    assert_eq!(patient.enforce(wal_bytes, 9000), None, "the copy would still hold the WAL");
-    assert_eq!(patient.enforce(wal_bytes, 8999), Some(Breach::FreeBytes));
+    assert_eq!(no_age_limit.enforce(wal_bytes, 9000), None, "the copy would still hold the WAL");
+    assert_eq!(no_age_limit.enforce(wal_bytes, 8999), Some(Breach::FreeBytes));
     assert!(copy.read_to_end(&mut Vec::new()).is_err());
-    assert!(!patient.has_member_copy());
-    assert_eq!(patient.enforce(wal_bytes, 9000), Some(Breach::WalBytes), "now it is the oldest");
+    assert!(!no_age_limit.has_member_copy());
+    assert_eq!(
+        no_age_limit.enforce(wal_bytes, 9000),
+        Some(Breach::WalBytes),
+        "now it is the oldest"
+    );
     drop(backup);
 }
 
 #[test]
-fn an_ended_dump_fails_and_frees_the_wal() {
-    let home = folder();
+fn an_aborted_dump_fails_and_frees_the_wal() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(TABLES);
     write(&mut node, 3000);
-    let pins = limited(0, Duration::MAX, 0);
+    let pins = limited_pins(0, Duration::MAX, 0);
     let mut text = dump::dump(node.snapshot(&pins), Selection::All).unwrap();
     write(&mut node, 5);
     assert_eq!(pins.enforce(1, 0), Some(Breach::WalBytes));
@@ -257,12 +264,12 @@ fn an_ended_dump_fails_and_frees_the_wal() {
 }
 
 #[test]
-fn a_reader_that_goes_away_stops_the_work() {
-    let home = folder();
+fn dropping_a_stream_releases_its_snapshot() {
+    let home = temp_dir();
     let mut node = Node::start(home.path());
     node.apply(TABLES);
     write(&mut node, 3000);
-    let pins = generous();
+    let pins = unlimited_pins();
     drop(dump::dump(node.snapshot(&pins), Selection::All).unwrap());
     let pages = Pages::new(node.snapshot(&pins), Journal::Wal).unwrap();
     drop(compress::compress(pages).unwrap());

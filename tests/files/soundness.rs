@@ -8,11 +8,11 @@ use quorlite::db::load::{self, LoadError};
 use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
-use crate::files::support::folder;
+use crate::files::support::temp_dir;
 
 /// Creates a database with a custom collation and function available.
-fn make(folder: &Path, sql: &str) -> PathBuf {
-    let path = folder.join("app.db");
+fn create_database(dir: &Path, sql: &str) -> PathBuf {
+    let path = dir.join("app.db");
     let connection = Connection::open(&path).expect("the test is right");
     connection.create_collation("LOCALIZED", |a, b| b.cmp(a)).expect("the test is right");
     let flags = FunctionFlags::SQLITE_DETERMINISTIC;
@@ -25,7 +25,7 @@ fn make(folder: &Path, sql: &str) -> PathBuf {
 }
 
 #[test]
-fn what_is_no_damage_is_a_warning() {
+fn problems_that_are_not_corruption_are_warnings() {
     for (sql, warning) in [
         ("CREATE TABLE t(a NOT NULL)", ""),
         (
@@ -50,28 +50,28 @@ fn what_is_no_damage_is_a_warning() {
             "unknown tokenizer: mine",
         ),
     ] {
-        let home = folder();
-        let warnings = load::check(&make(home.path(), sql), || true).expect(sql);
-        let is_expected = warnings.iter().any(|said| said.contains(warning));
+        let home = temp_dir();
+        let warnings = load::check(&create_database(home.path(), sql), || true).expect(sql);
+        let is_expected = warnings.iter().any(|message| message.contains(warning));
         assert!(is_expected || warning.is_empty() && warnings.is_empty(), "{sql}: {warnings:?}");
     }
 }
 
 #[test]
-fn damage_is_found_beside_what_is_none() {
+fn corruption_is_found_despite_an_unknown_collation() {
     let rows = "WITH RECURSIVE n(x) AS (VALUES(1) UNION ALL SELECT x+1 FROM n WHERE x<500)
                 INSERT INTO t SELECT hex(randomblob(40)) FROM n";
     for sql in ["CREATE TABLE t(a UNIQUE COLLATE LOCALIZED)", "CREATE TABLE t(a UNIQUE)"] {
-        let home = folder();
-        let path = make(home.path(), &format!("{sql}; {rows}"));
+        let home = temp_dir();
+        let path = create_database(home.path(), &format!("{sql}; {rows}"));
         let bytes = fs::read(&path).unwrap();
         let last = bytes.len() - 4096;
         for at in [last, last + 5] {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0xff;
             fs::write(&path, damaged).unwrap();
-            let found = load::check(&path, || true);
-            assert!(matches!(found, Err(LoadError::Damaged(_))), "{sql}, byte {at}: {found:?}");
+            let result = load::check(&path, || true);
+            assert!(matches!(result, Err(LoadError::Damaged(_))), "{sql}, byte {at}: {result:?}");
         }
     }
 }
@@ -80,8 +80,8 @@ fn damage_is_found_beside_what_is_none() {
 /// still has its old content. Returns the table or index that each page belongs to, with the result
 /// of the check.
 fn lose_each_write(sql: &str, change: &str) -> Vec<(String, Result<Vec<String>, LoadError>)> {
-    let home = folder();
-    let path = make(home.path(), sql);
+    let home = temp_dir();
+    let path = create_database(home.path(), sql);
     let old = fs::read(&path).expect("it was made");
     let connection = Connection::open(&path).expect("it was made");
     connection.execute_batch(change).expect("the test is right");
@@ -93,8 +93,8 @@ fn lose_each_write(sql: &str, change: &str) -> Vec<(String, Result<Vec<String>, 
         bytes[(number as usize - 1) * 4096..][..4096].copy_from_slice(old);
         fs::write(&damaged, bytes).expect("there is room");
         let sql = "SELECT name FROM dbstat WHERE pageno = ?1";
-        let owner = connection.query_row(sql, [number], |row| row.get(0)).expect("it has one");
-        (owner, load::check(&damaged, || true))
+        let object = connection.query_row(sql, [number], |row| row.get(0)).expect("it has one");
+        (object, load::check(&damaged, || true))
     };
     pages.filter(|((old, new), _)| old != new).map(lose).collect()
 }
@@ -109,11 +109,11 @@ fn a_stale_page_of_a_partial_index_is_found() {
              WITH n(x) AS (VALUES(1) UNION ALL SELECT x + 1 FROM n WHERE x < 2000)
              INSERT INTO invoices SELECT x, 'customer ' || x, x % 2 FROM n"
         );
-        let found = lose_each_write(&sql, "UPDATE invoices SET paid = 1 WHERE id = 2");
-        assert!(found.iter().any(|(owner, _)| owner == "unpaid"), "{found:?}");
-        for (owner, said) in found {
-            let said = said.expect_err(&owner).to_string();
-            assert!(said.contains("index unpaid") && said.contains("--reindex"), "{said}");
+        let results = lose_each_write(&sql, "UPDATE invoices SET paid = 1 WHERE id = 2");
+        assert!(results.iter().any(|(object, _)| object == "unpaid"), "{results:?}");
+        for (object, result) in results {
+            let message = result.expect_err(&object).to_string();
+            assert!(message.contains("index unpaid") && message.contains("--reindex"), "{message}");
         }
     }
 }
@@ -122,7 +122,7 @@ fn a_stale_page_of_a_partial_index_is_found() {
 fn a_stale_page_of_a_virtual_table_is_found() {
     let words = "INSERT INTO v(rowid, a) VALUES(1, 'one two'), (2, 'three')";
     let boxes = "INSERT INTO v VALUES(1, 1, 2), (2, 3, 4)";
-    for (module, rows, way_out) in [
+    for (module, rows, advice) in [
         ("rtree(id, a, b)", boxes, "drop that table"),
         ("rtree_i32(id, a, b)", boxes, "drop that table"),
         ("fts5(a)", words, "'rebuild'"),
@@ -130,20 +130,20 @@ fn a_stale_page_of_a_virtual_table_is_found() {
         ("fts3(a)", words, "'rebuild'"),
     ] {
         let sql = format!("CREATE VIRTUAL TABLE v USING {module}; {rows}");
-        let mut found = lose_each_write(&sql, "DELETE FROM v WHERE rowid = 2");
+        let mut results = lose_each_write(&sql, "DELETE FROM v WHERE rowid = 2");
         // SQLite checks neither the statistics by which FTS4 ranks results, nor that the `_idx`
         // table of FTS5 is complete.
-        let is_unchecked = |owner: &str| match module {
-            "fts4(a)" => ["v_docsize", "v_stat"].contains(&owner),
-            "fts5(a)" => owner == "v_idx",
+        let is_unchecked = |object: &str| match module {
+            "fts4(a)" => ["v_docsize", "v_stat"].contains(&object),
+            "fts5(a)" => object == "v_idx",
             _ => false,
         };
-        found.retain(|(owner, _)| !is_unchecked(owner));
-        assert!(found.len() >= 2, "{module}: {found:?}");
-        for (owner, said) in found {
-            let is_refused = matches!(&said, Err(LoadError::Damaged(how)) if how.contains(way_out))
-                || matches!(&said, Err(LoadError::Damaged(how)) if how.contains("--reindex"));
-            assert!(is_refused, "{module}, {owner}: {said:?}");
+        results.retain(|(object, _)| !is_unchecked(object));
+        assert!(results.len() >= 2, "{module}: {results:?}");
+        for (object, result) in results {
+            let is_refused = matches!(&result, Err(LoadError::Damaged(reason)) if reason.contains(advice))
+                || matches!(&result, Err(LoadError::Damaged(reason)) if reason.contains("--reindex"));
+            assert!(is_refused, "{module}, {object}: {result:?}");
         }
     }
 }
@@ -159,12 +159,16 @@ const OBJECTS: &str = "CREATE TABLE t(a UNIQUE, b); CREATE INDEX i ON t(b);
 /// error that contains `words`.
 fn assert_refused(change: &str, words: &str) {
     for encoding in ["UTF-8", "UTF-16be"] {
-        let home = folder();
-        let path = make(home.path(), &format!("PRAGMA encoding='{encoding}'; {OBJECTS} {change}"));
-        let found = load::check(&path, || true);
-        let is_explained = |how: &str| how.contains(words) && how.contains("writable_schema=ON");
-        let is_refused = matches!(&found, Err(LoadError::Damaged(how)) if is_explained(how));
-        assert!(is_refused, "{change} in {encoding}: {found:?}");
+        let home = temp_dir();
+        let path = create_database(
+            home.path(),
+            &format!("PRAGMA encoding='{encoding}'; {OBJECTS} {change}"),
+        );
+        let result = load::check(&path, || true);
+        let is_explained =
+            |reason: &str| reason.contains(words) && reason.contains("writable_schema=ON");
+        let is_refused = matches!(&result, Err(LoadError::Damaged(reason)) if is_explained(reason));
+        assert!(is_refused, "{change} in {encoding}: {result:?}");
     }
 }
 
@@ -205,11 +209,11 @@ fn a_name_in_another_case_is_a_warning() {
         (4, "name='G'"),
         (5, "tbl_name='V'"),
     ] {
-        let home = folder();
+        let home = temp_dir();
         let sql = format!("{OBJECTS} UPDATE sqlite_schema SET {change} WHERE rowid={row}");
-        let warnings = load::check(&make(home.path(), &sql), || true).expect(change);
+        let warnings = load::check(&create_database(home.path(), &sql), || true).expect(change);
         let start = format!("row {row} of sqlite_schema");
-        assert!(matches!(&warnings[..], [one] if one.starts_with(&start)), "{warnings:?}");
+        assert!(matches!(&warnings[..], [only] if only.starts_with(&start)), "{warnings:?}");
     }
 }
 
@@ -241,8 +245,9 @@ fn a_schema_row_that_sqlite_would_not_write_is_refused() {
 
 #[test]
 fn a_name_that_is_not_utf_16_is_refused() {
-    let home = folder();
-    let path = make(home.path(), "PRAGMA encoding='UTF-16be'; CREATE TABLE \"\u{10041}\"(a)");
+    let home = temp_dir();
+    let path =
+        create_database(home.path(), "PRAGMA encoding='UTF-16be'; CREATE TABLE \"\u{10041}\"(a)");
     let mut bytes = fs::read(&path).unwrap();
     // SQLite treats any code unit after a high surrogate as the low surrogate.
     while let Some(at) = bytes.windows(4).position(|pair| pair == [0xd8, 0, 0xdc, 0x41]) {
@@ -272,8 +277,9 @@ fn schema_rows_that_sqlite_writes_are_accepted() {
     let wide = "CREATE TABLE \u{c4}\u{10041}(a UNIQUE); CREATE TABLE \u{e4}\u{10041}(a UNIQUE);";
     for encoding in ["UTF-8", "UTF-16le", "UTF-16be"] {
         for sql in [&format!("{wide} {objects}"), &format!("{objects} VACUUM"), unknown] {
-            let home = folder();
-            let path = make(home.path(), &format!("PRAGMA encoding='{encoding}'; {sql}"));
+            let home = temp_dir();
+            let path =
+                create_database(home.path(), &format!("PRAGMA encoding='{encoding}'; {sql}"));
             load::check(&path, || true).expect(sql);
         }
     }
@@ -281,8 +287,8 @@ fn schema_rows_that_sqlite_writes_are_accepted() {
 
 /// Creates a database from `sql`, and replaces the underscore of each `caf_` by a Latin-1 letter,
 /// which is invalid UTF-8.
-fn make_latin_1(folder: &Path, sql: &str) -> PathBuf {
-    let path = make(folder, sql);
+fn create_latin_1_database(dir: &Path, sql: &str) -> PathBuf {
+    let path = create_database(dir, sql);
     let mut bytes = fs::read(&path).expect("the test is right");
     while let Some(at) = bytes.windows(4).position(|name| name == b"caf_") {
         bytes[at + 3] = 0xe9;
@@ -293,40 +299,41 @@ fn make_latin_1(folder: &Path, sql: &str) -> PathBuf {
 
 #[test]
 fn a_name_in_latin_1_is_accepted() {
-    let home = folder();
+    let home = temp_dir();
     let sql = "CREATE TABLE caf_(a UNIQUE); CREATE INDEX i ON caf_(a)";
-    let path = make_latin_1(home.path(), sql);
+    let path = create_latin_1_database(home.path(), sql);
     load::check(&path, || true).unwrap();
     let elements = quorlite::db::inventory::elements(&path).unwrap();
     assert_eq!((elements.len(), elements[0].name.as_str()), (2, "caf\u{fffd}"));
 }
 
 #[test]
-fn latin_1_in_a_virtual_table_is_no_damage() {
+fn latin_1_in_a_virtual_table_is_not_corruption() {
     for sql in [
         "CREATE VIRTUAL TABLE f USING fts5(caf_); INSERT INTO f VALUES('x')",
         "CREATE TABLE c(caf_); CREATE VIRTUAL TABLE f USING fts4(caf_, content=c);
          INSERT INTO c VALUES('late')",
     ] {
-        let home = folder();
-        load::check(&make_latin_1(home.path(), sql), || true).expect(sql);
+        let home = temp_dir();
+        load::check(&create_latin_1_database(home.path(), sql), || true).expect(sql);
     }
 }
 
 #[test]
-fn latin_1_does_not_hide_a_table_of_pages() {
-    let home = folder();
-    let path = make_latin_1(home.path(), "CREATE VIRTUAL TABLE caf_ USING sqlite_dbpage");
+fn a_latin_1_name_does_not_hide_a_dbpage_table() {
+    let home = temp_dir();
+    let path =
+        create_latin_1_database(home.path(), "CREATE VIRTUAL TABLE caf_ USING sqlite_dbpage");
     let error = load::check(&path, || true).unwrap_err();
     assert!(matches!(&error, LoadError::OfPages(name) if name == "caf\u{fffd}"), "{error}");
 }
 
 #[test]
-fn pages_are_checked_behind_a_collation_in_latin_1() {
-    let home = folder();
+fn pages_are_checked_despite_a_latin_1_collation_name() {
+    let home = temp_dir();
     let sql = "CREATE TABLE t(a UNIQUE COLLATE NOCASE); INSERT INTO t VALUES('x'), ('y');
         PRAGMA writable_schema=ON; UPDATE sqlite_schema SET sql=replace(sql, 'NOCASE', 'caf_')";
-    let path = make_latin_1(home.path(), sql);
+    let path = create_latin_1_database(home.path(), sql);
     let warnings = load::check(&path, || true).unwrap();
     assert!(warnings[0].contains("no such collation sequence: caf"), "{warnings:?}");
     let mut bytes = fs::read(&path).unwrap();
@@ -338,18 +345,18 @@ fn pages_are_checked_behind_a_collation_in_latin_1() {
 }
 
 #[test]
-fn a_table_in_latin_1_is_checked_beside_one_that_needs_its_application() {
-    let home = folder();
+fn a_latin_1_table_is_checked_although_another_has_an_unknown_collation() {
+    let home = temp_dir();
     let sql = "CREATE TABLE caf_(a UNIQUE); INSERT INTO caf_ VALUES('first');
         CREATE TABLE t(a UNIQUE COLLATE LOCALIZED);
         CREATE TABLE pragma_quick_check(a); CREATE TABLE pragma_integrity_check(a)";
-    let path = make_latin_1(home.path(), sql);
+    let path = create_latin_1_database(home.path(), sql);
     let warnings = load::check(&path, || true).unwrap();
     assert!(matches!(&warnings[..], [only] if only.contains("LOCALIZED")), "{warnings:?}");
-    let sound = fs::read(&path).unwrap();
+    let intact = fs::read(&path).unwrap();
     // The count of fragmented bytes in the table's page, and the last letter of its row.
     for (at, wanted) in [(4096 + 7, "Fragmentation"), (2 * 4096 - 1, "missing from index")] {
-        let mut bytes = sound.clone();
+        let mut bytes = intact.clone();
         bytes[at] = 9;
         fs::write(&path, bytes).unwrap();
         let error = load::check(&path, || true).unwrap_err().to_string();
@@ -359,7 +366,7 @@ fn a_table_in_latin_1_is_checked_beside_one_that_needs_its_application() {
 
 #[test]
 fn a_table_may_be_called_dbstat() {
-    let home = folder();
+    let home = temp_dir();
     let path = home.path().join("named.db");
     let sql = "CREATE TABLE dbstat(a); CREATE VIEW v AS SELECT a FROM dbstat;
         CREATE INDEX some ON dbstat(a) WHERE a > 1; INSERT INTO dbstat VALUES(1), (2)";

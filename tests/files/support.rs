@@ -36,19 +36,23 @@ pub(crate) fn open_writer(path: &Path) -> Connection {
 }
 
 impl Node {
-    pub(crate) fn start(folder: &Path) -> Self {
-        let marked = recovery::recover(folder).expect("the folder is good");
+    pub(crate) fn start(dir: &Path) -> Self {
+        let marked = recovery::recover(dir).expect("the folder is good");
         let writer = open_writer(&marked.database());
         let index = marked.mark().standing.applied.index;
         Self { marked, writer, index }
     }
 
-    pub(crate) fn at(&self) -> EntryId {
+    pub(crate) fn last_applied(&self) -> EntryId {
         EntryId { term: 1, index: self.index }
     }
 
-    pub(crate) fn standing(&self) -> Standing {
-        Standing { applied: self.at(), changed: self.at(), ..Standing::default() }
+    pub(crate) fn applied_state(&self) -> Standing {
+        Standing {
+            applied: self.last_applied(),
+            changed: self.last_applied(),
+            ..Standing::default()
+        }
     }
 
     /// Applies `sql` in a transaction as the next entry.
@@ -58,7 +62,7 @@ impl Node {
     }
 
     pub(crate) fn checkpoint(&mut self) -> Checkpoint {
-        let standing = self.standing();
+        let standing = self.applied_state();
         self.marked
             .checkpoint(&mut self.writer, &standing, Duration::ZERO)
             .expect("nothing is in the way")
@@ -66,27 +70,27 @@ impl Node {
 
     pub(crate) fn snapshot(&self, pins: &Pins) -> Snapshot {
         let connection = snapshot::connect(&self.marked.database()).expect("it opens");
-        connection.pin(self.at(), pins).expect("it can be pinned")
+        connection.pin(self.last_applied(), pins).expect("it can be pinned")
     }
 
     pub(crate) fn snapshot_for_member(&self, pins: &Pins) -> Snapshot {
         let connection = snapshot::connect(&self.marked.database()).expect("it opens");
-        connection.for_member().pin(self.at(), pins).expect("it can be pinned")
+        connection.for_member().pin(self.last_applied(), pins).expect("it can be pinned")
     }
 }
 
-pub(crate) fn folder() -> TempDir {
+pub(crate) fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("there is a temporary folder")
 }
 
 /// Returns a registry of snapshots whose limits never end a snapshot.
-pub(crate) fn generous() -> Pins {
+pub(crate) fn unlimited_pins() -> Pins {
     Pins::new(Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 })
 }
 
 /// Copies a directory's files, as a crash at this point would leave them.
-pub(crate) fn photograph(from: &Path) -> TempDir {
-    let to = folder();
+pub(crate) fn crash_image(from: &Path) -> TempDir {
+    let to = temp_dir();
     for entry in std::fs::read_dir(from).expect("the folder is there") {
         let path = entry.expect("it can be listed").path();
         let copy = to.path().join(path.file_name().expect("it has a name"));
@@ -98,14 +102,14 @@ pub(crate) fn photograph(from: &Path) -> TempDir {
 }
 
 /// Returns the only file in `dir` with this suffix.
-pub(crate) fn file_ending(folder: &Path, ending: &str) -> PathBuf {
-    let mut found: Vec<_> = std::fs::read_dir(folder)
+pub(crate) fn file_with_suffix(dir: &Path, ending: &str) -> PathBuf {
+    let mut paths: Vec<_> = std::fs::read_dir(dir)
         .expect("the folder is there")
         .map(|entry| entry.expect("it can be listed").path())
         .filter(|path| path.to_string_lossy().ends_with(ending))
         .collect();
-    assert_eq!(found.len(), 1, "files ending in {ending}: {found:?}");
-    found.remove(0)
+    assert_eq!(paths.len(), 1, "files ending in {ending}: {paths:?}");
+    paths.remove(0)
 }
 
 /// Everything a database holds, as lines that can be compared: the schema, and each row of each
@@ -161,7 +165,7 @@ pub(crate) fn query(connection: &Connection, sql: &str) -> Vec<String> {
     lines
 }
 
-pub(crate) fn assert_sound(connection: &Connection) {
+pub(crate) fn assert_intact(connection: &Connection) {
     assert_eq!(query(connection, "PRAGMA integrity_check"), ["text ok"], "integrity_check");
 }
 

@@ -12,7 +12,7 @@ use quorlite::db::snapshot;
 use quorlite::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
 use quorlite::node::{self, Node};
 
-use crate::forwarding::support::{answered, leader_at, terms};
+use crate::forwarding::support::{expect_response, leader_at, terms};
 
 /// A stub for the Raft message handler.
 struct Messages;
@@ -106,7 +106,7 @@ impl RealLeader {
 
 /// Forwards a request to the node and returns the response's status, headers and body.
 fn forward(
-    leading: &RealLeader,
+    leader: &RealLeader,
     method: &Method,
     target: (&str, &str),
     upload: Upload<'_>,
@@ -117,18 +117,18 @@ fn forward(
     let outgoing = Outgoing { method, path: target.0, query: target.1, headers: &headers };
     let is_transfer = matches!(upload, Upload::Stream(_));
     let terms = Terms { is_transfer, ..terms(Duration::from_secs(10)) };
-    let find = || Lookup::There(leader_at(&leading.raft.to_string()));
-    answered(Forwarder::new(Some(secret)).pass_on(outgoing, upload, &terms, &find))
+    let find = || Lookup::There(leader_at(&leader.raft.to_string()));
+    expect_response(Forwarder::new(Some(secret)).pass_on(outgoing, upload, &terms, &find))
 }
 
 #[test]
-fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
+fn a_leader_serves_forwardable_routes_and_rejects_all_others() {
     let directory = tempfile::tempdir().unwrap();
-    let leading = RealLeader::start(directory.path());
+    let leader = RealLeader::start(directory.path());
     let post = |target, body: &[u8]| {
-        forward(&leading, &Method::Post, target, Upload::Bytes(body, None), "s3")
+        forward(&leader, &Method::Post, target, Upload::Bytes(body, None), "s3")
     };
-    let get = |target| forward(&leading, &Method::Get, target, Upload::Bytes(&[], None), "s3");
+    let get = |target| forward(&leader, &Method::Get, target, Upload::Bytes(&[], None), "s3");
 
     let (status, headers, body) =
         post(("/db/execute", ""), b"[\"CREATE TABLE t(a)\", \"INSERT INTO t VALUES(1)\"]");
@@ -136,7 +136,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
         (status, body.as_str()),
         (200, "{\"results\":[{},{\"last_insert_id\":1,\"rows_affected\":1}]}")
     );
-    let served_by = ("X-RQLITE-SERVED-BY".to_owned(), leading.raft.to_string());
+    let served_by = ("X-RQLITE-SERVED-BY".to_owned(), leader.raft.to_string());
     assert!(headers.contains(&served_by), "{headers:?}");
     let (_, _, body) = get(("/db/query", "q=SELECT+a+FROM+t&level=strong"));
     assert!(body.contains("[[1]]"), "{body}");
@@ -144,7 +144,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
     // A script is streamed, and a backup comes back with its length.
     let mut script: &[u8] = b"INSERT INTO t VALUES(2); INSERT INTO t VALUES(3);";
     let upload = Upload::Stream(&mut script);
-    let (status, _, body) = forward(&leading, &Method::Post, ("/db/load", ""), upload, "s3");
+    let (status, _, body) = forward(&leader, &Method::Post, ("/db/load", ""), upload, "s3");
     assert_eq!(
         (status, body.as_str()),
         (200, "{\"results\":[{\"last_insert_id\":3,\"rows_affected\":1}]}")
@@ -153,7 +153,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
     assert!(dump.contains("INSERT INTO \"t\" VALUES(3);"), "{dump}");
 
     let remove = forward(
-        &leading,
+        &leader,
         &Method::Delete,
         ("/remove", ""),
         Upload::Bytes(b"{\"id\":\"9\"}", None),
@@ -167,7 +167,7 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
         assert_eq!(get((path, "")).0, 404, "{path}");
     }
     let stranger = forward(
-        &leading,
+        &leader,
         &Method::Post,
         ("/db/execute", ""),
         Upload::Bytes(b"[\"DROP TABLE t\"]", None),
@@ -176,32 +176,32 @@ fn a_leader_answers_what_is_forwarded_and_lets_in_nothing_else() {
     assert_eq!(stranger.0, 403);
     assert!(get(("/db/query", "q=SELECT+count(*)+FROM+t")).2.contains("[[3]]"));
 
-    let mut client = crate::support::client::Client::connect(leading.raft).unwrap();
+    let mut client = crate::support::client::Client::connect(leader.raft).unwrap();
     let message = client.request("POST", "/raft/now", &[], b"x").unwrap();
     assert_eq!(message.text(), "message at /raft/now");
     let message = client.request("GET", "/forwardx/db/query", &[], b"").unwrap();
     assert_eq!(message.text(), "message at /forwardx/db/query");
-    leading.stop();
+    leader.stop();
 }
 
 #[test]
-fn queued_requests_with_other_credentials_are_another_batch() {
+fn queued_requests_with_different_credentials_form_separate_batches() {
     let directory = tempfile::tempdir().unwrap();
-    let leading = RealLeader::start(directory.path());
-    let mut client = crate::support::client::Client::connect(leading.raft).unwrap();
-    let mut post = |target: &str, who: &str, body: &str| {
-        let headers = [("X-Quorlite-Secret", "s3"), ("Authorization", who)];
+    let leader = RealLeader::start(directory.path());
+    let mut client = crate::support::client::Client::connect(leader.raft).unwrap();
+    let mut post = |target: &str, login: &str, body: &str| {
+        let headers = [("X-Quorlite-Secret", "s3"), ("Authorization", login)];
         let path = format!("/forward/db/execute?{target}");
         let reply = client.request("POST", &path, &headers, body.as_bytes()).unwrap();
         assert_eq!(reply.status(), 200, "{}", reply.text());
         reply.json()["raft_index"].as_u64()
     };
     let before = post("raft_index", "a", "[\"CREATE TABLE t(a)\"]").unwrap();
-    for who in ["a", "a", "b"] {
-        post("queue", who, "[\"INSERT INTO t VALUES(1)\"]");
+    for login in ["a", "a", "b"] {
+        post("queue", login, "[\"INSERT INTO t VALUES(1)\"]");
     }
     post("queue&wait", "b", "[\"INSERT INTO t VALUES(1)\"]");
     let after = post("raft_index", "a", "[\"DELETE FROM t\"]").unwrap();
     assert_eq!(after - before, 3, "two batches, and the request that asks");
-    leading.stop();
+    leader.stop();
 }

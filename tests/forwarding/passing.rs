@@ -5,11 +5,11 @@ use std::time::Duration;
 use quorlite::api::forward::{Forwarder, Lookup, Outgoing, SecretHeader, Upload};
 use quorlite::http::Method;
 
-use crate::forwarding::support::{Fake, answered, execute, header, terms};
+use crate::forwarding::support::{FakeLeader, execute, expect_response, header, terms};
 
 #[test]
-fn the_request_arrives_as_it_was_with_the_clients_credentials() {
-    let fake = Fake::start(|_, connection| {
+fn the_request_arrives_unchanged_with_the_clients_credentials() {
+    let fake = FakeLeader::start(|_, connection| {
         connection.request();
         let headers = "Content-Type: application/json; charset=utf-8\r\n\
             X-RQLITE-SERVED-BY: leader.example:4001\r\nDate: never\r\nServer: other\r\n\
@@ -19,7 +19,7 @@ fn the_request_arrives_as_it_was_with_the_clients_credentials() {
     let secret = SecretHeader { name: "x-quorlite-secret", value: "s3".to_owned() };
     let forwarder = Forwarder::new(Some(secret));
     let passed = execute(&forwarder, "[\"INSERT\"]", &|| Lookup::There(fake.leader()));
-    let (status, headers, body) = answered(passed);
+    let (status, headers, body) = expect_response(passed);
     assert_eq!((status, body.as_str()), (200, "{\"results\":[{}]}"));
     let raft_address = fake.address.to_string();
     let wanted = [
@@ -46,7 +46,7 @@ fn the_request_arrives_as_it_was_with_the_clients_credentials() {
 
 #[test]
 fn every_status_and_method_passes() {
-    let fake = Fake::start(|_, connection| {
+    let fake = FakeLeader::start(|_, connection| {
         while let Some(seen) = connection.request() {
             let is_head = seen.head.starts_with("HEAD");
             let status = match &seen.head {
@@ -57,7 +57,7 @@ fn every_status_and_method_passes() {
                 _ => "200 OK",
             };
             if is_head || status.starts_with("304") {
-                connection.say(&format!(
+                connection.send_raw(&format!(
                     "HTTP/1.1 {status}\r\nETag: \"a\"\r\nContent-Length: 77\r\n\r\n"
                 ));
             } else {
@@ -71,7 +71,7 @@ fn every_status_and_method_passes() {
         let upload = Upload::Bytes(body, None);
         let terms = terms(Duration::from_secs(30));
         let find = || Lookup::There(fake.leader());
-        answered(forwarder.pass_on(outgoing, upload, &terms, &find))
+        expect_response(forwarder.pass_on(outgoing, upload, &terms, &find))
     };
     assert_eq!(ask(&Method::Delete, "/remove", b"{\"id\":\"2\"}").2, "{\"id\":\"2\"}");
     assert_eq!(ask(&Method::Post, "/leader", b"").0, 200);
@@ -89,8 +89,8 @@ fn every_status_and_method_passes() {
 }
 
 #[test]
-fn odd_queries_arrive_meaning_the_same() {
-    let fake = Fake::start(|_, connection| {
+fn unusual_query_strings_keep_their_meaning() {
+    let fake = FakeLeader::start(|_, connection| {
         while connection.request().is_some() {
             connection.answer("200 OK", "", "");
         }
@@ -105,7 +105,7 @@ fn odd_queries_arrive_meaning_the_same() {
         let outgoing = Outgoing { method: &Method::Get, path: "/db/query", query, headers: &[] };
         let terms = terms(Duration::from_secs(30));
         let find = || Lookup::There(fake.leader());
-        answered(forwarder.pass_on(outgoing, Upload::Bytes(&[], None), &terms, &find));
+        expect_response(forwarder.pass_on(outgoing, Upload::Bytes(&[], None), &terms, &find));
         let seen = fake.seen();
         assert_eq!(seen.last().unwrap().head.lines().next(), Some(wanted));
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorlite::api::forward::{Forwarder, Leader, Lookup, Outgoing, Passed, Terms, Upload};
 use quorlite::http::{Content, Handler, Limits, Listener, Method, Reply, Request, Server};
 
-use super::support::{Fake, header, terms, why};
+use super::support::{FakeLeader, describe, header, terms};
 use crate::support::alone;
 
 /// Larger than any buffer between the client and the leader.
@@ -48,7 +48,7 @@ impl Handler for FollowerHandler {
             other => Reply {
                 status: 500,
                 headers: Vec::new(),
-                content: Content::Bytes(why(other).into_bytes()),
+                content: Content::Bytes(describe(other).into_bytes()),
             },
         }
     }
@@ -83,12 +83,13 @@ fn connect(address: SocketAddr) -> TcpStream {
 }
 
 #[test]
-fn a_large_answer_passes_with_its_length_and_is_not_held() {
+fn a_large_response_is_streamed_with_its_length() {
     alone(|| {
-        let fake = Fake::start(|_, connection| {
+        let fake = FakeLeader::start(|_, connection| {
             connection.head();
-            connection
-                .say(&format!("HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"));
+            connection.send_raw(&format!(
+                "HTTP/1.1 200 OK\r\nContent-Length: {LARGE}\r\nETag: \"t\"\r\n\r\n"
+            ));
             let mut source = io::repeat(b'd').take(LARGE);
             drop(io::copy(&mut source, connection.stream.get_mut()));
         });
@@ -108,11 +109,11 @@ fn a_large_answer_passes_with_its_length_and_is_not_held() {
 }
 
 #[test]
-fn a_large_upload_passes_and_is_not_held() {
+fn a_large_upload_is_streamed_in_bounded_memory() {
     alone(|| {
-        let fake = Fake::start(|_, connection| {
+        let fake = FakeLeader::start(|_, connection| {
             connection.head();
-            connection.say("HTTP/1.1 100 Continue\r\n\r\n");
+            connection.send_raw("HTTP/1.1 100 Continue\r\n\r\n");
             let mut bytes = 0;
             while let Ok(Some(count)) = connection.chunk() {
                 bytes += count;
@@ -137,16 +138,16 @@ fn a_large_upload_passes_and_is_not_held() {
 }
 
 #[test]
-fn an_answer_that_is_cut_is_cut_for_the_client_too() {
+fn a_truncated_response_never_looks_complete_to_the_client() {
     let scripts: [(&str, &[u8]); 2] = [
         ("Content-Length: 900000\r\n", &[b'x'; 300_000]),
         ("Transfer-Encoding: chunked\r\n", b"5\r\nhello\r\n"),
     ];
     for (framing, body) in scripts {
         let body = body.to_vec();
-        let fake = Fake::start(move |_, connection| {
+        let fake = FakeLeader::start(move |_, connection| {
             connection.head();
-            connection.say(&format!("HTTP/1.1 200 OK\r\n{framing}\r\n"));
+            connection.send_raw(&format!("HTTP/1.1 200 OK\r\n{framing}\r\n"));
             drop(connection.stream.get_mut().write_all(&body));
         });
         let (_server, address) = FollowerHandler::start(fake.leader());
@@ -164,9 +165,9 @@ fn an_answer_that_is_cut_is_cut_for_the_client_too() {
 
 #[test]
 fn an_answer_before_the_end_of_an_upload_stops_the_upload() {
-    let fake = Fake::start(|_, connection| {
+    let fake = FakeLeader::start(|_, connection| {
         connection.head();
-        connection.say("HTTP/1.1 100 Continue\r\n\r\n");
+        connection.send_raw("HTTP/1.1 100 Continue\r\n\r\n");
         assert!(matches!(connection.chunk(), Ok(Some(_))));
         connection.answer("400 Bad Request", "Connection: close\r\n", "no SQLite file");
         // Discard input for a while, as the real listener does.
@@ -180,12 +181,12 @@ fn an_answer_before_the_end_of_an_upload_stops_the_upload() {
     let mut client = connect(address);
     let head = format!("POST /db/load HTTP/1.1\r\nHost: f\r\nContent-Length: {LARGE}\r\n\r\n");
     client.write_all(head.as_bytes()).unwrap();
-    let piece = vec![b'u'; 64 << 10];
+    let chunk = vec![b'u'; 64 << 10];
     let mut sent = 0;
     // The follower stops reading, so sending fails or stalls long before the end.
     client.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
-    while sent < LARGE && client.write_all(&piece).is_ok() {
-        sent += piece.len() as u64;
+    while sent < LARGE && client.write_all(&chunk).is_ok() {
+        sent += chunk.len() as u64;
     }
     assert!(sent < LARGE / 2, "{sent} bytes were taken");
     let head = read_head(&mut client);

@@ -18,7 +18,7 @@ pub(crate) struct ReceivedRequest {
 }
 
 /// A scripted leader that records its requests.
-pub(crate) struct Fake {
+pub(crate) struct FakeLeader {
     pub(crate) address: SocketAddr,
     seen: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
@@ -29,7 +29,7 @@ pub(crate) struct FakeConnection {
     seen: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
-impl Fake {
+impl FakeLeader {
     /// Runs `script` for each connection, with its number from 0.
     pub(crate) fn start(
         script: impl Fn(usize, &mut FakeConnection) + Send + Sync + 'static,
@@ -94,7 +94,7 @@ impl FakeConnection {
         Some(last.clone())
     }
 
-    pub(crate) fn say(&mut self, text: &str) {
+    pub(crate) fn send_raw(&mut self, text: &str) {
         // The peer may have disconnected.
         drop(self.stream.get_mut().write_all(text.as_bytes()));
     }
@@ -102,7 +102,9 @@ impl FakeConnection {
     /// Sends a complete response.
     pub(crate) fn answer(&mut self, status: &str, headers: &str, body: &str) {
         let length = body.len();
-        self.say(&format!("HTTP/1.1 {status}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"));
+        self.send_raw(&format!(
+            "HTTP/1.1 {status}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+        ));
     }
 
     /// Responds as a node that is not the leader.
@@ -155,8 +157,8 @@ pub(crate) fn execute(forwarder: &Forwarder, body: &str, find: &dyn Fn() -> Look
 }
 
 /// Returns the response's status, headers and body. Panics if there is no response.
-pub(crate) fn answered(passed: Passed) -> (u16, Vec<(String, String)>, String) {
-    let Passed::Answer(reply) = passed else { panic!("no answer: {}", why(passed)) };
+pub(crate) fn expect_response(passed: Passed) -> (u16, Vec<(String, String)>, String) {
+    let Passed::Answer(reply) = passed else { panic!("no answer: {}", describe(passed)) };
     let headers = reply.headers.into_iter();
     let headers = headers.map(|(name, value)| (name.to_owned(), value.into_owned())).collect();
     let body = match reply.content {
@@ -179,9 +181,9 @@ pub(crate) fn fate(passed: &Passed) -> Option<Fate> {
     }
 }
 
-pub(crate) fn why(passed: Passed) -> String {
+pub(crate) fn describe(passed: Passed) -> String {
     match passed {
-        Passed::Failed { why, fate } => format!("{fate:?}: {why}"),
+        Passed::Failed { why: reason, fate } => format!("{fate:?}: {reason}"),
         Passed::Here => "here".to_owned(),
         Passed::NoLeader => "no leader".to_owned(),
         Passed::Answer(reply) => format!("status {}", reply.status),

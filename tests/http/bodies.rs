@@ -31,7 +31,7 @@ fn both_framings_give_the_same_body_also_byte_by_byte() {
 
 /// A truncated body must be rejected, because a statement whose end is missing must not run.
 #[test]
-fn a_body_cut_at_any_byte_is_never_taken_for_whole() {
+fn a_body_truncated_at_any_byte_is_rejected() {
     with_listener(patient(), |node| {
         for request in [CHUNKED, SIZED] {
             for cut in 0..request.len() {
@@ -88,7 +88,7 @@ fn silent_bodies_do_not_delay_others() {
         for peer in &mut silent {
             peer.send(b"POST /refuse HTTP/1.1\r\nHost: a\r\nContent-Length: 5000\r\n\r\n");
         }
-        node.assert_well();
+        node.assert_healthy();
         for peer in &mut silent {
             assert_eq!(peer.read_reply().status, 401, "before the body is there");
         }
@@ -97,14 +97,14 @@ fn silent_bodies_do_not_delay_others() {
 }
 
 #[test]
-fn slow_bodies_are_cut_and_steady_ones_are_not() {
+fn slow_bodies_time_out_and_steady_ones_do_not() {
     let limits = Limits { body_rate_min: 200, ..quick() };
     with_listener(limits, |node| {
         let head = b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\n";
-        let mut still = node.connect();
-        still.send(head);
+        let mut stalled = node.connect();
+        stalled.send(head);
         let start = Instant::now();
-        assert_eq!(still.read_to_end().only().body, b"broken body: TimedOut");
+        assert_eq!(stalled.read_to_end().only().body, b"broken body: TimedOut");
         assert!(start.elapsed() < SOON, "took {:?}", start.elapsed());
 
         let mut dripping = node.connect();
@@ -210,7 +210,7 @@ fn continue_is_sent_by_the_first_read_of_the_body() {
 }
 
 #[test]
-fn large_bodies_pass_whole() {
+fn large_bodies_arrive_intact() {
     with_listener(patient(), |node| {
         let body: Vec<u8> = (0..3_000_000_u32).map(|at| at.to_le_bytes()[0]).collect();
         let mut peer = node.connect();

@@ -10,10 +10,10 @@ use super::support::{Node, Peer, SOON, patient, resident_bytes, with_listener};
 
 /// Every one of many simultaneous keep-alive connections gets a response.
 #[test]
-fn a_burst_of_connections_is_answered_whole() {
+fn every_connection_of_a_burst_is_answered() {
     with_listener(patient(), |node| {
-        for crowd in [40, 40, 40, 400] {
-            let mut peers: Vec<Peer> = (0..crowd).map(|_| node.connect()).collect();
+        for clients in [40, 40, 40, 400] {
+            let mut peers: Vec<Peer> = (0..clients).map(|_| node.connect()).collect();
             let start = Instant::now();
             for peer in &mut peers {
                 peer.get("/");
@@ -29,7 +29,7 @@ fn a_burst_of_connections_is_answered_whole() {
 
 /// Thousands of half-open connections neither block new clients nor exceed the limit.
 #[test]
-fn thousands_of_silent_connections_make_room_for_a_real_one() {
+fn silent_connections_are_evicted_for_a_real_client() {
     let limits = Limits { connections_max: 200, connections_per_address_max: 200, ..patient() };
     with_listener(limits, |node| {
         let mut silent = Vec::new();
@@ -40,10 +40,10 @@ fn thousands_of_silent_connections_make_room_for_a_real_one() {
             }
             silent.push(peer);
             if at % 500 == 0 {
-                node.assert_well();
+                node.assert_healthy();
             }
         }
-        node.assert_well();
+        node.assert_healthy();
         assert!(node.count(Count::Open) <= 200);
         assert!(node.count(Count::Threads) <= 200 + 32);
         assert!(node.count(Count::Evicted) >= 2800);
@@ -52,7 +52,7 @@ fn thousands_of_silent_connections_make_room_for_a_real_one() {
 }
 
 #[test]
-fn the_longest_idle_connection_goes_first_and_none_at_work() {
+fn eviction_closes_the_longest_idle_connection_and_no_busy_one() {
     let limits = Limits { connections_max: 3, connections_per_address_max: 3, ..patient() };
     with_listener(limits, |node| {
         let mut working = node.connect();
@@ -78,10 +78,13 @@ fn the_longest_idle_connection_goes_first_and_none_at_work() {
 }
 
 #[test]
-fn beyond_the_limits_with_all_at_work_the_answer_is_503() {
-    for (all, of_one) in [(4, 100), (100, 4)] {
-        let limits =
-            Limits { connections_max: all, connections_per_address_max: of_one, ..patient() };
+fn a_connection_beyond_the_limits_gets_503_if_all_are_busy() {
+    for (total, per_address) in [(4, 100), (100, 4)] {
+        let limits = Limits {
+            connections_max: total,
+            connections_per_address_max: per_address,
+            ..patient()
+        };
         with_listener(limits, |node| {
             let mut working: Vec<Peer> = (0..4).map(|_| node.connect()).collect();
             for peer in &mut working {
@@ -119,7 +122,7 @@ fn pipelined_requests_have_back_pressure() {
                 sender.write_all(b"GET / HTTP/1.0\r\n\r\n").expect("sent");
             });
             std::thread::sleep(Duration::from_millis(200));
-            node.assert_well();
+            node.assert_healthy();
             let grown = resident_bytes().saturating_sub(before);
             node.routes.release();
             assert!(grown < 16 << 20, "grew by {grown} while the first is answered");
@@ -132,17 +135,17 @@ fn pipelined_requests_have_back_pressure() {
 fn count_replies(peer: &mut Peer, wanted: usize) {
     use std::io::{BufRead, BufReader};
     let mut lines = BufReader::new(&mut peer.0).split(b'\n');
-    let mut found = 0;
+    let mut replies = 0;
     while let Some(line) = lines.next().transpose().expect("it ends cleanly") {
         // The body "ready" has no line end, so the next status line follows on the same line.
-        found += usize::from(line.windows(12).any(|part| part == b"HTTP/1.1 200"));
+        replies += usize::from(line.windows(12).any(|part| part == b"HTTP/1.1 200"));
     }
-    assert_eq!(found, wanted, "each request has its reply");
+    assert_eq!(replies, wanted, "each request has its reply");
 }
 
 /// Each client connects and immediately resets its connection.
 #[test]
-fn a_storm_of_resets_passes() {
+fn the_listener_survives_a_storm_of_resets() {
     with_listener(patient(), |node| {
         let barrier = Barrier::new(4);
         std::thread::scope(|scope| {

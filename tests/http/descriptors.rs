@@ -28,9 +28,9 @@ fn accepting_survives_running_out_of_descriptors() {
     for limit in [32, 33] {
         let mut node = ChildServer::start("accepting_survives_running_out_of_descriptors", limit);
         let mut idle: Vec<Peer> = (0..60).map(|_| Peer::connect(node.address)).collect();
-        node.assert_well("60 idle connections");
+        node.assert_healthy("60 idle connections");
         idle.clear();
-        node.assert_well("they are gone");
+        node.assert_healthy("they are gone");
 
         let mut working: Vec<Peer> = Vec::new();
         // The listener may evict a connection whose request it has not read yet. An eviction does
@@ -41,15 +41,15 @@ fn accepting_survives_running_out_of_descriptors() {
             working.retain(|peer| peek(peer) != Some(0));
             working.push(node.hold());
         }
-        node.tell("release");
+        node.send_command("release");
         let answers: Vec<_> = working.iter_mut().map(Peer::read_to_end).collect();
         let with = |status: &str| {
             answers.iter().filter(|answer| answer.bytes.starts_with(status.as_bytes())).count()
         };
-        let (slept, refused) = (with("HTTP/1.1 200"), with("HTTP/1.1 503"));
-        assert!(slept >= 10 && refused >= 1, "{slept} answered, {refused} refused");
+        let (served, refused) = (with("HTTP/1.1 200"), with("HTTP/1.1 503"));
+        assert!(served >= 10 && refused >= 1, "{served} answered, {refused} refused");
         drop(working);
-        node.assert_well("all are answered");
+        node.assert_healthy("all are answered");
     }
 }
 
@@ -72,21 +72,21 @@ fn accepting_survives_running_out_of_threads() {
     for peer in &mut more {
         assert_eq!(peer.read_to_end().only().status, 503);
     }
-    node.tell("release");
+    node.send_command("release");
     assert_eq!(first.read_reply().body, b"held");
     drop(first);
-    node.assert_well("its thread is free again");
+    node.assert_healthy("its thread is free again");
 }
 
 /// Runs in the child: starts a node with one thread, lowers the limit and serves.
 fn serve_as_child(limits: Limits, resource: Resource, limit: u64) {
     let node = Node::start(limits);
-    node.assert_well();
+    node.assert_healthy();
     node.await_at_most(Count::Open, 0);
     setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) }).expect("lower");
     writeln!(std::io::stdout(), "\nlistening {}", node.address).expect("the parent reads it");
-    for order in std::io::stdin().lines().map_while(Result::ok) {
-        if order == "release" {
+    for command in std::io::stdin().lines().map_while(Result::ok) {
+        if command == "release" {
             node.routes.release();
         }
         writeln!(std::io::stdout(), "requests {}", node.count(Count::Requests))
@@ -130,8 +130,8 @@ impl ChildServer {
     }
 
     /// Sends the child a command, and returns the number of requests that the child has begun.
-    fn tell(&mut self, order: &str) -> u64 {
-        writeln!(self.child.stdin.as_mut().expect("it is piped"), "{order}").expect("it reads");
+    fn send_command(&mut self, command: &str) -> u64 {
+        writeln!(self.child.stdin.as_mut().expect("it is piped"), "{command}").expect("it reads");
         let output = self.child.stdout.as_mut().expect("it is piped");
         let mut lines = BufReader::new(output).lines().map_while(Result::ok);
         lines.find_map(|line| line.strip_prefix("requests ")?.parse().ok()).expect("it answers")
@@ -139,14 +139,16 @@ impl ChildServer {
 
     /// Sends a request for `/hold`, and waits until the child starts or refuses the request.
     fn hold(&mut self) -> Peer {
-        let before = self.tell("count");
+        let before = self.send_command("count");
         let mut peer = Peer::connect(self.address);
         peer.send(b"GET /hold HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
-        eventually("the request arrives", || self.tell("count") > before || peek(&peer).is_some());
+        eventually("the request arrives", || {
+            self.send_command("count") > before || peek(&peer).is_some()
+        });
         peer
     }
 
-    fn assert_well(&self, when: &str) {
+    fn assert_healthy(&self, when: &str) {
         let start = Instant::now();
         loop {
             // Retry, because a thread or descriptor may not have been released yet.

@@ -22,7 +22,7 @@ fn assert_refused(node: &Node, request: &str, statuses: &[u16]) {
 
 /// In each case, two HTTP parsers could disagree about the length of the body.
 #[test]
-fn nothing_is_smuggled_behind_doubtful_framing() {
+fn nothing_is_smuggled_behind_ambiguous_framing() {
     let framings = [
         "Content-Length: abc",
         "Content-Length: 5, 5",
@@ -128,7 +128,7 @@ fn malformed_heads_are_refused() {
 }
 
 #[test]
-fn what_the_standard_allows_is_taken() {
+fn unusual_but_valid_requests_are_accepted() {
     with_listener(patient(), |node| {
         let mut peer = node.connect();
         for (request, expected) in [
@@ -148,7 +148,7 @@ fn what_the_standard_allows_is_taken() {
 
 /// Covers HTTP/2 without TLS, and versions that the listener does not know.
 #[test]
-fn other_versions_are_told_so_and_leave_nothing_behind() {
+fn other_http_versions_get_505_and_leak_nothing() {
     with_listener(patient(), |node| {
         for _ in 0..50 {
             assert_refused(node, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &[505]);
@@ -180,14 +180,14 @@ fn heads_beyond_the_limits_are_refused() {
 }
 
 #[test]
-fn an_endless_line_is_cut() {
+fn an_endless_request_line_is_cut_off() {
     with_listener(patient(), |node| {
         let mut peer = node.connect();
-        let piece = vec![b'a'; 1 << 20];
+        let chunk = vec![b'a'; 1 << 20];
         let start = Instant::now();
         peer.send(b"GET /");
         for _ in 0..200 {
-            peer.send(&piece);
+            peer.send(&chunk);
         }
         assert!(start.elapsed() < SOON, "took {:?}", start.elapsed());
         assert!(node.count(Count::BytesIn) < 250 << 20, "it was not read to its end for ever");
@@ -196,7 +196,7 @@ fn an_endless_line_is_cut() {
 
 /// Covers heads that arrive byte by byte, only in part, or not at all.
 #[test]
-fn slow_heads_are_cut_at_the_deadline() {
+fn slow_heads_time_out_at_the_deadline() {
     with_listener(quick(), |node| {
         let mut peers: Vec<_> = (0..200).map(|_| node.connect()).collect();
         let start = Instant::now();
@@ -242,7 +242,7 @@ fn an_idle_connection_is_closed_later_than_a_slow_head() {
 
 /// Announces lengths that are too large to allocate, on a path that does not read the body.
 #[test]
-fn announced_lengths_cost_nothing() {
+fn announced_lengths_allocate_no_memory() {
     with_listener(Limits { linger: Duration::from_millis(50), ..patient() }, |node| {
         for length in ["1000000000", "60000000000", "4611686018427387904", "9223372036854775813"] {
             let head =

@@ -9,42 +9,42 @@ use quorlite::http::Count;
 
 use super::support::{SOON, patient, quick, with_listener};
 
-const OLD: &str = "HTTP/1.0\r\n\r\n";
-const NEW: &str = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+const HTTP_1_0: &str = "HTTP/1.0\r\n\r\n";
+const HTTP_1_1: &str = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
 
 /// A backup that failed half way must not look like a successful backup.
 #[test]
 fn a_reply_whose_source_fails_never_looks_complete() {
     with_listener(patient(), |node| {
-        let mut asked = 0;
+        let mut requests = 0;
         for offset in [0, 1, 4096, 20_000, 65_535, 65_536, 65_537, 131_072, 199_999] {
-            for how in ["fail", "panic"] {
+            for failure in ["fail", "panic"] {
                 for framing in ["&length=200000", ""] {
-                    for version in [NEW, OLD] {
-                        let query = format!("bytes=200000&{how}={offset}{framing}");
+                    for version in [HTTP_1_1, HTTP_1_0] {
+                        let query = format!("bytes=200000&{failure}={offset}{framing}");
                         let request = format!("GET /stream?{query} {version}");
                         let answer = node.exchange(request.as_bytes());
                         assert!(!answer.looks_complete(), "{request:?}");
-                        asked += 1;
+                        requests += 1;
                     }
                 }
             }
-            let short = format!("GET /stream?bytes={offset}&length=200000 {NEW}");
+            let short = format!("GET /stream?bytes={offset}&length=200000 {HTTP_1_1}");
             assert!(!node.exchange(short.as_bytes()).looks_complete(), "short at {offset}");
-            asked += 1;
+            requests += 1;
         }
-        assert_eq!(node.count(Count::BrokenReplies), asked);
-        assert_eq!(node.routes.dropped.load(Ordering::SeqCst), asked);
+        assert_eq!(node.count(Count::BrokenReplies), requests);
+        assert_eq!(node.routes.dropped.load(Ordering::SeqCst), requests);
         assert_eq!(node.count(Count::Panics), 0, "a source's panic is a failed source");
     });
 }
 
 #[test]
-fn whole_sources_arrive_whole_in_every_framing() {
+fn streams_arrive_complete_in_every_framing() {
     with_listener(patient(), |node| {
         for bytes in [0, 1, 65_536, 200_000] {
             for framing in [format!("&length={bytes}"), String::new()] {
-                for version in [NEW, OLD] {
+                for version in [HTTP_1_1, HTTP_1_0] {
                     let request = format!("GET /stream?bytes={bytes}{framing} {version}");
                     let answer = node.exchange(request.as_bytes());
                     assert!(answer.looks_complete(), "{request:?}");
@@ -53,7 +53,7 @@ fn whole_sources_arrive_whole_in_every_framing() {
                 }
             }
         }
-        let surplus = format!("GET /stream?bytes=9&length=5 {NEW}");
+        let surplus = format!("GET /stream?bytes=9&length=5 {HTTP_1_1}");
         assert_eq!(node.exchange(surplus.as_bytes()).only().body, b"yyyyy");
         assert_eq!(node.count(Count::BrokenReplies), 0);
     });
@@ -65,7 +65,7 @@ fn streams_are_not_buffered() {
     with_listener(patient(), |node| {
         let length = 300_000_000_u64;
         for head in [
-            format!("GET /stream?bytes={length} {OLD}"),
+            format!("GET /stream?bytes={length} {HTTP_1_0}"),
             format!(
                 "GET /stream?bytes={length}&length={length} HTTP/1.1\r\nHost: a\r\nTE: identity\r\n\
                 Connection: close\r\n\r\n"
@@ -74,8 +74,8 @@ fn streams_are_not_buffered() {
             let mut peer = node.connect();
             peer.send(head.as_bytes());
             let mut received = 0;
-            let mut piece = vec![0; 1 << 18];
-            while let count @ 1.. = peer.0.read(&mut piece).expect("it goes on") {
+            let mut buffer = vec![0; 1 << 18];
+            while let count @ 1.. = peer.0.read(&mut buffer).expect("it goes on") {
                 received += count as u64;
             }
             assert!(received > length, "received {received}");
@@ -85,7 +85,7 @@ fn streams_are_not_buffered() {
 
 /// No response size stalls on a TCP delayed ACK.
 #[test]
-fn replies_of_any_size_come_at_once() {
+fn replies_of_any_size_arrive_without_delay() {
     with_listener(patient(), |node| {
         let mut peer = node.connect();
         for size in [10, 500, 1000, 4000, 9000, 20_000, 40_000, 200_000] {
@@ -106,7 +106,7 @@ fn replies_of_any_size_come_at_once() {
 
 /// A disconnect is detected, and a pipelining or waiting client does not count as disconnected.
 #[test]
-fn a_client_that_left_is_seen_by_its_handler() {
+fn a_handler_detects_that_its_client_disconnected() {
     with_listener(patient(), |node| {
         let mut staying = node.connect();
         staying.send(
@@ -140,13 +140,13 @@ fn a_client_that_only_stops_sending_gets_its_answer() {
 
 /// A client that never reads holds its thread and body source only until the write timeout.
 #[test]
-fn clients_that_do_not_read_are_cut() {
+fn clients_that_do_not_read_are_disconnected() {
     with_listener(quick(), |node| {
         let mut peers: Vec<_> = (0..16).map(|_| node.connect()).collect();
         for peer in &mut peers {
             peer.get("/stream?bytes=100000000");
         }
-        node.assert_well();
+        node.assert_healthy();
         node.await_at_most(Count::Open, 0);
         assert_eq!(node.count(Count::WriteTimeouts), 16);
         assert_eq!(node.routes.dropped.load(Ordering::SeqCst), 16);
@@ -200,8 +200,8 @@ fn head_is_get_without_a_body() {
                 let lines = head.lines().skip(1).filter(|line| !line.starts_with("Date: "));
                 lines.map(str::to_owned).collect::<Vec<_>>()
             };
-            let got = node.exchange(format!("GET {target} {NEW}").as_bytes()).only();
-            let head = node.exchange(format!("HEAD {target} {NEW}").as_bytes());
+            let got = node.exchange(format!("GET {target} {HTTP_1_1}").as_bytes()).only();
+            let head = node.exchange(format!("HEAD {target} {HTTP_1_1}").as_bytes());
             let text = String::from_utf8(head.bytes).expect("only a head");
             assert!(text.ends_with("\r\n\r\n"), "{text:?}");
             assert_eq!(undated(&text), undated(&got.head), "{target}");
@@ -211,9 +211,9 @@ fn head_is_get_without_a_body() {
 }
 
 #[test]
-fn replies_name_us_and_no_library() {
+fn the_server_header_names_quorlite_and_no_library() {
     with_listener(patient(), |node| {
-        for request in [format!("GET / {NEW}"), "rubbish\r\n\r\n".to_owned()] {
+        for request in [format!("GET / {HTTP_1_1}"), "rubbish\r\n\r\n".to_owned()] {
             let head = node.exchange(request.as_bytes()).only().head;
             assert!(head.contains("Server: quorlite\r\n"), "{head}");
             assert!(!head.to_lowercase().contains("tiny"), "{head}");
@@ -222,7 +222,7 @@ fn replies_name_us_and_no_library() {
 }
 
 #[test]
-fn connections_live_as_long_as_both_sides_want() {
+fn keep_alive_follows_the_version_and_the_connection_header() {
     with_listener(patient(), |node| {
         let closing = |request: &str| node.exchange(request.as_bytes()).only().closes();
         assert!(closing("GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n"));

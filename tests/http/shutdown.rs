@@ -36,7 +36,7 @@ fn a_shutdown_answers_what_is_in_flight() {
 }
 
 #[test]
-fn a_shutdown_does_not_wait_longer_than_its_grace() {
+fn a_shutdown_does_not_wait_longer_than_its_grace_period() {
     let _turn = take_turn();
     let node = Node::start(patient());
     let mut working = node.connect();
@@ -57,7 +57,7 @@ fn a_shutdown_does_not_wait_longer_than_its_grace() {
 }
 
 #[test]
-fn a_shutdown_under_load_loses_no_request_that_was_taken_up() {
+fn a_shutdown_under_load_truncates_no_reply() {
     let _turn = take_turn();
     let node = Node::start(patient());
     let address = node.address;
@@ -95,20 +95,20 @@ fn a_shutdown_under_load_loses_no_request_that_was_taken_up() {
 fn read_one(peer: &mut super::support::Peer) -> Option<bool> {
     use std::io::Read;
     let mut bytes = Vec::new();
-    let mut piece = [0; 4096];
+    let mut buffer = [0; 4096];
     loop {
         if let Some((parsed, _)) = super::support::parse(&bytes, false) {
             return Some(!parsed.closes());
         }
-        match peer.0.read(&mut piece) {
-            Ok(count @ 1..) => bytes.extend_from_slice(&piece[..count]),
+        match peer.0.read(&mut buffer) {
+            Ok(count @ 1..) => bytes.extend_from_slice(&buffer[..count]),
             Ok(_) | Err(_) => return bytes.is_empty().then_some(false),
         }
     }
 }
 
 #[test]
-fn addresses_are_taken_in_every_form() {
+fn every_form_of_address_can_be_bound() {
     for address in ["localhost:0", "0.0.0.0:0", "127.0.0.1:0", "[::1]:0", ":0"] {
         let listener = match Listener::bind(address, Limits::default()) {
             Ok(listener) => listener,
@@ -125,7 +125,7 @@ fn addresses_are_taken_in_every_form() {
 }
 
 #[test]
-fn an_address_in_use_is_named() {
+fn a_bind_error_includes_the_address() {
     with_listener(patient(), |node| {
         let address = node.address.to_string();
         let error = Listener::bind(&address, Limits::default()).err().expect("it is in use");
@@ -138,7 +138,7 @@ fn an_address_in_use_is_named() {
 #[test]
 fn threads_carry_the_listeners_name() {
     with_listener(patient(), |node| {
-        node.assert_well();
+        node.assert_healthy();
         let tasks = std::fs::read_dir("/proc/self/task").expect("Linux has it");
         let names: Vec<String> = tasks
             .filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok())

@@ -216,7 +216,7 @@ impl Node {
     }
 
     /// Asserts that a new request gets a timely response.
-    pub(crate) fn assert_well(&self) {
+    pub(crate) fn assert_healthy(&self) {
         let start = Instant::now();
         let answer = self.exchange(b"GET /ready HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
         assert_eq!(answer.only().status, 200, "a fresh request");
@@ -233,12 +233,12 @@ pub(crate) fn take_turn() -> MutexGuard<'static, ()> {
 }
 
 /// Runs a test on a new node and checks the node's health afterwards.
-pub(crate) fn with_listener(limits: Limits, tell: impl FnOnce(&Node)) {
+pub(crate) fn with_listener(limits: Limits, test: impl FnOnce(&Node)) {
     let _turn = take_turn();
     let node = Node::start(limits);
     let before = resident_bytes();
-    tell(&node);
-    node.assert_well();
+    test(&node);
+    node.assert_healthy();
     let grown = resident_bytes().saturating_sub(before);
     assert!(grown < 64 << 20, "grew by {grown} bytes");
 }
@@ -249,9 +249,9 @@ pub(crate) fn resident_bytes() -> u64 {
     pages.parse::<u64>().expect("a number") * 4096
 }
 
-pub(crate) fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(start.elapsed() < SOON, "not within {SOON:?}: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -289,17 +289,17 @@ impl Peer {
     }
 
     /// Reads the next complete response on a keep-alive connection.
-    pub(crate) fn read_reply(&mut self) -> Parsed {
+    pub(crate) fn read_reply(&mut self) -> ParsedReply {
         let mut bytes = Vec::new();
-        let mut piece = [0; 64 * 1024];
+        let mut buffer = [0; 64 * 1024];
         loop {
             if let Some((parsed, length)) = parse(&bytes, false) {
                 assert_eq!(length, bytes.len(), "more than one reply");
                 return parsed;
             }
-            let count = self.0.read(&mut piece).expect("a reply comes");
+            let count = self.0.read(&mut buffer).expect("a reply comes");
             assert!(count > 0, "closed after {:?}", String::from_utf8_lossy(&bytes));
-            bytes.extend_from_slice(&piece[..count]);
+            bytes.extend_from_slice(&buffer[..count]);
         }
     }
 }
@@ -313,19 +313,19 @@ pub(crate) struct Answer {
 
 impl Answer {
     /// Parses all complete responses.
-    pub(crate) fn replies(&self) -> Vec<Parsed> {
-        let mut found = Vec::new();
+    pub(crate) fn replies(&self) -> Vec<ParsedReply> {
+        let mut replies = Vec::new();
         let mut at = 0;
         while let Some((parsed, length)) = parse(&self.bytes[at..], false) {
-            found.push(parsed);
+            replies.push(parsed);
             at += length;
         }
         assert_eq!(at, self.bytes.len(), "a partial reply: {self:?}");
-        found
+        replies
     }
 
     /// Asserts that there is exactly one response and returns it.
-    pub(crate) fn only(&self) -> Parsed {
+    pub(crate) fn only(&self) -> ParsedReply {
         let mut replies = self.replies();
         assert_eq!(replies.len(), 1, "{:?}", String::from_utf8_lossy(&self.bytes));
         replies.remove(0)
@@ -338,13 +338,13 @@ impl Answer {
 }
 
 #[derive(Debug)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedReply {
     pub(crate) status: u16,
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
 
-impl Parsed {
+impl ParsedReply {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let lines = self.head.lines().filter_map(|line| line.split_once(": "));
         lines.filter(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value).next()
@@ -357,11 +357,11 @@ impl Parsed {
 
 /// Parses the first response and returns it with its length, or `None` if it is incomplete. A
 /// response without framing is complete only if `is_ended`.
-pub(crate) fn parse(bytes: &[u8], is_ended: bool) -> Option<(Parsed, usize)> {
+pub(crate) fn parse(bytes: &[u8], is_ended: bool) -> Option<(ParsedReply, usize)> {
     let head_end = bytes.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
     let head = String::from_utf8(bytes[..head_end].to_vec()).expect("heads are ASCII");
     let status = head.split(' ').nth(1)?.parse().expect("a status");
-    let mut parsed = Parsed { status, head, body: Vec::new() };
+    let mut parsed = ParsedReply { status, head, body: Vec::new() };
     let rest = &bytes[head_end..];
     if status == 100 || status == 204 || status == 304 {
         return Some((parsed, head_end));

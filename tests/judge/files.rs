@@ -14,7 +14,7 @@ use super::plain::Plain;
 const ENCODINGS: [&str; 4] = ["UTF-8", "UTF-8", "UTF-16le", "UTF-16be"];
 
 /// Changes to the file header that SQLite accepts, and may undo by itself.
-const AGES: [fn(&mut Vec<u8>); 6] = [
+const HEADER_VARIANTS: [fn(&mut Vec<u8>); 6] = [
     |_| (),
     |file| file[18..20].copy_from_slice(&[2, 2]),
     // The file was created by SQLite before 3.7.0.
@@ -53,7 +53,7 @@ pub(super) fn make(generator: &mut Generator, path: &Path) {
     drop(connection);
     Plain::new(path).run(&generator.setup(), OpenFlags::default());
     open().execute_batch("DROP TABLE freed").unwrap();
-    change(path, AGES[generator.below(AGES.len())]);
+    change(path, HEADER_VARIANTS[generator.below(HEADER_VARIANTS.len())]);
 }
 
 /// Reserves the end of each page, as extensions do. The file must have one empty page.

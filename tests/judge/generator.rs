@@ -13,7 +13,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn of(sql: &str) -> Self {
+    pub(super) fn from_sql(sql: &str) -> Self {
         Self { statements: vec![Statement::plain(sql)], transaction: false }
     }
 }
@@ -74,13 +74,13 @@ impl Generator {
 
     /// Expands every `{rule}` in `text`.
     pub(super) fn text(&mut self, mut text: &str) -> String {
-        let mut made = String::new();
+        let mut expanded = String::new();
         while let Some((before, rest)) = text.split_once('{') {
             let (name, rest) = rest.split_once('}').unwrap();
-            made = made + before + &self.rule(name);
+            expanded = expanded + before + &self.rule(name);
             text = rest;
         }
-        made + text
+        expanded + text
     }
 
     fn statements(&mut self, text: &str) -> Vec<Statement> {
@@ -99,17 +99,17 @@ impl Generator {
         }
         if let Some(name) = name.strip_prefix('?') {
             let literal = self.rule(name);
-            self.parameters.push(value_of(&literal));
+            self.parameters.push(parse_literal(&literal));
             return "?".to_owned();
         }
-        let found = RULES.iter().find(|(rule, _)| *rule == name);
-        let (_, alternatives) = found.unwrap_or_else(|| panic!("no rule is named {name}"));
+        let matching = RULES.iter().find(|(rule, _)| *rule == name);
+        let (_, alternatives) = matching.unwrap_or_else(|| panic!("no rule is named {name}"));
         let alternative = alternatives[self.below(alternatives.len())];
         self.text(alternative)
     }
 }
 
-fn value_of(literal: &str) -> Value {
+fn parse_literal(literal: &str) -> Value {
     match literal.as_bytes() {
         b"NULL" => Value::Null,
         b"x'6162'" => Value::Blob(b"ab".to_vec()),

@@ -35,30 +35,30 @@ pub(super) struct Machines {
     machines: [StateMachine; 2],
     /// Entries that are not applied yet.
     drafted: Vec<Drafted>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Machines {
     pub(super) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
         let machines = ["leader", "follower"].map(|name| {
-            let directory = folder.path().join(name);
+            let directory = dir.path().join(name);
             StateMachine::open(&Options { directory, readers_max: 0, backup_limits }).unwrap()
         });
-        Self { machines, drafted: Vec::new(), folder }
+        Self { machines, drafted: Vec::new(), dir }
     }
 
     /// Applies the drafted entries: one by one on the leader, and as many at a time as possible on
     /// the follower.
     fn apply(&mut self) {
         let drafted = std::mem::take(&mut self.drafted);
-        for (machine, at_once) in self.machines.iter_mut().zip([1, usize::MAX]) {
+        for (machine, batch_max) in self.machines.iter_mut().zip([1, usize::MAX]) {
             let mut rest = &drafted[..];
             while !rest.is_empty() {
-                let written = write(machine, &rest[..at_once.min(rest.len())]);
-                assert!(written.iter().all(|one| *one == Written::Done), "{written:?}");
+                let written = write(machine, &rest[..batch_max.min(rest.len())]);
+                assert!(written.iter().all(|outcome| *outcome == Written::Done), "{written:?}");
                 rest = &rest[written.len()..];
             }
         }
@@ -67,16 +67,16 @@ impl Machines {
 
 impl Subject for Machines {
     fn restore(&mut self, file: &[u8]) {
-        let room = Room { folder: self.folder.path().to_owned(), reserve: 0 };
+        let space = Room { folder: self.dir.path().to_owned(), reserve: 0 };
         let (file, path) =
-            (read_all(Upload::new(file, room).unwrap()), self.folder.path().join("body"));
+            (read_all(Upload::new(file, space).unwrap()), self.dir.path().join("body"));
         for machine in &mut self.machines {
             fs::write(&path, &file).unwrap();
-            machine.replace(next(machine, 1), Stamp::default(), &path).unwrap().unwrap();
+            machine.replace(next_entry_id(machine, 1), Stamp::default(), &path).unwrap().unwrap();
             fs::remove_file(&path).unwrap();
         }
         if self.machines[0].standing().settings.foreign_keys {
-            self.write(vec![Request::of("PRAGMA foreign_keys=OFF")]);
+            self.write(vec![Request::from_sql("PRAGMA foreign_keys=OFF")]);
         }
     }
 
@@ -94,9 +94,10 @@ impl Subject for Machines {
             let tasks: Vec<_> =
                 batches[answers.len()..].iter().take(REQUESTS_PER_ENTRY).map(task).collect();
             let drafted =
-                self.machines[0].draft(&tasks).unwrap_or_else(|why| panic!("{why}: {tasks:?}"));
+                self.machines[0].draft(&tasks).unwrap_or_else(|error| panic!("{error}: {tasks:?}"));
             for applied in &drafted.applied {
-                answers.push(applied.outcomes.iter().map(|one| one.result.clone()).collect());
+                answers
+                    .push(applied.outcomes.iter().map(|outcome| outcome.result.clone()).collect());
             }
             self.drafted.push(drafted);
             if !self.machines[0].has_draft() {
@@ -111,7 +112,7 @@ impl Subject for Machines {
         let options = QueryOptions { transaction: request.transaction, ..QueryOptions::default() };
         let never: Gone = Arc::new(|| false);
         let outcomes = self.machines[1].readers().query(&request.statements, &options, &never);
-        let outcomes = outcomes.unwrap_or_else(|why| panic!("{why}: {request:?}"));
+        let outcomes = outcomes.unwrap_or_else(|error| panic!("{error}: {request:?}"));
         outcomes.into_iter().map(|outcome| outcome.result).collect()
     }
 
@@ -126,7 +127,7 @@ impl Subject for Machines {
     }
 
     fn load_sql(&mut self, sql: &str) {
-        let path = self.folder.path().join("script");
+        let path = self.dir.path().join("script");
         fs::write(&path, sql).unwrap();
         let drafted = self.machines[0].draft_script(Stamp::default(), &path).unwrap();
         let result = &drafted.applied[0].outcomes[0].result;
@@ -145,16 +146,21 @@ fn write(machine: &mut StateMachine, drafted: &[Drafted]) -> Vec<Written> {
         event_bytes: None,
         changes: Changes::Here(0..0),
     };
-    let mut entries: Vec<_> = drafted.iter().map(|one| (entry(one), one.changes())).collect();
+    let mut entries: Vec<_> = drafted.iter().map(|draft| (entry(draft), draft.changes())).collect();
     let mut tasks = Vec::new();
-    for (place, (pages, changes)) in (1..).zip(&mut entries) {
-        tasks.push(PagesTask { id: next(machine, place), stamp: Stamp::default(), pages, changes });
+    for (offset, (pages, changes)) in (1..).zip(&mut entries) {
+        tasks.push(PagesTask {
+            id: next_entry_id(machine, offset),
+            stamp: Stamp::default(),
+            pages,
+            changes,
+        });
     }
     machine.write_pages(&mut tasks).unwrap()
 }
 
-fn next(machine: &StateMachine, place: u64) -> EntryId {
-    EntryId { term: 1, index: machine.applied().index + place }
+fn next_entry_id(machine: &StateMachine, offset: u64) -> EntryId {
+    EntryId { term: 1, index: machine.applied().index + offset }
 }
 
 fn pin(machine: &mut StateMachine) -> Snapshot {

@@ -36,7 +36,7 @@ enum Route {
 
 /// The transaction that the server adds.
 #[derive(Clone, Copy, PartialEq)]
-enum Added {
+enum AddedTx {
     None,
     ForLoad,
     OnRequest,
@@ -72,7 +72,7 @@ fn statements(migration: &[&str]) -> Vec<String> {
 
 /// Returns the steps with the pragma inserted at each position, and also without the pragma.
 fn with_pragma(steps: &[&'static str], pragma: &'static str) -> Vec<Vec<&'static str>> {
-    let at = |place| [&steps[..place], &[pragma], &steps[place..]].concat();
+    let at = |position| [&steps[..position], &[pragma], &steps[position..]].concat();
     (0..steps.len()).map(at).chain([steps.to_vec()]).collect()
 }
 
@@ -85,32 +85,33 @@ fn plain(migration: &[&str], setting: &str) -> Children {
 
 /// Whether OFF is the last of the pragmas before `step`.
 fn is_turned_off(migration: &[&str], step: &str) -> bool {
-    let before = migration.iter().take_while(|it| **it != step);
-    before.filter(|it| [ON, OFF].contains(it)).last() == Some(&OFF)
+    let before = migration.iter().take_while(|item| **item != step);
+    before.filter(|item| [ON, OFF].contains(item)).last() == Some(&OFF)
 }
 
 /// Returns the fewest and the most child rows that may remain.
-fn bounds(migration: &[&str], setting: &str, added: Added) -> [Children; 2] {
+fn bounds(migration: &[&str], setting: &str, added: AddedTx) -> [Children; 2] {
     let mut fewest = plain(migration, setting);
-    if added == Added::None {
+    if added == AddedTx::None {
         return [fewest; 2];
     }
-    if added == Added::OnRequest {
+    if added == AddedTx::OnRequest {
         let mut wrapped = migration.to_vec();
-        wrapped.retain(|it| !["BEGIN", "COMMIT"].contains(it));
-        let begun_at = |place| {
-            let (before, inside) = wrapped.split_at(place);
+        wrapped.retain(|item| !["BEGIN", "COMMIT"].contains(item));
+        let begun_at = |position| {
+            let (before, inside) = wrapped.split_at(position);
             plain(&[before, &["BEGIN"], inside, &["COMMIT"]].concat(), setting)
         };
         // For a DELETE, an ON at the start counts as if it came before BEGIN.
-        let first = migration.iter().take_while(|it| [ON, OFF].contains(it)).count();
+        let first = migration.iter().take_while(|item| [ON, OFF].contains(item)).count();
         let ([a, b, c], later) = (begun_at(0), begun_at(first));
         let kept = [a.max(later[0]), b.max(later[1]), c.min(later[2])];
         fewest = [0, 1, 2].map(|at| fewest[at].max(kept[at]));
     }
     let mut most = fewest;
     for (at, step) in ["a", "b", DELETE].into_iter().enumerate() {
-        let follows_off = migration.iter().take_while(|it| **it != step).any(|it| *it == OFF);
+        let follows_off =
+            migration.iter().take_while(|item| **item != step).any(|item| *item == OFF);
         if is_turned_off(migration, step) {
             (fewest[at], most[at]) = (1, 1);
         } else if follows_off && step != DELETE {
@@ -141,26 +142,26 @@ fn send(server: &Server, route: Route, statements: &[String]) {
     assert!(reply.status() == 200 && !reply.text().contains("error"), "{text}: {}", reply.text());
 }
 
-fn compare(routes: &[Route], added: Added, frames: &[&[&'static str]]) {
+fn compare(routes: &[Route], added: AddedTx, frames: &[&[&'static str]]) {
     let migrations = frames.iter().flat_map(|steps| with_pragma(steps, OFF));
     let migrations: Vec<_> = migrations.flat_map(|steps| with_pragma(&steps, ON)).collect();
     for (flag, setting) in [("-fk=false", OFF), ("-fk", ON)] {
-        let queue = format!("-write-queue-tx={}", added == Added::OnRequest);
+        let queue = format!("-write-queue-tx={}", added == AddedTx::OnRequest);
         let server = Options::default().flags(&[flag, &queue, "-write-queue-timeout=1ms"]).start();
         for migration in &migrations {
             let [fewest, most] = bounds(migration, setting, added);
             for route in routes {
                 server.execute(&[&schema()]);
                 send(&server, *route, &statements(migration));
-                let ours: Children =
+                let actual: Children =
                     serde_json::from_value(server.query(CHILDREN)[0].take()).unwrap();
                 assert!(
-                    (0..3).all(|at| (fewest[at]..=most[at]).contains(&ours[at])),
-                    "{route:?} {flag} {migration:?} leaves {ours:?}, not {fewest:?} to {most:?}"
+                    (0..3).all(|at| (fewest[at]..=most[at]).contains(&actual[at])),
+                    "{route:?} {flag} {migration:?} leaves {actual:?}, not {fewest:?} to {most:?}"
                 );
                 // Only in these cases does the pragma outlast its request, so that it must be
                 // reset.
-                if added == Added::None && matches!(route, Route::Array(_) | Route::Text(_)) {
+                if added == AddedTx::None && matches!(route, Route::Array(_) | Route::Text(_)) {
                     server.execute(&[setting]);
                 }
             }
@@ -182,12 +183,12 @@ fn requests_sessions_and_scripts_migrate_as_plain_sqlite_does() {
         Route::Client(&["script", "-"]),
         Route::Client(&["--batch"]),
     ];
-    compare(&routes, Added::None, &[BARE, IN_BEGIN]);
+    compare(&routes, AddedTx::None, &[BARE, IN_BEGIN]);
 }
 
 #[test]
 fn a_load_keeps_the_rows_that_plain_sqlite_keeps() {
-    compare(&[Route::Text("/db/load")], Added::ForLoad, &[BARE, IN_BEGIN, IN_SAVEPOINT]);
+    compare(&[Route::Text("/db/load")], AddedTx::ForLoad, &[BARE, IN_BEGIN, IN_SAVEPOINT]);
 }
 
 #[test]
@@ -198,7 +199,7 @@ fn a_request_with_transaction_keeps_the_rows_that_plain_sqlite_keeps() {
         Route::Array("/db/request?transaction"),
         Route::Array("/db/execute?queue&wait"),
     ];
-    compare(&routes, Added::OnRequest, &[BARE, IN_SAVEPOINT]);
+    compare(&routes, AddedTx::OnRequest, &[BARE, IN_SAVEPOINT]);
 }
 
 #[test]
@@ -207,5 +208,5 @@ fn a_script_with_transaction_keeps_the_rows_that_plain_sqlite_keeps() {
         Route::Client(&["script", "--transaction", "-"]),
         Route::Client(&["script", "--transaction", "--once", "-"]),
     ];
-    compare(&routes, Added::OnRequest, &[BARE, IN_BEGIN, IN_SAVEPOINT]);
+    compare(&routes, AddedTx::OnRequest, &[BARE, IN_BEGIN, IN_SAVEPOINT]);
 }

@@ -22,10 +22,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use self::machines::Machines;
-use self::play::{Tally, play};
+use self::play::{Tally, run_seed};
 use self::servers::Servers;
 use crate::support::environment_number;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::skipping::skip;
 
 /// Runs `JUDGE_SEEDS` seeds, starting at `JUDGE_FIRST`, and further seeds until `JUDGE_MINUTES`
@@ -37,22 +37,22 @@ fn every_answer_is_that_of_plain_sqlite() {
     let until = Instant::now() + Duration::from_mins(environment_number("JUDGE_MINUTES", 0));
     let mut tally = Tally::default();
     for seed in (first..).take_while(|seed| *seed < end || Instant::now() < until) {
-        play(seed, &mut Machines::new(), &mut tally);
+        run_seed(seed, &mut Machines::new(), &mut tally);
     }
-    say(&format!("from seed {first}: {tally}"));
+    print_stderr(&format!("from seed {first}: {tally}"));
     tally.assert_varied();
 }
 
 /// In this seed, an ALTER fails after SQLite has parsed an index of an analyzed table.
 #[test]
 fn a_failed_alter_changes_no_later_plan() {
-    play(1_798_000_033, &mut Machines::new(), &mut Tally::default());
+    run_seed(1_798_000_033, &mut Machines::new(), &mut Tally::default());
 }
 
 /// In this seed, the first request fails in a file that has free pages despite `auto_vacuum=FULL`.
 #[test]
 fn a_failed_request_keeps_the_pages_that_an_automatic_vacuum_has_moved() {
-    play(1_798_000_052, &mut Machines::new(), &mut Tally::default());
+    run_seed(1_798_000_052, &mut Machines::new(), &mut Tally::default());
 }
 
 #[test]
@@ -70,9 +70,9 @@ fn on_servers(nodes: usize) {
     let first = environment_number("JUDGE_FIRST", 1000 * nodes as u64);
     let mut tally = Tally::default();
     for seed in first..first + environment_number("JUDGE_SEEDS", 3) {
-        play(seed, &mut servers, &mut tally);
+        run_seed(seed, &mut servers, &mut tally);
     }
-    say(&format!("{nodes} nodes, from seed {first}: {tally}"));
+    print_stderr(&format!("{nodes} nodes, from seed {first}: {tally}"));
     tally.assert_varied();
 }
 
@@ -86,6 +86,7 @@ fn valgrind_finds_no_bad_access_to_memory() {
         .env("JUDGE_SEEDS", "3")
         .output();
     let Ok(output) = output else { return skip("valgrind is not installed") };
-    let [said, found] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    assert!(output.status.success() && said.contains(" 1 passed"), "{said}{found}");
+    let [stdout, stderr] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    assert!(output.status.success() && stdout.contains(" 1 passed"), "{stdout}{stderr}");
 }

@@ -107,7 +107,7 @@ fn owned(value: ValueRef<'_>) -> Value {
 
 /// The kind of backup that is compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Copy {
+pub(super) enum BackupKind {
     File,
     /// An SQL dump, which does not preserve the page size, the encoding or the index samples in
     /// `sqlite_stat4`.
@@ -115,7 +115,7 @@ pub(super) enum Copy {
 }
 
 /// Returns everything that a user can see of a database, as sorted lines with one row each.
-pub(super) fn contents(path: &Path, copy: Copy) -> Vec<String> {
+pub(super) fn contents(path: &Path, kind: BackupKind) -> Vec<String> {
     let connection = Connection::open(path).unwrap();
     let tables =
         "SELECT name, wr FROM pragma_table_list WHERE schema = 'main' AND name <> 'sqlite_schema'
@@ -125,12 +125,12 @@ pub(super) fn contents(path: &Path, copy: Copy) -> Vec<String> {
     let mut queries: Vec<String> = SEARCHES.iter().map(|&sql| sql.to_owned()).collect();
     for (name, is_without_rowid) in tables.unwrap().map(Result::unwrap) {
         let row_id = if is_without_rowid || name.starts_with("sqlite_") { "" } else { "rowid," };
-        if copy == Copy::File || name != "sqlite_stat4" {
+        if kind == BackupKind::File || name != "sqlite_stat4" {
             queries.push(format!("SELECT {row_id} * FROM {name}"));
         }
     }
     let mut pragmas = vec!["user_version"];
-    if copy == Copy::File {
+    if kind == BackupKind::File {
         pragmas.extend(["page_size", "auto_vacuum", "encoding", "integrity_check"]);
     }
     queries.extend(pragmas.iter().map(|pragma| format!("PRAGMA {pragma}")));

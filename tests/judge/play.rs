@@ -13,12 +13,12 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::files;
 use super::generator::{Generator, Request};
-use super::plain::{Answer, Copy, Plain, contents};
-use crate::support::golden::say;
+use super::plain::{Answer, BackupKind, Plain, contents};
+use crate::support::golden::print_stderr;
 
 const ROUNDS: usize = 30;
-const WRITES_AT_ONCE_MAX: usize = 10;
-const READS_A_ROUND: usize = 5;
+const CONCURRENT_WRITES_MAX: usize = 10;
+const READS_PER_ROUND: usize = 5;
 
 /// The system under test: Quorlite, either in-process or as a cluster.
 pub(super) trait Subject {
@@ -72,108 +72,108 @@ struct SeedRun<'a> {
     generator: Generator,
     plain: Plain,
     /// The database file of plain SQLite. Temporary files are created next to it.
-    truth: &'a Path,
+    reference: &'a Path,
     /// The SQL so far, which `JUDGE_SHOW=1` prints after a failure.
     history: Vec<String>,
 }
 
-pub(super) fn play(seed: u64, subject: &mut dyn Subject, tally: &mut Tally) {
-    let folder = tempfile::tempdir().unwrap();
-    let truth = &folder.path().join("truth");
-    let (generator, plain) = (Generator::new(seed), Plain::new(truth));
+pub(super) fn run_seed(seed: u64, subject: &mut dyn Subject, tally: &mut Tally) {
+    let dir = tempfile::tempdir().unwrap();
+    let reference = &dir.path().join("truth");
+    let (generator, plain) = (Generator::new(seed), Plain::new(reference));
     tally.seeds += 1;
     let mut seed_run =
-        SeedRun { seed, subject, tally, generator, plain, truth, history: Vec::new() };
-    files::make(&mut seed_run.generator, truth);
-    seed_run.subject.restore(&fs::read(truth).unwrap());
+        SeedRun { seed, subject, tally, generator, plain, reference, history: Vec::new() };
+    files::make(&mut seed_run.generator, reference);
+    seed_run.subject.restore(&fs::read(reference).unwrap());
     // SQLite cannot change the page size in WAL mode, and ROLLBACK TO fails on a stale header.
     let renew = "PRAGMA journal_mode=DELETE; BEGIN IMMEDIATE; COMMIT";
-    Connection::open(truth).unwrap().execute_batch(renew).unwrap();
+    Connection::open(reference).unwrap().execute_batch(renew).unwrap();
     for _ in 0..ROUNDS {
         seed_run.round();
     }
-    seed_run.copies();
+    seed_run.check_backups();
 }
 
 impl SeedRun<'_> {
     fn round(&mut self) {
-        let count = 1 + self.generator.below(WRITES_AT_ONCE_MAX);
+        let count = 1 + self.generator.below(CONCURRENT_WRITES_MAX);
         let requests = (0..count).map(|_| self.generator.write()).collect();
         for (request, answer) in self.subject.write(requests) {
-            self.judge(&request, answer, OpenFlags::default());
+            self.check_answer(&request, answer, OpenFlags::default());
         }
-        for _ in 0..READS_A_ROUND {
+        for _ in 0..READS_PER_ROUND {
             let request = self.generator.read();
             let answer = self.subject.read(&request);
-            self.judge(&request, answer, OpenFlags::SQLITE_OPEN_READ_ONLY);
+            self.check_answer(&request, answer, OpenFlags::SQLITE_OPEN_READ_ONLY);
         }
     }
 
-    fn judge(&mut self, request: &Request, found: Answer, flags: OpenFlags) {
+    fn check_answer(&mut self, request: &Request, actual: Answer, flags: OpenFlags) {
         self.history.push(format!("{request:?}"));
         let expected = self.plain.run(request, flags);
-        assert_eq!(found.len(), expected.len(), "{request:?}\n{found:?}\n{expected:?}");
-        for (statement, (found, expected)) in
-            request.statements.iter().zip(found.into_iter().zip(expected))
+        assert_eq!(actual.len(), expected.len(), "{request:?}\n{actual:?}\n{expected:?}");
+        for (statement, (actual, expected)) in
+            request.statements.iter().zip(actual.into_iter().zip(expected))
         {
             self.tally.statements += 1;
             self.tally.errors += u64::from(matches!(expected, StatementResult::Failed(_)));
             self.tally.plans += u64::from(statement.sql.starts_with("EXPLAIN"));
             let has_inserted =
                 !matches!(expected, StatementResult::Written { last_insert_id: 0, .. });
-            let [found, expected] =
-                [found, expected].map(|it| essence(statement, it, has_inserted));
+            let [actual, expected] =
+                [actual, expected].map(|result| normalise(statement, result, has_inserted));
             assert!(
-                found == expected,
-                "{statement:?}\nQuorlite: {found:?}\nSQLite:   {expected:?}"
+                actual == expected,
+                "{statement:?}\nQuorlite: {actual:?}\nSQLite:   {expected:?}"
             );
         }
     }
 
     /// Compares the backups and the dump with the reference database, both directly and after
     /// loading them into Quorlite.
-    fn copies(&mut self) {
+    fn check_backups(&mut self) {
         let (backups, dump) = (self.subject.backups(), self.subject.dump());
         for backup in &backups {
-            self.compare("the backup", backup, Copy::File);
+            self.compare("the backup", backup, BackupKind::File);
         }
-        let by_sqlite = self.truth.with_file_name("by-sqlite");
+        let by_sqlite = self.reference.with_file_name("by-sqlite");
         Connection::open(&by_sqlite).unwrap().execute_batch(&dump).unwrap();
-        self.compare("the dump in SQLite", &fs::read(by_sqlite).unwrap(), Copy::Dump);
+        self.compare("the dump in SQLite", &fs::read(by_sqlite).unwrap(), BackupKind::Dump);
 
-        let empty = self.truth.with_file_name("empty");
-        let truth = Connection::open(self.truth).unwrap();
+        let empty = self.reference.with_file_name("empty");
+        let reference = Connection::open(self.reference).unwrap();
         let encoding: String =
-            truth.pragma_query_value(None, "encoding", |row| row.get(0)).unwrap();
+            reference.pragma_query_value(None, "encoding", |row| row.get(0)).unwrap();
         // Loading SQL keeps the database's encoding, which determines how a blob reads as text.
         let sql = format!("PRAGMA encoding='{encoding}'; CREATE TABLE t(a); DROP TABLE t");
         Connection::open(&empty).unwrap().execute_batch(&sql).unwrap();
         self.subject.restore(&fs::read(empty).unwrap());
         self.subject.load_sql(&dump);
         for backup in self.subject.backups() {
-            self.compare("the loaded dump", &backup, Copy::Dump);
+            self.compare("the loaded dump", &backup, BackupKind::Dump);
         }
 
         self.subject.restore(&backups[0]);
-        self.plain = Plain::new(self.truth);
+        self.plain = Plain::new(self.reference);
         self.round();
         for backup in self.subject.backups() {
-            self.compare("the restored backup", &backup, Copy::File);
+            self.compare("the restored backup", &backup, BackupKind::File);
         }
     }
 
-    fn compare(&mut self, what: &str, file: &[u8], copy: Copy) {
-        let path = self.truth.with_file_name("copy");
+    fn compare(&mut self, what: &str, file: &[u8], kind: BackupKind) {
+        let path = self.reference.with_file_name("copy");
         fs::write(&path, file).unwrap();
-        let (found, expected) = (contents(&path, copy), contents(self.truth, copy));
+        let (actual, expected) = (contents(&path, kind), contents(self.reference, kind));
         let only = |these: &[String], other: &[String]| -> Vec<String> {
             these.iter().filter(|line| !other.contains(line)).take(5).cloned().collect()
         };
         assert!(
-            found == expected,
+            actual == expected,
             "{what} has {:#?}\nand lacks {:#?}",
-            only(&found, &expected),
-            only(&expected, &found)
+            only(&actual, &expected),
+            only(&expected, &actual)
         );
         self.tally.copies += 1;
         self.tally.rows += expected.len();
@@ -184,15 +184,22 @@ impl Drop for SeedRun<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             if std::env::var_os("JUDGE_SHOW").is_some() {
-                say(&self.history.join("\n"));
+                print_stderr(&self.history.join("\n"));
             }
-            say(&format!("to repeat it: JUDGE_SHOW=1 scripts/simulate --sqlite 0 {}", self.seed));
+            print_stderr(&format!(
+                "to repeat it: JUDGE_SHOW=1 scripts/simulate --sqlite 0 {}",
+                self.seed
+            ));
         }
     }
 }
 
 /// Removes the parts of a result that may legitimately differ between Quorlite and SQLite.
-fn essence(statement: &Statement, result: StatementResult, has_inserted: bool) -> StatementResult {
+fn normalise(
+    statement: &Statement,
+    result: StatementResult,
+    has_inserted: bool,
+) -> StatementResult {
     let begins = |words: &[&str]| words.iter().any(|word| statement.sql.starts_with(word));
     match result {
         // As in rqlite, a counter that this request has not set keeps the value from an earlier
@@ -215,8 +222,9 @@ fn essence(statement: &Statement, result: StatementResult, has_inserted: bool) -
             StatementResult::Rows(rows)
         }
         // VACUUM gives its temporary database a random name.
-        StatementResult::Failed(why) => StatementResult::Failed(
-            why.split(' ')
+        StatementResult::Failed(message) => StatementResult::Failed(
+            message
+                .split(' ')
                 .filter(|word| !word.starts_with("vacuum_"))
                 .collect::<Vec<_>>()
                 .join(" "),

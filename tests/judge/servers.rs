@@ -23,7 +23,7 @@ pub(super) struct Servers {
 impl Servers {
     pub(super) fn start(nodes: usize) -> Option<Self> {
         let cluster =
-            Cluster::start(Plan { nodes, network: NetworkKind::Nothing, ..Plan::steady() })?;
+            Cluster::start(Plan { nodes, network: NetworkKind::Loopback, ..Plan::steady() })?;
         Some(Self { cluster, reads: 0 })
     }
 
@@ -36,7 +36,7 @@ impl Servers {
 impl Subject for Servers {
     fn restore(&mut self, file: &[u8]) {
         self.load(file);
-        send(self.cluster.node(1), "execute", &Request::of("PRAGMA foreign_keys=OFF"));
+        send(self.cluster.node(1), "execute", &Request::from_sql("PRAGMA foreign_keys=OFF"));
     }
 
     fn write(&mut self, requests: Vec<Request>) -> Vec<(Request, Answer)> {

@@ -27,23 +27,30 @@ use crate::transport::{Inbox as _, Known};
 
 /// The SQL that stands in for the backup of `-auto-restore`. In a cluster without that flag, it is
 /// the first write.
-pub(super) const TABLE: &str = "CREATE TABLE IF NOT EXISTS rows(id INTEGER PRIMARY KEY, n, b)";
+pub(super) const CREATE_TABLE: &str =
+    "CREATE TABLE IF NOT EXISTS rows(id INTEGER PRIMARY KEY, n, b)";
 
 /// The state of a node's background threads.
 #[derive(Default)]
 pub(super) struct Background {
-    next: u64,
+    next_run_at: u64,
     poll_state: PollState,
     watch: MembershipWatch,
-    restarts: Arc<AtomicBool>,
+    wants_restart: Arc<AtomicBool>,
 }
 
 impl Background {
-    pub(super) fn process(&self) -> ProcessHooks {
-        let restarts = Arc::clone(&self.restarts);
-        let restart = Box::new(move || restarts.store(true, Ordering::Relaxed));
+    pub(super) fn process_hooks(&self) -> ProcessHooks {
+        let wants_restart = Arc::clone(&self.wants_restart);
+        let restart = Box::new(move || wants_restart.store(true, Ordering::Relaxed));
         let (lacking_flags, outcome) = (Box::new(Vec::new), None);
-        ProcessHooks { restart, report: |_| (), restart_error: || None, lacking_flags, outcome }
+        ProcessHooks {
+            restart,
+            report: |_| (),
+            restart_error: || None,
+            missing_flags: lacking_flags,
+            outcome,
+        }
     }
 }
 
@@ -60,23 +67,23 @@ impl World {
         lock(&self.call_network.cut).clone_from(&self.cut);
         let (node, now) = (&mut self.nodes[at], self.now);
         let background = &mut node.running.as_mut().expect("it runs").background;
-        if background.restarts.load(Ordering::Relaxed) {
+        if background.wants_restart.load(Ordering::Relaxed) {
             self.count("restarts in place");
             return self.kill(at);
         }
-        if now < background.next {
+        if now < background.next_run_at {
             return;
         }
-        background.next = now + self.random.between(ELECTION / 2, ELECTION);
-        let (join_state, host) = (&handle.inner.monitor.join_state, &NonBlockingHost::of(&handle));
+        background.next_run_at = now + self.random.between(ELECTION / 2, ELECTION);
+        let (join_state, host) = (&handle.inner.monitor.join_state, &NonBlockingHost::new(&handle));
         let mut flags = node.flags.clone();
         if handle.cluster().members.is_empty() {
             flags.join.extend(join_state.recalled());
         }
-        flags.join.extend(files::rejoins_at(&node.folder).expect("it can be read"));
+        flags.join.extend(files::pending_rejoin_address(&node.dir).expect("it can be read"));
         // Make only one attempt to join, because the rest of the simulation stands still during a
         // call.
-        let (leave_marker, (_, stop)) = (&LeaveMarker::read(&node.folder), bounded(0));
+        let (leave_marker, (_, stop)) = (&LeaveMarker::read(&node.dir), bounded(0));
         let stop = &stop;
         let caller = &SimulatedCaller(Arc::clone(&self.call_network), at);
         let joining = Joiner { leave_marker, settings: &flags, join_state, host, caller, stop };
@@ -85,25 +92,25 @@ impl World {
         if handle.superseded().is_none() {
             joining.check_record(&mut background.watch);
         }
-        if handle.is_caught_up() && !background.restarts.load(Ordering::Relaxed) {
-            files::remove_order(&node.folder).expect("it can be removed");
+        if handle.is_caught_up() && !background.wants_restart.load(Ordering::Relaxed) {
+            files::remove_order(&node.dir).expect("it can be removed");
         }
         if handle.is_restoring() && !handle.monitor().is_database_empty() {
-            handle.monitor().note_restored();
+            handle.monitor().record_restored();
             node.is_restoring = false;
             handle.end_restoring();
         } else if handle.is_restoring() {
-            propose(&handle.inner, &json!([TABLE]).to_string());
+            propose(&handle.inner, &json!([CREATE_TABLE]).to_string());
         }
-        self.ask_for_rank(at, &handle);
+        self.deliver_priority_request(at, &handle);
     }
 
     /// Delivers the node's next request for a peer's leadership priority, and hands it the reply.
-    fn ask_for_rank(&mut self, at: usize, handle: &Handle) {
+    fn deliver_priority_request(&mut self, at: usize, handle: &Handle) {
         let Ok(inquiry) = handle.inner.shared.rank_queue.1.try_recv() else { return };
-        let place = self.nodes.iter().position(|node| node.address == inquiry.address);
-        let place = place.filter(|to| !self.cut.contains(&(at, *to)));
-        let report = place.and_then(|to| {
+        let peer = self.nodes.iter().position(|node| node.address == inquiry.address);
+        let peer = peer.filter(|to| !self.cut.contains(&(at, *to)));
+        let report = peer.and_then(|to| {
             self.enter(to);
             let parts = &mut self.nodes[to].running.as_mut()?.parts;
             let (reply, report) = oneshot::channel();
@@ -121,16 +128,16 @@ impl World {
 
     /// Whether the listener of `target` refuses a request, as `Inbound` does.
     pub(super) fn refuses(&self, target: usize, flight: &InFlight) -> bool {
-        let (Some(from), Some(to)) = (self.handle(flight.from.place), &self.nodes[target].running)
+        let (Some(from), Some(to)) = (self.handle(flight.from.index), &self.nodes[target].running)
         else {
             return true;
         };
-        let (sender, own) = (&from.inner.own, &to.parts.handle.inner.own);
-        if sender.id() != &flight.from.id || own.cluster().is_empty() {
+        let (sender, receiver) = (&from.inner.transport, &to.parts.handle.inner.transport);
+        if sender.id() != &flight.from.id || receiver.cluster().is_empty() {
             return true;
         }
-        if sender.cluster() != own.cluster() {
-            own.complain_of_cluster(&flight.from.id, &flight.to);
+        if sender.cluster() != receiver.cluster() {
+            receiver.warn_other_cluster(&flight.from.id, &flight.to);
             return true;
         }
         let (Packet::Message(_, index, _) | Packet::Append { membership_index: index, .. }) =
@@ -141,7 +148,7 @@ impl World {
         match to.inbox.knows(&flight.from.id, *index) {
             Known::Stranger => true,
             Known::Removed { .. } => false,
-            Known::Member => sender.recovery() < own.recovery(),
+            Known::Member => sender.recovery() < receiver.recovery(),
         }
     }
 }

@@ -6,12 +6,12 @@ use std::io::Read as _;
 
 use rusqlite::Connection;
 
-use super::invariants::state_of;
+use super::invariants::read_state;
 use super::node::{PendingPin, RunningNode};
 use super::world::World;
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::{self, Snapshot};
-use crate::node::messages::WriterOrder;
+use crate::node::messages::WriterMessage;
 use crate::raft::Index;
 
 /// The longest time that a snapshot stays pinned, in milliseconds. Several transactions commit
@@ -33,7 +33,7 @@ impl RunningNode {
         let inner = &self.parts.handle.inner;
         let connection = snapshot::connect(&inner.readers.path()).expect("the database opens");
         let (reply, pinned) = oneshot::channel();
-        inner.orders.send(WriterOrder::Pin { connection, reply }).expect("the writer is there");
+        inner.writer.send(WriterMessage::Pin { connection, reply }).expect("the writer is there");
         pinned
     }
 }
@@ -75,7 +75,7 @@ impl World {
                 let file = node.home.path().join("backup");
                 std::fs::write(&file, read_all(*pages)).expect("a file can be written");
                 let copy = Connection::open(format!("file:{}?immutable=1", file.display()));
-                self.invariants.compare(index, state_of(&copy.expect("a backup opens")).0, at);
+                self.invariants.compare(index, read_state(&copy.expect("a backup opens")).0, at);
                 return self.count("backups");
             }
             other => other,

@@ -34,20 +34,20 @@ pub(super) struct CallNetwork {
 pub(super) struct SimulatedCaller(pub(super) Arc<CallNetwork>, pub(super) usize);
 
 impl PeerCaller for SimulatedCaller {
-    fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
-        let is_whole = |(to, _): &(usize, Handle)| {
+    fn call(&self, address: &str, name: &str, request: &Value) -> Result<Value, JoinError> {
+        let is_reachable = |(to, _): &(usize, Handle)| {
             let cut = lock(&self.0.cut);
             !cut.contains(&(self.1, *to)) && !cut.contains(&(*to, self.1))
         };
-        let found = lock(&self.0.nodes).get(address).cloned().filter(is_whole);
+        let peer = lock(&self.0.nodes).get(address).cloned().filter(is_reachable);
         let (_, handle) =
-            found.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
-        let host = NonBlockingHost::of(&handle);
+            peer.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
+        let host = NonBlockingHost::new(&handle);
         let answer = if name == "join" {
             let join_state = &handle.inner.monitor.join_state;
-            calls::answer(name, question, join_state, &host).map_err(Into::into)
+            calls::answer(name, request, join_state, &host).map_err(Into::into)
         } else {
-            host.0.dispatch(name, question)
+            host.0.dispatch(name, request)
         };
         answer.map_err(|error| {
             let (status, text) = (Neighbours::error_status(&*error), error.to_string());
@@ -62,7 +62,7 @@ impl PeerCaller for SimulatedCaller {
 pub(super) struct NonBlockingHost(Neighbours, Handle);
 
 impl NonBlockingHost {
-    pub(super) fn of(handle: &Handle) -> Self {
+    pub(super) fn new(handle: &Handle) -> Self {
         Self(Neighbours::new(handle.clone()), handle.clone())
     }
 }

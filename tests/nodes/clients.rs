@@ -35,7 +35,7 @@ enum PendingRequest {
     /// A restore whose file is being replicated to a majority.
     Replicating {
         at: usize,
-        life: u64,
+        boot_count: u64,
         staged: Arc<StagedBody>,
         held: Receiver<Result<(), ProposeError>>,
     },
@@ -48,12 +48,12 @@ enum PendingRequest {
 
 pub(super) struct Clients {
     waiting: Vec<PendingRequest>,
-    next: i64,
+    last_row_id: i64,
     has_table: bool,
     /// The log index of each row acknowledged since the last restore.
     pub(super) acknowledged: BTreeMap<i64, Index>,
     /// A restore may have replaced the rows acknowledged up to this index.
-    replaced: Index,
+    replaced_up_to: Index,
     /// The file that is restored.
     file: Vec<u8>,
     /// How many rows in a thousand are large, usually several hundred kilobytes.
@@ -68,10 +68,10 @@ impl Clients {
     pub(super) fn new(large: u64) -> Self {
         Self {
             waiting: Vec::new(),
-            next: 100,
+            last_row_id: 100,
             has_table: false,
             acknowledged: BTreeMap::new(),
-            replaced: 0,
+            replaced_up_to: 0,
             file: make_file(),
             large,
             rows: 0,
@@ -79,13 +79,13 @@ impl Clients {
         }
     }
 
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Describes the pending requests.
     pub(super) fn describe(&self) -> String {
-        let what = |request: &PendingRequest| match request {
+        let label = |request: &PendingRequest| match request {
             PendingRequest::Table(_) => "for a table".to_owned(),
             PendingRequest::Insert { id, .. } => format!("for row {id}"),
             PendingRequest::Replicating { at, .. } => {
@@ -93,12 +93,12 @@ impl Clients {
             }
             PendingRequest::Load { .. } => "for a restore".to_owned(),
         };
-        let waiting: Vec<String> = self.waiting.iter().map(what).collect();
+        let waiting: Vec<String> = self.waiting.iter().map(label).collect();
         format!("clients wait {waiting:?}")
     }
 
     /// Whether a restore is pending, which may remove any row at any time.
-    pub(super) fn restores(&self) -> bool {
+    pub(super) fn is_restoring(&self) -> bool {
         self.waiting.iter().any(|request| matches!(request, PendingRequest::Load { .. }))
     }
 
@@ -107,8 +107,8 @@ impl Clients {
     }
 
     /// Sends a request to `node` if it is the leader. `loads` in a thousand requests are restores.
-    pub(super) fn ask(&mut self, node: &mut Node, random: &mut Random, loads: u64) {
-        let (at, life) = (node.place, node.life);
+    pub(super) fn send_request(&mut self, node: &mut Node, random: &mut Random, loads: u64) {
+        let (at, boot_count) = (node.index, node.boot_count);
         let Some(running) = &mut node.running else { return };
         let inner = &running.parts.handle.inner;
         if self.waiting.len() >= WAITING_MAX || !inner.shared.consensus.is_leading() {
@@ -120,7 +120,8 @@ impl Clients {
             self.waiting.push(PendingRequest::Table(reply));
         } else if random.chance(loads) {
             let upload = &mut self.file.as_slice();
-            let staged = inner.loads.stage(upload, Accept::File, crate::os::PastUse::MayShorten);
+            let staged =
+                inner.loads.stage(upload, Accept::File, crate::os::UndoTrimming::MayShorten);
             // The same file may be staged already.
             let Ok(Some(staged)) = staged else { return };
             let (reply, held) = bounded(1);
@@ -128,21 +129,21 @@ impl Clients {
             inner.events.send(ConsensusEvent::ReplicateBody { sha256, reply }).expect("it runs");
             self.waiting.push(PendingRequest::Replicating {
                 at,
-                life,
+                boot_count,
                 staged: Arc::new(staged),
                 held,
             });
         } else {
-            self.next += 1;
+            self.last_row_id += 1;
             let bytes = match random.below(1000) {
                 draw if draw < self.large / 50 => random.between(4 << 20, 20 << 20),
                 draw if draw < self.large => random.between(100_000, 900_000),
                 _ => random.between(1, 2_000),
             };
-            let text = "x".repeat(super::random::place(bytes));
+            let text = "x".repeat(super::random::to_usize(bytes));
             let sql = "INSERT INTO rows VALUES(?, ?, ?)";
-            let reply = propose(inner, &json!([[sql, self.next, bytes, text]]).to_string());
-            self.waiting.push(PendingRequest::Insert { id: self.next, reply });
+            let reply = propose(inner, &json!([[sql, self.last_row_id, bytes, text]]).to_string());
+            self.waiting.push(PendingRequest::Insert { id: self.last_row_id, reply });
         }
     }
 
@@ -158,7 +159,8 @@ impl Clients {
             PendingRequest::Table(reply) => match reply.try_recv() {
                 Err(TryRecvError::Empty) => self.waiting.push(PendingRequest::Table(reply)),
                 Ok(Ok(answer)) => {
-                    let has_failed = |it: &Outcome| matches!(it.result, StatementResult::Failed(_));
+                    let has_failed =
+                        |outcome: &Outcome| matches!(outcome.result, StatementResult::Failed(_));
                     self.has_table |= !answer.outcomes.iter().any(has_failed);
                 }
                 Ok(Err(_)) | Err(TryRecvError::Disconnected) => {}
@@ -167,23 +169,23 @@ impl Clients {
                 Err(TryRecvError::Empty) => self.waiting.push(PendingRequest::Insert { id, reply }),
                 Ok(Ok(answer)) => {
                     let result = &answer.outcomes[0].result;
-                    if let StatementResult::Failed(why) = result {
+                    if let StatementResult::Failed(message) = result {
                         // A large row can fail on a nearly full disk. Nothing was written then.
-                        assert_eq!(why, "database or disk is full", "row {id}");
+                        assert_eq!(message, "database or disk is full", "row {id}");
                         return;
                     }
                     self.rows += 1;
-                    if answer.index > self.replaced {
+                    if answer.index > self.replaced_up_to {
                         self.acknowledged.insert(id, answer.index);
                     }
                 }
                 Ok(Err(_)) | Err(TryRecvError::Disconnected) => {}
             },
-            PendingRequest::Replicating { at, life, staged, held } => match held.try_recv() {
+            PendingRequest::Replicating { at, boot_count, staged, held } => match held.try_recv() {
                 Err(crossbeam_channel::TryRecvError::Empty) => {
-                    self.waiting.push(PendingRequest::Replicating { at, life, staged, held });
+                    self.waiting.push(PendingRequest::Replicating { at, boot_count, staged, held });
                 }
-                Ok(Ok(())) if nodes[at].life == life => {
+                Ok(Ok(())) if nodes[at].boot_count == boot_count => {
                     let Some(running) = &nodes[at].running else { return };
                     let work = staged.work(Replaces::Anything);
                     let command = Command { stamp: Stamp::default(), work };
@@ -204,14 +206,14 @@ impl Clients {
                 }
                 Ok(Ok(answer)) => {
                     self.loads += 1;
-                    self.replace(answer.index);
+                    self.forget_rows_up_to(answer.index);
                 }
                 // These errors occur before the entry is written to any log.
                 Ok(Err(
                     ProposeError::NotLeader | ProposeError::Refused(_) | ProposeError::NoRoom(_),
                 )) => {}
                 Ok(Err(_)) | Err(TryRecvError::Disconnected) => {
-                    self.replace(last);
+                    self.forget_rows_up_to(last);
                 }
             },
         }
@@ -219,8 +221,8 @@ impl Clients {
 
     /// Stops expecting the rows acknowledged up to `index`, because a restore may have replaced
     /// them.
-    fn replace(&mut self, index: Index) {
-        self.replaced = self.replaced.max(index);
+    fn forget_rows_up_to(&mut self, index: Index) {
+        self.replaced_up_to = self.replaced_up_to.max(index);
         self.acknowledged.retain(|_, row| *row > index);
     }
 }
@@ -241,8 +243,8 @@ pub(super) fn propose(inner: &super::super::handle::HandleInner, payload: &str) 
 
 /// Builds the file that the clients restore. It is in WAL mode, like a backup of a node.
 fn make_file() -> Vec<u8> {
-    let folder = tempfile::tempdir().expect("a temporary directory can be made");
-    let path = folder.path().join("file");
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let path = dir.path().join("file");
     let connection = Connection::open(&path).expect("it is made");
     let sql = "PRAGMA journal_mode=WAL;
         CREATE TABLE rows(id INTEGER PRIMARY KEY, n INTEGER, b TEXT);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::world::World;
 use crate::command::Command;
-use crate::node::messages::WriterOrder;
+use crate::node::messages::WriterMessage;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::AnswerReceiver;
 use crate::node::{Handle, WriteOptions};
@@ -48,11 +48,11 @@ pub(super) struct StateClients {
     acknowledged: Vec<(i64, Index)>,
     states: BTreeMap<Index, Arc<ClusterState>>,
     /// The applied index and the settings version last observed on each node.
-    shown: BTreeMap<NodeId, (Index, u64)>,
+    observed: BTreeMap<NodeId, (Index, u64)>,
 }
 
 impl StateClients {
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
     }
 }
@@ -61,8 +61,9 @@ fn propose(handle: &Handle, edit: impl FnOnce(&mut ClusterState)) -> AnswerRecei
     let before = handle.cluster_state().get();
     let (mut after, (reply, answer)) = (ClusterState::clone(&before), oneshot::channel());
     edit(&mut after);
-    let request = WriterRequest::of_state(before.change_to(&after), reply, WriteOptions::default());
-    handle.inner.orders.send(WriterOrder::Run(request)).expect("it runs");
+    let request =
+        WriterRequest::for_state_change(before.change_to(&after), reply, WriteOptions::default());
+    handle.inner.writer.send(WriterMessage::Run(request)).expect("it runs");
     answer
 }
 
@@ -109,7 +110,8 @@ impl World {
         };
         let (state, applied) = (handle.cluster_state().get(), handle.progress().1);
         let now = (applied, state.settings_version());
-        let before = clients.shown.insert(handle.inner.own.id().clone(), now).unwrap_or_default();
+        let before =
+            clients.observed.insert(handle.inner.transport.id().clone(), now).unwrap_or_default();
         assert!(before.1 <= now.1, "node {at} has set its settings back: {before:?} to {now:?}");
         // States cannot be compared by index after a takeover (a manual failover), because an index
         // then no longer identifies one entry.
@@ -119,8 +121,8 @@ impl World {
         let known = clients.states.entry(applied).or_insert_with(|| Arc::clone(&state));
         assert_eq!(*known, state, "the states differ after entry {applied}");
         let users = state.all::<User>();
-        let places = users.values().map(|user| user.0 + 1).max().unwrap_or(0);
-        assert_eq!(places, users.len(), "a change has missed another");
+        let expected_users = users.values().map(|user| user.0 + 1).max().unwrap_or(0);
+        assert_eq!(expected_users, users.len(), "a change has missed another");
         for (id, _) in clients.acknowledged.iter().filter(|(_, index)| *index <= applied) {
             assert!(users.contains_key(&id.to_string()), "node {at} lacks user {id}");
         }

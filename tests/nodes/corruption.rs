@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
-use super::random::{Random, place};
+use super::random::{Random, to_usize};
 use super::world::World;
 use crate::db::mark::Mark;
 use crate::db::readers::Readers;
@@ -46,22 +46,22 @@ impl SparePages {
     pub(super) fn connect(self: &Arc<Self>, at: usize, readers: &Arc<Readers>) {
         lock(&self.peers).insert(at, Arc::downgrade(readers));
         let spares = Arc::clone(self);
-        let source: PageSource = Arc::new(move |id, takes| {
+        let source: PageSource = Arc::new(move |id, offer| {
             let Some(good) = spares.find(at, id) else { return };
             let mut garbled = good.clone();
             garbled[PAGE_BYTES - CORRUPT.len()..].copy_from_slice(CORRUPT);
-            if id.sum % 2 == 0 || !takes(garbled, "a bad link") {
-                takes(good, "a good copy");
+            if id.sum % 2 == 0 || !offer(garbled, "a bad link") {
+                offer(good, "a good copy");
             }
         });
         readers.healer().set_source(Some(source));
     }
 
-    fn find(&self, asker: usize, id: PageId) -> Option<Vec<u8>> {
+    fn find(&self, requester: usize, id: PageId) -> Option<Vec<u8>> {
         let peers = lock(&self.peers).clone();
-        let mut others = peers.into_iter().filter(|(at, _)| *at != asker);
-        let of_peer = others.find_map(|(_, peer)| peer.upgrade()?.find_page(id));
-        of_peer.or_else(|| lock(&self.pages).get(&(id.page, id.sum)).cloned())
+        let mut others = peers.into_iter().filter(|(at, _)| *at != requester);
+        let from_peer = others.find_map(|(_, peer)| peer.upgrade()?.find_page(id));
+        from_peer.or_else(|| lock(&self.pages).get(&(id.page, id.sum)).cloned())
     }
 
     /// Damages a random page with a few bad bytes, a zeroed sector, an older version of the page or
@@ -74,13 +74,14 @@ impl SparePages {
         let page = u32::try_from(offset + 1).expect("it is small");
         let read = |offset: u64| {
             let (file, mut bytes) = (File::open(database), vec![0; PAGE_BYTES]);
-            let read = file.and_then(|it| it.read_exact_at(&mut bytes, offset * PAGE_BYTES as u64));
+            let read =
+                file.and_then(|file| file.read_exact_at(&mut bytes, offset * PAGE_BYTES as u64));
             read.map(|()| bytes).expect("it can be read")
         };
         let (mut bytes, mut spared) = (read(offset), lock(&self.pages));
         let older = spared.range((page, 0)..(page + 1, 0)).next().map(|(_, old)| old.clone());
         spared.insert((page, crc32c::crc32c(&bytes).max(1)), bytes.clone());
-        let at = place(random.below((PAGE_BYTES - CORRUPT.len()) as u64));
+        let at = to_usize(random.below((PAGE_BYTES - CORRUPT.len()) as u64));
         match (random.below(4), older) {
             (0, Some(older)) => bytes = older,
             (1, _) => bytes = read(other),
@@ -95,14 +96,14 @@ impl SparePages {
 pub(super) fn assert_intact(bytes: &[u8]) {
     // The rows are long runs of one letter, so this search skips most bytes quickly.
     let is_corrupt =
-        bytes.split(|byte| *byte == CORRUPT[0]).any(|it| it.starts_with(&CORRUPT[1..]));
+        bytes.split(|byte| *byte == CORRUPT[0]).any(|part| part.starts_with(&CORRUPT[1..]));
     assert!(!is_corrupt, "a rotten page has left its node");
 }
 
 /// Writes `bytes` at `offset` without changing the file's modification time.
 fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
     let file = File::options().write(true).open(path).expect("it opens");
-    let time = file.metadata().and_then(|found| found.modified()).expect("it has a time");
+    let time = file.metadata().and_then(|metadata| metadata.modified()).expect("it has a time");
     file.write_all_at(bytes, offset).and_then(|()| file.set_modified(time)).expect("it is written");
 }
 
@@ -111,7 +112,7 @@ fn flip(path: &Path, random: &mut Random) {
     let bytes = fs::read(path).unwrap_or_default();
     if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
         let at = random.below(last as u64 + 1);
-        overwrite(path, at, &[bytes[place(at)] ^ 1]);
+        overwrite(path, at, &[bytes[to_usize(at)] ^ 1]);
     }
 }
 
@@ -120,7 +121,7 @@ fn damage_log(path: &Path, random: &mut Random) {
     let bytes = fs::read(path).expect("it can be read");
     let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     let at = random.below(last as u64 + 1);
-    let rest = &bytes[place(at)..];
+    let rest = &bytes[to_usize(at)..];
     let damaged = match at % 4 {
         0 => vec![0; rest.len()],
         1 => vec![u8::MAX; rest.len()],
@@ -137,14 +138,14 @@ impl World {
             && self.random.chance(200)
         {
             let cluster = running.parts.handle.inner.shared.consensus.raft().membership.cluster;
-            let is_log_spared = !cluster.is_empty() && self.can_spare_disk() && self.has_all_logs();
+            let may_damage_log = !cluster.is_empty() && self.can_lose_disk() && self.has_all_logs();
             self.kill(at);
-            let folder = self.nodes[at].folder.clone();
-            if is_log_spared {
+            let dir = self.nodes[at].dir.clone();
+            if may_damage_log {
                 // Record the cluster id, as a real node does when it joins.
-                let own = IdentityFile::read(&folder).ok().flatten();
-                own.expect("it has run").bind(&cluster).expect("it is its cluster");
-                let files = fs::read_dir(folder.join("raft")).expect("it is there").flatten();
+                let identity = IdentityFile::read(&dir).ok().flatten();
+                identity.expect("it has run").bind(&cluster).expect("it is its cluster");
+                let files = fs::read_dir(dir.join("raft")).expect("it is there").flatten();
                 let mut logs: Vec<_> = files.map(|file| file.path()).collect();
                 logs.retain(|path| path.extension().is_some_and(|ending| ending == "log"));
                 logs.sort();
@@ -153,13 +154,13 @@ impl World {
                 self.count("damaged logs");
             }
             let small = ["identity", "identity.copy", "db/mark", "db/mark.spare"];
-            flip(&folder.join(small[place(self.random.below(4))]), &mut self.random);
+            flip(&dir.join(small[to_usize(self.random.below(4))]), &mut self.random);
             self.count("damaged marks and identities");
         }
-        let folder = self.nodes[at].folder.join("db");
-        let Ok(mark) = Mark::read(&folder) else { return };
+        let dir = self.nodes[at].dir.join("db");
+        let Ok(mark) = Mark::read(&dir) else { return };
         for _ in 0..self.random.between(1, PAGES_MAX) {
-            self.spares.damage_page(&mark.path(&folder), &mut self.random);
+            self.spares.damage_page(&mark.path(&dir), &mut self.random);
             self.count("damaged pages");
         }
     }
@@ -167,7 +168,10 @@ impl World {
     /// Whether the node whose log was damaged last has recovered.
     fn has_all_logs(&self) -> bool {
         self.log_loss.is_none_or(|(at, last)| {
-            self.nodes[at].running.as_ref().is_some_and(|it| it.parts.writer.applied() > last)
+            self.nodes[at]
+                .running
+                .as_ref()
+                .is_some_and(|running| running.parts.writer.applied() > last)
         })
     }
 }

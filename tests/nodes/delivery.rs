@@ -28,10 +28,10 @@ impl World {
         flight.due = self.now + self.random.between(0, 10);
         if self.random.chance(self.plan.drops) {
             self.count("messages lost");
-            let is_kept = self.random.chance(500);
-            if !is_kept {
+            let is_only_delayed = self.random.chance(500);
+            if !is_only_delayed {
                 let packet = lost(&flight.packet, false);
-                let from = Endpoint { id: flight.to, place: usize::MAX, life: 0 };
+                let from = Endpoint { id: flight.to, index: usize::MAX, boot_count: 0 };
                 self.reply_after(&from, &flight.from, packet, ELECTION);
                 return;
             }
@@ -75,20 +75,21 @@ impl World {
     /// failure for its sender and returns `None`.
     fn target_of(&mut self, flight: &InFlight) -> Option<usize> {
         if let Some(back) = &flight.back {
-            let node = &self.nodes[back.place];
-            return (node.life == back.life && node.running.is_some()).then_some(back.place);
+            let node = &self.nodes[back.index];
+            return (node.boot_count == back.boot_count && node.running.is_some())
+                .then_some(back.index);
         }
-        let at = |node: &Node| Some(&node.address) == flight.address.as_ref();
-        let target = self.nodes.iter().position(at);
-        let is_cut = target.is_some_and(|target| self.cut.contains(&(flight.from.place, target)));
+        let has_address = |node: &Node| Some(&node.address) == flight.address.as_ref();
+        let target = self.nodes.iter().position(has_address);
+        let is_cut = target.is_some_and(|target| self.cut.contains(&(flight.from.index, target)));
         let endpoint = target.and_then(|target| self.nodes[target].endpoint());
-        let is_shut =
+        let is_blocked =
             is_cut || (self.finds_peers && target.is_some_and(|at| self.refuses(at, flight)));
-        if endpoint.is_some_and(|endpoint| endpoint.id == flight.to) && !is_shut {
+        if endpoint.is_some_and(|endpoint| endpoint.id == flight.to) && !is_blocked {
             return target;
         }
         let is_refused = !is_cut && target.is_some_and(|at| self.nodes[at].running.is_none());
-        let from = Endpoint { id: flight.to.clone(), place: usize::MAX, life: 0 };
+        let from = Endpoint { id: flight.to.clone(), index: usize::MAX, boot_count: 0 };
         let after = if is_refused { 0 } else { ELECTION };
         self.reply_after(&from, &flight.from, lost(&flight.packet, is_refused), after);
         None
@@ -97,28 +98,28 @@ impl World {
     fn receive(&mut self, at: usize, flight: InFlight) {
         let now = self.now;
         let InFlight { from, to, packet, .. } = flight;
-        let own = self.nodes[at].endpoint().expect("it runs");
+        let receiver = self.nodes[at].endpoint().expect("it runs");
         let running = self.nodes[at].running.as_mut().expect("it runs");
         let inbox = &running.inbox;
         if let Packet::Message(_, index, _) | Packet::Append { membership_index: index, .. } =
             &packet
             && let Known::Removed { index } = inbox.knows(&from.id, *index)
         {
-            self.reply(&own, &from, lost(&packet, false));
-            return self.reply(&own, &from, Packet::Removed(index));
+            self.reply(&receiver, &from, lost(&packet, false));
+            return self.reply(&receiver, &from, Packet::Removed(index));
         }
         match packet {
             Packet::Message(message, _, tag) => {
-                let asks = matches!(
+                let expects_reply = matches!(
                     message.payload,
                     Payload::PreVote { .. } | Payload::Vote { .. } | Payload::Heartbeat { .. }
                 );
                 let (sender, answer) = ReplySlot::open();
                 inbox.deliver_tagged(from.id.clone(), message, Vec::new(), tag, sender);
-                if asks {
+                if expects_reply {
                     let until = now + MESSAGE_MAX;
                     running.waiting_peers.push(WaitingPeer {
-                        who: from,
+                        peer: from,
                         answer,
                         until,
                         is_append: false,
@@ -138,26 +139,26 @@ impl World {
                 inbox.deliver_tagged(from.id.clone(), message, entries, tag, sender);
                 let until = now + APPEND_MAX;
                 running.waiting_peers.push(WaitingPeer {
-                    who: from,
+                    peer: from,
                     answer,
                     until,
                     is_append: true,
                 });
             }
             Packet::Body { sha256, bytes, before } => {
-                running.take_body(&sha256, &bytes);
+                running.receive_body(&sha256, &bytes);
                 self.count("bodies handed over");
-                self.reply(&own, &from, Packet::BodyHeld(sha256));
+                self.reply(&receiver, &from, Packet::BodyHeld(sha256));
                 if let Some(before) = before {
-                    let (address, back, packet) = (None, Some(own), *before);
+                    let (address, back, packet) = (None, Some(receiver), *before);
                     self.flights.push(InFlight { due: now, from, to, address, back, packet });
                 }
             }
             Packet::FullSnapshot(copy) => {
                 let last = copy.last;
-                running.take_snapshot(&from, copy);
+                running.receive_snapshot(&from, copy);
                 self.count("copies of the database sent");
-                self.reply(&own, &from, Packet::SnapshotTaken(last));
+                self.reply(&receiver, &from, Packet::SnapshotTaken(last));
             }
             answer => running.receive_answer(&from, answer),
         }
@@ -165,16 +166,17 @@ impl World {
 
     /// Transfers a body that an append needs before the append is delivered.
     fn send_body(&mut self, from: &Endpoint, to: NodeId, sha256: &str, before: Packet) {
-        let sender = &self.nodes[from.place];
-        let is_there = sender.life == from.life;
-        let body = if is_there { sender.running.as_ref() } else { None };
+        let sender = &self.nodes[from.index];
+        let has_not_restarted = sender.boot_count == from.boot_count;
+        let body = if has_not_restarted { sender.running.as_ref() } else { None };
         let bytes = body.and_then(|running| read_body(&*running.body_refs, sha256));
-        let own = Endpoint { id: to.clone(), place: usize::MAX, life: 0 };
+        let receiver = Endpoint { id: to.clone(), index: usize::MAX, boot_count: 0 };
         let Some(bytes) = bytes else {
             let packet = lost(&before, false);
-            return self.reply(&own, from, packet);
+            return self.reply(&receiver, from, packet);
         };
-        let address = sender.running.as_ref().and_then(|it| lock(&it.outbox).address_of(&to));
+        let address =
+            sender.running.as_ref().and_then(|running| lock(&running.outbox).address_of(&to));
         let packet =
             Packet::Body { sha256: sha256.to_owned(), bytes, before: Some(Box::new(before)) };
         let from = from.clone();
@@ -222,7 +224,7 @@ impl RunningNode {
         }
     }
 
-    fn take_body(&self, sha256: &str, bytes: &[u8]) {
+    fn receive_body(&self, sha256: &str, bytes: &[u8]) {
         if !self.inbox.holds_body(sha256) {
             let body = self.store(bytes, Staging::finish);
             assert_eq!(body.sha256, sha256, "it is what was held");
@@ -230,7 +232,7 @@ impl RunningNode {
         }
     }
 
-    fn take_snapshot(&self, from: &Endpoint, copy: FullSnapshot) {
+    fn receive_snapshot(&self, from: &Endpoint, copy: FullSnapshot) {
         let FullSnapshot { term, tag, last, membership, settings, bytes } = copy;
         let Body { sha256, bytes, path } = self.store(&bytes, Staging::finish_apart);
         let snapshot = ReceivedSnapshot { last, membership, settings, path, bytes, sha256 };

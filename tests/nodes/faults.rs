@@ -2,14 +2,14 @@
 //! `FaultPlan`.
 
 use super::node::{ELECTION, Node};
-use super::random::place;
+use super::random::to_usize;
 use super::world::World;
 use crate::node::cluster::changes::ChangeRequest;
-use crate::node::messages::{ConsensusEvent, WriterOrder};
+use crate::node::messages::{ConsensusEvent, WriterMessage};
 
 /// The chance that a leader stops receiving during a COMMIT, as a multiple of the chance of a
 /// partition at any step.
-const AMID_COMMIT: u64 = 100;
+const COMMIT_FAULT_FACTOR: u64 = 100;
 
 impl World {
     pub(super) fn happens(&mut self, in_a_million: u64) -> bool {
@@ -20,7 +20,7 @@ impl World {
     /// sends the entry, but cannot learn the outcome. A cut link never has that effect, because it
     /// lets responses through.
     pub(super) fn disturb_commit(&mut self, at: usize) {
-        if self.now < self.plan.length && self.happens(self.plan.partitions * AMID_COMMIT) {
+        if self.now < self.plan.length && self.happens(self.plan.partitions * COMMIT_FAULT_FACTOR) {
             self.nodes[at].deaf_until = self.now + self.random.between(1, 5 * ELECTION);
             self.count("leaders deaf amid a COMMIT");
         }
@@ -28,25 +28,26 @@ impl World {
 
     /// Whether the cluster can survive the loss of one disk. That needs at least three nodes, all
     /// running, and a committed membership in which each votes with its present disk.
-    pub(super) fn can_spare_disk(&self) -> bool {
-        let ids: Vec<_> = self.nodes.iter().filter_map(Node::endpoint).map(|it| it.id).collect();
+    pub(super) fn can_lose_disk(&self) -> bool {
+        let ids: Vec<_> =
+            self.nodes.iter().filter_map(Node::endpoint).map(|endpoint| endpoint.id).collect();
         let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());
-        let knows = running.any(|running| {
+        let all_are_voters = running.any(|running| {
             let raft = running.parts.handle.inner.shared.consensus.raft();
             let voters = raft.membership.configuration();
             raft.commit >= raft.membership_index && ids.iter().all(|id| voters.is_voter(id))
         });
-        knows && ids.len() == self.nodes.len() && ids.len() >= 3
+        all_are_voters && ids.len() == self.nodes.len() && ids.len() >= 3
     }
 
     /// Injects faults and operator actions at the rates of the plan.
     pub(super) fn inject_faults(&mut self) {
-        let at = place(self.random.below(self.nodes.len() as u64));
+        let at = to_usize(self.random.below(self.nodes.len() as u64));
         if self.happens(self.plan.kills) && self.nodes[at].running.is_some() {
             self.count("kills");
             self.kill(at);
         }
-        if self.plan.lost_disks > 0 && self.happens(self.plan.lost_disks) && self.can_spare_disk() {
+        if self.plan.lost_disks > 0 && self.happens(self.plan.lost_disks) && self.can_lose_disk() {
             self.count("lost disks");
             self.kill(at);
             self.nodes[at].wipe();
@@ -92,7 +93,7 @@ impl World {
         let mut done = Vec::new();
         if happens[0] {
             let (reply, _) = oneshot::channel();
-            inner.orders.send(WriterOrder::Checkpoint { trailing, reply }).expect("it runs");
+            inner.writer.send(WriterMessage::Checkpoint { trailing, reply }).expect("it runs");
             done.push("checkpoints");
         }
         if happens[1] && inner.shared.consensus.is_leading() {
@@ -106,6 +107,6 @@ impl World {
             inner.events.send(ConsensusEvent::Change { request, reply }).expect("it runs");
             done.push("removals");
         }
-        done.into_iter().for_each(|what| self.count(what));
+        done.into_iter().for_each(|event| self.count(event));
     }
 }

@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::background::TABLE;
+use super::background::CREATE_TABLE;
 use super::clients::propose;
 use super::cluster_state::add_user;
-use super::node::{ELECTION, Node, copy_folder};
-use super::random::place;
+use super::node::{ELECTION, Node, copy_dir};
+use super::random::to_usize;
 use super::world::World;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::identity::facts::LocalData;
@@ -49,20 +49,20 @@ impl World {
             rows += 1;
             self.write_row(rows);
             self.follow_advice(rows);
-            let at = place(self.random.below(self.machines() as u64));
+            let at = to_usize(self.random.below(self.machines() as u64));
             match self.random.below(8) {
                 0 | 1 => self.replace_disk(0),
                 2 => self.replace_disk(at),
                 3 => self.flash_image(at),
                 4 => self.copy_disk(at),
-                5 => self.take_over_behind_cut(at),
+                5 => self.take_over_in_partition(at),
                 6 => self.change_role(at),
                 _ => self.add_machine_with_data(),
             }
             let time = self.random.between(0, 8 * ELECTION);
-            self.pass(time, true);
+            self.run_for(time, true);
             self.cut.clear();
-            self.pass(NOTICE_MAX, false);
+            self.run_for(NOTICE_MAX, false);
             self.check_one_cluster();
         }
         self.follow_advice(rows);
@@ -78,34 +78,36 @@ impl World {
     }
 
     fn set_up_machines(&mut self) {
-        let machines = place(self.random.between(2, 4));
+        let machines = to_usize(self.random.between(2, 4));
         self.finds_peers = true;
         (self.plan.length, self.plan.statements) = (0, 0);
         self.plan.drops = self.plan.drops.min(30);
         self.nodes = (0..=machines).map(|at| Node::new(at, 0, &self.call_network)).collect();
-        let all: Vec<String> = self.nodes[..machines].iter().map(|it| it.address.clone()).collect();
+        let all: Vec<String> =
+            self.nodes[..machines].iter().map(|node| node.address.clone()).collect();
         let has_one_voter = self.random.chance(300);
         for node in &mut self.nodes[1..] {
-            node.flags.join = all.iter().filter(|it| **it != node.address).cloned().collect();
+            node.flags.join =
+                all.iter().filter(|address| **address != node.address).cloned().collect();
             node.flags.is_voter = self.random.chance(600) && !has_one_voter;
             node.priority = self.random.chance(300).then_some(90);
         }
         self.nodes[0].has_backup = self.random.chance(500);
         self.nodes[0].is_restoring = self.nodes[0].has_backup;
         self.starts = [(0, 0)].into();
-        self.pass(3 * ELECTION, false);
-        propose(&self.handle(0).expect("it runs").inner, &json!([TABLE]).to_string());
-        self.pass(ELECTION, false);
+        self.run_for(3 * ELECTION, false);
+        propose(&self.handle(0).expect("it runs").inner, &json!([CREATE_TABLE]).to_string());
+        self.run_for(ELECTION, false);
         self.starts.extend((1..machines).map(|at| (at, 0)));
     }
 
-    fn pass(&mut self, time: u64, has_faults: bool) {
+    fn run_for(&mut self, time: u64, has_faults: bool) {
         let until = self.now + time;
         while self.now < until {
             self.step_nodes();
             (0..self.nodes.len()).for_each(|at| self.run_background(at));
             self.check_reads();
-            let at = place(self.random.below(self.machines() as u64));
+            let at = to_usize(self.random.below(self.machines() as u64));
             if has_faults && self.happens(FAULT_RATE) && self.nodes[at].running.is_some() {
                 self.count("kills");
                 self.kill(at);
@@ -143,7 +145,7 @@ impl World {
         let flags = self.nodes[at].flags.clone();
         (self.nodes[at].flags.join, self.nodes[at].flags.is_voter) = (Vec::new(), true);
         let time = self.random.between(0, 7 * ELECTION);
-        self.pass(time, false);
+        self.run_for(time, false);
         self.nodes[at].flags = flags;
         self.stop(at);
     }
@@ -151,10 +153,10 @@ impl World {
     fn copy_disk(&mut self, at: usize) {
         self.count("copied disks");
         let spare = self.machines();
-        copy_folder(&self.nodes[at].folder, &self.nodes[spare].folder);
+        copy_dir(&self.nodes[at].dir, &self.nodes[spare].dir);
         self.nodes[spare].id = self.nodes[at].id.clone();
         self.expect_refusal("copies of one data directory", "a copy of a running member starts");
-        let packet = forget(&self.nodes[spare].folder).expect("the advice works");
+        let packet = forget(&self.nodes[spare].dir).expect("the advice works");
         assert!(packet.contains("nothing was deleted"));
         self.nodes[spare].id = spare.to_string();
         self.nodes[spare].empty_disk();
@@ -166,9 +168,9 @@ impl World {
         let flags = self.nodes[spare].flags.clone();
         (self.nodes[spare].flags.join, self.nodes[spare].flags.is_voter) = (Vec::new(), true);
         self.starts.insert(spare, 0);
-        self.pass(3 * ELECTION, false);
-        propose(&self.handle(spare).expect("it runs").inner, &json!([TABLE]).to_string());
-        self.pass(ELECTION, false);
+        self.run_for(3 * ELECTION, false);
+        propose(&self.handle(spare).expect("it runs").inner, &json!([CREATE_TABLE]).to_string());
+        self.run_for(ELECTION, false);
         self.stop(spare);
         self.starts.remove(&spare);
         self.nodes[spare].flags = flags;
@@ -181,18 +183,19 @@ impl World {
     fn expect_refusal(&mut self, words: &str, otherwise: &str) {
         let spare = self.machines();
         self.enter(spare);
-        let why = self.nodes[spare].start(self.now, &self.spares).expect_err(otherwise).to_string();
-        assert!(why.contains(words), "{why}");
-        lock(&self.call_network.refusals).push(why);
+        let message =
+            self.nodes[spare].start(self.now, &self.spares).expect_err(otherwise).to_string();
+        assert!(message.contains(words), "{message}");
+        lock(&self.call_network.refusals).push(message);
     }
 
     /// Cuts off node `at` and orders a takeover there, as an operator would who believes that the
     /// other nodes are dead. Those nodes continue if they are a majority.
-    fn take_over_behind_cut(&mut self, at: usize) {
+    fn take_over_in_partition(&mut self, at: usize) {
         self.cut_off(at);
-        self.pass(2 * ELECTION, false);
+        self.run_for(2 * ELECTION, false);
         self.order_takeover(at);
-        self.pass(6 * ELECTION, false);
+        self.run_for(6 * ELECTION, false);
     }
 
     /// Stops the node and writes a takeover request to its directory. The next start checks the
@@ -201,7 +204,7 @@ impl World {
         self.count("takeovers ordered");
         self.stop(at);
         let order = RecoveryOrder::Takeover { history: os::random_name(), ends_fork: false };
-        order.write(&self.nodes[at].folder).expect("it can be written");
+        order.write(&self.nodes[at].dir).expect("it can be written");
     }
 
     fn change_role(&mut self, at: usize) {
@@ -209,25 +212,26 @@ impl World {
         for (_, handle) in self.handles() {
             let is_voter = !handle.cluster().members[&at.to_string()].is_voter;
             let request = ChangeRequest::Assign { id: at.to_string(), is_voter };
-            super::calls::NonBlockingHost::of(&handle).change(request).ok();
+            super::calls::NonBlockingHost::new(&handle).change(request).ok();
         }
     }
 
     fn write_row(&mut self, id: i64) {
         let sql = json!([format!("INSERT OR IGNORE INTO rows VALUES({id}, 1, '')")]).to_string();
         for _ in 0..ROUNDS_MAX {
-            for (at, handle) in self.handles().into_iter().filter(|(_, it)| it.is_leader()) {
+            for (at, handle) in self.handles().into_iter().filter(|(_, handle)| handle.is_leader())
+            {
                 self.enter(at);
                 propose(&handle.inner, &sql);
                 if !self.has_users(&handle, id) {
                     add_user(&handle, id);
                 }
             }
-            self.pass(ELECTION, false);
+            self.run_for(ELECTION, false);
             if self
                 .handles()
                 .iter()
-                .any(|(_, it)| rows_of(it) == Some(id) && self.has_users(it, id))
+                .any(|(_, handle)| row_count(handle) == Some(id) && self.has_users(handle, id))
             {
                 return;
             }
@@ -242,32 +246,32 @@ impl World {
                 if self.is_one_cluster(rows) {
                     return;
                 }
-                self.pass(ELECTION, false);
+                self.run_for(ELECTION, false);
             }
             let holders: Vec<_> = self
                 .handles()
                 .into_iter()
-                .filter(|(_, it)| it.monitor().local_data() == LocalData::Written)
+                .filter(|(_, handle)| handle.monitor().local_data() == LocalData::Written)
                 .collect();
-            for (_, handle) in holders.iter().filter(|(_, it)| it.superseded().is_some()) {
+            for (_, handle) in holders.iter().filter(|(_, handle)| handle.superseded().is_some()) {
                 if let Ok(plan) = handle.monitor().plan(handle, RecoveryCommand::Rejoin) {
                     self.count("rejoins");
-                    handle.monitor().order(&plan).expect("it is allowed");
+                    handle.monitor().submit(&plan).expect("it is allowed");
                 }
             }
             let lacks_vote = |leader: &Handle| {
                 let known = leader.inner.shared.consensus.raft().membership;
                 let mut known = known.members.values().chain(known.left_out());
-                leader.is_leader() && known.any(|one| one.id == "0" && !one.is_voter)
+                leader.is_leader() && known.any(|member| member.id == "0" && !member.is_voter)
             };
-            if self.handle(0).is_some_and(|it| it.monitor().wiped_member_error().is_some())
-                && holders.iter().any(|(_, it)| lacks_vote(it))
+            if self.handle(0).is_some_and(|handle| handle.monitor().wiped_member_error().is_some())
+                && holders.iter().any(|(_, handle)| lacks_vote(handle))
             {
-                self.give_join_to_first();
+                self.restart_first_with_join();
             }
-            let members = holders.iter().filter(|(_, it)| !it.cluster().members.is_empty());
+            let members = holders.iter().filter(|(_, handle)| !handle.cluster().members.is_empty());
             let members: Vec<usize> = members.map(|(at, _)| *at).collect();
-            if !holders.iter().any(|(_, it)| it.is_leader()) && !members.is_empty() {
+            if !holders.iter().any(|(_, handle)| handle.is_leader()) && !members.is_empty() {
                 self.order_takeover(members[round % members.len()]);
             }
         }
@@ -276,29 +280,31 @@ impl World {
 
     /// Restarts node 0 with `-join`. This is needed if it was a read replica, because the cluster
     /// does not call a replica back: it would return as a voter.
-    fn give_join_to_first(&mut self) {
+    fn restart_first_with_join(&mut self) {
         self.count("replicas restarted with -join");
         self.stop(0);
-        forget(&self.nodes[0].folder).expect("the advice works");
-        let others = self.nodes[1..self.machines()].iter().map(|it| it.address.clone()).collect();
+        forget(&self.nodes[0].dir).expect("the advice works");
+        let others =
+            self.nodes[1..self.machines()].iter().map(|node| node.address.clone()).collect();
         let first = &mut self.nodes[0];
         (first.flags.join, first.has_backup, first.is_restoring) = (others, false, false);
     }
 
     fn is_one_cluster(&self, rows: i64) -> bool {
         let handles = self.handles();
-        let ids: BTreeSet<_> = handles.iter().map(|(_, it)| it.inner.own.id().clone()).collect();
-        let is_well = |handle: &Handle| {
+        let ids: BTreeSet<_> =
+            handles.iter().map(|(_, handle)| handle.inner.transport.id().clone()).collect();
+        let is_healthy = |handle: &Handle| {
             let raft = handle.inner.shared.consensus.raft();
-            let members = raft.membership.members.values().filter(|one| !one.is_joining);
+            let members = raft.membership.members.values().filter(|member| !member.is_joining);
             members.map(crate::node::Member::node_id).collect::<BTreeSet<_>>() == ids
                 && raft.commit == raft.last.index
                 && handle.has_leader()
                 && handle.superseded().is_none()
-                && rows_of(handle) == Some(rows)
+                && row_count(handle) == Some(rows)
                 && self.has_users(handle, rows)
         };
-        handles.len() == self.machines() && handles.iter().all(|(_, handle)| is_well(handle))
+        handles.len() == self.machines() && handles.iter().all(|(_, handle)| is_healthy(handle))
     }
 
     /// Asserts that no node answers reads without its data, and that no error advises removing
@@ -306,11 +312,11 @@ impl World {
     /// immediately that it was started by mistake.
     fn check_reads(&self) {
         for (at, handle) in self.handles() {
-            let is_excused =
+            let is_exempt =
                 handle.cluster().members.keys().eq([&at.to_string()]) && !handle.is_restoring();
             let reads_nothing =
                 handle.monitor().is_database_empty() && handle.absent_data().is_none();
-            assert!(!reads_nothing || is_excused, "node {at} answers reads without its data");
+            assert!(!reads_nothing || is_exempt, "node {at} answers reads without its data");
         }
         for text in lock(&self.call_network.refusals).drain(..) {
             assert!(!text.contains("empty data directory"), "it advises removing data: {text}");
@@ -318,8 +324,9 @@ impl World {
     }
 
     fn check_one_cluster(&self) {
-        let serves = |it: &Handle| it.is_leader() && it.absent_data().is_none();
-        let leaders: Vec<_> = self.handles().into_iter().filter(|(_, it)| serves(it)).collect();
+        let serves = |handle: &Handle| handle.is_leader() && handle.absent_data().is_none();
+        let leaders: Vec<_> =
+            self.handles().into_iter().filter(|(_, handle)| serves(handle)).collect();
         assert!(leaders.len() <= 1, "two clusters serve: {}", self.describe());
         for (at, handle) in leaders {
             let is_empty = handle.monitor().local_data() != LocalData::Written;
@@ -328,7 +335,7 @@ impl World {
     }
 }
 
-fn rows_of(handle: &Handle) -> Option<i64> {
+fn row_count(handle: &Handle) -> Option<i64> {
     let connection = handle.inner.readers.connect();
     connection.query_row("SELECT count(*) FROM rows", [], |row| row.get(0)).ok()
 }

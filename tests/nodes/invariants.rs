@@ -39,8 +39,8 @@ pub(super) struct Invariants {
 
 impl Invariants {
     /// Closes the connection to a stopped node's database.
-    pub(super) fn forget(&mut self, place: usize) {
-        self.open.remove(&place);
+    pub(super) fn forget(&mut self, at: usize) {
+        self.open.remove(&at);
     }
 
     /// Checks a node's state after a step of its writer. `before` is the path that its database had
@@ -50,24 +50,24 @@ impl Invariants {
         let applied = running.parts.writer.applied();
         let path = running.parts.handle.inner.readers.path();
         let file = std::fs::metadata(&path);
-        let names = file.expect("the database exists").nlink();
-        assert_eq!(names, 1, "a checkpoint of node {} would change a loaded file", node.place);
-        let (state, list) = self.ask(node, state_of);
-        self.compare(applied, state, node.place);
+        let links = file.expect("the database exists").nlink();
+        assert_eq!(links, 1, "a checkpoint of node {} would change a loaded file", node.index);
+        let (state, list) = self.with_connection(node, read_state);
+        self.compare(applied, state, node.index);
         self.serial.observe(applied, list, path != before);
     }
 
     /// Compares the state of a node or its backup with that of all others after the same entry.
-    pub(super) fn compare(&mut self, applied: Index, state: Fingerprint, place: usize) {
+    pub(super) fn compare(&mut self, applied: Index, state: Fingerprint, at: usize) {
         match self.states.get(&applied) {
             Some((known, other)) => {
                 assert!(
                     *known == state,
-                    "after entry {applied} node {other} had {known:?}, and node {place} has {state:?}"
+                    "after entry {applied} node {other} had {known:?}, and node {at} has {state:?}"
                 );
                 self.compared += 1;
             }
-            None => drop(self.states.insert(applied, (state, place))),
+            None => drop(self.states.insert(applied, (state, at))),
         }
         while self.states.len() > REMEMBERED {
             self.states.pop_first();
@@ -77,11 +77,11 @@ impl Invariants {
     /// Asserts that the node has every acknowledged row up to its applied index.
     pub(super) fn audit(&mut self, node: &Node, clients: &Clients) {
         let Some(running) = &node.running else { return };
-        if clients.restores() {
+        if clients.is_restoring() {
             return;
         }
         let applied = running.parts.writer.applied();
-        let found: BTreeSet<i64> = self.ask(node, |connection| {
+        let ids: BTreeSet<i64> = self.with_connection(node, |connection| {
             let Ok(mut all) = connection.prepare("SELECT id FROM rows") else {
                 return BTreeSet::new();
             };
@@ -90,28 +90,28 @@ impl Invariants {
         });
         for (id, index) in &clients.acknowledged {
             assert!(
-                *index > applied || found.contains(id),
+                *index > applied || ids.contains(id),
                 "row {id} was acknowledged as entry {index}, and node {} is at {applied} without it",
-                node.place
+                node.index
             );
         }
     }
 
-    fn ask<T>(&mut self, node: &Node, question: impl FnOnce(&Connection) -> T) -> T {
+    fn with_connection<T>(&mut self, node: &Node, read: impl FnOnce(&Connection) -> T) -> T {
         let running = node.running.as_ref().expect("it was asked whether it runs");
         let path = running.parts.handle.inner.readers.path();
-        let is_open = self.open.get(&node.place).is_some_and(|(known, _)| *known == path);
+        let is_open = self.open.get(&node.index).is_some_and(|(known, _)| *known == path);
         if !is_open {
             let connection = running.parts.handle.inner.readers.connect();
-            self.open.insert(node.place, (path, connection));
+            self.open.insert(node.index, (path, connection));
         }
-        question(&self.open[&node.place].1)
+        read(&self.open[&node.index].1)
     }
 }
 
 /// Returns the fingerprint of a database and its list (see `serializability`), and checks the sum
 /// of its accounts.
-pub(super) fn state_of(connection: &Connection) -> (Fingerprint, String) {
+pub(super) fn read_state(connection: &Connection) -> (Fingerprint, String) {
     let sql = "SELECT count(*), ifnull(sum(n), 0), ifnull(sum(id * (n % 1009)), 0) FROM rows";
     // The tables may not exist yet.
     let rows = connection.query_row(sql, [], |row| row.try_into()).unwrap_or((-1, 0, 0));

@@ -112,9 +112,9 @@ impl Outbound for SimulatedLinks {
     }
 
     fn withdraw_body(&self, sha256: &str) {
-        let is_it = |queue_item: &OutboxItem| matches!(queue_item, OutboxItem::Body(waiting) if waiting == sha256);
+        let is_withdrawn = |queue_item: &OutboxItem| matches!(queue_item, OutboxItem::Body(waiting) if waiting == sha256);
         let mut outbox = lock(&self.0);
-        outbox.waiting.retain(|(_, queue_item)| !is_it(queue_item));
+        outbox.waiting.retain(|(_, queue_item)| !is_withdrawn(queue_item));
         outbox.bodies.retain(|(_, waiting)| waiting != sha256);
     }
 
@@ -151,8 +151,8 @@ impl Outbound for SimulatedLinks {
 pub(super) struct Endpoint {
     pub(super) id: NodeId,
     /// The node's index in `World::nodes`.
-    pub(super) place: usize,
-    pub(super) life: u64,
+    pub(super) index: usize,
+    pub(super) boot_count: u64,
 }
 
 /// A node's whole database.

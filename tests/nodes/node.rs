@@ -47,7 +47,7 @@ pub(super) type PendingPin = oneshot::Receiver<Result<crate::db::snapshot::Snaps
 
 /// A peer that is waiting for this node's response.
 pub(super) struct WaitingPeer {
-    pub(super) who: Endpoint,
+    pub(super) peer: Endpoint,
     pub(super) answer: crate::transport::ReplyReceiver,
     pub(super) until: u64,
     pub(super) is_append: bool,
@@ -75,12 +75,12 @@ pub(super) struct RunningNode {
 }
 
 pub(super) struct Node {
-    pub(super) place: usize,
+    pub(super) index: usize,
     pub(super) address: String,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) home: TempDir,
     /// The number of times that the node has started.
-    pub(super) life: u64,
+    pub(super) boot_count: u64,
     pub(super) running: Option<RunningNode>,
     /// Seconds by which the node's clock is ahead.
     pub(super) clock_offset: u64,
@@ -100,24 +100,24 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(place: usize, clock_offset: u64, call_network: &Arc<CallNetwork>) -> Self {
-        let join = if place == 0 { Vec::new() } else { vec![ANY_NODE.to_owned()] };
+    pub(super) fn new(index: usize, clock_offset: u64, call_network: &Arc<CallNetwork>) -> Self {
+        let join = if index == 0 { Vec::new() } else { vec![ANY_NODE.to_owned()] };
         let memory = Path::new("/dev/shm");
         let home = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let home = home.expect("a temporary directory can be made");
         Self {
-            place,
-            address: format!("node-{place}:2"),
-            folder: home.path().join("0"),
+            index,
+            address: format!("node-{index}:2"),
+            dir: home.path().join("0"),
             home,
-            life: 0,
+            boot_count: 0,
             running: None,
             clock_offset,
             free_bytes: u64::MAX,
             paused_until: 0,
             deaf_until: 0,
             sync_time: 0,
-            id: place.to_string(),
+            id: index.to_string(),
             flags: ClusterSettings { is_voter: true, join, ..ClusterSettings::default() },
             priority: None,
             has_backup: false,
@@ -129,7 +129,7 @@ impl Node {
     fn settings(&self) -> Settings {
         let never = Duration::MAX;
         Settings {
-            directory: self.folder.clone(),
+            directory: self.dir.clone(),
             id: Some(self.id.clone()),
             raft_address: self.address.clone(),
             http_address: self.address.clone(),
@@ -153,7 +153,7 @@ impl Node {
     /// Starts the node from its files.
     pub(super) fn start(&mut self, now: u64, spares: &Arc<SparePages>) -> Result<(), StartError> {
         let settings = self.settings();
-        let caller = Arc::new(SimulatedCaller(Arc::clone(&self.call_network), self.place));
+        let caller = Arc::new(SimulatedCaller(Arc::clone(&self.call_network), self.index));
         startup::run_recovery_order(&settings, &*caller)?;
         let directory = startup::open(&settings, &*caller, None)?;
         let outbox = Arc::new(Mutex::new(SimulatedOutbox::default()));
@@ -164,9 +164,9 @@ impl Node {
         let (parts, (inbox, log, body_refs)) =
             assemble(directory, &settings, caller, connect).expect("its parts fit");
         let damage = parts.handle.inner.shared.damage();
-        assert!(damage.is_none(), "node {} starts, and {damage:?}", self.place);
-        spares.connect(self.place, &parts.handle.inner.readers);
-        self.life += 1;
+        assert!(damage.is_none(), "node {} starts, and {damage:?}", self.index);
+        spares.connect(self.index, &parts.handle.inner.readers);
+        self.boot_count += 1;
         let mut running = RunningNode {
             parts,
             inbox,
@@ -186,38 +186,38 @@ impl Node {
         running.parts.consensus.begin();
         running.parts.writer.begin();
         let handle = &running.parts.handle;
-        handle.monitor().set_process_hooks(running.background.process());
+        handle.monitor().set_process_hooks(running.background.process_hooks());
         self.priority.inspect(|priority| handle.set_priority(*priority));
-        lock(&self.call_network.nodes).insert(self.address.clone(), (self.place, handle.clone()));
+        lock(&self.call_network.nodes).insert(self.address.clone(), (self.index, handle.clone()));
         self.running = Some(running);
         Ok(())
     }
 
     /// Returns the node's identity as a sender, if it is running.
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
-        let id = self.running.as_ref()?.parts.handle.inner.own.id().clone();
-        Some(Endpoint { id, place: self.place, life: self.life })
+        let id = self.running.as_ref()?.parts.handle.inner.transport.id().clone();
+        Some(Endpoint { id, index: self.index, boot_count: self.boot_count })
     }
 
-    fn next_folder(&self) -> PathBuf {
-        self.home.path().join((self.life + 1).to_string())
+    fn next_dir(&self) -> PathBuf {
+        self.home.path().join((self.boot_count + 1).to_string())
     }
 
     /// Simulates SIGKILL. The next start sees the files as they are now.
     pub(super) fn kill(&mut self) {
         let Some(running) = self.running.take() else { return };
         lock(&self.call_network.nodes).remove(&self.address);
-        let next = self.next_folder();
+        let next = self.next_dir();
         if !next.exists() {
-            copy_folder(&self.folder, &next);
+            copy_dir(&self.dir, &next);
             let stored = StoredWatermark::read(&next.join("raft")).expect("it can be read");
             let (committed, applied) =
                 (stored.watermark().committed, running.parts.writer.applied());
-            assert!(committed.index >= applied, "node {} forgets entry {applied}", self.place);
+            assert!(committed.index >= applied, "node {} forgets entry {applied}", self.index);
         }
         drop(running);
-        fs::remove_dir_all(&self.folder).expect("its files can be removed");
-        self.folder = next;
+        fs::remove_dir_all(&self.dir).expect("its files can be removed");
+        self.dir = next;
     }
 
     /// Gives a stopped node an empty disk and the flag `-join`.
@@ -227,14 +227,14 @@ impl Node {
     }
 
     pub(super) fn empty_disk(&mut self) {
-        fs::remove_dir_all(&self.folder).expect("its files can be removed");
+        fs::remove_dir_all(&self.dir).expect("its files can be removed");
         self.is_restoring = self.has_backup;
     }
 
     /// Runs one turn of the writer. With `kill_after`, copies the files after that many writes.
     /// Returns true if that happened, in which case the caller must kill the node.
     pub(super) fn writer_turn(&mut self, kill_after: Option<u64>) -> bool {
-        let (from, to) = (self.folder.clone(), self.next_folder());
+        let (from, to) = (self.dir.clone(), self.next_dir());
         let running = self.running.as_mut().expect("it runs");
         let left = Rc::clone(&running.copy_after);
         left.set(kill_after.unwrap_or(u64::MAX));
@@ -243,7 +243,7 @@ impl Node {
             let now = countdown.get();
             countdown.set(now.saturating_sub(1));
             if now == 1 {
-                copy_folder(&from, &to);
+                copy_dir(&from, &to);
             }
         });
         running.parts.writer.turn(Duration::ZERO);
@@ -256,7 +256,7 @@ impl Node {
     pub(super) fn flush_outbox(
         &mut self,
         now: u64,
-        mut takes: impl FnMut() -> bool,
+        mut should_send: impl FnMut() -> bool,
     ) -> Vec<InFlight> {
         let Some(from) = self.endpoint() else { return Vec::new() };
         let Some(running) = &mut self.running else { return Vec::new() };
@@ -264,7 +264,7 @@ impl Node {
         let taken: Vec<(NodeId, OutboxItem, Option<String>)> = {
             let mut outbox = lock(&running.outbox);
             let waiting = std::mem::take(&mut outbox.waiting);
-            let (taken, left) = waiting.into_iter().partition::<Vec<_>, _>(|_| takes());
+            let (taken, left) = waiting.into_iter().partition::<Vec<_>, _>(|_| should_send());
             outbox.waiting = left;
             let address = |id: &NodeId| outbox.address_of(id);
             taken.into_iter().map(|(to, item)| (to.clone(), item, address(&to))).collect()
@@ -326,13 +326,13 @@ impl RunningNode {
                 continue;
             };
             let snapshot = pinned.expect("a snapshot can be pinned");
-            let standing = snapshot.standing().clone();
+            let applied_state = snapshot.standing().clone();
             let packet = Packet::FullSnapshot(FullSnapshot {
                 term,
                 tag,
-                last: standing.applied,
-                membership: standing.membership.clone(),
-                settings: standing.encode(),
+                last: applied_state.applied,
+                membership: applied_state.membership.clone(),
+                settings: applied_state.encode(),
                 bytes: read_all(open(snapshot)).into(),
             });
             let address = lock(&self.outbox).address_of(&to);
@@ -349,17 +349,17 @@ impl RunningNode {
     }
 }
 
-pub(super) fn copy_folder(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a folder can be made");
     for entry in fs::read_dir(from).expect("the folder is there") {
         let path = entry.expect("it can be read").path();
         let target = to.join(path.file_name().expect("it has a name"));
         if path.is_dir() {
-            copy_folder(&path, &target);
+            copy_dir(&path, &target);
         } else {
             fs::copy(&path, &target).expect("a file can be copied");
             // Recovery uses the modification time to detect outside changes to the database.
-            let time = fs::metadata(&path).and_then(|found| found.modified());
+            let time = fs::metadata(&path).and_then(|metadata| metadata.modified());
             let copy = fs::File::options().write(true).open(&target).expect("it is there");
             copy.set_modified(time.expect("it has a time")).expect("it can be set");
         }

@@ -1,6 +1,6 @@
 //! The faults and fault rates of one run of the node simulation, derived from its seed.
 
-use super::random::{Random, place};
+use super::random::{Random, to_usize};
 
 /// The parameters of a run. Rates are per million steps unless stated otherwise.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl FaultPlan {
             loads: rate(5, 150),
             large: rate(50, 600),
             torn: random.below(1_000),
-            nodes: [1, 2, 3, 3, 3, 4, 5][place(random.below(7))],
+            nodes: [1, 2, 3, 3, 3, 4, 5][to_usize(random.below(7))],
             length: random.between(20, 120) * 1_000,
         }
     }

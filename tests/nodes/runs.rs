@@ -17,20 +17,20 @@ const SEEDS: u64 = 6;
 const SHORT_LENGTH: u64 = 4_000;
 
 /// From this seed on, runs with an even seed have disk corruption.
-const ROTTEN_FROM: u64 = 1_000;
+const CORRUPTION_FROM: u64 = 1_000;
 
 /// Disk corruptions per million steps.
-const ROT: u64 = 8_000;
+const CORRUPTION_RATE: u64 = 8_000;
 
 /// Seeds from this value up to twice this value run `incidents`, and so does every fourth seed
 /// after that.
-const MISHAPS_FROM: u64 = 100_000;
+const INCIDENTS_FROM: u64 = 100_000;
 
 /// Seeds form blocks of this size, and the runs of every second block change the cluster state.
 const STATE_FROM: u64 = 50_000;
 
 /// The number of incidents in a run of `incidents`.
-const MISHAPS: usize = 5;
+const INCIDENTS_PER_RUN: usize = 5;
 
 /// Runs a seed. Returns the simulated milliseconds and event counts, or the failure.
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
@@ -38,16 +38,17 @@ fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
         let mut world = World::new(seed);
         // A run of `scripts/simulate` stays within one block, so high seeds also mix in changes of
         // the cluster state.
-        let is_mixed_in = seed >= 2 * MISHAPS_FROM && seed.is_multiple_of(3);
+        let is_mixed_in = seed >= 2 * INCIDENTS_FROM && seed.is_multiple_of(3);
         if (seed / STATE_FROM) % 2 == 1 || is_mixed_in {
             world.state_clients = Some(StateClients::default());
         }
-        if seed >= ROTTEN_FROM && seed.is_multiple_of(2) {
-            (world.plan.corruption, world.plan.removals) = (ROT, 0);
+        if seed >= CORRUPTION_FROM && seed.is_multiple_of(2) {
+            (world.plan.corruption, world.plan.removals) = (CORRUPTION_RATE, 0);
         }
-        if (MISHAPS_FROM..2 * MISHAPS_FROM).contains(&seed) || seed % 4 == 3 && seed >= MISHAPS_FROM
+        if (INCIDENTS_FROM..2 * INCIDENTS_FROM).contains(&seed)
+            || seed % 4 == 3 && seed >= INCIDENTS_FROM
         {
-            world.run_incidents(MISHAPS);
+            world.run_incidents(INCIDENTS_PER_RUN);
         } else {
             world.run();
         }
@@ -67,8 +68,8 @@ fn run_many(first: u64, count: u64, time: Duration) {
         match run(seed) {
             Ok((milliseconds, counts)) => {
                 hours += Duration::from_millis(milliseconds).as_secs_f64() / 3_600.0;
-                for (what, number) in counts {
-                    *total.entry(what).or_default() += number;
+                for (event, number) in counts {
+                    *total.entry(event).or_default() += number;
                 }
             }
             Err(text) => panic!("seed {seed}: {text}\nagain: scripts/simulate --nodes {seed}"),
@@ -85,10 +86,10 @@ const SEEDS_MAX: u64 = 20;
 /// Shows that the simulation can detect bugs at all.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn every_planted_mistake_is_found() {
+fn every_injected_bug_is_found() {
     // The expected message identifies the check, so that a failure with another cause does not
     // count.
-    for (flaw, first, words) in [
+    for (bug, first, message) in [
         (InjectedBug::AcknowledgesVoidEntry, 1, "was acknowledged"),
         (InjectedBug::UsedFileStaysBody, 1, "would change a loaded file"),
         (InjectedBug::WritesOnStaleRead, 3, "and wrote after"),
@@ -96,46 +97,46 @@ fn every_planted_mistake_is_found() {
         (InjectedBug::CommitAnsweredEarly, 1, "was acknowledged, and no node has it"),
         (InjectedBug::LostSlipsIntoAutocommit, 1, "half a transfer"),
         (InjectedBug::UnknownCountsAsLost, 1, "was rolled back, and it is there"),
-        (InjectedBug::ReadsUnchecked, ROTTEN_FROM, "rotten page"),
-        (InjectedBug::SumsFromDisk, ROTTEN_FROM, "rotten page"),
-        (InjectedBug::SumsLostInCrash, ROTTEN_FROM + 8, "does not tell"),
-        (InjectedBug::RepairsUnchecked, ROTTEN_FROM + 4, "rotten page"),
+        (InjectedBug::ReadsUnchecked, CORRUPTION_FROM, "rotten page"),
+        (InjectedBug::SumsFromDisk, CORRUPTION_FROM, "rotten page"),
+        (InjectedBug::SumsLostInCrash, CORRUPTION_FROM + 8, "does not tell"),
+        (InjectedBug::RepairsUnchecked, CORRUPTION_FROM + 4, "rotten page"),
     ] {
-        find(flaw, first, words);
+        assert_bug_is_found(bug, first, message);
     }
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn every_planted_mistake_about_belonging_is_found() {
-    for (flaw, first, words) in [
+fn every_injected_membership_bug_is_found() {
+    for (bug, first, message) in [
         (InjectedBug::IgnoresReplicas, 0, "serves without its data"),
         (InjectedBug::CloneStarts, 0, "a copy of a running member starts"),
         (InjectedBug::IgnoresTakeover, 0, "two clusters serve"),
-        (InjectedBug::DataGivesWay, 0, "has given up what a client has written"),
+        (InjectedBug::DiscardsDataToJoin, 0, "has given up what a client has written"),
         (InjectedBug::BackupStays, 0, "not one cluster"),
         (InjectedBug::ReadsWithoutData, 0, "answers reads without its data"),
     ] {
-        find(flaw, MISHAPS_FROM + first, words);
+        assert_bug_is_found(bug, INCIDENTS_FROM + first, message);
     }
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn every_planted_mistake_about_settings_is_found() {
-    for (flaw, first, words) in [
+fn every_injected_settings_bug_is_found() {
+    for (bug, first, message) in [
         (InjectedBug::OverwritesSettings, 0, "a change has missed another"),
         (InjectedBug::SettingsOnlyInLog, 2, "has set its settings back"),
-        (InjectedBug::MembersDropState, MISHAPS_FROM, "has set its settings back"),
+        (InjectedBug::MembersDropState, INCIDENTS_FROM, "has set its settings back"),
     ] {
-        find(flaw, STATE_FROM + first, words);
+        assert_bug_is_found(bug, STATE_FROM + first, message);
     }
 }
 
 /// `SIMULATE_SETTINGS` sets the number of seeds.
 #[test]
 fn whole_nodes_keep_their_settings() {
-    let seeds = setting("SIMULATE_SETTINGS").unwrap_or(SEEDS / 2);
+    let seeds = env_number("SIMULATE_SETTINGS").unwrap_or(SEEDS / 2);
     let mut counts = BTreeMap::<&str, u64>::new();
     for seed in 1..=seeds {
         println!("seed {seed}");
@@ -144,34 +145,34 @@ fn whole_nodes_keep_their_settings() {
         (world.plan.length, world.plan.large) = (3 * SHORT_LENGTH, 0);
         (world.plan.kills, world.plan.loads, world.clients.large) = (1_000, 50, 0);
         world.run();
-        world.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+        world.counts.iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
     }
     println!("{counts:#?}");
     assert!(counts["settings acknowledged"] > 0 && counts["restores"] > 0 && counts["kills"] > 0);
-    run_many(MISHAPS_FROM + STATE_FROM, seeds / 3, Duration::ZERO);
+    run_many(INCIDENTS_FROM + STATE_FROM, seeds / 3, Duration::ZERO);
 }
 
 /// `SIMULATE_MISHAPS` sets the number of seeds.
 #[test]
 fn whole_nodes_end_up_in_one_cluster() {
-    run_many(MISHAPS_FROM, setting("SIMULATE_MISHAPS").unwrap_or(SEEDS / 2), Duration::ZERO);
+    run_many(INCIDENTS_FROM, env_number("SIMULATE_MISHAPS").unwrap_or(SEEDS / 2), Duration::ZERO);
 }
 
-fn find(flaw: InjectedBug, first: u64, words: &str) {
-    plant(Some(flaw));
-    let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(words))?));
-    let found = (first..first + SEEDS_MAX).find_map(finds);
+fn assert_bug_is_found(bug: InjectedBug, first: u64, message: &str) {
+    plant(Some(bug));
+    let finds = |seed| Some((seed, run(seed).err().filter(|text| text.contains(message))?));
+    let failure = (first..first + SEEDS_MAX).find_map(finds);
     plant(None);
-    let (seed, text) = found.unwrap_or_else(|| panic!("{flaw:?} is not found"));
-    println!("{flaw:?}: by seed {seed}: {}", text.lines().next().unwrap_or_default());
+    let (seed, text) = failure.unwrap_or_else(|| panic!("{bug:?} is not found"));
+    println!("{bug:?}: by seed {seed}: {}", text.lines().next().unwrap_or_default());
 }
 
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
 #[test]
-fn whole_nodes_lose_nothing_and_hold_the_same() {
+fn whole_nodes_lose_nothing_and_converge() {
     for seed in 1..=SEEDS {
         println!("seed {seed}");
         let mut world = World::new(seed);
@@ -182,9 +183,9 @@ fn whole_nodes_lose_nothing_and_hold_the_same() {
 
 /// `SIMULATE_JOINING` sets the number of seeds.
 #[test]
-fn whole_nodes_lose_nothing_with_a_disk() {
+fn whole_nodes_lose_nothing_when_a_disk_is_lost() {
     let mut lost = 0;
-    for seed in 1..=setting("SIMULATE_JOINING").unwrap_or(SEEDS / 2) {
+    for seed in 1..=env_number("SIMULATE_JOINING").unwrap_or(SEEDS / 2) {
         println!("seed {seed}");
         let mut world = World::new(seed);
         if world.nodes.len() < 3 {
@@ -201,15 +202,15 @@ fn whole_nodes_lose_nothing_with_a_disk() {
 
 /// `SIMULATE_ROT` sets the number of seeds.
 #[test]
-fn whole_nodes_lose_nothing_to_disks_that_lie() {
+fn whole_nodes_lose_nothing_to_disk_corruption() {
     let mut counts = BTreeMap::<&str, u64>::new();
-    for seed in 1..=setting("SIMULATE_ROT").unwrap_or(SEEDS) {
+    for seed in 1..=env_number("SIMULATE_ROT").unwrap_or(SEEDS) {
         println!("seed {seed}");
         let mut world = World::new(seed);
         (world.plan.length, world.plan.removals, world.plan.corruption) =
-            (2 * SHORT_LENGTH, 0, 2 * ROT);
+            (2 * SHORT_LENGTH, 0, 2 * CORRUPTION_RATE);
         world.run();
-        world.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+        world.counts.iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
     }
     println!("{counts:#?}");
     assert!(counts["pages healed"] > 0 && counts["damaged logs"] > 0);
@@ -224,6 +225,6 @@ fn whole_nodes_lose_nothing_in_long_runs() {
 #[test]
 #[ignore = "for scripts/simulate, which says for how long"]
 fn whole_nodes_for_as_long_as_told() {
-    let first = setting("SIMULATE_NODES").unwrap_or(1_000_000);
-    run_many(first, 1, Duration::from_secs(60 * setting("SIMULATE_MINUTES").unwrap_or(0)));
+    let first = env_number("SIMULATE_NODES").unwrap_or(1_000_000);
+    run_many(first, 1, Duration::from_secs(60 * env_number("SIMULATE_MINUTES").unwrap_or(0)));
 }

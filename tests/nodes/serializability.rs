@@ -46,7 +46,7 @@ pub(super) struct TransactionRecord {
     /// The list that the transaction has read, without its own items.
     read: Option<String>,
     /// The items that the transaction has appended and not rolled back.
-    pub(super) own: String,
+    pub(super) appended: String,
     /// The log entry that the last response waited for, or 0.
     pub(super) entry: Index,
     /// Whether the transaction has requested write access, and so moved into the draft (the
@@ -102,9 +102,9 @@ impl SerialChecker {
         let id_of = |item: &str| item.split('.').next().and_then(|id| id.parse::<u64>().ok());
         let items: Vec<&str> = list[end..].split_inclusive(' ').collect();
         let mut ids = Vec::new();
-        for own in items.chunk_by(|one, next| id_of(one) == id_of(next)) {
-            let (id, start) = (id_of(own[0]).expect("it is an item"), end);
-            end += own.concat().len();
+        for group in items.chunk_by(|first, next| id_of(first) == id_of(next)) {
+            let (id, start) = (id_of(group[0]).expect("it is an item"), end);
+            end += group.concat().len();
             let earlier = self.positions.insert(id, SerialPosition { state, items: start..end });
             assert!(earlier.is_none(), "transaction {id} is there twice, or in parts");
             ids.push(id);
@@ -118,16 +118,16 @@ impl SerialChecker {
 
     /// Checks a list when a client receives it.
     pub(super) fn read(&self, record: &mut TransactionRecord, list: &str) {
-        let TransactionRecord { id, own, .. } = &*record;
-        let Some(others) = list.strip_suffix(own.as_str()) else {
-            panic!("transaction {id} does not see its own [{own}] in [{list}]")
+        let TransactionRecord { id, appended, .. } = &*record;
+        let Some(others) = list.strip_suffix(appended.as_str()) else {
+            panic!("transaction {id} does not see its own [{appended}] in [{list}]")
         };
         if let Some(first) = &record.read {
             assert!(first == others, "transaction {id} has read two states: [{first}], [{others}]");
             return;
         }
         assert!(
-            self.has_had(record, others, 0),
+            self.was_state_since(record, others, 0),
             "transaction {id} has read what is not committed: [{others}]"
         );
         record.read = Some(others.to_owned());
@@ -140,24 +140,28 @@ impl SerialChecker {
     fn check_fresh(&self, record: &TransactionRecord) {
         let TransactionRecord { id, read: Some(list), began, .. } = record else { return };
         let (state, end) = record.acknowledged;
-        let has_acknowledged =
-            || list.starts_with(&self.states[state][..end]) || self.has_had(record, list, state);
+        let has_acknowledged = || {
+            list.starts_with(&self.states[state][..end])
+                || self.was_state_since(record, list, state)
+        };
         assert!(
-            self.has_had(record, list, *began) || (record.is_on_lone_node && has_acknowledged()),
+            self.was_state_since(record, list, *began)
+                || (record.is_on_lone_node && has_acknowledged()),
             "transaction {id} has read a state from before it began: [{list}]"
         );
     }
 
     /// Whether `list` was the state between two transactions, at the position `since` or later.
-    fn has_had(&self, record: &TransactionRecord, list: &str, since: usize) -> bool {
-        let follows =
-            |position: &SerialPosition| position.state > since && self.before(position) == list;
+    fn was_state_since(&self, record: &TransactionRecord, list: &str, since: usize) -> bool {
+        let follows = |position: &SerialPosition| {
+            position.state > since && self.list_before(position) == list
+        };
         self.states[since..].iter().rev().any(|state| state == list)
             || self.positions.values().any(follows)
             || self.is_unseen(record)
     }
 
-    fn before(&self, position: &SerialPosition) -> &str {
+    fn list_before(&self, position: &SerialPosition) -> &str {
         &self.states[position.state][..position.items.start]
     }
 
@@ -169,7 +173,7 @@ impl SerialChecker {
     pub(super) fn end(&mut self, record: TransactionRecord, outcome: TransactionOutcome) {
         let id = record.id;
         if outcome == TransactionOutcome::Committed {
-            let is_there = record.own.is_empty() || self.positions.contains_key(&id);
+            let is_there = record.appended.is_empty() || self.positions.contains_key(&id);
             assert!(
                 is_there || self.is_unseen(&record),
                 "transaction {id} was acknowledged, and no node has it"
@@ -195,8 +199,12 @@ impl SerialChecker {
             "transaction {id} was rolled back, and it is there"
         );
         let items = &self.states[position.state][position.items.clone()];
-        assert!(items == record.own, "transaction {id} wrote [{}], not [{items}]", record.own);
-        let before = self.before(position);
+        assert!(
+            items == record.appended,
+            "transaction {id} wrote [{}], not [{items}]",
+            record.appended
+        );
+        let before = self.list_before(position);
         if let Some(read) = &record.read {
             assert!(read == before, "transaction {id} read [{read}], and wrote after [{before}]");
         }

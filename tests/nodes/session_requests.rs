@@ -70,7 +70,7 @@ impl PolledRequest {
     /// done.
     pub(super) fn poll(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
         let HandleInner { shared, readers, .. } = inner;
-        while self.end_wait(inner)? {
+        while self.poll_wait(inner)? {
             match self.session.advance(
                 &mut self.progress,
                 &mut self.request_state,
@@ -89,7 +89,7 @@ impl PolledRequest {
                 BatchWait::Writer(session_request) => {
                     match inner.send_session_request(&session_request) {
                         Ok(answer) => self.wait = Some(Wait::Writer(session_request, answer)),
-                        Err(error) => self.absorb(&session_request, Err(error))?,
+                        Err(error) => self.accept_answer(&session_request, Err(error))?,
                     }
                 }
             }
@@ -98,7 +98,7 @@ impl PolledRequest {
     }
 
     /// Polls what the session is waiting for. Returns whether the wait is over.
-    fn end_wait(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
+    fn poll_wait(&mut self, inner: &HandleInner) -> Result<bool, SessionError> {
         match self.wait.take() {
             None => {}
             Some(Wait::ReadIndex(index)) => match index.try_recv() {
@@ -113,7 +113,7 @@ impl PolledRequest {
             Some(Wait::Writer(session_request, answer)) => match answer.try_recv() {
                 Ok(answer) => {
                     let answer = answer.map(|answer| self.entry = Some(answer.index));
-                    self.absorb(&session_request, answer)?;
+                    self.accept_answer(&session_request, answer)?;
                 }
                 Err(oneshot::TryRecvError::Empty) => {
                     self.wait = Some(Wait::Writer(session_request, answer));
@@ -124,7 +124,7 @@ impl PolledRequest {
         Ok(self.wait.is_none())
     }
 
-    fn absorb(
+    fn accept_answer(
         &mut self,
         session_request: &SessionRequest,
         answer: Result<(), ProposeError>,

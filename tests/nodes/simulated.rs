@@ -48,6 +48,6 @@ pub(super) fn is_set() -> bool {
     MACHINE.get().is_some()
 }
 
-pub(super) fn get<T>(what: impl FnOnce(Machine) -> T) -> Option<T> {
-    MACHINE.get().map(what)
+pub(super) fn get<T>(read: impl FnOnce(Machine) -> T) -> Option<T> {
+    MACHINE.get().map(read)
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::node::Node;
-use super::random::{Random, place};
+use super::random::{Random, to_usize};
 use super::scripts::{self, Effect, Script};
 use super::serializability::{TransactionOutcome, TransactionRecord};
 use super::session_requests::{PolledRequest, no_answer};
@@ -43,7 +43,7 @@ struct Client {
     /// The statements that have no response yet.
     script: Script,
     /// The number of statements per request. Each runs only if the previous one has succeeded.
-    at_once: usize,
+    batch_size: usize,
     /// Whether the client continues to its COMMIT after an error.
     is_careless: bool,
     /// Whether the client has learned that its transaction is lost.
@@ -64,7 +64,7 @@ impl Transactions {
         let idle_max = if random.chance(300) { times(3) } else { None };
         let limits =
             SessionLimits { idle_max, blocking_idle_max: times(1), blocking_max: times(2) };
-        let clients_max = place(random.between(2, 5));
+        let clients_max = to_usize(random.between(2, 5));
         Self { random, clients_max, limits, open: Vec::new(), last_id: 0 }
     }
 
@@ -86,8 +86,8 @@ impl World {
     /// Advances each client by one step, and adds new clients until the faults stop.
     pub(super) fn transact(&mut self) {
         let Transactions { random, clients_max, open, last_id, .. } = &mut self.transactions;
-        let has_room = open.len() < *clients_max && self.now < self.plan.length;
-        if has_room && self.clients.has_table() && random.chance(50) {
+        let may_add_client = open.len() < *clients_max && self.now < self.plan.length;
+        if may_add_client && self.clients.has_table() && random.chance(50) {
             *last_id += 1;
             let script = scripts::draw(*last_id, random, self.plan.large);
             open.push(Client::new(self.invariants.serial.begin(*last_id), script, random));
@@ -132,7 +132,7 @@ impl World {
                     !handle.inner.shared.consensus.replication.get().has_others;
                 client.record.is_in_draft |= entry.is_some();
                 client.record.entry = entry.unwrap_or_default();
-                self.take_results(client, &progress.done);
+                self.handle_results(client, &progress.done);
             }
         }
         let random = &mut self.transactions.random;
@@ -157,12 +157,13 @@ impl World {
             Some(key) => handle.take_session(key, None).unwrap_or_else(gone),
             None => Session::new(SessionContext::default()),
         };
-        let step = |(place, (_, sql)): (usize, &(Effect, String))| SessionStep {
-            condition: place.checked_sub(1).map(StepCondition::Succeeded),
+        let step = |(position, (_, sql)): (usize, &(Effect, String))| SessionStep {
+            condition: position.checked_sub(1).map(StepCondition::Succeeded),
             ..SessionStep::new(Statement::plain(sql))
         };
-        let steps = client.script.iter().take(client.at_once).enumerate().map(step).collect();
-        if client.script.iter().take(client.at_once).any(|(effect, _)| *effect == Effect::Commit) {
+        let steps = client.script.iter().take(client.batch_size).enumerate().map(step).collect();
+        if client.script.iter().take(client.batch_size).any(|(effect, _)| *effect == Effect::Commit)
+        {
             self.disturb_commit(at);
         }
         Some(PolledRequest::new(at, session, steps))
@@ -180,7 +181,7 @@ impl World {
             && shared.wait_inherited(Duration::ZERO).is_ok()
     }
 
-    fn take_results(&mut self, client: &mut Client, all: &[SessionStepResult]) {
+    fn handle_results(&mut self, client: &mut Client, all: &[SessionStepResult]) {
         let (id, mut has_failed) = (client.record.id, false);
         let sent: Script = client.script.drain(..all.len()).collect();
         for ((effect, sql), done) in sent.iter().zip(all) {
@@ -195,7 +196,7 @@ impl World {
                         self.invariants.serial.read(&mut client.record, list);
                         self.count("lists read");
                     }
-                    client.note(effect);
+                    client.record_success(effect);
                 }
                 SessionStepResult::Failed(failure) => {
                     has_failed = true;
@@ -206,19 +207,19 @@ impl World {
             }
         }
         if has_failed {
-            client.go_on_after_error(sent[0].0 == Effect::Rollback);
+            client.continue_after_error(sent[0].0 == Effect::Rollback);
         }
     }
 }
 
 impl Client {
     fn new(record: TransactionRecord, script: Script, random: &mut Random) -> Self {
-        let at_once = *random.pick(&[1, 1, 1, 2, usize::MAX]).expect("there are some");
+        let batch_size = *random.pick(&[1, 1, 1, 2, usize::MAX]).expect("there are some");
         Self {
             record,
             script,
-            at_once,
-            is_careless: at_once == 1 && random.chance(400),
+            batch_size,
+            is_careless: batch_size == 1 && random.chance(400),
             is_lost: false,
             outcome: TransactionOutcome::Absent,
             saved: 0,
@@ -229,11 +230,11 @@ impl Client {
     }
 
     /// Records a statement that has succeeded.
-    fn note(&mut self, effect: &Effect) {
+    fn record_success(&mut self, effect: &Effect) {
         match effect {
-            Effect::Append(item) => self.record.own.push_str(item),
-            Effect::Savepoint => self.saved = self.record.own.len(),
-            Effect::RollbackTo => self.record.own.truncate(self.saved),
+            Effect::Append(item) => self.record.appended.push_str(item),
+            Effect::Savepoint => self.saved = self.record.appended.len(),
+            Effect::RollbackTo => self.record.appended.truncate(self.saved),
             Effect::Commit => self.outcome = TransactionOutcome::Committed,
             Effect::Read | Effect::Rollback | Effect::Other => {}
         }
@@ -241,19 +242,19 @@ impl Client {
 
     /// Handles a request that failed without results. The client's session is then gone.
     fn fail(&mut self, error: &SessionError) {
-        let sent: Script = self.script.drain(..self.at_once.min(self.script.len())).collect();
+        let sent: Script = self.script.drain(..self.batch_size.min(self.script.len())).collect();
         let is_unknown = matches!(error, SessionError::Write(ProposeError::OutcomeUnknown(_)));
         if is_unknown && !self.is_lost && sent.iter().any(|(effect, _)| *effect == Effect::Commit) {
             // If the transaction has committed, all statements before the COMMIT have succeeded.
-            sent.iter().for_each(|(effect, _)| self.note(effect));
+            sent.iter().for_each(|(effect, _)| self.record_success(effect));
             self.outcome = TransactionOutcome::Unknown;
         } else {
             self.is_lost = true;
-            self.go_on_after_error(false);
+            self.continue_after_error(false);
         }
     }
 
-    fn go_on_after_error(&mut self, has_rolled_back: bool) {
+    fn continue_after_error(&mut self, has_rolled_back: bool) {
         if self.key.is_none() || has_rolled_back {
             self.script.clear();
         } else if !self.is_careless || self.script.is_empty() {

@@ -19,7 +19,7 @@ use super::invariants::Invariants;
 use super::network::{InFlight, Packet};
 use super::node::{ELECTION, Node, WaitingPeer};
 use super::plan::FaultPlan;
-use super::random::{Random, place};
+use super::random::{Random, to_usize};
 use super::transactions::Transactions;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::ConsensusEvent;
@@ -82,7 +82,7 @@ impl World {
         let mut random = Random::new(seed);
         let plan = FaultPlan::draw(&mut random);
         // The clocks agree, or they differ by seconds, by hours or by a year.
-        let spread = [1, 30, 7_200, 365 * 86_400][place(seed % 4)];
+        let spread = [1, 30, 7_200, 365 * 86_400][to_usize(seed % 4)];
         let mut clocks = Random::new(!seed);
         let call_network = Arc::default();
         let nodes = (0..plan.nodes).map(|at| Node::new(at, clocks.below(spread), &call_network));
@@ -94,7 +94,7 @@ impl World {
             // Start in the future, so that no real `Instant` is later than simulated time.
             begin: Instant::now() + Duration::from_secs(3_600),
             nodes,
-            starts: (0..plan.nodes).map(|place| (place, 0)).collect(),
+            starts: (0..plan.nodes).map(|at| (at, 0)).collect(),
             plan,
             flights: Vec::new(),
             cut: BTreeSet::new(),
@@ -113,8 +113,8 @@ impl World {
         }
     }
 
-    pub(super) fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub(super) fn count(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
     }
 
     /// Switches this thread to the simulated machine of one node.
@@ -171,10 +171,10 @@ impl World {
             leads |= shared.consensus.is_leading();
             ends.insert(raft.last);
         }
-        let is_quiet = self.clients.is_quiet()
+        let is_idle = self.clients.is_idle()
             && self.transactions.waiting() == 0
-            && self.state_clients.as_ref().is_none_or(StateClients::is_quiet);
-        leads && ends.len() == 1 && self.clients.has_table() && is_quiet
+            && self.state_clients.as_ref().is_none_or(StateClients::is_idle);
+        leads && ends.len() == 1 && self.clients.has_table() && is_idle
     }
 
     pub(super) fn describe(&self) -> String {
@@ -209,7 +209,7 @@ impl World {
             let started = self.nodes[at].start(self.now, &self.spares);
             started.unwrap_or_else(|error| panic!("node {at} does not start: {error}"));
         }
-        let first = place(self.random.below(self.nodes.len() as u64));
+        let first = to_usize(self.random.below(self.nodes.len() as u64));
         for step in 0..self.nodes.len() {
             self.turn((first + step) % self.nodes.len());
         }
@@ -218,11 +218,11 @@ impl World {
 
     fn step(&mut self) {
         self.step_nodes();
-        let asked = place(self.random.below(self.nodes.len() as u64));
-        self.enter(asked);
+        let at = to_usize(self.random.below(self.nodes.len() as u64));
+        self.enter(at);
         let is_over = self.now >= self.plan.length && self.clients.has_table();
         if !is_over && self.random.chance(150) {
-            self.clients.ask(&mut self.nodes[asked], &mut self.random, self.plan.loads);
+            self.clients.send_request(&mut self.nodes[at], &mut self.random, self.plan.loads);
         }
         for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
             let last = running.parts.consensus.last();
@@ -232,8 +232,8 @@ impl World {
         if self.random.chance(3) {
             self.nodes.iter().for_each(|node| self.invariants.audit(node, &self.clients));
         }
-        self.change_state(asked);
-        self.let_in(asked);
+        self.change_state(at);
+        self.admit_missing_node(at);
         self.transact();
     }
 
@@ -257,7 +257,7 @@ impl World {
         running.waiting_peers.retain(|peer| match peer.answer.message.try_recv() {
             Ok(message) => {
                 answers.push((
-                    peer.who.clone(),
+                    peer.peer.clone(),
                     Some((message, peer.answer.tag())),
                     peer.is_append,
                 ));
@@ -265,7 +265,7 @@ impl World {
             }
             Err(TryRecvError::Empty) if now < peer.until => true,
             Err(_) => {
-                answers.push((peer.who.clone(), None, peer.is_append));
+                answers.push((peer.peer.clone(), None, peer.is_append));
                 false
             }
         });
@@ -275,8 +275,8 @@ impl World {
         for flight in flights {
             self.send(flight);
         }
-        for (who, message, is_append) in answers {
-            self.reply(&endpoint, &who, Packet::Answer { message, is_append });
+        for (peer, message, is_append) in answers {
+            self.reply(&endpoint, &peer, Packet::Answer { message, is_append });
         }
         self.writer_turn(at);
         if !self.finds_peers {
@@ -295,7 +295,7 @@ impl World {
             return;
         }
         let was_busy = std::mem::take(&mut running.busy_until) > 0;
-        if !was_busy && node.sync_time > 0 && running.parts.writer.has_orders() {
+        if !was_busy && node.sync_time > 0 && running.parts.writer.has_messages() {
             running.busy_until = now + self.random.between(1, node.sync_time);
             running.is_amid_statement = false;
             running.waits_for_disk_since = Some(now);
@@ -327,12 +327,12 @@ impl World {
     pub(super) fn kill(&mut self, at: usize) {
         self.invariants.forget(at);
         self.transactions.cut_off(at);
-        let own = self.nodes[at].endpoint().expect("it runs");
+        let endpoint = self.nodes[at].endpoint().expect("it runs");
         let running = self.nodes[at].running.as_mut().expect("it runs");
         let healed = running.parts.handle.pages_healed();
-        for WaitingPeer { who, is_append, .. } in std::mem::take(&mut running.waiting_peers) {
+        for WaitingPeer { peer, is_append, .. } in std::mem::take(&mut running.waiting_peers) {
             let packet = Packet::Lost { is_append, is_snapshot: false, is_refused: true };
-            self.reply(&own, &who, packet);
+            self.reply(&endpoint, &peer, packet);
         }
         *self.counts.entry("pages healed").or_default() += healed;
         self.nodes[at].kill();
@@ -341,7 +341,7 @@ impl World {
     }
 
     /// Occasionally sends the leader a join request for a running node that is not a member.
-    fn let_in(&mut self, leader: usize) {
+    fn admit_missing_node(&mut self, leader: usize) {
         if !self.random.chance(20) {
             return;
         }
@@ -353,7 +353,7 @@ impl World {
         let members = inner.shared.consensus.raft().membership.members;
         for node in &self.nodes {
             let Some(other) = &node.running else { continue };
-            let member = other.parts.consensus.own();
+            let member = other.parts.consensus.own_member();
             let member = member.expect("it runs");
             if members.get(&member.id).is_none_or(|listed| listed.node_id() != member.node_id()) {
                 let request = ChangeRequest::Join {

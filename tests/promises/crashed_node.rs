@@ -52,9 +52,9 @@ pub(super) fn erase_end_of_log(server: &Server) {
 }
 
 /// Returns each file below `dir`, with the checksum of its bytes.
-pub(super) fn files_in(folder: &Path) -> BTreeMap<PathBuf, u32> {
+pub(super) fn files_in(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(folder).expect("it is there") {
+    for entry in fs::read_dir(dir).expect("it is there") {
         let path = entry.expect("it can be read").path();
         if path.is_dir() {
             files.extend(files_in(&path));
@@ -72,8 +72,9 @@ pub(super) fn text(path: &Path) -> &str {
 
 /// Runs `quorlited rescue`. Returns its exit status, and the result of `sql` in the rescued file.
 pub(super) fn rescue(server: &Server, sql: &str) -> (Option<i32>, i64) {
-    let file = server.scratch().join("rescued.db");
-    let (status, _, said) = run(&["rescue", text(server.directory()), text(&file)]);
-    let found = Connection::open(file).and_then(|it| it.query_row(sql, [], |row| row.get(0)));
-    (status, found.expect(&said))
+    let file = server.temp_dir().join("rescued.db");
+    let (status, _, stderr) = run(&["rescue", text(server.directory()), text(&file)]);
+    let result = Connection::open(file)
+        .and_then(|connection| connection.query_row(sql, [], |row| row.get(0)));
+    (status, result.expect(&stderr))
 }

@@ -23,10 +23,10 @@ pub(super) fn put_back(directory: &Path, image: &Path) {
 
 /// Takes an image, and then writes the row that [`set_back`] loses.
 pub(super) fn ahead_of_its_image(mut server: Server) -> Server {
-    fs::create_dir_all(server.scratch().join("my copies")).unwrap();
+    fs::create_dir_all(server.temp_dir().join("my copies")).unwrap();
     server.execute(&["CREATE TABLE t(v)"]);
     server.terminate(Signal::TERM);
-    take(server.directory(), &server.scratch().join("image"));
+    take(server.directory(), &server.temp_dir().join("image"));
     server.start();
     server.execute(&["INSERT INTO t VALUES('early')"]);
     server.execute(&["INSERT INTO t VALUES('lost')"]);
@@ -37,7 +37,7 @@ pub(super) fn ahead_of_its_image(mut server: Server) -> Server {
 /// entry numbers of the lost writes.
 pub(super) fn set_back(server: &mut Server, writes: usize) {
     server.kill9();
-    put_back(server.directory(), &server.scratch().join("image"));
+    put_back(server.directory(), &server.temp_dir().join("image"));
     server.start();
     assert_eq!(server.value(LOST), 0);
     (0..writes).for_each(|_| write(server));
@@ -50,9 +50,9 @@ pub(super) fn write(server: &Server) {
 /// Runs a command line that must succeed, and returns its standard error, which cron would mail to
 /// the user.
 pub(super) fn cron(server: &Server, line: &str) -> String {
-    let ran = enter(server, &format!("cd 'my copies' && {line}"));
-    assert_eq!(ran.status, Some(0), "{line}: {ran:?}");
-    ran.stderr
+    let output = enter(server, &format!("cd 'my copies' && {line}"));
+    assert_eq!(output.status, Some(0), "{line}: {output:?}");
+    output.stderr
 }
 
 /// A backup command with `--keep`. It first renames the previous backup, as if that had been taken

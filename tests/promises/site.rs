@@ -16,7 +16,7 @@ pub(super) const ROWS: &str = "SELECT ifnull(group_concat(v, ' '), '') FROM t";
 pub(super) const SYNC: &str = "quorlite backups sync";
 
 pub(super) struct Site {
-    pub(super) folder: TempDir,
+    pub(super) dir: TempDir,
     /// The target's URL for servers that back up to it. It ends with a query parameter, so that
     /// more can be appended with `&`.
     pub(super) url: String,
@@ -26,27 +26,27 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn new(parameters: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("target")).unwrap();
-        let url = format!("file://{}/target?min_free=0{parameters}", folder.path().display());
-        Self { folder, source: url.clone(), url }
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("target")).unwrap();
+        let url = format!("file://{}/target?min_free=0{parameters}", dir.path().display());
+        Self { dir, source: url.clone(), url }
     }
 
     /// An encrypted target whose secret key the servers that back up to it do not have.
     pub(super) fn encrypted() -> Self {
         let mut site = Self::new("");
-        let said = site.enter("quorlite keygen -o key").expect();
-        let recipient = said.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
+        let stdout = site.enter("quorlite keygen -o key").expect();
+        let recipient = stdout.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
         site.url += &format!("&recipient={recipient}");
-        site.source += &format!("&identity_file={}/key", site.folder.path().display());
+        site.source += &format!("&identity_file={}/key", site.dir.path().display());
         site
     }
 
     /// Runs a command line with `$URL` set to `source`, and without a server to connect to.
     pub(super) fn enter(&self, line: &str) -> RunOutput {
-        let nobody = format!("127.0.0.1:{}", crate::support::ports::free_port());
+        let unused_addr = format!("127.0.0.1:{}", crate::support::ports::free_port());
         output(
-            shell(self.folder.path(), line).env("URL", &self.source).env("QUORLITE_HOST", nobody),
+            shell(self.dir.path(), line).env("URL", &self.source).env("QUORLITE_HOST", unused_addr),
         )
     }
 
@@ -55,7 +55,7 @@ impl Site {
     }
 
     /// Starts a new, empty cluster that backs up to this target, and writes one row.
-    pub(super) fn found(&self, row: &str) -> Server {
+    pub(super) fn new_cluster(&self, row: &str) -> Server {
         let server = self.node().start();
         server.execute(&["CREATE TABLE t(v)"]);
         insert(&server, row);
@@ -71,8 +71,8 @@ impl Site {
     /// Makes a replica take over (a manual failover) when it has only the row `a`. Before that, the
     /// voter writes the rows `missed` while the replica is stopped. After the takeover, the replica
     /// writes `new_rows`. Returns the voter, which is stopped.
-    pub(super) fn take_over_beside_voter(&self, missed: &[&str], own: &[&str]) -> Server {
-        let mut voter = self.found("a");
+    pub(super) fn take_over_from_voter(&self, missed: &[&str], new_rows: &[&str]) -> Server {
+        let mut voter = self.new_cluster("a");
         let join = ["-node-id", "2", "-raft-non-voter", "-join", &voter.raft().to_string()];
         let mut replica = self.node().flags(&join).start();
         enter(&replica, "quorlite ready --sync --wait 1m").expect();
@@ -84,22 +84,22 @@ impl Site {
         eventually("it takes over", WAIT_MAX, || {
             (enter(&replica, "quorlite takeover --yes").status == Some(0)).then_some(())
         });
-        own.iter().for_each(|row| insert(&replica, row));
-        let ran = enter(&replica, SYNC);
-        assert_eq!(ran.status, Some(i32::from(!missed.is_empty())), "{ran:?}");
+        new_rows.iter().for_each(|row| insert(&replica, row));
+        let output = enter(&replica, SYNC);
+        assert_eq!(output.status, Some(i32::from(!missed.is_empty())), "{output:?}");
         voter
     }
 
     /// Restores with these options, and returns the rows or the error message.
     pub(super) fn restore(&self, options: &str) -> Result<String, String> {
         let way = if self.url.contains("log=off") { "--newest-copy" } else { "" };
-        let ran = self.enter(&format!(
+        let output = self.enter(&format!(
             "rm -f got.db; quorlite restore --from $URL -o got.db {way} {options}"
         ));
-        if ran.status != Some(0) {
-            return Err(ran.stderr);
+        if output.status != Some(0) {
+            return Err(output.stderr);
         }
-        let restored = database::open(&self.folder.path().join("got.db"));
+        let restored = database::open(&self.dir.path().join("got.db"));
         Ok(restored.query_row(ROWS, [], |row| row.get(0)).unwrap())
     }
 

@@ -25,9 +25,11 @@ const PROMISES: [&str; 8] = [
 
 /// Returns the prefix that the tests of an entry point have in their names: `POST /db/load` becomes
 /// `post_db_load`.
-pub(super) fn test_name(entrance: &str) -> String {
-    let entrance = if entrance == "GET /" { "GET /root" } else { entrance }.to_lowercase();
-    let words = entrance.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty());
+pub(super) fn test_name(entry_point: &str) -> String {
+    let entry_point = if entry_point == "GET /" { "GET /root" } else { entry_point }.to_lowercase();
+    let words = entry_point
+        .split(|character: char| !character.is_alphanumeric())
+        .filter(|word| !word.is_empty());
     let words = words.map(|word| match word {
         "quorlite" => "client",
         "quorlited" => "server",
@@ -52,7 +54,7 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     text.split_once(start).unwrap().1.split_once(end).unwrap().0
 }
 
-fn entrances() -> BTreeSet<String> {
+fn entry_points() -> BTreeSet<String> {
     let server = Server::fresh();
     let mut all = BTreeSet::from(["quorlited start".to_owned()]);
     let mut add = |kind: &str, names: &[&str]| {
@@ -77,22 +79,24 @@ fn entrances() -> BTreeSet<String> {
 /// Returns the pairs of promise and entry point that a test or a call in `calls.txt` covers.
 fn tested_cells() -> BTreeSet<(&'static str, &'static str)> {
     let list = output(Command::new(std::env::current_exe().unwrap()).arg("--list")).expect();
-    let tests = list.lines().filter_map(|it| it.strip_prefix("promises::")?.strip_suffix(": test"));
-    let calls = calls::entrances().map(|entrance| format!("aimed::{}", test_name(&entrance)));
-    let names: Vec<_> = rows().into_keys().map(|it| (it, test_name(it) + "_")).collect();
+    let tests =
+        list.lines().filter_map(|line| line.strip_prefix("promises::")?.strip_suffix(": test"));
+    let calls =
+        calls::entry_points().map(|entry_point| format!("aimed::{}", test_name(&entry_point)));
+    let names: Vec<_> = rows().into_keys().map(|row| (row, test_name(row) + "_")).collect();
     let mut cells = BTreeSet::new();
     for path in tests.map(str::to_owned).chain(calls) {
-        let promise = PROMISES.into_iter().find(|it| path.split("::").next() == Some(it));
+        let promise = PROMISES.into_iter().find(|promise| path.split("::").next() == Some(promise));
         let test = format!("{}_", path.rsplit("::").next().unwrap());
         let fitting = names.iter().filter(|(_, name)| test.starts_with(name));
-        cells.extend(promise.zip(fitting.max_by_key(|(_, name)| name.len()).map(|it| it.0)));
+        cells.extend(promise.zip(fitting.max_by_key(|(_, name)| name.len()).map(|best| best.0)));
     }
     cells
 }
 
 #[test]
 fn each_entrance_has_a_row() {
-    let (real, listed) = (entrances(), rows().into_keys().map(str::to_owned).collect());
+    let (real, listed) = (entry_points(), rows().into_keys().map(str::to_owned).collect());
     let odd: Vec<_> = real.symmetric_difference(&listed).collect();
     assert!(odd.is_empty(), "add or remove these rows of table.txt: {odd:#?}");
 }
@@ -100,14 +104,14 @@ fn each_entrance_has_a_row() {
 #[test]
 fn each_cell_has_a_test_or_a_reason() {
     let (tested, mut wrong) = (tested_cells(), Vec::new());
-    for (entrance, cells) in rows() {
-        assert_eq!(cells.len(), PROMISES.len(), "{entrance}");
+    for (entry_point, cells) in rows() {
+        assert_eq!(cells.len(), PROMISES.len(), "{entry_point}");
         for (promise, cell) in PROMISES.into_iter().zip(cells) {
-            let has_test = tested.contains(&(promise, entrance));
+            let has_test = tested.contains(&(promise, entry_point));
             let has_reason = TABLE.contains(&format!("\n#   {cell}: "));
             let is_right = if has_test { cell == "TEST" } else { has_reason };
             if !is_right {
-                wrong.push(format!("{entrance}, {promise}: {cell}, has a test: {has_test}"));
+                wrong.push(format!("{entry_point}, {promise}: {cell}, has a test: {has_test}"));
             }
         }
     }

@@ -8,22 +8,23 @@ use crate::client::program::RunOutput;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
 
-pub(super) fn shell(folder: &Path, line: &str) -> Command {
+pub(super) fn shell(dir: &Path, line: &str) -> Command {
     let programs = Path::new(client_program()).parent().unwrap().display();
     let path = format!("{programs}:{}", std::env::var("PATH").unwrap_or_default());
     let mut shell = Command::new("sh");
-    shell.args(["-c", line]).current_dir(folder).stdin(Stdio::null());
-    shell.env_clear().env("PATH", path).env("HOME", folder).env("QUORLITE_CONFIG", "");
+    shell.args(["-c", line]).current_dir(dir).stdin(Stdio::null());
+    shell.env_clear().env("PATH", path).env("HOME", dir).env("QUORLITE_CONFIG", "");
     shell
 }
 
 pub(super) fn output(command: &mut Command) -> RunOutput {
-    let ran = command.output().unwrap();
-    let [stdout, stderr] = [ran.stdout, ran.stderr].map(|it| String::from_utf8_lossy(&it).into());
-    RunOutput { status: ran.status.code(), stdout, stderr }
+    let finished = command.output().unwrap();
+    let [stdout, stderr] =
+        [finished.stdout, finished.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into());
+    RunOutput { status: finished.status.code(), stdout, stderr }
 }
 
 /// Runs `line` in the server's temporary directory, with that server as the client's default host.
 pub(crate) fn enter(server: &Server, line: &str) -> RunOutput {
-    output(shell(server.scratch(), line).env("QUORLITE_HOST", server.http().to_string()))
+    output(shell(server.temp_dir(), line).env("QUORLITE_HOST", server.http().to_string()))
 }

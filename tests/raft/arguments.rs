@@ -5,8 +5,8 @@ use quorlite::raft::{Configuration, EntryId, NodeId};
 pub(crate) struct ScriptArguments<'a>(pub(crate) Vec<&'a str>);
 
 impl ScriptArguments<'_> {
-    pub(crate) fn at(&self, place: usize) -> &str {
-        self.0.get(place).unwrap_or_else(|| panic!("{:?}: too short", self.0))
+    pub(crate) fn at(&self, position: usize) -> &str {
+        self.0.get(position).unwrap_or_else(|| panic!("{:?}: too short", self.0))
     }
 
     pub(crate) fn value(&self, key: &str) -> Option<&str> {

@@ -16,7 +16,7 @@ use crate::raft::show;
 const ELECTION_TICKS: u32 = 10;
 const HEARTBEAT_TICKS: u32 = 2;
 /// Number of messages after which an exchange is considered endless.
-const TALK_MAX: usize = 500;
+const MESSAGES_MAX: usize = 500;
 
 #[derive(Default)]
 pub(crate) struct Cluster {
@@ -35,7 +35,7 @@ struct Node {
     /// The driver's copy of the core's log, from which it would read entry bodies.
     log: BTreeMap<Index, Head>,
     /// The role that was last written to the trace.
-    told: String,
+    traced_role: String,
     commit: Index,
 }
 
@@ -69,19 +69,19 @@ impl Cluster {
             "repeat" => self.repeat(&words.link()),
             "cut" => self.cut(&words),
             "heal" => self.cut.clear(),
-            "snapshot" => self.send_state(&words.link()),
+            "snapshot" => self.send_snapshot(&words.link()),
             "status" => self.status(),
             _ => {
-                self.ask(&words);
+                self.node_command(&words);
                 self.settle(words.at(1).split("->").next().expect("there is a first part"));
             }
         }
     }
 
     /// Runs a command that addresses a single core.
-    fn ask(&mut self, words: &ScriptArguments<'_>) {
+    fn node_command(&mut self, words: &ScriptArguments<'_>) {
         let id = words.at(1).split("->").next().expect("there is a first part").to_owned();
-        let told = match words.at(0) {
+        let output = match words.at(0) {
             "tick" => {
                 for _ in 0..words.at(2).parse::<u32>().expect("a number of ticks") {
                     self.core(&id).tick();
@@ -127,7 +127,7 @@ impl Cluster {
             "saved" => {
                 let count =
                     words.0.get(2).map_or(usize::MAX, |text| text.parse().expect("a number"));
-                self.say(&id, "saved");
+                self.trace_line(&id, "saved");
                 self.save(&id, count);
                 return;
             }
@@ -135,7 +135,7 @@ impl Cluster {
             "compact" => self.compact(&id, words.at(2).parse().expect("an index")),
             verb => panic!("{verb}: no such command"),
         };
-        self.say(&id, &told);
+        self.trace_line(&id, &output);
     }
 
     fn start(&mut self, words: &ScriptArguments<'_>) {
@@ -189,11 +189,12 @@ impl Cluster {
             heartbeat_ticks: HEARTBEAT_TICKS,
             seed: id.bytes().map(u64::from).sum(),
         });
-        let told = show::role(&core);
+        let traced_role = show::role(&core);
         let log = disk.log.clone();
         let commit = disk.commit;
         let pending = VecDeque::new();
-        let node = Node { core: Some(core), is_slow: false, pending, disk, log, told, commit };
+        let node =
+            Node { core: Some(core), is_slow: false, pending, disk, log, traced_role, commit };
         self.nodes.insert(id.to_owned(), node);
     }
 
@@ -208,7 +209,7 @@ impl Cluster {
         let disk = self.node(id).disk.clone();
         self.boot(id, disk);
         let state = show::state(self.core(id));
-        self.say(id, &state);
+        self.trace_line(id, &state);
     }
 
     fn elect(&mut self, id: &str) {
@@ -221,23 +222,23 @@ impl Cluster {
     }
 
     fn campaign(&mut self, id: &str) {
-        let told = self.trace.len();
+        let trace_start = self.trace.len();
         for _ in 0..2 * ELECTION_TICKS {
             self.core(id).tick();
             self.settle(id);
             let is_asking = |line: &String| line.contains("Vote last=");
-            if self.core(id).is_leader() || self.trace[told..].iter().any(is_asking) {
+            if self.core(id).is_leader() || self.trace[trace_start..].iter().any(is_asking) {
                 return;
             }
             if matches!(self.core(id).role(), Role::Candidate { .. }) {
                 return;
             }
         }
-        self.say(id, "campaigns not");
+        self.trace_line(id, "campaigns not");
     }
 
     fn deliver_all(&mut self) {
-        for _ in 0..TALK_MAX {
+        for _ in 0..MESSAGES_MAX {
             let Some(link) = self.links.iter().find(|(_, queue)| !queue.is_empty()) else { return };
             let link = link.0.clone();
             self.deliver(&link, false);
@@ -252,16 +253,16 @@ impl Cluster {
             self.trace.push(format!("nothing is on its way from {} to {}", link.0, link.1));
             return;
         };
-        self.take(link, message);
+        self.receive(link, message);
     }
 
     fn repeat(&mut self, link: &(NodeId, NodeId)) {
         let message = self.delivered[link].clone();
         self.trace.push(format!("{} -> {} again {}", link.0, link.1, show::message(&message)));
-        self.take(link, message);
+        self.receive(link, message);
     }
 
-    fn take(&mut self, (from, to): &(NodeId, NodeId), message: Message) {
+    fn receive(&mut self, (from, to): &(NodeId, NodeId), message: Message) {
         self.delivered.insert((from.clone(), to.clone()), message.clone());
         let Some(node) = self.nodes.get_mut(to) else { return };
         let Some(core) = &mut node.core else { return };
@@ -316,7 +317,7 @@ impl Cluster {
     }
 
     /// Sends a snapshot taken at the commit index.
-    fn send_state(&mut self, (from, to): &(NodeId, NodeId)) {
+    fn send_snapshot(&mut self, (from, to): &(NodeId, NodeId)) {
         let core = self.core(from);
         let index = core.commit();
         let last = EntryId { index, term: core.term_at(index).expect("it is in the log") };
@@ -336,7 +337,7 @@ impl Cluster {
         self.node(id).core.as_mut().unwrap_or_else(|| panic!("{id} is down"))
     }
 
-    fn say(&mut self, id: &str, text: &str) {
+    fn trace_line(&mut self, id: &str, text: &str) {
         self.trace.push(format!("{id}: {text}"));
     }
 
@@ -344,31 +345,31 @@ impl Cluster {
     fn settle(&mut self, id: &str) {
         loop {
             if let Some(role) = self.node(id).changed_role() {
-                self.say(id, &role);
+                self.trace_line(id, &role);
             }
             let Some(ready) = self.core(id).take_ready() else { return };
-            self.carry_out(id, ready);
+            self.handle_ready(id, ready);
         }
     }
 
-    fn carry_out(&mut self, id: &str, mut ready: Ready) {
+    fn handle_ready(&mut self, id: &str, mut ready: Ready) {
         if let Some(hard_state) = &ready.hard_state {
             let vote = hard_state.vote.as_deref().unwrap_or("nobody");
             let text = format!("saves term={} vote={vote}", hard_state.term);
-            self.say(id, &text);
+            self.trace_line(id, &text);
         }
         if let Some(install) = &ready.install {
             let text = format!("installs {}", show::id(install.last));
             self.node(id).log.retain(|index, _| *index > install.last.index);
-            self.say(id, &text);
+            self.trace_line(id, &text);
         }
         self.append(id, &ready.entries);
         self.commit(id, ready.commit);
         for (name, index) in &ready.reads {
-            self.say(id, &format!("read {name} at {index}"));
+            self.trace_line(id, &format!("read {name} at {index}"));
         }
         for name in &ready.reads_refused {
-            self.say(id, &format!("read {name} refused"));
+            self.trace_line(id, &format!("read {name} refused"));
         }
         for (to, message) in std::mem::take(&mut ready.messages) {
             self.send(id, &to, message);
@@ -377,7 +378,7 @@ impl Cluster {
             self.send_entries(id, &append);
         }
         for to in &ready.snapshots {
-            self.say(id, &format!("wants {to} to be sent the state"));
+            self.trace_line(id, &format!("wants {to} to be sent the state"));
         }
         self.node(id).pending.push_back(ready);
         let is_slow = self.node(id).is_slow;
@@ -399,7 +400,7 @@ impl Cluster {
     fn commit(&mut self, id: &str, commit: Index) {
         if commit > self.node(id).commit {
             self.node(id).commit = commit;
-            self.say(id, &format!("commits {commit}"));
+            self.trace_line(id, &format!("commits {commit}"));
         }
     }
 
@@ -425,7 +426,7 @@ impl Cluster {
             .collect();
         let is_replacing = node.disk.log.contains_key(&first.index);
         let verb = if is_replacing { "replaces by" } else { "appends" };
-        self.say(id, &format!("{verb} {}", names.join(", ")));
+        self.trace_line(id, &format!("{verb} {}", names.join(", ")));
     }
 
     fn send_entries(&mut self, id: &str, append: &Append) {
@@ -490,10 +491,10 @@ impl Node {
     fn changed_role(&mut self) -> Option<String> {
         let core = self.core.as_ref()?;
         let role = show::role(core);
-        if role == self.told {
+        if role == self.traced_role {
             return None;
         }
-        self.told.clone_from(&role);
+        self.traced_role.clone_from(&role);
         Some(format!("{role} (term {})", core.term()))
     }
 }

@@ -55,20 +55,20 @@ fn run_block(cluster: &mut Cluster, block: &str) -> String {
 
 #[test]
 fn scripts() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/raft/scripts");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/raft/scripts");
     let mut paths: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|found| found.unwrap().path()).collect();
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(paths.len() >= SCRIPTS_MIN, "scripts are missing");
     for path in paths {
         println!("{}", path.display());
         let script = std::fs::read_to_string(&path).unwrap();
         assert!(script.starts_with("# "), "{}: no claim", path.display());
-        let found = run(&script);
-        if found != script && std::env::var_os("UPDATE_GOLDEN").is_some() {
-            std::fs::write(&path, &found).unwrap();
+        let actual = run(&script);
+        if actual != script && std::env::var_os("UPDATE_GOLDEN").is_some() {
+            std::fs::write(&path, &actual).unwrap();
             continue;
         }
-        assert_eq!(found, script, "{}", path.display());
+        assert_eq!(actual, script, "{}", path.display());
     }
 }

@@ -9,11 +9,11 @@ pub(crate) fn message(message: &Message) -> String {
 fn payload(payload: &Payload) -> String {
     match payload {
         Payload::PreVote { last } => format!("PreVote last={}", id(*last)),
-        Payload::PreVoteReply { granted } => format!("PreVoteReply {}", yes(*granted)),
+        Payload::PreVoteReply { granted } => format!("PreVoteReply {}", yes_or_no(*granted)),
         Payload::Vote { last, is_transfer } => {
             format!("Vote last={}{}", id(*last), if *is_transfer { " transfer" } else { "" })
         }
-        Payload::VoteReply { granted } => format!("VoteReply {}", yes(*granted)),
+        Payload::VoteReply { granted } => format!("VoteReply {}", yes_or_no(*granted)),
         Payload::Heartbeat { commit, round } => format!("Heartbeat commit={commit} round={round}"),
         Payload::HeartbeatReply { round, matched, last } => {
             format!("HeartbeatReply round={round} matched={matched} last={last}")
@@ -37,7 +37,7 @@ fn payload(payload: &Payload) -> String {
     }
 }
 
-fn yes(granted: bool) -> &'static str {
+fn yes_or_no(granted: bool) -> &'static str {
     if granted { "yes" } else { "no" }
 }
 

@@ -33,7 +33,7 @@ fn no_table_gives_access_to_the_raw_pages() {
     }
     let load = |module: &str| {
         let sql = format!("CREATE TABLE t(a); CREATE VIRTUAL TABLE p USING {module}");
-        server.post_bytes("/db/load", &database::create(&server.scratch().join("file"), &sql))
+        server.post_bytes("/db/load", &database::create(&server.temp_dir().join("file"), &sql))
     };
     let reply = load("sqlite_dbpage");
     assert_eq!(reply.status(), 400, "{}", reply.text());
@@ -55,7 +55,7 @@ fn a_search_for_a_long_text_in_a_longer_one_is_quick() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_statement_that_there_is_no_memory_for_fails_by_itself() {
+fn running_out_of_memory_fails_only_the_statement() {
     let mut server = Options::default().starter(&["prlimit", "--as=1000000000"]).start();
     server.execute(&["CREATE TABLE t(a)", "INSERT INTO t VALUES(1)"]);
     let large = ["hex(zeroblob(120000000))"; 8].join(", ");

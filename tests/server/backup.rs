@@ -8,11 +8,11 @@ use rusqlite::Connection;
 use serde_json::json;
 
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 use crate::support::{StopOnDrop, database};
 
 /// The number of backups of each kind that are taken under load.
-const COPIES: usize = 100;
+const BACKUPS: usize = 100;
 
 /// Content that a naive dump loses: virtual tables, odd names, values without a literal.
 pub(crate) const ODD: &str = r#"
@@ -48,13 +48,13 @@ break', NULL), (3, '', x'');
 "#;
 
 fn odd_file(server: &Server) -> Vec<u8> {
-    database::create(&server.scratch().join("odd.db"), ODD)
+    database::create(&server.temp_dir().join("odd.db"), ODD)
 }
 
 fn save(server: &Server, target: &str, name: &str) -> std::path::PathBuf {
     let reply = server.get(target);
     assert_eq!(reply.status(), 200, "{target}: {}", reply.text());
-    let path = server.scratch().join(name);
+    let path = server.temp_dir().join(name);
     std::fs::write(&path, reply.body).expect("a file can be written");
     path
 }
@@ -62,14 +62,14 @@ fn save(server: &Server, target: &str, name: &str) -> std::path::PathBuf {
 /// Asserts that the tables that `under_load` updates together agree with each other.
 fn assert_consistent(path: &Path, what: &str) {
     let connection = database::open(path);
-    let found: (i64, i64, i64) = connection
+    let counts: (i64, i64, i64) = connection
         .query_row(
             "SELECT (SELECT n FROM first), (SELECT n FROM last_one), (SELECT count(*) FROM grows)",
             [],
             |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)),
         )
         .unwrap_or_else(|error| panic!("{what}: {error}"));
-    assert!(found.0 == found.1 && found.1 == found.2, "{what} is torn: {found:?}");
+    assert!(counts.0 == counts.1 && counts.1 == counts.2, "{what} is torn: {counts:?}");
 }
 
 /// Runs `work` while another thread keeps updating several tables per transaction.
@@ -112,28 +112,28 @@ fn under_load(server: &Server, work: impl FnOnce()) {
 }
 
 #[test]
-fn a_hundred_backups_under_load_are_each_one_moment() {
+fn a_hundred_backups_under_load_are_each_consistent() {
     let server = Server::fresh();
     under_load(&server, || {
-        for turn in 0..COPIES {
+        for turn in 0..BACKUPS {
             let target = ["/db/backup", "/db/backup?fmt=delete", "/db/backup?noleader"][turn % 3];
             let path = save(&server, target, "copy.db");
-            database::assert_sound(&path);
+            database::assert_intact(&path);
             assert_consistent(&path, target);
             for suffix in ["-wal", "-shm"] {
-                std::fs::remove_file(server.scratch().join(format!("copy.db{suffix}"))).ok();
+                std::fs::remove_file(server.temp_dir().join(format!("copy.db{suffix}"))).ok();
             }
         }
     });
 }
 
 #[test]
-fn vacuumed_backups_under_load_are_each_one_moment() {
+fn vacuumed_backups_under_load_are_each_consistent() {
     let server = Server::fresh();
     under_load(&server, || {
         for _ in 0..10 {
             let path = save(&server, "/db/backup?vacuum", "copy.db");
-            database::assert_sound(&path);
+            database::assert_intact(&path);
             assert_consistent(&path, "a vacuumed backup");
             assert_eq!(std::fs::read(&path).unwrap()[18..20], [1, 1]);
         }
@@ -142,13 +142,13 @@ fn vacuumed_backups_under_load_are_each_one_moment() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_hundred_dumps_under_load_are_each_one_moment() {
+fn a_hundred_dumps_under_load_are_each_consistent() {
     let server = Server::fresh();
     under_load(&server, || {
-        for _ in 0..COPIES {
+        for _ in 0..BACKUPS {
             let dump = server.get("/db/backup?fmt=sql");
             assert_eq!(dump.status(), 200);
-            let path = server.scratch().join("dump.db");
+            let path = server.temp_dir().join("dump.db");
             std::fs::remove_file(&path).ok();
             let connection = Connection::open(&path).unwrap();
             connection.execute_batch("PRAGMA synchronous=OFF").unwrap();
@@ -160,33 +160,33 @@ fn a_hundred_dumps_under_load_are_each_one_moment() {
 }
 
 #[test]
-fn binary_copies_are_byte_for_byte_the_same_database() {
+fn binary_backups_have_the_same_contents_as_the_database() {
     let server = Server::fresh();
     let reply = server.request("POST", "/db/load", &[], &odd_file(&server));
     assert_eq!(reply.status(), 200, "{}", reply.text());
-    let expected = database::contents(&server.scratch().join("odd.db"));
+    let expected = database::contents(&server.temp_dir().join("odd.db"));
     for (target, flag) in
         [("/db/backup", 2), ("/db/backup?fmt=delete", 1), ("/db/backup?vacuum", 1)]
     {
         let path = save(&server, target, "copy.db");
         assert_eq!(std::fs::read(&path).unwrap()[18..20], [flag, flag], "{target}");
-        database::assert_sound(&path);
+        database::assert_intact(&path);
         assert_eq!(database::contents(&path), expected, "{target}");
         for suffix in ["", "-wal", "-shm"] {
-            std::fs::remove_file(server.scratch().join(format!("copy.db{suffix}"))).ok();
+            std::fs::remove_file(server.temp_dir().join(format!("copy.db{suffix}"))).ok();
         }
     }
 }
 
 #[test]
-fn dumps_lose_nothing_in_sqlite_and_here() {
-    if lacks("sqlite3") {
+fn dumps_load_without_loss_into_sqlite_and_into_a_node() {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let server = Server::fresh();
     let reply = server.request("POST", "/db/load", &[], &odd_file(&server));
     assert_eq!(reply.status(), 200, "{}", reply.text());
-    let expected = database::contents(&server.scratch().join("odd.db"));
+    let expected = database::contents(&server.temp_dir().join("odd.db"));
     let dump = server.get("/db/backup?fmt=sql");
     assert_eq!(dump.header("Content-Type"), "application/sql");
     let text = dump.text();
@@ -194,8 +194,8 @@ fn dumps_lose_nothing_in_sqlite_and_here() {
     assert!(text.trim_end().ends_with("COMMIT;"), "how the dump ends");
 
     // Load the dump with the sqlite3 shell, as a user would.
-    let path = server.scratch().join("shell.db");
-    let dump_path = server.scratch().join("dump.sql");
+    let path = server.temp_dir().join("shell.db");
+    let dump_path = server.temp_dir().join("dump.sql");
     std::fs::write(&dump_path, &dump.body).unwrap();
     let input = std::fs::File::open(&dump_path).unwrap();
     let shell = Command::new("sqlite3")
@@ -205,7 +205,7 @@ fn dumps_lose_nothing_in_sqlite_and_here() {
         .output()
         .expect("sqlite3 is installed");
     assert!(shell.status.success(), "{}", String::from_utf8_lossy(&shell.stderr));
-    database::assert_sound(&path);
+    database::assert_intact(&path);
     assert_eq!(database::contents(&path), expected, "loaded by sqlite3");
 
     // Load the dump into another node.
@@ -267,7 +267,7 @@ fn a_dump_that_cannot_be_loaded_changes_nothing() {
 }
 
 #[test]
-fn compressed_copies_unpack_to_the_same_and_load() {
+fn compressed_backups_unpack_to_the_plain_backup_and_load() {
     use std::io::Read;
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)", "INSERT INTO a VALUES('one'), ('two')"]);

@@ -16,7 +16,7 @@ const ROWS: u64 = 190_000;
 /// The most memory that handling the large database may cost. A copy in memory would cost 200 MB.
 const GROWTH_MAX: u64 = 64 << 20;
 
-fn large(server: &Server) {
+fn fill_large_database(server: &Server) {
     server.execute(&["CREATE TABLE big (id INTEGER PRIMARY KEY, t BLOB)"]);
     let part = ROWS / 10;
     for _ in 0..10 {
@@ -52,7 +52,7 @@ fn download(server: &Server, target: &str) -> u64 {
 }
 
 #[test]
-fn lengths_and_tags_and_indexes() {
+fn backups_report_their_length_etag_and_raft_index() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)", "INSERT INTO a VALUES(1)"]);
     for target in ["/db/backup", "/db/backup?fmt=delete", "/db/backup?fmt=sql", "/db/backup?vacuum"]
@@ -60,13 +60,13 @@ fn lengths_and_tags_and_indexes() {
         let reply = server.get(target);
         let tag = reply.header("ETag").to_owned();
         assert!(tag.starts_with('"') && tag.ends_with('"') && tag.len() > 2, "{target}: {tag}");
-        let named = |name: &str| {
+        let has_header = |name: &str| {
             reply.head.headers.iter().any(|(key, value)| {
                 key.to_lowercase().contains(name)
                     && value.parse::<u64>().is_ok_and(|index| index > 0)
             })
         };
-        assert!(named("index") && named("term"), "{target}: {:?}", reply.head);
+        assert!(has_header("index") && has_header("term"), "{target}: {:?}", reply.head);
         if !target.contains('?') || target.contains("delete") {
             let length = Framing::Length(reply.body.len() as u64);
             assert_eq!(reply.head.framing, length, "{target}");
@@ -110,7 +110,7 @@ fn lengths_and_tags_and_indexes() {
 
 /// nginx speaks HTTP/1.0 to its upstream, where a body without a length ends with the connection.
 #[test]
-fn http_1_0_can_tell_a_whole_body_from_one_that_a_kill_has_cut() {
+fn an_http_1_0_body_truncated_by_a_kill_ends_with_a_reset() {
     let mut server = Server::fresh();
     // The dump of this table is far larger than the buffers of two sockets.
     server.execute(&["CREATE TABLE t AS SELECT zeroblob(100000) FROM generate_series(1, 200)"]);
@@ -135,7 +135,7 @@ fn http_1_0_can_tell_a_whole_body_from_one_that_a_kill_has_cut() {
 }
 
 #[test]
-fn a_restore_changes_the_tag() {
+fn a_restore_changes_the_etag() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)"]);
     let first = server.get("/db/backup");
@@ -148,9 +148,9 @@ fn a_restore_changes_the_tag() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_large_database_passes_through_little_memory() {
+fn a_large_database_is_backed_up_and_loaded_in_little_memory() {
     let server = Server::fresh();
-    large(&server);
+    fill_large_database(&server);
     server.post("/snapshot", &json!([]));
     let before = server.resident_peak();
     for form in ["", "?fmt=delete", "?fmt=sql", "?compress", "?vacuum"] {
@@ -159,7 +159,7 @@ fn a_large_database_passes_through_little_memory() {
         let grown = server.resident_peak().saturating_sub(before);
         assert!(grown < GROWTH_MAX, "{form}: memory grew by {grown} bytes");
     }
-    let path = server.scratch().join("large.db");
+    let path = server.temp_dir().join("large.db");
     let mut file = std::fs::File::create(&path).unwrap();
     let mut client = server.client();
     client.send("GET", "/db/backup?fmt=delete", &[], None).unwrap();
@@ -176,7 +176,7 @@ fn a_large_database_passes_through_little_memory() {
         let grown = other.resident_peak().saturating_sub(before);
         assert!(grown < GROWTH_MAX, "{target}: memory grew by {grown} bytes");
         assert_eq!(other.value("SELECT count(*) FROM big"), json!(ROWS), "{target}");
-        other.assert_well(target);
+        other.assert_responsive(target);
     }
 }
 
@@ -190,7 +190,7 @@ fn upload(server: &Server, target: &str, path: &std::path::Path) -> u16 {
 }
 
 #[test]
-fn slow_readers_hold_up_nobody_and_get_one_moment() {
+fn slow_readers_block_no_write_and_get_a_consistent_backup() {
     let server = Options::default().flags(&["-raft-snap", "50", "-raft-snap-int", "100ms"]).start();
     server.execute(&[
         "CREATE TABLE big (t BLOB)",
@@ -212,17 +212,17 @@ fn slow_readers_hold_up_nobody_and_get_one_moment() {
     let mut file = Vec::new();
     client.body(&head, &mut file).unwrap();
     assert_eq!(file.len() as u64, length);
-    let path = server.scratch().join("slow.db");
+    let path = server.temp_dir().join("slow.db");
     std::fs::write(&path, file).unwrap();
-    database::assert_sound(&path);
-    let found = database::rows(&database::open(&path), "SELECT count(*) FROM n");
-    assert_eq!(found, ["Integer(0)"], "the backup is of the moment it was asked for");
+    database::assert_intact(&path);
+    let rows = database::rows(&database::open(&path), "SELECT count(*) FROM n");
+    assert_eq!(rows, ["Integer(0)"], "the backup is of the moment it was asked for");
     assert_eq!(server.value("SELECT count(*) FROM n"), json!(300));
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn readers_that_leave_cost_nothing() {
+fn abandoned_downloads_release_their_resources() {
     let server = Server::fresh();
     server.execute(&[
         "CREATE TABLE big (t BLOB)",
@@ -245,12 +245,12 @@ fn readers_that_leave_cost_nothing() {
     });
     server.execute(&["INSERT INTO big VALUES(1)"]);
     assert!(matches!(server.post_bytes("/snapshot", b"").status(), 200 | 204));
-    server.assert_well("readers that left");
+    server.assert_responsive("readers that left");
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_server_that_stops_cuts_its_backups_short_of_their_end() {
+fn a_backup_interrupted_by_a_kill_never_looks_complete() {
     for form in ["", "?fmt=sql", "?compress"] {
         let mut server = Server::fresh();
         server.execute(&[
@@ -269,7 +269,7 @@ fn a_server_that_stops_cuts_its_backups_short_of_their_end() {
 }
 
 #[test]
-fn a_follower_refuses_a_copy_that_may_be_staler_than_allowed() {
+fn a_follower_refuses_a_backup_that_may_be_staler_than_allowed() {
     let mut leader = Options::default().flags(&["-node-id", "1"]).start();
     let join = leader.raft().to_string();
     let follower = Options::default().flags(&["-node-id", "2", "-join", &join]).start();

@@ -20,7 +20,7 @@ fn server() -> Server {
 
 /// Asserts that the node is healthy and has the data from [`server`], before and after a restart.
 fn assert_untouched(server: &mut Server) {
-    server.assert_well("bad bodies");
+    server.assert_responsive("bad bodies");
     assert_eq!(server.query("SELECT a FROM t"), json!([["kept"]]), "before a restart");
     server.restart();
     assert_eq!(server.query("SELECT a FROM t"), json!([["kept"]]), "after a restart");
@@ -29,7 +29,7 @@ fn assert_untouched(server: &mut Server) {
 const ENDPOINTS: [&str; 3] = ["/db/execute", "/db/query", "/db/request"];
 
 #[test]
-fn not_json_not_utf8_not_an_array() {
+fn a_body_that_is_not_a_valid_json_array_is_refused() {
     let mut server = server();
     let bodies: [&[u8]; 12] = [
         b"not json",
@@ -58,7 +58,7 @@ fn not_json_not_utf8_not_an_array() {
 }
 
 #[test]
-fn nested_ten_thousand_levels_deep() {
+fn nesting_ten_thousand_levels_deep_is_refused() {
     let mut server = server();
     for (open, close) in [("[", "]"), ("[\"SELECT 1\",", "]"), ("{\"a\":", "}")] {
         let body = format!("{}1{}", open.repeat(10_000), close.repeat(10_000));
@@ -75,7 +75,7 @@ fn nested_ten_thousand_levels_deep() {
 }
 
 #[test]
-fn numbers_beyond_range() {
+fn numbers_out_of_range_are_refused() {
     let mut server = server();
     for number in ["1e400", "-1e400", "1e99999999999999999999"] {
         let body = format!("[[\"INSERT INTO t VALUES(?)\", {number}]]");
@@ -96,7 +96,7 @@ fn numbers_beyond_range() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_string_of_100_megabytes() {
+fn a_string_of_100_megabytes_is_accepted_or_refused_cleanly() {
     let mut server = server();
     let text = "x".repeat(100 << 20);
     let reply = server.post("/db/execute", &json!([["INSERT INTO t VALUES(length(?))", text]]));
@@ -112,7 +112,7 @@ fn a_string_of_100_megabytes() {
 }
 
 #[test]
-fn chunks_without_end() {
+fn an_endless_chunked_body_is_cut_off() {
     let mut server = server();
     let before = server.resident();
     let mut client = server.client();
@@ -134,7 +134,7 @@ fn chunks_without_end() {
 }
 
 #[test]
-fn clients_that_leave_half_way() {
+fn a_client_that_disconnects_mid_body_executes_nothing() {
     let mut server = server();
     let body = b"[\"INSERT INTO t VALUES('never')\"]";
     for cut in 0..body.len() {
@@ -188,7 +188,7 @@ fn declared_lengths_cost_no_memory() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_million_statements_in_one_request() {
+fn a_million_statements_in_one_request_run_fully_or_not_at_all() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)"]);
     let mut body = String::from("[");
@@ -208,5 +208,5 @@ fn a_million_statements_in_one_request() {
         assert!(reply.is_refusal(), "{}: {}", reply.status(), reply.text());
         assert_eq!(count, json!(0), "a refused request did something");
     }
-    server.assert_well("a million statements");
+    server.assert_responsive("a million statements");
 }

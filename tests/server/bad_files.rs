@@ -25,7 +25,7 @@ fn server() -> Server {
     server
 }
 
-fn kept(server: &Server) -> Value {
+fn original_rows(server: &Server) -> Value {
     server.query("SELECT a FROM t")
 }
 
@@ -41,8 +41,8 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 /// Creates a valid database of several pages.
-fn good(folder: &Path) -> Vec<u8> {
-    database::create(&folder.join("good.db"), SCHEMA)
+fn valid_database(dir: &Path) -> Vec<u8> {
+    database::create(&dir.join("good.db"), SCHEMA)
 }
 
 fn patched(good: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
@@ -51,8 +51,8 @@ fn patched(good: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
     file
 }
 
-fn bad_files(folder: &Path) -> Vec<(&'static str, Vec<u8>)> {
-    let good = good(folder);
+fn bad_files(dir: &Path) -> Vec<(&'static str, Vec<u8>)> {
+    let good = valid_database(dir);
     let half = &good[..good.len() / 2];
     let packed = gzip(&good);
     vec![
@@ -84,19 +84,19 @@ fn bad_files(folder: &Path) -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn damaged_files_change_nothing() {
     let mut server = server();
-    for (name, file) in bad_files(server.scratch()) {
+    for (name, file) in bad_files(server.temp_dir()) {
         for target in ["/db/load", "/boot"] {
             let reply = server.request("POST", target, &[], &file);
             let status = reply.status();
             let is_refused = (400..500).contains(&status) || (status == 503 && target == "/boot");
             assert!(is_refused, "{target} of {name}: {status} {}", reply.text());
             assert!(!reply.text().trim().is_empty(), "{target} of {name}: no reason given");
-            assert_eq!(kept(&server), json!([["kept"]]), "{target} of {name}");
-            server.assert_well(name);
+            assert_eq!(original_rows(&server), json!([["kept"]]), "{target} of {name}");
+            server.assert_responsive(name);
         }
     }
     server.restart();
-    assert_eq!(kept(&server), json!([["kept"]]), "after a restart");
+    assert_eq!(original_rows(&server), json!([["kept"]]), "after a restart");
     assert_eq!(server.get("/db/backup").status(), 200);
     assert_no_leftovers(&server);
 }
@@ -123,19 +123,19 @@ fn assert_no_leftovers(server: &Server) {
 }
 
 #[test]
-fn an_empty_load_is_nothing_and_an_empty_boot_is_refused() {
+fn an_empty_load_does_nothing_and_an_empty_boot_is_refused() {
     let server = server();
     let reply = server.request("POST", "/db/load", &[], b"");
     assert_eq!((reply.status(), reply.text().as_str()), (200, "{\"results\":[]}"));
     let reply = server.request("POST", "/boot", &[], b"");
     assert_eq!((reply.status(), reply.text().as_str()), (503, "EOF\n"));
-    assert_eq!(kept(&server), json!([["kept"]]));
+    assert_eq!(original_rows(&server), json!([["kept"]]));
 }
 
 #[test]
 fn flipped_bytes_are_never_half_loaded() {
     let server = server();
-    let good = good(server.scratch());
+    let good = valid_database(server.temp_dir());
     let mut random = Random(11);
     let mut refused = 0;
     for _ in 0..60 {
@@ -149,35 +149,31 @@ fn flipped_bytes_are_never_half_loaded() {
         let reply = server.request("POST", "/db/load", &[], &file);
         if reply.status() == 200 && reply.is_success() {
             // A flip inside a text value leaves the database valid.
-            let found = server.query("PRAGMA quick_check");
-            assert_eq!(found, json!([["ok"]]));
+            let check = server.query("PRAGMA quick_check");
+            assert_eq!(check, json!([["ok"]]));
         } else {
             refused += 1;
             assert!((400..500).contains(&reply.status()), "{} {}", reply.status(), reply.text());
         }
-        server.assert_well("a flipped byte");
+        server.assert_responsive("a flipped byte");
     }
     assert!(refused > 0, "no flip was ever noticed");
 }
 
 #[test]
-fn good_files_of_every_kind_replace_everything() {
+fn valid_files_of_every_kind_replace_the_database() {
     let mut server = server();
-    let folder = server.scratch().to_owned();
-    let plain = good(&folder);
+    let dir = server.temp_dir().to_owned();
+    let plain = valid_database(&dir);
     let wal = database::create(
-        &folder.join("wal.db"),
+        &dir.join("wal.db"),
         &format!("PRAGMA journal_mode=WAL; {SCHEMA} PRAGMA wal_checkpoint(TRUNCATE);"),
     );
     assert_eq!(wal[18..20], [2, 2]);
-    let utf16 = database::create(
-        &folder.join("utf16.db"),
-        &format!("PRAGMA encoding='UTF-16le'; {SCHEMA}"),
-    );
-    let small =
-        database::create(&folder.join("512.db"), &format!("PRAGMA page_size=512; {SCHEMA}"));
-    let large =
-        database::create(&folder.join("64k.db"), &format!("PRAGMA page_size=65536; {SCHEMA}"));
+    let utf16 =
+        database::create(&dir.join("utf16.db"), &format!("PRAGMA encoding='UTF-16le'; {SCHEMA}"));
+    let small = database::create(&dir.join("512.db"), &format!("PRAGMA page_size=512; {SCHEMA}"));
+    let large = database::create(&dir.join("64k.db"), &format!("PRAGMA page_size=65536; {SCHEMA}"));
     let packed = gzip(&plain);
     let files = [
         ("plain", plain),
@@ -209,7 +205,7 @@ fn good_files_of_every_kind_replace_everything() {
         server.restart();
         assert_eq!(server.value("SELECT count(*) FROM new"), json!(3001), "{name}: restarted");
     }
-    let file = std::fs::read(folder.join("good.db")).unwrap();
+    let file = std::fs::read(dir.join("good.db")).unwrap();
     let reply = server.request("POST", "/boot", &[], &file);
     assert_eq!((reply.status(), reply.text().as_str()), (200, ""), "boot");
     assert_eq!(server.value("SELECT count(*) FROM new"), json!(3000), "boot");
@@ -221,7 +217,7 @@ fn good_files_of_every_kind_replace_everything() {
 #[test]
 fn an_upload_cut_short_changes_nothing() {
     let server = server();
-    let good = good(server.scratch());
+    let good = valid_database(server.temp_dir());
     for cut in [0, 1, 100, 4096, good.len() / 2, good.len() - 1] {
         for target in ["/db/load", "/boot"] {
             let mut client = server.client();
@@ -243,15 +239,15 @@ fn an_upload_cut_short_changes_nothing() {
             assert!(!answer.starts_with(b"HTTP/1.1 200"), "{target} in chunks cut at {cut}");
         }
     }
-    assert_eq!(kept(&server), json!([["kept"]]));
-    server.assert_well("cut uploads");
+    assert_eq!(original_rows(&server), json!([["kept"]]));
+    server.assert_responsive("cut uploads");
 }
 
 #[test]
 fn hostile_schemas_are_refused_or_harmless() {
     let mut server = server();
-    let folder = server.scratch().to_owned();
-    let victim = folder.join("victim");
+    let dir = server.temp_dir().to_owned();
+    let victim = dir.join("victim");
     let hostile = [
         // A trigger and a view that try to access files.
         format!(
@@ -266,7 +262,7 @@ fn hostile_schemas_are_refused_or_harmless() {
             .to_owned(),
     ];
     for sql in hostile {
-        let path = folder.join("hostile.db");
+        let path = dir.join("hostile.db");
         if path.exists() {
             std::fs::remove_file(&path).unwrap();
         }
@@ -281,7 +277,7 @@ fn hostile_schemas_are_refused_or_harmless() {
             let view = server.post("/db/query?db_timeout=500ms", &json!(["SELECT * FROM v"]));
             assert!(view.is_refusal(), "{}", view.text().chars().take(300).collect::<String>());
         }
-        server.assert_well("a hostile schema");
+        server.assert_responsive("a hostile schema");
         assert!(!victim.exists(), "the schema wrote a file");
     }
     server.restart();
@@ -290,7 +286,7 @@ fn hostile_schemas_are_refused_or_harmless() {
 #[test]
 fn shadow_tables_and_schema_damage_are_refused() {
     let server = server();
-    let folder = server.scratch().to_owned();
+    let dir = server.temp_dir().to_owned();
     let damages = [
         "UPDATE ft_data SET block = x'00'",
         "UPDATE sqlite_schema SET sql = 'CREATE TABLE new(' WHERE name = 'new'",
@@ -299,7 +295,7 @@ fn shadow_tables_and_schema_damage_are_refused() {
         "INSERT INTO sqlite_schema VALUES('trigger', 'x', 'new', 0, 'CREATE TRIGGER x AFTER INSERT ON nope BEGIN SELECT 1')",
     ];
     for damage in damages {
-        let path = folder.join("damaged.db");
+        let path = dir.join("damaged.db");
         let sql = format!(
             "{SCHEMA} CREATE VIRTUAL TABLE ft USING fts5(a); INSERT INTO ft VALUES('word');"
         );
@@ -313,9 +309,9 @@ fn shadow_tables_and_schema_damage_are_refused() {
         // quick_check skips some shadow tables, so the node must survive loading such damage.
         let is_refused = (400..500).contains(&reply.status());
         assert!(is_refused || damage.contains("ft_data"), "{damage}: {}", reply.text());
-        server.assert_well(damage);
+        server.assert_responsive(damage);
         if is_refused {
-            assert_eq!(kept(&server), json!([["kept"]]), "{damage}");
+            assert_eq!(original_rows(&server), json!([["kept"]]), "{damage}");
         } else {
             server.execute(&["CREATE TABLE IF NOT EXISTS t (a)", "INSERT INTO t VALUES('kept')"]);
         }
@@ -325,11 +321,11 @@ fn shadow_tables_and_schema_damage_are_refused() {
 /// Turso writes files in which `sqlite_schema` has a table's name in another case than its SQL. In
 /// plain SQLite, the DROP would corrupt such a file.
 #[test]
-fn a_name_in_another_case_holds_up_drop_and_alter_until_a_vacuum() {
+fn a_name_in_another_case_blocks_drop_and_alter_until_a_vacuum() {
     let server = server();
     let sql = "CREATE TABLE Users(a); INSERT INTO Users VALUES(1); PRAGMA writable_schema=ON;
         UPDATE sqlite_schema SET name='users', tbl_name='users'";
-    let file = database::create(&server.scratch().join("case.db"), sql);
+    let file = database::create(&server.temp_dir().join("case.db"), sql);
     assert!(server.post_bytes("/db/load", &file).is_success());
     server.execute(&["INSERT INTO Users VALUES(2)", "CREATE TABLE other(a)"]);
     for sql in ["DROP TABLE Users", "ALTER TABLE Users ADD b"] {
@@ -345,8 +341,8 @@ fn a_name_in_another_case_holds_up_drop_and_alter_until_a_vacuum() {
 /// Loads the database that `sql` creates, with the `_` of each `caf_` replaced by a Latin-1 letter,
 /// which is invalid UTF-8.
 fn load_latin_1(server: &Server, sql: &str) {
-    let folder = tempfile::tempdir().expect("a folder can be made");
-    let mut file = database::create(&folder.path().join("latin.db"), sql);
+    let dir = tempfile::tempdir().expect("a folder can be made");
+    let mut file = database::create(&dir.path().join("latin.db"), sql);
     while let Some(at) = file.windows(4).position(|name| name == b"caf_") {
         file[at + 3] = 0xe9;
     }
@@ -354,7 +350,7 @@ fn load_latin_1(server: &Server, sql: &str) {
 }
 
 #[test]
-fn a_name_in_latin_1_is_no_damage_for_the_scrub() {
+fn a_scrub_does_not_treat_a_latin_1_name_as_damage() {
     let server = server();
     load_latin_1(&server, "CREATE TABLE caf_(a)");
     let report = server.post_bytes("/scrub?wait", b"").text();
@@ -362,7 +358,7 @@ fn a_name_in_latin_1_is_no_damage_for_the_scrub() {
 }
 
 #[test]
-fn a_dump_refuses_a_name_in_latin_1_and_takes_other_text() {
+fn a_dump_refuses_latin_1_in_names_but_not_in_other_text() {
     let server = server();
     let other = "CREATE TABLE u(a caf_ DEFAULT 'caf_' /* caf_ */); INSERT INTO u VALUES(1)";
     for (sql, what) in [
@@ -377,7 +373,7 @@ fn a_dump_refuses_a_name_in_latin_1_and_takes_other_text() {
         let dump = server.get("/db/backup?fmt=sql&tables=u").text();
         assert!(dump.matches('\u{fffd}').count() == 3 && dump.ends_with("COMMIT;\n"), "{dump}");
     }
-    std::fs::write(server.scratch().join("a.db"), server.get("/db/backup").body).unwrap();
+    std::fs::write(server.temp_dir().join("a.db"), server.get("/db/backup").body).unwrap();
     let diff = crate::client::program::quorlite(&server, &["diff", "a.db", "a.db"]).run();
     assert!(diff.stderr.contains("the schema has text that is not UTF-8"), "{}", diff.stderr);
 }

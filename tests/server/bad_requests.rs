@@ -17,7 +17,7 @@ fn server() -> Server {
 }
 
 fn assert_untouched(server: &mut Server) {
-    server.assert_well("bad statements");
+    server.assert_responsive("bad statements");
     assert_eq!(server.query("SELECT a FROM t"), json!([["kept"]]), "before a restart");
     assert_eq!(server.value("PRAGMA journal_mode"), json!("wal"), "the journal mode");
     server.restart();
@@ -25,9 +25,9 @@ fn assert_untouched(server: &mut Server) {
 }
 
 #[test]
-fn statements_that_reach_for_files_or_the_files_form() {
+fn statements_that_access_files_or_change_the_file_format_are_refused() {
     let mut server = server();
-    let victim = server.scratch().join("victim");
+    let victim = server.temp_dir().join("victim");
     let path = victim.display();
     let statements = [
         format!("ATTACH '{path}' AS x"),
@@ -68,7 +68,7 @@ fn statements_that_reach_for_files_or_the_files_form() {
         assert!(loaded.status() < 500, "{sql}: {}", loaded.text());
         server.execute(&["DELETE FROM t WHERE a = 'x'"]);
         assert!(!victim.exists(), "{sql} made a file");
-        server.assert_well(sql);
+        server.assert_responsive(sql);
     }
     assert_untouched(&mut server);
 }
@@ -115,7 +115,7 @@ fn an_open_transaction_ends_with_its_request() {
 }
 
 #[test]
-fn rollbacks_inside_a_statement_touch_nobody_else() {
+fn a_rollback_inside_a_statement_affects_no_other_request() {
     let server = server();
     server.execute(&["CREATE TABLE u (id INTEGER PRIMARY KEY)", "INSERT INTO u VALUES(1)"]);
     let reply = server.post(
@@ -179,7 +179,7 @@ fn endless_queries_end_by_their_timeout() {
         "{\"results\":[{\"error\":\"query timeout\"}]}"
     );
     assert!(begin.elapsed() < Duration::from_secs(30), "took {:?}", begin.elapsed());
-    server.assert_well("endless queries");
+    server.assert_responsive("endless queries");
 }
 
 #[test]
@@ -200,11 +200,11 @@ fn endless_writes_end_by_their_timeout() {
         assert_eq!(server.query("SELECT a FROM t"), json!([["kept"], ["next"]]));
         server.execute(&["DELETE FROM t WHERE a = 'next'"]);
     }
-    server.assert_well("endless writes");
+    server.assert_responsive("endless writes");
 }
 
 #[test]
-fn a_query_ends_when_its_client_leaves() {
+fn a_query_ends_when_its_client_disconnects() {
     let server = server();
     let busy = || server.get("/status?key=store.raft.applied_index").status() == 200;
     let cpu = || {
@@ -220,7 +220,7 @@ fn a_query_ends_when_its_client_leaves() {
     }
     let begin = cpu();
     eventually("the queries run", Duration::from_secs(60), || (cpu() > begin + 10).then_some(()));
-    server.assert_well("eight endless queries");
+    server.assert_responsive("eight endless queries");
     assert!(busy(), "other clients are served");
     drop(clients);
     // The queries have ended once the server uses fewer than 5 CPU ticks in 300 ms.
@@ -233,7 +233,7 @@ fn a_query_ends_when_its_client_leaves() {
 
 /// A logged write that crashed the process would crash it again on every replay.
 #[test]
-fn no_text_uses_up_the_stack() {
+fn no_sql_text_overflows_the_stack() {
     let mut server = server();
     let chain = 990;
     let tables = (0..=chain).map(|n| format!("CREATE TABLE c{n} (a)"));
@@ -256,7 +256,7 @@ fn no_text_uses_up_the_stack() {
             let reply = server.post(endpoint, &json!([statement]));
             let start: String = statement.to_string().chars().take(40).collect();
             assert_eq!(reply.status(), 200, "{endpoint} {start}: {}", reply.text());
-            server.assert_well(&start);
+            server.assert_responsive(&start);
         }
     }
     assert_eq!(server.value(&format!("SELECT count(*) FROM c{chain}")), json!(2));
@@ -283,7 +283,7 @@ fn long_statements_are_not_kept_in_memory() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn greedy_expressions_are_answered() {
+fn memory_hungry_expressions_get_a_response() {
     let mut server = server();
     let before = server.resident();
     let statements = [
@@ -302,7 +302,7 @@ fn greedy_expressions_are_answered() {
         assert_eq!(reply.status(), 200, "{start}: {}", reply.text());
         assert_eq!(reply.json()["results"][1]["values"], json!([[1]]), "{start}");
     }
-    server.assert_well("greedy expressions");
+    server.assert_responsive("greedy expressions");
     eventually("memory is given back", Duration::from_secs(60), || {
         (server.resident() < before + (300 << 20)).then_some(())
     });

@@ -36,7 +36,7 @@ fn write(server: &Server, statements: &[&str]) -> (Value, String) {
 
 /// Returns the first error code and the warning of a Hrana (libSQL protocol) request that closes
 /// its session, as `execute()` of `@libsql/client` does.
-fn closing(server: &Server, path: &str, statements: &[&str]) -> (Value, String) {
+fn run_and_close(server: &Server, path: &str, statements: &[&str]) -> (Value, String) {
     let requests = statements.iter().map(|sql| execute(sql)).chain([json!({"type": "close"})]);
     let body = json!({ "requests": requests.collect::<Vec<_>>() });
     let reply = Stream::to(server.http()).post(path, &body);
@@ -47,7 +47,7 @@ fn closing(server: &Server, path: &str, statements: &[&str]) -> (Value, String) 
 #[test]
 fn separate_writes_store_what_one_sqlite_connection_stores() {
     let server = start();
-    let [ours, plain] = ["ours.db", "plain.db"].map(|name| server.scratch().join(name));
+    let [backup, plain] = ["ours.db", "plain.db"].map(|name| server.temp_dir().join(name));
     let connection = Connection::open(&plain).unwrap();
     connection.execute_batch(SCHEMA).unwrap();
     let requests: [&[&str]; 13] = [
@@ -72,12 +72,12 @@ fn separate_writes_store_what_one_sqlite_connection_stores() {
         let has_failed = statements.iter().any(|sql| connection.execute(sql, []).is_err());
         assert_eq!(write(&server, statements).0.is_string(), has_failed, "{statements:?}");
     }
-    std::fs::write(&ours, server.get("/db/backup").body).unwrap();
-    assert_eq!(database::contents(&ours), database::contents(&plain));
+    std::fs::write(&backup, server.get("/db/backup").body).unwrap();
+    assert_eq!(database::contents(&backup), database::contents(&plain));
 }
 
 #[test]
-fn only_the_use_of_an_earlier_counter_is_warned_of() {
+fn only_a_counter_from_an_earlier_request_causes_a_warning() {
     let server = start();
     let child = "INSERT INTO child VALUES(last_insert_rowid(), changes())";
     let together = write(&server, &["INSERT INTO parent VALUES(3, 'last_insert_rowid()')", child]);
@@ -133,13 +133,15 @@ fn a_write_that_needs_a_lost_counter_fails_every_time() {
         for _ in 0..2 {
             let (error, _) = write(&server, &[sql]);
             assert!(error.as_str().is_some_and(|text| text.contains("is unknown")), "{sql}");
-            assert_eq!(closing(&server, "/v2/pipeline", &[sql]).0, "SESSION_CLOSES", "{sql}");
+            assert_eq!(run_and_close(&server, "/v2/pipeline", &[sql]).0, "SESSION_CLOSES", "{sql}");
         }
     }
     assert_eq!(server.value("SELECT count(*) FROM child"), 0);
     // A trigger must not make its table unusable.
     let logged = ["WITH changes(a) AS (SELECT 1) INSERT INTO logged SELECT a FROM changes"];
-    for (error, warning) in [closing(&server, "/v2/pipeline", &logged), write(&server, &logged)] {
+    for (error, warning) in
+        [run_and_close(&server, "/v2/pipeline", &logged), write(&server, &logged)]
+    {
         assert!(error.is_null() && warning.contains(UNSET), "{error} {warning}");
     }
 }
@@ -155,7 +157,7 @@ fn a_read_of_a_counter_gets_zero_and_a_warning() {
         assert!(reply.header(WARNING).contains(UNSET), "{target}");
         assert_eq!(server.post(target, &json!(["SELECT 'changes()'"])).header(WARNING), "");
     }
-    assert!(closing(&server, "/v2/pipeline", &[sql]).1.contains(UNSET));
+    assert!(run_and_close(&server, "/v2/pipeline", &[sql]).1.contains(UNSET));
     let cursor = json!({"batch": {"steps": [{"stmt": {"sql": sql}}]}});
     let reply = Stream::to(server.http()).post("/v3/cursor", &cursor);
     assert!(reply.header(WARNING).contains(UNSET), "{}", reply.text());
@@ -185,7 +187,7 @@ fn state_that_no_statement_has_used_is_reported() {
         let (error, warning) = write(&server, statements);
         assert_eq!((error, warning.contains(UNUSED)), (Value::Null, is_unused), "{statements:?}");
         server.execute(&["DROP TABLE IF EXISTS other"]);
-        let (error, warning) = closing(&server, "/v2/pipeline", statements);
+        let (error, warning) = run_and_close(&server, "/v2/pipeline", statements);
         assert_eq!(error.is_string() || warning.contains(UNUSED), is_unused, "{statements:?}");
     }
     let reply = server.post("/db/query", &json!(["PRAGMA case_sensitive_like=ON"]));
@@ -201,31 +203,34 @@ fn a_url_turns_foreign_keys_off_for_one_program() {
     ]);
     for (path, id) in [("/foreign-keys-off/v2/pipeline", 1), ("/foreign-keys-off//v3/pipeline", 2)]
     {
-        let pragma = closing(&server, path, &["PRAGMA foreign_keys=OFF"]);
+        let pragma = run_and_close(&server, path, &["PRAGMA foreign_keys=OFF"]);
         assert_eq!(pragma, (Value::Null, String::new()));
-        assert!(closing(&server, path, &[&format!("DELETE FROM p WHERE id = {id}")]).0.is_null());
-        let lost = closing(&server, path, &["INSERT INTO c VALUES(last_insert_rowid())"]);
+        assert!(
+            run_and_close(&server, path, &[&format!("DELETE FROM p WHERE id = {id}")]).0.is_null()
+        );
+        let lost = run_and_close(&server, path, &["INSERT INTO c VALUES(last_insert_rowid())"]);
         assert_eq!(lost.0, "SESSION_CLOSES");
     }
-    assert!(closing(&server, "/v2/pipeline", &["DELETE FROM p"]).0.is_null());
+    assert!(run_and_close(&server, "/v2/pipeline", &["DELETE FROM p"]).0.is_null());
     assert_eq!(server.value("SELECT group_concat(p) FROM c"), "1,2");
     assert_eq!(server.post("/foreign-keys-off/db/execute", &json!(["SELECT 1"])).status(), 404);
-    let (_, warning) = closing(&server, "/v2/pipeline", &["PRAGMA foreign_keys=OFF"]);
+    let (_, warning) = run_and_close(&server, "/v2/pipeline", &["PRAGMA foreign_keys=OFF"]);
     assert!(warning.contains("/foreign-keys-off/"), "{warning}");
-    let (error, warning) = closing(&server, "/v2/pipeline", &["DELETE FROM p"]);
+    let (error, warning) = run_and_close(&server, "/v2/pipeline", &["DELETE FROM p"]);
     assert!(error.is_null() && warning.contains("without its foreign key actions"), "{warning}");
 }
 
 #[test]
-fn a_drop_that_leaves_out_a_cascade_warns_unless_the_client_has_asked_for_that() {
+fn a_drop_that_skips_a_cascade_warns_unless_foreign_keys_were_turned_off() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE c(p REFERENCES p ON DELETE CASCADE); INSERT INTO c VALUES(1)"]);
     for (pragma, table, warns) in [("ON", "p", true), ("ON", "other", false), ("OFF", "p", false)] {
         server.execute(&[&format!(
             "CREATE TABLE {table}(id PRIMARY KEY); INSERT INTO {table} VALUES(1)"
         )]);
-        closing(&server, "/v2/pipeline", &[&format!("PRAGMA foreign_keys={pragma}")]);
-        let (error, warning) = closing(&server, "/v2/pipeline", &[&format!("DROP TABLE {table}")]);
+        run_and_close(&server, "/v2/pipeline", &[&format!("PRAGMA foreign_keys={pragma}")]);
+        let (error, warning) =
+            run_and_close(&server, "/v2/pipeline", &[&format!("DROP TABLE {table}")]);
         assert_eq!(
             (error, warning.contains("DROP TABLE")),
             (Value::Null, warns),

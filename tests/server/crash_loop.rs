@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::client::Client;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
 use crate::support::synced::PowerCut;
 use crate::support::{Random, environment_number};
@@ -58,7 +58,7 @@ struct Sent {
 
 /// Totals verified in earlier rounds, so that each round checks only its own rows.
 #[derive(Default)]
-struct Known {
+struct VerifiedTotals {
     rows: u64,
     sum: u64,
     pairs: u64,
@@ -117,7 +117,7 @@ fn write_until_killed(address: SocketAddr, round: u64, writer: u64) -> Sent {
 /// Requests checkpoints and all kinds of backups until the server dies.
 fn disturb_until_killed(address: SocketAddr, mut random: Random) {
     let Ok(mut client) = Client::connect(address) else { return };
-    let mut one = |method: &str, target: &str, body: &[u8]| {
+    let mut send = |method: &str, target: &str, body: &[u8]| {
         let reply = client.request(method, target, &[], body)?;
         if reply.text().contains("stopping") {
             return Err(Error::from(ErrorKind::ConnectionAborted));
@@ -127,14 +127,14 @@ fn disturb_until_killed(address: SocketAddr, mut random: Random) {
     };
     loop {
         let result = match random.below(6) {
-            0..=2 => one("POST", "/snapshot?trailing_logs=10", b""),
-            3 => one("GET", "/db/backup", b""),
-            4 => one(
+            0..=2 => send("POST", "/snapshot?trailing_logs=10", b""),
+            3 => send("GET", "/db/backup", b""),
+            4 => send(
                 "GET",
                 ["/db/backup?vacuum", "/db/backup?fmt=sql"][usize::from(random.below(2) == 0)],
                 b"",
             ),
-            _ => one(
+            _ => send(
                 "POST",
                 "/db/load",
                 b"INSERT INTO texts VALUES(1); INSERT INTO texts VALUES(2);",
@@ -174,7 +174,7 @@ fn load_until_killed(address: SocketAddr, file: &[u8]) -> bool {
 fn next_epoch(server: &Server, epoch: u64) -> Vec<u8> {
     let copy = server.get("/db/backup?fmt=delete");
     assert_eq!(copy.status(), 200, "{}", copy.text());
-    let path = server.scratch().join("epoch.db");
+    let path = server.temp_dir().join("epoch.db");
     std::fs::write(&path, copy.body).expect("a file can be written");
     let connection = Connection::open(&path).expect("a backup opens");
     let sql = format!("UPDATE epoch SET n = {epoch}");
@@ -208,17 +208,17 @@ fn number(server: &Server, sql: &str) -> u64 {
 }
 
 /// Asserts that `actual` has no duplicates, all ids of `done`, and otherwise only ids in `maybe`.
-fn assert_ids(found: &[u64], done: &BTreeSet<u64>, maybe: &BTreeSet<u64>, what: &str) {
-    let unique: BTreeSet<u64> = found.iter().copied().collect();
-    assert_eq!(unique.len(), found.len(), "{what}: something is there twice");
+fn assert_ids(actual: &[u64], done: &BTreeSet<u64>, maybe: &BTreeSet<u64>, what: &str) {
+    let unique: BTreeSet<u64> = actual.iter().copied().collect();
+    assert_eq!(unique.len(), actual.len(), "{what}: something is there twice");
     let lost: Vec<_> = done.difference(&unique).take(5).collect();
     assert!(lost.is_empty(), "{what}: acknowledged and lost: {lost:?} ... of {}", done.len());
-    let strange: Vec<_> =
+    let unexpected: Vec<_> =
         unique.iter().filter(|id| !done.contains(id) && !maybe.contains(id)).collect();
-    assert!(strange.is_empty(), "{what}: never sent: {strange:?}");
+    assert!(unexpected.is_empty(), "{what}: never sent: {unexpected:?}");
 }
 
-fn check(server: &Server, round: u64, sent: &Sent, known: &mut Known) {
+fn check(server: &Server, round: u64, sent: &Sent, known: &mut VerifiedTotals) {
     let (from, to) = (round * IDS, (round + 1) * IDS);
     let range = format!("WHERE id >= {from} AND id < {to}");
     let rows = numbers(server, &format!("SELECT id FROM w {range}"));
@@ -268,7 +268,7 @@ fn round_of_writes(server: &mut Server, round: u64, random: &mut Random) -> Sent
 }
 
 /// Loads the next epoch repeatedly, then kills the server. Returns whether a load was acknowledged.
-fn round_of_loads(server: &mut Server, random: &mut Random, known: &mut Known) -> bool {
+fn round_of_loads(server: &mut Server, random: &mut Random, known: &mut VerifiedTotals) -> bool {
     let file = next_epoch(server, known.epoch + 1);
     let address = server.http();
     let megabytes = file.len() as u64 >> 20;
@@ -303,7 +303,7 @@ fn no_acknowledged_write_is_lost() {
         &fill,
         "INSERT INTO epoch VALUES(0)",
     ]);
-    let mut known = Known::default();
+    let mut known = VerifiedTotals::default();
     let mut tally = Tally::default();
     let begin = Instant::now();
     for round in 1.. {
@@ -318,12 +318,12 @@ fn no_acknowledged_write_is_lost() {
         } else {
             sent = round_of_writes(&mut server, round, &mut random);
         }
-        cut(&mut server, &power, &mut random, &mut tally);
+        cut_power(&mut server, &power, &mut random, &mut tally);
         if round % 4 == 3 {
             // Kill the server again while it recovers.
             server.spawn();
             kill_within(&mut server, RECOVERS_MILLISECONDS, &mut random);
-            cut(&mut server, &power, &mut random, &mut tally);
+            cut_power(&mut server, &power, &mut random, &mut tally);
         }
         server.start();
         check(&server, round, &sent, &mut known);
@@ -346,7 +346,7 @@ fn no_acknowledged_write_is_lost() {
 }
 
 #[test]
-fn first_starts_can_be_cut_short() {
+fn a_node_survives_power_cuts_during_its_first_start() {
     let mut random = Random(environment_number("CRASH_LOOP_SEED", 1));
     let power = PowerCut::prepare();
     let mut tally = Tally::default();
@@ -360,12 +360,12 @@ fn first_starts_can_be_cut_short() {
         for _ in 0..=turn % 3 {
             server.spawn();
             kill_within(&mut server, RECOVERS_MILLISECONDS / 2, &mut random);
-            cut(&mut server, &power, &mut random, &mut tally);
+            cut_power(&mut server, &power, &mut random, &mut tally);
         }
         server.start();
         server.execute(&["CREATE TABLE t (n)", "INSERT INTO t VALUES(1)"]);
         server.kill9();
-        cut(&mut server, &power, &mut random, &mut tally);
+        cut_power(&mut server, &power, &mut random, &mut tally);
         server.start();
         assert_eq!(server.query("SELECT n FROM t"), json!([[1]]), "turn {turn}");
         assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]), "turn {turn}");
@@ -374,10 +374,11 @@ fn first_starts_can_be_cut_short() {
 }
 
 /// Damages what the killed server had not synced.
-fn cut(server: &mut Server, power: &PowerCut, random: &mut Random, tally: &mut Tally) {
+fn cut_power(server: &mut Server, power: &PowerCut, random: &mut Random, tally: &mut Tally) {
     tally.kills += 1;
-    let mark = std::fs::read_to_string(server.directory().join("db/mark")).unwrap_or_default();
-    tally.draining += u64::from(mark.contains("draining"));
+    let checkpoint_record =
+        std::fs::read_to_string(server.directory().join("db/mark")).unwrap_or_default();
+    tally.draining += u64::from(checkpoint_record.contains("draining"));
     let damage = power.strike(server.directory(), random);
     tally.files += damage.files;
     tally.sectors += damage.sectors;
@@ -385,7 +386,7 @@ fn cut(server: &mut Server, power: &PowerCut, random: &mut Random, tally: &mut T
 }
 
 fn report(tally: &Tally, seed: u64, begin: Instant) {
-    say(&format!(
+    print_stderr(&format!(
         "seed {seed}: {} kills ({} in checkpoints), {} sectors damaged in {} files, {} names undone, {} acknowledged writes, 0 lost, {:.0?}",
         tally.kills,
         tally.draining,

@@ -57,7 +57,7 @@ impl Image {
         let mut files = BTreeMap::new();
         for path in all_files_in(server.directory()) {
             let bytes = std::fs::read(&path).expect("it can be read");
-            let time = std::fs::metadata(&path).and_then(|found| found.modified());
+            let time = std::fs::metadata(&path).and_then(|metadata| metadata.modified());
             files.insert(path, (bytes, time.expect("the system keeps times")));
         }
         Self { server, files, digest }
@@ -83,46 +83,46 @@ impl Image {
     fn start(&mut self, what: &str) -> Option<String> {
         let before = self.server.log().len();
         let is_up = self.server.start_or_stall();
-        let said = self.server.log()[before..].to_owned();
-        assert!(!said.contains("panicked"), "{what}: {said}");
+        let output = self.server.log()[before..].to_owned();
+        assert!(!output.contains("panicked"), "{what}: {output}");
         if is_up {
             let digest = self.server.get("/db/digest").json()["digest"].clone();
-            assert_eq!(digest, self.digest, "{what}: {said}");
+            assert_eq!(digest, self.digest, "{what}: {output}");
         }
         self.server.kill9();
-        (!is_up).then_some(said)
+        (!is_up).then_some(output)
     }
 }
 
 /// Lists all files of a data directory except the lock.
 fn all_files_in(directory: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for entry in std::fs::read_dir(directory).expect("the folder is there") {
         let path = entry.expect("it can be read").path();
         if path.is_dir() {
-            found.extend(all_files_in(&path));
+            paths.extend(all_files_in(&path));
         } else if !path.ends_with("lock") {
-            found.push(path);
+            paths.push(path);
         }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 /// Asserts that the output identifies the damaged file or its directory, and suggests a remedy.
-fn assert_clear(said: &str, path: &Path, what: &str) {
-    let named = path.file_name().expect("it is a file").to_string_lossy();
-    let is_clear = said.contains(&*named)
-        || said.contains(&*path.to_string_lossy())
-        || said.contains(&*path.parent().expect("it is in a folder").to_string_lossy());
+fn assert_explains(output: &str, path: &Path, what: &str) {
+    let file_name = path.file_name().expect("it is a file").to_string_lossy();
+    let is_clear = output.contains(&*file_name)
+        || output.contains(&*path.to_string_lossy())
+        || output.contains(&*path.parent().expect("it is in a folder").to_string_lossy());
     let is_helpful =
-        ["restore", "start with an empty", "join"].iter().any(|word| said.contains(word));
-    assert!(is_clear && is_helpful, "{what}: {said}");
+        ["restore", "start with an empty", "join"].iter().any(|word| output.contains(word));
+    assert!(is_clear && is_helpful, "{what}: {output}");
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
+fn a_flipped_byte_in_log_or_metadata_is_detected_or_harmless() {
     let mut random = Random(9);
     for is_killed in [true, false] {
         let mut image = Image::new(is_killed);
@@ -152,8 +152,8 @@ fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
             let what = format!("byte {at} of {name}");
             image.damage(path, Some(&bytes));
             let before = image.server.log().len();
-            if let Some(said) = image.start(&what) {
-                assert_clear(&said, path, &what);
+            if let Some(output) = image.start(&what) {
+                assert_explains(&output, path, &what);
             }
             noticed += usize::from(image.server.log()[before..].contains("damaged"));
         }
@@ -162,16 +162,16 @@ fn any_flipped_byte_of_log_and_mark_is_found_or_harmless() {
 }
 
 #[test]
-fn missing_files_are_missed() {
+fn a_missing_file_is_recreated_or_reported() {
     for is_killed in [true, false] {
         let mut image = Image::new(is_killed);
         let paths: Vec<PathBuf> = image.files.keys().cloned().collect();
         for path in paths {
             let name = path.to_string_lossy().into_owned();
             // A missing body is fetched again.
-            let is_in_folder = name.contains("/db/") || name.contains("/raft/");
+            let is_in_db_or_raft = name.contains("/db/") || name.contains("/raft/");
             let is_kept = name.ends_with("-shm") || name.ends_with("-wal");
-            if !is_in_folder || is_kept {
+            if !is_in_db_or_raft || is_kept {
                 continue;
             }
             image.damage(&path, None);
@@ -189,8 +189,8 @@ fn missing_files_are_missed() {
                 assert!(path.exists(), "{name} is there again");
                 continue;
             }
-            let said = image.start(&name).unwrap_or_else(|| panic!("it starts without {name}"));
-            assert_clear(&said, &path, &name);
+            let output = image.start(&name).unwrap_or_else(|| panic!("it starts without {name}"));
+            assert_explains(&output, &path, &name);
             // Start again to check that the failed start changed nothing.
             assert!(image.start(&name).is_some(), "it starts without {name}");
         }
@@ -198,13 +198,13 @@ fn missing_files_are_missed() {
 }
 
 #[test]
-fn a_database_without_its_log_is_no_new_node() {
+fn a_database_without_its_log_does_not_start_as_a_new_node() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t (id INTEGER)"]);
     server.kill9();
     std::fs::remove_dir_all(server.directory().join("raft")).expect("it is there");
     for _ in 0..2 {
-        assert!(!server.start_or_end(), "it starts without its log");
+        assert!(!server.start_or_exit(), "it starts without its log");
         server.await_line("holds no log");
     }
 }
@@ -221,12 +221,12 @@ fn killed_after_a_checkpoint() -> Server {
         }
     }
     server.kill9();
-    corrupt::lose_proof_of_wal(server.directory());
+    corrupt::lose_wal_states(server.directory());
     server
 }
 
 #[test]
-fn a_damaged_record_that_a_checkpoint_covers_costs_nothing() {
+fn a_damaged_record_before_the_checkpoint_loses_no_data() {
     let mut server = killed_after_a_checkpoint();
     let path = corrupt::last_segment_in(server.directory());
     assert!(corrupt::flip_text(&path, "row 15.") > 0);
@@ -234,10 +234,10 @@ fn a_damaged_record_that_a_checkpoint_covers_costs_nothing() {
     bytes[..512].fill(0);
     std::fs::write(&path, bytes).unwrap();
 
-    let file = server.scratch().join("rescued.db");
+    let file = server.temp_dir().join("rescued.db");
     let paths = [server.directory(), &file].map(|path| path.to_str().unwrap());
-    let (status, _, said) = run(&["rescue", paths[0], paths[1]]);
-    assert_eq!(status, Some(0), "{said}");
+    let (status, _, output) = run(&["rescue", paths[0], paths[1]]);
+    assert_eq!(status, Some(0), "{output}");
     let rescued = rusqlite::Connection::open(&file).unwrap();
     assert_eq!(rescued.query_row("SELECT count(*) FROM t", [], |row| row.get(0)), Ok(30));
     for _ in 0..2 {
@@ -249,13 +249,13 @@ fn a_damaged_record_that_a_checkpoint_covers_costs_nothing() {
 }
 
 #[test]
-fn a_single_node_that_has_lost_an_entry_stops_and_its_advice_keeps_the_rest() {
+fn a_single_node_that_lost_an_entry_stops_and_its_advice_rescues_the_rest() {
     let mut server = killed_after_a_checkpoint();
     assert!(corrupt::flip_text(&corrupt::last_segment_in(server.directory()), "row 25.") > 0);
     for _ in 0..2 {
-        assert!(!server.start_or_end(), "it starts without an acknowledged write");
+        assert!(!server.start_or_exit(), "it starts without an acknowledged write");
     }
-    let (log, file) = (server.log(), server.scratch().join("rescued.db"));
+    let (log, file) = (server.log(), server.temp_dir().join("rescued.db"));
     let advice = log.lines().rfind(|line| line.contains("is damaged at byte")).unwrap();
     let advice = advice.replace("rescued.db", file.to_str().unwrap());
     let commands: Vec<Vec<&str>> =
@@ -271,22 +271,23 @@ fn a_single_node_that_has_lost_an_entry_stops_and_its_advice_keeps_the_rest() {
 }
 
 #[test]
-fn a_damaged_page_is_said_with_the_file() {
+fn a_damaged_page_is_reported_with_the_file_name() {
     let mut server = Server::fresh();
     // Page 1 has a spare copy, so the schema is made long enough to continue in page 3.
     server.execute(&[&format!("CREATE TABLE t (id INTEGER /* {} */)", "x".repeat(8000))]);
     server.restart();
     server.terminate(Signal::TERM);
     let path = server.directory().join("db/database-1.sqlite");
-    let before = std::fs::metadata(&path).and_then(|found| found.modified()).expect("it is there");
+    let before =
+        std::fs::metadata(&path).and_then(|metadata| metadata.modified()).expect("it is there");
     let mut bytes = std::fs::read(&path).expect("it is there");
     bytes[100] = 0xff;
     bytes[2 * 4096 + 100] = 0xff;
     std::fs::write(&path, bytes).expect("it can be written");
     let file = OpenOptions::new().write(true).open(&path).expect("it opens");
     file.set_modified(before).expect("it is one's own");
-    assert!(!server.start_or_end(), "it starts on a damaged schema");
+    assert!(!server.start_or_exit(), "it starts on a damaged schema");
     let log = server.log();
     assert!(log.contains("database-1.sqlite: the database file is damaged"), "{log}");
-    assert_clear(&log, &path, "a damaged page");
+    assert_explains(&log, &path, "a damaged page");
 }

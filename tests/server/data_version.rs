@@ -39,7 +39,7 @@ fn version(server: &Server) -> Value {
 }
 
 #[test]
-fn each_commit_changes_it_while_other_readers_keep_their_snapshots() {
+fn each_commit_changes_the_version_except_in_open_snapshots() {
     let server = start();
     let mut readers = Vec::new();
     for round in 0..12 {
@@ -49,9 +49,9 @@ fn each_commit_changes_it_while_other_readers_keep_their_snapshots() {
         readers.push((reader, before.clone()));
         server.execute(&["INSERT INTO t VALUES(1)"]);
         assert!(version(&server).as_i64() > before.as_i64(), "round {round}");
-        for (reader, own) in &mut readers {
+        for (reader, expected) in &mut readers {
             for sql in FORMS {
-                assert_eq!(reader.all(&[sql]), json!([[own]]), "round {round}: {sql}");
+                assert_eq!(reader.all(&[sql]), json!([[expected]]), "round {round}: {sql}");
             }
         }
         if readers.len() > 3 {
@@ -61,9 +61,9 @@ fn each_commit_changes_it_while_other_readers_keep_their_snapshots() {
 }
 
 #[test]
-fn it_stays_through_a_checkpoint_and_a_restart_and_follows_every_kind_of_change() {
+fn the_version_follows_every_change_and_survives_checkpoint_and_restart() {
     let mut server = start();
-    let file = database::create(&server.scratch().join("other"), "CREATE TABLE t(b)");
+    let file = database::create(&server.temp_dir().join("other"), "CREATE TABLE t(b)");
     let changes = [
         ("/db/execute", &br#"["INSERT INTO t VALUES(1)"]"#[..]),
         ("/db/execute", br#"["PRAGMA user_version=3"]"#),

@@ -12,7 +12,7 @@ use crate::support::{database, eventually};
 /// Extra memory allowed for a digest, regardless of database size.
 const MEMORY_MAX: u64 = 16 << 20;
 
-fn digest_of(server: &Server, target: &str) -> Value {
+fn get_digest(server: &Server, target: &str) -> Value {
     let reply = server.get(target);
     assert_eq!(reply.status(), 200, "{target}: {}", reply.text());
     assert_eq!(reply.header("Content-Type"), "application/json; charset=utf-8", "{target}");
@@ -20,7 +20,7 @@ fn digest_of(server: &Server, target: &str) -> Value {
 }
 
 fn sha256(server: &Server) -> String {
-    let digest = digest_of(server, "/db/digest")["digest"].clone();
+    let digest = get_digest(server, "/db/digest")["digest"].clone();
     digest.as_str().expect("a digest is text").to_owned()
 }
 
@@ -34,42 +34,42 @@ fn write(server: &Server, statements: &[&str]) -> u64 {
 #[test]
 fn the_files_layout_does_not_matter() {
     let flags = ["-raft-snap", "10", "-raft-snap-int", "20ms"];
-    let one = Options::default().flags(&flags).start();
-    let file = database::create(&one.scratch().join("odd.db"), ODD);
-    assert_eq!(one.request("POST", "/db/load", &[], &file).status(), 200, "a load");
-    one.execute(&["CREATE TABLE gone (b)", "CREATE TABLE kept (id INTEGER PRIMARY KEY, b)"]);
+    let source = Options::default().flags(&flags).start();
+    let file = database::create(&source.temp_dir().join("odd.db"), ODD);
+    assert_eq!(source.request("POST", "/db/load", &[], &file).status(), 200, "a load");
+    source.execute(&["CREATE TABLE gone (b)", "CREATE TABLE kept (id INTEGER PRIMARY KEY, b)"]);
     for number in 0..40 {
         let insert = format!("INSERT INTO kept VALUES({number}, hex(randomblob(3000)))");
-        one.execute(&[&insert, "INSERT INTO gone VALUES(zeroblob(9000))"]);
+        source.execute(&[&insert, "INSERT INTO gone VALUES(zeroblob(9000))"]);
     }
-    one.execute(&["DROP TABLE gone"]);
-    let before = sha256(&one);
+    source.execute(&["DROP TABLE gone"]);
+    let before = sha256(&source);
     assert_eq!(before.len(), 64, "{before}");
 
-    let text = one.get("/db/backup?fmt=sql").body;
+    let text = source.get("/db/backup?fmt=sql").body;
     for target in ["/db/backup?vacuum", "/db/backup", "/db/backup?fmt=sql"] {
-        let copy = one.get(target);
+        let backup = source.get(target);
         let other = Server::fresh();
-        assert_eq!(other.request("POST", "/db/load", &[], &copy.body).status(), 200, "{target}");
-        let digest = digest_of(&other, "/db/digest");
+        assert_eq!(other.request("POST", "/db/load", &[], &backup.body).status(), 200, "{target}");
+        let digest = get_digest(&other, "/db/digest");
         assert_eq!(digest["digest"], json!(before), "{target}");
         assert_eq!(digest["bytes"], json!(text.len()), "{target}");
     }
     // VACUUM may renumber implicit row ids, which would change the digest.
-    one.execute(&["DROP TABLE rowids"]);
-    let before = sha256(&one);
-    one.execute(&["VACUUM"]);
-    one.post_bytes("/snapshot", b"");
-    assert_eq!(sha256(&one), before, "after a VACUUM and a checkpoint");
+    source.execute(&["DROP TABLE rowids"]);
+    let before = sha256(&source);
+    source.execute(&["VACUUM"]);
+    source.post_bytes("/snapshot", b"");
+    assert_eq!(sha256(&source), before, "after a VACUUM and a checkpoint");
 }
 
 #[test]
-fn every_change_shows_and_a_change_undone_does_not() {
+fn every_change_alters_the_digest_and_undoing_it_restores_the_digest() {
     let mut server = Server::fresh();
-    let file = database::create(&server.scratch().join("odd.db"), ODD);
+    let file = database::create(&server.temp_dir().join("odd.db"), ODD);
     assert_eq!(server.request("POST", "/db/load", &[], &file).status(), 200, "a load");
     let before = sha256(&server);
-    for (change, back) in [
+    for (change, undo) in [
         ("UPDATE made SET a = 3 WHERE a = 2", "UPDATE made SET a = 2 WHERE a = 3"),
         ("INSERT INTO bare VALUES('', NULL)", "DELETE FROM bare WHERE k = ''"),
         (
@@ -83,8 +83,8 @@ fn every_change_shows_and_a_change_undone_does_not() {
     ] {
         server.execute(&[change]);
         assert_ne!(sha256(&server), before, "{change}");
-        server.execute(&[back]);
-        assert_eq!(sha256(&server), before, "{back}");
+        server.execute(&[undo]);
+        assert_eq!(sha256(&server), before, "{undo}");
     }
     server.restart();
     assert_eq!(sha256(&server), before, "after a restart");
@@ -94,13 +94,13 @@ fn every_change_shows_and_a_change_undone_does_not() {
 }
 
 #[test]
-fn it_stands_at_one_index_and_waits_for_it() {
+fn the_digest_reports_its_index_and_waits_for_a_requested_one() {
     let server = Server::fresh();
     let index = write(&server, &["CREATE TABLE t (n)"]);
-    let first = digest_of(&server, &format!("/db/digest?index={index}"));
+    let first = get_digest(&server, &format!("/db/digest?index={index}"));
     assert_eq!(first["index"], json!(index), "{first}");
     assert!(first["term"].as_u64() >= Some(1), "{first}");
-    assert_eq!(digest_of(&server, "/db/digest?pretty"), first, "nothing was written");
+    assert_eq!(get_digest(&server, "/db/digest?pretty"), first, "nothing was written");
 
     let next = index + 1;
     let early = server.get(&format!("/db/digest?timeout=50ms&index={next}"));
@@ -109,7 +109,7 @@ fn it_stands_at_one_index_and_waits_for_it() {
     );
     assert_eq!((early.status(), early.text()), (503, expected));
     let later = std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| digest_of(&server, &format!("/db/digest?index={next}")));
+        let waiting = scope.spawn(|| get_digest(&server, &format!("/db/digest?index={next}")));
         // The response is the same whether or not the request is already waiting.
         std::thread::sleep(Duration::from_millis(20));
         assert_eq!(write(&server, &["INSERT INTO t VALUES(1)"]), next);
@@ -130,7 +130,7 @@ fn it_stands_at_one_index_and_waits_for_it() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_large_database_is_digested_in_little_memory_while_writes_go_on() {
+fn a_large_database_is_digested_in_little_memory_while_writes_continue() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, b BLOB)"]);
     let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 8)
@@ -143,7 +143,7 @@ fn a_large_database_is_digested_in_little_memory_while_writes_go_on() {
     std::thread::scope(|scope| {
         let digests = scope.spawn(|| {
             for _ in 0..3 {
-                let digest = digest_of(&server, "/db/digest");
+                let digest = get_digest(&server, "/db/digest");
                 assert!(digest["bytes"].as_u64() > Some(80_000_000), "{digest}");
             }
         });

@@ -40,17 +40,17 @@ fn write_until_refused(server: &Server, bytes: u32) -> (Vec<i64>, String) {
 }
 
 fn assert_all_there(server: &Server, done: &[i64]) {
-    let found = server.query("SELECT id FROM t");
-    let found: std::collections::BTreeSet<i64> =
-        found.as_array().expect("rows").iter().filter_map(|row| row[0].as_i64()).collect();
+    let rows = server.query("SELECT id FROM t");
+    let ids: std::collections::BTreeSet<i64> =
+        rows.as_array().expect("rows").iter().filter_map(|row| row[0].as_i64()).collect();
     for id in done {
-        assert!(found.contains(id), "{id} was acknowledged and is gone");
+        assert!(ids.contains(id), "{id} was acknowledged and is gone");
     }
     assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]), "integrity");
 }
 
 /// Asserts that the process stays up and serves correct reads while the disk is full.
-fn assert_reads_go_on(server: &mut Server, done: &[i64]) {
+fn assert_reads_continue(server: &mut Server, done: &[i64]) {
     assert_all_there(server, done);
     for level in ["none", "weak", "linearizable"] {
         let reply = server.get(&format!("/db/query?level={level}&q=SELECT%20count(*)%20FROM%20t"));
@@ -73,7 +73,7 @@ fn fill_release_restart(server: &mut Server, disk: &Disk, bytes: u32, leave: u64
     let text = refusal.to_lowercase();
     let is_clear = ["space", "full", "disk"].iter().any(|word| text.contains(word));
     assert!(is_clear, "the refusal does not say why: {refusal}");
-    assert_reads_go_on(server, &done);
+    assert_reads_continue(server, &done);
     disk.release();
     done.push(assert_writes_resume(server));
     assert_all_there(server, &done);
@@ -92,14 +92,14 @@ fn fill_release_restart(server: &mut Server, disk: &Disk, bytes: u32, leave: u64
 }
 
 #[test]
-fn full_while_small_writes_go_to_the_log() {
+fn a_full_disk_is_survived_while_small_writes_go_to_the_log() {
     let Some(disk) = Disk::mount(64) else { return };
     let mut server = start(&disk, &[]);
     fill_release_restart(&mut server, &disk, 1_000, 1 << 20);
 }
 
 #[test]
-fn full_while_large_rows_are_applied() {
+fn a_full_disk_is_survived_while_large_rows_are_applied() {
     // A few bytes of SQL write a megabyte to SQLite's WAL, so applying is the step that fails.
     let Some(disk) = Disk::mount(64) else { return };
     let mut server = start(&disk, &[]);
@@ -107,13 +107,13 @@ fn full_while_large_rows_are_applied() {
 }
 
 #[test]
-fn full_during_checkpoints() {
+fn a_full_disk_is_survived_during_checkpoints() {
     let Some(disk) = Disk::mount(64) else { return };
     let flags = ["-raft-snap", "20", "-raft-snap-int", "50ms", "-raft-snap-wal-size", "100000"];
     let mut server = start(&disk, &flags);
     fill_release_restart(&mut server, &disk, 20_000, 2 << 20);
     let (_, _) = (server.post_bytes("/snapshot", b""), server.post_bytes("/snapshot", b""));
-    server.assert_well("a checkpoint after a full disk");
+    server.assert_responsive("a checkpoint after a full disk");
 }
 
 /// An endless insert gets a statement error before the disk is full. The node therefore neither
@@ -148,7 +148,7 @@ fn a_statement_that_would_fill_any_disk_only_fails() {
 }
 
 #[test]
-fn full_with_not_a_byte_left() {
+fn a_node_killed_with_no_free_byte_restarts_once_there_is_space() {
     let Some(disk) = Disk::mount(64) else { return };
     let mut server = start(&disk, &[]);
     server.execute(&["INSERT INTO t(b) VALUES(1)"]);
@@ -163,12 +163,12 @@ fn full_with_not_a_byte_left() {
 }
 
 #[test]
-fn full_while_a_file_is_loaded() {
+fn a_load_that_fills_the_disk_is_refused_and_cleaned_up() {
     let Some(disk) = Disk::mount(64) else { return };
     let mut server = start(&disk, &[]);
     server.execute(&["INSERT INTO t(b) VALUES('kept')"]);
     let file = database::create(
-        &server.scratch().join("new.db"),
+        &server.temp_dir().join("new.db"),
         "CREATE TABLE new (b); WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20)
             INSERT INTO new SELECT randomblob(1000000) FROM n",
     );
@@ -182,7 +182,7 @@ fn full_while_a_file_is_loaded() {
             assert!(reply.status() >= 400, "{target}: {} {}", reply.status(), reply.text());
         }
         assert_eq!(server.query("SELECT b FROM t"), json!([["kept"]]), "{target}");
-        server.assert_well(target);
+        server.assert_responsive(target);
     }
     assert!(disk.free() > 3 << 20, "a refused load left its upload: {} free", disk.free());
     disk.release();
@@ -194,7 +194,7 @@ fn full_while_a_file_is_loaded() {
 }
 
 #[test]
-fn full_while_a_vacuumed_backup_is_made() {
+fn a_vacuumed_backup_that_fills_the_disk_fails_and_is_cleaned_up() {
     let Some(disk) = Disk::mount(64) else { return };
     let server = start(&disk, &[]);
     for _ in 0..10 {
@@ -217,7 +217,7 @@ fn full_while_a_vacuumed_backup_is_made() {
     // A plain backup needs no disk space.
     let plain = server.get("/db/backup");
     assert!(plain.status() == 200 && plain.body.len() > 10_000_000, "{}", plain.status());
-    server.assert_well("a backup on a full disk");
+    server.assert_responsive("a backup on a full disk");
     assert!(disk.free() > 2 << 20, "the failed backup left a file: {} free", disk.free());
 }
 

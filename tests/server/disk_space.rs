@@ -33,7 +33,7 @@ fn await_write(server: &Server, target: &str, sql: &str) {
 }
 
 #[test]
-fn an_update_leaves_room_for_the_checkpoint() {
+fn an_update_leaves_space_for_the_checkpoint() {
     let Some(disk) = Disk::mount(46) else { return };
     let mut server = start(&disk, &["-disk-reserve", "4M", "-raft-snap-int", "1h"]);
     server.execute(&[&insert(25, "randomblob")]);
@@ -51,7 +51,7 @@ fn an_update_leaves_room_for_the_checkpoint() {
 }
 
 #[test]
-fn a_checkpoint_grows_the_database_into_the_space_of_a_body() {
+fn a_checkpoint_grows_the_database_into_the_space_of_a_detached_body() {
     let Some(disk) = Disk::mount(200) else { return };
     let mut server = start(&disk, &["-disk-reserve", "0", "-raft-snap-int", "1h"]);
     server.execute(&[&insert(40, "randomblob")]);
@@ -82,7 +82,7 @@ fn an_idle_node_returns_to_the_size_of_its_database() {
 }
 
 #[test]
-fn a_large_wal_that_is_copied_ends_no_backup() {
+fn a_large_wal_that_is_checkpointed_aborts_no_backup() {
     let flags = ["-backup-wal-max", "1M", "-raft-snap-int", "1h"];
     let server = Options::default().flags(&flags).start();
     server.execute(&["CREATE TABLE t (b)", &insert(80, "zeroblob")]);
@@ -96,7 +96,7 @@ fn a_large_wal_that_is_copied_ends_no_backup() {
 }
 
 #[test]
-fn little_free_space_ends_a_backup_only_for_the_wal_that_it_holds_back() {
+fn low_free_space_aborts_a_backup_only_if_it_holds_back_the_wal() {
     let flags = ["-backup-free-min", "1000000G", "-raft-snap-int", "1h"];
     let server = Options::default().flags(&flags).start();
     server.execute(&["CREATE TABLE t (b)", &insert(80, "zeroblob")]);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::client::program::quorlite;
 use crate::support::client::Reply;
 use crate::support::disk::Disk;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
 use crate::support::{StopOnDrop, eventually};
 
@@ -70,8 +70,8 @@ fn writes_are_refused_with_507_before_the_disk_is_full() {
     assert_eq!(refusal.status(), 507, "{}", refusal.text());
     // The error is also in the JSON field that clients check.
     assert_eq!(refusal.json()["results"], json!([]), "{}", refusal.text());
-    let why = refusal.json()["error"].as_str().unwrap_or("").to_owned();
-    assert!(why.contains("-disk-free-min") && why.contains("use_reserve"), "{why}");
+    let error = refusal.json()["error"].as_str().unwrap_or("").to_owned();
+    assert!(error.contains("-disk-free-min") && error.contains("use_reserve"), "{error}");
     assert!(disk.free() > 4 << 20, "{} bytes are left", disk.free());
     assert_eq!(disk_status(&server)["reserve_held"], json!(true), "it was not needed");
     // At the limit itself, smaller writes may still fit, or a checkpoint may free enough space.
@@ -100,7 +100,7 @@ fn writes_are_refused_with_507_before_the_disk_is_full() {
 /// Deleting rows is the only remedy when no other file can be removed.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_database_that_fills_the_disk_makes_room_from_within() {
+fn deleting_rows_frees_a_disk_that_the_database_has_filled() {
     let Some(disk) = Disk::mount(MEGABYTES) else { return };
     let server = start(&disk);
     let (done, refusal) = fill(&server, 0, 100_000);
@@ -151,7 +151,7 @@ fn empty_and_vacuum(server: &Server, disk: &Disk) -> bool {
 /// The old pages fit on the disk in addition to the database, so the undo log uses all the space
 /// that VACUUM frees.
 #[test]
-fn the_client_names_the_way_to_the_room_that_a_vacuum_has_left_in_the_past() {
+fn the_client_suggests_how_to_free_the_undo_log_after_a_vacuum() {
     let Some(disk) = Disk::mount(MEGABYTES) else { return };
     let server = start(&disk);
     server.execute(&["INSERT INTO t VALUES(1, randomblob(10000000))"]);
@@ -189,13 +189,13 @@ fn filled_by_others(disk: &Disk) -> Option<(Server, i64)> {
 }
 
 #[test]
-fn the_reserve_is_given_up_when_needed_and_taken_up_again() {
+fn the_reserve_is_released_when_needed_and_allocated_again() {
     let mut disks = (0..20).map_while(|_| Disk::mount(MEGABYTES)).peekable();
     if disks.peek().is_none() {
         return;
     }
-    let found = disks.find_map(|disk| filled_by_others(&disk).map(|found| (disk, found)));
-    let (disk, (mut server, done)) = found.expect("it is not always making a checkpoint");
+    let filled = disks.find_map(|disk| filled_by_others(&disk).map(|node| (disk, node)));
+    let (disk, (mut server, done)) = filled.expect("it is not always making a checkpoint");
     assert_eq!(server.get("/readyz").status(), 503, "/readyz");
     let delete = json!([["DELETE FROM t WHERE id < ?", done - 1]]);
     assert_eq!(server.post("/db/execute", &delete).status(), 507, "without the reserve");
@@ -329,7 +329,7 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
         }
         drop(stop);
         let seen: Vec<WriterResults> =
-            writers.into_iter().map(|one| one.join().expect("no panic")).collect();
+            writers.into_iter().map(|writer| writer.join().expect("no panic")).collect();
         (seen, reader.join().expect("no panic"))
     });
     let rows = check(&server, &seen, "at the end");
@@ -338,21 +338,21 @@ fn a_disk_is_filled_and_freed_under_load_and_nothing_is_lost() {
     check(&server, &seen, "after a kill");
     let done: usize = seen.iter().map(|seen| seen.done.len()).sum();
     let refused: u64 = seen.iter().map(|seen| seen.refused).sum();
-    let mut with = BTreeMap::<u16, u64>::new();
+    let mut by_status = BTreeMap::<u16, u64>::new();
     for (status, count) in seen.iter().flat_map(|seen| &seen.refused_with) {
-        *with.entry(*status).or_default() += count;
+        *by_status.entry(*status).or_default() += count;
     }
     assert!(refused > 0 && done > 100, "{done} done, {refused} refused");
     let longest_write = seen.iter().map(|seen| seen.longest).max().unwrap_or_default();
     for (leave, full_after, free, again) in figures {
-        say(&format!(
+        print_stderr(&format!(
             "one node: {leave} bytes left free: short after {full_after:.1?}, {free} bytes free \
              while full, writing again {again:.1?} after there was room"
         ));
     }
-    say(&format!(
+    print_stderr(&format!(
         "one node: {done} writes acknowledged and all there ({rows} rows), {refused} refused \
-         (by status {with:?}), {} reads answered; longest write {longest_write:.1?}, longest read \
+         (by status {by_status:?}), {} reads answered; longest write {longest_write:.1?}, longest read \
          {longest_read:.1?}",
         reads.load(Ordering::Relaxed)
     ));

@@ -61,7 +61,7 @@ fn heads() -> Vec<String> {
 }
 
 #[test]
-fn what_is_ambiguous_is_refused_once_and_closed() {
+fn an_ambiguous_request_gets_one_error_and_closes_the_connection() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)"]);
     for head in heads() {
@@ -74,7 +74,7 @@ fn what_is_ambiguous_is_refused_once_and_closed() {
         assert!(is_refused, "{head:?}: {answer}");
     }
     assert_eq!(server.value("SELECT count(*) FROM t"), json!(0), "a hidden request was executed");
-    server.assert_well("bad framing");
+    server.assert_responsive("bad framing");
 }
 
 #[test]
@@ -127,12 +127,12 @@ fn heads_have_limits() {
         let status = answer.split(' ').nth(1).and_then(|status| status.parse::<u16>().ok());
         assert!(status.is_none_or(|status| allowed.contains(&status)), "{answer}");
     }
-    server.assert_well("long heads");
+    server.assert_responsive("long heads");
     assert!(server.resident() < before + (64 << 20), "long heads were kept in memory");
 }
 
 #[test]
-fn preface_of_http2_leaves_nothing_behind() {
+fn the_http2_preface_leaks_no_thread_or_descriptor() {
     let server = Server::fresh();
     let (threads, files) = (server.count("task"), server.count("fd"));
     for _ in 0..50 {
@@ -142,15 +142,16 @@ fn preface_of_http2_leaves_nothing_behind() {
         let is_back = server.count("task") <= threads + 2 && server.count("fd") <= files + 2;
         is_back.then_some(())
     });
-    server.assert_well("prefaces of HTTP/2");
+    server.assert_responsive("prefaces of HTTP/2");
 }
 
 #[test]
-fn kept_alive_pipelined_and_closed() {
+fn connections_support_keep_alive_pipelining_and_close() {
     let server = Server::fresh();
-    let one = "GET /readyz?noleader HTTP/1.1\r\nHost: x\r\n\r\n";
+    let request = "GET /readyz?noleader HTTP/1.1\r\nHost: x\r\n\r\n";
     let last = "GET /readyz?noleader HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-    let answer = exchange(server.http(), format!("{}{last}", one.repeat(20)).as_bytes()).unwrap();
+    let answer =
+        exchange(server.http(), format!("{}{last}", request.repeat(20)).as_bytes()).unwrap();
     let answer = String::from_utf8_lossy(&answer);
     assert_eq!(answer.matches("HTTP/1.1 200").count(), 21, "{answer}");
     assert!(answer.contains("Connection: close"), "{answer}");
@@ -160,7 +161,7 @@ fn kept_alive_pipelined_and_closed() {
 }
 
 #[test]
-fn continue_is_said_only_when_the_body_is_wanted() {
+fn continue_is_sent_only_when_the_body_is_wanted() {
     let server = Server::fresh();
     let head = |target: &str, body: &str| {
         let length = body.len();

@@ -8,19 +8,19 @@ use crate::support::golden::check;
 
 /// The number of scripts that run concurrently: enough to keep two processors busy while servers
 /// start.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 #[test]
 fn scripts() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/server/scripts");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/server/scripts");
     let mut paths: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(paths.len() > 30, "scripts are missing");
     let waiting = Mutex::new(paths);
     let failures = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
+        for _ in 0..CONCURRENCY {
             scope.spawn(|| {
                 loop {
                     let Some(path) = waiting.lock().unwrap().pop() else { return };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::faults::{Fault, Faults};
 use crate::support::server::Options;
-use crate::support::{corrupt, eventually, hurry};
+use crate::support::{corrupt, eventually, raise_priority};
 
 const ROWS: &str = "SELECT count(*) FROM e";
 
@@ -41,14 +41,14 @@ fn nothing_waits_for_the_checkpoint_of_an_idle_node() {
         assert_eq!(server.get(target).status(), 200, "{target}");
         server.execute(&["INSERT INTO e VALUES(1, 2)"]);
     }
-    hurry(server.pid());
+    raise_priority(server.pid());
     assert_eq!(server.post_bytes("/scrub?wait", b"").status(), 200);
-    let backup = server.scratch().join("backup");
+    let backup = server.temp_dir().join("backup");
     fs::write(&backup, server.get("/db/backup").body).unwrap();
     let sql = format!("SELECT integrity_check, ({ROWS}) FROM pragma_integrity_check");
-    let found =
+    let result =
         rusqlite::Connection::open(backup).unwrap().query_row(&sql, [], |row| row.try_into());
-    assert_eq!(found, Ok(("ok".to_owned(), 4)));
+    assert_eq!(result, Ok(("ok".to_owned(), 4)));
 
     server.kill9();
     faults.end("one");

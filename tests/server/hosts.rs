@@ -23,7 +23,7 @@ const READ: &str = "GET /db/query?q=SELECT%201";
 const WRITE: &str = "POST /db/execute";
 
 #[test]
-fn a_page_cannot_make_the_node_its_own_by_its_name() {
+fn an_unknown_host_name_is_refused_to_prevent_dns_rebinding() {
     let flags = [
         "-http-allow-host",
         "db.example.com, other.example.com",
@@ -45,12 +45,12 @@ fn a_page_cannot_make_the_node_its_own_by_its_name() {
     let forwarded = "GET /forward/db/query?q=SELECT%201";
     assert_eq!(status(server.raft(), forwarded, "Host: rebound.example"), 403);
     assert_eq!(status(server.raft(), forwarded, "Host: 127.0.0.1:4002"), 200);
-    let asked = status(server.raft(), "POST /node/info", "Host: alias.example:4002");
-    assert_ne!(asked, 403, "a node joins by whatever name it was given");
+    let info_status = status(server.raft(), "POST /node/info", "Host: alias.example:4002");
+    assert_ne!(info_status, 403, "a node joins by whatever name it was given");
 }
 
 #[test]
-fn a_page_of_a_neighbour_may_not_write() {
+fn a_page_on_a_neighbouring_host_may_not_write() {
     let server = Server::fresh();
     let headers = |origin: &str, site: &str| {
         format!("Host: localhost:4001\r\nOrigin: {origin}\r\nSec-Fetch-Site: {site}")

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::support::client::{Client, Reply};
 use crate::support::faults::{Fault, Faults};
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
 use crate::support::skipping::skip;
 use crate::support::{Random, environment_number, eventually};
@@ -26,9 +26,9 @@ struct Failure {
     /// Bytes of each row that is written.
     bytes: u32,
     /// Text expected in the server's log or in a response.
-    says: &'static str,
+    message: &'static str,
     /// Whether the process must exit with `DIED_OF_DISK`.
-    ends: bool,
+    exits: bool,
 }
 
 /// The exit code for a disk failure.
@@ -39,67 +39,67 @@ const FAILURES: [Failure; 9] = [
         inject: "fdatasync:error=EIO:when=5+",
         path: "raft/0000000001-00000000000000000001.log",
         bytes: 10,
-        says: ".log: Input/output error",
-        ends: true,
+        message: ".log: Input/output error",
+        exits: true,
     },
     // The directory sync after the third segment gets its name.
     Failure {
         inject: "fsync:error=ENOSPC:when=2+",
         path: "raft",
         bytes: 1_000_000,
-        says: "raft: No space left on device",
-        ends: true,
+        message: "raft: No space left on device",
+        exits: true,
     },
     Failure {
         inject: "pwrite64:error=EIO:when=9+",
         path: "db/database-1.sqlite-wal",
         bytes: 100,
-        says: "disk I/O error",
-        ends: true,
+        message: "disk I/O error",
+        exits: true,
     },
     Failure {
         inject: "pwrite64:error=ENOSPC:when=9+",
         path: "db/database-1.sqlite-wal",
         bytes: 100,
-        says: "database or disk is full",
-        ends: false,
+        message: "database or disk is full",
+        exits: false,
     },
     // A checkpoint's sync. A retry could succeed without writing the lost pages.
     Failure {
         inject: "fsync:error=EIO:when=2",
         path: "db/database-1.sqlite",
         bytes: 1000,
-        says: "disk I/O error",
-        ends: true,
+        message: "disk I/O error",
+        exits: true,
     },
     Failure {
         inject: "fsync:error=EIO:when=3+",
         path: "db/mark.tmp",
         bytes: 1000,
-        says: "mark.tmp: Input/output error",
-        ends: false,
+        message: "mark.tmp: Input/output error",
+        exits: false,
     },
     // A file system that was remounted read-only after errors.
     Failure {
         inject: "pwrite64:error=EROFS:when=5+",
         path: "raft/0000000001-00000000000000000001.log",
         bytes: 10,
-        says: ".log: Read-only file system",
-        ends: true,
+        message: ".log: Read-only file system",
+        exits: true,
     },
     Failure {
         inject: "pwrite64:error=EROFS:when=9+",
         path: "db/database-1.sqlite-wal",
         bytes: 100,
-        says: "mounted read-only?",
-        ends: true,
+        message: "mounted read-only?",
+        exits: true,
     },
     Failure {
         inject: "pwrite64:error=EIO:when=1+",
         path: "db/database-1.sqlite",
         bytes: 1000,
-        says: "disk I/O error",
-        ends: true,
+        message: "disk I/O error",
+        exits: true,
     },
 ];
 
@@ -121,7 +121,7 @@ fn write_until_refused(server: &Server, failure: &Failure) -> (BTreeSet<i64>, St
         let reply = Client::connect(server.http()).and_then(|mut client| {
             // Only a node with a full disk may leave a write unanswered, so only that case has a
             // short timeout.
-            let seconds = if failure.says.contains("is full") { 5 } else { 60 };
+            let seconds = if failure.message.contains("is full") { 5 } else { 60 };
             client.raw().set_read_timeout(Some(Duration::from_secs(seconds)))?;
             client.request("POST", "/db/execute", &[], body.as_bytes())
         });
@@ -144,7 +144,7 @@ fn write_until_refused(server: &Server, failure: &Failure) -> (BTreeSet<i64>, St
 }
 
 /// Requests checkpoints until the process exits, and returns its exit code.
-fn await_end(server: &mut Server) -> Option<i32> {
+fn await_exit(server: &mut Server) -> Option<i32> {
     eventually("the server ends by itself", Duration::from_secs(30), || {
         if let Some(status) = server.ended() {
             return Some(status.code());
@@ -172,29 +172,33 @@ fn fail(failure: &Failure) {
     server.await_ready();
     let (done, refusal) = write_until_refused(&server, failure);
     let what = format!("{} of {}", failure.inject, failure.path);
-    if failure.ends {
-        let code = await_end(&mut server);
+    if failure.exits {
+        let code = await_exit(&mut server);
         assert_eq!(code, Some(DIED_OF_DISK), "{what}: the exit code");
         server.await_line("start this node again");
     }
-    let said = server.log() + &refusal;
-    assert!(said.contains(failure.says), "{what}: nothing says {:?}: {said}", failure.says);
+    let output = server.log() + &refusal;
+    assert!(
+        output.contains(failure.message),
+        "{what}: nothing says {:?}: {output}",
+        failure.message
+    );
     server.kill9();
     server.trace(&[]);
     server.start();
     let rows = server.query("SELECT id FROM t");
     let rows: Vec<i64> =
         rows.as_array().expect("rows").iter().filter_map(|row| row[0].as_i64()).collect();
-    let found: BTreeSet<i64> = rows.iter().copied().collect();
-    assert_eq!(found.len(), rows.len(), "{what}: something is there twice");
-    assert!(done.is_subset(&found), "{what}: acknowledged {done:?}, found {found:?}; {refusal}");
-    assert!(found.len() <= done.len() + 1, "{what}: acknowledged {done:?}, found {found:?}");
+    let ids: BTreeSet<i64> = rows.iter().copied().collect();
+    assert_eq!(ids.len(), rows.len(), "{what}: something is there twice");
+    assert!(done.is_subset(&ids), "{what}: acknowledged {done:?}, found {ids:?}; {refusal}");
+    assert!(ids.len() <= done.len() + 1, "{what}: acknowledged {done:?}, found {ids:?}");
     assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]), "{what}");
     server.execute(&["INSERT INTO t VALUES(1000, 1)"]);
 }
 
 #[test]
-fn no_failure_is_taken_for_a_result() {
+fn disk_failures_are_reported_and_lose_no_acknowledged_write() {
     if !has_strace() {
         skip("there is no strace here, or it may not trace");
         return;
@@ -206,7 +210,7 @@ fn no_failure_is_taken_for_a_result() {
 
 /// Other queries still succeed, and the status endpoints show the fault.
 #[test]
-fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
+fn an_unreadable_page_fails_only_the_queries_that_need_it() {
     if !has_strace() {
         skip("there is no strace here, or it may not trace");
         return;
@@ -235,7 +239,7 @@ fn a_page_that_cannot_be_read_fails_only_those_who_need_it() {
     let faults = server.get("/status?key=store.quorlite.read_faults").json();
     assert!(faults["count"].as_u64() >= Some(1), "{faults}");
     assert!(
-        faults["last"]["error"].as_str().is_some_and(|it| it.contains("unreadable")),
+        faults["last"]["error"].as_str().is_some_and(|error| error.contains("unreadable")),
         "{faults}"
     );
     // Queries that avoid the bad pages still succeed.
@@ -280,7 +284,9 @@ fn any_call_may_fail_at_any_time() {
         ended += u64::from(has_ended);
         refused += u64::from(has_refused);
     }
-    say(&format!("{runs} runs: {ended} ended the process, in {refused} something was refused"));
+    print_stderr(&format!(
+        "{runs} runs: {ended} ended the process, in {refused} something was refused"
+    ));
 }
 
 /// Runs the server with a fault, restarts it without, and checks for lost or duplicate writes.
@@ -299,7 +305,7 @@ fn survive(what: &str, inject: &str) -> (bool, bool) {
             return false;
         }
         let client = Client::connect(server.http());
-        if client.is_ok_and(|mut one| one.request("GET", "/readyz", &[], b"").is_ok()) {
+        if client.is_ok_and(|mut client| client.request("GET", "/readyz", &[], b"").is_ok()) {
             return true;
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -308,14 +314,14 @@ fn survive(what: &str, inject: &str) -> (bool, bool) {
         for id in 0..WRITES {
             let blob = "ab".repeat(200);
             let body = json!([["INSERT INTO t VALUES(?, ?)", id, blob]]).to_string();
-            match ask(&server, "POST", "/db/execute", body.as_bytes()) {
+            match try_request(&server, "POST", "/db/execute", body.as_bytes()) {
                 Some(reply) if reply.is_success() => drop(done.insert(id)),
                 Some(_) => has_refused = true,
                 None => {}
             }
             if id % 16 == 5 {
-                ask(&server, "GET", "/db/backup?vacuum", b"");
-                ask(&server, "POST", "/db/load", b"CREATE TABLE IF NOT EXISTS u (a);");
+                try_request(&server, "GET", "/db/backup?vacuum", b"");
+                try_request(&server, "POST", "/db/load", b"CREATE TABLE IF NOT EXISTS u (a);");
             }
             if server.ended().is_some() || Instant::now() > deadline {
                 break;
@@ -333,27 +339,27 @@ fn survive(what: &str, inject: &str) -> (bool, bool) {
     let rows = server.query("SELECT id FROM t");
     let rows: Vec<i64> =
         rows.as_array().expect("rows").iter().filter_map(|row| row[0].as_i64()).collect();
-    let found: BTreeSet<i64> = rows.iter().copied().collect();
-    assert_eq!(found.len(), rows.len(), "{what}: something is there twice");
-    assert!(done.is_subset(&found), "{what}: acknowledged {done:?}, found {found:?}");
+    let ids: BTreeSet<i64> = rows.iter().copied().collect();
+    assert_eq!(ids.len(), rows.len(), "{what}: something is there twice");
+    assert!(done.is_subset(&ids), "{what}: acknowledged {done:?}, found {ids:?}");
     assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]), "{what}");
     server.execute(&["INSERT INTO t VALUES(1000, 1)"]);
     (ended.is_some(), has_refused)
 }
 
 /// Sends a request. Returns `None` on an I/O error or timeout.
-fn ask(server: &Server, method: &str, target: &str, body: &[u8]) -> Option<Reply> {
+fn try_request(server: &Server, method: &str, target: &str, body: &[u8]) -> Option<Reply> {
     let mut client = Client::connect(server.http()).ok()?;
     client.raw().set_read_timeout(Some(Duration::from_secs(2))).ok()?;
     client.request(method, target, &[], body).ok()
 }
 
 #[test]
-fn a_file_system_without_shared_maps_is_named() {
+fn a_file_system_without_shared_mmap_is_reported() {
     let faults = Faults::prepare();
     let mut server = Options::default().environment(faults.environment("one")).build();
     faults.begin("one", Fault::Maps);
-    assert!(!server.start_or_end(), "it has started");
+    assert!(!server.start_or_exit(), "it has started");
     server.await_line("such as JFFS2: put the data directory");
     faults.end("one");
     server.start();

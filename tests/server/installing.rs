@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::support::programs::server_program;
 use crate::support::server::{Options, free_port};
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 /// Limit for the unit's `systemd-analyze security` exposure score.
 const EXPOSURE_MAX: f64 = 2.0;
@@ -35,22 +35,22 @@ fn succeed(program: &Path, arguments: &[&str]) -> String {
 }
 
 /// Lists all files under `dir` as relative paths.
-fn files(folder: &Path) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+fn files(dir: &Path) -> Vec<String> {
+    let mut names = Vec::new();
+    let mut pending = vec![dir.to_owned()];
+    while let Some(next) = pending.pop() {
         for entry in fs::read_dir(next).expect("the folder can be read") {
             let path = entry.expect("the folder can be read").path();
             if path.is_dir() {
-                folders.push(path);
+                pending.push(path);
             } else {
-                let name = path.strip_prefix(folder).expect("it is below");
-                found.push(name.display().to_string());
+                let name = path.strip_prefix(dir).expect("it is below");
+                names.push(name.display().to_string());
             }
         }
     }
-    found.sort();
-    found
+    names.sort();
+    names
 }
 
 /// Returns the directory of the programs under test.
@@ -59,11 +59,11 @@ fn programs() -> &'static str {
 }
 
 #[test]
-fn a_package_is_whole_and_goes_away_whole() {
-    let scratch = tempfile::tempdir().unwrap();
-    let root = scratch.path();
+fn an_installation_is_complete_and_is_removed_completely() {
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
     let destdir = root.to_str().unwrap();
-    let given = [
+    let install_flags = [
         "--destdir",
         destdir,
         "--prefix",
@@ -73,12 +73,12 @@ fn a_package_is_whole_and_goes_away_whole() {
         "--init",
         "systemd",
     ];
-    let mut dry = given.to_vec();
+    let mut dry = install_flags.to_vec();
     dry.push("--dry-run");
-    let said = succeed(&script("install"), &dry);
-    assert!(said.contains("/usr/bin/quorlited"), "{said}");
+    let printed = succeed(&script("install"), &dry);
+    assert!(printed.contains("/usr/bin/quorlited"), "{printed}");
     assert_eq!(files(root), [""; 0], "a dry run did something");
-    succeed(&script("install"), &given);
+    succeed(&script("install"), &install_flags);
     let expected = [
         "etc/quorlite/quorlited.conf",
         "usr/bin/quorlite",
@@ -102,67 +102,75 @@ fn a_package_is_whole_and_goes_away_whole() {
     assert!(fs::read_to_string(root.join(expected[9])).unwrap().contains(".TH quorlite"));
     // A reinstall keeps the administrator's settings.
     fs::write(root.join(expected[0]), "QUORLITED_ARGS=\"-fk\"\n").unwrap();
-    let said = succeed(&script("install"), &given);
-    assert!(said.contains("stays as it is"), "{said}");
+    let printed = succeed(&script("install"), &install_flags);
+    assert!(printed.contains("stays as it is"), "{printed}");
     assert_eq!(files(root), expected);
     assert_eq!(fs::read_to_string(root.join(expected[0])).unwrap(), "QUORLITED_ARGS=\"-fk\"\n");
     // Uninstalling keeps the data unless `--purge` is given.
     fs::write(data.join("lock"), "").unwrap();
     fs::write(data.join("precious"), "").unwrap();
-    let away = ["--destdir", destdir, "--prefix", "/usr"];
-    succeed(&script("uninstall"), &away);
+    let uninstall_flags = ["--destdir", destdir, "--prefix", "/usr"];
+    succeed(&script("uninstall"), &uninstall_flags);
     let kept = [expected[0], expected[11], "var/lib/quorlite/lock", "var/lib/quorlite/precious"];
     assert_eq!(files(root), kept);
-    succeed(&script("install"), &given);
+    succeed(&script("install"), &install_flags);
     // A purge must not delete foreign files, such as backups, in the data directory.
-    let purge = [&away[..], &["--purge"]].concat();
+    let purge = [&uninstall_flags[..], &["--purge"]].concat();
     let output = run(&script("uninstall"), &purge);
-    let said = text(&output);
-    assert!(!output.status.success() && said.contains("/var/lib/quorlite/precious"), "{said}");
+    let printed = text(&output);
+    assert!(
+        !output.status.success() && printed.contains("/var/lib/quorlite/precious"),
+        "{printed}"
+    );
     assert!(root.join("usr/bin/quorlited").exists(), "nothing is removed then");
     fs::remove_file(data.join("precious")).unwrap();
     succeed(&script("uninstall"), &purge);
     assert_eq!(files(root), [""; 0]);
-    let output = run(&script("uninstall"), &away);
+    let output = run(&script("uninstall"), &uninstall_flags);
     assert!(!output.status.success() && text(&output).contains("is not there"));
 }
 
 /// A pre-existing user may also run other services.
 #[test]
 fn a_purge_leaves_a_user_that_the_installation_has_not_made() {
-    let scratch = tempfile::tempdir().unwrap();
-    let place = |name: &str| scratch.path().join(name).display().to_string();
+    let temp = tempfile::tempdir().unwrap();
+    let path_in_temp = |name: &str| temp.path().join(name).display().to_string();
     let user = text(&run(Path::new("id"), &["-un"]));
-    let (prefix, etc, data) = (place("usr"), place("etc"), place("data"));
-    let places = ["--prefix", &prefix, "--sysconfdir", &etc, "--datadir", &data];
-    let own = [&places[..], &["--user", user.trim()]].concat();
-    let given = [&own[..], &["--init", "none", "--bindir-from", programs()]].concat();
-    succeed(&script("install"), &given);
+    let (prefix, etc, data) = (path_in_temp("usr"), path_in_temp("etc"), path_in_temp("data"));
+    let path_flags = ["--prefix", &prefix, "--sysconfdir", &etc, "--datadir", &data];
+    let user_flags = [&path_flags[..], &["--user", user.trim()]].concat();
+    let install_flags =
+        [&user_flags[..], &["--init", "none", "--bindir-from", programs()]].concat();
+    succeed(&script("install"), &install_flags);
     let manifest = Path::new(&prefix).join("share/quorlite/installed");
     let listed = fs::read_to_string(&manifest).unwrap();
     assert!(!listed.contains("user "), "{listed}");
-    let dry = [&places[..], &["--user", "daemon", "--purge", "--dry-run"]].concat();
-    let said = succeed(&script("uninstall"), &dry);
-    let removes = |said: &str| said.contains("userdel daemon") || said.contains("deluser daemon");
-    assert!(said.contains("the user daemon was there before") && !removes(&said), "{said}");
+    let dry = [&path_flags[..], &["--user", "daemon", "--purge", "--dry-run"]].concat();
+    let printed = succeed(&script("uninstall"), &dry);
+    let removes =
+        |printed: &str| printed.contains("userdel daemon") || printed.contains("deluser daemon");
+    assert!(
+        printed.contains("the user daemon was there before") && !removes(&printed),
+        "{printed}"
+    );
     fs::write(&manifest, format!("user daemon\n{listed}")).unwrap();
-    let said = succeed(&script("uninstall"), &dry);
-    assert!(removes(&said), "{said}");
-    succeed(&script("uninstall"), &[&own[..], &["--purge"]].concat());
+    let printed = succeed(&script("uninstall"), &dry);
+    assert!(removes(&printed), "{printed}");
+    succeed(&script("uninstall"), &[&user_flags[..], &["--purge"]].concat());
     assert!(!Path::new(&data).exists(), "the data goes");
 }
 
 #[test]
-fn a_purge_of_the_wrong_folder_is_refused() {
-    let scratch = tempfile::tempdir().unwrap();
-    let destdir = scratch.path().to_str().unwrap();
+fn a_purge_of_the_wrong_directory_is_refused() {
+    let temp = tempfile::tempdir().unwrap();
+    let destdir = temp.path().to_str().unwrap();
     succeed(&script("install"), &["--destdir", destdir, "--bindir-from", programs()]);
-    fs::create_dir_all(scratch.path().join("srv")).unwrap();
-    fs::write(scratch.path().join("srv/photo"), "").unwrap();
-    let said =
+    fs::create_dir_all(temp.path().join("srv")).unwrap();
+    fs::write(temp.path().join("srv/photo"), "").unwrap();
+    let printed =
         succeed(&script("uninstall"), &["--destdir", destdir, "--datadir", "/srv", "--purge"]);
-    assert!(said.contains("/srv is not the data directory of a node"), "{said}");
-    assert!(scratch.path().join("srv/photo").exists());
+    assert!(printed.contains("/srv is not the data directory of a node"), "{printed}");
+    assert!(temp.path().join("srv/photo").exists());
     for bad in [&["--prefix", "relative"][..], &["--user", "a b"], &["--init", "upstart"], &["-x"]]
     {
         let output = run(&script("install"), &[&["--dry-run"], bad].concat());
@@ -178,25 +186,25 @@ fn the_unit_lets_the_node_read_the_memory_of_its_container() {
 
 #[test]
 fn the_unit_waits_for_the_disk_of_the_chosen_data_directory() {
-    let scratch = tempfile::tempdir().unwrap();
-    let places = ["--destdir", scratch.path().to_str().unwrap(), "--datadir", "/srv/disk/db"];
+    let temp = tempfile::tempdir().unwrap();
+    let path_flags = ["--destdir", temp.path().to_str().unwrap(), "--datadir", "/srv/disk/db"];
     let rest = ["--init", "systemd", "--bindir-from", programs()];
-    succeed(&script("install"), &[places, rest].concat());
-    let unit = files(scratch.path()).into_iter().find(|name| name.ends_with("/quorlite.service"));
-    let unit = fs::read_to_string(scratch.path().join(unit.unwrap())).unwrap();
+    succeed(&script("install"), &[path_flags, rest].concat());
+    let unit = files(temp.path()).into_iter().find(|name| name.ends_with("/quorlite.service"));
+    let unit = fs::read_to_string(temp.path().join(unit.unwrap())).unwrap();
     assert!(unit.contains("\nRequiresMountsFor=/srv/disk/db\n"), "{unit}");
 }
 
 #[test]
 fn the_unit_is_confined() {
-    if lacks("systemd-analyze") {
+    if skip_if_missing("systemd-analyze") {
         return;
     }
     let unit = script("quorlite.service");
     let unit = unit.to_str().unwrap();
     let analyze = Path::new("systemd-analyze");
-    let said = succeed(analyze, &["security", "--offline=true", "--no-pager", unit]);
-    let line = said.lines().find(|line| line.contains("Overall exposure level")).unwrap();
+    let printed = succeed(analyze, &["security", "--offline=true", "--no-pager", unit]);
+    let line = printed.lines().find(|line| line.contains("Overall exposure level")).unwrap();
     let level = line.split_whitespace().find_map(|word| word.parse::<f64>().ok()).unwrap();
     assert!(level < EXPOSURE_MAX, "{line}");
     // The only acceptable complaint is that the program is not installed here.
@@ -208,21 +216,21 @@ fn the_unit_is_confined() {
 
 #[test]
 fn the_init_script_starts_and_stops() {
-    let scratch = tempfile::tempdir().unwrap();
-    let root = scratch.path();
-    let place = |name: &str| root.join(name).display().to_string();
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
+    let path_in_temp = |name: &str| root.join(name).display().to_string();
     let user = text(&run(Path::new("id"), &["-un"]));
-    let (prefix, etc, data) = (place("usr"), place("etc"), place("data"));
-    let places = ["--prefix", &prefix, "--sysconfdir", &etc, "--datadir", &data];
-    let base = [&places[..], &["--user", user.trim()]].concat();
-    let given = [&base[..], &["--init", "sysv", "--bindir-from", programs()]].concat();
-    succeed(&script("install"), &given);
+    let (prefix, etc, data) = (path_in_temp("usr"), path_in_temp("etc"), path_in_temp("data"));
+    let path_flags = ["--prefix", &prefix, "--sysconfdir", &etc, "--datadir", &data];
+    let base = [&path_flags[..], &["--user", user.trim()]].concat();
+    let install_flags = [&base[..], &["--init", "sysv", "--bindir-from", programs()]].concat();
+    succeed(&script("install"), &install_flags);
     let (http, raft) = (free_port(), free_port());
     let conf = format!(
         "QUORLITED_ARGS=\"-http-addr 127.0.0.1:{http} -raft-addr 127.0.0.1:{raft}\"\n\
          pidfile={}\nlog={}\n",
-        place("pid"),
-        place("log")
+        path_in_temp("pid"),
+        path_in_temp("log")
     );
     fs::write(root.join("etc/quorlite/quorlited.conf"), conf).unwrap();
     let init = root.join("etc/init.d/quorlite");
@@ -238,8 +246,8 @@ fn the_init_script_starts_and_stops() {
     succeed(&init, &["--lockfd", "4", "restart"]);
     let next = fs::read_to_string(root.join("pid")).unwrap();
     assert_ne!(pid, next);
-    let said = succeed(&init, &["stop"]);
-    assert!(said.contains("has stopped"), "{said}");
+    let printed = succeed(&init, &["stop"]);
+    assert!(printed.contains("has stopped"), "{printed}");
     assert!(!is_up() && run(&init, &["status"]).status.code() == Some(3));
     // A stale pid file may name another process, in this case the test itself.
     fs::write(root.join("pid"), std::process::id().to_string()).unwrap();
@@ -257,23 +265,23 @@ fn the_init_script_starts_and_stops() {
 
 #[test]
 fn a_purge_may_come_later_and_leaves_lost_and_found() {
-    let scratch = tempfile::tempdir().unwrap();
-    let destdir = scratch.path().to_str().unwrap();
+    let temp = tempfile::tempdir().unwrap();
+    let destdir = temp.path().to_str().unwrap();
     succeed(&script("install"), &["--destdir", destdir, "--bindir-from", programs()]);
-    let data = scratch.path().join("var/lib/quorlite");
+    let data = temp.path().join("var/lib/quorlite");
     fs::create_dir(data.join("lost+found")).unwrap();
     for name in ["lock", "backup-places.json", "lost+found/1"] {
         fs::write(data.join(name), "").unwrap();
     }
     succeed(&script("uninstall"), &["--destdir", destdir]);
     succeed(&script("uninstall"), &["--destdir", destdir, "--purge"]);
-    assert_eq!(files(scratch.path()), ["var/lib/quorlite/lost+found/1"]);
+    assert_eq!(files(temp.path()), ["var/lib/quorlite/lost+found/1"]);
 }
 
 #[test]
 fn a_purge_removes_what_init_and_a_node_have_written() {
-    let scratch = tempfile::tempdir().unwrap();
-    let root = scratch.path();
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
     let install = r#""$scripts/install" --destdir $PWD --init none --bindir-from "$programs""#;
     let purge = r#""$scripts/uninstall" --destdir $PWD --purge"#;
     let (http, raft) = (free_port(), free_port());
@@ -286,17 +294,20 @@ fn a_purge_removes_what_init_and_a_node_have_written() {
     server.execute(&["CREATE TABLE t (a)"]);
     server.kill9();
     let copy = "var/lib/quorlite/db.old";
-    let said = shell(root, &format!("mkdir {copy}; ! {purge}"));
-    assert!(said.ends_with("/db.old\n") && said.matches("/var/lib/").count() == 1, "{said}");
+    let printed = shell(root, &format!("mkdir {copy}; ! {purge}"));
+    assert!(
+        printed.ends_with("/db.old\n") && printed.matches("/var/lib/").count() == 1,
+        "{printed}"
+    );
     shell(root, &format!("rmdir {copy}; {purge}"));
     assert_eq!(files(root), [""; 0]);
 }
 
 /// Runs shell commands in `dir`, with the variables `$scripts` and `$programs` set to those
 /// directories. Asserts success.
-pub(super) fn shell(folder: &Path, commands: &str) -> String {
+pub(super) fn shell(dir: &Path, commands: &str) -> String {
     let mut shell = Command::new("sh");
-    shell.args(["-ec", commands]).current_dir(folder).stdin(Stdio::null());
+    shell.args(["-ec", commands]).current_dir(dir).stdin(Stdio::null());
     shell.env("scripts", script("")).env("programs", programs());
     let output = shell.output().expect("there is a shell");
     assert!(output.status.success(), "{commands}: {}", text(&output));
@@ -308,36 +319,36 @@ const LINK_BUSYBOX: &str = "mkdir tools; $(command -v busybox) --install -s tool
 
 #[test]
 fn uninstall_removes_the_services_of_all_earlier_runs() {
-    let scratch = tempfile::tempdir().unwrap();
+    let temp = tempfile::tempdir().unwrap();
     let commands = r#"
         for init in systemd openrc none; do
             "$scripts/install" --destdir $PWD --prefix /opt --bindir-from "$programs" --init $init
         done
         grep -x command=/opt/bin/quorlited etc/init.d/quorlite
         "$scripts/uninstall" --destdir $PWD --prefix /opt --purge"#;
-    shell(scratch.path(), commands);
-    assert_eq!(files(scratch.path()), [""; 0]);
+    shell(temp.path(), commands);
+    assert_eq!(files(temp.path()), [""; 0]);
 }
 
 #[test]
 fn programs_that_do_not_run_are_not_installed() {
-    let scratch = tempfile::tempdir().unwrap();
+    let temp = tempfile::tempdir().unwrap();
     let commands = r#"
         echo 'exit 126' >quorlited
         chmod +x quorlited
         ! "$scripts/install" --destdir $PWD --bindir-from ."#;
-    let said = shell(scratch.path(), commands);
-    assert!(said.contains("quorlited does not run on this machine"), "{said}");
-    assert_eq!(files(scratch.path()), ["quorlited"]);
+    let printed = shell(temp.path(), commands);
+    assert!(printed.contains("quorlited does not run on this machine"), "{printed}");
+    assert_eq!(files(temp.path()), ["quorlited"]);
 }
 
 #[test]
 fn programs_older_than_the_source_are_built_again() {
-    if lacks("busybox") {
+    if skip_if_missing("busybox") {
         return;
     }
-    let scratch = tempfile::tempdir().unwrap();
-    let root = scratch.path();
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
     shell(root, LINK_BUSYBOX);
     let checkout = r#"
         mkdir -p src target/release
@@ -348,16 +359,16 @@ fn programs_older_than_the_source_are_built_again() {
     let install = "PATH=$PWD/tools scripts/install --dry-run --destdir $PWD";
     assert!(!shell(root, install).contains("cargo"));
     shell(root, "touch -t 202001020000 src/lib.rs");
-    let said = shell(root, &format!("! {install}"));
-    assert!(said.contains("older than the source"), "{said}");
+    let printed = shell(root, &format!("! {install}"));
+    assert!(printed.contains("older than the source"), "{printed}");
     symlink("true", root.join("tools/cargo")).unwrap();
-    let said = shell(root, install);
-    assert!(said.starts_with("+ cargo build --profile dist"), "{said}");
+    let printed = shell(root, install);
+    assert!(printed.starts_with("+ cargo build --profile dist"), "{printed}");
 }
 
 #[test]
 fn stop_gives_up_on_a_process_that_cannot_be_killed() {
-    let scratch = tempfile::tempdir().unwrap();
+    let temp = tempfile::tempdir().unwrap();
     // The shell stands in for the server. The configuration replaces `kill` and `sleep` with
     // functions that only print.
     let commands = r#"
@@ -367,19 +378,19 @@ fn stop_gives_up_on_a_process_that_cannot_be_killed() {
             kill() { [ $1 = -0 ] || echo kill $1; }
             sleep() { echo sleep $1; }' >conf
         sh init restart || echo status $?"#;
-    let said = shell(scratch.path(), commands);
+    let printed = shell(temp.path(), commands);
     let steps = "kill -TERM\nsleep 1\nsleep 1\nkill -KILL\nsleep 1\nstatus 1\n";
-    assert!(said.starts_with(steps) && said.contains("cannot be killed"), "{said}");
-    assert!(scratch.path().join("pid").exists(), "the next start must know the process");
+    assert!(printed.starts_with(steps) && printed.contains("cannot be killed"), "{printed}");
+    assert!(temp.path().join("pid").exists(), "the next start must know the process");
 }
 
 #[test]
-fn the_deb_is_whole_and_the_tarball_installs_with_busybox() {
-    if lacks("busybox") || lacks("dpkg-deb") {
+fn the_deb_is_complete_and_the_tarball_installs_with_busybox() {
+    if skip_if_missing("busybox") || skip_if_missing("dpkg-deb") {
         return;
     }
-    let scratch = tempfile::tempdir().unwrap();
-    let root = scratch.path();
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
     // Compression is the slow step, so the client is stripped and a small program stands in for the
     // server.
     let pack = r#"
@@ -402,8 +413,9 @@ fn the_deb_is_whole_and_the_tarball_installs_with_busybox() {
     assert!(!root.join("deb/var").exists(), "dpkg must not own the data directory");
 
     let other = if cfg!(target_arch = "arm") { "i386" } else { "armhf" };
-    let said = shell(root, &format!(r#"! "$scripts/package" --bindir-from . --output . {other}"#));
-    assert!(said.contains("is not a program for"), "{said}");
+    let printed =
+        shell(root, &format!(r#"! "$scripts/package" --bindir-from . --output . {other}"#));
+    assert!(printed.contains("is not a program for"), "{printed}");
 
     shell(root, LINK_BUSYBOX);
     let life = "

@@ -47,7 +47,7 @@ fn bodies(server: &Server) -> usize {
 }
 
 #[test]
-fn the_flag_for_foreign_keys_takes_back_nothing_that_was_acknowledged() {
+fn changing_the_foreign_keys_flag_undoes_no_acknowledged_write() {
     let mut server = Options::default().flags(&NO_CHECKPOINT).start();
     server.execute(&[
         "CREATE TABLE p (id INTEGER PRIMARY KEY)",
@@ -81,7 +81,7 @@ fn a_first_start_with_foreign_keys_is_replayed_with_them() {
 }
 
 #[test]
-fn a_node_that_has_moved_is_found_where_it_is() {
+fn a_node_with_a_new_address_is_listed_under_that_address() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t (x)"]);
     for kills in [false, true, false] {
@@ -109,10 +109,10 @@ fn post(address: SocketAddr, target: &str, body: &[u8]) {
 
 /// Both uploads finish before the first load is applied.
 #[test]
-fn a_load_of_what_is_being_loaded_loads_the_file_too() {
+fn a_second_load_of_a_file_that_is_being_loaded_succeeds() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t (x)"]);
-    let file = database::create(&server.scratch().join("file.db"), "CREATE TABLE w (id)");
+    let file = database::create(&server.temp_dir().join("file.db"), "CREATE TABLE w (id)");
     let address = server.http();
     std::thread::scope(|scope| {
         let endless = json!([ENDLESS]).to_string();
@@ -132,7 +132,7 @@ fn a_load_of_what_is_being_loaded_loads_the_file_too() {
 #[ignore = "long: scripts/check --all runs it"]
 fn identical_loads_at_the_same_time_each_load_the_file() {
     let mut server = Options::default().flags(&CHECKPOINTS).start();
-    let file = server.scratch().join("file.db");
+    let file = server.temp_dir().join("file.db");
     let sql = "CREATE TABLE w (id INTEGER PRIMARY KEY, pad); CREATE TABLE big (b);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 20000)
         INSERT INTO big SELECT randomblob(1000) FROM c;";
@@ -195,11 +195,11 @@ fn a_script_that_no_checkpoint_covers_is_there_after_a_crash() {
 
 /// A write that ran against a replaced database is rerun against the new one.
 #[test]
-fn writes_among_loads_of_other_files_are_done_on_what_they_find() {
+fn writes_between_loads_run_against_the_current_database() {
     let server = Server::fresh();
     let files = [1, 2].map(|number| {
         let sql = format!("CREATE TABLE w (id INTEGER PRIMARY KEY, file DEFAULT {number}, a)");
-        database::create(&server.scratch().join(format!("{number}.db")), &sql)
+        database::create(&server.temp_dir().join(format!("{number}.db")), &sql)
     });
     let address = server.http();
     post(address, "/db/load", &files[0]);
@@ -217,7 +217,7 @@ fn writes_among_loads_of_other_files_are_done_on_what_they_find() {
     assert_eq!(server.query("PRAGMA integrity_check"), json!([["ok"]]));
 }
 
-fn large_file(folder: &Path, epoch: u64) -> Vec<u8> {
+fn large_file(dir: &Path, epoch: u64) -> Vec<u8> {
     let rows = 100_000;
     let sql = format!(
         "CREATE TABLE epoch (n); INSERT INTO epoch VALUES({epoch});
@@ -225,20 +225,20 @@ fn large_file(folder: &Path, epoch: u64) -> Vec<u8> {
         (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {rows})
         INSERT INTO big SELECT randomblob(1000) FROM c;"
     );
-    database::create(&folder.join("large.db"), &sql)
+    database::create(&dir.join("large.db"), &sql)
 }
 
 /// The killed load must also leave no files behind.
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_large_load_that_is_killed_is_there_whole_or_not_at_all() {
+fn a_large_load_that_is_killed_is_applied_fully_or_not_at_all() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE epoch (n)", "INSERT INTO epoch VALUES(0)"]);
     let mut random = Random(7);
     let (mut epoch, mut done, mut torn) = (0, 0, 0);
     let mut span = 1500;
     for round in 1..=8 {
-        let file = large_file(server.scratch(), round);
+        let file = large_file(server.temp_dir(), round);
         let address = server.http();
         // On a fast machine, only a kill without delay is sure to come before the end of the load.
         let is_last_chance = round == 8 && torn == 0;
@@ -257,20 +257,23 @@ fn a_large_load_that_is_killed_is_there_whole_or_not_at_all() {
         // Adapt the delay so that about half of the kills interrupt a load.
         span = if is_done { span * 2 / 3 } else { span + 300 };
         server.start();
-        let found = server.value("SELECT n FROM epoch").as_u64().expect("a number");
-        assert!(found == round || (found == epoch && !is_done), "round {round}: found {found}");
+        let new_epoch = server.value("SELECT n FROM epoch").as_u64().expect("a number");
+        assert!(
+            new_epoch == round || (new_epoch == epoch && !is_done),
+            "round {round}: found {new_epoch}"
+        );
         assert_eq!(server.query("PRAGMA quick_check"), json!([["ok"]]), "round {round}");
         assert_eq!(bodies(&server), 0, "round {round}: something was left behind");
         server.execute(&["INSERT INTO epoch VALUES(0)", "DELETE FROM epoch WHERE rowid > 1"]);
-        done += u32::from(found == round);
-        torn += u32::from(found != round);
-        epoch = found;
+        done += u32::from(new_epoch == round);
+        torn += u32::from(new_epoch != round);
+        epoch = new_epoch;
     }
     assert!(done + torn == 8 && torn > 0, "{done} came through, {torn} did not");
 }
 
 /// Restarts the server while `statements` run, and asserts that none took effect.
-fn stop_amid(statements: &Value) {
+fn stop_during(statements: &Value) {
     let flags = ["-auto-vacuum-int", "200ms", "-raft-snap-int", "50ms", "-raft-snap", "1"];
     let mut server = Options::default().flags(&flags).start();
     server.execute(&["CREATE TABLE t (x)", "INSERT INTO t VALUES(1)"]);
@@ -298,12 +301,12 @@ fn stop_amid(statements: &Value) {
 }
 
 #[test]
-fn a_stop_amid_an_endless_statement_is_quick_and_loses_nothing() {
-    stop_amid(&json!([ENDLESS]));
+fn a_stop_during_an_endless_statement_is_quick_and_loses_nothing() {
+    stop_during(&json!([ENDLESS]));
 }
 
 #[test]
-fn a_stop_amid_a_request_does_none_of_it() {
+fn a_stop_during_a_request_applies_none_of_it() {
     let insert = "INSERT INTO t VALUES(2)";
-    stop_amid(&json!(["PRAGMA user_version=3", insert, ENDLESS, insert]));
+    stop_during(&json!(["PRAGMA user_version=3", insert, ENDLESS, insert]));
 }

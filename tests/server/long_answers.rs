@@ -20,7 +20,7 @@ fn rows(count: u64) -> String {
     )
 }
 
-fn ask(server: &Server, target: &str, statements: &[&str]) -> Reply {
+fn post_ok(server: &Server, target: &str, statements: &[&str]) -> Reply {
     let reply = server.post(target, &json!(statements));
     assert_eq!(reply.status(), 200, "{target}: {}", reply.text());
     assert!(!reply.json().is_null(), "{target}: the answer is JSON");
@@ -50,14 +50,15 @@ fn memory_does_not_grow_with_the_rows() {
 }
 
 #[test]
-fn long_answers_hold_what_short_ones_do_in_every_form() {
+fn streamed_responses_match_buffered_ones_in_every_format() {
     let server = Server::fresh();
     for form in ["", "?associative", "?blob_array", "?timings", "?transaction", "?level=strong"] {
         let long =
-            ask(&server, &format!("/db/query{form}"), &["SELECT 1", &rows(ROWS), "SELECT 2"]);
+            post_ok(&server, &format!("/db/query{form}"), &["SELECT 1", &rows(ROWS), "SELECT 2"]);
         assert_eq!(long.head.framing, Framing::Chunked, "{form}");
         let long = long.json();
-        let short = ask(&server, &format!("/db/query{form}"), &["SELECT 1", &rows(2), "SELECT 2"]);
+        let short =
+            post_ok(&server, &format!("/db/query{form}"), &["SELECT 1", &rows(2), "SELECT 2"]);
         assert_eq!(short.head.framing, Framing::Length(short.body.len() as u64), "{form}");
         let short = short.json();
         let name = if form == "?associative" { "rows" } else { "values" };
@@ -81,10 +82,10 @@ fn long_answers_hold_what_short_ones_do_in_every_form() {
 }
 
 #[test]
-fn pretty_is_the_same_with_blanks() {
+fn pretty_output_differs_only_in_whitespace() {
     let server = Server::fresh();
-    let plain = ask(&server, "/db/query", &[&rows(ROWS)]).text();
-    let pretty = ask(&server, "/db/query?pretty", &[&rows(ROWS)]).text();
+    let plain = post_ok(&server, "/db/query", &[&rows(ROWS)]).text();
+    let pretty = post_ok(&server, "/db/query?pretty", &[&rows(ROWS)]).text();
     let bare: String = pretty.chars().filter(|letter| !matches!(letter, ' ' | '\n')).collect();
     assert!(bare == plain, "{} and {} bytes", bare.len(), plain.len());
     assert!(pretty.starts_with("{\n    \"results\": [\n        {\n            \"columns\": ["));
@@ -92,9 +93,9 @@ fn pretty_is_the_same_with_blanks() {
 }
 
 #[test]
-fn requests_that_only_read_are_long_too() {
+fn read_only_requests_to_db_request_are_streamed_too() {
     let server = Server::fresh();
-    let reply = ask(&server, "/db/request", &[&rows(ROWS)]);
+    let reply = post_ok(&server, "/db/request", &[&rows(ROWS)]);
     assert_eq!(reply.head.framing, Framing::Chunked);
     assert_eq!(reply.json()["results"][0]["values"].as_array().map(Vec::len), Some(40_000));
 }
@@ -108,34 +109,35 @@ fn failing(at: u64, count: u64) -> String {
 }
 
 #[test]
-fn a_failure_among_the_rows_is_told_after_them() {
+fn an_error_during_streaming_is_reported_after_the_rows() {
     let server = Server::fresh();
     let wanted = "integer overflow";
     for (form, name) in [("", "values"), ("?associative", "rows"), ("?pretty", "values")] {
         let target = format!("/db/query{form}");
         let statements = ["SELECT 1", &failing(30_000, ROWS), "SELECT 2"];
-        let long = ask(&server, &target, &statements).json();
+        let long = post_ok(&server, &target, &statements).json();
         let failed = &long["results"][1];
         assert_eq!(failed["error"], wanted, "{form}");
         assert_eq!(failed[name].as_array().map(Vec::len), Some(29_999), "{form}");
         assert!(long["results"][2].get("error").is_none(), "{form}");
         assert!(long.get("error").is_none(), "the others are complete");
 
-        let short = ask(&server, &target, &["SELECT 1", &failing(3, 5), "SELECT 2"]);
+        let short = post_ok(&server, &target, &["SELECT 1", &failing(3, 5), "SELECT 2"]);
         let short = short.json();
         let failed = &short["results"][1];
         assert_eq!(failed["error"], wanted, "{form}");
         assert!(failed.get("values").is_none(), "a short answer has the error alone: {failed}");
         assert!(short["results"][2].get("error").is_none(), "{form}");
     }
-    let late = ask(&server, "/db/query?db_timeout=300ms", &[&rows(100_000_000), "SELECT 2"]).json();
+    let late =
+        post_ok(&server, "/db/query?db_timeout=300ms", &[&rows(100_000_000), "SELECT 2"]).json();
     assert_eq!(late["results"][0]["error"], "query timeout");
     assert!(late["results"][0]["values"].as_array().is_some_and(|rows| rows.len() > 1000));
     assert!(late["results"][1].get("error").is_none());
 }
 
 #[test]
-fn many_short_results_are_a_long_answer() {
+fn many_short_results_are_streamed() {
     let server = Server::fresh();
     let statements: Vec<Value> = (0..20_000).map(|n| json!(format!("SELECT {n}"))).collect();
     let reply = server.post("/db/query", &Value::Array(statements));
@@ -146,7 +148,7 @@ fn many_short_results_are_a_long_answer() {
 }
 
 #[test]
-fn old_clients_get_it_up_to_the_end_of_the_connection() {
+fn http_1_0_clients_get_a_body_that_ends_with_the_connection() {
     let server = Server::fresh();
     let body = json!([rows(ROWS)]).to_string();
     let request =
@@ -169,7 +171,7 @@ fn stalled(server: &Server) -> Client {
 }
 
 #[test]
-fn a_client_that_leaves_or_stalls_gives_way_to_others() {
+fn a_client_that_disconnects_or_stalls_blocks_no_other_reader() {
     let server = Options::default().flags(&["-db-max-ro-conns", "1"]).start();
     drop(stalled(&server));
     assert_eq!(server.value("SELECT 1"), json!(1), "after one that left");
@@ -181,11 +183,11 @@ fn a_client_that_leaves_or_stalls_gives_way_to_others() {
     let mut rest = Vec::new();
     let ended = stalled.raw().read_to_end(&mut rest);
     assert!(ended.is_err() || !rest.ends_with(b"0\r\n\r\n"), "what was cut never looks complete");
-    server.assert_well("a stalled client");
+    server.assert_responsive("a stalled client");
 }
 
 #[test]
-fn a_stopping_server_ends_long_answers_in_time() {
+fn a_stopping_server_ends_streamed_responses_in_time() {
     let mut server = Server::fresh();
     let mut stalled = stalled(&server);
     let status = server.terminate(rustix::process::Signal::TERM);

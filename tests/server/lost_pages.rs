@@ -14,7 +14,7 @@ use crate::client::program::quorlite;
 use crate::support::faults::{Fault, Faults};
 use crate::support::programs::server_program;
 use crate::support::server::{Options, Server};
-use crate::support::{corrupt, eventually, hurry};
+use crate::support::{corrupt, eventually, raise_priority};
 
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
@@ -40,7 +40,7 @@ fn stopped_with(statements: &[&str], signal: Signal) -> Server {
     }
     server.terminate(signal);
     // Move the WAL away, because its old frames would restore the lost pages.
-    fs::rename(wal_of(&server), server.scratch().join("wal")).expect("there is a WAL");
+    fs::rename(wal_of(&server), server.temp_dir().join("wal")).expect("there is a WAL");
     server
 }
 
@@ -65,15 +65,15 @@ fn erase_root_of(server: &Server, table: &str) {
 /// Runs `quorlited rescue`. Returns its exit status, the number of saved rows and how many of them
 /// have the latest changes, followed by its report.
 fn rescue(server: &Server, environment: &[(String, String)]) -> ((i32, i64, i64), String) {
-    let file = server.scratch().join("rescued.db");
+    let file = server.temp_dir().join("rescued.db");
     fs::remove_file(&file).ok();
     let mut command = Command::new(server_program());
     command.arg("rescue").args([server.directory(), &file]).envs(environment.to_vec());
     let ran = command.output().expect("it runs");
-    let said = String::from_utf8_lossy(&ran.stderr).into_owned();
+    let report = String::from_utf8_lossy(&ran.stderr).into_owned();
     let sql = "SELECT ?1, count(*), sum(v LIKE '%y') FROM t";
-    let saved = Connection::open(file).expect(&said);
-    (saved.query_row(sql, [ran.status.code()], |row| row.try_into()).expect(&said), said)
+    let saved = Connection::open(file).expect(&report);
+    (saved.query_row(sql, [ran.status.code()], |row| row.try_into()).expect(&report), report)
 }
 
 #[test]
@@ -81,11 +81,11 @@ fn a_lost_index_page_costs_no_row_and_no_write() {
     for signal in [Signal::TERM, Signal::KILL] {
         let mut server = stopped_by(signal);
         erase_page_with(&server, "ROW-0500-");
-        let (saved, said) = rescue(&server, &[]);
-        assert_eq!(saved, (0, 1000, 2), "{said}");
+        let (saved, report) = rescue(&server, &[]);
+        assert_eq!(saved, (0, 1000, 2), "{report}");
         server.spawn();
         eventually("it listens", WAIT_MAX, || server.try_get("/readyz"));
-        hurry(server.pid());
+        raise_priority(server.pid());
         server.post_bytes("/scrub", b"");
         let mut acknowledged = 0;
         eventually("it is rebuilt", WAIT_MAX, || {
@@ -104,25 +104,26 @@ fn a_lost_index_page_costs_no_row_and_no_write() {
 }
 
 #[test]
-fn an_old_frame_of_the_wal_gives_a_lost_page_back() {
+fn a_lost_page_is_recovered_from_an_old_wal_frame() {
     let server = stopped_by(Signal::TERM);
     erase_page_with(&server, "row-0500-");
-    fs::rename(server.scratch().join("wal"), wal_of(&server)).unwrap();
-    let (saved, said) = rescue(&server, &[]);
-    assert_eq!(saved, (0, 1000, 2), "{said}");
+    fs::rename(server.temp_dir().join("wal"), wal_of(&server)).unwrap();
+    let (saved, report) = rescue(&server, &[]);
+    assert_eq!(saved, (0, 1000, 2), "{report}");
 }
 
 #[test]
 fn a_lost_leaf_is_listed_and_stops_no_later_entry() {
     let mut server = stopped_by(Signal::KILL);
     erase_page_with(&server, "row-0500-");
-    let (saved, said) = rescue(&server, &[]);
-    let listed = said.split("lost at row ids ").nth(1).and_then(|rest| rest.split('.').next());
-    let ids: Vec<i64> = listed.expect(&said).split(" to ").map(|id| id.parse().unwrap()).collect();
-    assert_eq!(saved, (3, 1000 - (ids[1] - ids[0] + 1), 1), "{said}");
+    let (saved, report) = rescue(&server, &[]);
+    let listed = report.split("lost at row ids ").nth(1).and_then(|rest| rest.split('.').next());
+    let ids: Vec<i64> =
+        listed.expect(&report).split(" to ").map(|id| id.parse().unwrap()).collect();
+    assert_eq!(saved, (3, 1000 - (ids[1] - ids[0] + 1), 1), "{report}");
     server.spawn();
     eventually("it keeps its database", WAIT_MAX, || {
-        hurry(server.pid());
+        raise_priority(server.pid());
         server.log().contains("they hold rows").then_some(())
     });
     quorlite(&server, &["restore", "--yes", "rescued.db"]).run().expect();
@@ -130,19 +131,19 @@ fn a_lost_leaf_is_listed_and_stops_no_later_entry() {
 }
 
 #[test]
-fn rows_are_saved_without_their_root_the_marks_and_the_checksums() {
+fn rows_are_saved_without_root_page_checksums_or_checkpoint_record() {
     let server = stopped_by(Signal::KILL);
     let (faults, path) = (Faults::prepare(), corrupt::database_in(server.directory()));
     let environment = faults.environment("rescue");
     faults.begin("rescue", Fault::BadBlock(fs::metadata(&path).unwrap().ino()));
-    let (saved, said) = rescue(&server, &environment);
-    assert!(saved == (3, 1000, 2) && said.contains("1 (page 2)"), "{said}");
-    for (names, doubt) in
+    let (saved, report) = rescue(&server, &environment);
+    assert!(saved == (3, 1000, 2) && report.contains("1 (page 2)"), "{report}");
+    for (names, warning) in
         [(&["sums"][..], "checksums are"), (&["mark", "mark.spare"], "db/mark is")]
     {
         names.iter().for_each(|name| fs::write(path.with_file_name(name), [0xff; 9000]).unwrap());
-        let (saved, said) = rescue(&server, &environment);
-        assert!(saved == (3, 1000, 2) && said.contains(doubt), "{said}");
+        let (saved, report) = rescue(&server, &environment);
+        assert!(saved == (3, 1000, 2) && report.contains(warning), "{report}");
     }
 }
 
@@ -153,14 +154,14 @@ fn a_full_text_index_and_the_statistics_are_computed_again() {
     for table in ["f_data", "f_idx", "sqlite_stat1"] {
         erase_root_of(&server, table);
     }
-    let (saved, said) = rescue(&server, &[]);
-    assert_eq!(saved, (0, 1000, 2), "{said}");
+    let (saved, report) = rescue(&server, &[]);
+    assert_eq!(saved, (0, 1000, 2), "{report}");
     server.spawn();
     eventually("it listens", WAIT_MAX, || server.try_get("/readyz"));
-    hurry(server.pid());
+    raise_priority(server.pid());
     server.post_bytes("/scrub", b"");
     eventually("it is rebuilt", WAIT_MAX, || {
-        hurry(server.pid());
+        raise_priority(server.pid());
         server.log().contains("is rebuilt without").then_some(())
     });
     assert_eq!(server.value("SELECT count(*) FROM f('row')"), 1000);
@@ -177,11 +178,11 @@ fn what_depends_on_lost_rows_is_reported() {
     let server = stopped_with(&[sql], Signal::TERM);
     erase_root_of(&server, "parent");
     erase_root_of(&server, "sqlite_sequence");
-    let (saved, said) = rescue(&server, &[]);
-    assert_eq!(saved, (3, 1000, 2), "{said}");
+    let (saved, report) = rescue(&server, &[]);
+    assert_eq!(saved, (3, 1000, 2), "{report}");
     for text in ["table child to missing rows: 2.", "ids of deleted ones", "f is built anew"] {
-        assert!(said.contains(text), "{said}");
+        assert!(report.contains(text), "{report}");
     }
-    let file = Connection::open(server.scratch().join("rescued.db")).unwrap();
+    let file = Connection::open(server.temp_dir().join("rescued.db")).unwrap();
     assert!(!file.prepare("SELECT v FROM f('word')").unwrap().exists([]).unwrap());
 }

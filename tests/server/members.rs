@@ -10,12 +10,12 @@ use crate::support::server::{Options, Server};
 /// Asserts that the server fails to start and returns its new log output.
 fn refusal(server: &mut Server) -> String {
     let before = server.log().len();
-    assert!(!server.start_or_end(), "it started");
+    assert!(!server.start_or_exit(), "it started");
     server.log()[before..].to_owned()
 }
 
 #[test]
-fn a_node_alone_stays_itself_and_none_is_born_a_replica() {
+fn a_node_keeps_its_identity_and_cannot_found_a_cluster_as_a_non_voter() {
     let mut server = Options::default().flags(&["-node-id", "1"]).start();
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(7)"]);
     server.terminate(Signal::TERM);
@@ -25,20 +25,20 @@ fn a_node_alone_stays_itself_and_none_is_born_a_replica() {
     server.await_line("-join is for nodes without data");
     server.terminate(Signal::TERM);
     server.change_flags(&["-node-id", "2"]);
-    let said = refusal(&mut server);
-    assert!(said.contains("this data directory belongs to node 1, not to 2"), "{said}");
+    let output = refusal(&mut server);
+    assert!(output.contains("this data directory belongs to node 1, not to 2"), "{output}");
     std::fs::remove_dir_all(server.directory()).expect("it is there");
     server.change_flags(&["-node-id", &"x".repeat(240)]);
-    let said = refusal(&mut server);
-    assert!(said.contains("has 240 bytes, and may have 222"), "{said}");
+    let output = refusal(&mut server);
+    assert!(output.contains("has 240 bytes, and may have 222"), "{output}");
     server.change_flags(&["-raft-non-voter"]);
-    let said = refusal(&mut server);
+    let output = refusal(&mut server);
     let text = "clustering failure: cannot create a new non-voting node without joining it";
-    assert!(said.contains(text) && !said.contains("fatal: "), "{said}");
+    assert!(output.contains(text) && !output.contains("fatal: "), "{output}");
 }
 
 #[test]
-fn a_node_that_waits_for_a_cluster_answers_and_says_so() {
+fn a_node_that_waits_for_a_cluster_answers_with_503() {
     let mut server = Server::fresh();
     server.terminate(Signal::TERM);
     std::fs::remove_dir_all(server.directory()).expect("it is there");
@@ -64,12 +64,12 @@ fn a_node_that_waits_for_a_cluster_answers_and_says_so() {
 }
 
 #[test]
-fn members_set_by_hand_are_checked_and_then_in_force() {
+fn a_peers_file_is_validated_and_then_applied() {
     let mut server = Options::default().flags(&["-node-id", "1"]).start();
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(7)"]);
     server.kill9();
     let file = server.directory().join("raft/peers.json");
-    for (text, why) in [
+    for (text, error) in [
         ("", "it is not JSON"),
         ("[]", "it names no node"),
         (r#"[{"id":"1","address":"a:2","suffrage":"voter"}]"#, "there is no field \"suffrage\""),
@@ -77,8 +77,8 @@ fn members_set_by_hand_are_checked_and_then_in_force() {
         (r#"[{"id":"1","address":"a:2","non_voter":true}]"#, "it names no voter"),
     ] {
         std::fs::write(&file, text).expect("it can be written");
-        let said = refusal(&mut server);
-        assert!(said.contains(why) && said.contains("nothing was changed"), "{said}");
+        let output = refusal(&mut server);
+        assert!(output.contains(error) && output.contains("nothing was changed"), "{output}");
     }
     std::fs::write(&file, json!([{"id": "1", "address": "a:2"}]).to_string()).expect("written");
     server.start();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::client::Client;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server, run};
 use crate::support::{Random, database, eventually};
 
@@ -26,7 +26,7 @@ fn budgeted(mib: u64) -> Server {
     Options::default().flags(&["-memory-max", &(mib << 20).to_string()]).start()
 }
 
-fn figure(server: &Server, key: &str) -> usize {
+fn memory_status(server: &Server, key: &str) -> usize {
     server.get(&format!("/status?key=memory.{key}")).text().parse().expect("it is a number")
 }
 
@@ -54,15 +54,15 @@ fn the_flag_for_all_bodies_still_bounds_each() {
 }
 
 #[test]
-fn a_budget_that_cannot_be_kept_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let (code, _, said) = run(&["-memory-max", "64", folder.path().to_str().unwrap()]);
-    assert!(code == Some(1) && said.contains("-memory-max is 64 bytes"), "{code:?}: {said}");
+fn a_budget_that_is_too_small_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (code, _, stderr) = run(&["-memory-max", "64", dir.path().to_str().unwrap()]);
+    assert!(code == Some(1) && stderr.contains("-memory-max is 64 bytes"), "{code:?}: {stderr}");
 }
 
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
-fn what_can_never_fit_fails_alone_and_names_the_flag() {
+fn a_statement_that_can_never_fit_fails_alone_and_names_the_flag() {
     let server = budgeted(48);
     server.execute(&["CREATE TABLE t(a)"]);
     let many = format!("[{}\";\"]", "\";\",".repeat(100_000));
@@ -85,7 +85,7 @@ fn what_can_never_fit_fails_alone_and_names_the_flag() {
     ] {
         let other = if target == "/db/query" { "SELECT 1" } else { "INSERT INTO t VALUES(1)" };
         let results = server.post(target, &json!([other, greedy, other])).json()["results"].take();
-        let errors: Vec<_> = (0..3).map(|place| results[place]["error"].as_str()).collect();
+        let errors: Vec<_> = (0..3).map(|index| results[index]["error"].as_str()).collect();
         let is_named = errors[1].is_some_and(|error| error.contains("-memory-max"));
         assert!(is_named && errors[0].is_none() && errors[2].is_none(), "{greedy}: {results}");
     }
@@ -96,7 +96,7 @@ fn what_can_never_fit_fails_alone_and_names_the_flag() {
 
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
-fn a_transaction_without_memory_keeps_nothing() {
+fn a_transaction_that_runs_out_of_memory_keeps_nothing() {
     let server = budgeted(48);
     server.execute(&["CREATE TABLE t(a)"]);
     let greedy =
@@ -113,13 +113,15 @@ fn a_transaction_without_memory_keeps_nothing() {
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn the_largest_values_come_back_from_a_backup_and_from_a_dump() {
     let server = budgeted(48);
-    let insert =
-        format!("INSERT INTO t VALUES(randomblob({}))", figure(&server, "value_max_bytes") - 16);
+    let insert = format!(
+        "INSERT INTO t VALUES(randomblob({}))",
+        memory_status(&server, "value_max_bytes") - 16
+    );
     server.execute(&["CREATE TABLE t(a UNIQUE)", &insert, &insert, &insert]);
-    let copies = ["/db/backup", "/db/backup?fmt=sql"].map(|target| server.get(target).body);
-    for copy in copies {
+    let backups = ["/db/backup", "/db/backup?fmt=sql"].map(|target| server.get(target).body);
+    for backup in backups {
         server.execute(&["DROP TABLE t"]);
-        let loaded = server.post_bytes("/db/load", &copy);
+        let loaded = server.post_bytes("/db/load", &backup);
         assert!(loaded.is_success(), "{}", loaded.text());
         assert_eq!(server.value("SELECT count(*) FROM t"), json!(3));
     }
@@ -133,7 +135,7 @@ fn the_largest_values_come_back_from_a_backup_and_from_a_dump() {
 fn the_largest_texts_with_returns_and_nuls_come_back_from_a_dump() {
     let server = budgeted(48);
     for line in ["12,3\r\n", "abc\0", "abcd\0\r"] {
-        let text = line.repeat((figure(&server, "value_max_bytes") - 16) / line.len());
+        let text = line.repeat((memory_status(&server, "value_max_bytes") - 16) / line.len());
         let hex: String = line.bytes().map(|byte| format!("{byte:02x}")).collect();
         let lines =
             format!("replace(printf('%.{}c', 'x'), 'x', x'{hex}')", text.len() / line.len());
@@ -151,12 +153,12 @@ fn the_largest_texts_with_returns_and_nuls_come_back_from_a_dump() {
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn the_largest_utf16_text_can_be_dumped() {
     let server = budgeted(64);
-    let letters = figure(&server, "value_max_bytes") / 2 - 16;
+    let letters = memory_status(&server, "value_max_bytes") / 2 - 16;
     for order in ["le", "be"] {
         let sql = format!(
             "PRAGMA encoding='UTF-16{order}'; CREATE TABLE t AS SELECT printf('%.{letters}c', 'x') a"
         );
-        let file = database::create(&server.scratch().join(order), &sql);
+        let file = database::create(&server.temp_dir().join(order), &sql);
         assert_eq!(server.post_bytes("/db/load", &file).status(), 200);
         let dump = server.get("/db/backup?fmt=sql").text();
         assert!(dump.contains("UTF-16"), "{dump:.300}");
@@ -169,18 +171,18 @@ fn the_largest_utf16_text_can_be_dumped() {
 fn a_schema_that_reads_cannot_hold_is_refused() {
     let server = budgeted(48);
     let create = |tables: std::ops::Range<usize>| -> String {
-        let one = |n| {
+        let table_sql = |n| {
             let body = format!("UPDATE t{n} SET c = new.a + new.b WHERE a = new.a;").repeat(50);
             format!(
                 "CREATE TABLE t{n}(a, b, c); CREATE TRIGGER g{n} AFTER INSERT ON t{n} BEGIN {body} END;"
             )
         };
-        tables.map(one).collect()
+        tables.map(table_sql).collect()
     };
     let add = |from| server.post("/db/execute?transaction", &json!([create(from..from + 2)]));
     let tables = (0..200).step_by(2).find(|from| !add(*from).is_success()).expect("a limit");
     let file_of = |count: usize| {
-        let path = server.scratch().join(format!("{count}.db"));
+        let path = server.temp_dir().join(format!("{count}.db"));
         database::create(&path, &format!("BEGIN; {} COMMIT", create(0..count)))
     };
     let file = file_of(2 * tables + 4);
@@ -196,14 +198,14 @@ fn a_schema_that_reads_cannot_hold_is_refused() {
     assert!(add(tables).text().contains("holds the schema"));
     assert!(tables >= 10, "only {tables} tables fit");
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), json!(2 * tables));
-    let largest = figure(&server, "value_max_bytes") - 32;
+    let largest = memory_status(&server, "value_max_bytes") - 32;
     server
         .execute(&[&format!("INSERT INTO t1(a) VALUES(1); UPDATE t1 SET c = zeroblob({largest})")]);
     assert!(server.value("SELECT c FROM t1").as_str().is_some_and(|text| text.len() > largest));
-    for copy in ["/db/backup", "/db/backup?fmt=sql"].map(|target| server.get(target).body) {
+    for backup in ["/db/backup", "/db/backup?fmt=sql"].map(|target| server.get(target).body) {
         let drops: String = (0..tables).map(|n| format!("DROP TABLE t{n};")).collect();
         assert!(server.post("/db/execute?transaction", &json!([drops])).is_success());
-        let loaded = server.post_bytes("/db/load", &copy);
+        let loaded = server.post_bytes("/db/load", &backup);
         assert!(loaded.is_success(), "{}", loaded.text());
     }
     // A load may bring a schema above the limit. That schema is usable, but cannot grow.
@@ -240,21 +242,21 @@ fn a_queued_request_that_can_never_fit_is_lost_alone() {
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_budget_too_small_for_the_passwords_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let hash = quorlite::auth::hash("secret", quorlite::auth::Scheme::Argon2id).unwrap();
-    let users = folder.path().join("users.json");
+    let users = dir.path().join("users.json");
     std::fs::write(&users, json!([{ "username": "a", "password": hash }]).to_string()).unwrap();
-    let (budget, data) = ((40_u64 << 20).to_string(), folder.path().join("node"));
+    let (budget, data) = ((40_u64 << 20).to_string(), dir.path().join("node"));
     let (users, data) = (users.to_str().unwrap(), data.to_str().unwrap());
-    let (code, _, said) = run(&["-memory-max", &budget, "-auth", users, data]);
-    assert!(code == Some(1) && said.contains("argon2id"), "{code:?}: {said}");
+    let (code, _, stderr) = run(&["-memory-max", &budget, "-auth", users, data]);
+    assert!(code == Some(1) && stderr.contains("argon2id"), "{code:?}: {stderr}");
 }
 
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn the_largest_value_can_be_read_in_every_form() {
     let server = budgeted(48);
-    let bytes = figure(&server, "value_max_bytes") - 16;
+    let bytes = memory_status(&server, "value_max_bytes") - 16;
     let insert =
         format!("INSERT INTO t VALUES(CAST(zeroblob({bytes}) AS TEXT)), (zeroblob({bytes}))");
     server.execute(&["CREATE TABLE t(a)", &insert]);
@@ -281,7 +283,7 @@ fn the_cache_borrows_memory_and_large_requests_still_fit() {
     server.execute(&["CREATE TABLE t(a)", "CREATE TABLE counter(n, padding)"]);
     let fill = "INSERT INTO counter SELECT 0, zeroblob(3000) FROM generate_series(1, 6000)";
     server.execute(&[fill]);
-    let (value_bytes, mut rounds) = (figure(&server, "value_max_bytes") - 100, 0);
+    let (value_bytes, mut rounds) = (memory_status(&server, "value_max_bytes") - 100, 0);
     for _ in 0..3 {
         eventually("the cache borrows memory", Duration::from_secs(60), || {
             for part in 0..120 {
@@ -290,13 +292,13 @@ fn the_cache_borrows_memory_and_large_requests_still_fit() {
                 )]);
             }
             rounds += 1;
-            (figure(&server, "lent_to_cache_bytes") > 0).then_some(())
+            (memory_status(&server, "lent_to_cache_bytes") > 0).then_some(())
         });
         assert!(server.post("/db/execute", &insert(value_bytes)).is_success());
     }
     let sql = "SELECT (SELECT sum(n) FROM counter), sum(length(a)) FROM t";
-    let found = server.post("/db/query", &json!([sql])).json();
-    assert_eq!(found["results"][0]["values"], json!([[6000 * rounds, 3 * value_bytes]]));
+    let response = server.post("/db/query", &json!([sql])).json();
+    assert_eq!(response["results"][0]["values"], json!([[6000 * rounds, 3 * value_bytes]]));
     assert!(server.resident_peak() <= 64 << 20, "{}", server.resident_peak());
 }
 
@@ -304,27 +306,27 @@ fn the_cache_borrows_memory_and_large_requests_still_fit() {
 /// largest size.
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
-fn a_request_waits_for_memory_while_monitoring_goes_on() {
+fn a_request_waits_for_memory_while_monitoring_continues() {
     let server = budgeted(48);
     server.execute(&["CREATE TABLE t(a)"]);
-    let bytes = figure(&server, "body_max_bytes");
+    let bytes = memory_status(&server, "body_max_bytes");
     let mut first = server.client();
     let head =
         format!("POST /db/execute HTTP/1.1\r\nHost: localhost\r\nContent-Length: {bytes}\r\n\r\n");
     first.raw().write_all(head.as_bytes()).unwrap();
     let socket = first.raw().try_clone().unwrap();
-    let mut await_figure = |key: &str| {
+    let mut await_nonzero = |key: &str| {
         eventually(key, Duration::from_secs(60), || {
             first.raw().write_all(&[b' '; 256]).unwrap();
-            (figure(&server, key) > 0).then_some(())
+            (memory_status(&server, key) > 0).then_some(())
         });
     };
-    await_figure("requests.used_bytes");
+    await_nonzero("requests.used_bytes");
     let mut second = server.client();
     let body = format!("{}{}", insert(1), " ".repeat(bytes / 2));
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| second.request("POST", "/db/execute", &[], body.as_bytes()));
-        await_figure("requests.waiting");
+        await_nonzero("requests.waiting");
         server.execute(&["INSERT INTO t VALUES(1)"]);
         assert!(server.get("/metrics").text().contains("quorlite_memory_requests_waiting 1"));
         socket.shutdown(std::net::Shutdown::Both).unwrap();
@@ -354,9 +356,9 @@ fn sorts_spill_into_the_data_directory() {
 
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
-fn a_crowd_of_large_requests_ends_no_node() {
+fn many_concurrent_large_requests_do_not_kill_the_node() {
     let server = limited(400_000_000);
-    assert!(figure(&server, "value_max_bytes") > 10_000_000);
+    assert!(memory_status(&server, "value_max_bytes") > 10_000_000);
     server.execute(&["CREATE TABLE t(a)"]);
     let seen: Vec<BTreeMap<u16, u32>> = std::thread::scope(|scope| {
         let client = |seed: u64| {
@@ -383,7 +385,7 @@ fn a_crowd_of_large_requests_ends_no_node() {
     for (status, count) in seen.into_iter().flatten() {
         *all.entry(status).or_default() += count;
     }
-    say(&format!("12 clients with up to 12 MB each in 400 MB of address space: {all:?}"));
+    print_stderr(&format!("12 clients with up to 12 MB each in 400 MB of address space: {all:?}"));
     assert!(all.keys().all(|status| [0, 200, 503].contains(status)), "{all:?}");
     assert!(all.get(&200).is_some_and(|done| *done > 10), "{all:?}");
     eventually("nothing is held any more", Duration::from_secs(30), || {

@@ -10,10 +10,10 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::client::guides::{blocks, call_it_data, start_as, succeed};
+use crate::client::guides::{blocks, link_data_dir, start_as, succeed};
 use crate::support::database;
 use crate::support::server::{Options, Server, run};
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 const FILES: [&str; 3] = ["raft.db", "db.sqlite", "db.sqlite-wal"];
 
@@ -26,7 +26,7 @@ const NOOP: Entry = (1, b"");
 const PAGE: usize = 128;
 
 /// Creates rqlite's files with two rows. If rqlite `was_killed`, the second row is only in the WAL.
-fn leave_files(server: &Server, was_killed: bool) {
+fn write_rqlite_files(server: &Server, was_killed: bool) {
     let (directory, made) = (server.directory(), tempfile::tempdir().expect("a folder"));
     let connection = Connection::open(made.path().join("db.sqlite")).expect("it opens");
     let checkpoint = "PRAGMA wal_checkpoint(TRUNCATE);";
@@ -38,23 +38,24 @@ fn leave_files(server: &Server, was_killed: bool) {
     connection.execute_batch(&sql).expect("the SQL runs");
     fs::create_dir_all(directory.join("raft")).expect("a folder can be made");
     fs::write(made.path().join("raft.db"), log(9, &[WRITE])).expect("a file can be written");
-    leave_snapshot(server, 9, &["1"]);
+    write_snapshot(server, 9, &["1"]);
     for name in FILES {
         fs::copy(made.path().join(name), directory.join(name)).expect("a file can be copied");
     }
-    leave_checksum(server, crc32c::crc32c);
+    write_checksum(server, crc32c::crc32c);
 }
 
-fn leave_checksum(server: &Server, sum: fn(&[u8]) -> u32) {
+fn write_checksum(server: &Server, sum: fn(&[u8]) -> u32) {
     let database = fs::read(server.directory().join("db.sqlite")).expect("the file is there");
-    let noted = json!({"crc32": sum(&database)}).to_string();
-    fs::write(server.directory().join("clean_snapshot"), noted).expect("a file can be written");
+    let record = json!({"crc32": sum(&database)}).to_string();
+    fs::write(server.directory().join("clean_snapshot"), record).expect("a file can be written");
 }
 
 /// Builds rqlite's log as a bbolt file: two meta pages, the list of buckets, a branch page, and a
 /// leaf page for each entry.
 fn log(first: u64, entries: &[Entry]) -> Vec<u8> {
-    let words = |words: &[u64]| words.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();
+    let words =
+        |words: &[u64]| words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<_>>();
     let head = |transaction: u64, root: u64| {
         let fields = words(&[0x2_ed0c_daed, PAGE as u64, root, 0, 0, 0, transaction]);
         let fnv = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
@@ -77,17 +78,17 @@ fn log(first: u64, entries: &[Entry]) -> Vec<u8> {
     pages.concat()
 }
 
-fn leave_snapshot(server: &Server, entry: u64, ids: &[&str]) {
-    let folder = server.directory().join(format!("wsnapshots/2-{entry}-1"));
+fn write_snapshot(server: &Server, entry: u64, ids: &[&str]) {
+    let dir = server.directory().join(format!("wsnapshots/2-{entry}-1"));
     let members: Vec<_> = ids.iter().map(|id| json!({"ID": id})).collect();
     let about = json!({"Index": entry, "Configuration": {"Servers": members}});
-    fs::create_dir_all(&folder).expect("a folder can be made");
-    fs::write(folder.join("meta.json"), about.to_string()).expect("a file can be written");
+    fs::create_dir_all(&dir).expect("a folder can be made");
+    fs::write(dir.join("meta.json"), about.to_string()).expect("a file can be written");
 }
 
 pub(crate) fn rqlite(was_killed: bool) -> Server {
     let server = Options::default().build();
-    leave_files(&server, was_killed);
+    write_rqlite_files(&server, was_killed);
     server
 }
 
@@ -97,12 +98,12 @@ fn contents(directory: &Path) -> [Vec<u8>; 3] {
 
 /// Runs the subcommand `word` on the data directory. Asserts its exit code, and that stderr
 /// contains `words`.
-fn command(word: &str, server: &Server, code: i32, words: &str) {
+fn assert_command(word: &str, server: &Server, code: i32, words: &str) {
     let (ended, out, err) = run(&[word, server.directory().to_str().expect("a path is text")]);
     assert!(ended == Some(code) && err.contains(words), "{ended:?}: {out}{err}");
 }
 
-fn refuses(server: &mut Server, words: &str) {
+fn assert_start_fails(server: &mut Server, words: &str) {
     server.spawn();
     assert_eq!(server.wait(Duration::from_secs(60)).code(), Some(1), "{}", server.log());
     server.kill9();
@@ -115,13 +116,13 @@ fn a_node_starts_on_rqlites_data_only_after_adopt() {
     for (was_killed, code, words) in [(false, 0, "is ready"), (true, 3, "WAL was not empty")] {
         let mut server = rqlite(was_killed);
         let before = contents(server.directory());
-        refuses(&mut server, "quorlited adopt");
-        command("adopt", &server, code, words);
+        assert_start_fails(&mut server, "quorlited adopt");
+        assert_command("adopt", &server, code, words);
         server.start();
         assert_eq!(server.value("SELECT sum(v) FROM t"), 3);
         server.execute(&["INSERT INTO t VALUES (4)"]);
         server.kill9();
-        command("adopt", &server, 1, "quorlited forget");
+        assert_command("adopt", &server, 1, "quorlited forget");
         server.start();
         assert_eq!(server.value("SELECT sum(v) FROM t"), 7);
         assert_eq!(contents(server.directory()), before);
@@ -131,14 +132,14 @@ fn a_node_starts_on_rqlites_data_only_after_adopt() {
 #[test]
 fn an_adopted_copy_is_loaded_only_if_it_is_current_and_the_node_is_alone() {
     let mut server = rqlite(false);
-    command("adopt", &server, 0, "is ready");
+    assert_command("adopt", &server, 0, "is ready");
     fs::write(server.directory().join("raft.db"), "a longer log").unwrap();
-    refuses(&mut server, "has changed since it was adopted");
+    assert_start_fails(&mut server, "has changed since it was adopted");
     fs::write(server.directory().join("raft.db"), log(9, &[WRITE, NOOP])).unwrap();
-    command("adopt", &server, 0, "is ready");
-    let own = server.raft().to_string();
-    server.change_flags(&["-bootstrap-expect", "3", "-join", &own]);
-    refuses(&mut server, "must begin a cluster alone");
+    assert_command("adopt", &server, 0, "is ready");
+    let own_address = server.raft().to_string();
+    server.change_flags(&["-bootstrap-expect", "3", "-join", &own_address]);
+    assert_start_fails(&mut server, "must begin a cluster alone");
     server.change_flags(&[]);
     server.start();
     assert_eq!(server.value("SELECT sum(v) FROM t"), 3);
@@ -147,9 +148,9 @@ fn an_adopted_copy_is_loaded_only_if_it_is_current_and_the_node_is_alone() {
 #[test]
 fn an_outdated_copy_is_not_loaded_after_a_start_that_ended_early() {
     let (adopted, mut server) = (rqlite(false), Server::fresh());
-    command("adopt", &adopted, 0, "is ready");
+    assert_command("adopt", &adopted, 0, "is ready");
     server.kill9();
-    leave_files(&server, false);
+    write_rqlite_files(&server, false);
     fs::rename(adopted.directory().join("restore"), server.directory().join("restore")).unwrap();
     fs::write(server.directory().join("raft.db"), "a longer log").unwrap();
     server.spawn();
@@ -158,14 +159,14 @@ fn an_outdated_copy_is_not_loaded_after_a_start_that_ended_early() {
 }
 
 #[test]
-fn a_node_that_may_have_followed_is_adopted_with_a_doubt() {
+fn a_possible_follower_is_adopted_with_a_warning() {
     let server = rqlite(false);
-    leave_snapshot(&server, 11, &["1", "2", "3"]);
-    command("adopt", &server, 3, "one of 3 nodes");
-    command("adopt", &server, 3, "entry 11");
+    write_snapshot(&server, 11, &["1", "2", "3"]);
+    assert_command("adopt", &server, 3, "one of 3 nodes");
+    assert_command("adopt", &server, 3, "entry 11");
     fs::remove_dir_all(server.directory().join("wsnapshots")).unwrap();
     fs::remove_file(server.directory().join("clean_snapshot")).unwrap();
-    command("adopt", &server, 3, "There is no snapshot");
+    assert_command("adopt", &server, 3, "There is no snapshot");
 }
 
 #[test]
@@ -175,8 +176,8 @@ fn only_a_log_without_later_writes_gives_status_0() {
     let mut server = rqlite(false);
     let path = server.directory().join("raft.db");
     fs::write(&path, log(9, &[WRITE, WRITE, NOOP])).unwrap();
-    command("adopt", &server, 1, "start rqlited");
-    refuses(&mut server, "holds rqlite's data");
+    assert_command("adopt", &server, 1, "start rqlited");
+    assert_start_fails(&mut server, "holds rqlite's data");
     for (log, code, words) in [
         (log(8, &[WRITE, WRITE, NOOP, QUERY, SELECT]), 0, "is ready"),
         (log(10, &[NOOP]), 0, "is ready"),
@@ -185,24 +186,25 @@ fn only_a_log_without_later_writes_gives_status_0() {
         (log(11, &[NOOP]), 3, "incomplete"),
     ] {
         fs::write(&path, log).unwrap();
-        command("adopt", &server, code, words);
+        assert_command("adopt", &server, code, words);
     }
-    leave_snapshot(&server, 12, &["1"]);
+    write_snapshot(&server, 12, &["1"]);
     let snapshots = server.directory().join("wsnapshots");
     fs::rename(snapshots.join("2-12-1"), snapshots.join("2-12-1.tmp")).unwrap();
     fs::write(&path, log(10, &[WRITE])).unwrap();
-    command("adopt", &server, 1, "no trace of writes");
+    assert_command("adopt", &server, 1, "no trace of writes");
 }
 
 #[test]
-fn a_damaged_log_is_a_doubt() {
+fn a_damaged_log_is_adopted_with_a_warning() {
     let server = rqlite(false);
-    let whole = log(9, &[WRITE, WRITE, NOOP]);
-    let with = |at: usize, bytes: &[u8]| [&whole[..at], bytes, &whole[at + bytes.len()..]].concat();
+    let intact = log(9, &[WRITE, WRITE, NOOP]);
+    let with =
+        |at: usize, bytes: &[u8]| [&intact[..at], bytes, &intact[at + bytes.len()..]].concat();
     let (child, leaf) = (3 * PAGE + 56, 6 * PAGE);
     for log in [
         Vec::new(),
-        whole[..leaf].to_vec(),
+        intact[..leaf].to_vec(),
         with(24, &[0]),
         with(PAGE + 64, &[5]),
         with(child, &[3]),
@@ -213,36 +215,36 @@ fn a_damaged_log_is_a_doubt() {
         with(leaf + 47, &[255]),
     ] {
         fs::write(server.directory().join("raft.db"), log).unwrap();
-        command("adopt", &server, 3, "log is damaged");
+        assert_command("adopt", &server, 3, "log is damaged");
     }
 }
 
 #[test]
 fn only_the_database_of_the_snapshot_gives_status_0() {
     let server = rqlite(false);
-    leave_checksum(&server, |bytes| {
+    write_checksum(&server, |bytes| {
         let mut sum = flate2::Crc::new();
         sum.update(bytes);
         sum.sum()
     });
-    command("adopt", &server, 0, "is ready");
+    assert_command("adopt", &server, 0, "is ready");
     let path = server.directory().join("db.sqlite");
     Connection::open(&path).unwrap().execute_batch("DELETE FROM t").unwrap();
-    command("adopt", &server, 3, "No checksum");
+    assert_command("adopt", &server, 3, "No checksum");
     fs::remove_file(&path).unwrap();
     Connection::open(&path).unwrap().execute_batch("PRAGMA journal_mode=WAL").unwrap();
-    command("adopt", &server, 1, "no trace of writes");
+    assert_command("adopt", &server, 1, "no trace of writes");
 }
 
 #[test]
-fn an_interrupted_adopt_counts_for_nothing() {
+fn an_interrupted_adopt_has_no_effect() {
     let mut server = rqlite(false);
-    for (folder, file) in [("adopting", "db.sqlite-wal"), ("restore", "copy")] {
-        fs::create_dir(server.directory().join(folder)).unwrap();
-        fs::write(server.directory().join(folder).join(file), "half").unwrap();
+    for (dir, file) in [("adopting", "db.sqlite-wal"), ("restore", "copy")] {
+        fs::create_dir(server.directory().join(dir)).unwrap();
+        fs::write(server.directory().join(dir).join(file), "half").unwrap();
     }
-    refuses(&mut server, "holds rqlite's data");
-    command("adopt", &server, 0, "is ready");
+    assert_start_fails(&mut server, "holds rqlite's data");
+    assert_command("adopt", &server, 0, "is ready");
     server.start();
     assert_eq!(server.value("SELECT sum(v) FROM t"), 3);
 }
@@ -253,50 +255,50 @@ fn adopt_refuses_what_it_cannot_trust() {
     let directory = server.directory().to_owned();
     let log = File::open(directory.join("raft.db")).unwrap();
     flock(&log, FlockOperation::LockExclusive).unwrap();
-    command("adopt", &server, 1, "rqlited is running");
+    assert_command("adopt", &server, 1, "rqlited is running");
     flock(&log, FlockOperation::Unlock).unwrap();
     fs::write(directory.join("raft/peers.json"), "[]").unwrap();
-    command("adopt", &server, 1, "move that file away");
+    assert_command("adopt", &server, 1, "move that file away");
     fs::remove_file(directory.join("raft/peers.json")).unwrap();
     let whole = fs::read(directory.join("db.sqlite")).unwrap();
     for length in [whole.len() / 2, 0] {
         fs::write(directory.join("db.sqlite"), &whole[..length]).unwrap();
-        command("adopt", &server, 1, "is not adopted");
+        assert_command("adopt", &server, 1, "is not adopted");
     }
     fs::remove_file(directory.join("db.sqlite")).unwrap();
-    command("adopt", &server, 1, "has no db.sqlite");
-    refuses(&mut server, "holds rqlite's data");
+    assert_command("adopt", &server, 1, "has no db.sqlite");
+    assert_start_fails(&mut server, "holds rqlite's data");
     fs::remove_file(directory.join("raft.db")).unwrap();
-    command("adopt", &server, 1, "not a data directory of rqlite");
+    assert_command("adopt", &server, 1, "not a data directory of rqlite");
     assert_eq!(run(&["adopt", "one", "two"]).0, Some(2));
 }
 
 #[test]
-fn a_cluster_beside_rqlites_files_keeps_starting() {
+fn an_existing_node_still_starts_next_to_rqlites_files() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t(v)", "INSERT INTO t VALUES (10)"]);
     server.terminate(Signal::TERM);
-    leave_files(&server, false);
+    write_rqlite_files(&server, false);
     server.start();
     assert_eq!(server.value("SELECT sum(v) FROM t"), 10);
     server.await_line("also holds rqlite's files");
     server.terminate(Signal::TERM);
-    command("forget", &server, 0, "nothing was deleted");
-    command("adopt", &server, 0, "is ready");
+    assert_command("forget", &server, 0, "nothing was deleted");
+    assert_command("adopt", &server, 0, "is ready");
     server.start();
     assert_eq!(server.value("SELECT sum(v) FROM t"), 3);
 }
 
 #[test]
 fn auto_restore_finds_the_newest_timestamped_backup() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let store = |name: &str, value: u8| {
         let sql = format!("CREATE TABLE t(v); INSERT INTO t VALUES ({value})");
-        database::create(&folder.path().join(name), &sql);
+        database::create(&dir.path().join(name), &sql);
     };
     let restored = || {
-        let path = folder.path().join("restore.json");
-        let sub = json!({"dir": folder.path(), "name": "app.db"});
+        let path = dir.path().join("restore.json");
+        let sub = json!({"dir": dir.path(), "name": "app.db"});
         fs::write(&path, json!({"version": 1, "type": "file", "sub": sub}).to_string()).unwrap();
         let server = Options::default().flags(&["-auto-restore", path.to_str().unwrap()]).start();
         server.value("SELECT v FROM t")
@@ -312,10 +314,10 @@ fn auto_restore_finds_the_newest_timestamped_backup() {
 }
 
 #[test]
-fn an_empty_folder_of_extensions_and_a_queued_null_are_accepted() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join(".keep"), "").unwrap();
-    let flags = ["-extensions-path", folder.path().to_str().unwrap()];
+fn an_empty_extensions_directory_and_a_queued_null_are_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join(".keep"), "").unwrap();
+    let flags = ["-extensions-path", dir.path().to_str().unwrap()];
     let server = Options::default().flags(&flags).start();
     server.await_line("has no extensions");
     let reply = server.post("/db/execute?queue&wait", &json!(null));
@@ -326,8 +328,8 @@ fn an_empty_folder_of_extensions_and_a_queued_null_are_accepted() {
 
 /// A Quorlite node stands in for rqlite and libSQL, and `cp` for Litestream.
 #[test]
-fn the_commands_of_the_guide_bring_the_data() {
-    if lacks("curl") || lacks("sqlite3") {
+fn the_commands_of_the_guide_migrate_the_data() {
+    if skip_if_missing("curl") || skip_if_missing("sqlite3") {
         return;
     }
     let (old, new) = (Server::fresh(), Server::fresh());
@@ -353,7 +355,7 @@ fn the_commands_of_the_guide_bring_the_data() {
     assert_eq!(old.value("SELECT sum(v) FROM t"), 7);
 
     let (mut server, (adopt, start)) = (rqlite(false), adopt.split_once('\n').unwrap());
-    call_it_data(&server);
+    link_data_dir(&server);
     succeed(&server, adopt);
     start_as(&mut server, start);
     assert_eq!(server.value("SELECT sum(v) FROM t"), 3);

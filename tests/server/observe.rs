@@ -112,7 +112,7 @@ fn the_status_tree_has_the_known_keys() {
 }
 
 #[test]
-fn counters_count() {
+fn each_request_increments_its_counter() {
     let server = Server::fresh();
     let read = |map: &str, key: &str| server.get("/debug/vars").json()[map][key].as_u64();
     for (map, key, method, target, body) in COUNTERS {
@@ -126,11 +126,14 @@ fn counters_count() {
     for map in ["cmdline", "memstats", "http", "store", "db", "queue", "log", "listener"] {
         assert!(all.contains(&format!("\"{map}\":")), "{map} in {all}");
     }
-    let one = server.get("/debug/vars?key=http").json();
+    let filtered = server.get("/debug/vars?key=http").json();
     let listener = &server.get("/debug/vars?key=listener").json()["listener"];
     assert!(listener["connections_accepted"].as_u64() > Some(0), "{listener}");
     assert!(listener["requests"].as_u64() > Some(0) && listener["bytes_out"].as_u64() > Some(0));
-    assert!(one["http"]["executions"].is_u64() && one.get("store").is_none(), "{one}");
+    assert!(
+        filtered["http"]["executions"].is_u64() && filtered.get("store").is_none(),
+        "{filtered}"
+    );
 }
 
 #[test]
@@ -160,7 +163,7 @@ fn metrics_are_prometheus_text() {
 }
 
 #[test]
-fn nodes_in_both_shapes() {
+fn nodes_are_listed_in_both_formats() {
     let server = Options::default().flags(&["-node-id", "one"]).start();
     let check = |node: &Value| {
         assert_eq!(node["id"], "one");
@@ -187,7 +190,7 @@ fn nodes_in_both_shapes() {
 }
 
 #[test]
-fn licences_and_version() {
+fn licences_and_version_are_served() {
     let server = Server::fresh();
     let reply = server.get("/licenses");
     assert_eq!(reply.status(), 200);
@@ -199,7 +202,7 @@ fn licences_and_version() {
 }
 
 #[test]
-fn sequence_numbers_go_up() {
+fn queue_sequence_numbers_increase_across_a_restart() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)"]);
     let next = || {

@@ -6,12 +6,12 @@ use std::os::unix::fs::symlink;
 
 use crate::server::installing::shell;
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 #[test]
 fn the_installed_client_is_a_link_and_does_all_its_work() {
-    let (scratch, server) = (tempfile::tempdir().unwrap(), Server::fresh());
-    let root = scratch.path();
+    let (temp, server) = (tempfile::tempdir().unwrap(), Server::fresh());
+    let root = temp.path();
     server.execute(&["CREATE TABLE t(a)"]);
     // Imitate an upgrade from a release in which the client was a separate file.
     let install = r#"
@@ -24,9 +24,9 @@ fn the_installed_client_is_a_link_and_does_all_its_work() {
     }
     let names = "PATH=$PWD/bin; for name in quorlite q rqlite quorlited rqlited; do
         $name --version 2>&1; done";
-    let said = shell(root, names);
-    let names: Vec<_> = said.lines().filter_map(|line| line.split(' ').next()).collect();
-    assert_eq!(names, ["quorlite", "quorlite", "quorlite", "quorlited", "quorlited"], "{said}");
+    let output = shell(root, names);
+    let names: Vec<_> = output.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(names, ["quorlite", "quorlite", "quorlite", "quorlited", "quorlited"], "{output}");
     // Both commands start the program again: as the lock's guard, and to clean up a private
     // temporary directory.
     let work = format!(
@@ -51,10 +51,10 @@ const ENDLESS: &str =
 
 #[test]
 fn the_tarball_holds_the_program_once() {
-    if lacks("dpkg-deb") {
+    if skip_if_missing("dpkg-deb") {
         return;
     }
-    let scratch = tempfile::tempdir().unwrap();
+    let temp = tempfile::tempdir().unwrap();
     // Compression is the slow step, so a small program stands in for both server and client.
     let pack = r#"
         echo 'int main(int n, char **a) { printf("%s 1", strrchr(*a, 47) + 1); }' |
@@ -65,15 +65,15 @@ fn the_tarball_holds_the_program_once() {
         tar -xzf *.tar.gz
         quorlite-*/install --destdir $PWD/board >/dev/null
         readlink deb/usr/bin/quorlite quorlite-*/bin/quorlite board/usr/local/bin/quorlite"#;
-    assert_eq!(shell(scratch.path(), pack), "quorlited\n".repeat(3));
+    assert_eq!(shell(temp.path(), pack), "quorlited\n".repeat(3));
 }
 
 #[test]
-fn each_limit_fails_on_a_planted_change() {
-    if lacks("python3") {
+fn the_limits_script_reports_each_exceeded_limit() {
+    if skip_if_missing("python3") {
         return;
     }
-    let scratch = tempfile::tempdir().unwrap();
+    let temp = tempfile::tempdir().unwrap();
     let checkout = r#"
         mkdir -p tools target/release
         cp -r "$scripts" scripts
@@ -85,11 +85,11 @@ fn each_limit_fails_on_a_planted_change() {
         cp -r target/release target/small
         echo 'quorlite v1' >tree"#;
     let limits = "unset CARGO_TARGET_DIR; PATH=$PWD/tools:$PATH scripts/limits";
-    shell(scratch.path(), &format!("{checkout}\n{limits}"));
+    shell(temp.path(), &format!("{checkout}\n{limits}"));
     let planted = "
         seq -f 'crate%g v1' 1000 >>tree
         truncate -s 40M target/*/quorlited";
-    let said = shell(scratch.path(), &format!("{planted}\n{limits} || echo status $?"));
-    assert!(said.contains("status 1"), "{said}");
-    assert!(said.contains("above the limit: crates, release, small"), "{said}");
+    let output = shell(temp.path(), &format!("{planted}\n{limits} || echo status $?"));
+    assert!(output.contains("status 1"), "{output}");
+    assert!(output.contains("above the limit: crates, release, small"), "{output}");
 }

@@ -41,7 +41,7 @@ fn server() -> Server {
 }
 
 #[test]
-fn half_open_connections_by_the_thousand() {
+fn thousands_of_half_open_connections_block_no_client() {
     let server = server();
     let before = server.resident();
     let starts: [&[u8]; 5] = [
@@ -65,11 +65,11 @@ fn half_open_connections_by_the_thousand() {
     }
     let grown = server.resident().saturating_sub(before);
     assert!(grown < GROWTH_MAX, "memory grew by {grown} bytes");
-    server.assert_well("half-open connections");
+    server.assert_responsive("half-open connections");
 }
 
 #[test]
-fn a_thousand_connections_that_work() {
+fn a_thousand_active_connections_are_served_or_refused() {
     let server = server();
     let mut held: Vec<TcpStream> = (0..1_000).filter_map(|_| connect(&server)).collect();
     let request = b"GET /readyz?noleader HTTP/1.1\r\nHost: x\r\n\r\n";
@@ -90,11 +90,11 @@ fn a_thousand_connections_that_work() {
     }
     assert!(served >= 100, "{served} served, {refused} refused");
     drop(held);
-    server.assert_well("a thousand connections");
+    server.assert_responsive("a thousand connections");
 }
 
 #[test]
-fn bursts_are_served_whole() {
+fn every_connection_of_a_burst_is_served() {
     let server = server();
     for _ in 0..20 {
         let mut streams: Vec<TcpStream> = (0..40).filter_map(|_| connect(&server)).collect();
@@ -112,7 +112,7 @@ fn bursts_are_served_whole() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn clients_that_never_read() {
+fn clients_that_never_read_block_no_other_client() {
     let server = server();
     server.execute(&["INSERT INTO t VALUES(zeroblob(20000000))"]);
     let mut held = Vec::new();
@@ -128,11 +128,11 @@ fn clients_that_never_read() {
     }
     assert_serves(&server, "clients that never read");
     drop(held);
-    server.assert_well("clients that never read");
+    server.assert_responsive("clients that never read");
 }
 
 #[test]
-fn a_head_one_byte_at_a_time_is_cut() {
+fn a_head_sent_one_byte_at_a_time_times_out() {
     let server = server();
     let mut stream = connect(&server).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
@@ -142,7 +142,7 @@ fn a_head_one_byte_at_a_time_is_cut() {
         is_cut.then(|| begin.elapsed())
     });
     assert!(cut < Duration::from_secs(40), "only after {cut:?}");
-    server.assert_well("a slow head");
+    server.assert_responsive("a slow head");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn pipelined_requests_wait_in_the_kernel() {
 }
 
 #[test]
-fn files_run_out_and_come_back() {
+fn the_server_recovers_from_running_out_of_descriptors() {
     // Lower the server's file limit, so that `accept` fails before the system runs out.
     let server = Options::default().start();
     let pid = rustix::process::Pid::from_raw(i32::try_from(server.pid()).unwrap());
@@ -181,7 +181,7 @@ fn files_run_out_and_come_back() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn connections_that_are_reset_by_the_thousand() {
+fn thousands_of_reset_connections_leak_nothing() {
     let server = server();
     let (threads, files) = (server.count("task"), server.count("fd"));
     for number in 0..3_000 {
@@ -211,7 +211,7 @@ fn connections_that_are_reset_by_the_thousand() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_backup_in_the_way_of_the_wal_is_cut() {
+fn a_backup_that_lets_the_wal_grow_too_large_is_aborted() {
     let server = Options::default().flags(&["-backup-wal-max", "8M"]).start();
     let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40)
         INSERT INTO t SELECT randomblob(1000000) FROM n";
@@ -240,7 +240,7 @@ fn a_backup_in_the_way_of_the_wal_is_cut() {
     }
     let longest = std::fs::metadata(&wal).unwrap().len();
     assert!(longest < 100 << 20, "the WAL has grown to {longest} bytes");
-    server.assert_well("backups that were cut");
+    server.assert_responsive("backups that were cut");
     // The WAL restarts with the next checkpoint, which may be a second away. Until then a backup is
     // aborted, before or after its response head.
     eventually("a backup is made again", Duration::from_secs(60), || {

@@ -8,14 +8,18 @@ use std::process::{Command, Stdio};
 use rusqlite::Connection;
 
 use crate::support::Random;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 use crate::support::synced::PowerCut;
 
 /// Inserts rows with the sqlite3 shell, kills it and damages unsynced data. Returns the number of
 /// rows committed and the number found afterwards (`None` if unreadable).
-fn cut(power: &PowerCut, synchronous: &str, random: &mut Random) -> (u32, Option<u32>) {
-    let folder = tempfile::tempdir().expect("a temporary directory can be made");
-    let path = folder.path().join("data.db");
+fn insert_and_cut_power(
+    power: &PowerCut,
+    synchronous: &str,
+    random: &mut Random,
+) -> (u32, Option<u32>) {
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let path = dir.path().join("data.db");
     let mut shell = Command::new("sqlite3")
         .arg(&path)
         .envs(power.environment())
@@ -49,43 +53,46 @@ fn cut(power: &PowerCut, synchronous: &str, random: &mut Random) -> (u32, Option
     shell.wait().expect("one's own child can be waited for");
     // The write fails with a broken pipe, which is expected.
     writer.join().expect("the writer does not panic").ok();
-    power.strike(folder.path(), random);
-    std::fs::remove_file(folder.path().join("data.db-shm")).ok();
-    (committed, sound_rows(&path))
+    power.strike(dir.path(), random);
+    std::fs::remove_file(dir.path().join("data.db-shm")).ok();
+    (committed, count_rows_if_intact(&path))
 }
 
 /// Returns the number of rows, or `None` if the database is corrupt.
-fn sound_rows(path: &Path) -> Option<u32> {
+fn count_rows_if_intact(path: &Path) -> Option<u32> {
     let connection = Connection::open(path).ok()?;
-    let found: String =
+    let integrity: String =
         connection.query_row("PRAGMA integrity_check", [], |row| row.get(0)).ok()?;
     let count: u32 = connection.query_row("SELECT count(*) FROM t", [], |row| row.get(0)).ok()?;
-    (found == "ok").then_some(count)
+    (integrity == "ok").then_some(count)
 }
 
 #[test]
-fn what_is_synced_survives() {
-    if lacks("sqlite3") {
+fn synced_data_survives() {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let power = PowerCut::prepare();
     let mut random = Random(5);
     for turn in 0..20 {
-        let (committed, found) = cut(&power, "FULL", &mut random);
-        assert!(found >= Some(committed), "turn {turn}: {committed} committed, {found:?} found");
+        let (committed, survived) = insert_and_cut_power(&power, "FULL", &mut random);
+        assert!(
+            survived >= Some(committed),
+            "turn {turn}: {committed} committed, {survived:?} found"
+        );
     }
 }
 
 #[test]
-fn what_is_not_synced_is_lost_at_times() {
-    if lacks("sqlite3") {
+fn unsynced_data_is_sometimes_lost() {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let power = PowerCut::prepare();
     let mut random = Random(6);
     let losses = (0..20).filter(|_| {
-        let (committed, found) = cut(&power, "OFF", &mut random);
-        found < Some(committed)
+        let (committed, survived) = insert_and_cut_power(&power, "OFF", &mut random);
+        survived < Some(committed)
     });
     let losses = losses.count();
     assert!(losses >= 5, "{losses} of 20 power cuts lost something");

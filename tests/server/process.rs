@@ -18,8 +18,8 @@ fn addresses() -> [String; 4] {
 
 /// Runs the server with free ports, these flags and a fresh directory. It must exit by itself.
 fn run_with(flags: &[&str]) -> (Option<i32>, String, String) {
-    let scratch = tempfile::tempdir().expect("a temporary directory can be made");
-    let directory = scratch.path().join("node");
+    let temp = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = temp.path().join("node");
     let base = addresses();
     let mut arguments: Vec<&str> = base.iter().map(String::as_str).collect();
     arguments.extend(flags);
@@ -28,7 +28,7 @@ fn run_with(flags: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn version_and_help() {
+fn version_and_help_are_printed() {
     let (code, out, err) = run(&["-version"]);
     assert_eq!((code, out.as_str()), (Some(0), ""));
     let lines: Vec<&str> = err.lines().collect();
@@ -48,7 +48,7 @@ fn version_and_help() {
 }
 
 #[test]
-fn wrong_command_lines_and_their_codes() {
+fn wrong_command_lines_get_their_exit_codes() {
     let cases: [(&[&str], i32, &str); 12] = [
         (&["-nonsense", "dir"], 2, "flag provided but not defined: -nonsense"),
         (&["-on-disk", "dir"], 2, "flag provided but not defined: -on-disk"),
@@ -72,8 +72,8 @@ fn wrong_command_lines_and_their_codes() {
         (&["-raft-addr", "nowhere", "dir"], 1, "raft bind address not valid"),
     ];
     for (arguments, code, text) in cases {
-        let (found, out, err) = run(arguments);
-        assert_eq!(found, Some(code), "{arguments:?}: {err}");
+        let (status, out, err) = run(arguments);
+        assert_eq!(status, Some(code), "{arguments:?}: {err}");
         assert!(err.contains(text), "{arguments:?}: {err}");
         assert_eq!(out, "", "{arguments:?} wrote to standard output");
     }
@@ -113,7 +113,7 @@ fn inconsistent_flags_are_fatal() {
 }
 
 #[test]
-fn flags_in_all_their_forms() {
+fn flags_are_accepted_in_all_their_forms() {
     let server = Options::default()
         .flags(&["--node-id=seven", "-fk=T", "--raft-snap", "99", "-raft-shutdown-stepdown=false"])
         .flags(&["-raft-log-level", "ANY", "-write-queue-timeout=10ms", "-auto-optimize-int", "0h"])
@@ -128,7 +128,7 @@ fn flags_in_all_their_forms() {
 }
 
 #[test]
-fn signals_end_it_cleanly() {
+fn signals_stop_the_server_cleanly() {
     for signal in [Signal::TERM, Signal::INT] {
         let mut server = Server::fresh();
         server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
@@ -171,16 +171,16 @@ fn a_signal_under_load_loses_nothing() {
     assert_eq!(server.terminate(Signal::TERM).code(), Some(0));
     let done: Vec<i64> = workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect();
     server.start();
-    let found = server.query("SELECT a FROM t");
-    let found: std::collections::BTreeSet<i64> =
-        found.as_array().unwrap().iter().map(|row| row[0].as_i64().unwrap()).collect();
+    let rows = server.query("SELECT a FROM t");
+    let ids: std::collections::BTreeSet<i64> =
+        rows.as_array().unwrap().iter().map(|row| row[0].as_i64().unwrap()).collect();
     for id in done {
-        assert!(found.contains(&id), "{id} was acknowledged and is gone");
+        assert!(ids.contains(&id), "{id} was acknowledged and is gone");
     }
 }
 
 #[test]
-fn one_process_for_a_directory() {
+fn a_second_process_cannot_use_the_data_directory() {
     let server = Server::fresh();
     let directory = server.directory().to_str().unwrap().to_owned();
     let base = addresses();
@@ -189,11 +189,11 @@ fn one_process_for_a_directory() {
     let (code, _, err) = run(&arguments);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(&server.pid().to_string()), "it says which process has it: {err}");
-    server.assert_well("a second process");
+    server.assert_responsive("a second process");
 }
 
 #[test]
-fn a_port_in_use_is_said() {
+fn a_port_in_use_is_reported() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let (code, _, err) = run_with(&["-http-addr", &address]);
@@ -205,9 +205,9 @@ fn a_port_in_use_is_said() {
 }
 
 #[test]
-fn directories_that_cannot_be_used() {
-    let scratch = tempfile::tempdir().unwrap();
-    let file = scratch.path().join("file");
+fn a_file_is_refused_as_data_directory_and_a_missing_one_is_created() {
+    let temp = tempfile::tempdir().unwrap();
+    let file = temp.path().join("file");
     std::fs::write(&file, "").unwrap();
     let base = addresses();
     let mut arguments: Vec<&str> = base.iter().map(String::as_str).collect();
@@ -216,12 +216,12 @@ fn directories_that_cannot_be_used() {
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(file.to_str().unwrap()), "{err}");
     // A missing data directory is created with its parents.
-    let server = Options::default().directory(&scratch.path().join("a/b/c")).start();
+    let server = Options::default().directory(&temp.path().join("a/b/c")).start();
     assert!(server.directory().is_dir());
 }
 
 #[test]
-fn the_log_lines_that_scripts_look_for() {
+fn the_log_has_the_lines_that_scripts_look_for() {
     let mut server = Options::default().flags(&["-node-id", "one"]).start();
     let (http, raft) = (server.http(), server.raft());
     server.terminate(Signal::TERM);
@@ -245,7 +245,7 @@ fn the_log_lines_that_scripts_look_for() {
 }
 
 #[test]
-fn the_log_can_be_read() {
+fn the_log_command_prints_the_raft_log() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('find me')"]);
     server.post("/db/execute", &json!([["INSERT INTO t VALUES(?)", "a parameter"]]));

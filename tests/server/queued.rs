@@ -42,7 +42,7 @@ fn a_batch_is_dropped_with_an_error_when_its_retries_are_used_up() {
 }
 
 #[test]
-fn what_was_accepted_is_written_however_large_it_is_together() {
+fn accepted_writes_are_applied_even_if_together_they_exceed_the_limits() {
     let leader = Options::default().flags(&[&LIMITS[..], &["-node-id", "1"]].concat()).start();
     let join = leader.raft().to_string();
     let flags = [&LIMITS[..], &["-node-id", "2", "-join", &join]].concat();
@@ -61,7 +61,7 @@ fn what_was_accepted_is_written_however_large_it_is_together() {
 }
 
 #[test]
-fn a_queued_statement_of_unbounded_work_ends_as_others_do() {
+fn an_endless_queued_statement_ends_at_the_write_timeout() {
     let server = Options::default().flags(&["-db-write-timeout", "50ms"]).start();
     server.execute(&["CREATE TABLE t (a)"]);
     let endless = "INSERT INTO t WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c) \
@@ -73,7 +73,7 @@ fn a_queued_statement_of_unbounded_work_ends_as_others_do() {
 }
 
 /// Flags that make a batch exactly two statements, however slow the machine is.
-const TWO_A_BATCH: [&str; 4] = ["-write-queue-batch-size", "2", "-write-queue-timeout", "1m"];
+const TWO_PER_BATCH: [&str; 4] = ["-write-queue-batch-size", "2", "-write-queue-timeout", "1m"];
 
 /// Queues statements and waits. Returns the response without its sequence number.
 fn queue_and_wait(server: &Server, statements: &serde_json::Value) -> serde_json::Value {
@@ -86,8 +86,8 @@ fn queue_and_wait(server: &Server, statements: &serde_json::Value) -> serde_json
 }
 
 #[test]
-fn a_queued_pragma_holds_for_nobody_else() {
-    let flags = [&TWO_A_BATCH[..], &["-write-queue-tx"]].concat();
+fn a_queued_pragma_affects_no_other_request() {
+    let flags = [&TWO_PER_BATCH[..], &["-write-queue-tx"]].concat();
     let server = Options::default().flags(&flags).start();
     server.execute(&[
         "CREATE TABLE p (id INTEGER PRIMARY KEY)",
@@ -102,8 +102,8 @@ fn a_queued_pragma_holds_for_nobody_else() {
 }
 
 #[test]
-fn a_queued_begin_undoes_nobody_elses_writes() {
-    let server = Options::default().flags(&TWO_A_BATCH).start();
+fn a_queued_begin_undoes_no_other_writes() {
+    let server = Options::default().flags(&TWO_PER_BATCH).start();
     server.execute(&["CREATE TABLE t (a)"]);
     let insert = "INSERT INTO t VALUES(1)";
     for (number, sql) in ["BEGIN", "SAVEPOINT a", "COMMIT", "ROLLBACK"].iter().enumerate() {
@@ -114,7 +114,7 @@ fn a_queued_begin_undoes_nobody_elses_writes() {
 }
 
 #[test]
-fn who_waits_for_a_queued_write_learns_what_failed() {
+fn a_client_that_waits_for_a_queued_write_gets_its_error() {
     let follower_of = |leader: &Server, flags: &[&str]| {
         let join = leader.raft().to_string();
         Options::default().flags(&[flags, &["-node-id", "2", "-join", &join]].concat()).start()
@@ -129,8 +129,8 @@ fn who_waits_for_a_queued_write_learns_what_failed() {
         let follower = follower_of(&leader, &flags);
         leader.execute(&["CREATE TABLE t (a NOT NULL)"]);
         for server in [&leader, &follower] {
-            let own = queue_and_wait(server, &json!([good, bad, good]));
-            assert_eq!(own, json!({"results": [], "error": failed}));
+            let response = queue_and_wait(server, &json!([good, bad, good]));
+            assert_eq!(response, json!({"results": [], "error": failed}));
             queue(server, &json!([bad]));
             let other = queue_and_wait(server, &json!([good, good]));
             let wanted = json!({"results": [], "error": undone});
@@ -142,7 +142,7 @@ fn who_waits_for_a_queued_write_learns_what_failed() {
 }
 
 #[test]
-fn the_log_names_a_failure_that_nobody_waits_for() {
+fn a_failure_that_no_client_waits_for_is_logged() {
     let server = Options::default().start();
     queue(&server, &json!(["INSERT INTO gone VALUES(1)", "INSERT INTO gone VALUES(2)"]));
     let warning = "a queued statement failed (2 so far): no such table: gone";

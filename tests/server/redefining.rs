@@ -19,7 +19,7 @@ const SCHEMAS: [&str; 3] = [
      INSERT INTO t(id, c) VALUES(3, '1'), (7, '02'), (8, 'b'), (9, 'C');",
 ];
 
-const AROUND: &str = "
+const DEPENDENT_OBJECTS: &str = "
     CREATE TABLE child(t REFERENCES t(id) ON DELETE CASCADE); INSERT INTO child VALUES(3), (7);
     CREATE TABLE p(k TEXT COLLATE NOCASE PRIMARY KEY); INSERT INTO p VALUES(1), ('02'), ('B'), ('c');
     CREATE INDEX i ON t(c) WHERE t.id > 3; CREATE VIEW v AS SELECT c FROM t;
@@ -27,12 +27,12 @@ const AROUND: &str = "
     CREATE TRIGGER gone AFTER DELETE ON T BEGIN DELETE FROM p; END;";
 
 fn schema(template: &str, definition: &str) -> String {
-    template.replace('@', definition) + AROUND
+    template.replace('@', definition) + DEPENDENT_OBJECTS
 }
 
 /// Returns the schema, the rows, the order of the index and the row ids, as lines to compare.
-fn seen(path: &std::path::Path) -> Vec<String> {
-    database::assert_sound(path);
+fn describe(path: &std::path::Path) -> Vec<String> {
+    database::assert_intact(path);
     let file = database::open(path);
     let mut lines = database::contents(path);
     lines.extend(database::rows(&file, "SELECT c FROM t INDEXED BY i WHERE id > 3 ORDER BY c"));
@@ -43,15 +43,15 @@ fn seen(path: &std::path::Path) -> Vec<String> {
 }
 
 fn assert_equal(server: &Server, sql: &str) {
-    let [ours, plain] = ["ours.db", "plain.db"].map(|name| server.scratch().join(name));
+    let [backup, plain] = ["ours.db", "plain.db"].map(|name| server.temp_dir().join(name));
     // Take the backup with the client, because it also runs Quorlite's own check on the file.
     quorlite(server, &["backup", "ours.db"]).run().expect();
     database::create(&plain, &format!("PRAGMA foreign_keys=OFF; {sql}"));
-    assert_eq!(seen(&ours), seen(&plain), "{sql}");
+    assert_eq!(describe(&backup), describe(&plain), "{sql}");
 }
 
 fn load(server: &Server, sql: &str) {
-    let file = database::create(&server.scratch().join("start.db"), sql);
+    let file = database::create(&server.temp_dir().join("start.db"), sql);
     assert_eq!(server.post_bytes("/db/load", &file).status(), 200, "{sql}");
 }
 
@@ -88,7 +88,7 @@ fn a_failure_changes_nothing_and_leaves_the_transaction_open() {
     let rows = "INSERT INTO t(id, c) VALUES(10, NULL), (11, 'b');";
     let before = schema(SCHEMAS[0], "c TEXT") + rows;
     load(&server, &before);
-    for (rest, why) in [
+    for (rest, error) in [
         ("t ALTER COLUMN c TO c NOT NULL ON CONFLICT IGNORE", "NOT NULL constraint failed: t.c"),
         ("t ALTER COLUMN c TO c UNIQUE ON CONFLICT REPLACE", "UNIQUE constraint failed: t.c"),
         ("t ALTER COLUMN c TO c CHECK(c != 'b')", "CHECK constraint failed"),
@@ -103,8 +103,8 @@ fn a_failure_changes_nothing_and_leaves_the_transaction_open() {
         ("sqlite_sequence ALTER COLUMN seq TO seq", "may not be altered"),
     ] {
         let sql = format!("ALTER TABLE {rest}");
-        let said = server.post("/db/request", &json!([sql])).text();
-        assert!(said.contains(why), "{sql}: {said}");
+        let response = server.post("/db/request", &json!([sql])).text();
+        assert!(response.contains(error), "{sql}: {response}");
         let mut stream = Stream::to(server.http());
         stream.all(&["BEGIN", "UPDATE p SET k = k || '!'"]);
         stream.fail(&sql);
@@ -114,7 +114,7 @@ fn a_failure_changes_nothing_and_leaves_the_transaction_open() {
 }
 
 #[test]
-fn no_value_is_made_up() {
+fn a_new_definition_invents_no_value() {
     let server = Server::fresh();
     server.execute(&[
         "CREATE TABLE t(id INT PRIMARY KEY); INSERT INTO t VALUES(NULL)",
@@ -131,7 +131,7 @@ fn a_new_default_writes_only_the_schema() {
     let server = Options::default().flags(&["-fk"]).start();
     let definition = "\"c\" TEXT NOT NULL DEFAULT 'new'";
     let sql = format!("ALTER TABLE t ALTER COLUMN c TO {definition}");
-    let rest = |name: &str| std::fs::read(server.scratch().join(name)).unwrap().split_off(4096);
+    let rest = |name: &str| std::fs::read(server.temp_dir().join(name)).unwrap().split_off(4096);
     let insert = "INSERT INTO t(id) VALUES(60);";
     for template in SCHEMAS {
         load(&server, &schema(template, "`c` text DEFAULT 'old' NOT NULL"));
@@ -161,9 +161,9 @@ fn rows_from_before_their_column_keep_the_old_default() {
 }
 
 #[test]
-fn no_key_from_or_to_the_column_breaks() {
+fn a_change_that_would_break_a_foreign_key_is_refused() {
     let server = Server::fresh();
-    for (parent, child, change, why) in [
+    for (parent, child, change, error) in [
         ("TEXT PRIMARY KEY", "'008'", "c ALTER COLUMN k TO k INTEGER", "c.k has a value"),
         ("COLLATE NOCASE PRIMARY KEY", "'ANN'", "p ALTER COLUMN k TO k PRIMARY KEY", "c.k has a"),
         ("INT PRIMARY KEY", "'008'", "p ALTER COLUMN k TO k TEXT PRIMARY KEY", "c.k has a value"),
@@ -179,8 +179,11 @@ fn no_key_from_or_to_the_column_breaks() {
                  INSERT INTO p VALUES('008'), ('ann'); INSERT INTO c VALUES({child});"
             ),
         );
-        let said = server.post("/db/request", &json!([format!("ALTER TABLE {change}")])).text();
-        assert!(said.contains(why) && said.contains("error") != why.is_empty(), "{change}: {said}");
+        let response = server.post("/db/request", &json!([format!("ALTER TABLE {change}")])).text();
+        assert!(
+            response.contains(error) && response.contains("error") != error.is_empty(),
+            "{change}: {response}"
+        );
     }
 }
 

@@ -19,7 +19,7 @@ const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0
 const WITH_ARCHIVE: &[&str] = RELEASES.split_at(1).1;
 
 /// The releases that have encryption, and the present `/db/digest`.
-const WITH_VAULT: &[&str] = RELEASES.split_at(2).1;
+const WITH_ENCRYPTION: &[&str] = RELEASES.split_at(2).1;
 
 /// The releases that have `quorlited init`, idempotency keys, locks and mirrors.
 const WITH_INIT: &[&str] = RELEASES.split_at(3).1;
@@ -38,24 +38,24 @@ const SECOND: &str = include_str!("../releases/second.sql");
 
 fn unpack(release: &str) -> TempDir {
     let path = format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    let folder = tempfile::tempdir().expect("a temporary directory can be made");
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
     // The crate `tar` drops the nanoseconds of file times, by which a node of 0.1.0 recognises its
     // database.
-    let unpacked = Command::new("tar").args(["-xozf", &path, "-C"]).arg(folder.path()).status();
+    let unpacked = Command::new("tar").args(["-xozf", &path, "-C"]).arg(dir.path()).status();
     assert!(unpacked.expect("tar runs").success(), "the release has its data");
-    folder
+    dir
 }
 
 /// Returns the contents of the database that plain SQLite creates from `sql`.
-fn truth(folder: &Path, sql: &str) -> Vec<String> {
-    let path = folder.join("truth.db");
+fn expected_contents(dir: &Path, sql: &str) -> Vec<String> {
+    let path = dir.join("truth.db");
     database::create(&path, sql);
     database::contents(&path)
 }
 
 fn contents(server: &Server) -> Vec<String> {
     quorlite(server, &["backup", "copy.db"]).run().expect();
-    database::contents(&server.scratch().join("copy.db"))
+    database::contents(&server.temp_dir().join("copy.db"))
 }
 
 #[test]
@@ -69,9 +69,9 @@ fn a_killed_node_starts_with_its_rows_its_digest_and_its_events() {
         let directory = stored.path().join("data");
         let mut server = Options::default().directory(&directory).flags(&flags).start();
         let both = [FIRST, SECOND].concat();
-        assert_eq!(contents(&server), truth(stored.path(), &both), "{release}");
+        assert_eq!(contents(&server), expected_contents(stored.path(), &both), "{release}");
 
-        if WITH_VAULT.contains(&release) {
+        if WITH_ENCRYPTION.contains(&release) {
             let pinned = fs::read(stored.path().join("digest.json")).unwrap();
             let pinned: Value = serde_json::from_slice(&pinned).unwrap();
             assert_eq!(server.get("/db/digest").json()["digest"], pinned["digest"], "{release}");
@@ -86,7 +86,7 @@ fn a_killed_node_starts_with_its_rows_its_digest_and_its_events() {
         let later = "INSERT INTO orders VALUES(1, 20);";
         server.execute(&[later]);
         server.restart();
-        assert_eq!(contents(&server), truth(stored.path(), &(both + later)));
+        assert_eq!(contents(&server), expected_contents(stored.path(), &(both + later)));
     }
 }
 
@@ -94,49 +94,53 @@ fn a_killed_node_starts_with_its_rows_its_digest_and_its_events() {
 fn backups_and_archives_restore() {
     for release in RELEASES {
         let stored = unpack(release);
-        let folder = stored.path();
+        let dir = stored.path();
         let has_log = WITH_ARCHIVE.contains(&release);
-        let vault = WITH_VAULT.contains(&release).then_some(("vault", true));
+        let vault = WITH_ENCRYPTION.contains(&release).then_some(("vault", true));
         for (name, is_append_only) in [("clear", false)].into_iter().chain(vault) {
             let mut target = json!({
                 "type": "file", "interval": "1h", "timestamp": true,
                 "append_only": is_append_only,
-                "sub": {"dir": folder.join(name), "name": "app.db.gz"},
+                "sub": {"dir": dir.join(name), "name": "app.db.gz"},
             });
-            let mut wishes = vec![(&["--newest-copy"][..], FIRST.to_owned())];
+            let mut cases = vec![(&["--newest-copy"][..], FIRST.to_owned())];
             if has_log {
                 target["log"] = json!("10s");
-                wishes.push((&["--at", "latest"], [FIRST, SECOND].concat()));
+                cases.push((&["--at", "latest"], [FIRST, SECOND].concat()));
             }
-            fs::write(folder.join("target.json"), target.to_string()).unwrap();
+            fs::write(dir.join("target.json"), target.to_string()).unwrap();
             let mut from = vec!["--from", "target.json"];
             if vault.is_some() {
                 from.extend(["--identity", "not-a-secret.key"]);
             }
-            quorlite_alone(folder, &[&["verify"], &from[..]].concat()).run().expect();
-            for (wish, sql) in wishes {
-                let restore = [&["restore", "-o", "restored.db"], &from[..], wish].concat();
-                quorlite_alone(folder, &restore).run().expect();
-                let restored = folder.join("restored.db");
-                assert_eq!(database::contents(&restored), truth(folder, &sql), "{name} {wish:?}");
+            quorlite_alone(dir, &[&["verify"], &from[..]].concat()).run().expect();
+            for (selection, sql) in cases {
+                let restore = [&["restore", "-o", "restored.db"], &from[..], selection].concat();
+                quorlite_alone(dir, &restore).run().expect();
+                let restored = dir.join("restored.db");
+                assert_eq!(
+                    database::contents(&restored),
+                    expected_contents(dir, &sql),
+                    "{name} {selection:?}"
+                );
                 fs::remove_file(restored).unwrap();
             }
         }
         let server = Server::fresh();
-        quorlite(&server, &["restore", folder.join("first.db").to_str().unwrap()]).run().expect();
-        assert_eq!(contents(&server), truth(folder, FIRST));
+        quorlite(&server, &["restore", dir.join("first.db").to_str().unwrap()]).run().expect();
+        assert_eq!(contents(&server), expected_contents(dir, FIRST));
     }
 }
 
 #[test]
-fn a_box_of_init_keeps_its_password_flags_keys_locks_and_mirror() {
+fn a_node_set_up_by_init_keeps_its_password_flags_keys_locks_and_mirror() {
     for release in WITH_INIT {
         let stored = unpack(release);
-        let (folder, directory) = (stored.path(), stored.path().join("secured"));
+        let (dir, directory) = (stored.path(), stored.path().join("secured"));
         let server = Options::default().directory(&directory).ready(Arc::new(|_| true)).start();
         let (host, options) = (server.http().to_string(), directory.join("client.conf"));
         let client = |words: &[&str]| {
-            let call = quorlite_alone(folder, &[&["-H", &host], words].concat());
+            let call = quorlite_alone(dir, &[&["-H", &host], words].concat());
             call.environment("QUORLITE_CONFIG", options.to_str().unwrap()).run()
         };
         client(&["ready", "--wait", "2m"]).expect();
@@ -152,18 +156,18 @@ fn a_box_of_init_keeps_its_password_flags_keys_locks_and_mirror() {
         assert_eq!(client(&["lock", "kept", "--at-least", "1h", "--", "true"]).status, Some(11));
         let number = |text: String| text.trim().parse::<u64>().unwrap();
         let fence = client(&["lock", "released", "--", "printenv", "QUORLITE_FENCE"]).expect();
-        assert!(number(fence) > number(fs::read_to_string(folder.join("fence")).unwrap()));
+        assert!(number(fence) > number(fs::read_to_string(dir.join("fence")).unwrap()));
 
         client(&["execute", payment]).expect();
         client(&["mirror", "--once", "mirror/app.db"]).expect();
         client(&["backup", "copy.db"]).expect();
-        let mirrored = database::contents(&folder.join("mirror/app.db"));
-        assert_eq!(mirrored, database::contents(&folder.join("copy.db")));
+        let mirrored = database::contents(&dir.join("mirror/app.db"));
+        assert_eq!(mirrored, database::contents(&dir.join("copy.db")));
     }
 }
 
 #[test]
-fn a_log_and_a_dump_give_the_values_that_the_release_had_drawn() {
+fn a_replayed_log_and_a_dump_reproduce_the_values_of_the_release() {
     for release in RELEASES.into_iter().filter(|release| !WITHOUT_REPLAY.contains(release)) {
         let stored = unpack(release);
         let [directory, last, dump] =
@@ -177,17 +181,16 @@ fn a_log_and_a_dump_give_the_values_that_the_release_had_drawn() {
 }
 
 /// Runs the client in `dir`, as a user whose password is stored there.
-fn run_as(user: &str, server: &Server, folder: &Path, words: &[&str]) -> RunOutput {
-    let password =
-        fs::read_to_string(folder.join(format!("{user}.password"))).expect("it is there");
+fn run_as(user: &str, server: &Server, dir: &Path, words: &[&str]) -> RunOutput {
+    let password = fs::read_to_string(dir.join(format!("{user}.password"))).expect("it is there");
     let (host, login) = (server.http().to_string(), format!("{user}:{}", password.trim()));
-    quorlite_alone(folder, &[&["-H", &host, "-u", &login], words].concat()).run()
+    quorlite_alone(dir, &[&["-H", &host, "-u", &login], words].concat()).run()
 }
 
-fn assert_users_and_settings(server: &Server, folder: &Path) {
+fn assert_users_and_settings(server: &Server, dir: &Path) {
     quorlite(server, &["query", "SELECT 1"]).run().fails(5, "401");
-    run_as("reader", server, folder, &["execute", "DELETE FROM notes"]).fails(5, "401");
-    let token = fs::read_to_string(folder.join("reader.token")).expect("it is there");
+    run_as("reader", server, dir, &["execute", "DELETE FROM notes"]).fails(5, "401");
+    let token = fs::read_to_string(dir.join("reader.token")).expect("it is there");
     let bearer = format!("Bearer {}", token.trim());
     let reply = server.request("GET", "/db/query?q=SELECT+1", &[("Authorization", &bearer)], b"");
     assert!(reply.is_success(), "{}", reply.text());
@@ -197,34 +200,32 @@ fn assert_users_and_settings(server: &Server, folder: &Path) {
             INSERT INTO steps VALUES(new.n + 1);
         END;
         INSERT INTO steps VALUES(1)";
-    run_as("admin", server, folder, &["execute", recursion]).expect();
-    let steps =
-        run_as("reader", server, folder, &["query", "-f", "list", "SELECT max(n) FROM steps"]);
+    run_as("admin", server, dir, &["execute", recursion]).expect();
+    let steps = run_as("reader", server, dir, &["query", "-f", "list", "SELECT max(n) FROM steps"]);
     assert_eq!(steps.expect().trim(), "5", "the trigger fires itself");
-    run_as("admin", server, folder, &["execute", "DROP TABLE steps"]).expect();
+    run_as("admin", server, dir, &["execute", "DROP TABLE steps"]).expect();
 }
 
 #[test]
-fn a_cluster_keeps_its_users_settings_local_past_and_target() {
+fn a_cluster_keeps_its_users_settings_undo_log_and_target() {
     for release in WITH_CLUSTER_STATE {
         let stored = unpack(release);
-        let folder = stored.path();
-        let options =
-            Options::default().directory(&folder.join("managed")).flags(&["-node-id", "2"]);
+        let dir = stored.path();
+        let options = Options::default().directory(&dir.join("managed")).flags(&["-node-id", "2"]);
         // The target's path is relative to the working directory.
-        let server = options.starter(&["env", "-C", folder.to_str().unwrap()]).start();
-        let admin = |words: &[&str]| run_as("admin", &server, folder, words).expect();
+        let server = options.starter(&["env", "-C", dir.to_str().unwrap()]).start();
+        let admin = |words: &[&str]| run_as("admin", &server, dir, words).expect();
 
         // The node cannot decrypt its archive, so only the undo log has these rows.
-        let mistake = fs::read(folder.join("mistake.json")).unwrap();
+        let mistake = fs::read(dir.join("mistake.json")).unwrap();
         let mistake: Value = serde_json::from_slice(&mistake).unwrap();
         admin(&["revert", &mistake["raft_index"].to_string()]);
-        assert_users_and_settings(&server, folder);
+        assert_users_and_settings(&server, dir);
 
         admin(&["backups", "sync"]);
-        let url = format!("file://{}/by-url", folder.display());
+        let url = format!("file://{}/by-url", dir.display());
         admin(&["restore", "--from", &url, "--identity", "not-a-secret.key", "-o", "end.db"]);
-        assert_eq!(database::contents(&folder.join("end.db")), truth(folder, FIRST));
+        assert_eq!(database::contents(&dir.join("end.db")), expected_contents(dir, FIRST));
     }
 }
 
@@ -232,17 +233,16 @@ fn a_cluster_keeps_its_users_settings_local_past_and_target() {
 fn an_encrypted_target_gives_a_new_cluster_its_users_and_settings() {
     for release in WITH_CLUSTER_STATE {
         let stored = unpack(release);
-        let folder = stored.path();
-        let server = Options::default().starter(&["env", "-C", folder.to_str().unwrap()]).start();
-        let (url, key) =
-            (format!("file://{}/by-url", folder.display()), folder.join("not-a-secret.key"));
+        let dir = stored.path();
+        let server = Options::default().starter(&["env", "-C", dir.to_str().unwrap()]).start();
+        let (url, key) = (format!("file://{}/by-url", dir.display()), dir.join("not-a-secret.key"));
         quorlite(&server, &["restore", "--from", &url, "--identity", key.to_str().unwrap()])
             .run()
             .expect();
-        assert_users_and_settings(&server, folder);
-        run_as("admin", &server, folder, &["backup", "copy.db"]).expect();
+        assert_users_and_settings(&server, dir);
+        run_as("admin", &server, dir, &["backup", "copy.db"]).expect();
         let sql = format!("{FIRST} DELETE FROM orders");
-        assert_eq!(database::contents(&folder.join("copy.db")), truth(folder, &sql));
+        assert_eq!(database::contents(&dir.join("copy.db")), expected_contents(dir, &sql));
     }
 }
 
@@ -251,14 +251,14 @@ fn a_revert_keeps_the_corrections_that_the_release_has_logged() {
     for release in WITH_CORRECTIONS {
         for uses_archive in [false, true] {
             let stored = unpack(release);
-            let folder = stored.path();
+            let dir = stored.path();
             let options =
-                Options::default().directory(&folder.join("corrected")).flags(&["-node-id", "2"]);
-            let server = options.starter(&["env", "-C", folder.to_str().unwrap()]).start();
-            let mistake = fs::read(folder.join("corrected.json")).unwrap();
+                Options::default().directory(&dir.join("corrected")).flags(&["-node-id", "2"]);
+            let server = options.starter(&["env", "-C", dir.to_str().unwrap()]).start();
+            let mistake = fs::read(dir.join("corrected.json")).unwrap();
             let entry =
                 serde_json::from_slice::<Value>(&mistake).unwrap()["raft_index"].to_string();
-            let from = format!("--from=file://{}/corrected-archive", folder.display());
+            let from = format!("--from=file://{}/corrected-archive", dir.display());
             let mut words = vec!["revert", &entry];
             words.extend(uses_archive.then_some(from.as_str()));
             // The first correction can run again, but the one with a subquery cannot.

@@ -38,12 +38,14 @@ fn schema(server: &Server) {
 }
 
 fn requests(writer: u64, random: &mut Random) -> (String, Value) {
-    let (one, two) = (random.below(300), random.below(50));
+    let (large, small) = (random.below(300), random.below(50));
     let statements = json!([
-        [format!("INSERT INTO t(v) VALUES('{writer}-{one}') RETURNING *")],
-        format!("INSERT INTO docs VALUES('word{two} and word{one}')"),
-        format!("INSERT OR REPLACE INTO other VALUES({two}, hex(randomblob({})))", one * 5),
-        format!("INSERT OR REPLACE INTO boxes VALUES({one}, {two}, {two} + random() % 5 + 9)"),
+        [format!("INSERT INTO t(v) VALUES('{writer}-{large}') RETURNING *")],
+        format!("INSERT INTO docs VALUES('word{small} and word{large}')"),
+        format!("INSERT OR REPLACE INTO other VALUES({small}, hex(randomblob({})))", large * 5),
+        format!(
+            "INSERT OR REPLACE INTO boxes VALUES({large}, {small}, {small} + random() % 5 + 9)"
+        ),
         "DELETE FROM log WHERE rowid IN (SELECT rowid FROM log ORDER BY random() LIMIT 1)",
         "UPDATE log SET c = unixepoch('subsec') WHERE a % 7 = 0",
         "INSERT INTO no_such_table VALUES(1)",
@@ -146,39 +148,39 @@ fn blank(page: &mut [u8], header: usize) {
 #[test]
 fn a_log_gives_the_same_database_anywhere() {
     let never = ["-raft-snap", "1000000", "-raft-snap-wal-size", "0", "-auto-optimize-int", "0s"];
-    let mut one = Options::default().flags(&never).start();
-    schema(&one);
-    write(&one, 10);
+    let mut source = Options::default().flags(&never).start();
+    schema(&source);
+    write(&source, 10);
     let script = "INSERT INTO t(v) VALUES(random()); CREATE TABLE late (a DEFAULT (random()), b);
         INSERT INTO late(b) SELECT v FROM t ORDER BY random(); ANALYZE;";
-    assert_eq!(one.request("POST", "/db/load", &[], script.as_bytes()).status(), 200);
-    one.execute(&["VACUUM", "PRAGMA user_version = 7", "PRAGMA foreign_keys = ON"]);
-    write(&one, 50);
-    let last = one.get("/status").json()["store"]["raft"]["applied_index"].clone();
+    assert_eq!(source.request("POST", "/db/load", &[], script.as_bytes()).status(), 200);
+    source.execute(&["VACUUM", "PRAGMA user_version = 7", "PRAGMA foreign_keys = ON"]);
+    write(&source, 50);
+    let last = source.get("/status").json()["store"]["raft"]["applied_index"].clone();
     // A slow machine puts the requests of all writers into one entry.
     assert!(last.as_u64() > Some(2 * REQUESTS), "{last}");
 
     let often = ["-raft-snap", "40", "-raft-snap-int", "10ms", "-auto-optimize-int", "0s"];
-    let mut two = Options::default().flags(&often).start();
-    two.kill9();
-    std::fs::remove_dir_all(two.directory()).expect("it is there");
-    for folder in ["raft", "bodies"] {
-        copy(&one.directory().join(folder), &two.directory().join(folder));
+    let mut replica = Options::default().flags(&often).start();
+    replica.kill9();
+    std::fs::remove_dir_all(replica.directory()).expect("it is there");
+    for dir in ["raft", "bodies"] {
+        copy(&source.directory().join(dir), &replica.directory().join(dir));
     }
     let identity = |server: &Server| server.directory().join("identity");
-    std::fs::copy(identity(&one), identity(&two)).expect("it is there");
+    std::fs::copy(identity(&source), identity(&replica)).expect("it is there");
     let mut random = Random(3);
     for _ in 0..KILLS {
-        two.spawn();
+        replica.spawn();
         // The sleep picks the time of the kill. There is no condition to wait for.
         std::thread::sleep(Duration::from_millis(random.below(80)));
-        two.kill9();
+        replica.kill9();
     }
-    two.start();
-    for (left, right) in rows(&one).iter().zip(rows(&two)) {
+    replica.start();
+    for (left, right) in rows(&source).iter().zip(rows(&replica)) {
         assert_eq!(*left, right, "rows differ");
     }
-    let (left, right) = (pages(&mut one), pages(&mut two));
+    let (left, right) = (pages(&mut source), pages(&mut replica));
     assert!(left.len() > 100, "only {} pages", left.len());
     assert_eq!(left.len(), right.len(), "pages in use");
     for (left, right) in left.iter().zip(&right) {

@@ -31,20 +31,20 @@ fn with_rows(flags: &[&str]) -> Server {
 }
 
 fn scrub(server: &Server) -> Value {
-    crate::support::hurry(server.pid());
+    crate::support::raise_priority(server.pid());
     let reply = server.post_bytes("/scrub?wait", b"");
     assert_eq!(reply.status(), 200, "{}", reply.text());
     reply.json()["last"].clone()
 }
 
-fn rot_needle(server: &Server) {
+fn corrupt_needle(server: &Server) {
     let path = corrupt::database_in(server.directory());
     assert_eq!(corrupt::flip_text(&path, NEEDLE), 1, "the row is in the main file");
     assert_eq!(corrupt::count_text(&path, NEEDLE), 0, "it is another one now");
 }
 
 /// Asserts that the node treats and reports its database as damaged.
-fn assert_known(server: &Server) {
+fn assert_damage_reported(server: &Server) {
     let ready = server.get("/readyz");
     assert_eq!(ready.status(), 503, "{}", ready.text());
     assert!(
@@ -54,15 +54,15 @@ fn assert_known(server: &Server) {
     for target in ["/db/backup", "/db/backup?fmt=sql", "/db/backup?vacuum"] {
         let backup = server.get(target);
         assert_eq!(backup.status(), 500, "{target}");
-        let said = backup.text();
-        assert!(said.contains("is damaged") && said.contains("restore a backup"), "{said}");
+        let output = backup.text();
+        assert!(output.contains("is damaged") && output.contains("restore a backup"), "{output}");
     }
     assert!(server.get("/metrics").text().contains("quorlite_database_damaged 1\n"), "gauge");
     assert_eq!(server.get("/status?key=store.ready").text(), "false", "status");
 }
 
 #[test]
-fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
+fn a_flipped_bit_is_found_and_reported_until_the_database_is_replaced() {
     let mut server = with_rows(&FAST);
     let good = server.get("/db/backup").body;
     let first = scrub(&server);
@@ -70,13 +70,13 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
     assert!(first["pages"].as_u64() > Some(20), "{first}");
     assert_eq!(first["comparison"]["result"], "alone", "{first}");
 
-    rot_needle(&server);
+    corrupt_needle(&server);
     let second = scrub(&server);
     let findings = second["findings"].as_array().expect("a list");
     assert_eq!(findings.len(), 1, "{second}");
     assert!(findings[0]["page"].as_u64() > Some(1), "{second}");
     assert_eq!(findings[0]["what"], "it has changed, and no transaction wrote it");
-    assert_known(&server);
+    assert_damage_reported(&server);
     server.await_line("the database of this node is damaged");
     let log = server.log();
     assert_eq!(log.matches("the database of this node is damaged").count(), 1, "{log}");
@@ -86,8 +86,8 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
     for route in ["/db/query", "/db/execute"] {
         let sql =
             if route == "/db/query" { "SELECT v FROM quiet" } else { "UPDATE quiet SET v = 1" };
-        let said = server.post(route, &json!([format!("{sql} WHERE id = 2001")])).text();
-        assert!(said.contains("damaged"), "{said}");
+        let output = server.post(route, &json!([format!("{sql} WHERE id = 2001")])).text();
+        assert!(output.contains("damaged"), "{output}");
     }
 
     let alone = server.post_bytes("/repair", b"");
@@ -99,9 +99,9 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
     eventually("it answers again", Duration::from_secs(60), || {
         server
             .try_get("/status?key=store.quorlite.scrub.damage")
-            .filter(|said| said.contains("page"))
+            .filter(|output| output.contains("page"))
     });
-    assert_known(&server);
+    assert_damage_reported(&server);
     assert_eq!(server.request("POST", "/db/load", &[], &good).status(), 200, "a load");
     server.await_ready();
     assert_eq!(scrub(&server)["findings"], json!([]));
@@ -110,20 +110,20 @@ fn a_flipped_bit_is_found_named_and_remembered_until_the_database_is_another() {
 }
 
 #[test]
-fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
+fn damage_is_cleared_only_when_the_page_has_its_old_bytes() {
     let mut server = with_rows(&FAST);
     let path = corrupt::database_in(server.directory());
     quorlite(&server, &["backup", "good.db"]).run().expect();
     scrub(&server);
-    rot_needle(&server);
+    corrupt_needle(&server);
     scrub(&server);
-    assert_known(&server);
+    assert_damage_reported(&server);
     assert_eq!(corrupt::flip_text(&path, &NEEDLE.replace("again", "agaio")), 1);
     scrub(&server);
     assert!(server.is_ready(), "{}", server.log());
     server.restart();
 
-    rot_needle(&server);
+    corrupt_needle(&server);
     scrub(&server);
     server.terminate(rustix::process::Signal::TERM);
     // Without the page checksums, only the checkpoint record (`db/mark`) shows that some page has
@@ -131,15 +131,15 @@ fn a_verdict_is_lifted_only_when_the_page_has_its_old_bytes() {
     std::fs::remove_file(server.directory().join("db/sums")).expect("checksums were kept");
     server.spawn();
     eventually("it leads again", Duration::from_secs(60), || {
-        server.try_get("/readyz").filter(|said| said.contains("is damaged"))
+        server.try_get("/readyz").filter(|output| output.contains("is damaged"))
     });
     for _ in 0..2 {
         assert_eq!(scrub(&server)["findings"], json!([]));
-        assert_known(&server);
+        assert_damage_reported(&server);
     }
     for sql in ["SELECT v FROM quiet WHERE id = 2001", "UPDATE quiet SET v = v || '!'"] {
-        let said = server.post("/db/request", &json!([sql])).text();
-        assert!(said.contains("damaged"), "{said}");
+        let output = server.post("/db/request", &json!([sql])).text();
+        assert!(output.contains("damaged"), "{output}");
     }
     quorlite(&server, &["restore", "--yes", "good.db"]).run().expect();
     server.restart();
@@ -152,19 +152,19 @@ fn a_backup_file_heals_a_page_and_later_writes_stay() {
     quorlite(&server, &["backup", "old.db.gz"]).run().expect();
     server.execute(&["INSERT INTO busy(v) VALUES('later')"]);
     server.kill9();
-    rot_needle(&server);
+    corrupt_needle(&server);
     server.start();
     scrub(&server);
     assert!(server.get("/readyz").text().contains("quorlite repair --from"));
     server.execute(&["UPDATE quiet SET v = v || ' and more' WHERE id = 1"]);
-    let said = quorlite(&server, &["repair", "--from", "old.db.gz"]).run().expect();
-    assert_eq!(said, "1 of 1 damaged pages are healed\n");
+    let output = quorlite(&server, &["repair", "--from", "old.db.gz"]).run().expect();
+    assert_eq!(output, "1 of 1 damaged pages are healed\n");
     assert_eq!(server.value("SELECT v FROM quiet WHERE id = 2001"), NEEDLE);
     assert_eq!(server.value("SELECT v FROM busy"), "later");
 
     server.execute(&["UPDATE quiet SET v = upper(v) WHERE id = 2000"]);
     server.restart();
-    rot_needle(&server);
+    corrupt_needle(&server);
     quorlite(&server, &["repair", "--from", "old.db.gz"])
         .run()
         .fails(4, "changed since that backup");
@@ -182,7 +182,7 @@ fn await_row_in_files(server: &Server, table: &str) {
 }
 
 #[test]
-fn a_look_with_plain_sqlite_after_a_crash_costs_no_write() {
+fn reading_the_file_with_plain_sqlite_after_a_crash_loses_no_write() {
     for writes in [false, true] {
         let mut server = with_rows(&FAST);
         server.execute(&["CREATE TABLE in_the_wal AS SELECT 1 AS a"]);
@@ -193,7 +193,7 @@ fn a_look_with_plain_sqlite_after_a_crash_costs_no_write() {
         let file = rusqlite::Connection::open(corrupt::database_in(server.directory())).unwrap();
         file.execute_batch(if writes { "DELETE FROM busy" } else { "SELECT * FROM busy" }).unwrap();
         drop(file);
-        assert_eq!(server.start_or_end(), !writes, "{}", server.log());
+        assert_eq!(server.start_or_exit(), !writes, "{}", server.log());
         if !writes {
             assert_eq!(server.query("SELECT a, v FROM in_the_wal, busy"), json!([[2, "flushed"]]));
             assert_eq!(scrub(&server)["findings"], json!([]));
@@ -218,10 +218,10 @@ fn another_program_cannot_checkpoint_behind_the_checksums() {
 }
 
 #[test]
-fn a_page_that_has_changed_by_itself_gets_into_no_copy() {
+fn a_corrupted_page_gets_into_no_backup() {
     let server = with_rows(&FAST);
     let whole = server.get("/db/backup").body.len();
-    rot_needle(&server);
+    corrupt_needle(&server);
     // Without a scrub, the backup itself detects the damage, before or during the response.
     for target in ["/db/backup", "/db/backup?fmt=delete", "/db/backup?vacuum"] {
         let mut client = server.client();
@@ -233,7 +233,7 @@ fn a_page_that_has_changed_by_itself_gets_into_no_copy() {
         let known = server.get("/status?key=store.quorlite.scrub.damage").text();
         known.contains("no transaction wrote it").then_some(())
     });
-    assert_known(&server);
+    assert_damage_reported(&server);
 }
 
 #[test]
@@ -241,11 +241,11 @@ fn a_bit_that_flips_while_the_node_is_stopped_is_found_too() {
     let mut server = with_rows(&FAST);
     scrub(&server);
     server.kill9();
-    rot_needle(&server);
+    corrupt_needle(&server);
     server.start();
-    let found = scrub(&server);
-    assert_eq!(found["findings"].as_array().map(Vec::len), Some(1), "{found}");
-    assert_known(&server);
+    let report = scrub(&server);
+    assert_eq!(report["findings"].as_array().map(Vec::len), Some(1), "{report}");
+    assert_damage_reported(&server);
 }
 
 #[test]
@@ -261,19 +261,19 @@ fn a_malformed_page_is_found_without_checksums_and_its_table_named() {
     corrupt::flip(&path, at + 3);
     // Rewrite the checkpoint record (`Mark`) as an older release wrote it, without the sum over the
     // page checksums.
-    let folder = server.directory().join("db");
-    quorlite::db::mark::Mark::read(&folder).unwrap().write(&folder).unwrap();
+    let dir = server.directory().join("db");
+    quorlite::db::mark::Mark::read(&dir).unwrap().write(&dir).unwrap();
     server.start();
-    let found = scrub(&server);
-    let findings = found["findings"].as_array().expect("a list");
-    assert!(!findings.is_empty(), "{found}");
-    assert!(findings.iter().any(|finding| finding["table"] == "quiet"), "{found}");
-    assert_known(&server);
+    let report = scrub(&server);
+    let findings = report["findings"].as_array().expect("a list");
+    assert!(!findings.is_empty(), "{report}");
+    assert!(findings.iter().any(|finding| finding["table"] == "quiet"), "{report}");
+    assert_damage_reported(&server);
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_database_that_changes_all_the_time_is_never_accused() {
+fn a_constantly_changing_database_is_never_reported_as_damaged() {
     let mut flags = vec!["-raft-snap", "20", "-raft-snap-int", "10ms"];
     flags.extend(FAST);
     let server = with_rows(&flags);
@@ -326,7 +326,7 @@ fn a_scrub_of_an_idle_node_writes_nothing() {
 }
 
 #[test]
-fn it_keeps_to_its_timetable_and_its_rate() {
+fn scrubs_follow_their_interval_and_rate() {
     let server = with_rows(&["-scrub-interval", "300ms", "-scrub-rate", "1M"]);
     eventually("two scrubs have ended", Duration::from_secs(180), || {
         let finished = server.get("/status?key=store.quorlite.scrub.finished").json();
@@ -343,15 +343,15 @@ fn it_keeps_to_its_timetable_and_its_rate() {
 }
 
 #[test]
-fn neither_rescue_nor_undo_passes_a_damaged_page_off_as_sound() {
+fn neither_rescue_nor_undo_treats_a_damaged_page_as_intact() {
     let mut server = with_rows(&FAST);
     let good = server.get("/db/backup").body;
     server.kill9();
-    rot_needle(&server);
+    corrupt_needle(&server);
     // Remove the WAL, because an old frame in it would restore the page.
     std::fs::remove_file(quorlite::db::wal::path_of(&corrupt::database_in(server.directory())))
         .ok();
-    let [directory, file] = [server.directory(), &server.scratch().join("rescued.db")]
+    let [directory, file] = [server.directory(), &server.temp_dir().join("rescued.db")]
         .map(|path| path.display().to_string());
     let (status, out, err) = crate::support::server::run(&["rescue", &directory, &file]);
     assert_eq!(status, Some(3), "{out}{err}");
@@ -364,7 +364,7 @@ fn neither_rescue_nor_undo_passes_a_damaged_page_off_as_sound() {
 }
 
 #[test]
-fn a_page_is_never_healed_by_checksums_that_are_unproven() {
+fn a_page_is_never_healed_by_unverified_checksums() {
     let mut server = with_rows(&FAST);
     server.kill9();
     let path = corrupt::database_in(server.directory());
@@ -376,12 +376,12 @@ fn a_page_is_never_healed_by_checksums_that_are_unproven() {
 }
 
 #[test]
-fn the_advice_for_a_damaged_file_without_its_time_keeps_every_row() {
+fn the_advice_for_a_damaged_file_with_a_changed_mtime_keeps_every_row() {
     let mut server = with_rows(&FAST);
     quorlite(&server, &["backup", "good.db"]).run().expect();
     server.execute(&["INSERT INTO busy(v) VALUES('later')"]);
     server.terminate(rustix::process::Signal::TERM);
-    rot_needle(&server);
+    corrupt_needle(&server);
     let path = corrupt::database_in(server.directory());
     let touch = |options: &[&str]| {
         let status = std::process::Command::new("touch").args(options).arg(&path).status();

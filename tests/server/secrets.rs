@@ -26,11 +26,11 @@ fn secrets(server: &Server) -> Vec<String> {
 }
 
 /// The SQL and the parameters of the statements in the last entry that changed something.
-fn last(server: &Server) -> Value {
+fn last_entry(server: &Server) -> Value {
     let history = server.get("/db/history").json();
     let changes = history["changes"].as_array().expect("it is a list");
-    let last = changes.iter().rev().filter(|it| it["entry"] == changes[0]["entry"]);
-    last.map(|it| json!([it["sql"], it["parameters"]])).collect()
+    let last = changes.iter().rev().filter(|change| change["entry"] == changes[0]["entry"]);
+    last.map(|change| json!([change["sql"], change["parameters"]])).collect()
 }
 
 const INSERT: &str = "INSERT INTO t VALUES(?)";
@@ -61,13 +61,13 @@ fn only_the_values_of_lasting_writes_are_listed() {
             [request[7][0], ["schema"]],
             ["INSERT INTO t SELECT max(a) + 100 FROM t; SELECT ?", [out]],
         ]);
-        assert_eq!(last(&server), expected, "{target}");
+        assert_eq!(last_entry(&server), expected, "{target}");
     }
     assert_eq!(secrets(&server), [""; 0]);
 }
 
 #[test]
-fn what_was_rolled_back_or_never_ran_is_left_out() {
+fn values_of_rolled_back_or_failed_statements_are_left_out() {
     let server = start(&[]);
     let (lost, long) = (json!([INSERT, "SECRET"]), "SECRET".repeat(20_000));
     let undone = json!([
@@ -80,7 +80,7 @@ fn what_was_rolled_back_or_never_ran_is_left_out() {
         "RELEASE a"
     ]);
     server.post("/db/execute", &undone);
-    let listed = last(&server);
+    let listed = last_entry(&server);
     let parameters = [0, 2, 4].map(|at| &listed[at][1]);
     assert_eq!(json!(parameters), json!([[1], [2], [["left out"]]]));
     for (target, request) in [
@@ -139,15 +139,16 @@ fn a_transaction_across_requests_keeps_what_it_committed() {
     ] {
         stream.send(&[json!({"type": "execute", "stmt": statement})]).unwrap();
     }
-    let listed = last(&server);
-    let parameters: Value = listed.as_array().unwrap().iter().map(|it| it[1].clone()).collect();
+    let listed = last_entry(&server);
+    let parameters: Value =
+        listed.as_array().unwrap().iter().map(|change| change[1].clone()).collect();
     let out = json!([["left out"]]);
     assert_eq!(parameters, json!([[], ["kept"], [], out, [], out, out, ["view"], []]));
     let steps = ["DELETE FROM t WHERE a='SECRET'", "INSERT INTO t VALUES(1)"];
     let steps = steps.map(|sql| json!({"stmt": {"sql": sql}}));
     stream.send(&[json!({"type": "batch", "batch": {"steps": steps}})]).unwrap();
     assert_eq!(
-        last(&server),
+        last_entry(&server),
         json!([["DELETE FROM t WHERE a=?", out], [steps[1]["stmt"]["sql"], []]])
     );
     assert_eq!(secrets(&server), [""; 0]);
@@ -168,8 +169,9 @@ fn requests_that_run_together_are_told_apart() {
         }
     });
     let history = server.get("/db/history").json();
-    let inserts = history["changes"].as_array().unwrap().iter().filter(|it| it["sql"] == INSERT);
-    let kept: Vec<bool> = inserts.map(|it| it["parameters"][0].is_number()).collect();
+    let inserts =
+        history["changes"].as_array().unwrap().iter().filter(|change| change["sql"] == INSERT);
+    let kept: Vec<bool> = inserts.map(|change| change["parameters"][0].is_number()).collect();
     assert!(!kept.is_empty() && !kept.contains(&false), "{history}");
     assert_eq!(secrets(&server), [""; 0]);
 }
@@ -181,10 +183,10 @@ fn a_flag_leaves_out_all_parameters() {
     let expected = json!([[sql, [["left out"]]]]);
     for secret in ["SECRET".to_owned(), "SECRET".repeat(20_000)] {
         server.post("/db/execute", &json!([[sql, secret]]));
-        assert_eq!(last(&server), expected);
+        assert_eq!(last_entry(&server), expected);
     }
     let statement = json!({"sql": sql, "args": [{"type": "text", "value": "SECRET-session"}]});
     Stream::to(server.http()).send(&[json!({"type": "execute", "stmt": statement})]).unwrap();
-    assert_eq!((last(&server), server.value("SELECT count(*) FROM t")), (expected, json!(3)));
+    assert_eq!((last_entry(&server), server.value("SELECT count(*) FROM t")), (expected, json!(3)));
     assert_eq!(secrets(&server), [""; 0]);
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::installing::shell;
 use crate::support::server::free_port;
-use crate::support::skipping::{lacks, skip};
+use crate::support::skipping::{skip, skip_if_missing};
 
 /// Runs a shell script in its own mount namespace. In the script, `start` launches a server,
 /// optionally through the wrapper command in its arguments, and waits until it is ready. `fails`
@@ -15,7 +15,7 @@ fn run_with_own_mounts(script: &str) {
     if !unshared.is_ok_and(|output| output.status.success()) {
         return skip("a mount namespace needs root");
     }
-    let (scratch, http, raft) =
+    let (temp, http, raft) =
         (tempfile::tempdir().expect("a directory can be made"), free_port(), free_port());
     let functions = format!(
         r#"exec 2>&1; set -x; chmod 755 .; raft=127.0.0.1:{raft}
@@ -28,9 +28,9 @@ fn run_with_own_mounts(script: &str) {
             quorlite execute 'CREATE TABLE t(v)'
         }}"#
     );
-    std::fs::write(scratch.path().join("script"), format!("{functions}\n{script}"))
+    std::fs::write(temp.path().join("script"), format!("{functions}\n{script}"))
         .expect("the script can be written");
-    shell(scratch.path(), "unshare -m sh -e script");
+    shell(temp.path(), "unshare -m sh -e script");
 }
 
 const INSTALL_PREPARE: &str = r#"
@@ -171,7 +171,7 @@ fn no_target_is_added_on_a_listed_disk_that_is_not_mounted() {
 /// covers that part.
 #[test]
 fn the_main_thread_only_reads_the_links_of_a_target() {
-    if lacks("strace") {
+    if skip_if_missing("strace") {
         return;
     }
     run_with_own_mounts(

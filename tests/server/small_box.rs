@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::client::{Client, Reply};
 use crate::support::disk::Disk;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, environment_number, eventually};
 
@@ -101,7 +101,7 @@ struct ClientResults {
     /// The rows of each acknowledged request.
     written: BTreeMap<u64, u64>,
     /// The rows of each write that may or may not have happened.
-    doubtful: BTreeMap<u64, u64>,
+    unknown: BTreeMap<u64, u64>,
     /// Writes that were refused with a status which guarantees that nothing was written.
     refused: BTreeSet<u64>,
     /// How often each status occurred. 0 stands for a closed connection, and 1 for a 200 with an
@@ -146,7 +146,7 @@ fn client(node: &Server, seed: u64, requests: std::ops::Range<u64>) -> ClientRes
         } else if rows > 0 && [413, 507].contains(&status) {
             seen.refused.insert(request);
         } else if rows > 0 {
-            seen.doubtful.insert(request, rows);
+            seen.unknown.insert(request, rows);
         }
         connection = Some(client).filter(|_| status == 200);
     }
@@ -172,30 +172,30 @@ fn check_rows(node: &Server, seen: &ClientResults) {
     let counts = ask("SELECT request, count(*) FROM acks GROUP BY 1").json();
     let number = |value: &Value| value.as_u64().expect("it is a number");
     let rows = counts["results"][0]["values"].as_array().into_iter().flatten();
-    let found: BTreeMap<u64, u64> = rows.map(|row| (number(&row[0]), number(&row[1]))).collect();
+    let stored: BTreeMap<u64, u64> = rows.map(|row| (number(&row[0]), number(&row[1]))).collect();
     for (request, rows) in &seen.written {
-        assert_eq!(found.get(request), Some(rows), "request {request}: {counts}");
+        assert_eq!(stored.get(request), Some(rows), "request {request}: {counts}");
     }
-    for (request, rows) in &seen.doubtful {
-        assert_eq!(found.get(request).unwrap_or(rows), rows, "doubtful request {request}");
+    for (request, rows) in &seen.unknown {
+        assert_eq!(stored.get(request).unwrap_or(rows), rows, "doubtful request {request}");
     }
-    assert!(seen.refused.iter().all(|request| !found.contains_key(request)), "a refused write");
+    assert!(seen.refused.iter().all(|request| !stored.contains_key(request)), "a refused write");
 }
 
 /// Asserts that `/status` requests went unanswered only because their connections were evicted.
 fn check_resent(nodes: &[Server], resent: u64) {
-    let of = |node: &Server| {
+    let evictions = |node: &Server| {
         let count = node.get("/debug/vars").json()["listener"]["connections_evicted"].as_u64();
         count.expect("the node counts them")
     };
-    let evicted: u64 = nodes.iter().map(of).sum();
-    say(&format!("{resent} requests for the status were sent again, {evicted} evictions"));
+    let evicted: u64 = nodes.iter().map(evictions).sum();
+    print_stderr(&format!("{resent} requests for the status were sent again, {evicted} evictions"));
     assert!(resent <= evicted, "a connection was closed without an eviction");
 }
 
 /// Runs the load on nodes with these budgets in MiB, and checks the results. The first node leads
 /// at the start.
-fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
+fn run_load(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
     let seed = environment_number("SMALL_BOX_SEED", 1);
     let disks: Vec<_> = budgets.iter().map(|_| Disk::mount(disk_megabytes)).collect();
     let mut nodes = Vec::new();
@@ -211,16 +211,20 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
             scope.spawn(move || client(node, seed * 1000 + number, requests))
         };
         for client in (0..clients).zip(nodes.iter().cycle()).map(spawn).collect::<Vec<_>>() {
-            let ClientResults { written, doubtful, refused, statuses, resent } =
+            let ClientResults { written, unknown: doubtful, refused, statuses, resent } =
                 client.join().expect("no client panics");
             seen.written.extend(written);
-            seen.doubtful.extend(doubtful);
+            seen.unknown.extend(doubtful);
             seen.refused.extend(refused);
             seen.resent += resent;
             statuses.iter().for_each(|(status, n)| *seen.statuses.entry(*status).or_default() += n);
         }
     });
-    say(&format!("seed {seed}, {} requests, by status: {:?}", clients * requests, seen.statuses));
+    print_stderr(&format!(
+        "seed {seed}, {} requests, by status: {:?}",
+        clients * requests,
+        seen.statuses
+    ));
     assert!(!seen.written.is_empty(), "no write was acknowledged");
     check_resent(&nodes, seen.resent);
 
@@ -249,7 +253,7 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
         let (peak, used) = (node.resident_peak(), node.get("/status?key=memory").json());
         let sum =
             |key: &str| ["requests", "work"].map(|pool| used[pool][key].to_string()).join("+");
-        say(&format!(
+        print_stderr(&format!(
             "budget {budget} MiB: peak {:.1} MiB, {} waits, {} given up, {} refusals",
             peak as f64 / MIB as f64,
             sum("waits"),
@@ -263,25 +267,25 @@ fn judge(budgets: &[u64], disk_megabytes: u32, clients: u64, requests: u64) {
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_few_greedy_clients_stay_within_the_budget() {
-    judge(&[48], 100, 24, 8);
+    run_load(&[48], 100, 24, 8);
 }
 
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
-fn a_crowd_stays_within_the_budget_of_one_node() {
+fn many_clients_stay_within_the_budget_of_one_node() {
     for (budget, disk_megabytes) in [(48, 100), (64, 150), (128, 200)] {
-        judge(&[budget], disk_megabytes, 256, environment_number("SMALL_BOX_REQUESTS", 2));
+        run_load(&[budget], disk_megabytes, 256, environment_number("SMALL_BOX_REQUESTS", 2));
     }
 }
 
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn small_followers_keep_up_with_a_large_leader() {
-    judge(&[512, 48, 64], 200, 96, environment_number("SMALL_BOX_REQUESTS", 2));
+    run_load(&[512, 48, 64], 200, 96, environment_number("SMALL_BOX_REQUESTS", 2));
 }
 
 #[test]
 #[ignore = "needs an optimised server: scripts/check memory runs it"]
 fn a_small_leader_serves_its_followers_clients() {
-    judge(&[48, 64, 128], 150, 192, environment_number("SMALL_BOX_REQUESTS", 2));
+    run_load(&[48, 64, 128], 150, 192, environment_number("SMALL_BOX_REQUESTS", 2));
 }

@@ -34,7 +34,7 @@ fn send(server: &Server, sql: &str) {
 }
 
 #[test]
-fn an_empty_database_takes_its_layout_at_once() {
+fn an_empty_database_changes_its_layout_immediately() {
     let server = Server::fresh();
     send(&server, "PRAGMA page_size=1024");
     send(&server, "PRAGMA auto_vacuum=INCREMENTAL");
@@ -53,7 +53,7 @@ fn a_new_page_size_survives_a_kill_and_keeps_the_undo_point() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE first(a)"]);
     let rows = "CREATE TABLE t AS SELECT randomblob(6000000) AS a";
-    let file = database::create(&server.scratch().join("second"), rows);
+    let file = database::create(&server.temp_dir().join("second"), rows);
     assert!(server.post_bytes("/db/load", &file).is_success());
     let end = server.value("SELECT hex(substr(a, -9)) FROM t");
     send(&server, "PRAGMA page_size=65536");
@@ -71,7 +71,7 @@ fn a_new_page_size_survives_a_kill_and_keeps_the_undo_point() {
 }
 
 #[test]
-fn a_node_that_cannot_apply_its_log_takes_a_restore() {
+fn a_node_that_cannot_apply_its_log_accepts_a_restore() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)", "INSERT INTO t VALUES('this will rot')"]);
     let backup = server.get("/db/backup").body;

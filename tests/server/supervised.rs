@@ -20,13 +20,13 @@ const DEADLINE: Duration = Duration::from_secs(8);
 struct Supervised {
     server: Server,
     socket: UnixDatagram,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Supervised {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory can be made");
-        let path = folder.path().join("notify");
+        let dir = tempfile::tempdir().expect("a temporary directory can be made");
+        let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("a socket can be made");
         socket.set_nonblocking(true).expect("it can be asked without waiting");
         let variables = [
@@ -35,11 +35,11 @@ impl Supervised {
         ];
         let mut server = Options::default().environment(variables).build();
         server.spawn();
-        Self { server, socket, _folder: folder }
+        Self { server, socket, _dir: dir }
     }
 
     /// The next message, if there is one.
-    fn said(&self) -> Option<String> {
+    fn next_message(&self) -> Option<String> {
         let mut bytes = [0; 4096];
         let length = self.socket.recv(&mut bytes).ok()?;
         Some(String::from_utf8(bytes[..length].to_vec()).expect("messages are text"))
@@ -48,20 +48,21 @@ impl Supervised {
     /// Waits for a message with this line and skips earlier messages.
     fn await_line(&self, line: &str) -> String {
         eventually(line, Duration::from_secs(60), || {
-            self.said().filter(|text| text.lines().any(|one| one.starts_with(line)))
+            self.next_message()
+                .filter(|text| text.lines().any(|candidate| candidate.starts_with(line)))
         })
     }
 }
 
 #[test]
-fn an_abstract_socket_is_told_too() {
-    let folder = tempfile::tempdir().unwrap();
-    let name = folder.path().display().to_string();
+fn notifications_also_reach_an_abstract_socket() {
+    let dir = tempfile::tempdir().unwrap();
+    let name = dir.path().display().to_string();
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     socket.set_nonblocking(true).unwrap();
     let variables = [("NOTIFY_SOCKET".to_owned(), format!("@{name}"))];
     let server = Options::default().environment(variables).start();
-    let supervised = Supervised { server, socket, _folder: folder };
+    let supervised = Supervised { server, socket, _dir: dir };
     assert!(supervised.await_line("READY=1").contains("STATUS=serving"));
 }
 
@@ -84,7 +85,7 @@ fn ready_once_it_serves_and_stopping_before_it_stops() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_long_statement_counts_as_life() {
+fn watchdog_notifications_continue_during_a_long_statement() {
     let mut supervised = Supervised::start();
     supervised.await_line("READY=1");
     supervised.server.execute(&["CREATE TABLE t (a)"]);
@@ -104,11 +105,11 @@ fn a_long_statement_counts_as_life() {
     let log = format!("http://{address}");
     supervised.server.await_line(&log);
     let begin = Instant::now();
-    while supervised.said().is_some() {}
+    while supervised.next_message().is_some() {}
     let mut heard = begin;
     let mut count = 0;
     while begin.elapsed() < DEADLINE * 2 {
-        if supervised.said().is_some_and(|text| text.contains("WATCHDOG=1")) {
+        if supervised.next_message().is_some_and(|text| text.contains("WATCHDOG=1")) {
             heard = Instant::now();
             count += 1;
         }
@@ -127,14 +128,14 @@ fn a_long_statement_counts_as_life() {
 
 #[test]
 fn a_supervisor_that_is_gone_is_no_reason_to_stop() {
-    let scratch = tempfile::tempdir().unwrap();
-    let nowhere = scratch.path().join("nowhere").display().to_string();
+    let temp = tempfile::tempdir().unwrap();
+    let nowhere = temp.path().join("nowhere").display().to_string();
     let variables =
         [("NOTIFY_SOCKET".to_owned(), nowhere), ("WATCHDOG_USEC".to_owned(), "400000".to_owned())];
     let server = Options::default().environment(variables).start();
     let warning = "the supervisor cannot be told";
     eventually(warning, Duration::from_secs(30), || server.log().contains(warning).then_some(()));
-    server.assert_well("a supervisor that is gone");
+    server.assert_responsive("a supervisor that is gone");
 }
 
 fn mode(path: &Path) -> u32 {
@@ -143,35 +144,35 @@ fn mode(path: &Path) -> u32 {
 }
 
 /// Collects all files and directories under `dir`.
-fn walk(folder: &Path, found: &mut Vec<std::path::PathBuf>) {
-    for entry in std::fs::read_dir(folder).expect("the folder can be read") {
+fn walk(dir: &Path, paths: &mut Vec<std::path::PathBuf>) {
+    for entry in std::fs::read_dir(dir).expect("the folder can be read") {
         let path = entry.expect("the folder can be read").path();
         if path.is_dir() {
-            walk(&path, found);
+            walk(&path, paths);
         }
-        found.push(path);
+        paths.push(path);
     }
 }
 
 #[test]
-fn nobody_else_reads_the_data() {
-    let scratch = tempfile::tempdir().unwrap();
-    let real = scratch.path().join("real");
+fn the_data_directory_is_private_to_its_user() {
+    let temp = tempfile::tempdir().unwrap();
+    let real = temp.path().join("real");
     let server = Options::default().directory(&real).start();
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
     server.post_bytes("/snapshot", b"");
     assert_eq!(mode(&real), 0o700);
-    let mut found = Vec::new();
-    walk(&real, &mut found);
-    assert!(found.len() > 5, "{found:?}");
-    for path in found {
+    let mut paths = Vec::new();
+    walk(&real, &mut paths);
+    assert!(paths.len() > 5, "{paths:?}");
+    for path in paths {
         assert_eq!(mode(&path) & 0o077, 0, "{path:?}");
     }
     assert!(!server.log().contains("chmod"), "{}", server.log());
     drop(server);
     // A directory that others can read is accepted with a warning, also through a symlink.
     std::fs::set_permissions(&real, PermissionsExt::from_mode(0o755)).unwrap();
-    let link = scratch.path().join("link");
+    let link = temp.path().join("link");
     std::os::unix::fs::symlink(&real, &link).unwrap();
     let server = Options::default().directory(&link).start();
     assert!(server.log().contains(&format!("chmod 700 {}", link.display())), "{}", server.log());

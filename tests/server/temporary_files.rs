@@ -27,8 +27,8 @@ fn damage_is_refused_and_a_second_attempt_works() {
             _ => server.post("/db/request", &json!([request])),
         };
         faults.begin("node", Fault::FlipTemporary);
-        let said = send().text();
-        assert!(said.contains("damaged a temporary file"), "{request}: {said:.300}");
+        let response = send().text();
+        assert!(response.contains("damaged a temporary file"), "{request}: {response:.300}");
         faults.end("node");
         let again = send();
         assert!(again.is_success() || again.text().starts_with("SQLite format 3"), "{request}");
@@ -48,10 +48,10 @@ fn half_a_rollback_is_not_committed() {
     let failing = "UPDATE t SET v = iif(id < 12000, upper(v), json(v))";
     for request in [json!(["BEGIN", update, "ROLLBACK"]), json!([failing])] {
         faults.begin("node", Fault::FlipJournal);
-        let said = server.post("/db/execute", &request).text();
+        let response = server.post("/db/execute", &request).text();
         faults.end("node");
         assert_eq!(server.value("SELECT count(*) FROM t WHERE v GLOB 'x*'"), 12000, "{request}");
-        assert!(said.contains("damaged a temporary file"), "{request}: {said}");
+        assert!(response.contains("damaged a temporary file"), "{request}: {response}");
         server.execute(&["INSERT INTO t(v) VALUES(1)"]);
     }
 }

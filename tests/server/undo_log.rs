@@ -45,8 +45,8 @@ fn checkpoint(server: &Server) {
 }
 
 fn files(server: &Server) -> Vec<PathBuf> {
-    let found = fs::read_dir(server.directory().join("past")).into_iter().flatten().flatten();
-    found.map(|file| file.path()).collect()
+    let entries = fs::read_dir(server.directory().join("past")).into_iter().flatten().flatten();
+    entries.map(|file| file.path()).collect()
 }
 
 fn status(server: &Server) -> Value {
@@ -54,7 +54,7 @@ fn status(server: &Server) -> Value {
 }
 
 #[test]
-fn moments_and_statements_outlast_the_log_kills_and_several_loads() {
+fn states_and_statements_survive_checkpoints_kills_and_loads() {
     let mut server = start(Options::default());
     let (backup, mut entries) = (server.get("/db/backup").body, Vec::new());
     write(&server, "DELETE FROM t WHERE n < 0");
@@ -66,8 +66,8 @@ fn moments_and_statements_outlast_the_log_kills_and_several_loads() {
         server.start();
         assert!(server.post_bytes("/db/load", &backup).is_success());
     }
-    let found: Vec<_> = entries.iter().map(|entry| before(&server, *entry)).collect();
-    assert_eq!(found, [0, 1, 0, 1].map(Some));
+    let values: Vec<_> = entries.iter().map(|entry| before(&server, *entry)).collect();
+    assert_eq!(values, [0, 1, 0, 1].map(Some));
     let history = server.get("/db/history").text();
     assert!(history.contains(r#""next":0"#), "nothing is missing: {history}");
     for (words, count) in [("UPDATE t", 4), ("DELETE FROM t", 1), ("replaced the whole", 2)] {
@@ -107,21 +107,21 @@ fn the_settings_bound_its_size_and_its_age_also_on_an_idle_node() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_written_costs_no_write_and_no_start() {
+fn an_unwritable_directory_fails_neither_writes_nor_startup() {
     let mut server = start(Options::default());
     checkpoint(&server);
-    let folder = server.directory().join("past");
-    fs::remove_dir_all(&folder).unwrap();
-    fs::write(&folder, "no folder").unwrap();
+    let dir = server.directory().join("past");
+    fs::remove_dir_all(&dir).unwrap();
+    fs::write(&dir, "no folder").unwrap();
     overwrite(&server, 300_000);
     assert_eq!(before(&server, overwrite(&server, 300_000)), None);
     server.restart();
-    fs::remove_file(&folder).unwrap();
+    fs::remove_file(&dir).unwrap();
     assert_eq!(before(&server, overwrite(&server, 10)), Some(2));
 }
 
 #[test]
-fn it_gives_up_its_room_for_writes_and_not_for_a_backup() {
+fn the_undo_log_is_trimmed_for_writes_but_not_for_a_vacuumed_backup() {
     let Some(disk) = Disk::mount(112) else { return };
     let options = Options::default().flags(&["-disk-free-min", "1M", "-disk-reserve", "0"]);
     let server = start(options.directory(&disk.path().join("node")));

@@ -79,12 +79,12 @@ fn a_backup_does_not_wait_for_a_long_write_and_holds_nothing_of_it() {
         let mut long = server.client();
         long.send("POST", target, &[], Some(body.as_bytes())).expect("it is sent");
         await_busy(&server);
-        let path = server.scratch().join("backup.db");
+        let path = server.temp_dir().join("backup.db");
         std::fs::write(&path, server.get("/db/backup?fmt=delete").body).expect("it is saved");
         let backup = rusqlite::Connection::open(&path).expect("it opens");
         let sql = "SELECT count(*), (SELECT * FROM pragma_integrity_check) FROM t";
-        let found = backup.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
-        assert_eq!(found, Ok((999, "ok".to_owned())), "{target}");
+        let result = backup.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
+        assert_eq!(result, Ok((999, "ok".to_owned())), "{target}");
         server.kill9();
         server.start();
     }

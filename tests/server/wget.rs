@@ -58,13 +58,13 @@ fn csv_and_tsv_are_those_of_the_client() {
 #[test]
 fn an_error_never_looks_like_a_whole_result() {
     let server = Server::fresh();
-    for asked in ["format=csv", "format=lines", "fail"] {
-        let target = format!("/db/query?{asked}");
+    for option in ["format=csv", "format=lines", "fail"] {
+        let target = format!("/db/query?{option}");
         let early = server.post(&target, &json!(["SELECT 1", failing_after(3)]));
-        assert!(early.status() == 400 && early.text().contains("malformed JSON"), "{asked}");
+        assert!(early.status() == 400 && early.text().contains("malformed JSON"), "{option}");
         let body = json!([failing_after(9999)]).to_string();
         let late = server.client().request("POST", &target, &[], body.as_bytes());
-        assert!(late.is_err(), "{asked}: the response breaks off");
+        assert!(late.is_err(), "{option}: the response breaks off");
     }
     let late = server.post("/db/query?watch", &json!([failing_after(9999)]));
     assert_eq!((late.status(), late.head.header("ETag")), (400, None));
@@ -93,7 +93,7 @@ fn fail_changes_only_the_status() {
 }
 
 #[test]
-fn two_hundred_waiters_hear_of_their_change_and_of_no_other() {
+fn two_hundred_waiters_wake_only_when_their_result_changes() {
     let mut server = Server::fresh();
     server.execute(&["CREATE TABLE t (a)", "CREATE TABLE other (a)"]);
     assert_eq!(server.get(ALL).head.header("ETag"), None);
@@ -118,7 +118,7 @@ fn two_hundred_waiters_hear_of_their_change_and_of_no_other() {
 }
 
 #[test]
-fn waiters_leave_room_and_end_with_their_clients() {
+fn waiters_leave_connections_free_and_end_with_their_clients() {
     let server = Options::default().flags(&["-http-max-conns", "12"]).start();
     server.execute(&["CREATE TABLE t (a)"]);
     let tag = tag_of(&server);
@@ -133,8 +133,8 @@ fn waiters_leave_room_and_end_with_their_clients() {
 
 #[test]
 fn a_waiter_gets_no_rows_after_its_permission_is_gone() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("users.json");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("users.json");
     let allow = |permission: &str| {
         let users = json!([{"username": "root", "password": "r", "perms": ["all"]},
             {"username": "ann", "password": "a", "perms": [permission]}]);

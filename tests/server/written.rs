@@ -6,73 +6,74 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::eventually;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
-use crate::support::writes::{Writes, given};
+use crate::support::writes::{Writes, bytes_written};
 
 /// How long an idle node is watched.
 const IDLE: Duration = Duration::from_secs(12);
 
 /// Starts a node on a real disk, because the kernel does not count writes to tmpfs.
-fn start(folder: &tempfile::TempDir, flags: &[&str]) -> Server {
-    Options::default().directory(&folder.path().join("node")).flags(flags).start()
+fn start(dir: &tempfile::TempDir, flags: &[&str]) -> Server {
+    Options::default().directory(&dir.path().join("node")).flags(flags).start()
 }
 
-fn folder() -> tempfile::TempDir {
+fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory can be made")
 }
 
-fn look(server: &Server) -> Writes {
-    Writes::of(server.pid(), server.directory())
+fn measure(server: &Server) -> Writes {
+    Writes::capture(server.pid(), server.directory())
 }
 
 #[test]
 fn an_idle_node_writes_nothing() {
-    assert_idle(&folder(), &[]);
+    assert_idle(&temp_dir(), &[]);
 }
 
 #[test]
-fn nor_does_one_that_looks_whether_a_backup_is_due() {
-    let folder = folder();
-    let copies = folder.path().join("copies");
-    let sub = json!({ "dir": copies, "name": "b.gz" });
+fn an_idle_node_with_scheduled_backups_writes_nothing() {
+    let dir = temp_dir();
+    let backups = dir.path().join("copies");
+    let sub = json!({ "dir": backups, "name": "b.gz" });
     let config = json!({ "type": "file", "interval": "300ms", "min_free": 0, "sub": sub });
-    let path = folder.path().join("backup.json");
+    let path = dir.path().join("backup.json");
     std::fs::write(&path, config.to_string()).unwrap();
-    assert_idle(&folder, &["-auto-backup", path.to_str().unwrap()]);
-    assert!(copies.join("b.gz").exists(), "one was taken before");
+    assert_idle(&dir, &["-auto-backup", path.to_str().unwrap()]);
+    assert!(backups.join("b.gz").exists(), "one was taken before");
 }
 
-fn assert_idle(folder: &tempfile::TempDir, flags: &[&str]) {
-    let server = start(folder, flags);
+fn assert_idle(dir: &tempfile::TempDir, flags: &[&str]) {
+    let server = start(dir, flags);
     server.execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES(1)"]);
     server.query("SELECT * FROM t");
     if flags.contains(&"-auto-backup") {
-        let looks = || server.get("/debug/vars").json()["uploader"]["num_uploads_skipped"].as_u64();
-        let goal = looks().expect("it is counted") + 2;
+        let skipped =
+            || server.get("/debug/vars").json()["uploader"]["num_uploads_skipped"].as_u64();
+        let goal = skipped().expect("it is counted") + 2;
         eventually("the backup is complete", Duration::from_secs(60), || {
-            (looks()? >= goal).then_some(())
+            (skipped()? >= goal).then_some(())
         });
     }
-    let mut before = look(&server);
+    let mut before = measure(&server);
     // Wait for the background work after the last write (freeing memory, preallocating the log).
     eventually("it comes to rest", Duration::from_secs(30), || {
         std::thread::sleep(Duration::from_secs(1));
-        let now = look(&server);
+        let now = measure(&server);
         (std::mem::replace(&mut before, now.clone()) == now).then_some(())
     });
     std::thread::sleep(IDLE);
-    let idle = look(&server);
+    let idle = measure(&server);
     assert!(!idle.has_grown_since(&before), "an idle node has written: {before:?}, {idle:?}");
     // Reads and probes do not write either.
     for target in ["/readyz", "/status", "/metrics", "/db/query?level=none&q=SELECT%20a%20FROM%20t"]
     {
         server.get(target);
     }
-    let after = look(&server);
+    let after = measure(&server);
     assert!(!after.has_grown_since(&idle), "a read or a probe has written: {idle:?}, {after:?}");
     server.execute(&["INSERT INTO t VALUES(2)"]);
-    assert!(look(&server).dirtied > after.dirtied, "writes are seen at all");
+    assert!(measure(&server).dirtied > after.dirtied, "writes are seen at all");
 }
 
 fn written(server: &Server) -> Value {
@@ -85,11 +86,11 @@ fn sum(written: &Value) -> u64 {
 
 /// The reported total must lie between the bytes written to files and the bytes dirtied.
 #[test]
-fn what_is_written_is_told_by_cause() {
-    let folder = folder();
-    let server = start(&folder, &["-raft-snap", "400", "-raft-snap-int", "100ms"]);
+fn written_bytes_are_reported_by_cause() {
+    let dir = temp_dir();
+    let server = start(&dir, &["-raft-snap", "400", "-raft-snap-int", "100ms"]);
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, b)", "CREATE INDEX i ON t(b)"]);
-    let now = || (sum(&written(&server)), given(server.pid()), look(&server).dirtied);
+    let now = || (sum(&written(&server)), bytes_written(server.pid()), measure(&server).dirtied);
     let before = now();
     for id in 0..1500 {
         let blob = format!("{}{}", id * 7919 % 1009, "x".repeat(id * 37 % 9000));
@@ -100,19 +101,21 @@ fn what_is_written_is_told_by_cause() {
     assert_eq!(loaded.status(), 200, "{}", loaded.text());
     let vacuumed = server.get("/db/backup?vacuum").body;
     server.post_bytes("/snapshot", b"");
-    let (told, given, dirtied) = now();
-    let (told, dirtied) = (told - before.0, dirtied - before.2);
+    let (reported, given, dirtied) = now();
+    let (reported, dirtied) = (reported - before.0, dirtied - before.2);
     // Count SQLite's writes for the vacuumed backup, but not the bytes sent to the socket.
     let sent = u64::try_from(plain.len() + vacuumed.len()).expect("small");
     let given = given - before.1 - sent;
     let causes = written(&server);
-    say(&format!("told {told}, given to files {given}, made dirty {dirtied}: {causes}"));
+    print_stderr(&format!(
+        "told {reported}, given to files {given}, made dirty {dirtied}: {causes}"
+    ));
     for cause in ["log", "wal", "checkpoint", "bodies", "backups", "other"] {
         assert!(causes[cause].as_u64() > Some(0), "{cause}: {causes}");
     }
-    assert!(told > given - given / 50, "told {told}, given {given}: {causes}");
-    assert!(told < given + given / 10, "told {told}, given {given}: {causes}");
-    assert!(told < dirtied + dirtied / 50, "told {told}, made dirty {dirtied}: {causes}");
+    assert!(reported > given - given / 50, "told {reported}, given {given}: {causes}");
+    assert!(reported < given + given / 10, "told {reported}, given {given}: {causes}");
+    assert!(reported < dirtied + dirtied / 50, "told {reported}, made dirty {dirtied}: {causes}");
     let metrics = server.get("/metrics").text();
     assert!(metrics.contains("quorlite_written_checkpoint_total"), "/metrics");
 }

@@ -29,7 +29,7 @@ impl World {
         }
         if node.paused_until > now {
             let wait = node.paused_until - now;
-            self.at(wait, Event::Deliver { from, to, packet });
+            self.schedule(wait, Event::Deliver { from, to, packet });
             return;
         }
         let Envelope { mut message, tag, entries, state, sender } = match packet {
@@ -49,8 +49,8 @@ impl World {
                 body.is_none_or(|body| node.disk.bodies.contains(&body))
             };
             let held = entries.iter().take_while(|entry| is_held(entry)).count();
-            let lacks = held < entries.len() && !planted(RaftBug::BodyNotHeld);
-            if lacks {
+            let lacks_body = held < entries.len() && !planted(RaftBug::BodyNotHeld);
+            if lacks_body {
                 heads.truncate(held);
                 if held == 0 {
                     self.count("bodies missing");
@@ -93,15 +93,15 @@ impl World {
             let leadership = self.leaderships;
             self.node(id).core().set_next_leadership(leadership);
             let Some(ready) = self.node(id).core().take_ready() else { return };
-            self.carry_out(id, ready);
+            self.handle_ready(id, ready);
         }
     }
 
-    fn carry_out(&mut self, id: &NodeId, mut ready: Ready) {
+    fn handle_ready(&mut self, id: &NodeId, mut ready: Ready) {
         self.check_ready(id, &ready);
         let writes = self.writes(id, &mut ready);
         let node = self.node(id);
-        let is_known = ready.failures >= node.failures;
+        let knows_of_failures = ready.failures >= node.failures;
         let core = node.core.as_ref().expect("it gave a ready");
         let pending = Pending {
             number: ready.number,
@@ -116,12 +116,12 @@ impl World {
             node.promised = Some((once_durable, pending.configuration.clone()));
         }
         // Discard writes that the core requested before it learned of a write failure.
-        if is_known {
+        if knows_of_failures {
             node.queue.push_back(pending);
         }
         self.start_write(id);
-        for name in ready.reads_refused {
-            self.refused(name);
+        for call_id in ready.reads_refused {
+            self.refused(call_id);
         }
         self.node(id).readable.extend(ready.reads);
         self.serve_reads(id);
@@ -133,7 +133,7 @@ impl World {
             self.send_entries(id, append);
         }
         for to in ready.snapshots {
-            self.send_state(id, to);
+            self.send_snapshot(id, to);
         }
     }
 
@@ -186,8 +186,8 @@ impl World {
             node.waiting.extend(kept);
             node.log.extend(entries.clone());
             writes.extend(entries.into_iter().map(|(index, entry)| Write::Append(index, entry)));
-            for (_, (_, name)) in lost {
-                self.answer(id, name, Answer::Unknown);
+            for (_, (_, call_id)) in lost {
+                self.answer(id, call_id, Answer::Unknown);
             }
         }
         writes
@@ -208,9 +208,9 @@ impl World {
             let slow = if self.plan.slow_disks && !self.is_healing { 400 } else { 20 };
             let delay = self.random.between(1, slow);
             let node = self.node(id);
-            node.writing = super::random::place(batch);
-            let (life, stalled) = (node.life, node.stalled_until.saturating_sub(now));
-            self.at(stalled + delay, Event::DiskDone { node: id.clone(), life });
+            node.writing = super::random::to_usize(batch);
+            let (boot_count, stalled) = (node.boot_count, node.stalled_until.saturating_sub(now));
+            self.schedule(stalled + delay, Event::DiskDone { node: id.clone(), boot_count });
         }
     }
 
@@ -218,9 +218,9 @@ impl World {
         let now = self.now;
         let node = self.node(id);
         let wait = node.stalled_until.max(node.paused_until).saturating_sub(now);
-        let life = node.life;
+        let boot_count = node.boot_count;
         if wait > 0 {
-            self.at(wait, Event::DiskDone { node: id.clone(), life });
+            self.schedule(wait, Event::DiskDone { node: id.clone(), boot_count });
             return;
         }
         if node.full_until > now {
@@ -230,7 +230,7 @@ impl World {
             self.note(|| format!("{id} could not write"));
             self.count("writes refused");
             let delay = self.random.below(30);
-            self.at(delay, Event::WriteFailed { node: id.clone(), life });
+            self.schedule(delay, Event::WriteFailed { node: id.clone(), boot_count });
             return;
         }
         let batch: Vec<Pending> = node.queue.drain(..node.writing).collect();
@@ -264,9 +264,12 @@ impl World {
     /// Handles a `Ready` once it and all earlier ones are durable.
     fn written(&mut self, id: &NodeId, pending: &Pending) {
         if pending.number > 0 {
-            let life = self.nodes[id].life;
+            let boot_count = self.nodes[id].boot_count;
             let delay = if self.random.chance(500) { 0 } else { self.random.below(40) };
-            self.at(delay, Event::Saved { node: id.clone(), life, number: pending.number });
+            self.schedule(
+                delay,
+                Event::Saved { node: id.clone(), boot_count, number: pending.number },
+            );
         }
         self.check_commit(id, pending);
         let node = self.node(id);
@@ -290,9 +293,9 @@ impl World {
             let answer = node.state.apply(at, &entry.clone());
             let waiting = node.waiting.remove(&index);
             self.check_applied(id, at);
-            if let Some((term, name)) = waiting {
+            if let Some((term, call_id)) = waiting {
                 let answer = if term == at.term { answer } else { Answer::Unknown };
-                self.answer(id, name, answer);
+                self.answer(id, call_id, answer);
             }
         }
         self.serve_reads(id);
@@ -305,11 +308,11 @@ impl World {
         let (due, wait): (Vec<_>, Vec<_>) =
             node.readable.drain(..).partition(|(_, index)| *index <= applied);
         node.readable = wait;
-        for (name, _) in due {
-            let waits = self.clients.iter().find_map(|client| client.key_of(name));
-            let Some(key) = waits else { continue };
+        for (call_id, _) in due {
+            let pending_key = self.clients.iter().find_map(|client| client.key_of(call_id));
+            let Some(key) = pending_key else { continue };
             let value = self.nodes[id].state.registers.get(&key).copied();
-            self.answer(id, name, Answer::Found(value));
+            self.answer(id, call_id, Answer::Found(value));
         }
     }
 
@@ -329,12 +332,12 @@ impl World {
         let Some(start) = node.disk.compact(applied, trailing) else { return };
         node.log = node.log.split_off(&(start.index + 1));
         node.compacted = Some(start);
-        self.tell_compacted(id);
+        self.report_compaction(id);
         self.settle(id);
     }
 
     /// Reports a compaction to the core once its commit index covers the dropped entries.
-    pub(super) fn tell_compacted(&mut self, id: &NodeId) {
+    pub(super) fn report_compaction(&mut self, id: &NodeId) {
         let node = self.node(id);
         let commit = node.core().commit();
         if let Some(start) = node.compacted.take_if(|start| start.index <= commit) {
@@ -359,8 +362,8 @@ impl World {
             let term = node.core().term();
             self.invariants.forget(term, last.index);
         }
-        for (_, name) in lost.into_values() {
-            self.answer(id, name, Answer::Unknown);
+        for (_, call_id) in lost.into_values() {
+            self.answer(id, call_id, Answer::Unknown);
         }
         let node = self.node(id);
         node.core().append_failed(last);
@@ -377,7 +380,7 @@ impl World {
         let wanted = append.prev.index + 1..=last;
         let entries: Vec<Entry> =
             wanted.clone().filter_map(|at| node.log.get(&at).cloned()).collect();
-        let life = node.life;
+        let boot_count = node.boot_count;
         let to = append.to;
         let is_complete = entries.len() as u64 == last - append.prev.index;
         let bodies: Vec<u64> = entries
@@ -404,28 +407,28 @@ impl World {
             is_sent &= self.send(id, &to, Packet::Message(envelope));
         }
         // Report known delivery failures, and occasionally a false one.
-        let is_told = !is_sent || self.random.chance(50);
-        if is_told && self.node(id).reporting.insert(to.clone()) {
+        let reports_failure = !is_sent || self.random.chance(50);
+        if reports_failure && self.node(id).reporting.insert(to.clone()) {
             let delay = self.random.between(1, self.plan.timeout());
-            self.at(delay, Event::NotDelivered { node: id.clone(), life, to });
+            self.schedule(delay, Event::NotDelivered { node: id.clone(), boot_count, to });
         }
     }
 
-    fn send_state(&mut self, id: &NodeId, to: NodeId) {
+    fn send_snapshot(&mut self, id: &NodeId, to: NodeId) {
         self.count("states sent");
         let node = self.node(id);
-        let (life, state) = (node.life, node.state.clone());
+        let (boot_count, state) = (node.boot_count, node.state.clone());
         let core = node.core();
         let last = state.applied;
-        let is_there = core.is_leader() && last.index > 0;
+        let has_snapshot = core.is_leader() && last.index > 0;
         let message = Message {
             term: core.term(),
             payload: Payload::Snapshot { last, configuration: state.configuration.clone() },
         };
         let envelope = Envelope { state: Some(Box::new(state)), ..self.envelope(id, &to, message) };
-        let is_sent = is_there && self.send(id, &to, Packet::Message(envelope));
+        let is_sent = has_snapshot && self.send(id, &to, Packet::Message(envelope));
         let delay = self.random.between(1, self.plan.timeout());
         let sent = is_sent.then_some(last);
-        self.at(delay, Event::StateSent { node: id.clone(), life, to, sent });
+        self.schedule(delay, Event::StateSent { node: id.clone(), boot_count, to, sent });
     }
 }

@@ -27,7 +27,7 @@ impl World {
             self.plan_next(interval, Event::Fault(kind));
         }
         self.plan_next(plan.changes, Event::Operator);
-        self.plan_next(plan.transfers, Event::Handover);
+        self.plan_next(plan.transfers, Event::ChangeLeader);
         if plan.is_uneven {
             self.count("uneven clocks");
         }
@@ -39,7 +39,7 @@ impl World {
     pub(super) fn plan_next(&mut self, interval: u64, event: Event) {
         if interval > 0 {
             let delay = self.random.between(1, 2 * interval);
-            self.at(delay, event);
+            self.schedule(delay, event);
         }
     }
 
@@ -96,7 +96,7 @@ impl World {
 
     /// Crashes one, several or all nodes.
     fn crash_some(&mut self, machine: usize) {
-        let share = [0, 0, 0, 500, 1000][super::random::place(self.random.below(5))];
+        let share = [0, 0, 0, 500, 1000][super::random::to_usize(self.random.below(5))];
         for other in 0..self.machines.len() {
             if other == machine || self.random.chance(share) {
                 self.crash(other);
@@ -113,7 +113,7 @@ impl World {
         let under_way: usize =
             node.queue.iter().take(node.writing).map(|pending| pending.writes.len()).sum();
         let kept = match self.plan.is_torn {
-            true => super::random::place(self.random.below(under_way as u64 + 1)),
+            true => super::random::to_usize(self.random.below(under_way as u64 + 1)),
             false => 0,
         };
         if kept > 0 {
@@ -129,11 +129,11 @@ impl World {
             self.count("lost entries");
             self.lose_entries(&id);
             let disk = &mut self.node(&id).disk;
-            disk.hard_state = HardState::in_doubt(disk.hard_state.term);
+            disk.hard_state = HardState::after_loss(disk.hard_state.term);
             self.invariants.forget_vote(&id);
         }
         let delay = self.random.below(4 * self.plan.timeout());
-        self.at(delay, Event::Restart { machine });
+        self.schedule(delay, Event::Restart { machine });
     }
 
     /// Drops up to 30 entries from the end of a stopped node's log, but only entries that another
@@ -142,8 +142,9 @@ impl World {
         for _ in 0..self.random.between(1, 30) {
             let disk = &self.nodes[id].disk;
             let last: EntryId = disk.last();
-            let is_spared = self.nodes.values().any(|node| node.id != *id && node.disk.keeps(last));
-            if !is_spared || last.index <= disk.checkpoint.applied.index {
+            let is_held_elsewhere =
+                self.nodes.values().any(|node| node.id != *id && node.disk.keeps(last));
+            if !is_held_elsewhere || last.index <= disk.checkpoint.applied.index {
                 break;
             }
             self.note(|| format!("{id} loses {last:?}"));

@@ -17,7 +17,7 @@ const REJOINS: u64 = 20;
 impl World {
     pub(super) fn take_or_restore_images(&mut self, machine: usize) {
         let (restores, others_stop) = (self.random.chance(500), self.random.chance(500));
-        let share = [0, 300, 600, 1000][super::random::place(self.random.below(4))];
+        let share = [0, 300, 600, 1000][super::random::to_usize(self.random.below(4))];
         for other in 0..self.machines.len() {
             let id = self.machines[other].clone();
             let is_chosen = other == machine || self.random.chance(share);
@@ -47,7 +47,7 @@ impl World {
     fn stop_for(&mut self, id: &NodeId, timeouts: u64) {
         self.node(id).crash(0);
         let delay = self.random.below(timeouts * self.plan.timeout());
-        self.at(delay, Event::Restart { machine: self.nodes[id].machine });
+        self.schedule(delay, Event::Restart { machine: self.nodes[id].machine });
     }
 
     pub(super) fn rejoin_if_forked(&mut self, id: &NodeId) {
@@ -89,10 +89,11 @@ impl World {
             // A node that may have lost entries or its vote only votes after all voters have asked
             // it.
             let is_up = |other: &NodeId| self.nodes[other].is_up();
-            let (log, is_in_doubt) = (core.log_summary(), core.is_in_doubt());
-            (!is_in_doubt || voters.iter().all(is_up)).then_some(Elector { log, is_in_doubt })
+            let (log, distrusts_log) = (core.log_summary(), core.distrusts_log());
+            (!distrusts_log || voters.iter().all(is_up)).then_some(Elector { log, distrusts_log })
         };
         let electors: Vec<Elector> = voters.iter().filter_map(elector).collect();
-        voters.contains(id) && elector(id).is_some_and(|own| own.can_win(&electors, voters.len()))
+        voters.contains(id)
+            && elector(id).is_some_and(|candidate| candidate.can_win(&electors, voters.len()))
     }
 }

@@ -12,7 +12,7 @@ use super::runs::run;
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 2500;
 
-const FLAWS: &[RaftBug] = &[
+const BUGS: &[RaftBug] = &[
     RaftBug::VoteNotSynced,
     RaftBug::AcknowledgesBeforeSync,
     RaftBug::VotesForOlderLogs,
@@ -41,11 +41,11 @@ const FLAWS: &[RaftBug] = &[
     RaftBug::ConfigurationNotRolledBack,
     RaftBug::StateWithoutConfiguration,
     RaftBug::TransferKeepsProposing,
-    RaftBug::PlaceGivenAgain,
+    RaftBug::ReusesEntryId,
     RaftBug::RestartNotProbed,
-    RaftBug::LossNotBelieved,
-    RaftBug::VotesInDoubt,
-    RaftBug::DoubtEndsEarly,
+    RaftBug::IgnoresLostEntries,
+    RaftBug::VotesAfterLoss,
+    RaftBug::TrustsLogTooEarly,
     RaftBug::MatchesByTerm,
     RaftBug::CountsForkedMembers,
     RaftBug::AppliesTwice,
@@ -58,48 +58,48 @@ const FLAWS: &[RaftBug] = &[
 ];
 
 /// Returns the first seed that finds the bug, and the failure message.
-fn find(flaw: RaftBug) -> Option<(u64, String)> {
-    plant(Some(flaw));
-    let needs_images = matches!(flaw, RaftBug::MatchesByTerm | RaftBug::CountsForkedMembers);
+fn find(bug: RaftBug) -> Option<(u64, String)> {
+    plant(Some(bug));
+    let needs_images = matches!(bug, RaftBug::MatchesByTerm | RaftBug::CountsForkedMembers);
     let first = if needs_images { IMAGES_FROM } else { 0 };
-    let found = (1..=SEEDS_MAX).find_map(|seed| Some((seed, run(first + seed, None).err()?)));
+    let failure = (1..=SEEDS_MAX).find_map(|seed| Some((seed, run(first + seed, None).err()?)));
     plant(None);
-    found
+    failure
 }
 
 #[test]
 #[ignore = "long: scripts/check --release runs it"]
-fn every_planted_mistake_is_found() {
+fn every_injected_bug_is_found() {
     let begin = Instant::now();
     // Names such as `NoNoop,TwoVotesATerm` limit the search.
     let names = std::env::var("SIMULATE_FLAWS").ok();
-    let is_wanted = |flaw: &&RaftBug| {
-        names.as_ref().is_none_or(|names| names.split(',').any(|name| name == format!("{flaw:?}")))
+    let is_wanted = |bug: &&RaftBug| {
+        names.as_ref().is_none_or(|names| names.split(',').any(|name| name == format!("{bug:?}")))
     };
-    let flaws: Vec<RaftBug> = FLAWS.iter().filter(is_wanted).copied().collect();
+    let bugs: Vec<RaftBug> = BUGS.iter().filter(is_wanted).copied().collect();
     let next = AtomicUsize::new(0);
-    let found = Mutex::new(Vec::new());
+    let results = Mutex::new(Vec::new());
     let work = || {
-        while let Some(flaw) = flaws.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let outcome = find(*flaw);
-            found.lock().expect("no panic in here").push((*flaw, outcome));
+        while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let outcome = find(*bug);
+            results.lock().expect("no panic in here").push((*bug, outcome));
         }
     };
     std::thread::scope(|scope| {
         scope.spawn(work);
         work();
     });
-    let found = found.into_inner().expect("no panic in there");
+    let results = results.into_inner().expect("no panic in there");
     let mut missed = Vec::new();
-    for (flaw, outcome) in &found {
+    for (bug, outcome) in &results {
         match outcome {
             Some((seeds, text)) => {
                 let text = text.lines().next().unwrap_or_default();
-                println!("{:>28} in {seeds:>4} seeds: {text}", format!("{flaw:?}"));
+                println!("{:>28} in {seeds:>4} seeds: {text}", format!("{bug:?}"));
             }
-            None => missed.push(*flaw),
+            None => missed.push(*bug),
         }
     }
-    println!("{} of {} in {:?}", found.len() - missed.len(), flaws.len(), begin.elapsed());
+    println!("{} of {} in {:?}", results.len() - missed.len(), bugs.len(), begin.elapsed());
     assert!(missed.is_empty(), "not found in {SEEDS_MAX} seeds: {missed:?}");
 }

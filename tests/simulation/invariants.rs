@@ -27,7 +27,7 @@ pub(super) struct Invariants {
     /// The digest of the state after each index.
     digests: BTreeMap<Index, u64>,
     /// The index at which each call was applied.
-    placed: BTreeMap<u64, Index>,
+    applied_at: BTreeMap<u64, Index>,
     refused: BTreeSet<u64>,
     acknowledged: Index,
     /// The last durable hard state of each node.
@@ -38,21 +38,21 @@ pub(super) struct Invariants {
 
 /// Whether `new` may follow `old` within one term.
 fn keeps_vote(old: &HardState, new: &HardState) -> bool {
-    old.vote.is_none() || old.vote == new.vote || (old.is_in_doubt() && new.vote.is_some())
+    old.vote.is_none() || old.vote == new.vote || (old.distrusts_log() && new.vote.is_some())
 }
 
 /// A node's state before it handled a message.
-pub(super) struct Before {
+pub(super) struct StateBeforeMessage {
     term: Term,
     vote: Option<NodeId>,
     role: Role,
     elapsed: u32,
-    hears: bool,
+    has_live_leader: bool,
 }
 
 impl Invariants {
     /// Records the first entry of the cluster as committed.
-    pub(super) fn found(&mut self, first: EntryId, entry: &Entry, digest: u64) {
+    pub(super) fn bootstrap(&mut self, first: EntryId, entry: &Entry, digest: u64) {
         self.chains.insert(first, entry.hash(0));
         self.committed.push(first);
         self.digests.insert(first.index, digest);
@@ -66,8 +66,8 @@ impl Invariants {
         self.acknowledged = self.acknowledged.max(index);
     }
 
-    pub(super) fn refused(&mut self, name: u64) {
-        self.refused.insert(name);
+    pub(super) fn refused(&mut self, call_id: u64) {
+        self.refused.insert(call_id);
     }
 
     /// Forgets entries that a lone node lost before any other node saw them.
@@ -80,8 +80,8 @@ impl Invariants {
     }
 
     fn committed_at(&self, index: Index) -> Option<EntryId> {
-        let place = usize::try_from(index).ok()?.checked_sub(1)?;
-        self.committed.get(place).copied()
+        let position = usize::try_from(index).ok()?.checked_sub(1)?;
+        self.committed.get(position).copied()
     }
 
     /// Checks log matching: logs that agree on an entry agree on all earlier ones.
@@ -148,7 +148,7 @@ impl World {
             // A commit that waited for the disk may rest on an earlier configuration's quorum.
             let promised = node.promised.iter().filter(|(index, _)| *index >= commit);
             majorities.extend(promised.map(|(_, configuration)| configuration.clone()));
-            self.extend(id, commit, &majorities, led);
+            self.record_commit(id, commit, &majorities, led);
         }
     }
 
@@ -170,8 +170,11 @@ impl World {
         let to = if is_latest { self.invariants.committed.len() as Index } else { 0 };
         for index in from.max(1)..=to {
             let committed = self.invariants.committed_at(index).expect("it is in the range");
-            let own = core.term_at(index);
-            assert!(own == Some(committed.term), "{id} leads and has {own:?} for {committed:?}");
+            let leader_term = core.term_at(index);
+            assert!(
+                leader_term == Some(committed.term),
+                "{id} leads and has {leader_term:?} for {committed:?}"
+            );
         }
         let is_pending = core.configuration_index() > core.commit();
         let is_voter = core.configuration().is_voter(id);
@@ -187,7 +190,7 @@ impl World {
         if !core.is_leader() || !is_latest {
             return;
         }
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         for member in core.configuration().members().filter(|member| *member != id) {
             let matched = core.matched(member).unwrap_or(0);
             if matched == 0 {
@@ -198,7 +201,7 @@ impl World {
             let holds = term.is_none_or(|term| node.has_synced(EntryId { term, index: matched }));
             assert!(holds, "{id} takes {member} to hold {matched}@{term:?}");
             if node.lost.is_empty() {
-                news.push((member.clone(), matched, core.term()));
+                updates.push((member.clone(), matched, core.term()));
             }
         }
         let members = core.configuration().clone();
@@ -206,7 +209,7 @@ impl World {
         // A removed member that rejoins starts without recorded progress.
         node.matched.retain(|(member, _), _| members.contains(member));
         node.heard.retain(|member, _| members.contains(member));
-        for (member, matched, term) in news {
+        for (member, matched, term) in updates {
             let known = node.matched.entry((member.clone(), term)).or_default();
             assert!(matched >= *known, "{id}: what {member} holds goes back from {known}");
             *known = matched;
@@ -214,7 +217,13 @@ impl World {
     }
 
     /// Records a commit. It must end in an entry of `term` and be durable on a majority.
-    fn extend(&mut self, id: &NodeId, commit: Index, majorities: &[Configuration], term: Term) {
+    fn record_commit(
+        &mut self,
+        id: &NodeId,
+        commit: Index,
+        majorities: &[Configuration],
+        term: Term,
+    ) {
         let core = self.nodes[id].core.as_ref().expect("it is up");
         let known = self.invariants.committed.len() as Index;
         let top = core.term_at(commit);
@@ -239,7 +248,12 @@ impl World {
     pub(super) fn check_commit(&mut self, id: &NodeId, pending: &Pending) {
         let commit = pending.commit.max(pending.once_durable);
         if commit > self.invariants.committed.len() as Index && !self.has_restored_image {
-            self.extend(id, commit, std::slice::from_ref(&pending.configuration), pending.term);
+            self.record_commit(
+                id,
+                commit,
+                std::slice::from_ref(&pending.configuration),
+                pending.term,
+            );
         }
     }
 
@@ -278,12 +292,12 @@ impl World {
         let node = &self.nodes[id];
         let durable = &node.disk.hard_state;
         let core = node.core.as_ref().expect("it sends");
-        let is_question = matches!(
+        let is_pre_vote = matches!(
             message.payload,
             Payload::PreVote { .. } | Payload::PreVoteReply { granted: true }
         );
         assert!(
-            is_question || durable.term >= message.term,
+            is_pre_vote || durable.term >= message.term,
             "{id} speaks in term {}, and its disk has {durable:?}",
             message.term
         );
@@ -294,7 +308,7 @@ impl World {
             _ => None,
         };
         if let (Some(vote), true) = (vote, is_same) {
-            let is_durable = durable.vote.as_ref() == Some(vote) || durable.is_in_doubt();
+            let is_durable = durable.vote.as_ref() == Some(vote) || durable.distrusts_log();
             assert!(is_durable, "{id} votes for {vote}, and its disk has {durable:?}");
             let first =
                 self.invariants.votes.entry((id.clone(), message.term)).or_insert(vote.clone());
@@ -355,10 +369,14 @@ impl World {
         let known = *self.invariants.digests.entry(at.index).or_insert(digest);
         assert!(known == digest, "{id} is in another state at {at:?} than others were");
         let Some(command) = &node.disk.log[&at.index].command else { return };
-        let place = *self.invariants.placed.entry(command.name).or_insert(at.index);
-        assert!(place == at.index, "{} is applied at {place} and at {at:?}", command.name);
-        let is_refused = self.invariants.refused.contains(&command.name);
-        assert!(!is_refused, "{} was refused, and {id} applies it", command.name);
+        let first_index = *self.invariants.applied_at.entry(command.call_id).or_insert(at.index);
+        assert!(
+            first_index == at.index,
+            "{} is applied at {first_index} and at {at:?}",
+            command.call_id
+        );
+        let is_refused = self.invariants.refused.contains(&command.call_id);
+        assert!(!is_refused, "{} was refused, and {id} applies it", command.call_id);
         let body = command.body.is_none_or(|body| node.disk.bodies.contains(&body));
         assert!(body, "{id} applies {at:?} and lacks its body");
     }
@@ -368,7 +386,7 @@ impl World {
         id: &NodeId,
         from: &NodeId,
         message: &Message,
-    ) -> Before {
+    ) -> StateBeforeMessage {
         let node = self.nodes.get_mut(id).expect("it is told");
         let core = node.core.as_ref().expect("it is up");
         assert!(!core.is_impossible(from, message), "{from} can say this: {message:?}");
@@ -379,22 +397,27 @@ impl World {
         if is_answer && message.term == core.term() {
             node.heard.insert(from.clone(), node.ticks);
         }
-        let hears = match core.role() {
+        let has_live_leader = match core.role() {
             Role::Leader { .. } => true,
             Role::Follower { leader: Some(_) } => core.ticks_without_leader() < core.election_ticks,
             _ => false,
         };
-        Before {
+        StateBeforeMessage {
             term: core.term(),
             vote: core.hard_state.vote.clone(),
             role: core.role().clone(),
             elapsed: core.ticks_without_leader(),
-            hears,
+            has_live_leader,
         }
     }
 
     /// Checks that pre-votes change no state, and that a node with a live leader does not vote.
-    pub(super) fn check_message(&mut self, id: &NodeId, message: &Message, before: &Before) {
+    pub(super) fn check_message(
+        &mut self,
+        id: &NodeId,
+        message: &Message,
+        before: &StateBeforeMessage,
+    ) {
         let core = self.nodes[id].core.as_ref().expect("it was told");
         let is_same = core.term() == before.term && core.hard_state.vote == before.vote;
         match &message.payload {
@@ -403,7 +426,7 @@ impl World {
                 let is_same = is_same && core.ticks_without_leader() == before.elapsed;
                 assert!(is_same, "a pre-vote changes {id}");
             }
-            Payload::Vote { is_transfer: false, .. } if before.hears => {
+            Payload::Vote { is_transfer: false, .. } if before.has_live_leader => {
                 assert!(is_same, "{id} hears its leader, and a vote request changes it");
             }
             _ => assert!(core.term() >= before.term, "the term of {id} goes back"),

@@ -15,7 +15,7 @@ use super::random::chain;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Command {
     /// The id of the client's call.
-    pub(super) name: u64,
+    pub(super) call_id: u64,
     pub(super) key: u64,
     pub(super) call: Call,
     /// The detached body (a large payload that is sent separately from the entry) that the command
@@ -52,7 +52,7 @@ impl Entry {
                 hash = chain(hash, configuration.voters().len() as u64);
             }
         }
-        self.command.as_ref().map_or(hash, |command| chain(hash, command.name))
+        self.command.as_ref().map_or(hash, |command| chain(hash, command.call_id))
     }
 }
 

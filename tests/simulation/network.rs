@@ -73,7 +73,7 @@ impl World {
                 delay = self.random.below(5 * self.plan.timeout());
             }
             let (from, to, packet) = (from.clone(), to.clone(), packet.clone());
-            self.at(delay, Event::Deliver { from, to, packet });
+            self.schedule(delay, Event::Deliver { from, to, packet });
         }
         true
     }
@@ -81,20 +81,20 @@ impl World {
     /// Cuts links in one of several patterns that are known to expose bugs.
     pub(super) fn partition(&mut self) {
         let machines = self.machines.len();
-        let one = self.any_machine();
+        let chosen = self.any_machine();
         let mut cuts = BTreeSet::new();
         let shape = self.random.below(7);
         for from in 0..machines {
             for to in (0..machines).filter(|to| *to != from) {
                 let is_cut = match shape {
                     // One machine is isolated, cannot receive, or cannot send.
-                    0 => from == one || to == one,
-                    1 => to == one,
-                    2 => from == one,
+                    0 => from == chosen || to == chosen,
+                    1 => to == chosen,
+                    2 => from == chosen,
                     // Two halves.
-                    3 => (from <= one) != (to <= one),
+                    3 => (from <= chosen) != (to <= chosen),
                     // A star around one machine.
-                    4 => from != one && to != one,
+                    4 => from != chosen && to != chosen,
                     // A chain.
                     5 => from.abs_diff(to) > 1,
                     _ => self.random.chance(400),
@@ -106,7 +106,7 @@ impl World {
         }
         self.count(
             ["isolated", "deaf", "dumb", "halves", "one sees all", "chain", "any links"]
-                [super::random::place(shape)],
+                [super::random::to_usize(shape)],
         );
         if self.random.chance(300) {
             // Cut the links one by one and restore them in a different order.
@@ -115,13 +115,13 @@ impl World {
             for cut in cuts {
                 let begin = self.random.below(2 * timeout);
                 let end = begin + self.random.below(4 * timeout);
-                self.at(begin, Event::Cut(cut));
-                self.at(end, Event::Mend(cut));
+                self.schedule(begin, Event::Cut(cut));
+                self.schedule(end, Event::Reconnect(cut));
             }
             return;
         }
         self.cuts.0 = cuts;
         let length = self.random.below(6 * self.plan.timeout());
-        self.at(length, Event::MendAll);
+        self.schedule(length, Event::ReconnectAll);
     }
 }

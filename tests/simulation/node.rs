@@ -28,7 +28,7 @@ pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) machine: usize,
     /// Incremented at each start, so that events from before a restart can be ignored.
-    pub(super) life: u64,
+    pub(super) boot_count: u64,
     /// `None` while the node is down.
     pub(super) core: Option<Core>,
     pub(super) disk: Disk,
@@ -84,7 +84,7 @@ impl Node {
         Self {
             id: format!("{machine}.{incarnation}"),
             machine,
-            life: 0,
+            boot_count: 0,
             core: None,
             state: disk.checkpoint.clone(),
             disk,
@@ -118,7 +118,7 @@ impl Node {
 
     /// Starts the node from its disk.
     pub(super) fn boot(&mut self, plan: &Plan, seed: u64) {
-        self.life += 1;
+        self.boot_count += 1;
         if planted(RaftBug::ForgetsVote) {
             self.disk.hard_state.vote = None;
         }
@@ -146,7 +146,7 @@ impl Node {
         self.last = self.disk.last_serial();
         let entries = self.disk.log.values().map(|entry| (entry.term, entry.leadership));
         let history = self.disk.checkpoint.history.clone().continued_by(self.disk.start, entries);
-        self.core().recall_history(history, 0);
+        self.core().restore_history(history, 0);
     }
 
     /// Crashes the node. Only the first `kept` steps of the current write reach the disk.

@@ -10,10 +10,10 @@ use super::machine::Entry;
 use super::world::{Event, World};
 
 impl World {
-    pub(super) fn operator_asks(&mut self) {
+    pub(super) fn change_membership(&mut self) {
         let leaders = self.leaders();
         if let Some(leader) = self.random.pick(&leaders).cloned() {
-            let wanted = self.wanted(&leader);
+            let wanted = self.next_configuration(&leader);
             if let Some(wanted) = wanted {
                 self.reconfigure(&leader, &wanted);
             }
@@ -26,12 +26,12 @@ impl World {
 
     /// Picks the next configuration. Removing dead members comes first. Otherwise, until the faults
     /// stop, makes a random change that may be invalid.
-    fn wanted(&mut self, leader: &NodeId) -> Option<Configuration> {
-        let now = self.nodes[leader].core.as_ref()?.configuration().clone();
-        let mut voters: BTreeSet<NodeId> = now.voters().clone();
-        let mut learners: BTreeSet<NodeId> = now.learners().clone();
+    fn next_configuration(&mut self, leader: &NodeId) -> Option<Configuration> {
+        let current = self.nodes[leader].core.as_ref()?.configuration().clone();
+        let mut voters: BTreeSet<NodeId> = current.voters().clone();
+        let mut learners: BTreeSet<NodeId> = current.learners().clone();
         let is_dead = |id: &NodeId| self.nodes.get(id).is_none_or(|node| node.is_dead);
-        if let Some(dead) = now.members().find(|id| is_dead(id)).cloned() {
+        if let Some(dead) = current.members().find(|id| is_dead(id)).cloned() {
             voters.remove(&dead);
             learners.remove(&dead);
             return Some(Configuration::new(voters, learners));
@@ -41,13 +41,13 @@ impl World {
         }
         let machine = self.any_machine();
         let id = self.machines[machine].clone();
-        let any: Vec<NodeId> = now.members().cloned().collect();
+        let any: Vec<NodeId> = current.members().cloned().collect();
         match self.random.below(5) {
             // Promote a learner or add a new one.
             0 | 1 => {
                 if learners.remove(&id) {
                     voters.insert(id);
-                } else if !now.contains(&id) {
+                } else if !current.contains(&id) {
                     learners.insert(id);
                 }
             }
@@ -98,12 +98,12 @@ impl World {
         self.settle(leader);
     }
 
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn change_leader(&mut self) {
         if self.is_healing {
             return;
         }
         let interval = self.plan.transfers;
-        self.plan_next(interval, Event::Handover);
+        self.plan_next(interval, Event::ChangeLeader);
         let leaders = self.leaders();
         let Some(leader) = self.random.pick(&leaders).cloned() else { return };
         let machine = self.any_machine();

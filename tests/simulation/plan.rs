@@ -52,7 +52,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn draw(random: &mut Random) -> Self {
-        let election_ticks = [6, 10, 20][super::random::place(random.below(3))];
+        let election_ticks = [6, 10, 20][super::random::to_usize(random.below(3))];
         let timeout = u64::from(election_ticks) * TICK;
         let mut rate = |low: u64, high: u64| {
             if random.chance(450) { random.between(low, high) } else { 0 }
@@ -74,14 +74,14 @@ impl Plan {
             transfers: rate(often(1), often(8)),
             checkpoints: rate(10, 300),
             bodies: rate(20, 300),
-            voters: [1, 2, 3, 3, 3, 4, 5, 5][super::random::place(random.below(8))],
+            voters: [1, 2, 3, 3, 3, 4, 5, 5][super::random::to_usize(random.below(8))],
             spares: random.below(3),
             election_ticks,
             heartbeat_ticks: if random.chance(500) { 1 } else { 2 },
             length: often(random.between(10, 60)),
             clients: random.between(1, 5),
             keys: random.between(1, 4),
-            batch: [1, 3, 100][super::random::place(random.below(3))],
+            batch: [1, 3, 100][super::random::to_usize(random.below(3))],
             is_torn: random.chance(500),
             is_uneven: random.chance(400),
             slow_disks: random.chance(400),

@@ -31,7 +31,7 @@ impl Random {
 
     pub(super) fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         let count = from.len() as u64;
-        (count > 0).then(|| &from[place(self.below(count))])
+        (count > 0).then(|| &from[to_usize(self.below(count))])
     }
 }
 
@@ -47,6 +47,6 @@ pub(super) fn chain(before: u64, number: u64) -> u64 {
     mix(before.rotate_left(5) ^ mix(number.wrapping_add(0x9e37_79b9_7f4a_7c15)))
 }
 
-pub(super) fn place(number: u64) -> usize {
+pub(super) fn to_usize(number: u64) -> usize {
     usize::try_from(number).expect("it is small")
 }

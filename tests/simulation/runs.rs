@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::plan::IMAGES_FROM;
-use super::world::{Memory, World};
+use super::world::{EventLog, World};
 
 /// The numbers of seeds for `cargo test` and for `scripts/check --release`. Each is enough for
 /// every fault to occur.
@@ -24,7 +24,7 @@ const IMAGE_SEEDS: u64 = 120;
 const THREADS: u64 = 2;
 
 /// One in this many seeds is run twice, to check that the simulation is deterministic.
-const TWICE: u64 = 50;
+const RERUN_EVERY: u64 = 50;
 
 /// Events that must each occur at least once across the seeds.
 const FAULTS: [&str; 32] = [
@@ -76,10 +76,10 @@ const IMAGE_EVENTS: [&str; 7] = [
 /// Runs a seed. Returns its trace hash and event counts, or the failure.
 pub(super) fn run(
     seed: u64,
-    memory: Option<Memory>,
+    event_log: Option<EventLog>,
 ) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        let mut world = World::new(seed, memory);
+        let mut world = World::new(seed, event_log);
         world.run();
         (world.trace, world.counts)
     }));
@@ -92,9 +92,9 @@ pub(super) fn run(
 
 /// Reruns a failed seed to report its last events.
 fn report(seed: u64, text: &str) -> String {
-    let memory: Memory = Rc::new(RefCell::new(VecDeque::new()));
-    drop(run(seed, Some(Rc::clone(&memory))));
-    let events: Vec<String> = memory.borrow().iter().cloned().collect();
+    let event_log: EventLog = Rc::new(RefCell::new(VecDeque::new()));
+    drop(run(seed, Some(Rc::clone(&event_log))));
+    let events: Vec<String> = event_log.borrow().iter().cloned().collect();
     format!("{}\nseed {seed}: {text}\nagain: scripts/simulate --seed {seed}", events.join("\n"))
 }
 
@@ -113,15 +113,15 @@ fn run_many(first: u64, count: u64, time: Duration) -> u64 {
                 return;
             }
             let outcome = run(seed, None);
-            if seed.is_multiple_of(TWICE) && outcome != run(seed, None) {
+            if seed.is_multiple_of(RERUN_EVERY) && outcome != run(seed, None) {
                 let text = "the second run differs from the first".to_owned();
                 failed.lock().expect("no panic in here").push((seed, text));
             }
             match outcome {
                 Ok((_, counts)) => {
                     let mut total = total.lock().expect("no panic in here");
-                    for (what, number) in counts {
-                        *total.entry(what).or_default() += number;
+                    for (event, number) in counts {
+                        *total.entry(event).or_default() += number;
                     }
                 }
                 Err(text) => failed.lock().expect("no panic in here").push((seed, text)),
@@ -147,19 +147,19 @@ fn run_many(first: u64, count: u64, time: Duration) -> u64 {
     seeds
 }
 
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
 /// Always starts at seed 1, so that failures are reproducible.
 #[test]
-fn clusters_keep_the_laws_and_heal() {
+fn clusters_keep_the_invariants_and_converge() {
     run_many(1, SHORT_SEEDS, Duration::ZERO);
 }
 
 #[test]
 #[ignore = "long: scripts/check --release runs it"]
-fn clusters_keep_the_laws_with_more_seeds() {
+fn clusters_keep_the_invariants_with_more_seeds() {
     run_many(1 + SHORT_SEEDS, LONG_SEEDS, Duration::ZERO);
 }
 
@@ -171,16 +171,16 @@ fn disk_images_cause_no_silent_fork() {
 #[test]
 #[ignore = "for scripts/simulate, which says for how long"]
 fn for_as_long_as_told() {
-    if let Some(seed) = setting("SIMULATE_SEED") {
+    if let Some(seed) = env_number("SIMULATE_SEED") {
         let outcome = run(seed, None);
         let text = outcome.as_ref().err().cloned();
         assert!(text.is_none(), "{}", report(seed, &text.unwrap_or_default()));
         println!("seed {seed}: {outcome:?}");
         return;
     }
-    let minutes = setting("SIMULATE_MINUTES").unwrap_or(0);
-    let seeds = setting("SIMULATE_SEEDS").unwrap_or(0);
-    let first = setting("SIMULATE_FIRST").unwrap_or(1_000_000);
-    let first = first + if setting("SIMULATE_IMAGES").is_some() { IMAGES_FROM } else { 0 };
+    let minutes = env_number("SIMULATE_MINUTES").unwrap_or(0);
+    let seeds = env_number("SIMULATE_SEEDS").unwrap_or(0);
+    let first = env_number("SIMULATE_FIRST").unwrap_or(1_000_000);
+    let first = first + if env_number("SIMULATE_IMAGES").is_some() { IMAGES_FROM } else { 0 };
     run_many(first, seeds, Duration::from_secs(60 * minutes));
 }

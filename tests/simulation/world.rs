@@ -43,7 +43,7 @@ const HEALED_TERMS: u64 = 6;
 pub(super) enum Event {
     Tick {
         node: NodeId,
-        life: u64,
+        boot_count: u64,
     },
     Deliver {
         from: NodeId,
@@ -52,27 +52,27 @@ pub(super) enum Event {
     },
     NotDelivered {
         node: NodeId,
-        life: u64,
+        boot_count: u64,
         to: NodeId,
     },
     StateSent {
         node: NodeId,
-        life: u64,
+        boot_count: u64,
         to: NodeId,
         sent: Option<EntryId>,
     },
     DiskDone {
         node: NodeId,
-        life: u64,
+        boot_count: u64,
     },
     Saved {
         node: NodeId,
-        life: u64,
+        boot_count: u64,
         number: u64,
     },
     WriteFailed {
         node: NodeId,
-        life: u64,
+        boot_count: u64,
     },
     Restart {
         machine: usize,
@@ -80,14 +80,14 @@ pub(super) enum Event {
     Client(usize),
     GiveUp {
         client: usize,
-        name: u64,
+        call_id: u64,
     },
     Operator,
-    Handover,
+    ChangeLeader,
     Fault(&'static str),
     Cut((usize, usize)),
-    Mend((usize, usize)),
-    MendAll,
+    Reconnect((usize, usize)),
+    ReconnectAll,
     Heal,
     HasLeader,
     /// Restarts a node after the last write. It must catch up without a further write.
@@ -95,7 +95,7 @@ pub(super) enum Event {
 }
 
 /// Descriptions of the latest events, for the report of a failure.
-pub(super) type Memory = Rc<RefCell<VecDeque<String>>>;
+pub(super) type EventLog = Rc<RefCell<VecDeque<String>>>;
 
 pub(super) struct World {
     pub(super) plan: Plan,
@@ -120,13 +120,13 @@ pub(super) struct World {
     pub(super) counts: BTreeMap<&'static str, u64>,
     /// A hash of all events so far.
     pub(super) trace: u64,
-    memory: Option<Memory>,
+    event_log: Option<EventLog>,
     healed_at: u64,
     healed_term: u64,
 }
 
 impl World {
-    pub(super) fn new(seed: u64, memory: Option<Memory>) -> Self {
+    pub(super) fn new(seed: u64, event_log: Option<EventLog>) -> Self {
         let mut random = Random::new(seed);
         let mut plan = Plan::draw(&mut random);
         if seed >= IMAGES_FROM {
@@ -150,16 +150,16 @@ impl World {
             history: Vec::new(),
             counts: BTreeMap::new(),
             trace: 0,
-            memory,
+            event_log,
             healed_at: 0,
             healed_term: 0,
         };
-        world.found();
+        world.bootstrap();
         world
     }
 
     /// Bootstraps the initial voters. The spare nodes start empty.
-    fn found(&mut self) {
+    fn bootstrap(&mut self) {
         let names: Vec<NodeId> = (0..self.plan.voters).map(|n| format!("{n}.0")).collect();
         let members = Configuration::new(names, []);
         let first = EntryId { term: 1, index: 1 };
@@ -167,8 +167,8 @@ impl World {
         let entry = Entry { serial, ..Entry::new(1, Content::Configuration(members), None) };
         let mut checkpoint = Machine::default();
         checkpoint.apply(first, &entry);
-        self.invariants.found(first, &entry, checkpoint.digest);
-        for machine in 0..super::random::place(self.plan.voters + self.plan.spares) {
+        self.invariants.bootstrap(first, &entry, checkpoint.digest);
+        for machine in 0..super::random::to_usize(self.plan.voters + self.plan.spares) {
             let is_voter = (machine as u64) < self.plan.voters;
             let disk = match is_voter {
                 false => Disk::default(),
@@ -188,12 +188,12 @@ impl World {
         }
         self.plan_faults();
         for client in 0..self.clients.len() {
-            self.at(1, Event::Client(client));
+            self.schedule(1, Event::Client(client));
         }
-        self.at(self.plan.length, Event::Heal);
+        self.schedule(self.plan.length, Event::Heal);
     }
 
-    pub(super) fn at(&mut self, delay: u64, event: Event) {
+    pub(super) fn schedule(&mut self, delay: u64, event: Event) {
         self.sequence += 1;
         self.events.insert((self.now + delay, self.sequence), event);
     }
@@ -205,18 +205,18 @@ impl World {
         );
     }
 
-    pub(super) fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub(super) fn count(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
     }
 
     /// Records an event for the failure report, if recording is on.
     pub(super) fn note(&self, text: impl FnOnce() -> String) {
-        if let Some(memory) = &self.memory {
-            let mut memory = memory.borrow_mut();
-            if memory.len() >= REMEMBERED {
-                memory.pop_front();
+        if let Some(event_log) = &self.event_log {
+            let mut event_log = event_log.borrow_mut();
+            if event_log.len() >= REMEMBERED {
+                event_log.pop_front();
             }
-            memory.push_back(format!("{:>8} {}", self.now, text()));
+            event_log.push_back(format!("{:>8} {}", self.now, text()));
         }
     }
 
@@ -229,7 +229,7 @@ impl World {
             assert!(sequence < EVENTS_MAX, "they talk for ever");
             self.now = time;
             self.trace = chain(chain(self.trace, time), sequence);
-            self.happen(event);
+            self.handle_event(event);
         }
         if self.has_restored_image {
             self.check_agreement_or_report();
@@ -238,54 +238,54 @@ impl World {
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Tick { node, life } => self.tick(&node, life),
+            Event::Tick { node, boot_count } => self.tick(&node, boot_count),
             Event::Deliver { from, to, packet } => self.deliver(from, to, packet),
-            Event::NotDelivered { node, life, to } => {
-                if self.lives(&node, life) {
+            Event::NotDelivered { node, boot_count, to } => {
+                if self.is_same_boot(&node, boot_count) {
                     self.node(&node).reporting.remove(&to);
                     self.node(&node).core().not_delivered(&to);
                     self.settle(&node);
                 }
             }
-            Event::StateSent { node, life, to, sent } => {
-                if self.lives(&node, life) {
+            Event::StateSent { node, boot_count, to, sent } => {
+                if self.is_same_boot(&node, boot_count) {
                     self.node(&node).core().snapshot_ended(&to, sent);
                     self.settle(&node);
                 }
             }
-            Event::DiskDone { node, life } => {
-                if self.lives(&node, life) {
+            Event::DiskDone { node, boot_count } => {
+                if self.is_same_boot(&node, boot_count) {
                     self.disk_done(&node);
                 }
             }
-            Event::Saved { node, life, number } => {
-                if self.lives(&node, life) {
+            Event::Saved { node, boot_count, number } => {
+                if self.is_same_boot(&node, boot_count) {
                     self.note(|| format!("{node} hears that {number} is saved"));
                     self.node(&node).core().saved(number);
-                    self.tell_compacted(&node);
+                    self.report_compaction(&node);
                     self.settle(&node);
                 }
             }
-            Event::WriteFailed { node, life } => {
-                if self.lives(&node, life) {
+            Event::WriteFailed { node, boot_count } => {
+                if self.is_same_boot(&node, boot_count) {
                     self.write_failed(&node);
                 }
             }
             Event::Restart { machine } => self.restart(machine),
-            Event::Client(client) => self.client_asks(client),
-            Event::GiveUp { client, name } => self.client_gives_up(client, name),
-            Event::Operator => self.operator_asks(),
-            Event::Handover => self.hand_over(),
+            Event::Client(client) => self.start_call(client),
+            Event::GiveUp { client, call_id } => self.client_gives_up(client, call_id),
+            Event::Operator => self.change_membership(),
+            Event::ChangeLeader => self.change_leader(),
             Event::Fault(kind) => self.fault(kind),
             Event::Cut(link) => {
                 if !self.is_healing {
                     self.cuts.0.insert(link);
                 }
             }
-            Event::Mend(link) => drop(self.cuts.0.remove(&link)),
-            Event::MendAll => self.cuts.0.clear(),
+            Event::Reconnect(link) => drop(self.cuts.0.remove(&link)),
+            Event::ReconnectAll => self.cuts.0.clear(),
             Event::Heal => self.heal(),
             Event::HasLeader if self.has_restored_image => {}
             Event::HasLeader => self.check_leader(),
@@ -294,8 +294,8 @@ impl World {
     }
 
     /// Whether the node is up and has not restarted since `boot_count` was read.
-    pub(super) fn lives(&self, id: &NodeId, life: u64) -> bool {
-        self.nodes.get(id).is_some_and(|node| node.life == life && node.is_up())
+    pub(super) fn is_same_boot(&self, id: &NodeId, boot_count: u64) -> bool {
+        self.nodes.get(id).is_some_and(|node| node.boot_count == boot_count && node.is_up())
     }
 
     pub(super) fn node(&mut self, id: &NodeId) -> &mut Node {
@@ -303,7 +303,7 @@ impl World {
     }
 
     pub(super) fn any_machine(&mut self) -> usize {
-        super::random::place(self.random.below(self.machines.len() as u64))
+        super::random::to_usize(self.random.below(self.machines.len() as u64))
     }
 
     /// Whether the clients have stopped sending, near the end of the run.
@@ -316,15 +316,15 @@ impl World {
         let plan = self.plan.clone();
         let node = self.node(id);
         node.boot(&plan, seed);
-        let (life, interval) = (node.life, node.interval);
+        let (boot_count, interval) = (node.boot_count, node.interval);
         let first = self.random.between(1, interval);
         self.note(|| format!("{id} starts"));
-        self.at(first, Event::Tick { node: id.clone(), life });
+        self.schedule(first, Event::Tick { node: id.clone(), boot_count });
         self.settle(id);
     }
 
-    fn tick(&mut self, id: &NodeId, life: u64) {
-        if !self.lives(id, life) {
+    fn tick(&mut self, id: &NodeId, boot_count: u64) {
+        if !self.is_same_boot(id, boot_count) {
             return;
         }
         let now = self.now;
@@ -333,14 +333,14 @@ impl World {
         let interval = if is_healing { TICK } else { node.interval };
         let paused = node.paused_until.saturating_sub(now);
         if paused > 0 {
-            self.at(paused, Event::Tick { node: id.clone(), life });
+            self.schedule(paused, Event::Tick { node: id.clone(), boot_count });
             return;
         }
         node.ticks += 1;
         node.core().tick();
         self.settle(id);
         self.check_contact(id);
-        self.at(interval, Event::Tick { node: id.clone(), life });
+        self.schedule(interval, Event::Tick { node: id.clone(), boot_count });
         self.rejoin_if_forked(id);
     }
 
@@ -361,11 +361,11 @@ impl World {
             }
         }
         self.healed_term = self.highest_term();
-        self.at(HEALED_LEADER * self.plan.timeout(), Event::HasLeader);
-        self.at((HEALED_QUIET + 3) * self.plan.timeout(), Event::LastRestart);
-        self.at(1, Event::Operator);
+        self.schedule(HEALED_LEADER * self.plan.timeout(), Event::HasLeader);
+        self.schedule((HEALED_QUIET + 3) * self.plan.timeout(), Event::LastRestart);
+        self.schedule(1, Event::Operator);
         for client in 0..self.clients.len() {
-            self.at(1, Event::Client(client));
+            self.schedule(1, Event::Client(client));
         }
     }
 
@@ -416,8 +416,11 @@ impl World {
         for member in core.configuration().members().filter(|member| !dead.contains(member)) {
             let node = &self.nodes[member];
             let core = node.core.as_ref().expect("all run");
-            let found = (core.last(), core.commit(), node.state.applied, node.state.digest);
-            assert!(found == expected, "{member} has {found:?}, and the leader {id} {expected:?}");
+            let actual = (core.last(), core.commit(), node.state.applied, node.state.digest);
+            assert!(
+                actual == expected,
+                "{member} has {actual:?}, and the leader {id} {expected:?}"
+            );
             assert!(node.state.registers == leader.state.registers, "{member} differs from {id}");
         }
         let terms = self.highest_term() - self.healed_term;

@@ -81,11 +81,11 @@ fn golden() -> Golden {
 }
 
 #[test]
-fn a_segment_of_format_1_is_read_and_written_alike() {
-    let folder = tempfile::tempdir().unwrap();
+fn segments_are_read_and_written_in_format_1() {
+    let dir = tempfile::tempdir().unwrap();
     let golden = golden();
-    fs::write(folder.path().join(NAME), &golden.bytes).unwrap();
-    let (mut log, recovered) = open(folder.path(), exact());
+    fs::write(dir.path().join(NAME), &golden.bytes).unwrap();
+    let (mut log, recovered) = open(dir.path(), no_preallocation());
     assert_eq!(recovered.hard_state, hard_state(5, ""));
     assert_eq!((recovered.start, recovered.last), (id(3, 7), id(4, 9)));
     assert_eq!(recovered.terms, [id(3, 7), id(4, 9)]);
@@ -103,27 +103,27 @@ fn a_segment_of_format_1_is_read_and_written_alike() {
     log.set_hard_state(&hard_state(6, "n2"));
     log.append(&command(6, 10, "x"));
     log.sync().unwrap();
-    assert_eq!(fs::read(folder.path().join(NAME)).unwrap(), longer.bytes);
+    assert_eq!(fs::read(dir.path().join(NAME)).unwrap(), longer.bytes);
 }
 
 #[test]
 fn a_reset_record_is_read() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut golden = golden();
     let synced = golden.bytes.len() as u64;
     golden.record(5, (8, 100), synced, b"");
     golden.record(17, (8, 101), synced, b"first");
-    fs::write(folder.path().join(NAME), &golden.bytes).unwrap();
-    let (log, recovered) = open(folder.path(), exact());
+    fs::write(dir.path().join(NAME), &golden.bytes).unwrap();
+    let (log, recovered) = open(dir.path(), no_preallocation());
     assert_eq!((recovered.start, recovered.last), (id(8, 100), id(8, 101)));
     assert_eq!(entries(&log), [command(8, 101, "first")]);
 }
 
 #[test]
-fn a_new_segment_has_the_same_head_but_for_its_salt() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(open(folder.path(), exact()));
-    let (name, bytes) = only_file(&image(folder.path()));
+fn a_new_segment_has_the_documented_head_with_a_random_salt() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open(dir.path(), no_preallocation()));
+    let (name, bytes) = only_file(&image(dir.path()));
     assert_eq!(name, "0000000001-00000000000000000001.log");
     let salt = u32::from_le_bytes(bytes[56..60].try_into().unwrap());
     let mut golden = Golden { bytes: Vec::new(), chain: 0, salt };
@@ -134,9 +134,9 @@ fn a_new_segment_has_the_same_head_but_for_its_salt() {
 }
 
 #[test]
-fn a_newer_format_is_refused_and_said() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join(NAME), Golden::opening(2).bytes).unwrap();
-    let error = Log::open(folder.path(), exact()).unwrap_err();
+fn a_newer_format_is_refused_with_its_version() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join(NAME), Golden::opening(2).bytes).unwrap();
+    let error = Log::open(dir.path(), no_preallocation()).unwrap_err();
     assert!(matches!(error, OpenError::Version { version: 2, .. }), "{error}");
 }

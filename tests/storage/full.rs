@@ -6,7 +6,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::storage::support::*;
 use crate::support::alone;
 
-fn limit(bytes: Option<u64>) {
+fn set_file_size_limit(bytes: Option<u64>) {
     let maximum = getrlimit(Resource::Fsize).maximum;
     setrlimit(Resource::Fsize, Rlimit { current: bytes, maximum }).expect("it can be lowered");
 }
@@ -16,31 +16,31 @@ fn is_full(result: &Result<(), LogError>) -> bool {
 }
 
 #[test]
-fn a_full_disk_drops_the_batch_and_no_more() {
+fn a_full_disk_drops_only_the_current_batch() {
     alone(|| {
         // Without a handler, SIGXFSZ would kill the process.
         let flag = std::sync::Arc::default();
         signal_hook::flag::register(25, flag).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let (mut log, _) = open(folder.path(), exact());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, _) = open(dir.path(), no_preallocation());
         log.set_hard_state(&hard_state(1, "n1"));
         for index in 1..=5 {
             log.append(&entry(1, index));
         }
         log.sync().unwrap();
-        let before = image(folder.path());
+        let before = image(dir.path());
         let length = only_file(&before).1.len() as u64;
 
         // Leave space for only the first record of the batch.
-        limit(Some(length + 100));
+        set_file_size_limit(Some(length + 100));
         for _ in 0..2 {
             log.truncate_from(5);
-            log.append(&sized(2, 5, 10));
-            log.append(&sized(2, 6, 500));
+            log.append(&sized_entry(2, 5, 10));
+            log.append(&sized_entry(2, 6, 500));
             log.set_hard_state(&hard_state(2, "n2"));
             assert_eq!(log.last(), id(2, 6));
             assert!(is_full(&log.sync()));
-            unchanged(&log, &before, folder.path());
+            assert_unchanged(&log, &before, dir.path());
         }
         assert!(is_full(&{
             for index in 6..=8 {
@@ -48,21 +48,21 @@ fn a_full_disk_drops_the_batch_and_no_more() {
             }
             log.reset(id(3, 50))
         }));
-        unchanged(&log, &before, folder.path());
+        assert_unchanged(&log, &before, dir.path());
 
-        limit(None);
+        set_file_size_limit(None);
         log.append(&entry(3, 6));
         log.sync().unwrap();
         drop(log);
-        let (log, recovered) = open(folder.path(), exact());
+        let (log, recovered) = open(dir.path(), no_preallocation());
         assert_eq!(recovered.cut, None);
         assert_eq!(recovered.hard_state, hard_state(1, "n1"));
         assert_eq!((log.last(), entries(&log).len()), (id(3, 6), 6));
     });
 }
 
-fn unchanged(log: &Log, before: &Image, folder: &std::path::Path) {
-    assert_eq!(image(folder), *before, "the file");
+fn assert_unchanged(log: &Log, before: &Image, dir: &std::path::Path) {
+    assert_eq!(image(dir), *before, "the file");
     assert_eq!(log.last(), id(1, 5), "the end");
     assert_eq!(log.hard_state(), &hard_state(1, "n1"), "the hard state");
     let expected: Vec<_> = (1..=5).map(|index| entry(1, index)).collect();

@@ -18,20 +18,23 @@ impl Model {
         self.entries.last().map_or(self.start, |entry| entry.id)
     }
 
-    fn check(&self, log: &Log, what: &str) {
-        assert_eq!((log.start(), log.last()), (self.start, self.last()), "{what}");
-        assert_eq!(log.hard_state(), &self.hard_state, "{what}");
-        assert_eq!(entries(log), self.entries, "{what}");
-        assert_eq!(log.term_at(self.start.index), Some(self.start.term), "{what}");
+    fn check(&self, log: &Log, context: &str) {
+        assert_eq!((log.start(), log.last()), (self.start, self.last()), "{context}");
+        assert_eq!(log.hard_state(), &self.hard_state, "{context}");
+        assert_eq!(entries(log), self.entries, "{context}");
+        assert_eq!(log.term_at(self.start.index), Some(self.start.term), "{context}");
         for entry in &self.entries {
-            assert_eq!(log.term_at(entry.id.index), Some(entry.id.term), "{what}");
-            assert_eq!(log.read(entry.id.index).expect("it is held"), *entry, "{what}");
+            assert_eq!(log.term_at(entry.id.index), Some(entry.id.term), "{context}");
+            assert_eq!(log.read(entry.id.index).expect("it is held"), *entry, "{context}");
         }
-        assert_eq!(log.term_at(self.last().index + 1), None, "{what}");
-        assert!(matches!(log.read(self.last().index + 1), Err(ReadError::Absent { .. })), "{what}");
+        assert_eq!(log.term_at(self.last().index + 1), None, "{context}");
+        assert!(
+            matches!(log.read(self.last().index + 1), Err(ReadError::Absent { .. })),
+            "{context}"
+        );
         if self.start.index > 0 {
             let before = log.read(self.start.index);
-            assert!(matches!(before, Err(ReadError::Compacted { .. })), "{what}");
+            assert!(matches!(before, Err(ReadError::Compacted { .. })), "{context}");
         }
     }
 }
@@ -76,41 +79,44 @@ fn step(log: &mut Log, model: &mut Model, term: &mut u64, random: &mut Random) -
 }
 
 #[test]
-fn the_log_is_a_list() {
+fn the_log_agrees_with_an_in_memory_model() {
     let mut segments_max = 0;
     for seed in 0..30 {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut random = Random::new(seed);
         let options = Options {
             segment_bytes: 200 + random.below(3000),
             ahead_bytes: random.below(3) * 500,
             recent_bytes_max: usize::try_from(random.below(2000)).unwrap(),
         };
-        let (mut log, _) = open(folder.path(), options.clone());
+        let (mut log, _) = open(dir.path(), options.clone());
         let mut model = Model::default();
         let mut synced = model.clone();
         let mut term = 1;
         for turn in 0..300 {
-            let what = format!("seed {seed}, turn {turn}");
+            let context = format!("seed {seed}, turn {turn}");
             if step(&mut log, &mut model, &mut term, &mut random) {
                 synced = model.clone();
             }
             if random.is_chance(10) {
-                model.check(&log, &what);
+                model.check(&log, &context);
             }
             if random.is_chance(3) {
                 // Reopening drops unsynced changes, so the log's start may move back.
                 drop(log);
-                (log, _) = open(folder.path(), options.clone());
+                (log, _) = open(dir.path(), options.clone());
                 // An unsynced compaction persists only for whole deleted segments.
-                assert!(log.start().index <= model.start.index.max(synced.start.index), "{what}");
+                assert!(
+                    log.start().index <= model.start.index.max(synced.start.index),
+                    "{context}"
+                );
                 log.compact(synced.start.max(log.start())).unwrap();
                 synced.entries.retain(|entry| entry.id.index > log.start().index);
                 synced.start = log.start();
                 model = synced.clone();
-                model.check(&log, &what);
+                model.check(&log, &context);
             }
-            segments_max = segments_max.max(image(folder.path()).len());
+            segments_max = segments_max.max(image(dir.path()).len());
         }
     }
     assert!(segments_max > 3, "{segments_max}");

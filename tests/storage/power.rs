@@ -44,7 +44,7 @@ fn write_batch(log: &mut Log, random: &mut Random, held: &mut Vec<Entry>, term: 
     log.set_hard_state(&state);
     for _ in 0..=random.below(6) {
         let length = random.below_size(1500);
-        let entry = sized(term, held.len() as u64 + 1, length);
+        let entry = sized_entry(term, held.len() as u64 + 1, length);
         log.append(&entry);
         held.push(entry);
     }
@@ -52,46 +52,46 @@ fn write_batch(log: &mut Log, random: &mut Random, held: &mut Vec<Entry>, term: 
     state
 }
 
-fn check(folder: &std::path::Path, promise: &SyncedState, after: &SyncedState, seed: u64) {
+fn check(dir: &std::path::Path, before: &SyncedState, after: &SyncedState, seed: u64) {
     let options = Options { ahead_bytes: 1000, ..Options::default() };
-    let (mut log, recovered) = open(folder, options.clone());
+    let (mut log, recovered) = open(dir, options.clone());
     let held = entries(&log);
     // All synced entries survive, unless the batch's truncation reached the disk.
-    let is_old = held.starts_with(&promise.synced);
-    let common = promise.synced.iter().zip(&after.synced).take_while(|(a, b)| a == b).count();
+    let is_old = held.starts_with(&before.synced);
+    let common = before.synced.iter().zip(&after.synced).take_while(|(a, b)| a == b).count();
     let is_new = held.len() >= common && after.synced.starts_with(&held);
     assert!(is_old || is_new, "seed {seed}: something synced is gone or changed");
-    if is_old && held.len() > promise.synced.len() {
+    if is_old && held.len() > before.synced.len() {
         assert!(is_new, "seed {seed}: an entry nobody wrote");
     }
     let state = &recovered.hard_state;
-    assert!(*state == promise.hard_state || *state == after.hard_state, "seed {seed}: {state:?}");
+    assert!(*state == before.hard_state || *state == after.hard_state, "seed {seed}: {state:?}");
     // After another write and a reopen, the lost part of the batch must not reappear.
-    let next = sized(99, held.len() as u64 + 1, 700);
+    let next = sized_entry(99, held.len() as u64 + 1, 700);
     log.append(&next);
     log.sync().expect("there is room");
     drop(log);
-    let (log, recovered) = open(folder, options);
+    let (log, recovered) = open(dir, options);
     assert_eq!(recovered.cut, None, "seed {seed}");
     assert_eq!(entries(&log), [held, vec![next]].concat(), "seed {seed}");
 }
 
 #[test]
-fn nothing_synced_is_lost_and_nothing_changed_by_any_power_cut() {
+fn no_power_cut_loses_or_changes_synced_entries() {
     let work = tempfile::tempdir().unwrap();
     let cut = tempfile::tempdir().unwrap();
     let mut images = 0;
     for seed in 0..30 {
         let mut random = Random::new(seed);
-        let folder = work.path().join(seed.to_string());
+        let dir = work.path().join(seed.to_string());
         let ahead_bytes = if seed % 2 == 0 { 0 } else { 8 << 10 };
-        let (mut log, _) = open(&folder, Options { ahead_bytes, ..Options::default() });
+        let (mut log, _) = open(&dir, Options { ahead_bytes, ..Options::default() });
         let mut held = Vec::new();
         let mut before = SyncedState { synced: Vec::new(), hard_state: HardState::default() };
         for term in 1..=10 {
-            let (name, old) = only_file(&image(&folder));
+            let (name, old) = only_file(&image(&dir));
             let hard_state = write_batch(&mut log, &mut random, &mut held, term);
-            let (_, new) = only_file(&image(&folder));
+            let (_, new) = only_file(&image(&dir));
             let after = SyncedState { synced: held.clone(), hard_state };
             for _ in 0..8 {
                 let bytes = torn(&old, &new, &mut random);
@@ -107,22 +107,22 @@ fn nothing_synced_is_lost_and_nothing_changed_by_any_power_cut() {
 
 #[test]
 fn a_lost_sector_before_the_last_batch_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut log, _) = open(folder.path(), exact());
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = open(dir.path(), no_preallocation());
     let mut ends = Vec::new();
     for index in 1..=3 {
-        log.append(&sized(1, index, 3000));
+        log.append(&sized_entry(1, index, 3000));
         log.sync().unwrap();
-        ends.push(only_file(&image(folder.path())).1.len());
+        ends.push(only_file(&image(dir.path())).1.len());
     }
     drop(log);
-    let (name, bytes) = only_file(&image(folder.path()));
+    let (name, bytes) = only_file(&image(dir.path()));
     for from in (0..bytes.len()).step_by(SECTOR) {
         let mut lost = bytes.clone();
         let to = (from + SECTOR).min(lost.len());
         lost[from..to].fill(0);
-        restore(folder.path(), &[(name.clone(), lost)].into());
-        let opened = Log::open(folder.path(), exact());
+        restore(dir.path(), &[(name.clone(), lost)].into());
+        let opened = Log::open(dir.path(), no_preallocation());
         // Only the last batch's first header proves the earlier sync, so detection needs it intact.
         assert_eq!(is_damaged(&opened), to <= ends[1], "sector at {from}");
     }

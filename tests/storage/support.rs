@@ -12,12 +12,12 @@ use quorlite::storage::{Entry, Log, OpenError, Options, Recovered};
 pub(crate) type Image = BTreeMap<String, Vec<u8>>;
 
 /// Options without preallocation, so that a file holds only records.
-pub(crate) fn exact() -> Options {
+pub(crate) fn no_preallocation() -> Options {
     Options { ahead_bytes: 0, ..Options::default() }
 }
 
 /// Options with segments so small that a new one begins every few entries.
-pub(crate) fn tiny() -> Options {
+pub(crate) fn tiny_segments() -> Options {
     Options { segment_bytes: 600, ahead_bytes: 128, recent_bytes_max: 300 }
 }
 
@@ -28,10 +28,10 @@ pub(crate) fn id(term: Term, index: Index) -> EntryId {
 /// Builds an entry whose body is derived from its id, so that changes are detectable.
 pub(crate) fn entry(term: Term, index: Index) -> Entry {
     let length = usize::try_from(index * 7 % 60).expect("a small number");
-    sized(term, index, length)
+    sized_entry(term, index, length)
 }
 
-pub(crate) fn sized(term: Term, index: Index, length: usize) -> Entry {
+pub(crate) fn sized_entry(term: Term, index: Index, length: usize) -> Entry {
     let kind = match index % 5 {
         0 => EntryKind::Membership,
         1 => EntryKind::Noop,
@@ -45,8 +45,8 @@ pub(crate) fn hard_state(term: Term, vote: &str) -> HardState {
     HardState { term, vote: (!vote.is_empty()).then(|| vote.to_owned()) }
 }
 
-pub(crate) fn open(folder: &Path, options: Options) -> (Log, Recovered) {
-    Log::open(folder, options).expect("the log opens")
+pub(crate) fn open(dir: &Path, options: Options) -> (Log, Recovered) {
+    Log::open(dir, options).expect("the log opens")
 }
 
 /// Returns all entries that are not compacted.
@@ -63,25 +63,25 @@ pub(crate) fn entries(log: &Log) -> Vec<Entry> {
 }
 
 /// Reads all files in the directory.
-pub(crate) fn image(folder: &Path) -> Image {
+pub(crate) fn image(dir: &Path) -> Image {
     let mut files = Image::new();
-    for found in fs::read_dir(folder).expect("the folder is there") {
-        let found = found.expect("it can be listed");
-        let name = found.file_name().into_string().expect("names are plain");
-        files.insert(name, fs::read(found.path()).expect("the file can be read"));
+    for entry in fs::read_dir(dir).expect("the folder is there") {
+        let entry = entry.expect("it can be listed");
+        let name = entry.file_name().into_string().expect("names are plain");
+        files.insert(name, fs::read(entry.path()).expect("the file can be read"));
     }
     files
 }
 
 /// Makes the directory hold exactly the files of `image`.
-pub(crate) fn restore(folder: &Path, image: &Image) {
-    for name in self::image(folder).into_keys() {
+pub(crate) fn restore(dir: &Path, image: &Image) {
+    for name in self::image(dir).into_keys() {
         if !image.contains_key(&name) {
-            fs::remove_file(folder.join(name)).expect("it can be removed");
+            fs::remove_file(dir.join(name)).expect("it can be removed");
         }
     }
     for (name, bytes) in image {
-        fs::write(folder.join(name), bytes).expect("it can be written");
+        fs::write(dir.join(name), bytes).expect("it can be written");
     }
 }
 

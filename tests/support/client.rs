@@ -11,9 +11,9 @@ use std::time::Duration;
 use serde_json::Value;
 
 /// Default read and write timeout.
-const SILENCE_MAX: Duration = Duration::from_secs(180);
+const IO_TIMEOUT: Duration = Duration::from_secs(180);
 
-const CONNECT_MAX: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a response body is delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +38,8 @@ pub(crate) struct Head {
 impl Head {
     /// Returns the first header with this name, ignoring case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let found = self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.as_str())
+        let header = self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        header.map(|(_, value)| value.as_str())
     }
 }
 
@@ -94,24 +94,24 @@ pub(crate) struct Client {
 impl Client {
     /// Connects with the default timeout.
     pub(crate) fn connect(address: SocketAddr) -> io::Result<Self> {
-        Self::connect_within(address, SILENCE_MAX)
+        Self::connect_within(address, IO_TIMEOUT)
     }
 
     /// Connects with this read and write timeout.
-    pub(crate) fn connect_within(address: SocketAddr, silence_max: Duration) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, silence_max.min(CONNECT_MAX))?;
-        Self::over(stream, address, silence_max)
+    pub(crate) fn connect_within(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let stream = TcpStream::connect_timeout(&address, timeout.min(CONNECT_TIMEOUT))?;
+        Self::with_timeout(stream, address, timeout)
     }
 
     /// Wraps an existing connection to `address`.
-    pub(crate) fn of(stream: TcpStream, address: SocketAddr) -> io::Result<Self> {
-        Self::over(stream, address, SILENCE_MAX)
+    pub(crate) fn from_stream(stream: TcpStream, address: SocketAddr) -> io::Result<Self> {
+        Self::with_timeout(stream, address, IO_TIMEOUT)
     }
 
-    fn over(stream: TcpStream, address: SocketAddr, silence_max: Duration) -> io::Result<Self> {
+    fn with_timeout(stream: TcpStream, address: SocketAddr, timeout: Duration) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(silence_max))?;
-        stream.set_write_timeout(Some(silence_max))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         Ok(Self { stream: BufReader::new(stream), host: address.to_string() })
     }
 
@@ -166,7 +166,7 @@ impl Client {
     /// Reads the response head for a request with this method, skipping `100 Continue`.
     pub(crate) fn head(&mut self, method: &str) -> io::Result<Head> {
         loop {
-            let mut head = self.one_head()?;
+            let mut head = self.read_head()?;
             if head.status != 100 {
                 head.framing = framing(&head, method)?;
                 return Ok(head);
@@ -174,7 +174,7 @@ impl Client {
         }
     }
 
-    fn one_head(&mut self) -> io::Result<Head> {
+    fn read_head(&mut self) -> io::Result<Head> {
         let first = self.line()?;
         let status = first.split(' ').nth(1).and_then(|code| code.parse().ok());
         let status = status.ok_or_else(|| invalid(&first))?;
@@ -193,7 +193,7 @@ impl Client {
     pub(crate) fn body(&mut self, head: &Head, sink: &mut dyn Write) -> io::Result<u64> {
         match head.framing {
             Framing::None => Ok(0),
-            Framing::Length(length) => self.exactly(length, sink),
+            Framing::Length(length) => self.copy_exact(length, sink),
             Framing::Close => io::copy(&mut self.stream, sink),
             Framing::Chunked => {
                 let mut total = 0;
@@ -201,7 +201,7 @@ impl Client {
                     let line = self.line()?;
                     let size = line.split(';').next().unwrap_or_default();
                     let size = u64::from_str_radix(size, 16).map_err(|_| invalid(&line))?;
-                    total += self.exactly(size, sink)?;
+                    total += self.copy_exact(size, sink)?;
                     if !self.line()?.is_empty() {
                         return Err(invalid("no line end after a chunk"));
                     }
@@ -213,7 +213,7 @@ impl Client {
         }
     }
 
-    fn exactly(&mut self, length: u64, sink: &mut dyn Write) -> io::Result<u64> {
+    fn copy_exact(&mut self, length: u64, sink: &mut dyn Write) -> io::Result<u64> {
         let copied = io::copy(&mut self.stream.by_ref().take(length), sink)?;
         if copied == length {
             return Ok(copied);
@@ -252,7 +252,7 @@ fn invalid(what: &str) -> Error {
 /// an error.
 pub(crate) fn exchange(address: SocketAddr, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(SILENCE_MAX))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.write_all(bytes)?;
     let mut answer = Vec::new();
     match stream.read_to_end(&mut answer) {

@@ -11,7 +11,9 @@ pub(crate) fn database_in(directory: &Path) -> PathBuf {
         .map(|entry| entry.expect("it can be read").path())
         .filter(|path| path.extension().is_some_and(|ending| ending == "sqlite"))
         .collect();
-    paths.sort_by_key(|path| path.metadata().and_then(|found| found.modified()).expect("times"));
+    paths.sort_by_key(|path| {
+        path.metadata().and_then(|metadata| metadata.modified()).expect("times")
+    });
     paths.pop().expect("there is a database")
 }
 
@@ -30,17 +32,17 @@ pub(crate) fn count_text(path: &Path, text: &str) -> usize {
 
 pub(crate) fn offsets_of(path: &Path, text: &str) -> Vec<usize> {
     let bytes = fs::read(path).expect("it can be read");
-    let places = bytes.windows(text.len()).enumerate();
-    places.filter(|(_, found)| *found == text.as_bytes()).map(|(at, _)| at).collect()
+    let windows = bytes.windows(text.len()).enumerate();
+    windows.filter(|(_, window)| *window == text.as_bytes()).map(|(at, _)| at).collect()
 }
 
 /// Flips a bit in the last byte of each occurrence of `text`. Returns the number of occurrences.
 pub(crate) fn flip_text(path: &Path, text: &str) -> usize {
-    let places = offsets_of(path, text);
-    for at in &places {
+    let offsets = offsets_of(path, text);
+    for at in &offsets {
         flip(path, at + text.len() - 1);
     }
-    places.len()
+    offsets.len()
 }
 
 /// Flips a bit of the byte at `at`.
@@ -76,7 +78,7 @@ pub(crate) fn erase_log_from(directory: &Path, text: &str, byte: u8) {
 /// Drops the unsynced end of `mark.spare`, which records the states of the WAL since the last
 /// checkpoint, as a power cut may. Recovery then cannot use the WAL in place of the Raft log,
 /// whether or not the node had time to write to the WAL.
-pub(crate) fn lose_proof_of_wal(directory: &Path) {
+pub(crate) fn lose_wal_states(directory: &Path) {
     let path = directory.join("db/mark.spare");
     shorten(&path, offsets_of(&path, "\n").get(1).map_or(0, |end| end + 1));
 }
@@ -89,5 +91,5 @@ pub(crate) fn shorten(path: &Path, length: usize) {
 }
 
 fn modified(file: &File) -> std::time::SystemTime {
-    file.metadata().and_then(|found| found.modified()).expect("the system keeps times")
+    file.metadata().and_then(|metadata| metadata.modified()).expect("the system keeps times")
 }

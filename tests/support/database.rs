@@ -24,12 +24,12 @@ pub(crate) fn open(path: &Path) -> Connection {
 }
 
 /// Asserts that the file passes `PRAGMA integrity_check`.
-pub(crate) fn assert_sound(path: &Path) {
+pub(crate) fn assert_intact(path: &Path) {
     let connection = open(path);
-    let found: String = connection
+    let result: String = connection
         .query_row("PRAGMA integrity_check", [], |row| row.get(0))
         .unwrap_or_else(|error| panic!("{path:?}: {error}"));
-    assert_eq!(found, "ok", "integrity_check of {path:?}");
+    assert_eq!(result, "ok", "integrity_check of {path:?}");
 }
 
 /// Returns the rows of a query, formatted so that distinct values never look equal.
@@ -37,14 +37,14 @@ pub(crate) fn rows(connection: &Connection, sql: &str) -> Vec<String> {
     let mut statement = connection.prepare(sql).unwrap_or_else(|error| panic!("{sql}: {error}"));
     let columns = statement.column_count();
     let mut rows = statement.query([]).unwrap_or_else(|error| panic!("{sql}: {error}"));
-    let mut found = Vec::new();
+    let mut formatted = Vec::new();
     while let Some(row) = rows.next().unwrap_or_else(|error| panic!("{sql}: {error}")) {
         let values: Vec<String> = (0..columns)
             .map(|column| format!("{:?}", row.get_unwrap::<_, Value>(column)))
             .collect();
-        found.push(values.join("|"));
+        formatted.push(values.join("|"));
     }
-    found
+    formatted
 }
 
 /// Returns all user-visible content of a database as lines for comparison.
@@ -66,9 +66,9 @@ pub(crate) fn contents(path: &Path) -> Vec<String> {
         statement.query_map([], |row| row.get(0)).expect("names are text").collect();
     for name in names.expect("names are text") {
         let quoted = name.replace('"', "\"\"");
-        let mut found = rows(&connection, &format!("SELECT * FROM \"{quoted}\""));
-        found.sort();
-        lines.extend(found.into_iter().map(|row| format!("{name}: {row}")));
+        let mut table_rows = rows(&connection, &format!("SELECT * FROM \"{quoted}\""));
+        table_rows.sort();
+        lines.extend(table_rows.into_iter().map(|row| format!("{name}: {row}")));
     }
     lines
 }

@@ -9,27 +9,27 @@ use super::skipping::skip;
 
 /// A mounted tmpfs, unmounted on drop.
 pub(crate) struct Disk {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Disk {
     /// Mounts a tmpfs. Prints the reason and returns `None` if that fails.
     pub(crate) fn mount(megabytes: u32) -> Option<Self> {
-        let folder = tempfile::tempdir().expect("a temporary directory can be made");
+        let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])
-            .arg(folder.path())
+            .arg(dir.path())
             .output();
         let is_mounted = status.as_ref().is_ok_and(|output| output.status.success());
         if !is_mounted {
             skip(&format!("a tmpfs cannot be mounted here (needs root): {status:?}"));
             return None;
         }
-        Some(Self { folder })
+        Some(Self { dir })
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     /// Returns the free space in bytes.

@@ -11,7 +11,7 @@ const SOURCE: &str = include_str!("faults.c");
 
 /// The preloaded library, compiled once for all servers of a test.
 pub(crate) struct Faults {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 /// A fault to inject into one server.
@@ -73,33 +73,33 @@ impl Fault {
 impl Faults {
     /// Compiles the library.
     pub(crate) fn prepare() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory can be made");
-        let source = folder.path().join("faults.c");
+        let dir = tempfile::tempdir().expect("a temporary directory can be made");
+        let source = dir.path().join("faults.c");
         fs::write(&source, SOURCE).expect("the source can be written");
         let status = Command::new("cc")
             .args(["-O2", "-shared", "-fPIC", "-o"])
-            .arg(folder.path().join("faults.so"))
+            .arg(dir.path().join("faults.so"))
             .arg(&source)
             .arg("-ldl")
             .status();
         assert!(status.is_ok_and(|status| status.success()), "cc compiles tests/support/faults.c");
-        Self { folder }
+        Self { dir }
     }
 
     /// Returns the environment variables that enable faults for the server `name`.
     pub(crate) fn environment(&self, name: &str) -> [(String, String); 2] {
-        let folder = self.of(name);
-        fs::create_dir_all(&folder).expect("a folder can be made");
+        let dir = self.fault_dir(name);
+        fs::create_dir_all(&dir).expect("a folder can be made");
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         [
-            ("LD_PRELOAD".to_owned(), text(self.folder.path().join("faults.so"))),
-            ("FAULTS_FOLDER".to_owned(), text(folder)),
+            ("LD_PRELOAD".to_owned(), text(self.dir.path().join("faults.so"))),
+            ("FAULTS_FOLDER".to_owned(), text(dir)),
         ]
     }
 
     /// Starts a fault on the server `name`.
     pub(crate) fn begin(&self, name: &str, fault: Fault) {
-        let path = self.of(name).join(fault.name());
+        let path = self.fault_dir(name).join(fault.name());
         let new = path.with_extension("new");
         fs::write(&new, fault.text()).expect("a file can be written");
         fs::rename(&new, &path).expect("a file can be renamed");
@@ -107,17 +107,17 @@ impl Faults {
 
     /// Whether [`Fault::Held`] has blocked a sync of the server `name`.
     pub(crate) fn is_holding(&self, name: &str) -> bool {
-        self.of(name).join("holding").exists()
+        self.fault_dir(name).join("holding").exists()
     }
 
     /// Ends all faults on the server `name`.
     pub(crate) fn end(&self, name: &str) {
-        for entry in fs::read_dir(self.of(name)).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(self.fault_dir(name)).into_iter().flatten().flatten() {
             fs::remove_file(entry.path()).expect("one's own file can be removed");
         }
     }
 
-    fn of(&self, name: &str) -> PathBuf {
-        Path::new(self.folder.path()).join(name)
+    fn fault_dir(&self, name: &str) -> PathBuf {
+        Path::new(self.dir.path()).join(name)
     }
 }

@@ -27,7 +27,7 @@ const VOLATILE: [(&str, &str); 6] = [
 const VOLATILE_HEADERS: [&str; 4] = ["x-rqlite-version", "date", "etag", "content-length"];
 
 /// Prints a line to standard error, also from outside a test function.
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_stderr(text: &str) {
     let written = writeln!(std::io::stderr(), "{text}");
     written.expect("standard error can be written");
 }
@@ -40,20 +40,20 @@ pub(crate) fn check(path: &Path) -> Option<String> {
     let mut server = Options::default().flags(&flags).start();
     let blocks: Vec<String> =
         text.trim_end().split("\n\n").map(|block| run(&mut server, block)).collect();
-    let found = blocks.join("\n\n") + "\n";
-    if found == text {
+    let actual = blocks.join("\n\n") + "\n";
+    if actual == text {
         return None;
     }
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(path, found).expect("the script can be written");
+        fs::write(path, actual).expect("the script can be written");
         return None;
     }
-    Some(difference(path, &text, &found))
+    Some(difference(path, &text, &actual))
 }
 
-fn difference(path: &Path, expected: &str, found: &str) -> String {
+fn difference(path: &Path, expected: &str, actual: &str) -> String {
     let mut request = "";
-    for (number, (old, new)) in expected.lines().zip(found.lines()).enumerate() {
+    for (number, (old, new)) in expected.lines().zip(actual.lines()).enumerate() {
         if old.contains(" /") {
             request = old;
         }
@@ -62,7 +62,7 @@ fn difference(path: &Path, expected: &str, found: &str) -> String {
             return format!("{at}: {request}\n  expected {old}\n  found    {new}");
         }
     }
-    format!("{}: longer or shorter than expected, found:\n{found}", path.display())
+    format!("{}: longer or shorter than expected, found:\n{actual}", path.display())
 }
 
 /// Runs a block and returns it with the actual response in place of the expected one.
@@ -97,7 +97,7 @@ fn is_header(line: &str) -> bool {
     let name = line.split_once(": ").map_or(line.trim_end_matches(':'), |(name, _)| name);
     line.contains(':')
         && name.starts_with(|first: char| first.is_ascii_uppercase())
-        && name.chars().all(|letter| letter.is_ascii_alphabetic() || letter == '-')
+        && name.chars().all(|character| character.is_ascii_alphabetic() || character == '-')
 }
 
 fn header(server: &Server, reply: &Reply, name: &str) -> String {

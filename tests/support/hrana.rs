@@ -23,11 +23,12 @@ pub(crate) fn execute(sql: &str) -> Value {
 
 /// Converts the rows of a statement's result to plain JSON values, as in rqlite's API.
 pub(crate) fn rows_of(result: &Value) -> Value {
-    let value = |it: &Value| match (it["type"].as_str(), it["value"].as_str()) {
+    let value = |cell: &Value| match (cell["type"].as_str(), cell["value"].as_str()) {
         (Some("integer"), Some(digits)) => json!(digits.parse::<i64>().expect("it is decimal")),
-        _ => it["value"].clone(),
+        _ => cell["value"].clone(),
     };
-    let row = |it: &Value| -> Value { it.as_array().into_iter().flatten().map(value).collect() };
+    let row =
+        |cells: &Value| -> Value { cells.as_array().into_iter().flatten().map(value).collect() };
     result["rows"].as_array().into_iter().flatten().map(row).collect()
 }
 
@@ -43,10 +44,12 @@ impl Stream {
 
     pub(crate) fn post(&self, path: &str, body: &Value) -> Reply {
         let login = self.token.as_ref().map(|token| format!("Bearer {token}"));
-        let mut headers: Vec<_> = login.iter().map(|it| ("Authorization", it.as_str())).collect();
+        let mut headers: Vec<_> =
+            login.iter().map(|value| ("Authorization", value.as_str())).collect();
         headers.extend(self.keeps_sessions.then_some(("X-QUORLITE-FOREIGN-KEYS", "rows")));
-        let sent = Client::connect(self.address)
-            .and_then(|mut it| it.request("POST", path, &headers, body.to_string().as_bytes()));
+        let sent = Client::connect(self.address).and_then(|mut client| {
+            client.request("POST", path, &headers, body.to_string().as_bytes())
+        });
         sent.unwrap_or_else(|error| panic!("{body}: {error}"))
     }
 

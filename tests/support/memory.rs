@@ -24,7 +24,7 @@ pub(crate) fn data_peak(child: &mut Child) -> u64 {
 /// The smallest `-memory-max` that a plain node accepts. It depends on the size of the program.
 pub(crate) fn least_budget() -> String {
     let mut server = Options::default().flags(&["-memory-max", "1M"]).build();
-    assert!(!server.start_or_end(), "no node fits into 1M");
+    assert!(!server.start_or_exit(), "no node fits into 1M");
     let log = server.log();
     let least = log.split("needs at least ").nth(1).and_then(|rest| rest.split_once('M'));
     format!("{}M", least.expect("the refusal names the least budget").0)

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Polling interval of `eventually`.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Sets a stop flag when dropped. `std::thread::scope` waits for its threads even after a panic, so
 /// a failed test would hang unless those threads were signalled to stop.
@@ -47,35 +47,35 @@ pub(crate) fn alone(test: impl FnOnce()) {
     let name = thread.name().expect("a test's thread has the name of the test");
     let mut child = Command::new(std::env::current_exe().expect("this program has a path"));
     let output = child.args(["--exact", name]).env(CHILD, "1").output().expect("it can be run");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains(" 1 passed"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains(" 1 passed"), "{stdout}");
 }
 
 /// Polls `probe` until it returns `Some`. Panics with `what` after `deadline`.
 pub(crate) fn eventually<T>(
     what: &str,
     deadline: Duration,
-    mut look: impl FnMut() -> Option<T>,
+    mut probe: impl FnMut() -> Option<T>,
 ) -> T {
     let begin = Instant::now();
     loop {
-        if let Some(found) = look() {
-            return found;
+        if let Some(value) = probe() {
+            return value;
         }
         assert!(begin.elapsed() < deadline, "{what}: not within {deadline:?}");
         // Poll less often as the wait grows, to leave the CPU to the servers.
-        std::thread::sleep((begin.elapsed() / 10).clamp(LOOK_EVERY, 10 * LOOK_EVERY));
+        std::thread::sleep((begin.elapsed() / 10).clamp(POLL_INTERVAL, 10 * POLL_INTERVAL));
     }
 }
 
 /// Raises all threads of a server to the test's priority, because a scrub (the server's background
 /// corruption check) runs at the lowest priority and takes minutes on a busy host. Only root may do
 /// this, and failures are ignored.
-pub(crate) fn hurry(pid: u32) {
-    let own = rustix::process::getpriority_process(None).expect("a thread has a priority");
+pub(crate) fn raise_priority(pid: u32) {
+    let priority = rustix::process::getpriority_process(None).expect("a thread has a priority");
     for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let id = task.file_name().to_string_lossy().parse().expect("a thread has a number");
-        rustix::process::setpriority_process(rustix::process::Pid::from_raw(id), own).ok();
+        rustix::process::setpriority_process(rustix::process::Pid::from_raw(id), priority).ok();
     }
 }
 
@@ -92,7 +92,7 @@ impl Random {
     }
 
     /// Returns a random index into a list of this length.
-    pub(crate) fn place(&mut self, length: usize) -> usize {
+    pub(crate) fn index(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64)).expect("it is below a usize")
     }
 

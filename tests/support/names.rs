@@ -13,7 +13,7 @@ use super::Random;
 /// A kind of change to a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NameChangeKind {
-    Made,
+    Created,
     Removed,
     Renamed,
 }
@@ -21,9 +21,9 @@ pub(super) enum NameChangeKind {
 impl NameChangeKind {
     /// Converts the kind field of a journal record. Returns `None` if the record is not a directory
     /// change.
-    pub(super) fn of(kind: u64) -> Option<Self> {
+    pub(super) fn from_code(kind: u64) -> Option<Self> {
         match kind {
-            10 => Some(Self::Made),
+            10 => Some(Self::Created),
             11 => Some(Self::Removed),
             12 => Some(Self::Renamed),
             _ => None,
@@ -52,14 +52,14 @@ pub(super) enum Loss {
 
 /// Undoes each directory's unsynced changes according to `loss`. `kept` is the directory that
 /// preserves replaced and removed files. Returns how many changes were undone.
-pub(super) fn take_back<Folder>(
-    folders: BTreeMap<Folder, Vec<Change>>,
+pub(super) fn undo_unsynced<Folder>(
+    dirs: BTreeMap<Folder, Vec<Change>>,
     kept: &Path,
     loss: Loss,
     random: &mut Random,
 ) -> u64 {
     let mut lost: Vec<Change> = Vec::new();
-    for mut changes in folders.into_values() {
+    for mut changes in dirs.into_values() {
         let count = changes.len() as u64;
         let stays = match loss {
             Loss::Nothing => count,
@@ -77,7 +77,7 @@ pub(super) fn take_back<Folder>(
 
 fn undo(change: &Change, kept: &Path) {
     let path = &change.path;
-    if change.change_kind == NameChangeKind::Made {
+    if change.change_kind == NameChangeKind::Created {
         // The parent directory may have been removed already.
         if path.is_dir() {
             fs::remove_dir_all(path).ok()

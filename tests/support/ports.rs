@@ -27,8 +27,8 @@ pub(crate) fn free_port() -> u16 {
         if let Some(port) = unused.find(|port| *port != BAD_PORT && is_free(*port)) {
             return port;
         }
-        let found = PORTS.step_by(BLOCK.into()).find_map(|first| Some((first, reserve(first)?)));
-        let (first, reservation) = found.expect("a block of ports is free");
+        let block = PORTS.step_by(BLOCK.into()).find_map(|first| Some((first, reserve(first)?)));
+        let (first, reservation) = block.expect("a block of ports is free");
         reservations.push(reservation);
         *unused = first..first + BLOCK;
     }

@@ -19,7 +19,7 @@ pub(crate) fn client_program() -> &'static str {
 
 fn path_of(name: &str, built: &str) -> String {
     match std::env::var("TEST_PROGRAMS") {
-        Ok(folder) => format!("{folder}/{name}"),
+        Ok(dir) => format!("{dir}/{name}"),
         Err(_) => built.to_owned(),
     }
 }

@@ -94,8 +94,8 @@ impl Options {
 
     /// Builds the server without starting it.
     pub(crate) fn build(self) -> Server {
-        let scratch = tempfile::tempdir().expect("a temporary directory can be made");
-        let directory = self.directory.clone().unwrap_or_else(|| scratch.path().join("node"));
+        let temp_dir = tempfile::tempdir().expect("a temporary directory can be made");
+        let directory = self.directory.clone().unwrap_or_else(|| temp_dir.path().join("node"));
         Server {
             options: self,
             directory,
@@ -103,7 +103,7 @@ impl Options {
             raft: SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())),
             process: None,
             tracing: Vec::new(),
-            scratch,
+            temp_dir,
         }
     }
 }
@@ -117,7 +117,7 @@ pub(crate) struct Server {
     process: Option<Child>,
     /// Options for strace. Empty means no tracing.
     tracing: Vec<String>,
-    scratch: TempDir,
+    temp_dir: TempDir,
 }
 
 impl Server {
@@ -139,8 +139,8 @@ impl Server {
     }
 
     /// Returns a directory for test files, which is removed on drop.
-    pub(crate) fn scratch(&self) -> &Path {
-        self.scratch.path()
+    pub(crate) fn temp_dir(&self) -> &Path {
+        self.temp_dir.path()
     }
 
     /// Returns the server's log output since its first start.
@@ -155,7 +155,7 @@ impl Server {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.scratch.path().join("server.log")
+        self.temp_dir.path().join("server.log")
     }
 
     /// Starts the server and waits until it is ready.
@@ -165,7 +165,7 @@ impl Server {
     }
 
     /// Starts the server. Returns true once it is ready, or false if it exits.
-    pub(crate) fn start_or_end(&mut self) -> bool {
+    pub(crate) fn start_or_exit(&mut self) -> bool {
         self.spawn();
         let is_ready = eventually("the server starts or ends", START_MAX, || {
             let status = self.child().try_wait().expect("a child can be waited for");
@@ -187,8 +187,8 @@ impl Server {
                 self.process = None;
                 return Some(false);
             }
-            let said = self.try_get("/readyz")?;
-            match said.lines().last()? {
+            let body = self.try_get("/readyz")?;
+            match body.lines().last()? {
                 "[+]db ok" => Some(true),
                 line => line.starts_with("[+]store not ready: ").then_some(false),
             }
@@ -201,7 +201,7 @@ impl Server {
             assert!(status.is_none(), "the server ended with {status:?} instead of starting");
             self.is_ready().then_some(())
         });
-        super::hurry(self.pid());
+        super::raise_priority(self.pid());
     }
 
     /// Sets the strace options for later starts. An empty list disables tracing.
@@ -216,7 +216,7 @@ impl Server {
         let log = log.expect("the log file can be opened");
         let mut command = self.command();
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        hear_hangups();
+        enable_sighup();
         self.process = Some(command.spawn().expect("the server can be run"));
     }
 
@@ -315,7 +315,7 @@ impl Server {
     }
 
     /// Asserts that the server reports readiness within [`SOON`].
-    pub(crate) fn assert_well(&self, after: &str) {
+    pub(crate) fn assert_responsive(&self, after: &str) {
         let begin = Instant::now();
         assert!(self.is_ready(), "not ready after {after}");
         let took = begin.elapsed();
@@ -341,8 +341,8 @@ impl Server {
 
     /// Adds the default login unless `headers` has an `Authorization` header.
     fn with_login<'h>(&'h self, headers: &[(&'h str, &'h str)]) -> Vec<(&'h str, &'h str)> {
-        let is_named = headers.iter().any(|(name, _)| *name == "Authorization");
-        let login = self.options.login.as_deref().filter(|_| !is_named);
+        let has_login = headers.iter().any(|(name, _)| *name == "Authorization");
+        let login = self.options.login.as_deref().filter(|_| !has_login);
         headers.iter().copied().chain(login.map(|login| ("Authorization", login))).collect()
     }
 
@@ -415,7 +415,10 @@ impl Drop for Server {
             let lines: Vec<&str> = log.lines().collect();
             let first = lines.len().saturating_sub(LOG_LINES_SHOWN);
             let shown = lines[first..].join("\n");
-            super::golden::say(&format!("-- log of the server in {:?}:\n{shown}", self.directory));
+            super::golden::print_stderr(&format!(
+                "-- log of the server in {:?}:\n{shown}",
+                self.directory
+            ));
         }
     }
 }
@@ -429,8 +432,8 @@ pub(crate) fn basic(name: &str, password: &str) -> String {
 
 /// Runs the server until it exits. Returns its exit code, stdout and stderr.
 pub(crate) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let scratch = tempfile::tempdir().expect("a temporary directory can be made");
-    let (out, err) = (scratch.path().join("out"), scratch.path().join("err"));
+    let temp_dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let (out, err) = (temp_dir.path().join("out"), temp_dir.path().join("err"));
     let file = |path: &Path| File::create(path).expect("a file can be made");
     let mut child = Command::new(server_program())
         .args(arguments)
@@ -457,7 +460,7 @@ pub(crate) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 
 /// Lets servers receive SIGHUP even if the tests run under `nohup`. A child inherits an ignored
 /// signal, but a handled one is reset to its default.
-fn hear_hangups() {
+fn enable_sighup() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if quorlite::os::is_ignored(SIGHUP) {

@@ -10,7 +10,7 @@ pub(crate) fn skip(reason: &str) {
 }
 
 /// Returns whether a program is missing, and if so reports the test as skipped.
-pub(crate) fn lacks(tool: &str) -> bool {
+pub(crate) fn skip_if_missing(tool: &str) -> bool {
     let is_missing = Command::new(tool).arg("--help").output().is_err();
     if is_missing {
         skip(&format!("{tool} is not installed"));

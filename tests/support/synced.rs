@@ -21,7 +21,7 @@ use super::names::{self, Change, Loss, NameChangeKind};
 const SECTOR: u64 = 512;
 
 /// Size in bytes of a journal record's header, which has seven 64-bit numbers.
-const HEAD: usize = 56;
+const HEADER_BYTES: usize = 56;
 
 const SOURCE: &str = include_str!("synced.c");
 
@@ -30,7 +30,7 @@ const VARIABLE: &str = "SYNCED_JOURNAL";
 
 /// The preloaded library, and the journal of the server that runs with it.
 pub(crate) struct PowerCut {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 /// A file's inode and creation time. The inode number alone is not enough, because a new file may
@@ -40,7 +40,7 @@ type Identity = (u64, u64);
 /// One write or truncation that is not known to be synced.
 struct Pending {
     sequence: u64,
-    is_cut: bool,
+    is_truncation: bool,
     offset: u64,
     length: u64,
     old_size: u64,
@@ -50,12 +50,12 @@ struct Pending {
 impl Unsynced {
     /// Applies one journal record: adds a write, truncation or directory change, or drops those
     /// that a sync has made durable.
-    fn take(&mut self, sequence: u64, head: &[u8], old: &[u8]) {
+    fn apply(&mut self, sequence: u64, head: &[u8], old: &[u8]) {
         let identity = (number(head, 1), number(head, 2));
         let (kind, offset, length) = (number(head, 0), number(head, 3), number(head, 4));
         let writes = self.writes.entry(identity).or_default();
         let names = self.names.entry(identity).or_default();
-        if let Some(change_kind) = NameChangeKind::of(kind) {
+        if let Some(change_kind) = NameChangeKind::from_code(kind) {
             let middle = usize::try_from(length).expect("a path is short");
             let path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes));
             let (path, before) = (path(&old[..middle]), path(&old[middle..]));
@@ -64,8 +64,8 @@ impl Unsynced {
             writes.retain(|write| write.sequence >= offset);
             names.retain(|change| change.sequence >= offset);
         } else {
-            let (is_cut, old_size, old) = (kind == 2, number(head, 5), old.to_vec());
-            writes.push(Pending { sequence, is_cut, offset, length, old_size, old });
+            let (is_truncation, old_size, old) = (kind == 2, number(head, 5), old.to_vec());
+            writes.push(Pending { sequence, is_truncation, offset, length, old_size, old });
         }
     }
 }
@@ -73,7 +73,7 @@ impl Unsynced {
 impl Pending {
     /// Returns the sectors that this operation changed.
     fn sectors(&self) -> std::ops::Range<u64> {
-        let end = if self.is_cut { self.old_size } else { self.offset + self.length };
+        let end = if self.is_truncation { self.old_size } else { self.offset + self.length };
         self.offset / SECTOR..end.div_ceil(SECTOR)
     }
 }
@@ -109,35 +109,35 @@ enum Mode {
 impl PowerCut {
     /// Compiles the library.
     pub(crate) fn prepare() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory can be made");
-        let source = folder.path().join("synced.c");
+        let dir = tempfile::tempdir().expect("a temporary directory can be made");
+        let source = dir.path().join("synced.c");
         fs::write(&source, SOURCE).expect("the source can be written");
-        fs::create_dir(folder.path().join("journal.kept")).expect("a folder can be made");
+        fs::create_dir(dir.path().join("journal.kept")).expect("a folder can be made");
         let status = Command::new("cc")
             .args(["-O2", "-shared", "-fPIC", "-o"])
-            .arg(folder.path().join("synced.so"))
+            .arg(dir.path().join("synced.so"))
             .arg(&source)
             .args(["-ldl", "-lpthread"])
             .status();
         assert!(status.is_ok_and(|status| status.success()), "cc compiles tests/support/synced.c");
-        Self { folder }
+        Self { dir }
     }
 
     /// Returns the environment variables that enable journaling in a process.
     pub(crate) fn environment(&self) -> [(String, String); 2] {
         let text = |path: PathBuf| path.into_os_string().into_string();
-        let library = text(self.folder.path().join("synced.so")).expect("paths are text");
+        let library = text(self.dir.path().join("synced.so")).expect("paths are text");
         let journal = text(self.journal()).expect("paths are text");
         [("LD_PRELOAD".to_owned(), library), (VARIABLE.to_owned(), journal)]
     }
 
     fn journal(&self) -> PathBuf {
-        self.folder.path().join("journal")
+        self.dir.path().join("journal")
     }
 
     /// Returns the directory in which the library preserves unlinked files.
     fn kept(&self) -> PathBuf {
-        self.folder.path().join("journal.kept")
+        self.dir.path().join("journal.kept")
     }
 
     /// Whether all writes to `file` so far are synced.
@@ -145,7 +145,10 @@ impl PowerCut {
         let inode = fs::metadata(file).expect("it is there").ino();
         let writes = read_journal(&fs::read(self.journal()).unwrap_or_default()).writes;
         // An earlier file may have had the same inode number, so use the newest.
-        writes.range((inode, 0)..=(inode, u64::MAX)).next_back().is_none_or(|(_, it)| it.is_empty())
+        writes
+            .range((inode, 0)..=(inode, u64::MAX))
+            .next_back()
+            .is_none_or(|(_, pending)| pending.is_empty())
     }
 
     /// Damages the files in `directory`, whose server has been killed, and starts a new journal.
@@ -164,7 +167,7 @@ impl PowerCut {
             Mode::Everything => Loss::Everything,
             Mode::End | Mode::Sectors => Loss::Some,
         };
-        let names = names::take_back(names, &self.kept(), loss, random);
+        let names = names::undo_unsynced(names, &self.kept(), loss, random);
         let mut damage = Damage { names, ..Damage::default() };
         for path in files(directory) {
             let identity = identify(&path);
@@ -188,30 +191,32 @@ fn number(bytes: &[u8], index: usize) -> u64 {
 fn read_journal(journal: &[u8]) -> Unsynced {
     let mut unsynced = Unsynced::default();
     let (mut at, mut sequence) = (0, 0);
-    while at + HEAD <= journal.len() {
-        let head = &journal[at..at + HEAD];
+    while at + HEADER_BYTES <= journal.len() {
+        let head = &journal[at..at + HEADER_BYTES];
         let old_length = usize::try_from(number(head, 6)).expect("it is in memory");
         // If the last record is truncated, its write never started.
-        let Some(old) = journal.get(at + HEAD..at + HEAD + old_length) else { break };
-        at += HEAD + old_length;
-        unsynced.take(sequence, head, old);
+        let Some(old) = journal.get(at + HEADER_BYTES..at + HEADER_BYTES + old_length) else {
+            break;
+        };
+        at += HEADER_BYTES + old_length;
+        unsynced.apply(sequence, head, old);
         sequence += 1;
     }
     unsynced
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let Ok(entries) = fs::read_dir(directory) else { return found };
+    let mut paths = Vec::new();
+    let Ok(entries) = fs::read_dir(directory) else { return paths };
     for entry in entries {
         let path = entry.expect("the directory can be read").path();
         if path.is_dir() {
-            found.extend(files(&path));
+            paths.extend(files(&path));
         } else if path.is_file() {
-            found.push(path);
+            paths.push(path);
         }
     }
-    found
+    paths
 }
 
 fn identify(path: &Path) -> Identity {

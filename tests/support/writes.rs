@@ -20,7 +20,7 @@ pub(crate) struct Writes {
 }
 
 /// Returns the bytes passed to write(2) and similar calls, for any kind of descriptor.
-pub(crate) fn given(pid: u32) -> u64 {
+pub(crate) fn bytes_written(pid: u32) -> u64 {
     number(pid, "wchar:")
 }
 
@@ -31,9 +31,9 @@ fn number(pid: u32, name: &str) -> u64 {
 }
 
 impl Writes {
-    pub(crate) fn of(pid: u32, directory: &Path) -> Self {
+    pub(crate) fn capture(pid: u32, directory: &Path) -> Self {
         let mut files = BTreeMap::new();
-        look(directory, &mut files);
+        collect_files(directory, &mut files);
         Self { dirtied: number(pid, "write_bytes:"), files }
     }
 
@@ -43,15 +43,15 @@ impl Writes {
     }
 }
 
-fn look(folder: &Path, files: &mut BTreeMap<PathBuf, File>) {
-    for entry in fs::read_dir(folder).expect("it is a folder").flatten() {
-        let Ok(found) = entry.metadata() else { continue };
-        let moment = |seconds, nanos| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
-        let changed = moment(found.mtime(), found.mtime_nsec());
-        let touched = moment(found.ctime(), found.ctime_nsec());
-        files.insert(entry.path(), (found.len(), changed, touched));
-        if found.is_dir() {
-            look(&entry.path(), files);
+fn collect_files(dir: &Path, files: &mut BTreeMap<PathBuf, File>) {
+    for entry in fs::read_dir(dir).expect("it is a folder").flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        let to_nanos = |seconds, nanos| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
+        let changed = to_nanos(metadata.mtime(), metadata.mtime_nsec());
+        let touched = to_nanos(metadata.ctime(), metadata.ctime_nsec());
+        files.insert(entry.path(), (metadata.len(), changed, touched));
+        if metadata.is_dir() {
+            collect_files(&entry.path(), files);
         }
     }
 }

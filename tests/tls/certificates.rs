@@ -18,7 +18,7 @@ static NEXT: AtomicU32 = AtomicU32::new(0);
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: rcgen::Certificate,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 /// A certificate and its key, both as PEM files (`certificate`, `key`) and as DER (`chain`,
@@ -38,13 +38,13 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, format!("authority {number}"));
         let key = KeyPair::generate().expect("keys can be made");
         let certificate = params.self_signed(&key).expect("it can be signed");
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        fs::write(folder.path().join("ca.pem"), certificate.pem()).expect("it can be written");
-        Authority { issuer: Issuer::new(params, key), certificate, folder }
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        fs::write(dir.path().join("ca.pem"), certificate.pem()).expect("it can be written");
+        Authority { issuer: Issuer::new(params, key), certificate, dir }
     }
 
     /// Issues a server and client certificate for 127.0.0.1. `change` may adjust its parameters.
-    pub(crate) fn vouch(
+    pub(crate) fn issue(
         &self,
         name: &str,
         change: impl FnOnce(&mut CertificateParams),
@@ -67,19 +67,19 @@ impl Authority {
 
     /// Writes a private file into the authority's directory, and returns its path.
     pub(crate) fn file(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
         fs::write(&path, text).expect("it can be written");
         fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("it is ours");
         path
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Returns the path of the CA certificate.
     pub(crate) fn path(&self) -> PathBuf {
-        self.folder.path().join("ca.pem")
+        self.dir.path().join("ca.pem")
     }
 
     pub(crate) fn der(&self) -> Vec<u8> {

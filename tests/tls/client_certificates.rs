@@ -17,25 +17,26 @@ fn flags(authority: &Authority, server: &Identity, more: &[&str]) -> Vec<String>
 #[test]
 fn only_callers_with_a_good_certificate_get_in() {
     let (authority, other) = (Authority::new(), Authority::new());
-    let identity = authority.vouch("server", |_| {});
-    let good = authority.vouch("good", |_| {});
+    let identity = authority.issue("server", |_| {});
+    let good = authority.issue("good", |_| {});
     let tls_client = TestTlsClient::new(&authority, Some(&good));
     let server = tls_client.start(&flags(&authority, &identity, &[]));
     assert_eq!(tls_client.get(&server, "/readyz").status, 200);
-    let strange = other.vouch("good", |_| {});
-    let expired = authority.vouch("expired", |params| params.not_after = date_time_ymd(2020, 1, 1));
-    let future = authority.vouch("future", |params| params.not_before = date_time_ymd(2999, 1, 1));
-    let unfit = authority.vouch("unfit", |params| {
+    let untrusted = other.issue("good", |_| {});
+    let expired = authority.issue("expired", |params| params.not_after = date_time_ymd(2020, 1, 1));
+    let future = authority.issue("future", |params| params.not_before = date_time_ymd(2999, 1, 1));
+    let unfit = authority.issue("unfit", |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
     for (bad, alert) in [
         (None, "CertificateRequired"),
-        (Some(&strange), "UnknownCA"),
+        (Some(&untrusted), "UnknownCA"),
         (Some(&expired), "CertificateExpired"),
         (Some(&future), ""),
         (Some(&unfit), ""),
     ] {
-        let refused = TestTlsClient::new(&authority, bad).ask(server.http(), "GET", "/readyz", b"");
+        let refused =
+            TestTlsClient::new(&authority, bad).request(server.http(), "GET", "/readyz", b"");
         let refused = refused.expect_err("it must not get in").to_string();
         assert!(refused.contains(alert), "{alert}: {refused}");
     }
@@ -51,10 +52,10 @@ fn only_callers_with_a_good_certificate_get_in() {
 }
 
 #[test]
-fn a_common_name_may_be_wanted_too() {
+fn a_specific_common_name_can_be_required() {
     let authority = Authority::new();
-    let identity = authority.vouch("server", |_| {});
-    let good = authority.vouch("client1.example", |_| {});
+    let identity = authority.issue("server", |_| {});
+    let good = authority.issue("client1.example", |_| {});
     let tls_client = TestTlsClient::new(&authority, Some(&good));
     let more = ["-http-verify-common-name", "client1.example"];
     let server = tls_client.start(&flags(&authority, &identity, &more));
@@ -68,26 +69,26 @@ fn a_common_name_may_be_wanted_too() {
         },
     ];
     for (at, change) in change.into_iter().enumerate() {
-        let wrong = authority.vouch("client1.example.evil", change);
+        let wrong = authority.issue("client1.example.evil", change);
         let refused =
-            TestTlsClient::new(&authority, Some(&wrong)).ask(server.http(), "GET", "/", b"");
+            TestTlsClient::new(&authority, Some(&wrong)).request(server.http(), "GET", "/", b"");
         let refused = refused.expect_err("it must not get in").to_string();
         assert!(refused.contains("AccessDenied"), "{at}: {refused}");
     }
 }
 
 #[test]
-fn a_certificate_that_is_its_own_authority_gets_in_where_it_is_named() {
+fn a_self_signed_certificate_is_accepted_if_it_is_in_the_ca_file() {
     let (authority, home) = (Authority::new(), Authority::new());
-    let identity = authority.vouch("server", |_| {});
+    let identity = authority.issue("server", |_| {});
     let key = rcgen::KeyPair::generate().unwrap();
-    let own = |year| {
+    let self_signed = |year| {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.not_after = date_time_ymd(year, 1, 1);
         params.self_signed(&key).unwrap()
     };
-    let (good, expired) = (own(2999), own(2020));
+    let (good, expired) = (self_signed(2999), self_signed(2020));
     let both = home.file("both.pem", &format!("{}{}", good.pem(), expired.pem()));
     let mut flags = identity.flags("http");
     flags.extend(["-http-verify-client", "-http-ca-cert"].map(str::to_owned));
@@ -102,5 +103,5 @@ fn a_certificate_that_is_its_own_authority_gets_in_where_it_is_named() {
     let server = tls_client.start(&flags);
     assert_eq!(tls_client.get(&server, "/readyz").status, 200);
     let late = TestTlsClient::new(&authority, Some(&identity(&expired)));
-    late.ask(server.http(), "GET", "/readyz", b"").expect_err("it has expired");
+    late.request(server.http(), "GET", "/readyz", b"").expect_err("it has expired");
 }

@@ -11,25 +11,25 @@ use crate::support::server::Server;
 use crate::tls::certificates::Authority;
 use crate::tls::tls_client::TestTlsClient;
 
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts an HTTPS server. The caller must keep the `Authority`, because it owns the certificate
 /// files and the server warns if they disappear.
 fn server() -> (Server, TestTlsClient, Authority) {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);
-    (tls_client.start(&authority.vouch("server", |_| {}).flags("http")), tls_client, authority)
+    (tls_client.start(&authority.issue("server", |_| {}).flags("http")), tls_client, authority)
 }
 
 /// Sends bytes and reads until the connection is closed or reset.
 fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("it takes connections");
-    stream.set_read_timeout(Some(SOON)).expect("a timeout can be set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout can be set");
     stream.write_all(bytes).ok();
     let mut answer = Vec::new();
-    let mut piece = [0; 4096];
-    while let Ok(count @ 1..) = stream.read(&mut piece) {
-        answer.extend_from_slice(&piece[..count]);
+    let mut buffer = [0; 4096];
+    while let Ok(count @ 1..) = stream.read(&mut buffer) {
+        answer.extend_from_slice(&buffer[..count]);
     }
     answer
 }
@@ -62,7 +62,7 @@ fn tls_at_a_plain_port_is_refused() {
     let server = Server::fresh();
     let answer = exchange(server.http(), &hello([3, 1], [3, 3]));
     assert!(answer.starts_with(b"HTTP/1.1 400 ") || answer.is_empty(), "{answer:?}");
-    server.assert_well("a client that speaks TLS");
+    server.assert_responsive("a client that speaks TLS");
     assert!(!server.log().contains("WARN"), "{}", server.log());
 }
 
@@ -93,7 +93,7 @@ fn old_versions_and_garbage_are_refused() {
 }
 
 #[test]
-fn stalled_handshakes_hold_nobody_up_and_are_cut() {
+fn stalled_handshakes_block_no_client_and_time_out() {
     let (server, tls_client, _authority) = server();
     let begin = Instant::now();
     let half = &hello([3, 1], [3, 3])[..30];
@@ -108,36 +108,36 @@ fn stalled_handshakes_hold_nobody_up_and_are_cut() {
         .collect();
     let mut slowest = Duration::ZERO;
     for _ in 0..20 {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         assert_eq!(tls_client.get(&server, "/readyz").status, 200);
-        slowest = slowest.max(asked.elapsed());
+        slowest = slowest.max(sent_at.elapsed());
     }
     assert!(slowest < Duration::from_secs(5), "{slowest:?}");
     // The server closes each connection soon after the handshake timeout.
     for stream in &mut stalled {
-        stream.set_read_timeout(Some(SOON)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let ended = stream.read(&mut [0; 64]);
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     }
-    assert!(begin.elapsed() < SOON, "{:?}", begin.elapsed());
-    eventually("the connections are gone", SOON, || {
+    assert!(begin.elapsed() < TIMEOUT, "{:?}", begin.elapsed());
+    eventually("the connections are gone", TIMEOUT, || {
         let vars = tls_client.get(&server, "/debug/vars").json();
         (vars["listener"]["connections_open"].as_u64()? < 5).then_some(())
     });
 }
 
 #[test]
-fn a_reply_that_is_cut_has_no_clean_end() {
+fn a_truncated_response_has_no_close_notify() {
     let (mut server, tls_client, _authority) = server();
     let fill = "WITH RECURSIVE c(i) AS (VALUES(1) UNION ALL SELECT i+1 FROM c WHERE i<640) \
                 INSERT INTO t SELECT randomblob(65536) FROM c";
     tls_client.post(&server, "/db/execute", &json!(["CREATE TABLE t (x)", fill]));
-    let mut line = tls_client.connect(server.http()).unwrap();
-    write!(line, "GET /db/backup HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
-    line.flush().unwrap();
+    let mut stream = tls_client.connect(server.http()).unwrap();
+    write!(stream, "GET /db/backup HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    stream.flush().unwrap();
     let mut begin = [0; 100_000];
-    line.read_exact(&mut begin).unwrap();
+    stream.read_exact(&mut begin).unwrap();
     server.kill9();
-    let ended = line.read_to_end(&mut Vec::new());
+    let ended = stream.read_to_end(&mut Vec::new());
     ended.expect_err("the end was not the server's word");
 }

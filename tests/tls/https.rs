@@ -7,12 +7,12 @@ use serde_json::json;
 
 use crate::client::program::{RunOutput, quorlite};
 use crate::support::server::{Server, free_port, run};
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 use crate::tls::certificates::{Authority, Identity, text};
 use crate::tls::tls_client::TestTlsClient;
 
 fn server(authority: &Authority) -> (Server, TestTlsClient) {
-    let identity = authority.vouch("server", |_| {});
+    let identity = authority.issue("server", |_| {});
     let tls_client = TestTlsClient::new(authority, None);
     (tls_client.start(&identity.flags("http")), tls_client)
 }
@@ -27,8 +27,8 @@ fn curl(authority: &Authority, server: &Server, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn curl_speaks_to_it_by_every_protocol_it_has() {
-    if lacks("curl") {
+fn curl_connects_with_each_supported_http_and_tls_version() {
+    if skip_if_missing("curl") {
         return;
     }
     let authority = Authority::new();
@@ -68,8 +68,8 @@ fn a_client_chooses_http_1_or_is_refused() {
         (&["http/1.0"], Some("http/1.0")),
         (&[], None),
     ] {
-        let line = tls_client.offering(offered).connect(server.http()).unwrap();
-        assert_eq!(line.conn.alpn_protocol(), chosen.map(str::as_bytes), "{offered:?}");
+        let stream = tls_client.offering(offered).connect(server.http()).unwrap();
+        assert_eq!(stream.conn.alpn_protocol(), chosen.map(str::as_bytes), "{offered:?}");
     }
     let refused = tls_client.offering(&["h2"]).connect(server.http()).unwrap_err();
     assert!(refused.to_string().contains("NoApplicationProtocol"), "{refused}");
@@ -77,7 +77,7 @@ fn a_client_chooses_http_1_or_is_refused() {
 }
 
 #[test]
-fn addresses_and_counts_tell_of_it() {
+fn addresses_status_and_counters_reflect_https() {
     let authority = Authority::new();
     let (server, tls_client) = server(&authority);
     let url = format!("https://{}", server.http());
@@ -105,24 +105,24 @@ fn addresses_and_counts_tell_of_it() {
 fn requests_follow_each_other_on_one_connection() {
     let authority = Authority::new();
     let (server, tls_client) = server(&authority);
-    let mut line = tls_client.connect(server.http()).unwrap();
-    let one = "GET /readyz?noleader HTTP/1.1\r\nHost: x\r\n\r\n";
+    let mut stream = tls_client.connect(server.http()).unwrap();
+    let request = "GET /readyz?noleader HTTP/1.1\r\nHost: x\r\n\r\n";
     // Send three requests in one TLS record, then one request at one byte per record.
-    line.write_all(one.repeat(3).as_bytes()).unwrap();
-    for byte in one.as_bytes() {
-        line.write_all(&[*byte]).unwrap();
-        line.flush().unwrap();
+    stream.write_all(request.repeat(3).as_bytes()).unwrap();
+    for byte in request.as_bytes() {
+        stream.write_all(&[*byte]).unwrap();
+        stream.flush().unwrap();
     }
-    line.write_all(one.replace("Host", "Connection: close\r\nHost").as_bytes()).unwrap();
-    line.flush().unwrap();
+    stream.write_all(request.replace("Host", "Connection: close\r\nHost").as_bytes()).unwrap();
+    stream.flush().unwrap();
     let mut answers = String::new();
-    line.read_to_string(&mut answers).unwrap();
+    stream.read_to_string(&mut answers).unwrap();
     assert_eq!(answers.matches("HTTP/1.1 200 OK").count(), 5, "{answers}");
     assert!(answers.ends_with("[+]node ok"), "{answers}");
 }
 
 #[test]
-fn the_client_does_over_https_what_it_does_in_clear() {
+fn the_client_commands_work_over_https() {
     let authority = Authority::new();
     let (server, tls_client) = server(&authority);
     let ca = text(&authority.path());
@@ -134,28 +134,28 @@ fn the_client_does_over_https_what_it_does_in_clear() {
                 INSERT INTO t SELECT randomblob(65536) FROM c";
     run(&["execute", fill]).expect();
     let sum = "SELECT count(*) || ' ' || sum(length(x)) FROM t";
-    let whole = tls_client.value(&server, sum);
-    assert_eq!(whole, json!("160 10485760"));
+    let expected = tls_client.value(&server, sum);
+    assert_eq!(expected, json!("160 10485760"));
     assert!(run(&["query", sum]).expect().contains("160 10485760"));
-    let copy = server.scratch().join("copy.db");
-    run(&["backup", "-o", copy.to_str().unwrap()]).expect();
-    assert!(copy.metadata().unwrap().len() > 10 << 20);
+    let backup = server.temp_dir().join("copy.db");
+    run(&["backup", "-o", backup.to_str().unwrap()]).expect();
+    assert!(backup.metadata().unwrap().len() > 10 << 20);
     run(&["execute", "DELETE FROM t"]).expect();
-    run(&["restore", "--yes", copy.to_str().unwrap()]).expect();
-    tls_client.await_value(&server, sum, &whole);
+    run(&["restore", "--yes", backup.to_str().unwrap()]).expect();
+    tls_client.await_value(&server, sum, &expected);
     let call = quorlite(&server, &["-s", "https", "-c", &ca, "--batch"]);
     let shown = call.input(format!("{sum};\n.quit\n")).run().expect();
     assert!(shown.contains("160 10485760"), "{shown}");
-    let clear = quorlite(&server, &["leader"]).run();
-    assert_ne!(clear.status, Some(0), "{clear:?}");
-    assert!(clear.stderr.contains("this port speaks HTTPS"), "{}", clear.stderr);
-    assert!(clear.stderr.contains("-s https") || clear.stderr.contains("sudo"), "{clear:?}");
+    let plain = quorlite(&server, &["leader"]).run();
+    assert_ne!(plain.status, Some(0), "{plain:?}");
+    assert!(plain.stderr.contains("this port speaks HTTPS"), "{}", plain.stderr);
+    assert!(plain.stderr.contains("-s https") || plain.stderr.contains("sudo"), "{plain:?}");
 }
 
 #[test]
-fn what_cannot_be_served_is_named_at_the_start() {
+fn unusable_certificates_and_keys_fail_the_start_with_a_reason() {
     let authority = Authority::new();
-    let (one, two) = (authority.vouch("one", |_| {}), authority.vouch("two", |_| {}));
+    let (first, second) = (authority.issue("one", |_| {}), authority.issue("two", |_| {}));
     let empty = authority.file("empty.pem", "");
     let locked =
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
@@ -165,25 +165,25 @@ fn what_cannot_be_served_is_named_at_the_start() {
     let old = authority.file("old.key", old);
     let pair = |certificate, key| Identity { certificate, key, chain: vec![], secret: vec![] };
     for (identity, words) in [
-        (pair(one.certificate.clone(), two.key.clone()), "it is not the key of"),
-        (pair(empty.clone(), one.key.clone()), "empty.pem: it holds no certificate (PEM)"),
-        (pair(one.certificate.clone(), empty), "it holds no unencrypted private key"),
-        (pair(one.certificate.clone(), locked), "it holds no unencrypted private key"),
-        (pair(one.certificate.clone(), old), "old.key"),
+        (pair(first.certificate.clone(), second.key.clone()), "it is not the key of"),
+        (pair(empty.clone(), first.key.clone()), "empty.pem: it holds no certificate (PEM)"),
+        (pair(first.certificate.clone(), empty), "it holds no unencrypted private key"),
+        (pair(first.certificate.clone(), locked), "it holds no unencrypted private key"),
+        (pair(first.certificate.clone(), old), "old.key"),
     ] {
         for listener in ["http", "node"] {
-            let folder = authority.folder().join("data");
+            let dir = authority.dir().join("data");
             let [http, raft] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
             let flags = identity.flags(listener);
             let mut arguments: Vec<&str> = flags.iter().map(String::as_str).collect();
             arguments.extend(["-http-addr", &http, "-raft-addr", &raft]);
-            let folder = folder.to_str().unwrap();
-            arguments.push(folder);
+            let dir = dir.to_str().unwrap();
+            arguments.push(dir);
             let (status, _, log) = run(&arguments);
             assert_eq!(status, Some(1), "{log}");
             assert!(log.contains(words), "{words}: {log}");
             assert!(!log.contains("panicked"), "{log}");
         }
     }
-    assert!(!authority.folder().join("data").exists(), "nothing was begun");
+    assert!(!authority.dir().join("data").exists(), "nothing was begun");
 }

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use crate::support::eventually;
 use crate::support::server::{Server, free_port, run};
 use crate::tls::certificates::{Authority, Identity, text};
-use crate::tls::tls_client::{Answer, TestTlsClient};
+use crate::tls::tls_client::{TestTlsClient, TlsResponse};
 
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the flags for a node that presents `identity` on both listeners.
 fn flags(authority: &Authority, identity: &Identity, more: &[&str]) -> Vec<String> {
@@ -35,7 +35,7 @@ fn joining(server: &Server, mut flags: Vec<String>) -> Vec<String> {
 /// Starts three nodes, of which the first is the leader.
 fn cluster(authority: &Authority, tls_client: &TestTlsClient, more: &[&str]) -> [Server; 3] {
     let start = |name: &str, first: Option<&Server>| {
-        let flags = flags(authority, &authority.vouch(name, |_| {}), more);
+        let flags = flags(authority, &authority.issue(name, |_| {}), more);
         tls_client.start(&match first {
             None => flags,
             Some(first) => joining(first, flags),
@@ -51,14 +51,14 @@ fn cluster(authority: &Authority, tls_client: &TestTlsClient, more: &[&str]) -> 
 }
 
 fn await_voters(tls_client: &TestTlsClient, node: &Server, count: usize) {
-    eventually(&format!("{count} voters"), SOON, || {
-        let found = tls_client.get(node, "/nodes").json();
+    eventually(&format!("{count} voters"), TIMEOUT, || {
+        let listed = tls_client.get(node, "/nodes").json();
         let reachable = |node: &Value| node["reachable"] == true && node["voter"] == true;
-        (found.as_object()?.values().filter(|node| reachable(node)).count() == count).then_some(())
+        (listed.as_object()?.values().filter(|node| reachable(node)).count() == count).then_some(())
     });
 }
 
-fn is_done(answer: &Answer) -> bool {
+fn is_success(answer: &TlsResponse) -> bool {
     answer.status == 200 && !String::from_utf8_lossy(&answer.body).contains("\"error\"")
 }
 
@@ -78,32 +78,37 @@ const SUM: &str = "SELECT count(*) || ' ' || sum(length(x)) FROM t";
 const MUTUAL: [&str; 1] = ["-node-verify-client"];
 
 #[test]
-fn a_cluster_does_through_tls_all_that_one_does_in_clear() {
+fn replication_forwarding_and_snapshots_work_over_tls() {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);
     let [first, second, third] = cluster(&authority, &tls_client, &MUTUAL);
     // Write through a follower and check every node.
-    assert!(is_done(&tls_client.post(&second, "/db/execute?timeout=60s", &fill(10))));
-    let whole = json!("160 10485760");
+    assert!(is_success(&tls_client.post(&second, "/db/execute?timeout=60s", &fill(10))));
+    let expected = json!("160 10485760");
     for node in [&first, &second, &third] {
-        tls_client.await_value(node, SUM, &whole);
+        tls_client.await_value(node, SUM, &expected);
     }
     // Back up through one follower and restore through the other.
-    let copy = tls_client.get(&second, "/db/backup");
-    assert!(copy.status == 200 && copy.body.starts_with(b"SQLite format 3\0"), "{}", copy.head);
-    let served = copy.head.to_ascii_lowercase();
+    let backup = tls_client.get(&second, "/db/backup");
+    assert!(
+        backup.status == 200 && backup.body.starts_with(b"SQLite format 3\0"),
+        "{}",
+        backup.head
+    );
+    let served = backup.head.to_ascii_lowercase();
     assert!(served.contains(&format!("served-by: {}", first.raft())), "{served}");
-    assert!(is_done(&tls_client.post(&second, "/db/execute", &json!(["DELETE FROM t"]))));
-    let loaded = tls_client.ask(third.http(), "POST", "/db/load?timeout=60s", &copy.body).unwrap();
-    assert!(is_done(&loaded), "{loaded:?}");
+    assert!(is_success(&tls_client.post(&second, "/db/execute", &json!(["DELETE FROM t"]))));
+    let loaded =
+        tls_client.request(third.http(), "POST", "/db/load?timeout=60s", &backup.body).unwrap();
+    assert!(is_success(&loaded), "{loaded:?}");
     for node in [&first, &second, &third] {
-        tls_client.await_value(node, SUM, &whole);
+        tls_client.await_value(node, SUM, &expected);
     }
     // Each node lists the others with https URLs and redirects clients to them.
     for node in [&first, &second, &third] {
         let nodes = tls_client.get(node, "/nodes").json();
-        for found in nodes.as_object().unwrap().values() {
-            let address = found["api_addr"].as_str().unwrap();
+        for member in nodes.as_object().unwrap().values() {
+            let address = member["api_addr"].as_str().unwrap();
             assert!(address.starts_with("https://127.0.0.1:"), "{address}");
         }
     }
@@ -113,10 +118,10 @@ fn a_cluster_does_through_tls_all_that_one_does_in_clear() {
     assert!(sent.head.contains(&location), "{}", sent.head);
     // A late joiner gets a snapshot. 204 means that the load left nothing to checkpoint.
     assert!(matches!(tls_client.post(&first, "/snapshot", &json!({})).status, 200 | 204));
-    let identity = authority.vouch("n4", |_| {});
+    let identity = authority.issue("n4", |_| {});
     let late = tls_client.start(&joining(&second, flags(&authority, &identity, &MUTUAL)));
     await_voters(&tls_client, &late, 4);
-    tls_client.await_value(&late, SUM, &whole);
+    tls_client.await_value(&late, SUM, &expected);
     let vars = tls_client.get(&first, "/debug/vars").json();
     assert!(vars["transport"]["snapshots_sent"].as_u64().unwrap() >= 1, "{vars}");
     for node in [&first, &second, &third, &late] {
@@ -129,12 +134,12 @@ fn a_new_leader_is_found_and_called_through_tls() {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);
     let [mut first, second, third] = cluster(&authority, &tls_client, &MUTUAL);
-    assert!(is_done(&tls_client.post(&third, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
+    assert!(is_success(&tls_client.post(&third, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
     first.kill9();
     for (at, node) in [&second, &third].into_iter().enumerate() {
         let insert = json!([["INSERT INTO t VALUES(?)", at]]);
-        eventually("a write through each of the others", SOON, || {
-            is_done(&tls_client.post(node, "/db/execute", &insert)).then_some(())
+        eventually("a write through each of the others", TIMEOUT, || {
+            is_success(&tls_client.post(node, "/db/execute", &insert)).then_some(())
         });
     }
     first.start();
@@ -142,14 +147,14 @@ fn a_new_leader_is_found_and_called_through_tls() {
 }
 
 #[test]
-fn nodes_tell_the_scheme_of_their_own_api_only() {
+fn each_node_advertises_the_scheme_of_its_own_api() {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);
-    let (one, two) = (authority.vouch("n1", |_| {}), authority.vouch("n2", |_| {}));
+    let (n1, n2) = (authority.issue("n1", |_| {}), authority.issue("n2", |_| {}));
     let ca = ["-node-ca-cert".to_owned(), text(&authority.path())];
-    let first = tls_client.start(&flags(&authority, &one, &[]));
+    let first = tls_client.start(&flags(&authority, &n1, &[]));
     // The second node serves its API over plain HTTP.
-    let plain: Vec<String> = joining(&first, [two.flags("node"), ca.to_vec()].concat());
+    let plain: Vec<String> = joining(&first, [n2.flags("node"), ca.to_vec()].concat());
     let plain: Vec<&str> = plain.iter().map(String::as_str).collect();
     let second = crate::support::server::Options::default().flags(&plain).start();
     await_voters(&tls_client, &first, 2);
@@ -165,13 +170,13 @@ fn nodes_tell_the_scheme_of_their_own_api_only() {
 
 /// Runs a node that must fail to join `server`, and returns its log.
 fn fails_to_join(server: &Server, flags: &[String]) -> String {
-    let folder = tempfile::tempdir().expect("a folder can be made");
+    let dir = tempfile::tempdir().expect("a folder can be made");
     let [http, raft] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let mut arguments: Vec<&str> = flags.iter().map(String::as_str).collect();
     let to = server.raft().to_string();
     arguments.extend(["-http-addr", &http, "-raft-addr", &raft, "-join", &to]);
     arguments.extend(["-join-attempts", "2", "-join-interval", "100ms"]);
-    let data = folder.path().join("data");
+    let data = dir.path().join("data");
     arguments.push(data.to_str().expect("it is UTF-8"));
     let (status, _, log) = run(&arguments);
     assert_eq!(status, Some(70), "{log}");
@@ -180,31 +185,31 @@ fn fails_to_join(server: &Server, flags: &[String]) -> String {
 }
 
 #[test]
-fn who_has_no_good_certificate_does_not_get_in() {
+fn a_node_without_a_valid_certificate_cannot_join() {
     let (authority, other) = (Authority::new(), Authority::new());
     let tls_client = TestTlsClient::new(&authority, None);
     let more = ["-node-verify-client", "-node-verify-common-name", "member"];
-    let member = authority.vouch("member", |_| {});
+    let member = authority.issue("member", |_| {});
     let first = tls_client.start(&flags(&authority, &member, &more));
     let none = fails_to_join(&first, &[]);
     assert!(
         none.contains("it speaks TLS, and this node does not (-node-cert, -node-key)"),
         "{none}"
     );
-    let strange = other.vouch("member", |_| {});
+    let untrusted = other.issue("member", |_| {});
     // The joiner first trusts only its own CA, then skips verification.
-    let log = fails_to_join(&first, &flags(&other, &strange, &more));
+    let log = fails_to_join(&first, &flags(&other, &untrusted, &more));
     assert!(log.contains("its certificate is of an unknown authority"), "{log}");
     let blind = [&more[..], &["-node-no-verify"]].concat();
-    let log = fails_to_join(&first, &flags(&authority, &strange, &blind));
+    let log = fails_to_join(&first, &flags(&authority, &untrusted, &blind));
     assert!(log.contains("it refuses the certificate of this end"), "{log}");
-    let expired = authority.vouch("expired", |params| {
+    let expired = authority.issue("expired", |params| {
         params.distinguished_name.push(DnType::CommonName, "member");
         params.not_after = date_time_ymd(2020, 1, 1);
     });
     let log = fails_to_join(&first, &flags(&authority, &expired, &blind));
     assert!(log.contains("it refuses the certificate of this end"), "{log}");
-    let wrong = authority.vouch("guest", |_| {});
+    let wrong = authority.issue("guest", |_| {});
     let log = fails_to_join(&first, &flags(&authority, &wrong, &more));
     assert!(log.contains("it refuses the certificate of this end"), "{log}");
     // The existing node logs the rejection and keeps running.
@@ -213,17 +218,17 @@ fn who_has_no_good_certificate_does_not_get_in() {
 }
 
 #[test]
-fn a_node_with_tls_does_not_join_one_in_clear() {
+fn a_node_with_tls_does_not_join_an_unencrypted_one() {
     let authority = Authority::new();
     let first = Server::fresh();
-    let identity = authority.vouch("n2", |_| {});
+    let identity = authority.issue("n2", |_| {});
     let log = fails_to_join(&first, &flags(&authority, &identity, &[]));
     assert!(log.contains("it does not speak TLS"), "{log}");
-    first.assert_well("a node that spoke TLS");
+    first.assert_responsive("a node that spoke TLS");
 }
 
 #[test]
-fn the_name_of_nodes_is_checked_or_replaced_or_not_looked_at() {
+fn the_server_name_of_nodes_is_verified_overridden_or_ignored() {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);
     let elsewhere = |params: &mut CertificateParams| {
@@ -231,7 +236,7 @@ fn the_name_of_nodes_is_checked_or_replaced_or_not_looked_at() {
     };
     let start = |name: &str, first: Option<&Server>, more: &[&str]| {
         let (outer, inner) =
-            (authority.vouch(&format!("{name}-http"), |_| {}), authority.vouch(name, elsewhere));
+            (authority.issue(&format!("{name}-http"), |_| {}), authority.issue(name, elsewhere));
         let mut flags = [outer.flags("http"), inner.flags("node")].concat();
         flags.extend(["-node-ca-cert".to_owned(), text(&authority.path())]);
         flags.extend(more.iter().map(|&flag| flag.to_owned()));
@@ -240,9 +245,9 @@ fn the_name_of_nodes_is_checked_or_replaced_or_not_looked_at() {
             Some(first) => (tls_client.start(&joining(first, flags.clone())), flags),
         }
     };
-    let named = ["-node-verify-server-name", "nodes.internal"];
-    let (first, mut flags) = start("n1", None, &named);
-    let (second, _) = start("n2", Some(&first), &named);
+    let name_flags = ["-node-verify-server-name", "nodes.internal"];
+    let (first, mut flags) = start("n1", None, &name_flags);
+    let (second, _) = start("n2", Some(&first), &name_flags);
     let (third, _) = start("n3", Some(&second), &["-node-no-verify"]);
     for node in [&first, &second, &third] {
         await_voters(&tls_client, node, 3);
@@ -260,23 +265,23 @@ fn all_certificates_are_exchanged_while_the_cluster_runs() {
     let (old, new) = (Authority::new(), Authority::new());
     let tls_client = TestTlsClient::new(&old, None);
     let nodes = cluster(&old, &tls_client, &MUTUAL);
-    assert!(is_done(&tls_client.post(&nodes[1], "/db/execute", &json!(["CREATE TABLE t (x)"]))));
+    assert!(is_success(&tls_client.post(&nodes[1], "/db/execute", &json!(["CREATE TABLE t (x)"]))));
     // First make all nodes trust both CAs, then switch them to certificates of the new CA.
-    let both = [&old, &new].map(|one| fs::read_to_string(one.path()).unwrap()).concat();
+    let both = [&old, &new].map(|authority| fs::read_to_string(authority.path()).unwrap()).concat();
     fs::write(old.path(), both).unwrap();
     nodes.iter().for_each(|node| node.signal(Signal::HUP));
     let await_lines = |count: usize| {
         for node in &nodes {
-            eventually("the files are read again", SOON, || {
+            eventually("the files are read again", TIMEOUT, || {
                 (node.log().matches("were read again").count() >= count).then_some(())
             });
         }
     };
     await_lines(3);
     for name in ["n1", "n2", "n3"] {
-        let fresh = new.vouch(name, |_| {});
-        fs::copy(&fresh.certificate, old.folder().join(format!("{name}.pem"))).unwrap();
-        fs::copy(&fresh.key, old.folder().join(format!("{name}.key"))).unwrap();
+        let fresh = new.issue(name, |_| {});
+        fs::copy(&fresh.certificate, old.dir().join(format!("{name}.pem"))).unwrap();
+        fs::copy(&fresh.key, old.dir().join(format!("{name}.key"))).unwrap();
     }
     nodes.iter().for_each(|node| node.signal(Signal::HUP));
     await_lines(6);
@@ -285,17 +290,21 @@ fn all_certificates_are_exchanged_while_the_cluster_runs() {
     let [first, second, mut third] = nodes;
     third.kill9();
     let tls_client = TestTlsClient::new(&new, None);
-    third.change_ready(tls_client.looks());
+    third.change_ready(tls_client.ready_probe());
     third.start();
     await_voters(&tls_client, &first, 3);
-    assert!(is_done(&tls_client.post(&third, "/db/execute", &json!(["INSERT INTO t VALUES(1)"]))));
+    assert!(is_success(&tls_client.post(
+        &third,
+        "/db/execute",
+        &json!(["INSERT INTO t VALUES(1)"])
+    )));
     for node in [&first, &second, &third] {
         tls_client.await_value(node, "SELECT count(*) FROM t", &json!(1));
     }
 }
 
 #[test]
-fn noise_at_the_port_for_nodes_does_no_harm() {
+fn garbage_on_the_raft_port_does_no_harm() {
     let authority = Authority::new();
     let tls_client = TestTlsClient::new(&authority, None);
     let [first, second, _third] = cluster(&authority, &tls_client, &MUTUAL);
@@ -312,7 +321,7 @@ fn noise_at_the_port_for_nodes_does_no_harm() {
         stalled.push(stream);
     }
     let begin = Instant::now();
-    assert!(is_done(&tls_client.post(&second, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
+    assert!(is_success(&tls_client.post(&second, "/db/execute", &json!(["CREATE TABLE t (x)"]))));
     assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
     let mut plain = TcpStream::connect(first.raft()).unwrap();
     plain.write_all(b"GET /nodes HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
@@ -320,5 +329,7 @@ fn noise_at_the_port_for_nodes_does_no_harm() {
     plain.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
     // The Raft port rejects a client without a certificate.
-    tls_client.ask(first.raft(), "POST", "/node/info", b"{}").expect_err("it shows no certificate");
+    tls_client
+        .request(first.raft(), "POST", "/node/info", b"{}")
+        .expect_err("it shows no certificate");
 }

@@ -17,7 +17,7 @@ fn options(flags: &[String]) -> Options {
 #[test]
 fn pushes_follow_the_tls_flags_and_an_outage_is_logged_once() {
     let authority = Authority::new();
-    let (identity, ca) = (authority.vouch("both", |_| {}), text(&authority.path()));
+    let (identity, ca) = (authority.issue("both", |_| {}), text(&authority.path()));
     let strict = ["-http-verify-client", "-http-ca-cert", &ca];
     let mut collector = options(&identity.flags("http")).flags(&strict).build();
     collector.spawn();

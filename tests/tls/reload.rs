@@ -12,12 +12,12 @@ use crate::tls::certificates::{Authority, Identity, text};
 use crate::tls::tls_client::TestTlsClient;
 
 /// Timeout for the server to notice a changed file.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the certificate that the server at `address` presents.
-fn shown(tls_client: &TestTlsClient, address: SocketAddr) -> Vec<u8> {
-    let line = tls_client.connect(address).expect("it is trusted");
-    line.conn.peer_certificates().expect("servers show one")[0].to_vec()
+fn served_certificate(tls_client: &TestTlsClient, address: SocketAddr) -> Vec<u8> {
+    let stream = tls_client.connect(address).expect("it is trusted");
+    stream.conn.peer_certificates().expect("servers show one")[0].to_vec()
 }
 
 /// Overwrites the files of `old` with those of `new`, the certificate first.
@@ -27,49 +27,49 @@ fn replace(old: &Identity, new: &Identity) {
 }
 
 #[test]
-fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
+fn a_new_certificate_is_served_and_an_invalid_one_is_ignored() {
     let authority = Authority::new();
-    let identity = authority.vouch("server", |_| {});
-    let (second, third) = (authority.vouch("second", |_| {}), authority.vouch("third", |_| {}));
+    let identity = authority.issue("server", |_| {});
+    let (second, third) = (authority.issue("second", |_| {}), authority.issue("third", |_| {}));
     let tls_client = TestTlsClient::new(&authority, None);
     let server = tls_client.start(&identity.flags("http"));
-    let mut line = tls_client.connect(server.http()).unwrap();
-    assert_eq!(shown(&tls_client, server.http()), identity.chain);
+    let mut stream = tls_client.connect(server.http()).unwrap();
+    assert_eq!(served_certificate(&tls_client, server.http()), identity.chain);
 
     replace(&identity, &second);
-    eventually("the second certificate is shown", SOON, || {
-        (shown(&tls_client, server.http()) == second.chain).then_some(())
+    eventually("the second certificate is shown", TIMEOUT, || {
+        (served_certificate(&tls_client, server.http()) == second.chain).then_some(())
     });
     // Try a mismatched key, an empty file and a missing file.
     fs::copy(&third.key, &identity.key).unwrap();
-    eventually("the bad pair is refused", SOON, || {
-        assert_eq!(shown(&tls_client, server.http()), second.chain);
+    eventually("the bad pair is refused", TIMEOUT, || {
+        assert_eq!(served_certificate(&tls_client, server.http()), second.chain);
         server.log().contains("it is not the key of").then_some(())
     });
     fs::write(&identity.certificate, "").unwrap();
-    eventually("the empty file is refused", SOON, || {
-        assert_eq!(shown(&tls_client, server.http()), second.chain);
+    eventually("the empty file is refused", TIMEOUT, || {
+        assert_eq!(served_certificate(&tls_client, server.http()), second.chain);
         server.log().contains("it holds no certificate (PEM)").then_some(())
     });
     fs::remove_file(&identity.key).unwrap();
-    assert_eq!(shown(&tls_client, server.http()), second.chain);
+    assert_eq!(served_certificate(&tls_client, server.http()), second.chain);
     replace(&identity, &third);
-    eventually("the third certificate is shown", SOON, || {
-        (shown(&tls_client, server.http()) == third.chain).then_some(())
+    eventually("the third certificate is shown", TIMEOUT, || {
+        (served_certificate(&tls_client, server.http()) == third.chain).then_some(())
     });
     // The connection opened before the reloads still works.
-    line.write_all(b"GET /readyz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
-    line.read_to_string(&mut answer).unwrap();
+    stream.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
 }
 
 #[test]
-fn a_signal_has_all_read_again_at_once() {
+fn sighup_reloads_the_files_immediately() {
     let (authority, other) = (Authority::new(), Authority::new());
-    let identity = authority.vouch("server", |_| {});
-    let caller = other.vouch("caller", |_| {});
-    let good = authority.vouch("good", |_| {});
+    let identity = authority.issue("server", |_| {});
+    let caller = other.issue("caller", |_| {});
+    let good = authority.issue("good", |_| {});
     let authorities = other.file("callers.pem", &fs::read_to_string(authority.path()).unwrap());
     let mut flags = identity.flags("http");
     flags.extend(["-http-verify-client", "-http-ca-cert"].map(str::to_owned));
@@ -77,12 +77,12 @@ fn a_signal_has_all_read_again_at_once() {
     let tls_client = TestTlsClient::new(&authority, Some(&good));
     let server = tls_client.start(&flags);
     let stranger = TestTlsClient::new(&authority, Some(&caller));
-    stranger.ask(server.http(), "GET", "/readyz", b"").expect_err("its authority is unknown");
+    stranger.request(server.http(), "GET", "/readyz", b"").expect_err("its authority is unknown");
     fs::copy(other.path(), &authorities).unwrap();
     server.signal(Signal::HUP);
-    eventually("the files are read again", SOON, || {
+    eventually("the files are read again", TIMEOUT, || {
         server.log().contains("were read again").then_some(())
     });
     assert_eq!(stranger.get(&server, "/readyz").status, 200);
-    tls_client.ask(server.http(), "GET", "/readyz", b"").expect_err("its authority is gone");
+    tls_client.request(server.http(), "GET", "/readyz", b"").expect_err("its authority is gone");
 }

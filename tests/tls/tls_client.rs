@@ -17,7 +17,7 @@ use crate::tls::certificates::{Authority, Identity};
 /// Default read and write timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-pub(crate) type Line = StreamOwned<ClientConnection, TcpStream>;
+pub(crate) type TlsConnection = StreamOwned<ClientConnection, TcpStream>;
 
 /// A client that trusts one CA and may present a certificate.
 #[derive(Clone)]
@@ -25,13 +25,13 @@ pub(crate) struct TestTlsClient(pub(crate) Arc<ClientConfig>);
 
 /// An HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TlsResponse {
     pub(crate) status: u16,
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl TlsResponse {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
@@ -64,47 +64,47 @@ impl TestTlsClient {
     }
 
     /// Connects and completes the handshake.
-    pub(crate) fn connect(&self, address: SocketAddr) -> io::Result<Line> {
+    pub(crate) fn connect(&self, address: SocketAddr) -> io::Result<TlsConnection> {
         let socket = TcpStream::connect(address)?;
         socket.set_read_timeout(Some(SILENCE_MAX))?;
         socket.set_write_timeout(Some(SILENCE_MAX))?;
         let name = ServerName::from(address.ip());
         let connection =
             ClientConnection::new(Arc::clone(&self.0), name).map_err(io::Error::other)?;
-        let mut line = StreamOwned::new(connection, socket);
-        line.conn.complete_io(&mut line.sock)?;
-        Ok(line)
+        let mut stream = StreamOwned::new(connection, socket);
+        stream.conn.complete_io(&mut stream.sock)?;
+        Ok(stream)
     }
 
     /// Sends a request on a new connection. A close without `close_notify` is an error.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         &self,
         address: SocketAddr,
         method: &str,
         target: &str,
         body: &[u8],
-    ) -> io::Result<Answer> {
-        let mut line = self.connect(address)?;
+    ) -> io::Result<TlsResponse> {
+        let mut stream = self.connect(address)?;
         write!(
-            line,
+            stream,
             "{method} {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
             body.len()
         )?;
-        line.write_all(body)?;
-        line.flush()?;
+        stream.write_all(body)?;
+        stream.flush()?;
         let mut bytes = Vec::new();
-        line.read_to_end(&mut bytes)?;
+        stream.read_to_end(&mut bytes)?;
         parse(&bytes)
     }
 
-    pub(crate) fn get(&self, server: &Server, target: &str) -> Answer {
-        let asked = self.ask(server.http(), "GET", target, b"");
-        asked.unwrap_or_else(|error| panic!("GET {target}: {error}"))
+    pub(crate) fn get(&self, server: &Server, target: &str) -> TlsResponse {
+        let result = self.request(server.http(), "GET", target, b"");
+        result.unwrap_or_else(|error| panic!("GET {target}: {error}"))
     }
 
-    pub(crate) fn post(&self, server: &Server, target: &str, body: &Value) -> Answer {
-        let asked = self.ask(server.http(), "POST", target, body.to_string().as_bytes());
-        asked.unwrap_or_else(|error| panic!("POST {target}: {error}"))
+    pub(crate) fn post(&self, server: &Server, target: &str, body: &Value) -> TlsResponse {
+        let result = self.request(server.http(), "POST", target, body.to_string().as_bytes());
+        result.unwrap_or_else(|error| panic!("POST {target}: {error}"))
     }
 
     /// Returns the first value of a query at level none.
@@ -116,14 +116,16 @@ impl TestTlsClient {
     /// Starts a server and waits until it reports readiness over TLS.
     pub(crate) fn start(&self, flags: &[String]) -> Server {
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        Options::default().flags(&flags).ready(self.looks()).start()
+        Options::default().flags(&flags).ready(self.ready_probe()).start()
     }
 
     /// Returns a readiness probe that uses this client.
-    pub(crate) fn looks(&self) -> crate::support::server::Ready {
+    pub(crate) fn ready_probe(&self) -> crate::support::server::Ready {
         let tls_client = self.clone();
         Arc::new(move |address| {
-            tls_client.ask(address, "GET", "/readyz", b"").is_ok_and(|answer| answer.status == 200)
+            tls_client
+                .request(address, "GET", "/readyz", b"")
+                .is_ok_and(|answer| answer.status == 200)
         })
     }
 
@@ -136,7 +138,7 @@ impl TestTlsClient {
 }
 
 /// Parses the response to a `Connection: close` request.
-fn parse(bytes: &[u8]) -> io::Result<Answer> {
+fn parse(bytes: &[u8]) -> io::Result<TlsResponse> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n");
     let end = end.ok_or_else(|| io::Error::other("the answer has no head"))?;
     let head = String::from_utf8_lossy(&bytes[..end]).into_owned();
@@ -146,19 +148,19 @@ fn parse(bytes: &[u8]) -> io::Result<Answer> {
     if head.to_ascii_lowercase().contains("transfer-encoding: chunked") {
         body = unchunked(&body);
     }
-    Ok(Answer { status, head, body })
+    Ok(TlsResponse { status, head, body })
 }
 
 fn unchunked(mut bytes: &[u8]) -> Vec<u8> {
-    let mut found = Vec::new();
+    let mut body = Vec::new();
     loop {
         let end = bytes.windows(2).position(|two| two == b"\r\n").expect("a chunk has a size");
         let size = std::str::from_utf8(&bytes[..end]).expect("a size is text");
         let size = usize::from_str_radix(size, 16).expect("a size is a number");
         if size == 0 {
-            return found;
+            return body;
         }
-        found.extend_from_slice(&bytes[end + 2..end + 2 + size]);
+        body.extend_from_slice(&bytes[end + 2..end + 2 + size]);
         bytes = &bytes[end + 2 + size + 2..];
     }
 }

@@ -8,13 +8,13 @@ use quorlite::raft::{Append, Content, EntryId, EntryKind, Head, Message, Payload
 use quorlite::storage::Entry;
 
 use crate::transport::proxy::Proxy;
-use crate::transport::support::{Node, PATIENCE, RecordedEvent, SOON, heartbeat};
+use crate::transport::support::{EVENT_TIMEOUT, Node, PROMPT_MAX, RecordedEvent, heartbeat};
 
 fn pair() -> (Node, Node) {
     let (mut a, mut b) = (Node::new("a/1"), Node::new("b/1"));
     let (at_a, at_b) = (a.address.clone(), b.address.clone());
-    a.meets(&[(&b, &at_b)]);
-    b.meets(&[(&a, &at_a)]);
+    a.set_peers(&[(&b, &at_b)]);
+    b.set_peers(&[(&a, &at_a)]);
     (a, b)
 }
 
@@ -22,25 +22,25 @@ fn pair() -> (Node, Node) {
 fn messages_go_both_ways_and_answers_come_back_with_them() {
     let (a, b) = pair();
     a.links.send(&b.id, heartbeat(7), 0);
-    assert_eq!(b.message(), (a.id.clone(), heartbeat(7), Vec::new()));
+    assert_eq!(b.await_message(), (a.id.clone(), heartbeat(7), Vec::new()));
     let answer = Payload::HeartbeatReply { round: 7, matched: 0, last: 0 };
-    assert_eq!(a.answer(), Message { term: 3, payload: answer });
+    assert_eq!(a.await_answer(), Message { term: 3, payload: answer });
 
     let last = EntryId { term: 2, index: 9 };
     let vote = Message { term: 4, payload: Payload::Vote { last, is_transfer: true } };
     b.links.send(&a.id, vote.clone(), 0);
-    assert_eq!(a.message().1, vote);
-    assert_eq!(b.answer().payload, Payload::VoteReply { granted: true });
+    assert_eq!(a.await_message().1, vote);
+    assert_eq!(b.await_answer().payload, Payload::VoteReply { granted: true });
 
     // Messages that have no response do not block later ones.
     let began = Instant::now();
     let campaign = Message { term: 4, payload: Payload::TimeoutNow };
     for _ in 0..200 {
         b.links.send(&a.id, campaign.clone(), 0);
-        assert_eq!(a.message().1, campaign);
+        assert_eq!(a.await_message().1, campaign);
     }
     assert_eq!(a.connections(), 1, "one connection serves them all");
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    assert!(began.elapsed() < PROMPT_MAX, "{:?}", began.elapsed());
 }
 
 #[test]
@@ -49,23 +49,23 @@ fn an_answer_that_takes_too_long_is_not_waited_for() {
     b.recorder.is_silent.store(true, Ordering::Relaxed);
     a.links.send(&b.id, heartbeat(1), 0);
     a.links.send(&b.id, Message { term: 3, payload: Payload::TimeoutNow }, 0);
-    b.message();
-    assert_eq!(b.message().1.payload, Payload::TimeoutNow);
-    let is_wrong = |told: &RecordedEvent| {
-        matches!(told, RecordedEvent::Answer(..) | RecordedEvent::Unreachable(..))
+    b.await_message();
+    assert_eq!(b.await_message().1.payload, Payload::TimeoutNow);
+    let is_wrong = |event: &RecordedEvent| {
+        matches!(event, RecordedEvent::Answer(..) | RecordedEvent::Unreachable(..))
     };
-    let told = a.heard();
-    assert!(!told.iter().any(is_wrong), "it says that there is none yet: {told:?}");
+    let events = a.drain_events();
+    assert!(!events.iter().any(is_wrong), "it says that there is none yet: {events:?}");
 }
 
 #[test]
-fn a_newer_heartbeat_takes_the_place_of_an_older_one() {
+fn a_newer_heartbeat_replaces_a_queued_one() {
     let (a, b) = pair();
     b.recorder.delay_millis.store(80, Ordering::Relaxed);
     for round in 1..=50 {
         a.links.send(&b.id, heartbeat(round), 0);
     }
-    let rounds = || match b.message().1.payload {
+    let rounds = || match b.await_message().1.payload {
         Payload::Heartbeat { round, .. } => round,
         payload => panic!("{payload:?}"),
     };
@@ -87,8 +87,8 @@ fn an_append_carries_what_is_in_memory_and_reads_the_rest() {
     let prev = EntryId { term: 3, index: 1 };
     let append = Append { to: b.id.clone(), term: 4, prev, last: 6, commit: 1, round: 5 };
     assert!(a.links.append(append.clone(), entries[1..3].to_vec(), 0));
-    let (_, message, came) = b.message();
-    assert_eq!(came, entries[1..]);
+    let (_, message, received) = b.await_message();
+    assert_eq!(received, entries[1..]);
     let Payload::Append { entries: heads, prev: at, commit: 1, round: 5 } = message.payload else {
         panic!("it is an append");
     };
@@ -96,15 +96,15 @@ fn an_append_carries_what_is_in_memory_and_reads_the_rest() {
     assert_eq!(heads[0], Head { term: 3, content: Content::Command });
     assert!(matches!(&heads[3].content, Content::Configuration(all) if all.is_voter("b/1")));
     assert_eq!(heads[4], Head { term: 4, content: Content::Noop });
-    assert_eq!(a.answer().payload, Payload::Appended { matched: 6, round: 5 });
-    assert_eq!(a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_))), ended(&b));
+    assert_eq!(a.await_answer().payload, Payload::Appended { matched: 6, round: 5 });
+    assert_eq!(a.wait_for(|event| matches!(event, RecordedEvent::AppendEnded(_))), ended(&b));
 
     // An append carries entries only up to `last`, and none if it is just a probe.
     assert!(a.links.append(Append { last: 2, ..append.clone() }, entries[1..].to_vec(), 0));
-    assert_eq!(b.message().2, entries[1..2]);
-    a.wait_for(|told| matches!(told, RecordedEvent::AppendEnded(_)));
+    assert_eq!(b.await_message().2, entries[1..2]);
+    a.wait_for(|event| matches!(event, RecordedEvent::AppendEnded(_)));
     assert!(a.links.append(Append { last: 1, ..append }, Vec::new(), 0));
-    assert_eq!(b.message().2, []);
+    assert_eq!(b.await_message().2, []);
 }
 
 fn ended(to: &Node) -> RecordedEvent {
@@ -112,23 +112,23 @@ fn ended(to: &Node) -> RecordedEvent {
 }
 
 #[test]
-fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
+fn appends_go_one_at_a_time_and_never_carry_another_leaders_entries() {
     let (mut a, b) = pair();
     a.write(3, EntryKind::Command, &[b"1", b"2"]);
     b.recorder.delay_millis.store(2_000, Ordering::Relaxed);
     assert!(a.append(&b, 0, 2));
     assert!(!a.append(&b, 0, 2), "one is on its way");
-    a.wait_for(|told| *told == ended(&b));
-    b.message();
+    a.wait_for(|event| *event == ended(&b));
+    b.await_message();
 
     // The log has entries of a later term than the append's, written by another leader.
     let append = |last, recent: Vec<Entry>| {
         let (to, prev) = (b.id.clone(), EntryId { term: 0, index: 0 });
         let append = Append { to, term: 2, prev, last, commit: 0, round: 0 };
         assert!(a.links.append(append, recent, 0));
-        a.wait_for(|told| *told == ended(&b));
+        a.wait_for(|event| *event == ended(&b));
         assert!(
-            !b.heard().iter().any(|told| matches!(told, RecordedEvent::Message(..))),
+            !b.drain_events().iter().any(|event| matches!(event, RecordedEvent::Message(..))),
             "not sent"
         );
     };
@@ -138,7 +138,7 @@ fn one_append_at_a_time_and_never_one_that_another_leader_wrote() {
 }
 
 #[test]
-fn what_a_former_leader_has_waiting_is_given_up() {
+fn a_former_leaders_pending_append_is_dropped() {
     let (mut a, b) = pair();
     a.write(3, EntryKind::Command, &[b"1"]);
     // The requested entry is not in the log yet, so the append waits for it.
@@ -148,55 +148,55 @@ fn what_a_former_leader_has_waiting_is_given_up() {
     std::thread::sleep(Duration::from_millis(20));
     a.links.withdraw();
     a.write(3, EntryKind::Command, &[b"another leader's"]);
-    a.wait_for(|told| *told == ended(&b));
-    assert_eq!(b.heard(), []);
+    a.wait_for(|event| *event == ended(&b));
+    assert_eq!(b.drain_events(), []);
 }
 
 #[test]
-fn a_process_that_is_gone_is_noticed_at_once_and_its_return_too() {
+fn a_peers_death_and_return_are_noticed_immediately() {
     let (a, mut b) = pair();
     a.links.send(&b.id, heartbeat(1), 0);
-    a.answer();
-    b.die();
+    a.await_answer();
+    b.stop_listening();
     let began = Instant::now();
-    let is_refused = |told: &RecordedEvent| matches!(told, RecordedEvent::Unreachable(_, true));
+    let is_refused = |event: &RecordedEvent| matches!(event, RecordedEvent::Unreachable(_, true));
     a.links.send(&b.id, heartbeat(2), 0);
     a.wait_for(is_refused);
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    assert!(began.elapsed() < PROMPT_MAX, "{:?}", began.elapsed());
     a.links.probe(&b.id);
     a.wait_for(is_refused);
     assert_eq!(a.links.status()[0].is_reachable, Some(false));
     assert_eq!(a.links.status()[0].last_error.as_deref(), Some("connection refused"));
 
-    b.come_back();
+    b.resume_listening();
     a.links.send(&b.id, heartbeat(3), 0);
-    a.wait_for(|told| *told == RecordedEvent::Reachable(b.id.clone()));
-    a.answer();
+    a.wait_for(|event| *event == RecordedEvent::Reachable(b.id.clone()));
+    a.await_answer();
     a.links.probe(&b.id);
     a.links.send(&b.id, heartbeat(4), 0);
-    a.answer();
-    assert!(!a.heard().iter().any(is_refused), "a probe that is welcome says nothing");
+    a.await_answer();
+    assert!(!a.drain_events().iter().any(is_refused), "a probe that is welcome says nothing");
 }
 
 #[test]
-fn failing_appends_end_after_a_pause_that_the_return_of_the_peer_cuts_short() {
+fn failing_appends_back_off_until_the_peer_returns() {
     let (mut a, mut b) = pair();
     a.write(3, EntryKind::Command, &[b"1"]);
     let mut time_to_return = || {
-        b.die();
+        b.stop_listening();
         let began = Instant::now();
         for _ in 0..4 {
             assert!(a.append(&b, 0, 1));
-            a.wait_for(|told| *told == ended(&b));
+            a.wait_for(|event| *event == ended(&b));
         }
         // The retry delays are 100, 200, 400 and 800 milliseconds.
         assert!(began.elapsed() >= Duration::from_millis(1400), "{:?}", began.elapsed());
         assert!(a.append(&b, 0, 1));
         std::thread::sleep(Duration::from_millis(50));
         let began = Instant::now();
-        b.come_back();
+        b.resume_listening();
         a.links.send(&b.id, heartbeat(1), 0);
-        a.wait_for(|told| *told == ended(&b));
+        a.wait_for(|event| *event == ended(&b));
         began.elapsed()
     };
     // The full backoff is one second. Try several times, because a busy machine can cause a similar
@@ -205,13 +205,13 @@ fn failing_appends_end_after_a_pause_that_the_return_of_the_peer_cuts_short() {
     assert!(a.append(&b, 0, 1));
     assert_eq!(
         b.wait_for(
-            |told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1)
+            |event| matches!(event, RecordedEvent::Message(_, _, entries) if entries.len() == 1)
         ),
-        RecordedEvent::Message(a.id.clone(), b_append(), a.log.entries(1, 1000).unwrap())
+        RecordedEvent::Message(a.id.clone(), expected_append(), a.log.entries(1, 1000).unwrap())
     );
 }
 
-fn b_append() -> Message {
+fn expected_append() -> Message {
     let entries = vec![Head { term: 3, content: Content::Command }];
     let prev = EntryId { term: 0, index: 0 };
     Message { term: 3, payload: Payload::Append { prev, entries, commit: 1, round: 5 } }
@@ -221,20 +221,20 @@ fn b_append() -> Message {
 fn a_slow_peer_delays_nobody_else() {
     let (mut a, b, c) = (Node::new("a/1"), Node::new("b/1"), Node::new("c/1"));
     let proxy = Proxy::to(&c.address);
-    proxy.slow_down(PATIENCE);
+    proxy.slow_down(EVENT_TIMEOUT);
     a.write(3, EntryKind::Command, &[b"1"]);
     let at_b = b.address.clone();
-    a.meets(&[(&b, &at_b), (&c, &proxy.address)]);
+    a.set_peers(&[(&b, &at_b), (&c, &proxy.address)]);
     a.append(&c, 0, 1);
     let began = Instant::now();
     for round in 0..100 {
         a.links.send(&c.id, heartbeat(round), 0);
         a.links.send(&b.id, heartbeat(round), 0);
-        a.wait_for(|told| matches!(told, RecordedEvent::Answer(from, _) if *from == b.id));
+        a.wait_for(|event| matches!(event, RecordedEvent::Answer(from, _) if *from == b.id));
         assert!(a.append(&b, 0, 1));
-        a.wait_for(|told| *told == ended(&b));
+        a.wait_for(|event| *event == ended(&b));
     }
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    assert!(began.elapsed() < PROMPT_MAX, "{:?}", began.elapsed());
 }
 
 #[test]
@@ -242,9 +242,9 @@ fn peers_come_and_go_and_move_and_threads_end_promptly() {
     let (mut a, b) = pair();
     let old = b.address.clone();
     let proxy = Proxy::to(&b.address);
-    a.meets(&[(&b, &proxy.address)]);
+    a.set_peers(&[(&b, &proxy.address)]);
     a.links.send(&b.id, heartbeat(1), 0);
-    a.answer();
+    a.await_answer();
     assert!(proxy.passed() > 0, "it goes by the new address");
     // Removing a peer aborts its hanging requests.
     b.recorder.delay_millis.store(60_000, Ordering::Relaxed);
@@ -263,12 +263,12 @@ fn peers_come_and_go_and_move_and_threads_end_promptly() {
         0,
     );
     std::thread::sleep(Duration::from_millis(100));
-    a.heard();
+    a.drain_events();
     a.links.set_peers(&[]);
     assert!(a.links.status().is_empty());
     a.links.send(&b.id, heartbeat(3), 0);
     a.links.stop();
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
-    assert_eq!(a.heard(), [], "nothing is told of one who is gone");
+    assert!(began.elapsed() < PROMPT_MAX, "{:?}", began.elapsed());
+    assert_eq!(a.drain_events(), [], "nothing is told of one who is gone");
     assert_ne!(old, proxy.address);
 }

@@ -20,7 +20,7 @@ struct Faults {
     /// Byte offset at which the connection is cut once.
     cut_at: AtomicU64,
     /// Byte offset at which a bit is flipped once.
-    turn_at: AtomicU64,
+    flip_at: AtomicU64,
     /// Delay added to each read.
     delay_millis: AtomicU64,
     cuts: AtomicU64,
@@ -33,7 +33,7 @@ impl Proxy {
         let faults = Arc::new(Faults {
             passed: AtomicU64::new(0),
             cut_at: AtomicU64::new(u64::MAX),
-            turn_at: AtomicU64::new(u64::MAX),
+            flip_at: AtomicU64::new(u64::MAX),
             delay_millis: AtomicU64::new(0),
             cuts: AtomicU64::new(0),
         });
@@ -59,9 +59,9 @@ impl Proxy {
         self.faults.cut_at.store(passed + bytes, Ordering::SeqCst);
     }
 
-    pub(crate) fn turn_a_bit_after(&self, bytes: u64) {
+    pub(crate) fn flip_bit_after(&self, bytes: u64) {
         let passed = self.faults.passed.load(Ordering::SeqCst);
-        self.faults.turn_at.store(passed + bytes, Ordering::SeqCst);
+        self.faults.flip_at.store(passed + bytes, Ordering::SeqCst);
     }
 
     pub(crate) fn slow_down(&self, delay: Duration) {
@@ -82,7 +82,7 @@ impl Proxy {
 fn pass(mut from: TcpStream, mut to: TcpStream, faults: Option<&Faults>) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut buffer) {
-        if faults.is_some_and(|faults| faults.is_cut(&mut buffer[..count])) {
+        if faults.is_some_and(|faults| faults.apply(&mut buffer[..count])) {
             break;
         }
         if to.write_all(&buffer[..count]).is_err() {
@@ -94,23 +94,23 @@ fn pass(mut from: TcpStream, mut to: TcpStream, faults: Option<&Faults>) {
 
 impl Faults {
     /// Delays, counts and possibly corrupts these bytes. Returns whether to cut the connection now.
-    fn is_cut(&self, bytes: &mut [u8]) -> bool {
+    fn apply(&self, bytes: &mut [u8]) -> bool {
         let delay = self.delay_millis.load(Ordering::SeqCst);
         thread::sleep(Duration::from_millis(delay));
         let count = bytes.len() as u64;
         let before = self.passed.fetch_add(count, Ordering::SeqCst);
-        let is_here = |at: &AtomicU64| {
-            let place = at.load(Ordering::SeqCst);
-            let is_here = (before..before + count).contains(&place);
+        let take_offset = |at: &AtomicU64| {
+            let position = at.load(Ordering::SeqCst);
+            let is_here = (before..before + count).contains(&position);
             if is_here {
                 at.store(u64::MAX, Ordering::SeqCst);
             }
-            is_here.then(|| usize::try_from(place - before).expect("it works on this machine"))
+            is_here.then(|| usize::try_from(position - before).expect("it works on this machine"))
         };
-        if let Some(at) = is_here(&self.turn_at) {
+        if let Some(at) = take_offset(&self.flip_at) {
             bytes[at] ^= 1;
         }
-        let is_cut = is_here(&self.cut_at).is_some();
+        let is_cut = take_offset(&self.cut_at).is_some();
         self.cuts.fetch_add(u64::from(is_cut), Ordering::SeqCst);
         is_cut
     }

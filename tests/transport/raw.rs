@@ -49,13 +49,13 @@ pub(crate) fn u64s(numbers: &[u64]) -> Vec<u8> {
 }
 
 /// The HTTP response to a posted frame.
-pub(crate) struct Posted {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
 }
 
-impl Posted {
+impl RawResponse {
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
@@ -73,12 +73,12 @@ impl Posted {
     }
 }
 
-pub(crate) fn post(node: &Node, path: &str, body: &[u8]) -> Posted {
+pub(crate) fn post(node: &Node, path: &str, body: &[u8]) -> RawResponse {
     post_with(node, path, "", body)
 }
 
 /// Posts with extra header lines.
-pub(crate) fn post_with(node: &Node, path: &str, headers: &str, body: &[u8]) -> Posted {
+pub(crate) fn post_with(node: &Node, path: &str, headers: &str, body: &[u8]) -> RawResponse {
     let mut stream = TcpStream::connect(&node.address).expect("it works on this machine");
     stream.set_read_timeout(Some(Duration::from_secs(15))).expect("it works on this machine");
     let length = body.len();
@@ -90,8 +90,9 @@ pub(crate) fn post_with(node: &Node, path: &str, headers: &str, body: &[u8]) -> 
     drop(stream.write_all(&[head.as_bytes(), body].concat()));
     let mut answer = Vec::new();
     drop(stream.read_to_end(&mut answer));
-    let end = answer.windows(4).position(|found| found == b"\r\n\r\n").expect("a head is answered");
+    let end =
+        answer.windows(4).position(|window| window == b"\r\n\r\n").expect("a head is answered");
     let head = String::from_utf8(answer[..end].to_vec()).expect("it works on this machine");
     let status = head[9..12].parse().expect("it works on this machine");
-    Posted { status, head: head.to_lowercase(), body: answer[end + 4..].to_vec() }
+    RawResponse { status, head: head.to_lowercase(), body: answer[end + 4..].to_vec() }
 }

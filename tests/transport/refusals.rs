@@ -10,60 +10,72 @@ use quorlite::stats::{self, Stat};
 use quorlite::transport::{CallError, Known, SECRET_HEADER, Secret, call, marked};
 use serde_json::json;
 
-use crate::transport::raw::{self, Frame, Posted, u64s};
-use crate::transport::support::{Node, PATIENCE, RecordedEvent, heartbeat, noise};
+use crate::transport::raw::{self, Frame, RawResponse, u64s};
+use crate::transport::support::{EVENT_TIMEOUT, Node, RecordedEvent, heartbeat, noise};
 
 const PATHS: [&str; 3] = ["/raft/message", "/raft/body", "/raft/snapshot"];
 
-fn refused() -> u64 {
+fn refused_count() -> u64 {
     stats::snapshot()
         .find(|(row, _)| row.stat == Stat::TransportRefused)
         .map_or(0, |(_, count)| count)
 }
 
-fn beat(node: &Node) -> Frame {
+fn heartbeat_frame(node: &Node) -> Frame {
     Frame::to(node, raw::HEARTBEAT, &[&u64s(&[1, 2])])
 }
 
-fn post(node: &Node, frame: &Frame) -> Posted {
-    let before = refused();
-    let posted = raw::post(node, "/raft/message", &frame.bytes());
-    assert!(posted.status == 200 || refused() > before, "what is refused is counted");
-    assert!(posted.head.contains("x-quorlite-raft: 1"), "{}", posted.head);
-    posted
+fn post(node: &Node, frame: &Frame) -> RawResponse {
+    let before = refused_count();
+    let response = raw::post(node, "/raft/message", &frame.bytes());
+    assert!(response.status == 200 || refused_count() > before, "what is refused is counted");
+    assert!(response.head.contains("x-quorlite-raft: 1"), "{}", response.head);
+    response
 }
 
 #[test]
 fn the_frame_in_the_documentation_is_understood() {
     let node = Node::new("a/1");
-    let posted = post(&node, &beat(&node));
-    assert_eq!(posted.frame(), (6, 0));
-    let (from, message, _) = node.message();
-    assert_eq!((from.as_str(), message.payload), ("x/1", heartbeat_of(1, 2)));
+    let response = post(&node, &heartbeat_frame(&node));
+    assert_eq!(response.frame(), (6, 0));
+    let (from, message, _) = node.await_message();
+    assert_eq!((from.as_str(), message.payload), ("x/1", heartbeat_payload(1, 2)));
 }
 
-fn heartbeat_of(commit: u64, round: u64) -> quorlite::raft::Payload {
+fn heartbeat_payload(commit: u64, round: u64) -> quorlite::raft::Payload {
     quorlite::raft::Payload::Heartbeat { commit, round }
 }
 
 #[test]
-fn whoever_does_not_belong_here_is_told_so() {
+fn invalid_frames_and_non_members_are_refused_with_a_reason() {
     let node = Node::new("a/1");
     let table = [
         (
-            Frame { version: 9, ..beat(&node) },
+            Frame { version: 9, ..heartbeat_frame(&node) },
             400,
             "this node speaks version 1 of the messages \
             between nodes, and was sent one of version 9: run the same release on all nodes",
         ),
         (
-            Frame { cluster: "c2".to_owned(), ..beat(&node) },
+            Frame { cluster: "c2".to_owned(), ..heartbeat_frame(&node) },
             403,
             "this node belongs to another cluster",
         ),
-        (Frame { to: "a/2".to_owned(), ..beat(&node) }, 421, "this node is a/1, and not a/2"),
-        (Frame { kind: 99, ..beat(&node) }, 400, "a message of kind 99 has no meaning here"),
-        (Frame { fields: vec![1], ..beat(&node) }, 400, "a message of kind 5 is malformed"),
+        (
+            Frame { to: "a/2".to_owned(), ..heartbeat_frame(&node) },
+            421,
+            "this node is a/1, and not a/2",
+        ),
+        (
+            Frame { kind: 99, ..heartbeat_frame(&node) },
+            400,
+            "a message of kind 99 has no meaning here",
+        ),
+        (
+            Frame { fields: vec![1], ..heartbeat_frame(&node) },
+            400,
+            "a message of kind 5 is malformed",
+        ),
         (
             Frame::to(&node, raw::HAVE, &[&u64s(&[1])]),
             400,
@@ -71,44 +83,44 @@ fn whoever_does_not_belong_here_is_told_so() {
         ),
     ];
     for (frame, status, text) in table {
-        let posted = post(&node, &frame);
-        assert_eq!((posted.status, posted.text().as_str()), (status, text));
+        let response = post(&node, &frame);
+        assert_eq!((response.status, response.text().as_str()), (status, text));
     }
     *node.recorder.known.lock().unwrap() = Known::Stranger;
-    let posted = post(&node, &beat(&node));
+    let response = post(&node, &heartbeat_frame(&node));
     assert_eq!(
-        (posted.status, posted.text().as_str()),
+        (response.status, response.text().as_str()),
         (403, "x/1 is not a member of this cluster")
     );
     *node.recorder.known.lock().unwrap() = Known::Removed { index: 77 };
-    assert_eq!(post(&node, &beat(&node)).frame(), (raw::REMOVED, 77));
+    assert_eq!(post(&node, &heartbeat_frame(&node)).frame(), (raw::REMOVED, 77));
     let fresh = Node::with("b/1", "", None);
-    let posted = post(&fresh, &beat(&fresh));
+    let response = post(&fresh, &heartbeat_frame(&fresh));
     assert_eq!(
-        (posted.status, posted.text().as_str()),
+        (response.status, response.text().as_str()),
         (409, "this node belongs to no cluster yet")
     );
-    assert_eq!((node.heard(), fresh.heard()), (Vec::new(), Vec::new()));
+    assert_eq!((node.drain_events(), fresh.drain_events()), (Vec::new(), Vec::new()));
 }
 
 #[test]
-fn a_removed_node_hears_of_it() {
+fn a_removed_node_learns_of_its_removal() {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));
     let at_b = b.address.clone();
-    a.meets(&[(&b, &at_b)]);
+    a.set_peers(&[(&b, &at_b)]);
     *b.recorder.known.lock().unwrap() = Known::Removed { index: 12 };
     a.links.send(&b.id, heartbeat(1), 0);
     assert_eq!(
-        a.wait_for(|told| matches!(told, RecordedEvent::Removed(..))),
+        a.wait_for(|event| matches!(event, RecordedEvent::Removed(..))),
         RecordedEvent::Removed(b.id.clone(), 12)
     );
-    assert_eq!(b.heard(), []);
+    assert_eq!(b.drain_events(), []);
 }
 
 #[test]
-fn only_who_knows_the_secret_is_heard() {
+fn only_senders_with_the_secret_are_accepted() {
     let node = Node::with("a/1", "c1", Some("correct horse battery"));
-    let bytes = beat(&node).bytes();
+    let bytes = heartbeat_frame(&node).bytes();
     let ask = |headers: &str| PATHS.map(|path| raw::post_with(&node, path, headers, &bytes).status);
     let line = |secret: &[u8]| format!("{SECRET_HEADER}: {}\r\n", Secret::new(secret).header());
     assert_eq!(ask(""), [403; 3]);
@@ -118,41 +130,41 @@ fn only_who_knows_the_secret_is_heard() {
     let mut friend = Node::with("b/1", "c1", Some("correct horse battery"));
     let mut foe = Node::with("e/1", "c1", Some("incorrect horse"));
     for other in [&mut friend, &mut foe] {
-        other.meets(&[(&node, &node.address)]);
+        other.set_peers(&[(&node, &node.address)]);
         other.links.send(&node.id, heartbeat(5), 0);
     }
-    friend.answer();
+    friend.await_answer();
     let status = || foe.links.status()[0].last_error.clone();
     while status().is_none() {
         std::thread::sleep(Duration::from_millis(5));
     }
     let text = "refused (403): the secret between the nodes is missing or wrong";
     assert_eq!(status().as_deref(), Some(text));
-    assert!(!foe.heard().iter().any(|told| matches!(told, RecordedEvent::Answer(..))));
+    assert!(!foe.drain_events().iter().any(|event| matches!(event, RecordedEvent::Answer(..))));
 }
 
 #[test]
-fn bytes_that_are_nothing_are_refused_on_every_path() {
+fn garbage_is_refused_on_every_path() {
     let node = Node::new("a/1");
     let noise = noise(300_000);
-    let whole = beat(&node).bytes();
+    let valid = heartbeat_frame(&node).bytes();
     for path in PATHS {
         for length in [0, 1, 3, 4, 20, 788, 789, 790, 5000, 299_999] {
             assert_eq!(raw::post(&node, path, &noise[..length]).status, 400, "{path} {length}");
-            let headed = [&whole[..], &noise[..length + 1]].concat();
-            let posted = raw::post(&node, path, &headed);
-            assert_eq!(posted.status, 400, "{path}: a frame and {length} more bytes");
+            let headed = [&valid[..], &noise[..length + 1]].concat();
+            let response = raw::post(&node, path, &headed);
+            assert_eq!(response.status, 400, "{path}: a frame and {length} more bytes");
         }
     }
-    for at in 0..whole.len() {
-        let mut altered = whole.clone();
+    for at in 0..valid.len() {
+        let mut altered = valid.clone();
         altered[at] ^= 0x10;
         let status = raw::post(&node, PATHS[0], &altered).status;
         assert!((400..500).contains(&status), "{status} for a change at {at}");
     }
-    assert_eq!(raw::post(&node, "/raft/other", &whole).status, 404);
-    assert_eq!(node.heard(), []);
-    assert_eq!(raw::post(&node, PATHS[0], &whole).status, 200);
+    assert_eq!(raw::post(&node, "/raft/other", &valid).status, 404);
+    assert_eq!(node.drain_events(), []);
+    assert_eq!(raw::post(&node, PATHS[0], &valid).status, 200);
 }
 
 #[test]
@@ -163,7 +175,7 @@ fn large_messages_are_read_one_at_a_time_and_small_ones_meanwhile() {
         "POST /raft/message HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n",
         large.len()
     );
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + EVENT_TIMEOUT;
     // If the second message overtakes the slow one, the slow one is refused and has to start again.
     let mut slow = loop {
         let mut slow = TcpStream::connect(&node.address).unwrap();
@@ -172,13 +184,13 @@ fn large_messages_are_read_one_at_a_time_and_small_ones_meanwhile() {
         if raw::post(&node, PATHS[0], &large).status == 503 {
             break slow;
         }
-        node.heard();
+        node.drain_events();
         assert!(Instant::now() < until, "the first one has its place");
     };
-    assert_eq!(raw::post(&node, PATHS[0], &beat(&node).bytes()).status, 200);
+    assert_eq!(raw::post(&node, PATHS[0], &heartbeat_frame(&node).bytes()).status, 200);
     slow.write_all(&large[5000..]).unwrap();
     node.wait_for(
-        |told| matches!(told, RecordedEvent::Message(_, _, entries) if entries.len() == 1),
+        |event| matches!(event, RecordedEvent::Message(_, _, entries) if entries.len() == 1),
     );
     // The slot is free again once the first request has been answered.
     node.wait_until(|| raw::post(&node, PATHS[0], &large).status == 200);
@@ -214,7 +226,7 @@ impl Handler for ForeignServer {
 }
 
 #[test]
-fn a_call_tells_apart_why_there_is_no_answer() {
+fn a_call_distinguishes_the_causes_of_failure() {
     let server = Listener::bind("127.0.0.1:0", Limits::default()).unwrap();
     let address = server.local_address().to_string();
     let server = server.start("web", std::sync::Arc::new(ForeignServer)).unwrap();

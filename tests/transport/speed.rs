@@ -10,9 +10,9 @@ use crate::transport::support::{Node, RecordedEvent, heartbeat, noise};
 fn pair() -> (Node, Node) {
     let (mut a, b) = (Node::new("a/1"), Node::new("b/1"));
     let at_b = b.address.clone();
-    a.meets(&[(&b, &at_b)]);
+    a.set_peers(&[(&b, &at_b)]);
     for node in [&a, &b] {
-        node.recorder.is_forgetful.store(true, Ordering::Relaxed);
+        node.recorder.records_only_answers.store(true, Ordering::Relaxed);
     }
     (a, b)
 }
@@ -26,7 +26,7 @@ fn round_trips_of_a_heartbeat() {
     while began.elapsed() < Duration::from_secs(3) {
         round += 1;
         a.links.send(&b.id, heartbeat(round), 0);
-        a.answer();
+        a.await_answer();
     }
     let each = began.elapsed() / u32::try_from(round).unwrap();
     eprintln!("{round} round trips in 3 s, {each:?} each");
@@ -45,7 +45,7 @@ fn appends_one_after_the_other() {
         while !a.append(&b, 0, 64) {
             std::hint::spin_loop();
         }
-        a.answer();
+        a.await_answer();
     }
     let each = began.elapsed() / appends;
     eprintln!("{appends} appends of 64 entries in 3 s, {each:?} each");
@@ -54,16 +54,16 @@ fn appends_one_after_the_other() {
 
 #[test]
 #[ignore = "measures"]
-fn bytes_of_a_snapshot() {
+fn snapshot_throughput() {
     let (a, b) = pair();
     for node in [&a, &b] {
-        node.recorder.is_forgetful.store(false, Ordering::Relaxed);
+        node.recorder.records_only_answers.store(false, Ordering::Relaxed);
     }
     let bytes = 400 << 20;
     *a.recorder.state.lock().unwrap() = noise(bytes).into();
     let began = Instant::now();
     a.links.snapshot(&b.id, 3, 0);
-    a.wait_for(|told| matches!(told, RecordedEvent::SnapshotEnded(_, Some(_))));
+    a.wait_for(|event| matches!(event, RecordedEvent::SnapshotEnded(_, Some(_))));
     let took = began.elapsed();
     eprintln!("{} MB/s", bytes as f64 / 1e6 / took.as_secs_f64());
     assert!(took < Duration::from_secs(20), "{took:?}");

@@ -23,10 +23,10 @@ use quorlite::transport::{
 use tempfile::TempDir;
 
 /// The timeout for any event, long enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A generous limit for operations that would take far longer if broken.
-pub(crate) const SOON: Duration = Duration::from_secs(15);
+pub(crate) const PROMPT_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) const CLUSTER: &str = "c1";
 
@@ -41,13 +41,13 @@ pub(crate) enum RecordedEvent {
     Unreachable(NodeId, bool),
     Removed(NodeId, Index),
     Message(NodeId, Message, Vec<Entry>),
-    BodyCame(String, u64),
-    SnapshotCame(NodeId, Term, ReceivedSnapshot),
+    BodyReceived(String, u64),
+    SnapshotReceived(NodeId, Term, ReceivedSnapshot),
 }
 
 /// A fake node behind the transport, which supplies data and records events.
 pub(crate) struct RecordingNode {
-    told: Sender<RecordedEvent>,
+    events: Sender<RecordedEvent>,
     pub(crate) known: Mutex<Known>,
     pub(crate) is_silent: AtomicBool,
     pub(crate) delay_millis: AtomicU64,
@@ -59,15 +59,17 @@ pub(crate) struct RecordingNode {
     /// The reference count is the number of open snapshots plus one.
     pub(crate) open_states: Arc<()>,
     /// Whether large entries are accepted in chunks. Older nodes do not accept them.
-    pub(crate) takes_pieces: AtomicBool,
+    pub(crate) accepts_chunks: AtomicBool,
     /// Whether to record only responses, for benchmarks.
-    pub(crate) is_forgetful: AtomicBool,
+    pub(crate) records_only_answers: AtomicBool,
 }
 
 impl RecordingNode {
-    fn tell(&self, told: RecordedEvent) {
-        if !self.is_forgetful.load(Ordering::Relaxed) || matches!(told, RecordedEvent::Answer(..)) {
-            self.told.send(told).expect("it works on this machine");
+    fn record(&self, event: RecordedEvent) {
+        if !self.records_only_answers.load(Ordering::Relaxed)
+            || matches!(event, RecordedEvent::Answer(..))
+        {
+            self.events.send(event).expect("it works on this machine");
         }
     }
 
@@ -99,25 +101,25 @@ impl RecordingNode {
 
 impl Events for RecordingNode {
     fn received(&self, from: &NodeId, message: Message) {
-        self.tell(RecordedEvent::Answer(from.clone(), message));
+        self.record(RecordedEvent::Answer(from.clone(), message));
     }
     fn append_ended(&self, to: &NodeId) {
-        self.tell(RecordedEvent::AppendEnded(to.clone()));
+        self.record(RecordedEvent::AppendEnded(to.clone()));
     }
     fn snapshot_ended(&self, to: &NodeId, sent: Option<EntryId>) {
-        self.tell(RecordedEvent::SnapshotEnded(to.clone(), sent));
+        self.record(RecordedEvent::SnapshotEnded(to.clone(), sent));
     }
     fn body_held(&self, to: &NodeId, sha256: &str) {
-        self.tell(RecordedEvent::BodyHeld(to.clone(), sha256.to_owned()));
+        self.record(RecordedEvent::BodyHeld(to.clone(), sha256.to_owned()));
     }
     fn reachable(&self, to: &NodeId) {
-        self.tell(RecordedEvent::Reachable(to.clone()));
+        self.record(RecordedEvent::Reachable(to.clone()));
     }
     fn unreachable(&self, to: &NodeId, is_refused: bool) {
-        self.tell(RecordedEvent::Unreachable(to.clone(), is_refused));
+        self.record(RecordedEvent::Unreachable(to.clone(), is_refused));
     }
     fn removed(&self, by: &NodeId, membership_index: Index) {
-        self.tell(RecordedEvent::Removed(by.clone(), membership_index));
+        self.record(RecordedEvent::Removed(by.clone(), membership_index));
     }
 }
 
@@ -131,7 +133,7 @@ impl Inbox for RecordingNode {
     }
     fn deliver(&self, from: NodeId, message: Message, entries: Vec<Entry>, reply: Sender<Message>) {
         self.answer(&reply, &message);
-        self.tell(RecordedEvent::Message(from, message, entries));
+        self.record(RecordedEvent::Message(from, message, entries));
         if self.is_silent.load(Ordering::Relaxed) {
             // Keep the reply channel open, like a node that is still writing.
             std::mem::forget(reply);
@@ -141,7 +143,7 @@ impl Inbox for RecordingNode {
         self.bodies.path_of(sha256).is_some()
     }
     fn read_body(&self, sha256: &str) -> io::Result<Arc<[u8]>> {
-        if !self.takes_pieces.load(Ordering::Relaxed) {
+        if !self.accepts_chunks.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::Unsupported.into());
         }
         let path = self.bodies.path_of(sha256).ok_or(io::ErrorKind::NotFound)?;
@@ -149,7 +151,7 @@ impl Inbox for RecordingNode {
     }
     fn body_received(&self, path: PathBuf, sha256: &str, bytes: u64) -> io::Result<()> {
         assert_eq!(self.bodies.path_of(sha256), Some(path), "it lies where it was received");
-        self.tell(RecordedEvent::BodyCame(sha256.to_owned(), bytes));
+        self.record(RecordedEvent::BodyReceived(sha256.to_owned(), bytes));
         Ok(())
     }
     fn snapshot_received(
@@ -161,7 +163,7 @@ impl Inbox for RecordingNode {
     ) {
         let payload = Payload::Appended { matched: snapshot.last.index, round: 0 };
         reply.send(Message { term, payload }).expect("it works on this machine");
-        self.tell(RecordedEvent::SnapshotCame(from, term, snapshot));
+        self.record(RecordedEvent::SnapshotReceived(from, term, snapshot));
     }
 }
 
@@ -204,13 +206,13 @@ impl BodySource for RecordingNode {
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: String,
-    pub(crate) own: Arc<Own>,
+    pub(crate) identity: Arc<Own>,
     pub(crate) recorder: Arc<RecordingNode>,
     pub(crate) links: Links,
     pub(crate) log: Log,
-    told: Receiver<RecordedEvent>,
+    events: Receiver<RecordedEvent>,
     server: Option<Server>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Node {
@@ -219,13 +221,13 @@ impl Node {
     }
 
     pub(crate) fn with(id: &str, cluster: &str, secret: Option<&str>) -> Self {
-        let folder = tempfile::tempdir().expect("it works on this machine");
-        let bodies = Bodies::open(&folder.path().join("bodies")).expect("it works on this machine");
-        let (log, _) = Log::open(&folder.path().join("raft"), Options::default())
+        let dir = tempfile::tempdir().expect("it works on this machine");
+        let bodies = Bodies::open(&dir.path().join("bodies")).expect("it works on this machine");
+        let (log, _) = Log::open(&dir.path().join("raft"), Options::default())
             .expect("it works on this machine");
-        let (sender, told) = unbounded();
+        let (sender, events) = unbounded();
         let recorder = Arc::new(RecordingNode {
-            told: sender,
+            events: sender,
             known: Mutex::new(Known::Member),
             is_silent: AtomicBool::new(false),
             delay_millis: AtomicU64::new(0),
@@ -233,42 +235,42 @@ impl Node {
             state: Mutex::new(Arc::from([])),
             state_breaks_at: AtomicU64::new(u64::MAX),
             open_states: Arc::new(()),
-            takes_pieces: AtomicBool::new(true),
-            is_forgetful: AtomicBool::new(false),
+            accepts_chunks: AtomicBool::new(true),
+            records_only_answers: AtomicBool::new(false),
         });
         let secret = secret.map(|secret| Secret::new(secret.as_bytes()));
-        let own = Arc::new(Own::new(id.to_owned(), secret));
-        own.set_cluster(cluster);
-        let links = links(&own, log.reader(), &recorder);
+        let identity = Arc::new(Own::new(id.to_owned(), secret));
+        identity.set_cluster(cluster);
+        let links = links(&identity, log.reader(), &recorder);
         let address = format!("127.0.0.1:{}", crate::support::ports::free_port());
-        let server = serve(&address, &own, log.reader(), &recorder);
+        let server = serve(&address, &identity, log.reader(), &recorder);
         let (server, address) = server.expect("it works on this machine");
         Self {
             id: id.to_owned(),
             address,
-            own,
+            identity,
             recorder,
             links,
             log,
-            told,
+            events,
             server: Some(server),
-            folder,
+            dir,
         }
     }
 
-    pub(crate) fn meets(&mut self, others: &[(&Node, &str)]) {
+    pub(crate) fn set_peers(&mut self, others: &[(&Node, &str)]) {
         let peers: Vec<_> =
             others.iter().map(|(node, address)| (node.id.clone(), (*address).to_owned())).collect();
         self.links.set_peers(&peers);
     }
 
     /// Closes the listener, as if the process had been killed.
-    pub(crate) fn die(&mut self) {
+    pub(crate) fn stop_listening(&mut self) {
         drop(self.server.take());
     }
 
-    pub(crate) fn come_back(&mut self) {
-        let served = serve(&self.address, &self.own, self.log.reader(), &self.recorder);
+    pub(crate) fn resume_listening(&mut self) {
+        let served = serve(&self.address, &self.identity, self.log.reader(), &self.recorder);
         self.server = Some(served.expect("it works on this machine").0);
     }
 
@@ -293,32 +295,32 @@ impl Node {
 
     /// Waits for the next event that matches `is_wanted` and skips the others.
     pub(crate) fn wait_for(&self, is_wanted: impl Fn(&RecordedEvent) -> bool) -> RecordedEvent {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + EVENT_TIMEOUT;
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let told = self.told.recv_timeout(left).expect("it is told in time");
-            if is_wanted(&told) {
-                return told;
+            let event = self.events.recv_timeout(left).expect("it is told in time");
+            if is_wanted(&event) {
+                return event;
             }
         }
     }
 
     /// Drains the events recorded so far.
-    pub(crate) fn heard(&self) -> Vec<RecordedEvent> {
-        self.told.try_iter().collect()
+    pub(crate) fn drain_events(&self) -> Vec<RecordedEvent> {
+        self.events.try_iter().collect()
     }
 
-    pub(crate) fn answer(&self) -> Message {
-        match self.wait_for(|told| matches!(told, RecordedEvent::Answer(..))) {
+    pub(crate) fn await_answer(&self) -> Message {
+        match self.wait_for(|event| matches!(event, RecordedEvent::Answer(..))) {
             RecordedEvent::Answer(_, message) => message,
-            told => panic!("{told:?}"),
+            event => panic!("{event:?}"),
         }
     }
 
-    pub(crate) fn message(&self) -> (NodeId, Message, Vec<Entry>) {
-        match self.wait_for(|told| matches!(told, RecordedEvent::Message(..))) {
+    pub(crate) fn await_message(&self) -> (NodeId, Message, Vec<Entry>) {
+        match self.wait_for(|event| matches!(event, RecordedEvent::Message(..))) {
             RecordedEvent::Message(from, message, entries) => (from, message, entries),
-            told => panic!("{told:?}"),
+            event => panic!("{event:?}"),
         }
     }
 
@@ -327,9 +329,9 @@ impl Node {
         self.server.as_ref().map_or(0, |server| server.counters().get(Count::Accepted))
     }
 
-    pub(crate) fn wait_until(&self, is_so: impl Fn() -> bool) {
-        let until = Instant::now() + PATIENCE;
-        while !is_so() {
+    pub(crate) fn wait_until(&self, condition: impl Fn() -> bool) {
+        let until = Instant::now() + EVENT_TIMEOUT;
+        while !condition() {
             assert!(Instant::now() < until, "{} waits in vain", self.id);
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -337,28 +339,28 @@ impl Node {
 
     /// Counts the complete and partial files in the directory of detached bodies.
     pub(crate) fn files(&self) -> usize {
-        std::fs::read_dir(self.bodies_folder()).expect("it works on this machine").count()
+        std::fs::read_dir(self.bodies_dir()).expect("it works on this machine").count()
     }
 
-    fn bodies_folder(&self) -> PathBuf {
-        self.folder.path().join("bodies")
+    fn bodies_dir(&self) -> PathBuf {
+        self.dir.path().join("bodies")
     }
 }
 
-fn links(own: &Arc<Own>, log: Reader, recorder: &Arc<RecordingNode>) -> Links {
+fn links(identity: &Arc<Own>, log: Reader, recorder: &Arc<RecordingNode>) -> Links {
     let (source, bodies): (Arc<dyn SnapshotSource>, Arc<dyn BodySource>) =
         (Arc::<RecordingNode>::clone(recorder), Arc::<RecordingNode>::clone(recorder));
-    Links::new(Arc::clone(own), log, source, bodies, Arc::<RecordingNode>::clone(recorder))
+    Links::new(Arc::clone(identity), log, source, bodies, Arc::<RecordingNode>::clone(recorder))
 }
 
 fn serve(
     address: &str,
-    own: &Arc<Own>,
+    identity: &Arc<Own>,
     log: Reader,
     recorder: &Arc<RecordingNode>,
 ) -> io::Result<(Server, String)> {
     let inbox: Arc<dyn Inbox> = Arc::<RecordingNode>::clone(recorder);
-    let inbound = Inbound::new(Arc::clone(own), log, inbox, recorder.bodies.clone());
+    let inbound = Inbound::new(Arc::clone(identity), log, inbox, recorder.bodies.clone());
     let listener = Listener::bind(address, Limits::default())?;
     let address = listener.local_address().to_string();
     Ok((listener.start("peers", Arc::new(inbound))?, address))
@@ -387,6 +389,6 @@ pub(crate) fn noise(bytes: usize) -> Vec<u8> {
     noise
 }
 
-pub(crate) fn is_same(path: &Path, bytes: &[u8]) -> bool {
+pub(crate) fn has_content(path: &Path, bytes: &[u8]) -> bool {
     std::fs::read(path).expect("it works on this machine") == bytes
 }

@@ -20,37 +20,40 @@ const HEALTHY_DAYS: u32 = 3;
 
 impl World {
     /// Returns the newest backup that the present database descends from.
-    fn own<'t>(&self, target: &'t Target) -> Option<&'t TakenBackup> {
+    fn newest_ancestor<'t>(&self, target: &'t Target) -> Option<&'t TakenBackup> {
         let site = os::lock(&self.site);
         let (model, now) = (os::lock(&site.model), site.key());
-        let is_own = |it: &&TakenBackup| {
-            it.cluster == now.0 && model.descends(&now, &(it.cluster.clone(), it.version))
+        let is_ancestor = |backup: &&TakenBackup| {
+            backup.cluster == now.0
+                && model.descends(&now, &(backup.cluster.clone(), backup.version))
         };
         // After the data directory was restored from an image, a later backup may have taken the
         // file name of an ancestor.
-        let last = target.records().iter().rfind(|it| it.cluster == now.0);
-        let is_there = |it: &&TakenBackup| target.lists(it);
-        last.filter(is_own).or_else(|| target.records().iter().filter(is_own).rfind(is_there))
+        let last = target.records().iter().rfind(|backup| backup.cluster == now.0);
+        let is_there = |backup: &&TakenBackup| target.lists(backup);
+        last.filter(is_ancestor)
+            .or_else(|| target.records().iter().filter(is_ancestor).rfind(is_there))
     }
 
     /// Returns the milliseconds since the first write that the newest backup does not have, if
     /// there is such a write.
     fn lag(&self, target: &Target) -> Option<u64> {
-        let (version, history) = (self.own(target)?.version, os::lock(&self.version_times));
+        let (version, history) =
+            (self.newest_ancestor(target)?.version, os::lock(&self.version_times));
         let at = history.iter().rposition(|(held, _)| *held == version)?;
         history.get(at + 1).map(|(_, left)| self.now - left)
     }
 
     /// Asserts that the reported backup age is not too low, allowing for a clock that is behind.
-    pub(super) fn check_age(&self, target: &Target, board: &TargetStatus) {
-        let (Some(age), Some(lag)) = (board.verified_age(), self.lag(target)) else { return };
+    pub(super) fn check_age(&self, target: &Target, status: &TargetStatus) {
+        let (Some(age), Some(lag)) = (status.verified_age(), self.lag(target)) else { return };
         let truth = Duration::from_millis(lag.saturating_sub(self.offset.unsigned_abs()));
         assert!(age + Duration::from_secs(1) >= truth, "said to be {age:?} old, and is {truth:?}");
     }
 
     /// Asserts that a target without a fault keeps its schedule, regardless of the other target.
-    pub(super) fn check_punctual(&self, target: &Target, board: &TargetStatus) {
-        assert_eq!(board.gauges().failures, 0, "a backup fails without a fault");
+    pub(super) fn check_punctual(&self, target: &Target, status: &TargetStatus) {
+        assert_eq!(status.gauges().failures, 0, "a backup fails without a fault");
         let lag = self.lag(target).unwrap_or(0);
         assert!(
             lag <= target.period + MINUTE,
@@ -65,7 +68,7 @@ impl World {
         if target.healthy_days < HEALTHY_DAYS {
             return;
         }
-        assert!(self.own(target).is_some(), "no copy in {HEALTHY_DAYS} calm days");
+        assert!(self.newest_ancestor(target).is_some(), "no copy in {HEALTHY_DAYS} calm days");
         let lag = self.lag(target).unwrap_or(0);
         assert!(lag <= days, "the newest copy is {lag} ms old after calm days");
         let entries = target.check_catalogue(&os::lock(&self.site).cluster, self.now - days);
@@ -84,13 +87,13 @@ impl World {
         self.set_clock();
         let path = self.targets[0].disks.data("restored");
         let locations: Vec<_> = from.iter().map(|target| target.location(keys)).collect();
-        let backups = BackupCandidates::of(
+        let backups = BackupCandidates::from_locations(
             &locations,
             TimelineOptions { timeline, ..TimelineOptions::default() },
             &Stop::default(),
         );
         let fetched = backups.expect("the configuration is good").fetch(&path);
-        fetched.map(|it| (path, it.ancestry)).map_err(|error| error.to_string())
+        fetched.map(|backup| (path, backup.ancestry)).map_err(|error| error.to_string())
     }
 
     pub(super) fn check_restores(&mut self) {
@@ -103,7 +106,8 @@ impl World {
             }
             if self.random.chance(200) {
                 events.push(
-                    from[0].with_stale_list(self.random.below(12), || self.check_restore(from)),
+                    from[0]
+                        .with_stale_catalogue(self.random.below(12), || self.check_restore(from)),
                 );
                 events.push("stale mirror");
             }
@@ -111,23 +115,25 @@ impl World {
                 self.check_named_restores(from);
                 events.push("restores by name");
             }
-            let recipient = from[0].sound().and_then(|it| it.recipient.as_ref());
+            let recipient = from[0].newest_intact().and_then(|backup| backup.recipient.as_ref());
             if let Some(recipient) = recipient
                 && events[0] == "restores exact"
                 && from.len() == 1
                 && self.random.chance(200)
             {
-                let newest = self.version_of(from, &self.owner.all(), None);
-                match self.version_of(from, &self.owner.before(recipient), None) {
-                    Err(why) if why.contains("key") => events.push("wrong key refused"),
-                    found => assert_eq!(found, newest, "a wrong key must not give an older copy"),
+                let newest = self.restored_version(from, &self.keyring.all(), None);
+                match self.restored_version(from, &self.keyring.before(recipient), None) {
+                    Err(error) if error.contains("key") => events.push("wrong key refused"),
+                    restored => {
+                        assert_eq!(restored, newest, "a wrong key must not give an older copy")
+                    }
                 }
             }
             events.into_iter().for_each(|event| self.count(event));
         }
     }
 
-    fn version_of(
+    fn restored_version(
         &self,
         from: &[Target],
         keys: &Path,
@@ -139,42 +145,42 @@ impl World {
     /// Restores, and compares the outcome with the model. Returns the name of the outcome, for the
     /// event counts.
     fn check_restore(&self, from: &[Target]) -> &'static str {
-        let (all, sound) = states(from);
-        let found = self.version_of(from, &self.owner.all(), None);
+        let (all, intact) = states(from);
+        let restored = self.restored_version(from, &self.keyring.all(), None);
         let site = os::lock(&self.site);
         let model = os::lock(&site.model);
-        let has_diverged = model.heads(&all).len() > 1 || model.heads(&sound).len() > 1;
-        match found {
+        let has_diverged = model.heads(&all).len() > 1 || model.heads(&intact).len() > 1;
+        match restored {
             Ok(version) => {
                 // A later state that descends from two diverged timelines has abandoned one of
                 // them. If its backup is damaged, the restore cannot know which, so either timeline
                 // is acceptable.
-                let has_successor = |one: &StateKey, other: &StateKey| {
+                let has_successor = |first: &StateKey, second: &StateKey| {
                     all.iter().any(|successor| {
-                        model.descends(successor, one) && model.descends(successor, other)
+                        model.descends(successor, first) && model.descends(successor, second)
                     })
                 };
                 let is_right = |got: &StateKey| {
-                    sound.iter().all(|it| {
-                        model.includes(got, it)
-                            || !model.descends(it, got) && has_successor(got, it)
+                    intact.iter().all(|state| {
+                        model.includes(got, state)
+                            || !model.descends(state, got) && has_successor(got, state)
                     })
                 };
-                let is_right = sound.iter().any(|got| got.1 == version && is_right(got));
+                let is_right = intact.iter().any(|got| got.1 == version && is_right(got));
                 assert!(
                     is_right,
                     "{version} is restored; the sound heads are {:?}",
-                    model.heads(&sound)
+                    model.heads(&intact)
                 );
                 "restores exact"
             }
-            Err(why) if names_in(&why).is_empty() => {
-                assert!(sound.is_empty(), "a sound copy is not restored: {why}");
+            Err(error) if offered_timelines(&error).is_empty() => {
+                assert!(intact.is_empty(), "a sound copy is not restored: {error}");
                 "nothing to restore"
             }
             Err(_) if has_diverged => "restores refused",
-            Err(why) => {
-                assert!(!model.is_one_history(&all), "there is one history: {why}");
+            Err(error) => {
+                assert!(!model.is_one_history(&all), "there is one history: {error}");
                 // A lineage has a limited size, so many diverged timelines can push an abandoned
                 // one out of it.
                 "restores refused for a rival that was given up"
@@ -185,15 +191,18 @@ impl World {
     /// Restores each timeline that a refused restore offers. Together they must cover every intact
     /// diverged timeline.
     fn check_named_restores(&self, from: &[Target]) {
-        let keys = self.owner.all();
-        let names = names_in(&self.version_of(from, &keys, None).expect_err("it has refused"));
-        let restore = |name| self.version_of(from, &keys, Some(name)).ok();
-        let found: Vec<u64> = names.into_iter().filter_map(restore).collect();
-        let ((all, sound), site) = (states(from), os::lock(&self.site));
+        let keys = self.keyring.all();
+        let names = offered_timelines(
+            &self.restored_version(from, &keys, None).expect_err("it has refused"),
+        );
+        let restore = |name| self.restored_version(from, &keys, Some(name)).ok();
+        let versions: Vec<u64> = names.into_iter().filter_map(restore).collect();
+        let ((all, intact), site) = (states(from), os::lock(&self.site));
         let model = os::lock(&site.model);
-        for head in model.heads(&all).iter().filter(|it| sound.contains(it)) {
-            let gives_it = |got: &StateKey| found.contains(&got.1) && model.includes(got, head);
-            assert!(sound.iter().any(gives_it), "no name gives {head:?}, only {found:?}");
+        for head in model.heads(&all).iter().filter(|state| intact.contains(state)) {
+            let covers_head =
+                |got: &StateKey| versions.contains(&got.1) && model.includes(got, head);
+            assert!(intact.iter().any(covers_head), "no name gives {head:?}, only {versions:?}");
         }
     }
 }
@@ -201,12 +210,12 @@ impl World {
 /// Returns the states of all backups, and the states of the intact backups.
 fn states(from: &[Target]) -> (Vec<StateKey>, Vec<StateKey>) {
     let all: Vec<_> = from.iter().flat_map(Target::states).collect();
-    let sound = all.iter().filter(|it| it.1).map(|it| it.0.clone()).collect();
-    (all.into_iter().map(|it| it.0).collect(), sound)
+    let intact = all.iter().filter(|backup| backup.1).map(|backup| backup.0.clone()).collect();
+    (all.into_iter().map(|backup| backup.0).collect(), intact)
 }
 
 /// Returns the timelines that the message of a refused restore offers.
-pub(super) fn names_in(question: &str) -> Vec<String> {
-    let names = question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline="));
+pub(super) fn offered_timelines(message: &str) -> Vec<String> {
+    let names = message.split_whitespace().filter_map(|word| word.strip_prefix("--timeline="));
     names.map(str::to_owned).collect()
 }

@@ -31,7 +31,7 @@ pub(super) struct SimulatedCluster {
     pub(super) path: PathBuf,
     pub(super) leader: usize,
     pub(super) term: u64,
-    standing: Standing,
+    applied_state: Standing,
     random: Random,
     /// The unique number that the application wrote last.
     pub(super) version: u64,
@@ -49,13 +49,13 @@ pub(super) struct DiskImage {
 impl SimulatedCluster {
     /// Creates a cluster with one empty table, or restores one. `restored` holds the file, its
     /// lineage, and the states that the backup targets have.
-    pub(super) fn found(
+    pub(super) fn create(
         (cluster, path, seed): (String, PathBuf, u64),
         model: Arc<Mutex<DescentModel>>,
         restored: Option<(&Path, &Lineage, Vec<StateKey>)>,
     ) -> Self {
-        let (mut standing, random) = (Standing::default(), Random::new(seed));
-        standing.set_membership(r#"{"members":[]}"#);
+        let (mut applied_state, random) = (Standing::default(), Random::new(seed));
+        applied_state.set_membership(r#"{"members":[]}"#);
         let replaced = Vec::new();
         let mut site = Self {
             cluster,
@@ -63,7 +63,7 @@ impl SimulatedCluster {
             path,
             leader: 0,
             term: 2,
-            standing,
+            applied_state,
             random,
             version: 0,
             model,
@@ -72,7 +72,7 @@ impl SimulatedCluster {
             fs::copy(file, &site.path).expect("it can be copied");
             let load = EntryId { term: site.term, index: 1 };
             let stamp = Stamp { seed: site.random.next(), ..Stamp::default() };
-            site.standing = site.standing.after_load(load, stamp, &origin.to_string());
+            site.applied_state = site.applied_state.after_load(load, stamp, &origin.to_string());
             site.version = version_in(file);
             os::lock(&site.model).restore(site.key(), stored);
         } else {
@@ -94,22 +94,23 @@ impl SimulatedCluster {
     }
 
     fn run(&mut self, sql: &str) {
-        self.standing.applied = EntryId { term: self.term, index: self.standing.applied.index + 1 };
-        self.standing.note_change(self.standing.applied, self.random.next());
+        self.applied_state.applied =
+            EntryId { term: self.term, index: self.applied_state.applied.index + 1 };
+        self.applied_state.record_change(self.applied_state.applied, self.random.next());
         let connection = Connection::open(&self.path).expect("the database opens");
         connection.execute_batch(&format!("BEGIN; {sql}; COMMIT")).expect("it runs");
     }
 
     pub(super) fn save(&self) -> DiskImage {
         let bytes = fs::read(&self.path).expect("it is there");
-        let at = (self.term, self.standing.clone(), self.version);
+        let at = (self.term, self.applied_state.clone(), self.version);
         DiskImage { cluster: self.cluster.clone(), bytes, at }
     }
 
     /// Rolls the data directory back to a copy. Later entries reuse terms and indexes.
-    pub(super) fn put_back(&mut self, saved: &DiskImage) {
+    pub(super) fn restore_image(&mut self, saved: &DiskImage) {
         fs::write(&self.path, &saved.bytes).expect("it can be written");
-        (self.term, self.standing, self.version) = saved.at.clone();
+        (self.term, self.applied_state, self.version) = saved.at.clone();
     }
 
     /// Simulates a takeover: renames this cluster to `name`. Returns the old cluster, which keeps
@@ -117,15 +118,15 @@ impl SimulatedCluster {
     pub(super) fn take_over(&mut self, name: String, path: PathBuf) -> Self {
         fs::copy(&self.path, &path).expect("it can be copied");
         let (cluster, parent) = (self.cluster.clone(), self.key());
-        let (replaced, standing) = (self.replaced.clone(), self.standing.clone());
+        let (replaced, applied_state) = (self.replaced.clone(), self.applied_state.clone());
         let (random, model) = (Random::new(self.random.next()), Arc::clone(&self.model));
         self.replaced.push(std::mem::replace(&mut self.cluster, name));
         os::lock(&model).take_over(self.key(), parent);
-        Self { cluster, replaced, path, standing, random, model, ..*self }
+        Self { cluster, replaced, path, applied_state, random, model, ..*self }
     }
 
     fn tag(&self) -> String {
-        let Standing { changed: EntryId { term, index }, changed_seed, .. } = self.standing;
+        let Standing { changed: EntryId { term, index }, changed_seed, .. } = self.applied_state;
         format!("{}-{term}-{index}.{changed_seed:016x}", self.cluster)
     }
 }
@@ -134,8 +135,8 @@ impl SimulatedCluster {
 pub(super) fn version_in(path: &Path) -> u64 {
     let connection = Connection::open(path).expect("the database opens");
     let sql = "SELECT ifnull(max(version), 0) FROM t";
-    let found: i64 = connection.query_row(sql, [], |row| row.get(0)).expect("the table is there");
-    u64::try_from(found).expect("versions count up")
+    let version: i64 = connection.query_row(sql, [], |row| row.get(0)).expect("the table is there");
+    u64::try_from(version).expect("versions count up")
 }
 
 /// One node of the cluster.
@@ -145,8 +146,8 @@ pub(super) struct SimulatedNode {
 }
 
 impl SimulatedNode {
-    fn with<T>(&self, look: impl FnOnce(&SimulatedCluster) -> T) -> T {
-        look(&os::lock(&self.site))
+    fn with<T>(&self, read: impl FnOnce(&SimulatedCluster) -> T) -> T {
+        read(&os::lock(&self.site))
     }
 }
 
@@ -169,7 +170,7 @@ impl BackupHost for SimulatedNode {
     }
 
     fn lineage(&self) -> Lineage {
-        self.with(|site| site.standing.lineage())
+        self.with(|site| site.applied_state.lineage())
     }
 
     fn is_empty(&self) -> Result<bool, BackupError> {
@@ -184,11 +185,14 @@ impl BackupHost for SimulatedNode {
         let never = Duration::MAX;
         let limits = Limits { wal_bytes_max: u64::MAX, age_max: never, free_bytes_min: 0 };
         self.with(|site| {
-            let at = site.standing.applied;
+            let at = site.applied_state.applied;
             let pinned =
                 snapshot::connect(&site.path).and_then(|open| open.pin(at, &Pins::new(limits)));
             let snapshot = pinned.map_err(|fault| BackupError::Node(fault.to_string()))?;
-            Ok(Content { snapshot: snapshot.standing_at(site.standing.clone()), tag: site.tag() })
+            Ok(Content {
+                snapshot: snapshot.with_standing(site.applied_state.clone()),
+                tag: site.tag(),
+            })
         })
     }
 }

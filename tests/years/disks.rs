@@ -45,7 +45,7 @@ thread_local! {
 
 /// A backup target that injects faults.
 pub(super) struct FaultyBackend {
-    pub(super) place: Box<dyn StorageBackend>,
+    pub(super) inner: Box<dyn StorageBackend>,
     pub(super) shared: Arc<Mutex<DiskFaults>>,
 }
 
@@ -75,76 +75,76 @@ impl FaultyBackend {
 
 impl StorageBackend for FaultyBackend {
     fn kind(&self) -> BackendKind {
-        self.place.kind()
+        self.inner.kind()
     }
 
     fn locate(&self, name: &str) -> String {
-        self.place.locate(name)
+        self.inner.locate(name)
     }
 
     fn describe(&self) -> String {
-        self.place.describe()
+        self.inner.describe()
     }
 
     fn name(&self) -> &str {
-        self.place.name()
+        self.inner.name()
     }
 
     fn probe(&self) -> Result<(), BackendError> {
         self.step(true)?;
-        self.place.probe()
+        self.inner.probe()
     }
 
     fn check(&self) -> Result<(), BackendError> {
         self.step(false)?;
-        self.place.check()
+        self.inner.check()
     }
 
     fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
         self.step(false)?;
-        self.place.stat(name)
+        self.inner.stat(name)
     }
 
     fn discard(&self, name: &str) -> Result<(), BackendError> {
         self.step(true)?;
-        self.place.discard(name)
+        self.inner.discard(name)
     }
 
     fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
         self.step(false)?;
-        self.place.version(name)
+        self.inner.version(name)
     }
 
     fn digest(&self, name: &str) -> Result<Option<String>, BackendError> {
         self.step(false)?;
-        self.place.digest(name)
+        self.inner.digest(name)
     }
 
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
         self.step(true)?;
-        self.place.set_aside(name, kept_as)
+        self.inner.set_aside(name, kept_as)
     }
 
     fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
         self.read_step()?;
-        self.place.get(name)
+        self.inner.get(name)
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
         self.read_step()?;
-        self.place.read(name)
+        self.inner.read(name)
     }
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<crate::backends::ListedFile>>, BackendError> {
         self.step(false)?;
-        self.place.list(prefix)
+        self.inner.list(prefix)
     }
 
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         self.step(true)?;
         let PutRequest { name, content: content @ FileRole::Backup(..), source, may_replace } = put
         else {
-            return self.place.put(put);
+            return self.inner.put(put);
         };
         let mode = os::lock(&self.shared).mode;
         let left = if let DiskMode::Full(bytes) = mode { bytes } else { u64::MAX };
@@ -154,7 +154,7 @@ impl StorageBackend for FaultyBackend {
             }
             may_replace()
         };
-        self.place.put(PutRequest {
+        self.inner.put(PutRequest {
             name,
             content,
             source: &mut Limited { source, left },
@@ -164,7 +164,7 @@ impl StorageBackend for FaultyBackend {
 
     fn remove(&self, name: &str) -> Result<(), BackendError> {
         self.step(true)?;
-        self.place.remove(name)
+        self.inner.remove(name)
     }
 }
 
@@ -189,7 +189,7 @@ impl Read for Limited<'_> {
 pub(super) struct Disks {
     home: TempDir,
     /// Holds the disks, if possible on another file system, so that a missing mount is detectable.
-    apart: TempDir,
+    disks_dir: TempDir,
     pub(super) count: usize,
     pub(super) mounted: Option<usize>,
 }
@@ -197,32 +197,36 @@ pub(super) struct Disks {
 impl Disks {
     pub(super) fn new(count: usize) -> Self {
         let memory = Path::new("/dev/shm");
-        let apart =
+        let disks_dir =
             if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let home = tempfile::tempdir().expect("a folder can be made");
-        let disks =
-            Self { home, apart: apart.expect("a folder can be made"), count, mounted: None };
+        let disks = Self {
+            home,
+            disks_dir: disks_dir.expect("a folder can be made"),
+            count,
+            mounted: None,
+        };
         for disk in 0..count {
-            fs::create_dir(disks.folder(disk)).expect("a folder can be made");
+            fs::create_dir(disks.content_dir(disk)).expect("a folder can be made");
         }
         fs::create_dir(disks.home.path().join("below")).expect("a folder can be made");
         disks
     }
 
     /// Whether the backup disks are on a different device than the data.
-    pub(super) fn are_apart(&self) -> bool {
+    pub(super) fn are_on_another_device(&self) -> bool {
         use std::os::unix::fs::MetadataExt as _;
-        let device = |folder: &TempDir| fs::metadata(folder.path()).expect("it is there").dev();
-        device(&self.home) != device(&self.apart)
+        let device = |dir: &TempDir| fs::metadata(dir.path()).expect("it is there").dev();
+        device(&self.home) != device(&self.disks_dir)
     }
 
     /// Returns the directory that holds a disk's content.
-    pub(super) fn folder(&self, disk: usize) -> PathBuf {
-        self.apart.path().join(format!("disk-{disk}"))
+    pub(super) fn content_dir(&self, disk: usize) -> PathBuf {
+        self.disks_dir.path().join(format!("disk-{disk}"))
     }
 
     /// Returns the mount point, which is the configured backup directory.
-    pub(super) fn place(&self) -> PathBuf {
+    pub(super) fn mount_point(&self) -> PathBuf {
         self.home.path().join("mnt")
     }
 
@@ -233,14 +237,14 @@ impl Disks {
 
     /// Mounts this disk, or unmounts for `None`.
     pub(super) fn mount(&mut self, disk: Option<usize>) {
-        let to = disk.map_or_else(|| self.home.path().join("below"), |disk| self.folder(disk));
-        fs::remove_file(self.place()).ok();
-        std::os::unix::fs::symlink(to, self.place()).expect("a link can be made");
+        let to = disk.map_or_else(|| self.home.path().join("below"), |disk| self.content_dir(disk));
+        fs::remove_file(self.mount_point()).ok();
+        std::os::unix::fs::symlink(to, self.mount_point()).expect("a link can be made");
         self.mounted = disk;
     }
 
     /// Whether anything was written to the mount point while no disk was mounted.
-    pub(super) fn is_below_used(&self) -> bool {
+    pub(super) fn was_written_unmounted(&self) -> bool {
         let mut below = fs::read_dir(self.home.path().join("below")).expect("it is there");
         below.next().is_some()
     }

@@ -14,25 +14,25 @@ struct KeyPair {
     secret: String,
 }
 
-pub(super) struct KeyOwner {
-    folder: PathBuf,
+pub(super) struct Keyring {
+    dir: PathBuf,
     /// The keys of each period between two changes, oldest first. Nothing is encrypted to the keys
     /// of the first period.
     periods: Vec<Vec<KeyPair>>,
 }
 
-impl KeyOwner {
-    pub(super) fn new(folder: PathBuf) -> Self {
-        let mut owner = Self { folder, periods: Vec::new() };
-        owner.change(1);
-        owner
+impl Keyring {
+    pub(super) fn new(dir: PathBuf) -> Self {
+        let mut keyring = Self { dir, periods: Vec::new() };
+        keyring.change(1);
+        keyring
     }
 
     /// Replaces the recipients with `count` new ones. The first change turns encryption on.
     pub(super) fn change(&mut self, count: u64) {
         let keys = (0..count).map(|_| encrypt::generate(false));
         self.periods
-            .push(keys.map(|it| KeyPair { public: it.public, secret: it.secret }).collect());
+            .push(keys.map(|key| KeyPair { public: key.public, secret: key.secret }).collect());
         write(&self.all(), &self.periods);
     }
 
@@ -45,15 +45,17 @@ impl KeyOwner {
 
     /// Returns the path of the identity file with all secret keys.
     pub(super) fn all(&self) -> PathBuf {
-        self.folder.join("all.key")
+        self.dir.join("all.key")
     }
 
     /// Writes an identity file that opens only the backups from before the period of the recipient
     /// `short_name`, and returns its path.
     pub(super) fn before(&self, short_name: &str) -> PathBuf {
-        let has_it = |keys: &Vec<KeyPair>| keys.iter().any(|it| it.public.starts_with(short_name));
-        let period = self.periods.iter().position(has_it).expect("the owner has made the key");
-        let path = self.folder.join("old.key");
+        let has_recipient =
+            |keys: &Vec<KeyPair>| keys.iter().any(|key| key.public.starts_with(short_name));
+        let period =
+            self.periods.iter().position(has_recipient).expect("the owner has made the key");
+        let path = self.dir.join("old.key");
         write(&path, &self.periods[..period]);
         path
     }

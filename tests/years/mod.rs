@@ -56,10 +56,10 @@ const DAYS_MAX: u32 = 1000;
 /// seed may differ, because the header of an encrypted file has a random length, so that a disk may
 /// fill up at another point.
 fn run(seed: u64, days: u32, events: &[&str]) {
-    play(World::new(seed), seed, days, events);
+    run_world(World::new(seed), seed, days, events);
 }
 
-fn play(mut world: World, seed: u64, days: u32, events: &[&str]) {
+fn run_world(mut world: World, seed: u64, days: u32, events: &[&str]) {
     (0..days).for_each(|_| world.day());
     let mut more = 0..DAYS_MAX;
     while let Some(event) = events.iter().find(|event| !world.counts.contains_key(**event)) {
@@ -72,11 +72,11 @@ fn play(mut world: World, seed: u64, days: u32, events: &[&str]) {
 /// Like [`run`], but with real nodes that archive their log.
 fn run_with_log(seed: u64, days: u32, events: &[&str]) {
     let mut year = archive::Year::new(seed);
-    let mut played = 0;
-    while played < days || events.iter().any(|event| !year.counts.contains_key(*event)) {
-        assert!(played < DAYS_MAX, "seed {seed} lacks one of {events:?}: choose another");
+    let mut days_run = 0;
+    while days_run < days || events.iter().any(|event| !year.counts.contains_key(*event)) {
+        assert!(days_run < DAYS_MAX, "seed {seed} lacks one of {events:?}: choose another");
         year.day();
-        played += 1;
+        days_run += 1;
     }
     println!("year {seed} on real nodes: {:?}", year.counts);
 }
@@ -84,26 +84,26 @@ fn run_with_log(seed: u64, days: u32, events: &[&str]) {
 /// Like [`run_with_log`], but with a time span as `keep`, and with damaged files.
 fn run_with_span(seed: u64, days: u32, events: &[&str]) {
     let mut span = archive::span::SpanYear::new(seed);
-    let mut played = 0;
-    while played < days || events.iter().any(|event| !span.year.counts.contains_key(*event)) {
-        assert!(played < DAYS_MAX, "seed {seed} lacks one of {events:?}: choose another");
+    let mut days_run = 0;
+    while days_run < days || events.iter().any(|event| !span.year.counts.contains_key(*event)) {
+        assert!(days_run < DAYS_MAX, "seed {seed} lacks one of {events:?}: choose another");
         span.day();
-        played += 1;
+        days_run += 1;
     }
     println!("year {seed} with a span: {:?}", span.year.counts);
 }
 
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("it is a number"))
 }
 
 #[test]
-fn no_copy_is_lost_in_some_months() {
+fn no_backup_is_lost_in_some_months() {
     run(12, TEST_DAYS, &["disk swapped", "power cut", "leadership moves", "restores exact"]);
 }
 
 #[test]
-fn no_copy_is_lost_at_two_encrypted_targets_of_which_one_is_pruned() {
+fn no_backup_is_lost_at_two_encrypted_targets_of_which_one_is_pruned() {
     let keys = ["keys changed", "started without encrypt", "wrong key refused"];
     let targets = ["target gone for a week", "restores from both", "pruned", "prune interrupted"];
     run(31, TEST_DAYS, &[&keys[..], &targets].concat());
@@ -128,29 +128,29 @@ const RESTORE_EVENTS: [&str; 9] = [
 fn a_restore_is_exact_or_asks() {
     let mut world = World::new(2);
     world.rare_factor = 8;
-    play(world, 2, 15, &RESTORE_EVENTS);
+    run_world(world, 2, 15, &RESTORE_EVENTS);
 }
 
 #[test]
 #[ignore = "long: scripts/check --release runs it"]
-fn a_restore_is_exact_or_asks_after_months() {
+fn a_restore_is_exact_or_asks_for_a_timeline_after_months() {
     run(2, TEST_DAYS, &RESTORE_EVENTS);
 }
 
 #[test]
-fn an_idle_database_keeps_a_copy_under_a_lifecycle_rule() {
+fn an_idle_database_keeps_a_backup_under_a_lifecycle_rule() {
     run(8, TEST_DAYS, &["files expired while idle"]);
 }
 
 #[test]
-fn every_promised_moment_stays() {
+fn every_point_in_time_that_keep_promises_can_be_restored() {
     for seed in [0, 1, 5, 8, 10] {
         run_with_log(seed, 15, &["backups now"]);
     }
 }
 
 #[test]
-fn each_moment_of_a_span_is_exact_or_the_alarm_is_raised() {
+fn each_point_in_a_retention_span_is_exact_or_the_alarm_is_raised() {
     for seed in [0, 1] {
         run_with_span(seed, 35, &["replaced boxes removed", "alarms within a day"]);
     }
@@ -165,8 +165,8 @@ fn drills_and_restores_of_a_copy_hide_no_write() {
 #[test]
 #[ignore = "for scripts/simulate, which says how many"]
 fn no_copy_is_lost_in_years() {
-    let first = setting("SIMULATE_YEARS_FROM").unwrap_or(1);
-    let count = setting("SIMULATE_YEARS").unwrap_or(1);
+    let first = env_number("SIMULATE_YEARS_FROM").unwrap_or(1);
+    let count = env_number("SIMULATE_YEARS").unwrap_or(1);
     for seed in first..first + count {
         run(seed, 365, &[]);
         run_with_log(seed, 365, &[]);
@@ -176,8 +176,8 @@ fn no_copy_is_lost_in_years() {
 #[test]
 #[ignore = "for scripts/simulate, which says how many"]
 fn no_copy_is_lost_in_years_with_a_span() {
-    let first = setting("SIMULATE_YEARS_FROM").unwrap_or(1);
-    for seed in first..first + setting("SIMULATE_YEARS").unwrap_or(1) {
+    let first = env_number("SIMULATE_YEARS_FROM").unwrap_or(1);
+    for seed in first..first + env_number("SIMULATE_YEARS").unwrap_or(1) {
         run_with_span(seed, 365, &[]);
     }
 }

@@ -27,7 +27,7 @@ impl DescentModel {
         let mut all = BTreeSet::from([child.clone()]);
         parents.iter().for_each(|parent| all.extend(self.ancestors[parent].iter().cloned()));
         let mut data_ancestors = BTreeSet::from([child.clone()]);
-        let sources = parents.iter().filter(|it| parents.len() == 1 || it.1 == child.1);
+        let sources = parents.iter().filter(|parent| parents.len() == 1 || parent.1 == child.1);
         sources
             .for_each(|source| data_ancestors.extend(self.data_ancestors[source].iter().cloned()));
         self.data_ancestors.insert(child.clone(), data_ancestors);
@@ -36,7 +36,8 @@ impl DescentModel {
 
     /// Adds the first state of a cluster that was restored while the targets held `stored`.
     pub(super) fn restore(&mut self, child: StateKey, mut stored: Vec<StateKey>) {
-        let sources: Vec<StateKey> = stored.iter().filter(|it| it.1 == child.1).cloned().collect();
+        let sources: Vec<StateKey> =
+            stored.iter().filter(|state| state.1 == child.1).cloned().collect();
         let is_later = |state: &StateKey| {
             let follows = |source: &StateKey| {
                 source.0 == state.0 && self.data_ancestors[state].contains(source)

@@ -15,13 +15,13 @@ use crate::backup::run::{BackupOutcome, BackupRunner};
 use crate::backup::target_status::TargetStatus;
 use crate::os;
 
-fn runner(folder: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>) -> BackupRunner {
-    let sub = json!({ "dir": folder, "name": "b" });
+fn runner(dir: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>) -> BackupRunner {
+    let sub = json!({ "dir": dir, "name": "b" });
     let plan =
         json!({ "type": "file", "interval": "1h", "timestamp": false, "min_free": 0, "sub": sub });
-    let (plan, mut target) = config::parse(&plan.to_string(), &|_| None, folder).unwrap().remove(0);
+    let (plan, mut target) = config::parse(&plan.to_string(), &|_| None, dir).unwrap().remove(0);
     let shared = Arc::new(Mutex::new(DiskFaults { power, ..DiskFaults::default() }));
-    target.backend = Box::new(FaultyBackend { place: target.backend, shared });
+    target.backend = Box::new(FaultyBackend { inner: target.backend, shared });
     let status = TargetStatus::new(target.describe(), &plan);
     let node = SimulatedNode { number: 0, site: Arc::clone(site) };
     BackupRunner::new(plan, target, Box::new(node), status)
@@ -31,14 +31,14 @@ fn runner(folder: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>
 /// the backup had finished before the cut.
 fn cut_and_recover(steps: u32, is_damaged: bool) -> bool {
     let home = tempfile::tempdir().unwrap();
-    let (folder, path) = (home.path(), home.path().join("b"));
+    let (dir, path) = (home.path(), home.path().join("b"));
     let site =
-        SimulatedCluster::found(("c".to_owned(), folder.join("live"), 1), Arc::default(), None);
+        SimulatedCluster::create(("c".to_owned(), dir.join("live"), 1), Arc::default(), None);
     let site = Arc::new(Mutex::new(site));
-    runner(folder, &site, None).run().unwrap();
+    runner(dir, &site, None).run().unwrap();
     let old = fs::read(&path).unwrap();
     os::lock(&site).write(1, 100);
-    let has_ended = runner(folder, &site, Some(steps)).run().is_ok();
+    let has_ended = runner(dir, &site, Some(steps)).run().is_ok();
     let mut stored = fs::read(&path).unwrap();
     let is_current = stored != old && !is_damaged;
     if is_damaged {
@@ -47,7 +47,7 @@ fn cut_and_recover(steps: u32, is_damaged: bool) -> bool {
     }
     File::open(&path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     let expected = if is_current { BackupOutcome::Unchanged } else { BackupOutcome::Taken };
-    let outcome = runner(folder, &site, None).run().unwrap();
+    let outcome = runner(dir, &site, None).run().unwrap();
     assert_eq!(outcome, expected, "after {steps} steps, damaged: {is_damaged}");
     has_ended
 }

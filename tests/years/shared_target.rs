@@ -31,7 +31,7 @@ impl BackupHost for Overtaken {
         for path in files(&self.0).filter(|path| path.to_string_lossy().contains(".upload-")) {
             let catalogue = Catalogue::parse(&fs::read(path).unwrap()).unwrap_or_default();
             for entry in catalogue
-                .of_timeline(&self.position())
+                .for_timeline(&self.position())
                 .records
                 .iter()
                 .filter(|entry| !entry.is_taken)
@@ -68,36 +68,36 @@ impl BackupHost for Overtaken {
     }
 }
 
-fn files(folder: &Path) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path())
+fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path())
 }
 
-fn runner(folder: &Path, timestamp: bool) -> BackupRunner {
+fn runner(dir: &Path, timestamp: bool) -> BackupRunner {
     let plan = json!({
         "type": "file", "interval": "1h", "timestamp": timestamp, "min_free": 0,
-        "sub": {"dir": folder, "name": "b"},
+        "sub": {"dir": dir, "name": "b"},
     });
-    let (plan, target) = config::parse(&plan.to_string(), &|_| None, folder).unwrap().remove(0);
-    let board = TargetStatus::new(target.describe(), &plan);
-    BackupRunner::new(plan, target, Box::new(Overtaken(folder.to_owned())), board)
+    let (plan, target) = config::parse(&plan.to_string(), &|_| None, dir).unwrap().remove(0);
+    let status = TargetStatus::new(target.describe(), &plan);
+    BackupRunner::new(plan, target, Box::new(Overtaken(dir.to_owned())), status)
 }
 
 #[test]
-fn a_copy_that_arrives_after_the_check_stays() {
+fn another_clusters_backup_that_arrives_after_the_check_is_not_overwritten() {
     for timestamp in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let why = runner(folder.path(), timestamp).run().unwrap_err().to_string();
-        assert!(why.contains("another backup has taken the name"), "{why}");
-        assert!(files(folder.path()).any(|path| fs::read(path).unwrap() == b"theirs"));
+        let dir = tempfile::tempdir().unwrap();
+        let error = runner(dir.path(), timestamp).run().unwrap_err().to_string();
+        assert!(error.contains("another backup has taken the name"), "{error}");
+        assert!(files(dir.path()).any(|path| fs::read(path).unwrap() == b"theirs"));
     }
 }
 
 #[test]
-fn a_copy_serves_no_longer_once_it_is_set_aside_or_has_another_rank() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut runner = runner(folder.path(), false);
-    let mut serves = |name: &str, replaces| {
-        fs::write(folder.path().join(name), "ours").unwrap();
+fn a_backup_is_not_reused_if_renamed_or_if_it_replaces_other_clusters() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut runner = runner(dir.path(), false);
+    let mut is_usable = |name: &str, replaces| {
+        fs::write(dir.path().join(name), "ours").unwrap();
         let backup = BackupRecord {
             name: name.into(),
             stored_bytes: 4,
@@ -106,17 +106,17 @@ fn a_copy_serves_no_longer_once_it_is_set_aside_or_has_another_rank() {
         };
         runner.is_usable(&BackupRecord { is_verified: true, ..backup }).unwrap()
     };
-    assert!(serves("b", Vec::new()));
-    assert!(!serves("1_b", Vec::new()));
-    assert!(!serves("b", vec!["they".to_owned()]));
+    assert!(is_usable("b", Vec::new()));
+    assert!(!is_usable("1_b", Vec::new()));
+    assert!(!is_usable("b", vec!["they".to_owned()]));
 }
 
 #[test]
 fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
     for is_taken in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut runner = runner(folder.path(), true);
-        fs::write(folder.path().join("1_b"), "theirs").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut runner = runner(dir.path(), true);
+        fs::write(dir.path().join("1_b"), "theirs").unwrap();
         let version = runner.target.version("1_b").unwrap();
         let version = if is_taken { version } else { None };
         let entry = |tag: &str| BackupRecord {
@@ -130,6 +130,6 @@ fn recovery_neither_removes_nor_adopts_the_file_of_another_cluster() {
         runner.target.save_catalogue(&catalogue.to_bytes(), &mut || Ok(())).unwrap();
         let loaded = runner.load().unwrap();
         assert_eq!((loaded.records.len(), loaded.others.len()), (0, 1));
-        assert!(folder.path().join("1_b").exists());
+        assert!(dir.path().join("1_b").exists());
     }
 }

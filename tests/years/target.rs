@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::cluster::{SimulatedCluster, version_in};
 use super::disks::{DiskFaults, Disks};
-use super::keys::KeyOwner;
+use super::keys::Keyring;
 use super::model::{DescentModel, StateKey};
 use super::{DAY, HOUR};
 use crate::backup::{PruneOptions, prune};
@@ -87,12 +87,12 @@ impl Drop for Target {
             return;
         }
         let Some(disk) = self.disk() else { return };
-        let folder = self.disks.folder(disk);
+        let dir = self.disks.content_dir(disk);
         println!("{}, {} copies: {:?}", self.plan, self.states().len(), self.states());
         for backup in self.entries(disk) {
-            let is_there = folder.join(backup["name"].as_str().unwrap_or_default()).exists();
+            let is_there = dir.join(backup["name"].as_str().unwrap_or_default()).exists();
             let fields = ["sequence", "state", "name", "tag", "left", "lineage"]
-                .map(|it| backup[it].to_string());
+                .map(|field| backup[field].to_string());
             println!("{is_there} {}", fields.join(" "));
         }
     }
@@ -111,7 +111,7 @@ impl Target {
         let timestamp = random.chance(500) || remover != Remover::Node;
         let mut plan = json!({
             "type": "file", "min_free": 0, field: due, "timestamp": timestamp,
-            "append_only": remover != Remover::Node, "sub": { "dir": disks.place(), "name": NAME },
+            "append_only": remover != Remover::Node, "sub": { "dir": disks.mount_point(), "name": NAME },
         });
         if timestamp && remover != Remover::Lifecycle {
             plan["keep"] = json!(KEEP);
@@ -143,9 +143,11 @@ impl Target {
     }
 
     /// The newest backup that is still on the mounted disk, unaltered.
-    pub(super) fn sound(&self) -> Option<&TakenBackup> {
+    pub(super) fn newest_intact(&self) -> Option<&TakenBackup> {
         let disk = self.disk()?;
-        self.records().iter().rfind(|it| !it.is_corrupt && self.file_of(disk, it).is_some())
+        self.records()
+            .iter()
+            .rfind(|record| !record.is_corrupt && self.file_of(disk, record).is_some())
     }
 
     /// Whether the file of `record` is on the mounted disk, and the catalogue lists that file.
@@ -157,31 +159,33 @@ impl Target {
 
     /// Returns the target as another machine would configure it for a restore.
     pub(super) fn location(&self, identity_file: &Path) -> TargetLocation {
-        let dir = if self.gone == 0 { self.disks.place() } else { self.disks.data("nowhere") };
+        let dir =
+            if self.gone == 0 { self.disks.mount_point() } else { self.disks.data("nowhere") };
         let sub = json!({ "dir": dir, "name": NAME });
         let fields = json!({ "type": "file", "sub": sub, "identity_file": identity_file });
-        let location =
-            Fields::new("in the file", fields).and_then(|mut it| TargetLocation::take(1, &mut it));
+        let location = Fields::new("in the file", fields)
+            .and_then(|mut fields| TargetLocation::take(1, &mut fields));
         location.expect("the configuration is good")
     }
 
     fn file_of(&self, disk: usize, record: &TakenBackup) -> Option<PathBuf> {
-        let folder = self.disks.folder(disk);
+        let dir = self.disks.content_dir(disk);
         let mut alike = self.files.iter().filter(|(path, (stamp, _))| {
-            stamp.1 == record.stored.len() as u64 && path.starts_with(&folder)
+            stamp.1 == record.stored.len() as u64 && path.starts_with(&dir)
         });
-        let found = alike.rfind(|(path, _)| fs::read(path).is_ok_and(|it| it == record.stored));
-        found.map(|(path, _)| path.clone())
+        let file =
+            alike.rfind(|(path, _)| fs::read(path).is_ok_and(|bytes| bytes == record.stored));
+        file.map(|(path, _)| path.clone())
     }
 
     /// The versions of the catalogue on a disk, the oldest first.
     fn versions(&self, disk: usize) -> Vec<PathBuf> {
-        let folder = self.disks.folder(disk).join(format!("{NAME}.lists"));
-        self.files.keys().filter(|path| path.starts_with(&folder)).cloned().collect()
+        let dir = self.disks.content_dir(disk).join(format!("{NAME}.lists"));
+        self.files.keys().filter(|path| path.starts_with(&dir)).cloned().collect()
     }
 
     fn entries(&self, disk: usize) -> Vec<Value> {
-        let plain = self.disks.folder(disk).join(format!("{NAME}.catalogue.json"));
+        let plain = self.disks.content_dir(disk).join(format!("{NAME}.catalogue.json"));
         let Ok(text) = fs::read(self.versions(disk).pop().unwrap_or(plain)) else { return vec![] };
         let mut catalogue: Value = serde_json::from_slice(&text).expect("it is whole");
         let Value::Array(backups) = catalogue["copies"].take() else { panic!("no list") };
@@ -190,7 +194,8 @@ impl Target {
 
     /// Whether the catalogue lists an upload that has not ended.
     pub(super) fn has_unfinished(&self) -> bool {
-        self.disk().is_some_and(|disk| self.entries(disk).iter().any(|it| it["state"] != "taken"))
+        self.disk()
+            .is_some_and(|disk| self.entries(disk).iter().any(|backup| backup["state"] != "taken"))
     }
 
     /// The completed backups that the catalogue of a disk lists, the oldest first.
@@ -202,37 +207,37 @@ impl Target {
     }
 
     fn path_of(&self, disk: usize, backup: &Value) -> PathBuf {
-        self.disks.folder(disk).join(backup["name"].as_str().expect("a name"))
+        self.disks.content_dir(disk).join(backup["name"].as_str().expect("a name"))
     }
 
     /// Records the files on all disks, and checks the changes that the node has made. Returns
     /// whether it has changed any file.
-    pub(super) fn note_files(
+    pub(super) fn record_files(
         &mut self,
         now: u64,
-        owner: &KeyOwner,
+        keyring: &Keyring,
         site: &SimulatedCluster,
     ) -> bool {
-        let (mut found, is_encrypting) = (BTreeMap::new(), owner.field().is_some());
+        let (mut stamps, is_encrypting) = (BTreeMap::new(), keyring.field().is_some());
         let before: Vec<_> = (0..self.disks.count).map(|disk| self.states_on(disk)).collect();
-        (0..self.disks.count).for_each(|disk| walk(&self.disks.folder(disk), &mut found));
-        let lost = self.files.iter().find(|(path, (stamp, _))| found.get(*path) != Some(stamp));
+        (0..self.disks.count).for_each(|disk| walk(&self.disks.content_dir(disk), &mut stamps));
+        let lost = self.files.iter().find(|(path, (stamp, _))| stamps.get(*path) != Some(stamp));
         assert!(lost.is_none() || self.remover == Remover::Node, "the node has touched {lost:?}");
         let mut has_changed = lost.is_some();
         let known: BTreeMap<FileStamp, u64> = self.files.values().copied().collect();
         self.files.clear();
-        for (path, stamp) in found {
+        for (path, stamp) in stamps {
             let arrival = known.get(&stamp).copied();
             has_changed |= arrival.is_none();
             if arrival.is_none() && is_encrypting {
-                check_secret(&path);
+                assert_reveals_no_data(&path);
             }
             let name = path.file_name().expect("it has one").to_string_lossy();
             if arrival.is_none() && name.ends_with(NAME) && !name.starts_with('.') {
-                let database = owner.unpack(&fs::read(&path).expect("it is there"));
-                let looked_at = self.disks.data("looked-at");
-                fs::write(&looked_at, database.expect("it is whole")).expect("it can be written");
-                self.states.insert(stamp, ((site.cluster.clone(), version_in(&looked_at)), true));
+                let database = keyring.unpack(&fs::read(&path).expect("it is there"));
+                let unpacked = self.disks.data("looked-at");
+                fs::write(&unpacked, database.expect("it is whole")).expect("it can be written");
+                self.states.insert(stamp, ((site.cluster.clone(), version_in(&unpacked)), true));
             }
             self.files.insert(path, (stamp, arrival.unwrap_or(now)));
         }
@@ -243,8 +248,9 @@ impl Target {
     }
 
     fn states_on(&self, disk: usize) -> Vec<(StateKey, bool)> {
-        let own = self.files.iter().filter(|(path, _)| path.starts_with(self.disks.folder(disk)));
-        own.filter_map(|(_, (stamp, _))| self.states.get(stamp).cloned()).collect()
+        let files =
+            self.files.iter().filter(|(path, _)| path.starts_with(self.disks.content_dir(disk)));
+        files.filter_map(|(_, (stamp, _))| self.states.get(stamp).cloned()).collect()
     }
 
     /// The states of the backups that a restore can see, and whether each is intact.
@@ -259,46 +265,45 @@ impl Target {
         for (lost, _) in before.iter().filter(|state| state.1 && !now.contains(state)) {
             // `prune` sees only the length of a file, so it also counts damaged backups. It also
             // removes the backups of replaced clusters.
-            let counts = |(key, is_sound): &&(StateKey, bool)| {
+            let counts = |(key, is_intact): &&(StateKey, bool)| {
                 (key.0 == lost.0 || self.remover == Remover::Prune)
                     && model.has_data_of(key, lost)
-                    && (*is_sound || self.remover == Remover::Prune)
+                    && (*is_intact || self.remover == Remover::Prune)
             };
             assert!(now.iter().filter(counts).count() >= needed, "{lost:?} has gone for {now:?}");
         }
     }
 
     /// Runs `work` while the mounted disk shows an earlier catalogue, or none, as a mirror may.
-    pub(super) fn with_stale_list<T>(&self, choice: u64, work: impl FnOnce() -> T) -> T {
+    pub(super) fn with_stale_catalogue<T>(&self, choice: u64, work: impl FnOnce() -> T) -> T {
         let Some(disk) = self.disk() else { return work() };
-        let (folder, old) = (self.disks.folder(disk), &self.old_lists[disk]);
-        let list =
-            self.versions(disk).pop().unwrap_or(folder.join(format!("{NAME}.catalogue.json")));
-        if fs::rename(&list, folder.join("aside")).is_err() {
+        let (dir, old) = (self.disks.content_dir(disk), &self.old_lists[disk]);
+        let list = self.versions(disk).pop().unwrap_or(dir.join(format!("{NAME}.catalogue.json")));
+        if fs::rename(&list, dir.join("aside")).is_err() {
             return work();
         }
         let back = usize::try_from(choice).expect("it is small");
         old.iter().nth_back(back).inspect(|old| fs::write(&list, old).expect("it can be written"));
         let result = work();
-        fs::rename(folder.join("aside"), &list).expect("it is there");
+        fs::rename(dir.join("aside"), &list).expect("it is there");
         result
     }
 
     /// Records the newest backup on the mounted disk. Returns whether it is new.
-    pub(super) fn note_backup(&mut self, owner: &KeyOwner) -> bool {
+    pub(super) fn record_backup(&mut self, keyring: &Keyring) -> bool {
         let Some(disk) = self.disk() else { return false };
         let Some(newest) = self.listed(disk).pop() else { return false };
         let list = json!({ "version": 1, "copies": self.entries(disk) });
         self.old_lists[disk].push(list.to_string().into_bytes());
         let Ok(stored) = fs::read(self.path_of(disk, &newest)) else { return false };
         let cluster = cluster_of(&newest).to_owned();
-        let is_it = |record: &TakenBackup| record.stored == stored && record.cluster == cluster;
-        if self.records[disk].last().is_some_and(|last| is_it(last) && !last.is_corrupt) {
+        let is_same = |record: &TakenBackup| record.stored == stored && record.cluster == cluster;
+        if self.records[disk].last().is_some_and(|last| is_same(last) && !last.is_corrupt) {
             return false;
         }
         // A restored database may produce a backup identical to an earlier one.
-        self.records[disk].retain(|record| !is_it(record));
-        let Some(database) = owner.unpack(&stored) else { return false };
+        self.records[disk].retain(|record| !is_same(record));
+        let Some(database) = keyring.unpack(&stored) else { return false };
         let path = self.disks.data("looked-at");
         fs::write(&path, database).expect("it can be written");
         let (version, recipient) = (version_in(&path), newest["encrypted_to"][0].as_str());
@@ -315,7 +320,7 @@ impl Target {
 
     /// Asserts that each cluster's newest unaltered backup still exists.
     pub(super) fn check_backups(&self) {
-        assert!(!self.disks.is_below_used(), "a copy went to the disk below");
+        assert!(!self.disks.was_written_unmounted(), "a copy went to the disk below");
         for (disk, records) in self.records.iter().enumerate() {
             let mut newest = BTreeMap::new();
             newest.extend(records.iter().map(|record| (&record.cluster, record)));
@@ -363,18 +368,18 @@ impl Target {
         let Some(disk) = self.disk() else { return false };
         let before = self.states_on(disk);
         let fields = Fields::new("in the file", self.plan.clone()).expect("it is an object");
-        let how = PruneOptions { is_dry_run: steps.is_some(), ..PruneOptions::default() };
-        let backups = match prune(&self.location(&self.disks.data("no.key")), fields, how) {
+        let options = PruneOptions { is_dry_run: steps.is_some(), ..PruneOptions::default() };
+        let backups = match prune(&self.location(&self.disks.data("no.key")), fields, options) {
             Ok(pruned) => pruned.backups,
-            Err(why) => {
-                assert!(self.records().last().is_none_or(|it| it.is_corrupt), "{why}");
+            Err(error) => {
+                assert!(self.records().last().is_none_or(|record| record.is_corrupt), "{error}");
                 return false;
             }
         };
         let mut doomed = self.versions(disk);
         doomed.pop();
         doomed.retain(|path| !path.to_string_lossy().ends_with(".0000000001"));
-        doomed.extend(backups.iter().map(|name| self.disks.folder(disk).join(name)));
+        doomed.extend(backups.iter().map(|name| self.disks.content_dir(disk).join(name)));
         for path in doomed.into_iter().take(steps.unwrap_or(usize::MAX)) {
             // Only a dry run leaves the file.
             assert_eq!(fs::remove_file(&path).is_ok(), steps.is_some(), "{}", path.display());
@@ -393,11 +398,12 @@ impl Target {
                 );
             }
             for (cluster, count) in left {
-                let own = before.iter().map(|it| it.0.clone()).filter(|key| key.0 == cluster);
+                let keys =
+                    before.iter().map(|state| state.0.clone()).filter(|key| key.0 == cluster);
                 // A disk image that was restored and not written to yet also counts as a timeline.
                 let is_left =
                     |backup: &Value| cluster_of(backup) == cluster && backup["left"] == true;
-                let timelines = model.heads(&own.collect::<Vec<_>>()).len()
+                let timelines = model.heads(&keys.collect::<Vec<_>>()).len()
                     + usize::from(self.listed(disk).iter().any(is_left));
                 assert!(count <= KEEP * timelines, "prune leaves {count} of {cluster}");
             }
@@ -408,11 +414,11 @@ impl Target {
     /// Forgets the pruned backups whose data is in a backup of a later cluster.
     fn forget_replaced(&mut self, disk: usize, model: &DescentModel) {
         let (stored, mut records) = (self.states_on(disk), std::mem::take(&mut self.records[disk]));
-        records.retain(|it| {
-            let key = (it.cluster.clone(), it.version);
+        records.retain(|record| {
+            let key = (record.cluster.clone(), record.version);
             let is_replaced =
                 stored.iter().any(|(new, _)| new.0 != key.0 && model.has_data_of(new, &key));
-            !is_replaced || it.is_corrupt || self.file_of(disk, it).is_some()
+            !is_replaced || record.is_corrupt || self.file_of(disk, record).is_some()
         });
         self.records[disk] = records;
     }
@@ -428,8 +434,9 @@ impl Target {
         }
         // The backups of a lost cluster are not renewed, so they may expire.
         let mut records = std::mem::take(&mut self.records[0]);
-        records
-            .retain(|it| it.cluster == cluster || it.is_corrupt || self.file_of(0, it).is_some());
+        records.retain(|record| {
+            record.cluster == cluster || record.is_corrupt || self.file_of(0, record).is_some()
+        });
         self.records[0] = records;
         !old.is_empty()
     }
@@ -449,20 +456,20 @@ fn stamp(path: &Path) -> FileStamp {
     (file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
 
-fn walk(folder: &Path, found: &mut BTreeMap<PathBuf, FileStamp>) {
-    for entry in fs::read_dir(folder).expect("it can be listed") {
+fn walk(dir: &Path, stamps: &mut BTreeMap<PathBuf, FileStamp>) {
+    for entry in fs::read_dir(dir).expect("it can be listed") {
         let entry = entry.expect("it can be listed");
         if entry.file_type().expect("it has one").is_dir() {
-            walk(&entry.path(), found);
+            walk(&entry.path(), stamps);
         } else {
-            found.insert(entry.path(), stamp(&entry.path()));
+            stamps.insert(entry.path(), stamp(&entry.path()));
         }
     }
 }
 
 /// Asserts that a file is encrypted, or is a catalogue that reveals no table name of an encrypted
 /// backup.
-fn check_secret(path: &Path) {
+fn assert_reveals_no_data(path: &Path) {
     let bytes = fs::read(path).expect("it is there");
     if is_encrypted(&bytes) {
         return;

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::checks::names_in;
+use super::checks::offered_timelines;
 use super::cluster::{DiskImage, SimulatedCluster, SimulatedNode};
 use super::disks::{DiskFaults, DiskMode, FaultyBackend, MEANWHILE};
-use super::keys::KeyOwner;
+use super::keys::Keyring;
 use super::target::{LIFETIME, Remover, Target};
 use super::{DAY, HOUR, MINUTE};
 use crate::backup::config;
@@ -43,11 +43,11 @@ pub(super) struct World {
     pub(super) random: Random,
     pub(super) targets: Vec<Target>,
     pub(super) site: Arc<Mutex<SimulatedCluster>>,
-    pub(super) owner: KeyOwner,
+    pub(super) keyring: Keyring,
     /// Whether the operator turns encryption on, either from the start or on a later day.
     encrypts: bool,
     /// Whether `encrypt` is missing from today's configuration by mistake.
-    lacks_encrypt: bool,
+    omits_encrypt: bool,
     /// Whether today began with an unfinished upload. Even a node without `encrypt` cleans that up.
     has_leftovers: bool,
     /// The true time in milliseconds since 1970.
@@ -56,7 +56,7 @@ pub(super) struct World {
     /// The error of the wall clock.
     pub(super) offset: i64,
     /// The number of clusters that have been created.
-    founded: u64,
+    clusters_created: u64,
     versions: u64,
     /// Each database version with its start time. A restore can bring back an earlier version.
     pub(super) version_times: Arc<Mutex<Vec<(u64, u64)>>>,
@@ -77,30 +77,31 @@ impl World {
             _ => Remover::Lifecycle,
         };
         let removers = has_two.then_some(Remover::Node).into_iter().chain([remover]);
-        let targets: Vec<Target> = removers.map(|it| Target::new(it, &mut random)).collect();
+        let targets: Vec<Target> =
+            removers.map(|remover| Target::new(remover, &mut random)).collect();
         let data = targets[0].disks.data("data-1");
         fs::create_dir(&data).expect("a folder can be made");
-        let site = SimulatedCluster::found(
+        let site = SimulatedCluster::create(
             ("cluster-1".to_owned(), data.join("db"), random.next()),
             Arc::default(),
             None,
         );
-        let mut owner = KeyOwner::new(targets[0].disks.data(""));
+        let mut keyring = Keyring::new(targets[0].disks.data(""));
         if encrypts && random.chance(500) {
-            owner.change(1);
+            keyring.change(1);
         }
         Self {
             random,
             targets,
             site: Arc::new(Mutex::new(site)),
-            owner,
+            keyring,
             encrypts,
-            lacks_encrypt: false,
+            omits_encrypt: false,
             has_leftovers: false,
             now: BEGIN,
             zero: Instant::now(),
             offset: 0,
-            founded: 1,
+            clusters_created: 1,
             versions: 0,
             version_times: Arc::new(Mutex::new(vec![(0, BEGIN)])),
             saved: None,
@@ -109,11 +110,11 @@ impl World {
         }
     }
 
-    pub(super) fn count(&mut self, what: &'static str) {
+    pub(super) fn count(&mut self, event: &'static str) {
         if std::env::var_os("SIMULATE_TELL").is_some() {
-            println!("day {}: {what}", (self.now - BEGIN) / DAY);
+            println!("day {}: {event}", (self.now - BEGIN) / DAY);
         }
-        *self.counts.entry(what).or_default() += 1;
+        *self.counts.entry(event).or_default() += 1;
     }
 
     pub(super) fn set_clock(&self) {
@@ -126,14 +127,14 @@ impl World {
     }
 
     fn data(&self) -> PathBuf {
-        self.targets[0].disks.data(&format!("data-{}", self.founded))
+        self.targets[0].disks.data(&format!("data-{}", self.clusters_created))
     }
 
     /// Creates the initial state of this node's backup threads.
     fn start(&self, node: usize, site: &Arc<Mutex<SimulatedCluster>>) -> Threads {
-        let mut plans: Vec<Value> = self.targets.iter().map(|it| it.plan.clone()).collect();
-        if !self.lacks_encrypt
-            && let Some(field) = self.owner.field()
+        let mut plans: Vec<Value> = self.targets.iter().map(|target| target.plan.clone()).collect();
+        if !self.omits_encrypt
+            && let Some(field) = self.keyring.field()
         {
             for plan in &mut plans {
                 plan["encrypt"] = field.clone();
@@ -143,19 +144,19 @@ impl World {
         let all = parsed.expect("the configuration is good").into_iter().zip(&self.targets);
         all.map(|((plan, mut target), Target { shared, .. })| {
             target.backend =
-                Box::new(FaultyBackend { place: target.backend, shared: Arc::clone(shared) });
-            let board = TargetStatus::new(target.describe(), &plan);
+                Box::new(FaultyBackend { inner: target.backend, shared: Arc::clone(shared) });
+            let status = TargetStatus::new(target.describe(), &plan);
             drop(target.backend.probe());
             let origin = Box::new(SimulatedNode { number: node, site: Arc::clone(site) });
-            (BackupScheduler::new(BackupRunner::new(plan, target, origin, board.clone())), board)
+            (BackupScheduler::new(BackupRunner::new(plan, target, origin, status.clone())), status)
         })
         .collect()
     }
 
     pub(super) fn day(&mut self) {
         let begin = self.now;
-        let is_idle =
-            IDLE.contains(&begin) && self.targets.iter().any(|it| it.remover == Remover::Lifecycle);
+        let is_idle = IDLE.contains(&begin)
+            && self.targets.iter().any(|target| target.remover == Remover::Lifecycle);
         self.begin_day(is_idle);
         // Each start begins a term.
         os::lock(&self.site).term += 1;
@@ -179,10 +180,10 @@ impl World {
             if self.random.chance(5) {
                 self.backups_now(&mut threads);
             }
-            for (target, (_, board)) in self.targets.iter().zip(&threads) {
-                self.check_age(target, board);
+            for (target, (_, status)) in self.targets.iter().zip(&threads) {
+                self.check_age(target, status);
                 if is_clock_right && target.healthy_days > 0 {
-                    self.check_punctual(target, board);
+                    self.check_punctual(target, status);
                 }
             }
             self.now += self.random.between(MINUTE, 20 * MINUTE);
@@ -202,15 +203,15 @@ impl World {
         tick_all(threads);
         for at in 0..self.targets.len() {
             if std::mem::take(&mut os::lock(&self.targets[at].shared).has_written) {
-                self.note(at);
+                self.observe_target(at);
             }
         }
     }
 
     fn backups_now(&mut self, threads: &mut Threads) {
-        for (at, (timed, _)) in threads.iter_mut().enumerate() {
+        for (at, (scheduler, _)) in threads.iter_mut().enumerate() {
             if os::lock(&self.site).leader == 0 {
-                let report = timed.take_on_demand();
+                let report = scheduler.take_on_demand();
                 assert!(
                     report.is_ok() || self.targets[at].healthy_days == 0,
                     "it fails: {report:?}"
@@ -222,11 +223,12 @@ impl World {
     }
 
     /// Records and checks what the node has done at a target.
-    fn note(&mut self, at: usize) {
-        let has_changed = self.targets[at].note_files(self.now, &self.owner, &os::lock(&self.site));
-        let must_rest = self.lacks_encrypt && !self.has_leftovers;
-        assert!(!(has_changed && must_rest), "a node without encrypt has stored something");
-        if self.targets[at].note_backup(&self.owner) {
+    fn observe_target(&mut self, at: usize) {
+        let has_changed =
+            self.targets[at].record_files(self.now, &self.keyring, &os::lock(&self.site));
+        let must_not_write = self.omits_encrypt && !self.has_leftovers;
+        assert!(!(has_changed && must_not_write), "a node without encrypt has stored something");
+        if self.targets[at].record_backup(&self.keyring) {
             self.count("copies");
         }
     }
@@ -236,7 +238,7 @@ impl World {
         os::lock(&self.site).leader = 0;
         for at in 0..self.targets.len() {
             *os::lock(&self.targets[at].shared) = DiskFaults::default();
-            self.note(at);
+            self.observe_target(at);
             self.remove_old(at);
             self.targets[at].check_backups();
             self.check_healthy(at);
@@ -262,9 +264,9 @@ impl World {
     }
 
     /// Records a fault that may prevent today's backups at all targets.
-    fn disturb(&mut self, what: &'static str) {
+    fn disturb(&mut self, event: &'static str) {
         self.targets.iter_mut().for_each(|target| target.healthy_days = 0);
-        self.count(what);
+        self.count(event);
     }
 
     /// Injects overnight faults.
@@ -276,9 +278,10 @@ impl World {
             self.lose_data();
         } else if !is_idle && self.random.chance(30 * self.rare_factor) {
             let saved = self.saved.take();
-            if let Some(saved) = saved.filter(|it| it.cluster == os::lock(&self.site).cluster) {
-                os::lock(&self.site).put_back(&saved);
-                self.note_break();
+            if let Some(saved) = saved.filter(|image| image.cluster == os::lock(&self.site).cluster)
+            {
+                os::lock(&self.site).restore_image(&saved);
+                self.record_version_change();
                 self.saved = Some(saved);
                 self.disturb("data put back from a copy");
             }
@@ -289,13 +292,20 @@ impl World {
             self.saved = Some(os::lock(&self.site).save());
         }
         if self.encrypts && self.random.chance(50) {
-            self.count(if self.owner.field().is_some() { "keys changed" } else { "encryption on" });
-            self.owner.change(1 + self.random.below(2));
+            self.count(if self.keyring.field().is_some() {
+                "keys changed"
+            } else {
+                "encryption on"
+            });
+            self.keyring.change(1 + self.random.below(2));
         }
         // A node can only detect that `encrypt` is missing if the last backup is encrypted.
-        let tells = |it: &Target| it.records().last().is_some_and(|it| it.recipient.is_some());
-        self.lacks_encrypt = self.targets.iter().all(tells) && self.random.chance(80);
-        if self.lacks_encrypt {
+        let has_encrypted_backup = |target: &Target| {
+            target.records().last().is_some_and(|backup| backup.recipient.is_some())
+        };
+        self.omits_encrypt =
+            self.targets.iter().all(has_encrypted_backup) && self.random.chance(80);
+        if self.omits_encrypt {
             self.has_leftovers = self.targets.iter().any(Target::has_unfinished);
             self.disturb("started without encrypt");
         }
@@ -307,7 +317,7 @@ impl World {
     }
 
     fn inject_target_faults(&mut self, at: usize) {
-        let may_go = self.targets.len() > 1 && self.targets.iter().all(|it| it.gone == 0);
+        let may_go = self.targets.len() > 1 && self.targets.iter().all(|target| target.gone == 0);
         let (target, random, mut faults) = (&mut self.targets[at], &mut self.random, Vec::new());
         target.gone = target.gone.saturating_sub(1);
         if may_go && target.healthy_days > 0 && random.chance(30) {
@@ -322,7 +332,7 @@ impl World {
         if random.chance(if is_urgent { 800 } else { 100 }) {
             let disk = random.below(target.disks.count as u64 + 1);
             let disk = usize::try_from(disk).ok().filter(|disk| *disk < target.disks.count);
-            if disk.is_some() || target.disks.are_apart() && target.healthy_days > 0 {
+            if disk.is_some() || target.disks.are_on_another_device() && target.healthy_days > 0 {
                 target.disks.mount(disk);
                 faults.push(if disk.is_some() { "disk swapped" } else { "disk not mounted" });
             }
@@ -355,33 +365,37 @@ impl World {
     }
 
     /// Records that the version has changed without a write, as after a restore.
-    fn note_break(&mut self) {
+    fn record_version_change(&mut self) {
         os::lock(&self.version_times).push((os::lock(&self.site).version, self.now));
     }
 
     /// Loses the data directory. The next cluster starts from a backup or with an empty table. If
     /// the restore asks for a timeline, the operator picks a random one.
     fn lose_data(&mut self) {
-        let (keys, choice) = (self.owner.all(), self.random.next());
+        let (keys, choice) = (self.keyring.all(), self.random.next());
         let restored = self.random.chance(700).then(|| {
-            self.restore(&self.targets, &keys, None).or_else(|why| {
-                let name = Random::new(choice).pick(&names_in(&why)).cloned().ok_or(why)?;
+            self.restore(&self.targets, &keys, None).or_else(|refusal| {
+                let name = Random::new(choice)
+                    .pick(&offered_timelines(&refusal))
+                    .cloned()
+                    .ok_or(refusal)?;
                 self.restore(&self.targets, &keys, Some(name))
             })
         });
         let restored = restored.and_then(Result::ok);
-        self.founded += 1;
+        self.clusters_created += 1;
         let data = self.data();
         fs::create_dir(&data).expect("a folder can be made");
-        let cluster = (format!("cluster-{}", self.founded), data.join("db"), self.random.next());
+        let cluster =
+            (format!("cluster-{}", self.clusters_created), data.join("db"), self.random.next());
         // The new cluster descends from the stored states or abandons them, except for those that
         // are later than the restored one.
-        let stored = self.targets.iter().flat_map(Target::states).map(|it| it.0).collect();
+        let stored = self.targets.iter().flat_map(Target::states).map(|backup| backup.0).collect();
         let from = restored.as_ref().map(|(file, origin)| (file.as_path(), origin, stored));
-        let site = SimulatedCluster::found(cluster, Arc::clone(&os::lock(&self.site).model), from);
+        let site = SimulatedCluster::create(cluster, Arc::clone(&os::lock(&self.site).model), from);
         self.disturb(if restored.is_some() { "restored and founded anew" } else { "founded anew" });
         *os::lock(&self.site) = site;
-        self.note_break();
+        self.record_version_change();
     }
 
     /// Simulates a takeover, after which the node continues as a new cluster. The old cluster still
@@ -395,13 +409,13 @@ impl World {
         os::lock(&old).write(self.versions, 100);
         // The old cluster's clock is ahead, so that its backup is due and appears to be the newest.
         self.offset = i64::try_from(2 * DAY).expect("it is small");
-        self.lacks_encrypt = false;
+        self.omits_encrypt = false;
         self.set_clock();
         tick_all(&mut self.start(0, &old));
         self.offset = 0;
         for at in 0..self.targets.len() {
-            self.targets[at].note_files(self.now, &self.owner, &os::lock(&old));
-            if self.targets[at].note_backup(&self.owner) {
+            self.targets[at].record_files(self.now, &self.keyring, &os::lock(&old));
+            if self.targets[at].record_backup(&self.keyring) {
                 self.count("late upload of the old side");
             }
         }
@@ -448,7 +462,7 @@ impl World {
 }
 
 fn tick_all(threads: &mut Threads) {
-    for (timed, _) in threads {
-        timed.tick();
+    for (scheduler, _) in threads {
+        scheduler.tick();
     }
 }

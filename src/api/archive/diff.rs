@@ -29,25 +29,26 @@ struct ComparedStates {
 
 pub(in crate::api) fn diff(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.body()?;
-    let request: DiffRequest = serde_json::from_slice(&body.bytes)
-        .map_err(|why| reply::text(400, &format!("the body is not the expected JSON: {why}")))?;
+    let request: DiffRequest = serde_json::from_slice(&body.bytes).map_err(|error| {
+        reply::text(400, &format!("the body is not the expected JSON: {error}"))
+    })?;
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let mut job = call.job(FILE_BYTES)?;
     let compared = job.run(|| compare(call, &request));
     let ComparedStates { comparison, points, databases } =
-        compared.map_err(|why| job.shortage().map_or(why, ApiError::from))?;
+        compared.map_err(|error| job.shortage().map_or(error, ApiError::from))?;
     let reply = if request.sql {
         let script = reply::pushed(Box::new(move |outlet| {
             let mut out = BufWriter::new(OutletWriter(outlet));
             let written = job.run(|| comparison.write_sql(&mut out));
             let (OutletWriter(outlet), rest) = out.into_parts();
-            let unread = databases.iter().find_map(VirtualDatabase::failure);
-            match unread.or(written.err().map(io::Error::other)) {
+            let read_error = databases.iter().find_map(VirtualDatabase::failure);
+            match read_error.or(written.err().map(io::Error::other)) {
                 None => rest.map_err(io::Error::other),
-                Some(why) if outlet.has_begun() => Err(why),
-                Some(why) => {
+                Some(error) if outlet.has_begun() => Err(error),
+                Some(error) => {
                     outlet.set_status(500);
-                    Ok(format!("{why}\n").into_bytes())
+                    Ok(format!("{error}\n").into_bytes())
                 }
             }
         }));
@@ -64,13 +65,16 @@ pub(in crate::api) fn diff(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 fn compare(call: &RouteCall<'_, '_>, request: &DiffRequest) -> Result<ComparedStates, ApiError> {
-    let old = source::find_local(call, moment_of(&request.old)?)?;
-    let new = source::find_local(call, moment_of(&request.new)?)?;
-    let (points, [one, other]) = ([old.point, new.point], [old.point.entry, new.point.entry]);
+    let old = source::find_local(call, parse_moment(&request.old)?)?;
+    let new = source::find_local(call, parse_moment(&request.new)?)?;
+    let (points, [old_entry, new_entry]) =
+        ([old.point, new.point], [old.point.entry, new.point.entry]);
     let databases = [old.pages, new.pages].map(VirtualDatabase::read_only);
     let paths = databases.each_ref().map(VirtualDatabase::path);
     // If the list of changed pages is unavailable, all rows are compared.
-    if let Ok(Some(changed)) = new.past.changed_pages(one.min(other), one.max(other)) {
+    if let Ok(Some(changed)) =
+        new.undo_log.changed_pages(old_entry.min(new_entry), old_entry.max(new_entry))
+    {
         virtual_file::relate(paths, changed);
     }
     let comparison = Comparison::exact(paths, &request.tables);
@@ -82,14 +86,14 @@ fn compare(call: &RouteCall<'_, '_>, request: &DiffRequest) -> Result<ComparedSt
     Ok(ComparedStates { comparison, points, databases })
 }
 
-fn moment_of(name: &str) -> Result<Moment, ApiError> {
+fn parse_moment(name: &str) -> Result<Moment, ApiError> {
     let moment = match name.split_once(':') {
         None if name == "live" => Ok(Moment::Latest),
         Some(("at", time)) => Moment::parse(time),
         Some(("before", entry)) if let Ok(entry) = entry.parse() => Ok(Moment::Before(entry)),
         _ => Err(format!("\"{name}\" is no moment: write at:TIME, before:ENTRY or live")),
     };
-    moment.map_err(|why| ApiError::Text(400, why))
+    moment.map_err(|error| ApiError::Text(400, error))
 }
 
 /// Adapts a streamed response body to `io::Write`.

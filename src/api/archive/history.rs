@@ -8,7 +8,7 @@
 use serde_json::json;
 
 use super::newest;
-use super::source::{self, LOCKED, NO_PAST};
+use super::source::{self, ARCHIVE_ENCRYPTED, NO_UNDO_LOG};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
@@ -34,34 +34,34 @@ const SEARCHED_MAX: usize = 20_000;
 /// newest entry.
 pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    newest::ensure(call)?;
+    newest::ensure_current(call)?;
     let board = source::archives(call);
-    let archive = board.map(|board| source::own_archive(call, board, &Stop::default()));
+    let archive = board.map(|board| source::cluster_archive(call, board, &Stop::default()));
     // An unreachable backup target must not prevent listing the writes in the undo log.
-    let (archive, unread) = match (archive.transpose(), call.node.past_reach()) {
+    let (archive, archive_error) = match (archive.transpose(), call.node.oldest_undo_point()) {
         (Ok(None), None) if !call.node.undo_log().limits().is_on() => {
-            return Err(ApiError::Text(409, NO_PAST.to_owned()).into());
+            return Err(ApiError::Text(409, NO_UNDO_LOG.to_owned()).into());
         }
-        (Err(why), None) => return Err(why.into()),
+        (Err(error), None) => return Err(error.into()),
         (Ok(archive), _) => (archive, None),
-        (Err(why), Some(_)) => (None, Some(why.to_string())),
+        (Err(error), Some(_)) => (None, Some(error.to_string())),
     };
     let mut page =
-        ChangesPage { wanted: call.params.grep.to_lowercase(), ..ChangesPage::default() };
+        ChangesPage { search_words: call.params.grep.to_lowercase(), ..ChangesPage::default() };
     let mut last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (mut is_in_log, mut gaps) = (true, Vec::new());
     while is_in_log && last > 0 && page.next.is_none() {
         let changes;
-        (changes, last, is_in_log) = source::page(call.api, last)?;
-        is_in_log &= changes.into_iter().all(|change| page.take(change));
+        (changes, last, is_in_log) = source::history_page(call.api, last)?;
+        is_in_log &= changes.into_iter().all(|change| page.offer(change));
     }
     let mut locked = None;
-    let goes_on = last > 0 && page.next.is_none();
-    if goes_on && let Some(archive) = &archive {
+    let needs_archive = last > 0 && page.next.is_none();
+    if needs_archive && let Some(archive) = &archive {
         let read = archive.visit_statements(Some(last), &mut |change| match change {
-            Ok(change) => page.take(change),
-            Err(why) => {
-                gaps.push(why);
+            Ok(change) => page.offer(change),
+            Err(error) => {
+                gaps.push(error);
                 true
             }
         });
@@ -69,18 +69,18 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
             // The response still identifies the timeline, so that a client that has the key can
             // read the archive itself.
             Err(ArchiveError::Locked(_)) => {
-                locked = Some(LockedEntries { entry: last, why: LOCKED.to_owned() });
+                locked = Some(LockedEntries { entry: last, why: ARCHIVE_ENCRYPTED.to_owned() });
             }
-            Err(why) if call.node.past_reach().is_some() => gaps.push(why.to_string()),
+            Err(error) if call.node.oldest_undo_point().is_some() => gaps.push(error.to_string()),
             read => read?,
         }
-    } else if goes_on {
-        gaps.extend(unread);
+    } else if needs_archive {
+        gaps.extend(archive_error);
     }
-    let local = call.node.past_reach().map(Point::from);
-    let oldest = archive.iter().map(Archive::first).chain(local).min_by_key(|it| it.entry);
+    let local = call.node.oldest_undo_point().map(Point::from);
+    let oldest = archive.iter().map(Archive::first).chain(local).min_by_key(|point| point.entry);
     let timelines = board.map(Board::timelines).unwrap_or_default();
-    let listed = ArchiveAnswer {
+    let response = ArchiveAnswer {
         changes: page.changes,
         next: page.next,
         gaps,
@@ -91,14 +91,14 @@ pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
         locked,
         clock: archive.as_ref().map(Archive::clock_record).cloned(),
     };
-    Ok(call.served(call.json(&json!(listed))))
+    Ok(call.served(call.json(&json!(response))))
 }
 
 /// Collects the statements for one page of `/db/archive`.
 #[derive(Default)]
 struct ChangesPage {
     /// The search words, in lower case. A statement must contain all of them.
-    wanted: String,
+    search_words: String,
     changes: Vec<LoggedStatement>,
     searched: usize,
     repeats: history::RepeatFilter,
@@ -111,7 +111,7 @@ struct ChangesPage {
 impl ChangesPage {
     /// Adds a statement to the page if it matches the search. Returns false if the page is full and
     /// the statement belongs to the next page.
-    fn take(&mut self, change: LoggedStatement) -> bool {
+    fn offer(&mut self, change: LoggedStatement) -> bool {
         let entry = Some(change.entry);
         let is_full = self.changes.len() >= LISTED_MAX || self.searched >= SEARCHED_MAX;
         if is_full && entry != self.entry {
@@ -124,7 +124,9 @@ impl ChangesPage {
         }
         let user = change.user.as_deref().unwrap_or_default();
         let text = [change.sql.as_str(), &change.parameters_text(), user].join(" ").to_lowercase();
-        if self.wanted.split_whitespace().all(|word| text.contains(word)) || change.is_partial() {
+        if self.search_words.split_whitespace().all(|word| text.contains(word))
+            || change.is_partial()
+        {
             self.changes.push(change);
         }
         true
@@ -137,10 +139,10 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.has(QueryFlag::Leader) {
         call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
     }
-    newest::ensure(call)?;
+    newest::ensure_current(call)?;
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
-    let (changes, next, has_more) = source::page(call.api, last)?;
-    let clock = || call.node.past().and_then(|past| past.clock_record()).ok();
+    let (changes, next, has_more) = source::history_page(call.api, last)?;
+    let clock = || call.node.time_travel().and_then(|past| past.clock_record()).ok();
     let page = HistoryAnswer {
         changes,
         next,

@@ -13,20 +13,23 @@ use crate::api::encode::reply;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::restore::Moment;
-use crate::revert::{SameRowsAnswer, SameRowsRequest, tables_with_same_rows};
+use crate::revert::{SameRowsRequest, SameRowsResponse, tables_with_same_rows};
 
 pub(in crate::api) fn same_rows(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.body()?;
-    let SameRowsRequest { before, tables } = serde_json::from_slice(&body.bytes)
-        .map_err(|why| reply::text(400, &format!("the body is not the expected JSON: {why}")))?;
+    let SameRowsRequest { before, tables } =
+        serde_json::from_slice(&body.bytes).map_err(|error| {
+            reply::text(400, &format!("the body is not the expected JSON: {error}"))
+        })?;
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let mut job = call.job(FILE_BYTES)?;
-    let answer = job.run(|| -> Result<_, ApiError> {
+    let response = job.run(|| -> Result<_, ApiError> {
         let since = source::find_local(call, Moment::Before(before))?;
         let up_to = call.params.index.checked_sub(1).unwrap_or(u64::MAX);
-        let found = tables_with_same_rows(&since.past, (since.point.entry, up_to), &tables);
-        let (same_rows, reused) = found.unwrap_or_default();
-        Ok(json!(SameRowsAnswer { since: since.point, same_rows, reused }))
+        let tables_by_reuse =
+            tables_with_same_rows(&since.undo_log, (since.point.entry, up_to), &tables);
+        let (same_rows, reused) = tables_by_reuse.unwrap_or_default();
+        Ok(json!(SameRowsResponse { since: since.point, same_rows, reused }))
     })?;
-    Ok(call.served(call.json(&answer)))
+    Ok(call.served(call.json(&response)))
 }

@@ -44,12 +44,12 @@ pub(in crate::api) enum AnsweredBy {
 }
 
 /// Returns the point in time that the request specifies with exactly one of `at` and `before`.
-pub(super) fn requested(params: &Params) -> Result<Moment, ApiError> {
+pub(super) fn requested_moment(params: &Params) -> Result<Moment, ApiError> {
     match (params.before, &params.at) {
         (Some(entry), None) => Ok(Moment::Before(entry)),
         // The `+` of a UTC offset arrives as a space unless the client has percent-encoded it.
-        (None, Some(time)) => Moment::parse(time).or_else(|why| {
-            Moment::parse(&time.replace(' ', "+")).map_err(|_| ApiError::Text(400, why))
+        (None, Some(time)) => Moment::parse(time).or_else(|error| {
+            Moment::parse(&time.replace(' ', "+")).map_err(|_| ApiError::Text(400, error))
         }),
         _ => Err(ApiError::Text(400, NO_MOMENT.to_owned())),
     }
@@ -64,39 +64,43 @@ pub(in crate::api) fn open_or_forward(
 ) -> Result<(OpenState, MemoryJob), Reply> {
     // A link on another website must not be able to make a node rebuild a database.
     if browsers::is_from_other_site(call.request, call.api.settings.allow_origin.as_deref()) {
-        return Err(reply::text(403, browsers::REFUSAL_OF_SITE));
+        return Err(reply::text(403, browsers::CROSS_SITE_REFUSAL));
     }
-    let refused = |call: &RouteCall<'_, '_>, why| call.fail(why).with(MOMENT_HEADER, "none");
+    let refused = |call: &RouteCall<'_, '_>, error| call.fail(error).with(MOMENT_HEADER, "none");
     if node == AnsweredBy::ThisNode {
-        match open_here(call) {
+        match open_locally(call) {
             Err(ApiError::NotLeader)
                 if call.node.has_leader() || call.params.origin == RequestOrigin::Node => {}
             Err(ApiError::NotLeader) => return Err(reply::text(503, NEEDS_LEADER)),
-            opened => return opened.map_err(|why| refused(call, why)),
+            opened => return opened.map_err(|error| refused(call, error)),
         }
     }
-    call.forward_unless_leader(body, ForwardKind::Backup).map_err(checked)?;
-    open_here(call).map_err(|why| refused(call, why))
+    call.forward_unless_leader(body, ForwardKind::Backup).map_err(reject_if_moment_ignored)?;
+    open_locally(call).map_err(|error| refused(call, error))
 }
 
-pub(super) fn open_here(call: &RouteCall<'_, '_>) -> Result<(OpenState, MemoryJob), ApiError> {
-    let moment = requested(call.params)?;
+pub(super) fn open_locally(call: &RouteCall<'_, '_>) -> Result<(OpenState, MemoryJob), ApiError> {
+    let moment = requested_moment(call.params)?;
     let mut job = MemoryJob::begin(FILE_BYTES, call.memory_timeout())?;
     Ok((job.run(|| source::open(call, moment))?, job))
 }
 
 /// Passes the leader's response through, unless it may describe current data because the leader
 /// ignored `at` or `before`. Status 400 counts as data, since it carries rows with the `fail` flag.
-fn checked(reply: Reply) -> Reply {
-    let is_of_data = matches!(reply.status, 200..300 | 304 | 400 | 412 | 416);
-    let is_heeded = reply.headers.iter().any(|(name, _)| *name == MOMENT_HEADER);
-    if is_of_data && !is_heeded { reply::text(501, OLD_LEADER) } else { reply }
+fn reject_if_moment_ignored(reply: Reply) -> Reply {
+    let has_data = matches!(reply.status, 200..300 | 304 | 400 | 412 | 416);
+    let has_moment_header = reply.headers.iter().any(|(name, _)| *name == MOMENT_HEADER);
+    if has_data && !has_moment_header { reply::text(501, OLD_LEADER) } else { reply }
 }
 
 /// Adds the header that identifies `state` to a response, and keeps the state open until the last
 /// byte is sent. Replaces the response with an error if a page of the state could not be read.
-pub(in crate::api) fn of_state(call: &RouteCall<'_, '_>, reply: Reply, state: OpenState) -> Reply {
-    let reply = state.check().map_or_else(|why| call.fail(why), |()| reply);
+pub(in crate::api) fn attach_state(
+    call: &RouteCall<'_, '_>,
+    reply: Reply,
+    state: OpenState,
+) -> Reply {
+    let reply = state.check().map_or_else(|error| call.fail(error), |()| reply);
     reply::holding(reply.with(MOMENT_HEADER, state.header()), state)
 }
 
@@ -130,7 +134,7 @@ pub(in crate::api) fn read(
         let _until_the_last_row = (readers, held);
         job.run(|| responder.run(outlet, None, drop))
     }));
-    Ok(of_state(call, call.served(form.labelled(reply)), state))
+    Ok(attach_state(call, call.served(form.with_content_type(reply)), state))
 }
 
 #[cfg(test)]
@@ -138,11 +142,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_an_old_leader_says_of_the_present_is_relayed() {
+    fn data_without_the_moment_header_is_not_relayed() {
         for status in [200, 206, 304, 400, 416] {
-            assert_eq!(checked(reply::empty(status)).status, 501);
-            assert_eq!(checked(reply::empty(status).with(MOMENT_HEADER, "none")).status, status);
+            assert_eq!(reject_if_moment_ignored(reply::empty(status)).status, 501);
+            assert_eq!(
+                reject_if_moment_ignored(reply::empty(status).with(MOMENT_HEADER, "none")).status,
+                status
+            );
         }
-        assert_eq!(checked(reply::empty(503)).status, 503);
+        assert_eq!(reject_if_moment_ignored(reply::empty(503)).status, 503);
     }
 }

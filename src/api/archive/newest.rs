@@ -22,7 +22,7 @@ const FORWARD_MAX: Duration = Duration::from_secs(5);
 
 /// Returns `Ok` if this node should serve the requested page of history itself. `Err` holds the
 /// page as returned by the leader.
-pub(super) fn ensure(call: &mut RouteCall<'_, '_>) -> Result<(), Reply> {
+pub(super) fn ensure_current(call: &mut RouteCall<'_, '_>) -> Result<(), Reply> {
     let (_, applied) = call.node.progress();
     if (1..=applied).contains(&call.params.index) || call.has(QueryFlag::NoLeader) {
         return Ok(());

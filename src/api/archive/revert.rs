@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::source::{self, PastSource};
+use super::source::{self, StateSource};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
@@ -31,7 +31,7 @@ use crate::db::history::{HistoryPage, Listing};
 use crate::db::outcome::StatementResult;
 use crate::db::running::{self, RunningWork};
 use crate::db::upload::Room;
-use crate::db::virtual_file::{ScratchCopy, VirtualDatabase};
+use crate::db::virtual_file::{TempCopy, VirtualDatabase};
 use crate::node::{Accept, Format, Level, WriteOptions};
 use crate::os;
 use crate::os::fs::{self, File};
@@ -46,15 +46,15 @@ use crate::util::streams;
 const NO_ENTRY: &str = "name the entry: index=ENTRY, or entries=FROM..TO without request. A \
     preview also takes entries=last";
 
-const SHARED: &str =
+const SHARED_ENTRY: &str =
     "several requests share it; the parameter request takes back one of them, and force all";
 
-const OUTDATED: &str = "this is not the entry that was shown, because the cluster has a new \
+const TIMELINE_CHANGED: &str = "this is not the entry that was shown, because the cluster has a new \
     timeline; nothing was done, so look at it again";
 
-const OFFER: &str = "With the parameter conflicts, the revert takes back the proved rows, and \
+const CONFLICTS_HINT: &str = "With the parameter conflicts, the revert takes back the proved rows, and \
     answers with an SQLite file of the others";
-const ABANDONED: &str = "the client hung up before the revert began; nothing was done";
+const CLIENT_DISCONNECTED: &str = "the client hung up before the revert began; nothing was done";
 
 type NodeResult<T> = Result<T, RevertFailure<ApiError>>;
 
@@ -68,32 +68,33 @@ enum RevertGoal {
 /// current step of the running revert instead.
 pub(in crate::api) fn preview(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.params.entries.as_deref() == Some("last") && !call.api.flush_queue() {
-        let why = "the last write may still be in the queue; nothing was done, so try again";
-        return Err(ApiError::NotDone(why.to_owned()).into());
+        let message = "the last write may still be in the queue; nothing was done, so try again";
+        return Err(ApiError::NotDone(message.to_owned()).into());
     }
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     if call.has(QueryFlag::Progress) {
         let step = os::lock(&call.api.revert_step).clone();
         return Ok(call.served(call.json(&json!(RevertStep { step }))));
     }
-    Ok(call.served(call.json(&answer(call, RevertGoal::Preview, &mut None)?)))
+    Ok(call.served(call.json(&build_response(call, RevertGoal::Preview, &mut None)?)))
 }
 
 /// Reverts the requested entries, and describes the result.
 pub(in crate::api) fn revert(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let mut file = None;
-    let answer = answer(call, RevertGoal::Apply, &mut file)?;
-    let Some(file) = file else { return Ok(call.served(call.json(&answer))) };
-    let line = if call.has(QueryFlag::Report) { format!("{answer}\n") } else { String::new() };
+    let response = build_response(call, RevertGoal::Apply, &mut file)?;
+    let Some(file) = file else { return Ok(call.served(call.json(&response))) };
+    let line = if call.has(QueryFlag::Report) { format!("{response}\n") } else { String::new() };
     let length = line.len() as u64 + file.length();
-    let both = reply::stream(Some(length), Box::new(io::Cursor::new(line).chain(file.reader())));
-    Ok(call.served(both.with("Content-Type", "application/octet-stream")))
+    let response_with_file =
+        reply::stream(Some(length), Box::new(io::Cursor::new(line).chain(file.reader())));
+    Ok(call.served(response_with_file.with("Content-Type", "application/octet-stream")))
 }
 
 /// Runs the revert and builds the JSON response. Stores the file of conflicting rows in `file`, if
 /// there is one.
-fn answer(
+fn build_response(
     call: &RouteCall<'_, '_>,
     goal: RevertGoal,
     file: &mut Option<CheckedFile>,
@@ -102,19 +103,21 @@ fn answer(
     match run(call, goal, &mut report, file) {
         Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
             return Err(match error {
-                DiffError::Output(why) => scratch::write_failed(call.node.folder())(why),
-                why => ApiError::Text(500, format!("cannot rehearse the revert: {why}")),
+                DiffError::Output(error) => scratch::write_failed(call.node.folder())(error),
+                error => ApiError::Text(500, format!("cannot rehearse the revert: {error}")),
             });
         }
-        done if !call.has(QueryFlag::Report) => return done.map_err(|why| failure(why, &report)),
-        Ok(_) => {}
-        Err(RevertFailure::Refused(why)) => report.refuse(&why),
-        Err(RevertFailure::Host(ApiError::Text(400, why))) => {
-            report.refusal = Some((RefusalKind::Usage, why));
+        result if !call.has(QueryFlag::Report) => {
+            return result.map_err(|error| to_api_error(error, &report));
         }
-        Err(RevertFailure::Host(ApiError::Text(409, why) | ApiError::TooOld(_, why))) => {
-            let why = why.replace("with before=", "with --before ");
-            report.refusal = Some((RefusalKind::OutOfReach, why));
+        Ok(_) => {}
+        Err(RevertFailure::Refused(refusal)) => report.refuse(&refusal),
+        Err(RevertFailure::Host(ApiError::Text(400, message))) => {
+            report.refusal = Some((RefusalKind::Usage, message));
+        }
+        Err(RevertFailure::Host(ApiError::Text(409, message) | ApiError::TooOld(_, message))) => {
+            let message = message.replace("with before=", "with --before ");
+            report.refusal = Some((RefusalKind::OutOfReach, message));
         }
         Err(RevertFailure::Host(error)) => return Err(error),
     }
@@ -130,25 +133,25 @@ fn run(
     let target = find_target(call, goal, report)?;
     report.target = Some(target);
     let (tag, stop) = (check_timeline(call)?, Stop::default());
-    let mut guard = call.api.scratch.lock(call.params.timeout())?;
-    let found = source::find(call, Moment::Before(target.first), &stop)?;
-    let from = match found {
-        PastSource::Local(_) => scratch::ScratchSource::LocalPast,
-        PastSource::Archive(_) => scratch::ScratchSource::Outside,
+    let mut guard = call.api.temp_db.lock(call.params.timeout())?;
+    let source_of_state = source::find(call, Moment::Before(target.first), &stop)?;
+    let temp_source = match source_of_state {
+        StateSource::Local(_) => scratch::TempSource::UndoLog,
+        StateSource::Archive(_) => scratch::TempSource::External,
     };
     let only_describes = goal == RevertGoal::Preview && !call.has(QueryFlag::Report);
-    let rehearse = |room: &Room| -> NodeResult<_> {
-        let (folder, reserve) = (room.folder.clone(), room.reserve);
-        let mut source = match found {
-            PastSource::Local(past) => RevertSource::local(past, call.node.clone(), folder.clone()),
-            PastSource::Archive(archive) => RevertSource::archive(archive.leaving(reserve)),
+    let rehearse = |temp_space: &Room| -> NodeResult<_> {
+        let (dir, reserve) = (temp_space.folder.clone(), temp_space.reserve);
+        let mut source = match source_of_state {
+            StateSource::Local(past) => RevertSource::local(past, call.node.clone(), dir.clone()),
+            StateSource::Archive(archive) => RevertSource::archive(archive.leaving(reserve)),
         };
         let mut host = NodeRevertHost {
             call,
-            room: Room { folder, reserve },
+            temp_space: Room { folder: dir, reserve },
             files: 0,
             bytes: 0,
-            hold: None,
+            write_hold: None,
             conflicts: None,
         };
         source.check(target, &mut host)?;
@@ -161,14 +164,14 @@ fn run(
         Ok((source, host, planned, script))
     };
     let (mut source, mut host, mut planned, script) =
-        guard.fill(from, call.gone(), move || stop.set(), |room| Ok(rehearse(room)))??;
+        guard.fill(temp_source, call.gone(), move || stop.set(), |room| Ok(rehearse(room)))??;
     let refusal = match script {
-        Err(RevertFailure::Refused(RevertRefusal::Script(why)))
-            if only_describes && !matches!(why, RevertError::File(_)) =>
+        Err(RevertFailure::Refused(RevertRefusal::Script(error)))
+            if only_describes && !matches!(error, RevertError::File(_)) =>
         {
-            Some(why)
+            Some(error)
         }
-        Err(why) => return Err(why),
+        Err(error) => return Err(error),
         Ok(()) if goal == RevertGoal::Preview => None,
         Ok(()) => {
             if call.params.shown.as_ref().is_some_and(|shown| *shown != report.shown) {
@@ -199,7 +202,7 @@ fn description(
     refusal: Option<RevertError>,
 ) -> Value {
     let (requests, fields) = (&planned.requests, report.fields.clone().unwrap_or_default());
-    let pragmas = fields.changes.iter().flat_map(|it| it.pragmas.keys());
+    let pragmas = fields.changes.iter().flat_map(|changes| changes.pragmas.keys());
     json!({
         "entry": target.first,
         "last_entry": target.last,
@@ -219,8 +222,8 @@ fn description(
         "changes": report.differences.iter().map(describe).collect::<Value>(),
         "pragmas": pragmas.cloned().collect::<Value>(),
         "can_skip": matches!(refusal, Some(RevertError::Hidden(_))),
-        "can_renumber": refusal.as_ref().is_some_and(RevertError::yields_to_new_ids),
-        "refusal": refusal.map(|why| explain(&RevertRefusal::Script(why), report)),
+        "can_renumber": refusal.as_ref().is_some_and(RevertError::is_fixed_by_new_ids),
+        "refusal": refusal.map(|error| explain(&RevertRefusal::Script(error), report)),
     })
 }
 
@@ -231,21 +234,22 @@ fn find_target(
     report: &mut RevertReport,
 ) -> NodeResult<RevertTarget> {
     let request = call.params.request;
-    let named = match (call.params.entries.as_deref(), call.params.index) {
+    let target = match (call.params.entries.as_deref(), call.params.index) {
         (Some("last"), 0) if goal == RevertGoal::Preview && request.is_none() => {
             // A new leader may not have applied the latest writes yet.
             let wait_max = call.api.settings.apply_timeout;
             call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)?;
-            return last_write(call)
-                .find(report, |last| source::page_of(call.api, last, Listing::Attempts));
+            return last_write(call).find(report, |last| {
+                source::filtered_history_page(call.api, last, Listing::Attempts)
+            });
         }
         (Some(text), 0) => RevertTarget::parse(text),
         (None, entry @ 1..) => Some(RevertTarget::entry(entry, None)),
         _ => None,
     };
-    match named {
-        Some(named) if request.is_none() || !named.is_range() => {
-            Ok(RevertTarget { request, ..named })
+    match target {
+        Some(target) if request.is_none() || !target.is_range() => {
+            Ok(RevertTarget { request, ..target })
         }
         _ => Err(ApiError::Text(400, NO_ENTRY.to_owned()).into()),
     }
@@ -256,11 +260,11 @@ fn find_target(
 fn check_timeline(call: &RouteCall<'_, '_>) -> Result<String, ApiError> {
     let local = source::local_timeline(call.api);
     let archived = source::archives(call).and_then(|board| board.own_timeline().ok());
-    let wanted = call.request.header("If-Match").map(|it| it.trim_matches('"'));
-    if [None, Some("*"), Some(&local), archived.as_deref()].contains(&wanted) {
+    let expected_tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
+    if [None, Some("*"), Some(&local), archived.as_deref()].contains(&expected_tag) {
         Ok(archived.unwrap_or(local))
     } else {
-        Err(ApiError::Text(412, OUTDATED.to_owned()))
+        Err(ApiError::Text(412, TIMELINE_CHANGED.to_owned()))
     }
 }
 
@@ -286,14 +290,14 @@ fn options(params: &Params) -> RevertOptions {
 /// the node's temporary directory.
 struct NodeRevertHost<'s, 'a, 'c> {
     call: &'s RouteCall<'a, 'c>,
-    room: Room,
+    temp_space: Room,
     /// The number of temporary paths handed out so far. Each path is named after its number.
     files: u32,
     /// The size of the most recently copied database, used as the estimate for the next temporary
     /// file.
     bytes: u64,
     /// Other writes are blocked while this guard exists.
-    hold: Option<Arc<()>>,
+    write_hold: Option<Arc<()>>,
     conflicts: Option<CheckedFile>,
 }
 
@@ -310,15 +314,15 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         self.call.node.history_page(last).map_err(ApiError::NotDone)
     }
 
-    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<ScratchCopy, ApiError> {
+    fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<TempCopy, ApiError> {
         archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
-        let folder = self.scratch()?;
-        fs::create_dir(&folder).map_err(scratch::write_failed(self.call.node.folder()))?;
-        let (_, file) = archive
-            .build_checked(entry, &folder, &mut drop)
-            .map_err(|error| error.in_folder(self.call.node.folder(), source::REBUILD_ELSEWHERE))?;
+        let dir = self.scratch()?;
+        fs::create_dir(&dir).map_err(scratch::write_failed(self.call.node.folder()))?;
+        let (_, file) = archive.build_checked(entry, &dir, &mut drop).map_err(|error| {
+            error.with_dir_advice(self.call.node.folder(), source::REBUILD_ELSEWHERE)
+        })?;
         self.bytes = file.length();
-        VirtualDatabase::of_file(file).map(ScratchCopy::Virtual).map_err(scratch::failed)
+        VirtualDatabase::from_file(file).map(TempCopy::Virtual).map_err(scratch::failed)
     }
 
     fn copy_live(&mut self) -> Result<PathBuf, ApiError> {
@@ -330,18 +334,18 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     }
 
     fn scratch(&mut self) -> Result<PathBuf, ApiError> {
-        let Room { folder, reserve, .. } = &self.room;
-        let free = os::free_bytes(folder).map_err(scratch::failed)?;
+        let Room { folder: dir, reserve, .. } = &self.temp_space;
+        let free = os::free_bytes(dir).map_err(scratch::failed)?;
         if free < reserve.saturating_add(self.bytes) {
             return Err(scratch::no_space(self.call.node.folder(), *reserve));
         }
         self.files += 1;
-        Ok(folder.join(self.files.to_string()))
+        Ok(dir.join(self.files.to_string()))
     }
 
     fn begin_step(&mut self, step: &str) -> NodeResult<()> {
         if self.call.gone()() {
-            return Err(ApiError::NotDone(ABANDONED.to_owned()).into());
+            return Err(ApiError::NotDone(CLIENT_DISCONNECTED.to_owned()).into());
         }
         running::with_current(|work| step.clone_into(&mut work.facts().detail));
         step.clone_into(&mut os::lock(&self.call.api.revert_step));
@@ -349,7 +353,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     }
 
     fn hold_writes(&mut self) -> NodeResult<()> {
-        self.hold =
+        self.write_hold =
             Some(self.call.node.hold_writes(self.call.params.timeout()).map_err(ApiError::from)?);
         Ok(())
     }
@@ -369,17 +373,19 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         let wait_max = api.settings.apply_timeout;
         let answer = node.load_from(&mut script, Accept::FileOrText, wait_max, None, &options);
         let answer = answer.map_err(ApiError::from)?;
-        if let Some(StatementResult::Failed(why)) = answer.outcomes.first().map(|it| &it.result) {
+        if let Some(StatementResult::Failed(error)) =
+            answer.outcomes.first().map(|outcome| &outcome.result)
+        {
             running::with_current(RunningWork::cancel_commit);
-            return Err(RevertError::since_preview(why).into());
+            return Err(RevertError::since_preview(error).into());
         }
-        self.hold = None;
+        self.write_hold = None;
         Ok(Some(answer.index))
     }
 
     fn describe(error: ApiError) -> String {
         match error {
-            ApiError::Text(_, why) | ApiError::NotDone(why) => why,
+            ApiError::Text(_, message) | ApiError::NotDone(message) => message,
             _ => "the history cannot be read".to_owned(),
         }
     }
@@ -395,35 +401,37 @@ fn describe(difference: &Difference) -> Value {
 
 /// Returns the message for a refusal, followed by the options that would let the revert proceed.
 fn explain(refusal: &RevertRefusal, report: &RevertReport) -> String {
-    let why = report.explain(refusal);
+    let message = report.explain(refusal);
     match &report.remedy {
-        Some(Remedy { options, .. }) if options.is_empty() => format!("{why}\n{}", Remedy::BY_HAND),
-        Some(Remedy { options, condition, .. }) => {
-            format!("{why}\nIf {condition}, the revert succeeds with {}", options.join(" and "))
+        Some(Remedy { options, .. }) if options.is_empty() => {
+            format!("{message}\n{}", Remedy::BY_HAND)
         }
-        None if report.offers_conflicts() => format!("{why}\n{OFFER}"),
-        None => why,
+        Some(Remedy { options, condition, .. }) => {
+            format!("{message}\nIf {condition}, the revert succeeds with {}", options.join(" and "))
+        }
+        None if report.offers_conflicts() => format!("{message}\n{CONFLICTS_HINT}"),
+        None => message,
     }
 }
 
-fn failure(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiError {
+fn to_api_error(failure: RevertFailure<ApiError>, report: &RevertReport) -> ApiError {
     let refusal = match failure {
         RevertFailure::Refused(refusal) => refusal,
         RevertFailure::Host(error) => return error,
     };
-    let why = match refusal {
-        RevertRefusal::Shared(_) => SHARED.to_owned(),
+    let message = match refusal {
+        RevertRefusal::Shared(_) => SHARED_ENTRY.to_owned(),
         RevertRefusal::Mixed { .. } => refusal.to_string().replace("--whole-range", "force"),
         _ => explain(&refusal, report),
     };
     match refusal.kind() {
         RefusalKind::Usage | RefusalKind::Behind => {
-            ApiError::Text(400, format!("{why}; nothing was done, so try again"))
+            ApiError::Text(400, format!("{message}; nothing was done, so try again"))
         }
-        RefusalKind::Unavailable => ApiError::NotDone(report.nothing_changed(&why)),
-        RefusalKind::Unchecked => ApiError::Unknown(why),
+        RefusalKind::Unavailable => ApiError::NotDone(report.nothing_changed(&message)),
+        RefusalKind::Unchecked => ApiError::Unknown(message),
         RefusalKind::OutOfReach | RefusalKind::Refused => {
-            ApiError::Text(409, report.after_doubt(&report.nothing_changed(&why)))
+            ApiError::Text(409, report.with_ambiguity(&report.nothing_changed(&message)))
         }
     }
 }

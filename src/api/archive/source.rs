@@ -12,15 +12,15 @@
 
 use std::sync::Arc;
 
-use super::borrowing::{self, OtherPasts};
+use super::borrowing::{self, PeerUndoLogs};
 use crate::api::Api;
 use crate::api::call::RouteCall;
 use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
-use crate::api::scratch::{self, RebuiltState, ScratchGuard, ScratchSource};
+use crate::api::scratch::{self, RebuiltState, TempGuard, TempSource};
 use crate::backup::Board;
 use crate::db::history::{self, HistoryPage, Listing};
-use crate::db::past::{LocalPast, PastError};
+use crate::db::past::{UndoError, UndoReader};
 use crate::db::state_pages::StatePages;
 use crate::db::upload::Room;
 use crate::db::virtual_file::VirtualDatabase;
@@ -31,25 +31,25 @@ use crate::restore::{
 use crate::util::advice::advice;
 use crate::util::stop::Stop;
 
-pub(super) const LOCKED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
+pub(super) const ARCHIVE_ENCRYPTED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
     client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";
 
-pub(super) const NO_PAST: &str = "the local past is off, and the leader keeps no archive for \
+pub(super) const NO_UNDO_LOG: &str = "the local past is off, and the leader keeps no archive for \
     this request. To keep the past from now on: quorlite settings set past-keep 7d";
 
-const NOT_BEGUN: &str = "the local past is empty: it begins with the next write";
+const UNDO_LOG_EMPTY: &str = "the local past is empty: it begins with the next write";
 
 /// The source from which the state at a point in time can be read.
-pub(in crate::api) enum PastSource {
+pub(in crate::api) enum StateSource {
     /// The undo log, which covers everything from that point in time to the last applied entry.
-    Local(LocalPast),
+    Local(UndoReader),
     /// The archive, in which the point in time has not been located yet.
     Archive(Box<Archive>),
 }
 
 /// A point in time that was found in the undo log, with the pages of its state.
 pub(super) struct LocalMoment {
-    pub(super) past: LocalPast,
+    pub(super) undo_log: UndoReader,
     pub(super) point: Point,
     pub(super) pages: Arc<dyn StatePages>,
 }
@@ -59,14 +59,14 @@ pub(in crate::api) struct OpenState {
     pub(in crate::api) database: EarlierState,
     pub(super) point: Point,
     /// Serves the pages behind that path.
-    pub(super) keeper: Arc<VirtualDatabase>,
+    pub(super) virtual_database: Arc<VirtualDatabase>,
     /// The lock on the node's temporary directory. Held only for a state from the archive.
-    pub(super) turn: Option<ScratchGuard>,
+    pub(super) temp_guard: Option<TempGuard>,
 }
 
 impl OpenState {
     pub(super) fn source(&self) -> &'static str {
-        if self.turn.is_some() { "archive" } else { "local" }
+        if self.temp_guard.is_some() { "archive" } else { "local" }
     }
 
     pub(super) fn header(&self) -> String {
@@ -75,15 +75,15 @@ impl OpenState {
 
     /// Fails if a page could not be read.
     pub(super) fn check(&self) -> Result<(), ApiError> {
-        check(&self.keeper)
+        check(&self.virtual_database)
     }
 }
 
 /// Fails with the cause if a page of `database` could not be read. SQLite itself only knows that an
 /// error occurred.
 pub(super) fn check(database: &VirtualDatabase) -> Result<(), ApiError> {
-    let Some(why) = database.failure() else { return Ok(()) };
-    Err(ApiError::NotDone(format!("cannot read the past: {why}; ask again")))
+    let Some(error) = database.failure() else { return Ok(()) };
+    Err(ApiError::NotDone(format!("cannot read the past: {error}; ask again")))
 }
 
 /// Returns the backup targets, if one of them has an archive and the request does not forbid its
@@ -103,11 +103,11 @@ pub(in crate::api) fn find(
     call: &RouteCall<'_, '_>,
     moment: Moment,
     stop: &Stop,
-) -> Result<PastSource, ApiError> {
+) -> Result<StateSource, ApiError> {
     Ok(match plan(call, moment, archives(call))? {
-        Planned::Local(found) => PastSource::Local(found.past),
-        Planned::Archive(board, refusal) => {
-            PastSource::Archive(Box::new(open_archive(call, board, moment, refusal, stop)?))
+        ChosenSource::Local(local) => StateSource::Local(local.undo_log),
+        ChosenSource::Archive(board, refusal) => {
+            StateSource::Archive(Box::new(open_archive(call, board, moment, refusal, stop)?))
         }
     })
 }
@@ -115,52 +115,62 @@ pub(in crate::api) fn find(
 /// Like [`find`], but searches only the undo log.
 pub(super) fn find_local(call: &RouteCall<'_, '_>, at: Moment) -> Result<LocalMoment, ApiError> {
     match plan(call, at, None)? {
-        Planned::Local(found) => Ok(found),
-        Planned::Archive(..) => unreachable!("there is none to choose"),
+        ChosenSource::Local(local) => Ok(local),
+        ChosenSource::Archive(..) => unreachable!("there is none to choose"),
     }
 }
 
 /// Opens the state at `moment`. Fails with `NotLeader` if only the leader can determine that state.
 pub(super) fn open(call: &RouteCall<'_, '_>, moment: Moment) -> Result<OpenState, ApiError> {
-    let (timeline, point, keeper, turn) = match plan(call, moment, archives(call))? {
-        Planned::Local(LocalMoment { point, pages, .. }) => {
+    let (timeline, point, virtual_database, temp_guard) = match plan(call, moment, archives(call))?
+    {
+        ChosenSource::Local(LocalMoment { point, pages, .. }) => {
             let database = VirtualDatabase::read_only(pages);
             // Include the time, because a cluster whose data directory was rolled back by hand
             // keeps its name and reuses entry numbers.
             let timeline = format!("{}.{:x}", local_timeline(call.api), point.time);
             (timeline, point, Arc::new(database), None)
         }
-        Planned::Archive(board, refusal) => {
-            let mut guard = call.api.scratch.lock(call.params.timeout())?;
+        ChosenSource::Archive(board, refusal) => {
+            let mut guard = call.api.temp_db.lock(call.params.timeout())?;
             let state = find_or_build(call, board, moment, refusal, &mut guard)?;
             (state.timeline, state.point, state.database, Some(guard))
         }
     };
     let (entry, tag) = (point.entry, format!("{timeline}-{}", point.entry));
-    let path = keeper.path().to_owned();
-    Ok(OpenState { database: EarlierState { path, entry, tag }, point, keeper, turn })
+    let path = virtual_database.path().to_owned();
+    Ok(OpenState {
+        database: EarlierState { path, entry, tag },
+        point,
+        virtual_database,
+        temp_guard,
+    })
 }
 
 /// Like `Handle::history_page`, but a leader that reaches the end of its undo log continues with
 /// records copied from a member whose log reaches further back.
-pub(in crate::api) fn page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
-    page_of(api, last, Listing::Writes)
+pub(in crate::api) fn history_page(api: &Api, last: u64) -> Result<HistoryPage, ApiError> {
+    filtered_history_page(api, last, Listing::Writes)
 }
 
 /// Like `history_page`, but `listing` selects which requests are included.
-pub(super) fn page_of(api: &Api, last: u64, listing: Listing) -> Result<HistoryPage, ApiError> {
+pub(super) fn filtered_history_page(
+    api: &Api,
+    last: u64,
+    listing: Listing,
+) -> Result<HistoryPage, ApiError> {
     let read = || api.node.history_page_of(last, listing).map_err(ApiError::InResults);
     let page @ (_, next, has_more) = read()?;
     if has_more || next == 0 || !api.node.is_leader() {
         return Ok(page);
     }
-    let before = api.node.past_reach();
-    borrowing::reach(api, Moment::Before(next), &|| false);
-    if api.node.past_reach() == before { Ok(page) } else { read() }
+    let before = api.node.oldest_undo_point();
+    borrowing::extend_undo_log(api, Moment::Before(next), &|| false);
+    if api.node.oldest_undo_point() == before { Ok(page) } else { read() }
 }
 
 /// The source that `plan` has chosen.
-enum Planned<'a> {
+enum ChosenSource<'a> {
     Local(LocalMoment),
     /// The archive, with the error that the request would get if there were no archive.
     Archive(&'a Board, Option<ApiError>),
@@ -171,76 +181,81 @@ fn plan<'a>(
     call: &RouteCall<'_, '_>,
     moment: Moment,
     archives: Option<&'a Board>,
-) -> Result<Planned<'a>, ApiError> {
+) -> Result<ChosenSource<'a>, ApiError> {
     if moment == Moment::Before(0) {
         return Err(ApiError::Text(400, "there is no such entry: they count from 1".to_owned()));
     }
-    let lead = if call.node.is_leader() {
+    let leadership = if call.node.is_leader() {
         let wait_max = call.api.settings.apply_timeout;
         call.node.await_leader(Level::Linearizable, wait_max).map_err(ApiError::from)
     } else {
         Err(ApiError::NotLeader)
     };
-    let (is_current, has_archive) = (lead.is_ok(), archives.is_some());
-    let (mut has_asked, mut others) = (false, OtherPasts::default());
+    let (is_current, has_archive) = (leadership.is_ok(), archives.is_some());
+    let (mut has_asked, mut peers) = (false, PeerUndoLogs::default());
     loop {
-        let found = look(call.api, moment);
-        let local = found.as_ref().map(|it| it.past.newest().into());
-        let facts = SourceFacts { moment, local, is_current, has_asked, has_archive };
+        let lookup = look_up(call.api, moment);
+        let local = lookup.as_ref().map(|local| local.undo_log.newest().into());
+        let facts =
+            SourceFacts { moment, local, is_current, has_asked_members: has_asked, has_archive };
         let choice = choose_source(&facts);
-        let found = found.map_err(|error| match error {
-            PastError::Off if call.node.undo_log().limits().is_on() => {
-                ApiError::Text(409, NOT_BEGUN.to_owned())
+        let lookup = lookup.map_err(|error| match error {
+            UndoError::Off if call.node.undo_log().limits().is_on() => {
+                ApiError::Text(409, UNDO_LOG_EMPTY.to_owned())
             }
-            error => refusal(error, &others),
+            error => undo_error_to_api(error, &peers),
         });
         match (choice, archives) {
-            (SourceChoice::Leader, _) => return lead.and(Err(ApiError::NotLeader)),
+            (SourceChoice::Leader, _) => return leadership.and(Err(ApiError::NotLeader)),
             (SourceChoice::Members, _) => {
-                (has_asked, others) = (true, borrowing::reach(call.api, moment, &*call.gone()));
+                (has_asked, peers) =
+                    (true, borrowing::extend_undo_log(call.api, moment, &*call.gone()));
             }
             (SourceChoice::Archive, Some(board)) => {
-                return Ok(Planned::Archive(board, found.err()));
+                return Ok(ChosenSource::Archive(board, lookup.err()));
             }
-            (SourceChoice::Local | SourceChoice::Archive, _) => return found.map(Planned::Local),
+            (SourceChoice::Local | SourceChoice::Archive, _) => {
+                return lookup.map(ChosenSource::Local);
+            }
         }
     }
 }
 
 /// Looks up `moment` in the undo log. Detecting damage shortens the log, and the remainder may be
 /// damaged too, so after such an error the remainder is checked repeatedly until it is intact.
-fn look(api: &Api, moment: Moment) -> Result<LocalMoment, PastError> {
-    let found = look_once(api, moment);
-    if matches!(found, Err(PastError::Damaged(_))) {
-        let rest = || api.node.past().and_then(|past| past.state(past.oldest().entry));
+fn look_up(api: &Api, moment: Moment) -> Result<LocalMoment, UndoError> {
+    let lookup = look_up_once(api, moment);
+    if matches!(lookup, Err(UndoError::Damaged(_))) {
+        let rest =
+            || api.node.time_travel().and_then(|undo_log| undo_log.state(undo_log.oldest().entry));
         let mut checked = None;
-        while let oldest @ Some(_) = api.node.past_reach().map(|it| it.entry)
+        while let oldest @ Some(_) = api.node.oldest_undo_point().map(|point| point.entry)
             && oldest > checked
-            && matches!(rest(), Err(PastError::Damaged(_)))
+            && matches!(rest(), Err(UndoError::Damaged(_)))
         {
             checked = oldest;
         }
     }
-    found
+    lookup
 }
 
-fn look_once(api: &Api, moment: Moment) -> Result<LocalMoment, PastError> {
-    let past = api.node.past()?;
+fn look_up_once(api: &Api, moment: Moment) -> Result<LocalMoment, UndoError> {
+    let undo_log = api.node.time_travel()?;
     let point = match moment {
-        Moment::Latest => past.newest(),
-        Moment::At(time) => past.locate(time)?,
-        Moment::Before(entry) => past.point(entry - 1)?,
+        Moment::Latest => undo_log.newest(),
+        Moment::At(time) => undo_log.locate(time)?,
+        Moment::Before(entry) => undo_log.point(entry - 1)?,
     };
-    Ok(LocalMoment { pages: past.state(point.entry)?, point: point.into(), past })
+    Ok(LocalMoment { pages: undo_log.state(point.entry)?, point: point.into(), undo_log })
 }
 
 /// Converts an error of the undo log into the error for the client.
-fn refusal(error: PastError, others: &OtherPasts) -> ApiError {
+fn undo_error_to_api(error: UndoError, peers: &PeerUndoLogs) -> ApiError {
     match error {
-        PastError::Off => ApiError::Text(409, NO_PAST.to_owned()),
-        PastError::TooOld { oldest } => {
-            let oldest = others.oldest.unwrap_or(oldest.into());
-            let way_out = match (&others.holder, others.unread.join(", ")) {
+        UndoError::Off => ApiError::Text(409, NO_UNDO_LOG.to_owned()),
+        UndoError::TooOld { oldest } => {
+            let oldest = peers.oldest.unwrap_or(oldest.into());
+            let remedy = match (&peers.holder, peers.unreachable.join(", ")) {
                 (Some(id), _) => format!(
                     "Node {id} has it, but the leader could not copy it, or has no room for it: \
                      try again, or run {}",
@@ -251,26 +266,26 @@ fn refusal(error: PastError, others: &OtherPasts) -> ApiError {
                 }
                 (None, ids) => format!("Node {ids} has not answered, and may reach further back"),
             };
-            let why = format!(
-                "that moment is before the local past. {way_out}. The oldest state is {oldest}: \
+            let message = format!(
+                "that moment is before the local past. {remedy}. The oldest state is {oldest}: \
                  get it with before={}",
                 oldest.entry + 1
             );
-            ApiError::TooOld(oldest, why)
+            ApiError::TooOld(oldest, message)
         }
-        PastError::NotYet { newest } => {
+        UndoError::NotYet { newest } => {
             let newest = Point::from(newest);
             ApiError::Text(400, format!("there is no such entry: the log ends at {newest}"))
         }
-        PastError::UnclearTime(why) => ArchiveError::Usage(why).into(),
-        PastError::Damaged(_) => ApiError::Text(500, error.to_string()),
-        PastError::Unavailable(why) => ApiError::NotDone(why),
+        UndoError::UnclearTime(message) => ArchiveError::Usage(message).into(),
+        UndoError::Damaged(_) => ApiError::Text(500, error.to_string()),
+        UndoError::Unavailable(message) => ApiError::NotDone(message),
     }
 }
 
 /// Opens the archive of this cluster's timeline. Downloads are cached for the duration of the
 /// request.
-pub(super) fn own_archive(
+pub(super) fn cluster_archive(
     call: &RouteCall<'_, '_>,
     board: &Board,
     stop: &Stop,
@@ -292,13 +307,13 @@ fn open_archive(
     refusal: Option<ApiError>,
     stop: &Stop,
 ) -> Result<Archive, ApiError> {
-    let archive = own_archive(call, board, stop)?;
+    let archive = cluster_archive(call, board, stop)?;
     let first = archive.first();
     match refusal {
-        Some(ApiError::TooOld(oldest, why))
+        Some(ApiError::TooOld(oldest, message))
             if oldest.entry < first.entry && !first.reaches(moment) =>
         {
-            Err(ApiError::TooOld(oldest, why))
+            Err(ApiError::TooOld(oldest, message))
         }
         Some(_) | None => Ok(archive),
     }
@@ -314,7 +329,7 @@ fn find_or_build(
     board: &Board,
     moment: Moment,
     refusal: Option<ApiError>,
-    guard: &mut ScratchGuard,
+    guard: &mut TempGuard,
 ) -> Result<RebuiltState, ApiError> {
     // An entry number identifies the state without a request to the backup target.
     if let Moment::Before(next @ 1..) = moment
@@ -330,17 +345,20 @@ fn find_or_build(
     if let Some(state) = guard.find(&timeline, point.entry) {
         return Ok(state);
     }
-    let build = |room: &Room| {
-        let built =
-            archive.leaving(room.reserve).build_checked(point.entry, &room.folder, &mut |step| {
-                if let Step::Skipped(why) = step {
-                    log::warn!("{why}; an older one is tried");
+    let build = |temp_space: &Room| {
+        let built = archive.leaving(temp_space.reserve).build_checked(
+            point.entry,
+            &temp_space.folder,
+            &mut |step| {
+                if let Step::Skipped(reason) = step {
+                    log::warn!("{reason}; an older one is tried");
                 }
-            });
-        Ok(built.map_err(|error| error.in_folder(call.node.folder(), REBUILD_ELSEWHERE))?)
+            },
+        );
+        Ok(built.map_err(|error| error.with_dir_advice(call.node.folder(), REBUILD_ELSEWHERE))?)
     };
-    let (_, file) = guard.fill(ScratchSource::Outside, call.gone(), move || stop.set(), build)?;
-    let database = Arc::new(VirtualDatabase::of_file(file).map_err(scratch::failed)?);
+    let (_, file) = guard.fill(TempSource::External, call.gone(), move || stop.set(), build)?;
+    let database = Arc::new(VirtualDatabase::from_file(file).map_err(scratch::failed)?);
     let state = RebuiltState { timeline, point, database };
     guard.keep(state.clone())?;
     Ok(state)
@@ -365,10 +383,10 @@ impl From<ArchiveError> for ApiError {
         // `--timeline` is dropped because a node reads only its own timeline.
         let text = error.to_string();
         let words: Vec<&str> =
-            text.split(' ').filter(|it| !it.starts_with("--timeline=")).collect();
+            text.split(' ').filter(|word| !word.starts_with("--timeline=")).collect();
         let text = words.join(" ").replace("with --before ", "with before=");
         match error {
-            ArchiveError::Locked(_) => Self::Text(409, LOCKED.to_owned()),
+            ArchiveError::Locked(_) => Self::Text(409, ARCHIVE_ENCRYPTED.to_owned()),
             ArchiveError::Usage(_) => Self::Text(400, text),
             ArchiveError::Target(_) => Self::NotDone(text),
             ArchiveError::Damaged(_) => Self::Text(500, text),

@@ -27,13 +27,13 @@ use crate::node::Accept;
 use crate::restore::MOMENT_HEADER;
 use crate::util::streams;
 
-const OUTDATED: &str = "this is not the state that was shown, because the history has changed; \
+const STATE_CHANGED: &str = "this is not the state that was shown, because the history has changed; \
     nothing was done, so look at it again";
 
-const REPLACED: &str = "the live database is not the one that was shown, because of another \
+const LIVE_DATABASE_REPLACED: &str = "the live database is not the one that was shown, because of another \
     restore or a new leader; nothing was done, so look at this state again";
 
-const ABANDONED: &str = "the client hung up before the restore began; nothing was done";
+const CLIENT_DISCONNECTED: &str = "the client hung up before the restore began; nothing was done";
 
 /// Describes the requested historical state, and returns its tag.
 pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -45,7 +45,7 @@ pub(in crate::api) fn state(call: &mut RouteCall<'_, '_>) -> RouteResult {
     described["unix_ms"] = json!(state.point.time);
     described["source"] = json!(state.source());
     described["tag"] = json!(format!("{}/{}", state.database.tag, live_tag(call.api)?));
-    Ok(moments::of_state(call, call.served(call.json(&described)), state))
+    Ok(moments::attach_state(call, call.served(call.json(&described)), state))
 }
 
 /// Responds as `/db/query` would have in the requested state.
@@ -54,8 +54,8 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let submission = call.parse(body, body::BodyFormat::JsonOrText)?;
     call.check_pragmas(&submission.statements, form)?;
     call.forward_unless_leader(ForwardBody::AsJson(&submission.payload), ForwardKind::Backup)?;
-    let opened = moments::open_here(call)?;
-    check_shown(call, &opened.0)?;
+    let opened = moments::open_locally(call)?;
+    check_state_tag(call, &opened.0)?;
     moments::read(call, opened, submission, form)
 }
 
@@ -65,30 +65,34 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Transfer)?;
     let state = requested_state(call)?;
-    let (header, OpenState { database, point, keeper, turn }) = (state.header(), state);
+    let (header, OpenState { database, point, virtual_database, temp_guard }) =
+        (state.header(), state);
     // Restores run one at a time, because a second restore would replace the saved database that is
     // needed to undo the first.
-    let _turn = turn.map_or_else(|| call.api.scratch.lock(call.params.timeout()), Ok)?;
+    let _temp_guard =
+        temp_guard.map_or_else(|| call.api.temp_db.lock(call.params.timeout()), Ok)?;
     let live = live_tag(call.api)?;
-    if !conditions::wants(call.request, |wanted| split_tag(wanted) == (&database.tag, &live)) {
-        return Err(ApiError::Text(412, REPLACED.to_owned()).into());
+    if !conditions::passes_if_match_with(call.request, |tag| {
+        split_tag(tag) == (&database.tag, &live)
+    }) {
+        return Err(ApiError::Text(412, LIVE_DATABASE_REPLACED.to_owned()).into());
     }
     // Waiting for the lock may have taken a long time. A client that has given up expects later
     // writes to be kept.
     if call.request.client.is_gone() {
-        return Err(ApiError::NotDone(ABANDONED.to_owned()).into());
+        return Err(ApiError::NotDone(CLIENT_DISCONNECTED.to_owned()).into());
     }
     call.log_field("state_after", point);
-    let pages = Snapshot::of_closed(&database.path, point.entry)
+    let pages = Snapshot::open_immutable(&database.path, point.entry)
         .and_then(|snapshot| Pages::new(snapshot, Journal::Wal));
-    source::check(&keeper)?;
-    let mut unread = Some((pages.map_err(scratch::failed)?, keeper));
+    source::check(&virtual_database)?;
+    let mut remaining = Some((pages.map_err(scratch::failed)?, virtual_database));
     let read = |buffer: &mut [u8]| {
-        let count = unread.as_mut().map_or(Ok(0), |(pages, _)| pages.read(buffer))?;
+        let count = remaining.as_mut().map_or(Ok(0), |(pages, _)| pages.read(buffer))?;
         // Release the state at the end of its pages. A state from the undo log pins the live
         // database, which would block the checkpoint of the load.
         if count == 0 && !buffer.is_empty() {
-            unread = None;
+            remaining = None;
         }
         Ok(count)
     };
@@ -102,19 +106,21 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
         sources.as_ref(),
         &options,
     );
-    unread.iter().try_for_each(|(_, keeper)| source::check(keeper))?;
-    Ok(load::loaded(call, &answer?, started).with(MOMENT_HEADER, header))
+    remaining.iter().try_for_each(|(_, virtual_database)| source::check(virtual_database))?;
+    Ok(load::load_reply(call, &answer?, started).with(MOMENT_HEADER, header))
 }
 
 fn requested_state(call: &RouteCall<'_, '_>) -> Result<OpenState, ApiError> {
-    let state = source::open(call, moments::requested(call.params)?)?;
-    check_shown(call, &state).map(|()| state)
+    let state = source::open(call, moments::requested_moment(call.params)?)?;
+    check_state_tag(call, &state).map(|()| state)
 }
 
 /// Fails with 412 if `If-Match` specifies a different historical state.
-fn check_shown(call: &RouteCall<'_, '_>, state: &OpenState) -> Result<(), ApiError> {
-    let is_shown = conditions::wants(call.request, |it| split_tag(it).0 == state.database.tag);
-    if is_shown { Ok(()) } else { Err(ApiError::Text(412, OUTDATED.to_owned())) }
+fn check_state_tag(call: &RouteCall<'_, '_>, state: &OpenState) -> Result<(), ApiError> {
+    let is_match = conditions::passes_if_match_with(call.request, |tag| {
+        split_tag(tag).0 == state.database.tag
+    });
+    if is_match { Ok(()) } else { Err(ApiError::Text(412, STATE_CHANGED.to_owned())) }
 }
 
 /// Returns a tag that changes whenever a loaded file replaces the live database.
@@ -126,7 +132,7 @@ fn live_tag(api: &Api) -> Result<String, ApiError> {
 }
 
 /// Splits an `If-Match` tag into the tags of the historical state and of the live database.
-fn split_tag(wanted: &str) -> (&str, &str) {
-    let wanted = wanted.trim_matches('"');
-    wanted.rsplit_once('/').unwrap_or((wanted, ""))
+fn split_tag(tag: &str) -> (&str, &str) {
+    let tag = tag.trim_matches('"');
+    tag.rsplit_once('/').unwrap_or((tag, ""))
 }

@@ -46,31 +46,31 @@ const STALE: &str =
     "this node's copy may be staler than freshness allows: ask the leader, or allow more";
 
 /// Error returned when `If-Match` does not match.
-const UNWANTED: &str = "the backup does not have the ETag that If-Match names, and a weak one (W/) \
+const IF_MATCH_FAILED: &str = "the backup does not have the ETag that If-Match names, and a weak one (W/) \
                         never matches: start again without that header";
 
-const UNNAMED: &str = "the database may have changed since this download began: send the ETag of \
+const RANGE_WITHOUT_ETAG: &str = "the database may have changed since this download began: send the ETag of \
                        the first response as If-Range, or remove the partial file and start again";
-const CHANGED: &str = "the database no longer has the ETag that the request names: remove the \
+const RANGE_ETAG_CHANGED: &str = "the database no longer has the ETag that the request names: remove the \
                        partial file and start again, or complete it with \"quorlite backup \
                        --delta FILE\"";
-const UNCOMPARED: &str = "a new or upgraded cluster resumes downloads only after its first write: \
+const RANGE_BEFORE_FIRST_WRITE: &str = "a new or upgraded cluster resumes downloads only after its first write: \
                           remove the partial file and start again";
-const NO_PAGES: &str = "a backup with fmt=sql, vacuum or compress cannot be resumed: remove the \
+const RANGE_UNSUPPORTED_FORMAT: &str = "a backup with fmt=sql, vacuum or compress cannot be resumed: remove the \
                         partial file and start again";
 
 /// Returns a backup for GET, and only its headers for HEAD.
 pub(in crate::api) fn backup(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let format = format(call.params).ok_or_else(|| reply::text(400, "invalid backup format"))?;
     let body = ForwardBody::AsSent(&[]);
-    if !call.params.names_moment() {
+    if !call.params.has_moment() {
         return serve(call, body, &|call| serve_locally(call, None, &format));
     }
     let node =
         if call.has(QueryFlag::NoLeader) { AnsweredBy::ThisNode } else { AnsweredBy::Leader };
     let (state, job) = moments::open_or_forward(call, body, node)?;
     let reply = call.run(|call| serve_locally(call, Some(&state.database), &format));
-    Ok(reply::holding(moments::of_state(call, reply, state), job))
+    Ok(reply::holding(moments::attach_state(call, reply, state), job))
 }
 
 /// Calls `local_handler` if this node may serve the backup. Otherwise forwards or refuses the
@@ -78,7 +78,7 @@ pub(in crate::api) fn backup(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn serve(
     call: &mut RouteCall<'_, '_>,
     body: ForwardBody<'_>,
-    here: &dyn Fn(&mut RouteCall<'_, '_>) -> RouteResult,
+    local_handler: &dyn Fn(&mut RouteCall<'_, '_>) -> RouteResult,
 ) -> RouteResult {
     if call.has(QueryFlag::NoLeader) {
         if call.params.freshness.is_some_and(|freshness| call.node.is_fresh(freshness).is_err()) {
@@ -90,13 +90,13 @@ pub(in crate::api) fn serve(
     call.node.await_replay(call.api.settings.apply_timeout);
     let behind = call.node.unapplied_since_start();
     if behind > 0 && !call.has(QueryFlag::Incomplete) {
-        return Ok(reply::text(503, &refusal(behind, call.node.has_leader())));
+        return Ok(reply::text(503, &unapplied_message(behind, call.node.has_leader())));
     }
     if !call.has(QueryFlag::NoLeader) && !call.has(QueryFlag::Incomplete) {
         call.node.await_inherited(call.params.timeout())?;
     }
     let unapplied = call.node.unapplied().max(call.node.unapplied_inherited());
-    Ok(reply::with_unapplied(call.run(here), unapplied))
+    Ok(reply::with_unapplied(call.run(local_handler), unapplied))
 }
 
 /// Serves the backup from this node's database, or from an `earlier` state.
@@ -106,26 +106,26 @@ fn serve_locally(
     format: &Format,
 ) -> RouteResult {
     let compress = call.has(QueryFlag::Compress);
-    check_needed(call, earlier, format)?;
+    check_preconditions(call, earlier, format)?;
     let backup = if call.request.method == Method::Head {
         let BackupHead { id, tag, length } = call.node.backup_head_of(earlier, format, compress)?;
         Backup { id, tag, length, source: Box::new(std::io::empty()) }
-    } else if let Some(answer) = part_of(call, earlier, format) {
-        return Ok(answer);
+    } else if let Some(response) = range_reply(call, earlier, format) {
+        return Ok(response);
     } else {
         let backup = call.node.backup_of(earlier, format, compress)?;
         // A backup of a historical state does not protect the current data, so it is not counted.
         if earlier.is_none() {
-            count(call.api);
+            record_backup(call.api);
         }
         backup
     };
-    Ok(sent(call, backup, format))
+    Ok(backup_reply(call, backup, format))
 }
 
 /// Returns early with 304 or 412 if a conditional header rules out sending a backup, which avoids
 /// the cost of making one.
-pub(super) fn check_needed(
+pub(super) fn check_preconditions(
     call: &RouteCall<'_, '_>,
     earlier: Option<&EarlierState>,
     format: &Format,
@@ -141,15 +141,15 @@ pub(super) fn check_needed(
 /// order of RFC 9110, section 13.2.2.
 fn failed_precondition(call: &RouteCall<'_, '_>, head: &BackupHead) -> Option<Reply> {
     let tag = etag(&head.tag);
-    if !conditions::is_wanted(call.request, &tag) {
-        return Some(reply::text(412, UNWANTED));
+    if !conditions::passes_if_match(call.request, &tag) {
+        return Some(reply::text(412, IF_MATCH_FAILED));
     }
-    conditions::is_known(call.request, &tag)
-        .then(|| call.served(described(reply::empty(304), head)))
+    conditions::is_cached_by_client(call.request, &tag)
+        .then(|| call.served(with_backup_headers(reply::empty(304), head)))
 }
 
 /// Records a backup for `/status` and `/metrics`.
-pub(in crate::api) fn count(api: &Api) {
+pub(in crate::api) fn record_backup(api: &Api) {
     stats::add(Stat::NumBackups, 1);
     let now = u64::try_from(os::wall_clock().as_millis()).unwrap_or(u64::MAX);
     api.last_backup.store(now, Ordering::Relaxed);
@@ -157,18 +157,19 @@ pub(in crate::api) fn count(api: &Api) {
 
 /// Builds the response that streams `backup`. Evaluates the preconditions again, against the state
 /// that is actually sent.
-pub(super) fn sent(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) -> Reply {
+pub(super) fn backup_reply(call: &RouteCall<'_, '_>, backup: Backup, format: &Format) -> Reply {
     let Backup { id, tag, length, source } = backup;
     let head = BackupHead { id, tag, length };
-    if let Some(answer) = failed_precondition(call, &head) {
-        return answer;
+    if let Some(response) = failed_precondition(call, &head) {
+        return response;
     }
     let is_sql = matches!(format, Format::Sql { .. });
     let content_type = if is_sql { "application/sql" } else { "application/octet-stream" };
-    let reply = described(reply::stream(length, source), &head).with("Content-Type", content_type);
+    let reply = with_backup_headers(reply::stream(length, source), &head)
+        .with("Content-Type", content_type);
     // The lineage (the ancestry of the database) is read after the backup was taken, so it covers
     // everything in the backup.
-    let lineage = if call.params.names_moment() {
+    let lineage = if call.params.has_moment() {
         call.node.sources_at(id.index).unwrap_or_default().for_header()
     } else {
         call.node.lineage().1.for_header()
@@ -191,12 +192,12 @@ pub(in crate::api) fn journal(format: &Format) -> Option<Journal> {
 
 /// Returns the length of an uncompressed page-for-page backup. Panics for a backup of unknown
 /// length.
-pub(in crate::api) fn length_of(backup: &Backup) -> u64 {
+pub(in crate::api) fn known_length(backup: &Backup) -> u64 {
     backup.length.expect("a snapshot knows the number of its pages")
 }
 
 /// Builds the error message for a backup that would be missing `count` unapplied entries.
-fn refusal(count: u64, has_leader: bool) -> String {
+fn unapplied_message(count: u64, has_leader: bool) -> String {
     let (entries, they) = if count == 1 { ("entry", "it") } else { ("entries", "they") };
     let remedy = if has_leader {
         "Try again when /readyz says that it is ready"
@@ -223,7 +224,7 @@ pub(in crate::api) fn format(params: &Params) -> Option<Format> {
 }
 
 /// Adds the headers that identify the backup: its `ETag`, log index and term.
-fn described(reply: Reply, BackupHead { id, tag, .. }: &BackupHead) -> Reply {
+fn with_backup_headers(reply: Reply, BackupHead { id, tag, .. }: &BackupHead) -> Reply {
     let reply = reply.with("ETag", etag(tag)).with(INDEX_HEADER, id.index.to_string());
     // The term of a historical state is not known.
     if id.term == 0 && id.index > 0 { reply } else { reply.with(TERM_HEADER, id.term.to_string()) }
@@ -243,32 +244,32 @@ struct ByteRange {
 }
 
 /// Responds to a `Range` request. Returns `None` if the whole backup should be sent instead.
-fn part_of(
+fn range_reply(
     call: &RouteCall<'_, '_>,
     earlier: Option<&EarlierState>,
     format: &Format,
 ) -> Option<Reply> {
-    let range = parse(call.request.header("Range")?)?;
+    let range = parse_range(call.request.header("Range")?)?;
     // A range that starts at the first byte cannot mix two states, so it gets the whole backup
     // instead of a refusal.
     let refuse = |status, text| (range.first > 0).then(|| reply::text(status, text));
     let journal = match journal(format) {
         Some(journal) if !call.has(QueryFlag::Compress) => journal,
-        _ => return refuse(400, NO_PAGES),
+        _ => return refuse(400, RANGE_UNSUPPORTED_FORMAT),
     };
     if call.request.header("If-Range").or(call.request.header("If-Match")).is_none() {
-        return refuse(428, UNNAMED);
+        return refuse(428, RANGE_WITHOUT_ETAG);
     }
     let rest = match call.node.backup_rest_of(earlier, journal, range.first) {
         Ok(Some(rest)) => rest,
-        Ok(None) => return refuse(412, UNCOMPARED),
+        Ok(None) => return refuse(412, RANGE_BEFORE_FIRST_WRITE),
         Err(error) => return Some(call.fail(error.into())),
     };
     // Check the tag before the length, because curl treats status 416 as success.
     let current = etag(&rest.tag);
-    let is_other = call.request.headers_named("If-Range").any(|tag| tag != current);
-    if is_other || !conditions::is_wanted(call.request, &current) {
-        return refuse(412, CHANGED);
+    let is_mismatch = call.request.headers_named("If-Range").any(|tag| tag != current);
+    if is_mismatch || !conditions::passes_if_match(call.request, &current) {
+        return refuse(412, RANGE_ETAG_CHANGED);
     }
     Some(send_range(call, rest, range, format))
 }
@@ -276,26 +277,28 @@ fn part_of(
 /// Sends `range` of a backup whose source is already positioned at the first byte of that range.
 fn send_range(call: &RouteCall<'_, '_>, rest: Backup, range: ByteRange, format: &Format) -> Reply {
     let ByteRange { first, last } = range;
-    let whole = length_of(&rest);
-    if first >= whole {
-        let refusal = reply::text(416, &format!("the backup has only {whole} bytes"));
-        return refusal.with("Content-Range", format!("bytes */{whole}"));
+    let total_length = known_length(&rest);
+    if first >= total_length {
+        let refusal = reply::text(416, &format!("the backup has only {total_length} bytes"));
+        return refusal.with("Content-Range", format!("bytes */{total_length}"));
     }
-    let last = last.min(whole - 1);
+    let last = last.min(total_length - 1);
     let length = last - first + 1;
     let source = Box::new(rest.source.take(length));
     let part = Backup { length: Some(length), source, ..rest };
-    let mut reply = sent(call, part, format);
+    let mut reply = backup_reply(call, part, format);
     if reply.status == 200 {
         reply.status = 206;
-        reply.headers.push(("Content-Range", format!("bytes {first}-{last}/{whole}").into()));
+        reply
+            .headers
+            .push(("Content-Range", format!("bytes {first}-{last}/{total_length}").into()));
     }
     reply
 }
 
 /// Parses `bytes=FIRST-` and `bytes=FIRST-LAST`. Returns `None` for other forms, which a server may
 /// ignore (RFC 9110, section 14.2).
-fn parse(header: &str) -> Option<ByteRange> {
+fn parse_range(header: &str) -> Option<ByteRange> {
     let number = |text: &str| if text.starts_with('+') { None } else { text.parse::<u64>().ok() };
     let (unit, range) = header.split_once('=')?;
     let (first, last) = range.trim().split_once('-')?;
@@ -306,7 +309,7 @@ fn parse(header: &str) -> Option<ByteRange> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chance::{Random, place};
+    use crate::chance::{Random, to_usize};
 
     #[test]
     fn only_a_plain_file_can_be_vacuumed() {
@@ -321,26 +324,26 @@ mod tests {
     }
 
     #[test]
-    fn one_range_with_a_start_is_read() {
-        assert_eq!(parse("bytes=5-"), Some(ByteRange { first: 5, last: u64::MAX }));
-        assert_eq!(parse("Bytes=0-0"), Some(ByteRange { first: 0, last: 0 }));
+    fn only_a_single_range_with_a_start_is_parsed() {
+        assert_eq!(parse_range("bytes=5-"), Some(ByteRange { first: 5, last: u64::MAX }));
+        assert_eq!(parse_range("Bytes=0-0"), Some(ByteRange { first: 0, last: 0 }));
         for other in ["", "bytes=-5", "bytes=2-1", "bytes=1-2,4-5", "rows=1-", "bytes=+1-"] {
-            assert_eq!(parse(other), None, "{other}");
+            assert_eq!(parse_range(other), None, "{other}");
         }
     }
 
     #[test]
-    fn a_damaged_range_is_ignored_or_in_order() {
+    fn mutated_range_header_is_ignored_or_valid() {
         for seed in 0..5000 {
             let mut random = Random::new(seed);
-            let mut letters: Vec<char> = "bytes=4096-18446744073709551615".chars().collect();
+            let mut chars: Vec<char> = "bytes=4096-18446744073709551615".chars().collect();
             for _ in 0..random.between(1, 3) {
-                let at = place(random.below(letters.len() as u64));
-                letters[at] = *random.pick(&['0', '9', '-', '=', ',', ' ', '\u{fffd}']).unwrap();
+                let at = to_usize(random.below(chars.len() as u64));
+                chars[at] = *random.pick(&['0', '9', '-', '=', ',', ' ', '\u{fffd}']).unwrap();
             }
-            let header: String = letters.iter().take(place(random.below(60))).collect();
-            let is_sound = |range: ByteRange| range.first <= range.last && !header.contains(',');
-            assert!(parse(&header).is_none_or(is_sound), "{header}");
+            let header: String = chars.iter().take(to_usize(random.below(60))).collect();
+            let is_valid = |range: ByteRange| range.first <= range.last && !header.contains(',');
+            assert!(parse_range(&header).is_none_or(is_valid), "{header}");
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::http::Reply;
 use crate::node::{Accept, Backup, Format, Level, LoadError, MirrorSteps};
 use crate::{memory, os};
 
-const NO_PAGES: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
+const UNSUPPORTED_FORMAT: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
                         and compress";
 
 /// The longest wait for a change. It is limited because the user's permission is not rechecked
@@ -40,26 +40,30 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 
 const NO_POSITION: &str = "this route is for \"quorlite mirror\"";
 
-const TOO_MANY: &str =
+const TOO_MANY_WAITERS: &str =
     "too many clients wait for a change: try again, or raise -http-max-conns on the leader";
 
 /// Reads the checksums of an old backup from the body, and responds with the delta from that backup
 /// to the current database.
 pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let format = format(call.params).ok_or_else(|| reply::text(400, NO_PAGES))?;
+    let format = format(call.params).ok_or_else(|| reply::text(400, UNSUPPORTED_FORMAT))?;
     backup::serve(call, ForwardBody::Unread, &|call| {
-        backup::check_needed(call, None, &format)?;
+        backup::check_preconditions(call, None, &format)?;
         // Start the backup first, so that the limit on concurrent backups also bounds the memory
         // used for checksums.
         let new = call.node.backup(&format, false)?;
         let old = Checksums::read(&mut call.request.body).map_err(|error| {
-            let way_out = "use \"quorlite backup --delta FILE\"";
-            reply::text(400, &format!("the body is no list of checksums: {error}; {way_out}"))
+            let remedy = "use \"quorlite backup --delta FILE\"";
+            reply::text(400, &format!("the body is no list of checksums: {error}; {remedy}"))
         })?;
-        backup::count(call.api);
-        let length = backup::length_of(&new);
+        backup::record_backup(call.api);
+        let length = backup::known_length(&new);
         let source = Box::new(delta::difference(old, new.source, length));
-        Ok(weakened(backup::sent(call, Backup { length: None, source, ..new }, &format)))
+        Ok(with_weak_etag(backup::backup_reply(
+            call,
+            Backup { length: None, source, ..new },
+            &format,
+        )))
     })
 }
 
@@ -67,15 +71,19 @@ pub(in crate::api) fn delta(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn checksums(call: &mut RouteCall<'_, '_>) -> RouteResult {
     backup::serve(call, ForwardBody::AsSent(&[]), &|call| {
         let old = call.node.backup(&Format::Binary, false)?;
-        let length = backup::length_of(&old);
+        let length = backup::known_length(&old);
         let source = Box::new(delta::checksums(old.source, length));
         let length = Some(delta::checksums_bytes(length));
-        Ok(weakened(backup::sent(call, Backup { length, source, ..old }, &Format::Binary)))
+        Ok(with_weak_etag(backup::backup_reply(
+            call,
+            Backup { length, source, ..old },
+            &Format::Binary,
+        )))
     })
 }
 
 /// Makes the `ETag` weak, because it identifies the backup while the body contains different bytes.
-fn weakened(mut reply: Reply) -> Reply {
+fn with_weak_etag(mut reply: Reply) -> Reply {
     for (name, tag) in &mut reply.headers {
         if *name == "ETag" && !tag.starts_with(conditions::WEAK) {
             tag.to_mut().insert_str(0, conditions::WEAK);
@@ -96,16 +104,16 @@ pub(in crate::api) fn patch(call: &mut RouteCall<'_, '_>) -> RouteResult {
         reply::text(400, &text)
     })?;
     match call.node.load_from(&mut new, Accept::File, wait_max, origin, &options) {
-        Ok(answer) => Ok(load::loaded(call, &answer, started)),
-        Err(LoadError::Upload(why)) if new.is_misfit() => {
+        Ok(answer) => Ok(load::load_reply(call, &answer, started)),
+        Err(LoadError::Upload(error)) if new.is_misfit() => {
             let text = format!(
-                "the delta does not fit the current database: {why}; nothing was changed; make a \
+                "the delta does not fit the current database: {error}; nothing was changed; make a \
                  new delta, or send the whole file to /db/load"
             );
             Ok(reply::text(409, &text))
         }
-        Err(LoadError::Upload(why)) => {
-            Ok(reply::text(400, &format!("cannot read the delta: {why}; nothing was changed")))
+        Err(LoadError::Upload(error)) => {
+            Ok(reply::text(400, &format!("cannot read the delta: {error}; nothing was changed")))
         }
         Err(error) => Err(error.into()),
     }
@@ -128,7 +136,7 @@ pub(in crate::api) fn compare(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let (new, position) = MirrorSteps::first_backup(call.node)?;
         let old =
             Checksums::read(&mut call.request.body).map_err(|_| reply::text(400, NO_POSITION))?;
-        let length = backup::length_of(&new);
+        let length = backup::known_length(&new);
         let source =
             Cursor::new(position.bytes()).chain(delta::difference(old, new.source, length));
         let lineage = call.node.lineage().1.for_header();
@@ -142,7 +150,8 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let tag = call.request.header("If-Match").map(|tag| tag.trim_matches('"'));
     let from = tag.and_then(MirrorPosition::parse).ok_or_else(|| reply::text(400, NO_POSITION))?;
     backup::serve(call, ForwardBody::AsSent(&[]), &|call| {
-        let _waiter = call.api.waiters.try_acquire().ok_or_else(|| reply::busy(TOO_MANY))?;
+        let _waiter =
+            call.api.waiters.try_acquire().ok_or_else(|| reply::busy(TOO_MANY_WAITERS))?;
         let deadline = os::now() + call.params.watch.unwrap_or_default().min(WAIT_MAX);
         // A new leader may not yet have applied entries that the mirror received from the previous
         // leader.
@@ -151,19 +160,19 @@ pub(in crate::api) fn follow(call: &mut RouteCall<'_, '_>) -> RouteResult {
         // leadership transfer need not wait for it.
         call.admission = None;
         loop {
-            let (seen, left) =
+            let (seen, remaining) =
                 (call.node.read_version(), deadline.saturating_duration_since(os::now()));
             let Some(steps) = MirrorSteps::after(call.node, from) else {
                 return Ok(reply::text(412, "the log does not lead from there to the database"));
             };
-            if steps.has_changes || left.is_zero() {
+            if steps.has_changes || remaining.is_zero() {
                 let held = memory::work().record(steps.memory_bytes);
                 let reply = reply::holding(reply::stream(Some(steps.length), steps.source), held);
                 let term_ranges = Vec::from_iter(call.node.lineage().1.term_ranges.pop());
                 return Ok(with_lineage(reply, &Lineage { term_ranges, ..Lineage::default() }));
             }
             drop(steps);
-            call.node.await_change(seen, left)?;
+            call.node.await_change(seen, remaining)?;
             // The user may have lost the permission during the wait.
             call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
             if !call.node.is_leader() {

@@ -38,24 +38,24 @@ pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
         cancellers.0.set();
         cancellers.1.interrupt();
     };
-    let (folder, source) = (call.node.folder().to_owned(), scratch::ScratchSource::Outside);
-    let work = |room: &Room| {
-        check(&mut call.request.body, room, stop, interrupter)
-            .map_err(|error| source.with_advice(error, &folder))
+    let (dir, source) = (call.node.folder().to_owned(), scratch::TempSource::External);
+    let work = |temp_space: &Room| {
+        inspect_upload(&mut call.request.body, temp_space, stop, interrupter)
+            .map_err(|error| source.with_advice(error, &dir))
     };
-    let described = call.api.scratch.lock(call.params.timeout())?.fill(source, gone, halt, work)?;
+    let described = call.api.temp_db.lock(call.params.timeout())?.fill(source, gone, halt, work)?;
     Ok(call.served(call.json(&described)))
 }
 
 /// Stores the upload in a temporary file, validates it, and returns its description.
-fn check(
+fn inspect_upload(
     body: &mut dyn Read,
-    room: &Room,
+    temp_space: &Room,
     stop: Stop,
     interrupter: Interrupter,
 ) -> Result<Value, ApiError> {
-    let path = room.folder.join("upload");
-    let mut upload = Upload::new(body, room.clone())?;
+    let path = temp_space.folder.join("upload");
+    let mut upload = Upload::new(body, temp_space.clone())?;
     let mut file = BufWriter::new(File::create(&path).map_err(scratch::failed)?);
     io::copy(&mut upload, &mut file).map_err(|error| {
         if os::is_no_room(&error) { scratch::failed(error) } else { LoadError::from(error).into() }
@@ -66,7 +66,7 @@ fn check(
         Kind::Database => {
             ("database", load::check(&path, move || !stop.is_set())?, describe_upload(&path)?)
         }
-        Kind::Script => ("sql", Vec::new(), run(&path, room, interrupter)?),
+        Kind::Script => ("sql", Vec::new(), describe_script(&path, temp_space, interrupter)?),
     };
     described["kind"] = json!(kind);
     described["compressed"] = json!(upload.is_packed());
@@ -75,20 +75,25 @@ fn check(
 }
 
 /// Runs an SQL script in an empty database, and describes the resulting database.
-fn run(script: &Path, room: &Room, interrupter: Interrupter) -> Result<Value, ApiError> {
+fn describe_script(
+    script: &Path,
+    temp_space: &Room,
+    interrupter: Interrupter,
+) -> Result<Value, ApiError> {
     let mut script = File::open(script).map_err(scratch::failed)?;
-    let free = os::free_bytes(&room.folder).map_err(scratch::failed)?;
-    let (path, bytes_max) = (room.folder.join("database"), free.saturating_sub(room.reserve));
+    let free = os::free_bytes(&temp_space.folder).map_err(scratch::failed)?;
+    let (path, bytes_max) =
+        (temp_space.folder.join("database"), free.saturating_sub(temp_space.reserve));
     match rehearse::rehearse_within(&mut script, &path, Some(bytes_max), interrupter) {
         Ok(()) => {
             let mut described = describe_upload(&path)?;
             script.rewind().map_err(scratch::failed)?;
-            described["risks"] = risks(&mut script)?;
+            described["risks"] = list_destructive(&mut script)?;
             Ok(described)
         }
-        Err(error) if error.is_full() => Err(scratch::too_large(room.reserve)),
-        Err(RehearsalError::Failed(why)) => {
-            Err(ApiError::Text(400, format!("the SQL fails in an empty database: {why}")))
+        Err(error) if error.is_full() => Err(scratch::too_large(temp_space.reserve)),
+        Err(RehearsalError::Failed(error)) => {
+            Err(ApiError::Text(400, format!("the SQL fails in an empty database: {error}")))
         }
         Err(RehearsalError::Fault(fault)) => {
             Err(ApiError::Text(500, format!("cannot try the SQL: {fault}")))
@@ -105,23 +110,25 @@ fn describe_upload(path: &Path) -> Result<Value, ApiError> {
 
 /// Lists the objects that a script drops or rewrites, since running it in an empty database does
 /// not reveal them.
-fn risks(script: &mut dyn Read) -> Result<Value, ApiError> {
-    let (mut statements, mut found, mut bytes) = (Statements::new(script), BTreeSet::new(), 0);
+fn list_destructive(script: &mut dyn Read) -> Result<Value, ApiError> {
+    let (mut statements, mut targets, mut bytes) = (Statements::new(script), BTreeSet::new(), 0);
     while let Some(sql) = statements.next().map_err(scratch::failed)? {
-        let Some(risk) = risk(&sql).filter(|risk| !found.contains(risk)) else { continue };
+        let Some(risk) = destructive_target(&sql).filter(|risk| !targets.contains(risk)) else {
+            continue;
+        };
         bytes += risk.1.len();
         if bytes > NAMES_BYTES_MAX {
-            let why = "the SQL drops or changes too many tables to list: check it in parts";
-            return Err(ApiError::Text(400, why.to_owned()));
+            let message = "the SQL drops or changes too many tables to list: check it in parts";
+            return Err(ApiError::Text(400, message.to_owned()));
         }
-        found.insert(risk);
+        targets.insert(risk);
     }
-    Ok(found.iter().map(|(verb, name)| json!({ "verb": verb, "name": name })).collect())
+    Ok(targets.iter().map(|(verb, name)| json!({ "verb": verb, "name": name })).collect())
 }
 
 /// Returns the verb and the object name of a statement that can destroy data, or `None` for other
 /// statements. `sql` must be valid.
-fn risk(sql: &str) -> Option<(&'static str, String)> {
+fn destructive_target(sql: &str) -> Option<(&'static str, String)> {
     let is_in = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is_word(word));
     let mut depth = 0;
     let outside_brackets = Tokens::of(sql).filter(|token| {

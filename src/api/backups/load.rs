@@ -17,7 +17,7 @@ use super::conditions;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
-use crate::api::mangled::{self, SEND_FILE, TextWatch};
+use crate::api::mangled::{self, SEND_FILE, TextInspector};
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
@@ -49,7 +49,7 @@ const NOTHING_KEPT: &str = "there is nothing to undo: the leader keeps no previo
     A node keeps one only if a SQLite file replaced its data while it was a member; restore a \
     backup instead";
 
-const OUTDATED: &str = "the previous database is not the one that was shown, because of another \
+const PREVIOUS_CHANGED: &str = "the previous database is not the one that was shown, because of another \
     load or a new leader; nothing was changed, so look at it again";
 
 /// Replaces the database with an uploaded file, or runs uploaded SQL text.
@@ -57,17 +57,17 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let started = Instant::now();
     call.forward_unless_leader(ForwardBody::Unread, ForwardKind::Transfer)?;
     let start = peek(call.request)?;
-    if !may_be_file(&start) && is_refused(&start) {
+    if !may_be_file(&start) && has_only_refused_pragmas(&start) {
         return Ok(call.disallowed(ResultOptions::new(SqlEndpoint::Execute, call.params)));
     }
     let mut watch =
-        (!may_be_file(&start)).then(|| TextWatch::new(mangled::is_from_curl(call.request)));
+        (!may_be_file(&start)).then(|| TextInspector::new(mangled::is_from_curl(call.request)));
     let answer = if start.is_empty() {
         Answer { index: 0, outcomes: Vec::new() }
     } else {
-        take(call, &start, Accept::FileOrText, watch.as_mut())?
+        load_upload(call, &start, Accept::FileOrText, watch.as_mut())?
     };
-    let mut reply = loaded(call, &answer, started);
+    let mut reply = load_reply(call, &answer, started);
     let is_blank = watch.as_ref().is_some_and(|watch| !watch.has_statement());
     // Only warn, because the status and the body must match those of rqlite, which accepts an empty
     // file.
@@ -78,7 +78,7 @@ pub(in crate::api) fn load(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let Some(watch) = watch else { return Ok(reply) };
     if has_failed(&answer)
         && mangled::may_be_mangled(call.request, &start)
-        && mangled::is_no_sql(&start)
+        && mangled::is_not_sql(&start)
     {
         return Ok(mangled::with_visible_warning(reply, SEND_FILE));
     }
@@ -94,7 +94,11 @@ fn was_empty(answer: &Answer) -> bool {
 }
 
 /// Counts a finished load and builds its response.
-pub(in crate::api) fn loaded(call: &RouteCall<'_, '_>, answer: &Answer, started: Instant) -> Reply {
+pub(in crate::api) fn load_reply(
+    call: &RouteCall<'_, '_>,
+    answer: &Answer,
+    started: Instant,
+) -> Reply {
     stats::add(Stat::NumLoads, 1);
     let envelope = ResponseEnvelope {
         seconds: started.elapsed().as_secs_f64(),
@@ -102,7 +106,7 @@ pub(in crate::api) fn loaded(call: &RouteCall<'_, '_>, answer: &Answer, started:
     };
     let form = ResultOptions::new(SqlEndpoint::Execute, call.params);
     let reply = call.served(reply::bytes(results::encode(&answer.outcomes, envelope, form)));
-    if has_failed(answer) { form.failed(reply) } else { with_warning(call, reply) }
+    if has_failed(answer) { form.failed(reply) } else { with_foreign_key_warning(call, reply) }
 }
 
 fn has_failed(answer: &Answer) -> bool {
@@ -111,9 +115,9 @@ fn has_failed(answer: &Answer) -> bool {
 
 /// Adds a warning if this cluster ignores foreign keys, because a loaded file does not record
 /// whether its previous cluster enforced them.
-fn with_warning(call: &RouteCall<'_, '_>, reply: Reply) -> Reply {
+fn with_foreign_key_warning(call: &RouteCall<'_, '_>, reply: Reply) -> Reply {
     // A script with `keep_past` only reverts rows of this cluster, so it needs no warning.
-    if !call.has(QueryFlag::KeepPast) && call.node.ignores_foreign_keys() {
+    if !call.has(QueryFlag::KeepUndoLog) && call.node.ignores_foreign_keys() {
         reply.with(WARNING_HEADER, FOREIGN_KEYS_ARE_OFF)
     } else {
         reply
@@ -136,26 +140,26 @@ pub(in crate::api) fn boot(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !may_be_file(&start) && !is_encrypted(&start) {
         return Ok(reply::text(400, "invalid SQLite data"));
     }
-    let answer = match take(call, &start, Accept::File, None) {
+    let answer = match load_upload(call, &start, Accept::File, None) {
         Err(LoadError::Propose(ProposeError::NotLeader)) => {
             return Ok(reply::text(503, "not leader"));
         }
-        taken => taken?,
+        result => result?,
     };
     if was_empty(&answer) {
         return Ok(reply::text(400, NOTHING_LOADED));
     }
     stats::add(Stat::NumBoots, 1);
-    Ok(with_warning(call, reply::empty(200)))
+    Ok(with_foreign_key_warning(call, reply::empty(200)))
 }
 
 /// Streams the upload to the node, feeding it to `watch` on the way. Adds a hint to the error if
 /// the client may have mangled a binary file.
-fn take(
+fn load_upload(
     call: &mut RouteCall<'_, '_>,
     start: &[u8],
     accept: Accept,
-    watch: Option<&mut TextWatch>,
+    watch: Option<&mut TextInspector>,
 ) -> Result<Answer, LoadError> {
     transfer(call, start, accept, watch).map_err(|error| match error {
         // Without the hint, the user would conclude that the backup itself is damaged.
@@ -172,7 +176,7 @@ fn transfer(
     call: &mut RouteCall<'_, '_>,
     start: &[u8],
     accept: Accept,
-    mut watch: Option<&mut TextWatch>,
+    mut watch: Option<&mut TextInspector>,
 ) -> Result<Answer, LoadError> {
     let (announced, origin) = (call.request.body.length(), origin(call));
     let (options, wait_max) = (upload_options(call), call.api.settings.apply_timeout);
@@ -191,8 +195,8 @@ fn transfer(
     }
     let length = announced.or_else(|| {
         let copied = io::copy(&mut (&mut rest).take(REST_BYTES_MAX), &mut sink());
-        let is_over = copied.is_ok_and(|bytes| bytes < REST_BYTES_MAX);
-        is_over.then(|| u64::MAX - rest.limit() + start.len() as u64)
+        let reached_end = copied.is_ok_and(|bytes| bytes < REST_BYTES_MAX);
+        reached_end.then(|| u64::MAX - rest.limit() + start.len() as u64)
     });
     match length.and_then(|length| judge_length(start, length)) {
         Some(error) => Err(LoadError::BadFile(error.to_string())),
@@ -209,17 +213,17 @@ pub(super) fn origin<'a>(call: &RouteCall<'a, '_>) -> Option<&'a Lineage> {
 
 /// Whether the body consists only of disallowed pragmas. In a script that also has other
 /// statements, such pragmas are skipped instead.
-fn is_refused(start: &[u8]) -> bool {
+fn has_only_refused_pragmas(start: &[u8]) -> bool {
     let mut text = Vec::new();
     // Invalid text is rejected later, when the whole body is read.
     let is_whole = start.len() < PEEK_BYTES && Utf8::new(start).read_to_end(&mut text).is_ok();
     let text = String::from_utf8_lossy(&text);
-    let pieces = Splitter::pieces(&text);
-    is_whole && !pieces.is_empty() && pieces.into_iter().all(disallowed_pragma)
+    let statements = Splitter::pieces(&text);
+    is_whole && !statements.is_empty() && statements.into_iter().all(disallowed_pragma)
 }
 
 fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
-    let start = streams::start(running::receiving(&mut request.body), PEEK_BYTES as u64);
+    let start = streams::read_prefix(running::receiving(&mut request.body), PEEK_BYTES as u64);
     start.map_err(|error| reply::text(400, &format!("cannot read the request body: {error}")))
 }
 
@@ -231,21 +235,23 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let mut previous = previous.ok_or_else(|| reply::text(409, NOTHING_KEPT))?;
     let stamp = previous.stamp;
     let tag = format!("\"{}-{:x}-{:x}\"", previous.name, stamp.modified, stamp.bytes);
-    if !conditions::is_wanted(call.request, &tag) {
-        return Ok(reply::text(412, OUTDATED));
+    if !conditions::passes_if_match(call.request, &tag) {
+        return Ok(reply::text(412, PREVIOUS_CHANGED));
     }
     let (counted_to, mut later) = call.node.writes_since_load();
     if call.request.method == Method::Post {
         let (file, options) = (&mut previous.file, upload_options(call));
         let loaded = match call.node.load_from(file, Accept::File, wait_max, None, &options) {
-            Err(LoadError::BadFile(why) | LoadError::Upload(why)) => return Ok(unusable(&why)),
+            Err(LoadError::BadFile(reason) | LoadError::Upload(reason)) => {
+                return Ok(unusable_reply(&reason));
+            }
             loaded => loaded?,
         };
         // Writes continue while the file is checked and sent, so the count may be out of date.
         later.is_exact &= loaded.index == counted_to + 1;
         match loaded.outcomes.first().map(|outcome| &outcome.result) {
-            Some(StatementResult::Failed(why)) => return Ok(unusable(why)),
-            None if stamp.bytes == 0 => return Ok(unusable("its file is empty")),
+            Some(StatementResult::Failed(reason)) => return Ok(unusable_reply(reason)),
+            None if stamp.bytes == 0 => return Ok(unusable_reply("its file is empty")),
             Some(_) | None => {}
         }
     }
@@ -259,7 +265,7 @@ pub(in crate::api) fn undo(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(call.json(&described).with("ETag", tag)))
 }
 
-fn unusable(why: &str) -> Reply {
-    let way_out = "nothing was changed; make another node the leader, or restore a backup";
-    reply::text(500, &format!("the leader's previous database is unusable: {why}; {way_out}"))
+fn unusable_reply(reason: &str) -> Reply {
+    let remedy = "nothing was changed; make another node the leader, or restore a backup";
+    reply::text(500, &format!("the leader's previous database is unusable: {reason}; {remedy}"))
 }

@@ -25,41 +25,43 @@ pub(in crate::api) fn backups(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if let Some(board) = &call.api.settings.backups
         && call.request.method == Method::Post
     {
-        let refusal = |why| ApiError::Text(409, format!("no backup was taken: {why}"));
+        let refusal = |reason| ApiError::Text(409, format!("no backup was taken: {reason}"));
         board.prepare_on_demand().map_err(refusal)?;
     }
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    let none = || no_target(call);
-    let board = call.api.backups().ok_or_else(none)?;
-    let waits = || call.node.is_leader() && !call.request.client.is_gone();
-    let (is_empty, found) = if call.request.method == Method::Post {
+    let no_target_reply = || no_target(call);
+    let board = call.api.backups().ok_or_else(no_target_reply)?;
+    let keep_waiting = || call.node.is_leader() && !call.request.client.is_gone();
+    let (is_empty, response) = if call.request.method == Method::Post {
         // Without this wait, an outdated database could be reported as unchanged since its last
         // backup.
         call.node.await_inherited(call.params.timeout())?;
-        let taken = board.take_now(&waits);
+        let taken = board.take_now(&keep_waiting);
         (taken.targets.is_empty(), json!(taken))
     } else {
         let listed = board.inventory(|| {
             // A new leader that has not applied all entries yet would appear to have lost them.
             call.node.await_leader(Level::Weak, call.params.timeout() / 2).ok()?;
-            DataVersion::of(&call.node.content_tag(), &call.node.lineage().1)
+            DataVersion::from_tag(&call.node.content_tag(), &call.node.lineage().1)
         });
         (listed.targets.is_empty(), json!(listed))
     };
     // The last target may have been removed meanwhile.
     if is_empty {
-        return Err(none().into());
+        return Err(no_target_reply().into());
     }
-    Ok(call.served(call.json(&found)))
+    Ok(call.served(call.json(&response)))
 }
 
 pub(in crate::api) fn claim(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
-    let found = board.claim(&|| call.node.is_leader() && !call.request.client.is_gone());
-    let has_failed = found.targets.iter().any(|it| it.error.is_some());
-    Ok(call
-        .served(Reply { status: if has_failed { 424 } else { 200 }, ..call.json(&json!(found)) }))
+    let response = board.claim(&|| call.node.is_leader() && !call.request.client.is_gone());
+    let has_failed = response.targets.iter().any(|target| target.error.is_some());
+    Ok(call.served(Reply {
+        status: if has_failed { 424 } else { 200 },
+        ..call.json(&json!(response))
+    }))
 }
 
 pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -69,47 +71,52 @@ pub(in crate::api) fn pins(call: &mut RouteCall<'_, '_>) -> RouteResult {
         name: PinName,
     }
     let body = call.body()?;
-    let Body { name } = serde_json::from_slice(&body.bytes).map_err(|why| {
-        reply::text(400, &format!(r#"the body must be {{"name": "NAME"}}: {why}"#))
+    let Body { name } = serde_json::from_slice(&body.bytes).map_err(|error| {
+        reply::text(400, &format!(r#"the body must be {{"name": "NAME"}}: {error}"#))
     })?;
     let is_new = call.request.method == Method::Post;
     if is_new && let Some(board) = &call.api.settings.backups {
-        let refusal = |why| ApiError::Text(409, format!("no backup was taken: {why}"));
+        let refusal = |reason| ApiError::Text(409, format!("no backup was taken: {reason}"));
         board.prepare_on_demand().map_err(refusal)?;
     }
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
-    let answer = if is_new {
+    let response = if is_new {
         // Queued writes are acknowledged before they reach the database, so flush them into the
         // backup.
         let FlushedQueues { warnings, .. } = flush_queues(call)?;
         call.node.await_inherited(call.params.timeout())?;
-        let mut answer =
+        let mut response =
             board.pin(&name, &|| call.node.is_leader() && !call.request.client.is_gone());
-        if let Ok(answer) = &mut answer
-            && let Some(first) = answer.targets.iter_mut().find(|target| target.error.is_none())
+        if let Ok(response) = &mut response
+            && let Some(first) = response.targets.iter_mut().find(|target| target.error.is_none())
             && !warnings.is_empty()
         {
             first.warning = Some(
                 warnings.into_iter().chain(first.warning.take()).collect::<Vec<_>>().join("; "),
             );
         }
-        answer
+        response
     } else {
         board.unpin(&name)
     };
-    let answer = answer.map_err(|refusal| reply::text(409, &refusal.to_string()))?;
-    answer.targets.first().ok_or_else(|| no_target(call))?;
-    let has_failed = answer.targets.iter().any(|target| target.error.is_some());
+    let response = response.map_err(|refusal| reply::text(409, &refusal.to_string()))?;
+    response.targets.first().ok_or_else(|| no_target(call))?;
+    let has_failed = response.targets.iter().any(|target| target.error.is_some());
     let status = if has_failed { 424 } else { 200 };
-    Ok(call.served(Reply { status, ..call.json(&json!(answer)) }))
+    Ok(call.served(Reply { status, ..call.json(&json!(response)) }))
 }
 
 fn no_target(call: &RouteCall<'_, '_>) -> Reply {
-    let unusable =
-        call.api.settings.backups.as_ref().and_then(|it| it.not_run(None)).map(|it| it.text);
-    let why = unusable.as_deref().unwrap_or(NO_TARGET);
-    reply::text(409, &format!("the leader takes no scheduled backups: {why}"))
+    let unusable = call
+        .api
+        .settings
+        .backups
+        .as_ref()
+        .and_then(|board| board.not_run(None))
+        .map(|finding| finding.text);
+    let reason = unusable.as_deref().unwrap_or(NO_TARGET);
+    reply::text(409, &format!("the leader takes no scheduled backups: {reason}"))
 }
 
 pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -123,7 +130,7 @@ pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
 pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.body()?;
     let malformed = || reply::text(400, r#"the body must be empty, or {"read_back": ["LABEL"]}"#);
-    let request = sync_request(&body.bytes).ok_or_else(malformed)?;
+    let request = parse_sync_request(&body.bytes).ok_or_else(malformed)?;
     let labels = &request.read_back;
     call.forward_unless_leader(ForwardBody::AsSent(&body.bytes), ForwardKind::Backup)?;
     let board = call.api.settings.backups.as_ref().ok_or_else(|| no_target(call))?;
@@ -132,26 +139,26 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let changed = || reply::text(503, "the leader or its targets have changed: ask again");
     // A deposed leader that has not noticed yet would miss the writes of its successor.
     let term = call.node.confirm_lead(call.params.timeout()).map_err(|_| changed())?;
-    call.node.wait_applied(call.params.timeout()).map_err(|why| reply::text(503, &why))?;
+    call.node.wait_applied(call.params.timeout()).map_err(|error| reply::text(503, &error))?;
     // An invalid configuration file may define further targets, so it fails a sync of all targets.
     // It does not affect targets that are stored in the cluster state and requested by label.
-    if let (Err(why), []) = (board.reload(), &labels[..]) {
-        return Ok(reply::text(409, &why.to_string()));
+    if let (Err(error), []) = (board.reload(), &labels[..]) {
+        return Ok(reply::text(409, &error.to_string()));
     }
-    let waits =
+    let keep_waiting =
         || call.node.is_leader() && call.node.term() == term && !call.request.client.is_gone();
-    let targets = board.sync(call.node, &request, &waits).ok_or_else(changed)?;
+    let targets = board.sync(call.node, &request, &keep_waiting).ok_or_else(changed)?;
     if targets.len() < labels.len() {
-        let why = "the cluster has no target with such a label: see quorlite backups targets";
-        return Ok(reply::text(409, why));
+        let message = "the cluster has no target with such a label: see quorlite backups targets";
+        return Ok(reply::text(409, message));
     }
     targets.first().ok_or_else(|| no_target(call))?;
-    let has_failed = targets.iter().any(|it| it.error.is_some());
+    let has_failed = targets.iter().any(|target| target.error.is_some());
     let lost_queues = losses.keys().cloned().collect();
     let mut reply = call.json(&json!(SyncAnswer { targets, warnings, lost_queues }));
     // Mark the losses as reported only if all targets succeeded, because a failure could hide them
     // from the user.
-    if !losses.is_empty() && !has_failed && waits() {
+    if !losses.is_empty() && !has_failed && keep_waiting() {
         ask_queues(call, &json!({ "reported": losses }));
     }
     if has_failed || !losses.is_empty() {
@@ -163,7 +170,7 @@ pub(in crate::api) fn sync(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 /// Parses the body of `/backups/sync`. Returns `None` if it is malformed.
-fn sync_request(body: &[u8]) -> Option<SyncRequest> {
+fn parse_sync_request(body: &[u8]) -> Option<SyncRequest> {
     if matches!(body.trim_ascii(), b"" | b"{}") {
         return Some(SyncRequest::default());
     }
@@ -181,23 +188,23 @@ struct FlushedQueues {
     losses: Map<String, Value>,
 }
 
-fn ask_queues(call: &RouteCall<'_, '_>, question: &Value) -> Vec<(Member, Value)> {
+fn ask_queues(call: &RouteCall<'_, '_>, request: &Value) -> Vec<(Member, Value)> {
     let api = call.api;
-    api.ask_all("flush", question, FLUSH_MAX * 2, &|| api.answer_flush(question))
+    api.ask_all("flush", request, FLUSH_MAX * 2, &|| api.answer_flush(request))
 }
 
 /// Makes all members flush their write queues. A member acknowledges queued writes before they
 /// reach the leader, so a backup would otherwise miss them.
 fn flush_queues(call: &RouteCall<'_, '_>) -> Result<FlushedQueues, Reply> {
     let (mut warnings, mut losses) = (Vec::new(), Map::new());
-    for (Member { id, .. }, answer) in ask_queues(call, &json!({})) {
-        match answer["flushed"].as_bool() {
-            Some(true) if answer["loss"].is_u64() => {
+    for (Member { id, .. }, response) in ask_queues(call, &json!({})) {
+        match response["flushed"].as_bool() {
+            Some(true) if response["loss"].is_u64() => {
                 warnings.push(format!(
                     "node {id} may have lost queued writes since the last sync, by a crash or as \
                      its log says"
                 ));
-                losses.insert(id, answer["loss"].clone());
+                losses.insert(id, response["loss"].clone());
             }
             Some(true) => {}
             Some(false) => {

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 
-use super::messages::{ListedMember, MemberList, RecoveryAnswer, RecoveryStage};
-use super::peers::{ASK_MAX, MemberProbe, ProbeAnswer, ProbeError};
+use super::messages::{ListedMember, MemberList, RecoveryResponse, RecoveryStage};
+use super::peers::{ASK_MAX, MemberProbe, ProbeError, ProbeResponse};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -37,7 +37,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// The number of leadership transfers attempted for a request with `wait`. On a slow machine the
 /// successor may be late or lose its election. The number is small because each attempt blocks
 /// writes.
-const HAND_OVERS_MAX: u32 = 3;
+const TRANSFER_ATTEMPTS_MAX: u32 = 3;
 
 /// Probes the members and returns them as a map by id, or as a list.
 pub(in crate::api) fn nodes(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -63,12 +63,12 @@ pub(in crate::api) fn probe(
     timeout: Duration,
 ) -> Vec<ListedMember> {
     let health = api.ask_members(members, cluster, timeout);
-    let behind = behind(api, &health);
+    let behind = apply_lag(api, &health);
     let described = members.iter().map(|member| {
         let health = health.get(member.id.as_str());
         ListedMember {
             behind: behind.get(&member.id).copied(),
-            quorlite_version: health.and_then(|it| it.release.clone()),
+            quorlite_version: health.and_then(|health| health.release.clone()),
             ..describe(api, member, cluster, health)
         }
     });
@@ -86,18 +86,18 @@ pub(in crate::api) fn reachable<'m>(
 
 /// Returns how many entries each member has yet to apply. For an unreachable member, the leader
 /// uses the match index instead, if it has one.
-fn behind(api: &Api, health: &BTreeMap<&str, MemberProbe>) -> BTreeMap<String, u64> {
+fn apply_lag(api: &Api, health: &BTreeMap<&str, MemberProbe>) -> BTreeMap<String, u64> {
     let answered = health.iter().filter_map(|(id, health)| Some((*id, health.progress?)));
     let Some(commit) = answered.clone().map(|(_, (commit, _))| commit).max() else {
         return BTreeMap::new();
     };
-    let mut held: BTreeMap<String, u64> = BTreeMap::new();
+    let mut applied_indexes: BTreeMap<String, u64> = BTreeMap::new();
     if health.values().any(|health| health.progress.is_none()) {
         let known = api.node.peers().into_iter().filter_map(|peer| Some((peer.id, peer.matched?)));
-        held.extend(known.filter(|(_, matched)| *matched > 0));
+        applied_indexes.extend(known.filter(|(_, matched)| *matched > 0));
     }
-    held.extend(answered.map(|(id, (_, applied))| (id.to_owned(), applied)));
-    held.into_iter().map(|(id, index)| (id, commit.saturating_sub(index))).collect()
+    applied_indexes.extend(answered.map(|(id, (_, applied))| (id.to_owned(), applied)));
+    applied_indexes.into_iter().map(|(id, index)| (id, commit.saturating_sub(index))).collect()
 }
 
 /// Returns a description of the leader.
@@ -120,23 +120,23 @@ pub(in crate::api) fn step_down(call: &mut RouteCall<'_, '_>) -> RouteResult {
         let kind = kind.split(';').next().unwrap_or_default();
         kind.trim().eq_ignore_ascii_case("application/json")
     });
-    let target = match target_of(&body) {
+    let target = match parse_target_id(&body) {
         Ok(id) => id,
         // `curl -d` labels JSON as a form. rqlite ignores a body of any other type than JSON, so a
         // parse error is ignored here too.
         Err(_) if !is_json => String::new(),
-        Err(why) => return Ok(reply::text(400, &why.to_string())),
+        Err(error) => return Ok(reply::text(400, &error.to_string())),
     };
     let target = Some(target.as_str()).filter(|id| !id.is_empty());
     let result = if call.has(QueryFlag::Wait) {
-        hand_over(call.api, target, call.params.timeout())
+        transfer_leadership(call.api, target, call.params.timeout())
     } else {
         call.node.step_down_on_request(target)
     };
     match result {
         Ok(()) => Ok(reply::empty(200)),
-        Err(MemberError::Refused(why) | MemberError::Unknown(why)) => {
-            Ok(reply::text(500, &format!("stepdown: {why}")))
+        Err(MemberError::Refused(reason) | MemberError::Unknown(reason)) => {
+            Ok(reply::text(500, &format!("stepdown: {reason}")))
         }
         Err(error @ MemberError::NotLeader) => Err(error.into()),
     }
@@ -160,10 +160,10 @@ pub(in crate::api) fn clock(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Takes a checkpoint and compacts the log.
 pub(in crate::api) fn snapshot(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let taken = call.node.checkpoint(call.params.trailing_logs);
-    stats::add(Stat::NumUserSnapshots, u64::from(taken == Ok(true)));
-    stats::add(Stat::NumUserSnapshotsFailed, u64::from(taken.is_err()));
-    Ok(reply::empty(if taken.map_err(|why| reply::text(500, &why))? { 200 } else { 204 }))
+    let result = call.node.checkpoint(call.params.trailing_logs);
+    stats::add(Stat::NumUserSnapshots, u64::from(result == Ok(true)));
+    stats::add(Stat::NumUserSnapshotsFailed, u64::from(result.is_err()));
+    Ok(reply::empty(if result.map_err(|error| reply::text(500, &error))? { 200 } else { 204 }))
 }
 
 /// Always reports nothing reaped, because the database file is the only snapshot.
@@ -173,7 +173,11 @@ pub(in crate::api) fn reap(_: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Transfers leadership, and waits up to `timeout` for another node to become leader. Tries again
 /// if this node remains the leader or is re-elected.
-fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), MemberError> {
+fn transfer_leadership(
+    api: &Api,
+    target: Option<&str>,
+    timeout: Duration,
+) -> Result<(), MemberError> {
     let began = Instant::now();
     let is_successor_up = || {
         let mut peers = api.node.peers().into_iter();
@@ -186,14 +190,14 @@ fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), M
         attempts += 1;
         let term = api.node.term();
         let failure = match api.node.step_down_on_request(target) {
-            Ok(()) if is_handed_over(api, term, timeout.saturating_sub(began.elapsed())) => {
+            Ok(()) if await_other_leader(api, term, timeout.saturating_sub(began.elapsed())) => {
                 return Ok(());
             }
             Ok(()) => MemberError::Refused("no other node leads yet".to_owned()),
-            Err(late) if late.is_late_hand_over() && is_successor_up() => late,
+            Err(late) if late.is_transfer_timeout() && is_successor_up() => late,
             Err(error) => return Err(error),
         };
-        if attempts == HAND_OVERS_MAX || began.elapsed() >= timeout {
+        if attempts == TRANSFER_ATTEMPTS_MAX || began.elapsed() >= timeout {
             return Err(failure);
         }
     }
@@ -201,7 +205,7 @@ fn hand_over(api: &Api, target: Option<&str>, timeout: Duration) -> Result<(), M
 
 /// Waits up to `timeout` for a leader in a term after `term`. Returns true if that leader is
 /// another node.
-fn is_handed_over(api: &Api, term: u64, timeout: Duration) -> bool {
+fn await_other_leader(api: &Api, term: u64, timeout: Duration) -> bool {
     let began = Instant::now();
     loop {
         let is_later = api.node.term() > term;
@@ -223,10 +227,10 @@ fn describe(
     cluster: &Cluster,
     health: Option<&MemberProbe>,
 ) -> ListedMember {
-    let unasked = Err(ProbeError::NotAsked);
-    let version = health.map_or(&unasked, |health| &health.version);
+    let not_probed = Err(ProbeError::NotAsked);
+    let version = health.map_or(&not_probed, |health| &health.version);
     let time = health.map_or(Duration::ZERO, |health| health.time);
-    let url = || format!("{}://{}", api.scheme_of(member, cluster), member.http_address);
+    let url = || format!("{}://{}", api.member_scheme(member, cluster), member.http_address);
     let priority = health.and_then(|health| health.priority);
     ListedMember {
         api_addr: (!member.http_address.is_empty()).then(url),
@@ -258,7 +262,7 @@ pub(in crate::api) enum BadNodeId {
 }
 
 /// Returns the `id` of a body `{"id":"..."}`, or an empty string if it has none.
-pub(in crate::api) fn target_of(body: &[u8]) -> Result<String, BadNodeId> {
+pub(in crate::api) fn parse_target_id(body: &[u8]) -> Result<String, BadNodeId> {
     let fields: Map<String, Value> = serde_json::from_slice(body)
         .map_err(|error| not_json(body).map_or(BadNodeId::Json(error), BadNodeId::NotJson))?;
     match fields.get("id") {
@@ -292,12 +296,14 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
         return Ok(reply::text(400, r#"the body must name one node, such as {"id":"2"}"#));
     };
     call.forward_unless_leader(ForwardBody::AsSent(&body), ForwardKind::Small)?;
-    let replica = call.node.cluster().members.remove(&id).filter(|it| is_voter && !it.is_voter);
+    let replica =
+        call.node.cluster().members.remove(&id).filter(|member| is_voter && !member.is_voter);
     // An unreachable replica is not refused here, because `node.assign` refuses it.
-    let info = replica.and_then(|it| call.api.ask_info(&it.raft_address, ASK_MAX).ok());
-    if let Some(why) = info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some()))
+    let info = replica.and_then(|member| call.api.ask_info(&member.raft_address, ASK_MAX).ok());
+    if let Some(reason) =
+        info.and_then(|info| promotion_blocker(&info, call.node.outbox().is_some()))
     {
-        return Ok(reply::text(500, &format!("node {id} stays a read replica: {why}")));
+        return Ok(reply::text(500, &format!("node {id} stays a read replica: {reason}")));
     }
     call.node.assign(&id, is_voter)?;
     Ok(call.served(reply::empty(200)))
@@ -305,7 +311,7 @@ pub(in crate::api) fn assign(call: &mut RouteCall<'_, '_>, is_voter: bool) -> Ro
 
 /// Returns the reason why the node that sent `info` must not become a voter, if there is one. Older
 /// releases do not report the relevant fields, and so are never blocked.
-fn promotion_blocker(info: &ProbeAnswer, has_cdc: bool) -> Option<String> {
+fn promotion_blocker(info: &ProbeResponse, has_cdc: bool) -> Option<String> {
     if let Some(trouble) = &info.trouble {
         return Some(format!("it cannot write now: {trouble}"));
     }
@@ -317,31 +323,32 @@ fn promotion_blocker(info: &ProbeAnswer, has_cdc: bool) -> Option<String> {
 }
 
 /// Describes a takeover or a rejoin. POST also starts it.
-pub(in crate::api) fn order(call: &RouteCall<'_, '_>, step: RecoveryCommand) -> RouteResult {
-    let orders = call.request.method == Method::Post;
+pub(in crate::api) fn recover(call: &RouteCall<'_, '_>, step: RecoveryCommand) -> RouteResult {
+    let should_start = call.request.method == Method::Post;
     let mut plan = call.node.monitor().plan(call.node, step);
     if let (Ok(plan), queued @ 1..) = (&mut plan, call.api.queue.unwritten()) {
         plan.warning += &format!(" Statements that wait in its queue are written then: {queued}.");
     }
-    if orders {
-        plan = plan.and_then(|plan| call.node.monitor().order(&plan).map(|()| plan));
+    if should_start {
+        plan = plan.and_then(|plan| call.node.monitor().submit(&plan).map(|()| plan));
     }
-    let mut answer = RecoveryAnswer { id: call.node.cluster().id, ..RecoveryAnswer::default() };
+    let mut response =
+        RecoveryResponse { id: call.node.cluster().id, ..RecoveryResponse::default() };
     match plan {
         Ok(plan) => {
-            (answer.warning, answer.lost_settings) = (Some(plan.warning), plan.lost_settings);
-            answer.file = plan.file.map(|file| file.display().to_string());
+            (response.warning, response.lost_settings) = (Some(plan.warning), plan.lost_settings);
+            response.file = plan.file.map(|file| file.display().to_string());
         }
-        Err(why) if orders => return Ok(reply::text(409, &why.to_string())),
-        Err(why) => answer.refusal = Some(why.to_string()),
+        Err(error) if should_start => return Ok(reply::text(409, &error.to_string())),
+        Err(error) => response.refusal = Some(error.to_string()),
     }
-    (answer.progress, answer.failure) = match call.node.monitor().order_progress() {
+    (response.progress, response.failure) = match call.node.monitor().recovery_progress() {
         Some(RecoveryProgress::Running) => (Some(RecoveryStage::Running), None),
         Some(RecoveryProgress::Done) => (Some(RecoveryStage::Done), None),
-        Some(RecoveryProgress::Failed(why)) => (Some(RecoveryStage::Failed), Some(why)),
+        Some(RecoveryProgress::Failed(reason)) => (Some(RecoveryStage::Failed), Some(reason)),
         None => (None, None),
     };
-    Ok(Reply { status: if orders { 202 } else { 200 }, ..call.json(&json!(answer)) })
+    Ok(Reply { status: if should_start { 202 } else { 200 }, ..call.json(&json!(response)) })
 }
 
 #[cfg(test)]
@@ -349,7 +356,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removal_takes_one_id_and_nothing_else() {
+    fn removal_accepts_only_an_id() {
         assert_eq!(only_id(br#"{"id":"n1"}"#).as_deref(), Some("n1"));
         let bad: [&[u8]; 7] = [
             b"",
@@ -366,18 +373,18 @@ mod tests {
     }
 
     #[test]
-    fn a_target_may_be_left_out_but_not_misspelt() {
-        assert_eq!(target_of(br#"{"id":"n1"}"#).unwrap(), "n1");
-        assert_eq!(target_of(b"{}").unwrap(), "");
+    fn target_id_is_optional_but_must_be_valid() {
+        assert_eq!(parse_target_id(br#"{"id":"n1"}"#).unwrap(), "n1");
+        assert_eq!(parse_target_id(b"{}").unwrap(), "");
         let go = "invalid JSON: invalid character 'j' looking for beginning of value";
-        assert_eq!(target_of(b"junk").unwrap_err().to_string(), go);
-        assert!(target_of(b"{\"id\"").unwrap_err().to_string().starts_with("invalid JSON: "));
-        assert!(target_of(br#"{"id":1}"#).is_err());
+        assert_eq!(parse_target_id(b"junk").unwrap_err().to_string(), go);
+        assert!(parse_target_id(b"{\"id\"").unwrap_err().to_string().starts_with("invalid JSON: "));
+        assert!(parse_target_id(br#"{"id":1}"#).is_err());
     }
 
     #[test]
-    fn a_replica_needs_a_sound_disk_and_the_change_capture_of_its_leader() {
-        let read = |answer| serde_json::from_value(answer).unwrap();
+    fn promotion_needs_a_healthy_disk_and_cdc_if_the_leader_has_it() {
+        let read = |response| serde_json::from_value(response).unwrap();
         let info = |trouble, cdc| read(json!({ "trouble": trouble, "cdc": cdc }));
         assert_eq!(promotion_blocker(&info(None, false), false), None);
         assert_eq!(promotion_blocker(&info(None, true), true), None);

@@ -52,7 +52,7 @@ pub(crate) struct ListedMember {
 
 /// The response to `/takeover` and `/rejoin`, the two steps of a manual failover.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct RecoveryAnswer {
+pub(crate) struct RecoveryResponse {
     pub(crate) id: String,
     /// The reason why the node would refuse the operation. If set, there is no `warning`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -50,7 +50,7 @@ pub(in crate::api) enum ProbeError {
 /// fewer of them.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct ProbeAnswer {
+pub(super) struct ProbeResponse {
     priority: Option<u64>,
     pages_healed: u64,
     lost_writes: Option<String>,
@@ -68,13 +68,13 @@ pub(super) struct ProbeAnswer {
     /// This field and `in_doubt` are only read here, because the `node` layer writes them into the
     /// response.
     #[serde(skip_serializing)]
-    member: Option<AnsweringMember>,
+    member: Option<RespondingMember>,
     #[serde(skip_serializing)]
     in_doubt: bool,
 }
 
 #[derive(Deserialize)]
-struct AnsweringMember {
+struct RespondingMember {
     id: String,
 }
 
@@ -95,7 +95,7 @@ pub(in crate::api) struct MemberProbe {
     /// The member's warning, while it holds writes that the rest of the cluster has lost.
     pub(in crate::api) lost_writes: Option<String>,
     /// Whether the member may have lost log entries, and therefore does not vote normally yet.
-    pub(in crate::api) is_in_doubt: bool,
+    pub(in crate::api) distrusts_log: bool,
 }
 
 impl Api {
@@ -104,7 +104,7 @@ impl Api {
         let (commit, applied) = self.node.progress();
         let no_space =
             || self.node.disk().is_short.then(|| "there is no room on its disk".to_owned());
-        json!(ProbeAnswer {
+        json!(ProbeResponse {
             priority: Some(self.node.priority().into()),
             pages_healed: self.node.pages_healed(),
             lost_writes: self.node.monitor().lost_writes(),
@@ -117,7 +117,7 @@ impl Api {
             quorlite_version: Some(VERSION.to_owned()),
             http: self.settings.http_address.clone(),
             https: self.settings.tls.is_some(),
-            ..ProbeAnswer::default()
+            ..ProbeResponse::default()
         })
     }
 
@@ -126,36 +126,36 @@ impl Api {
         &self,
         address: &str,
         name: &str,
-        question: &Value,
+        request: &Value,
         timeout: Duration,
     ) -> NodeCallResult {
-        self.remote.forwarder.ask(address, name, question, timeout, None)
+        self.remote.forwarder.ask(address, name, request, timeout, None)
     }
 
     /// Asks another node for its change events or its position in them.
     pub(crate) fn ask_cdc(
         &self,
         address: &str,
-        question: &Value,
+        request: &Value,
         timeout: Duration,
         credentials: Option<&str>,
     ) -> NodeCallResult {
-        self.remote.forwarder.ask(address, "cdc", question, timeout, credentials)
+        self.remote.forwarder.ask(address, "cdc", request, timeout, credentials)
     }
 
     /// Like [`Self::ask_within`], with a short timeout for a call that a node answers immediately.
-    pub(crate) fn ask(&self, address: &str, name: &str, question: &Value) -> NodeCallResult {
-        self.ask_within(address, name, question, ASK_MAX)
+    pub(crate) fn ask(&self, address: &str, name: &str, request: &Value) -> NodeCallResult {
+        self.ask_within(address, name, request, ASK_MAX)
     }
 
     /// Calls `backups` on another node.
     pub(in crate::api) fn ask_for_backups(
         &self,
         address: &str,
-        question: &Value,
+        request: &Value,
     ) -> Result<BackupsReport, NodeCallError> {
-        let answer = self.ask(address, "backups", question)?;
-        BackupsReport::deserialize(answer).map_err(|_| NodeCallError::Foreign)
+        let response = self.ask(address, "backups", request)?;
+        BackupsReport::deserialize(response).map_err(|_| NodeCallError::Foreign)
     }
 
     /// Calls `info` on another node.
@@ -163,9 +163,9 @@ impl Api {
         &self,
         address: &str,
         timeout: Duration,
-    ) -> Result<ProbeAnswer, NodeCallError> {
-        let answer = self.ask_within(address, "info", &json!({}), timeout)?;
-        ProbeAnswer::deserialize(answer).map_err(|_| NodeCallError::Foreign)
+    ) -> Result<ProbeResponse, NodeCallError> {
+        let response = self.ask_within(address, "info", &json!({}), timeout)?;
+        ProbeResponse::deserialize(response).map_err(|_| NodeCallError::Foreign)
     }
 
     /// Probes `members` within `timeout` and returns the results by id.
@@ -182,9 +182,9 @@ impl Api {
             return BTreeMap::from([ask(member)]);
         }
         thread::scope(|scope| {
-            let asked: Vec<_> =
+            let probes: Vec<_> =
                 members.iter().map(|member| scope.spawn(move || ask(member))).collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()).collect()
+            probes.into_iter().filter_map(|probe| probe.join().ok()).collect()
         })
     }
 
@@ -192,7 +192,7 @@ impl Api {
     fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> MemberProbe {
         let began = Instant::now();
         let (mut progress, mut priority, mut pages_healed) = (None, None, 0);
-        let (mut release, mut lost_writes, mut is_in_doubt) = (None, None, false);
+        let (mut release, mut lost_writes, mut distrusts_log) = (None, None, false);
         let version = if member.id == cluster.id {
             release = Some(VERSION.to_owned());
             stats::add(Stat::InfoRequestsLocal, 1);
@@ -200,23 +200,23 @@ impl Api {
             priority = Some(self.node.priority().into());
             pages_healed = self.node.pages_healed();
             lost_writes = self.node.monitor().lost_writes();
-            is_in_doubt = self.node.is_in_doubt();
+            distrusts_log = self.node.distrusts_log();
             Ok(RQLITE_VERSION.to_owned())
         } else {
-            let answer = self.ask_info(&member.raft_address, timeout);
-            answer.map_err(ProbeError::NoAnswer).and_then(|info| {
+            let response = self.ask_info(&member.raft_address, timeout);
+            response.map_err(ProbeError::NoAnswer).and_then(|info| {
                 let version = version(&info, &member.id)?;
                 progress = info.commit.zip(info.applied);
                 (release, priority) = (info.quorlite_version, info.priority);
                 (pages_healed, lost_writes) = (info.pages_healed, info.lost_writes);
-                is_in_doubt = info.in_doubt;
+                distrusts_log = info.in_doubt;
                 // A release that omits the `https` field has no TLS support.
                 let scheme = if info.https { "https" } else { "http" };
-                let mut known = os::lock(&self.schemes);
-                if known.len() >= SCHEMES_MAX {
-                    known.clear();
+                let mut cache = os::lock(&self.schemes);
+                if cache.len() >= SCHEMES_MAX {
+                    cache.clear();
                 }
-                known.insert(member.raft_address.clone(), (scheme, Instant::now()));
+                cache.insert(member.raft_address.clone(), (scheme, Instant::now()));
                 Ok(version)
             })
         };
@@ -228,28 +228,28 @@ impl Api {
             priority,
             pages_healed,
             lost_writes,
-            is_in_doubt,
+            distrusts_log,
         }
     }
 
     /// Returns a member's cached URL scheme, or this node's scheme if none is cached.
-    pub(in crate::api) fn scheme_of(&self, member: &Member, cluster: &Cluster) -> &'static str {
+    pub(in crate::api) fn member_scheme(&self, member: &Member, cluster: &Cluster) -> &'static str {
         if member.id == cluster.id {
             return self.scheme();
         }
-        let known = os::lock(&self.schemes).get(&member.raft_address).copied();
-        known.map_or(self.scheme(), |(scheme, _)| scheme)
+        let cached = os::lock(&self.schemes).get(&member.raft_address).copied();
+        cached.map_or(self.scheme(), |(scheme, _)| scheme)
     }
 
     /// Returns the leader's URL scheme, after a probe if the cached one is missing or expired.
-    pub(in crate::api) fn scheme_of_leader(&self) -> &'static str {
+    pub(in crate::api) fn leader_scheme(&self) -> &'static str {
         let cluster = self.node.cluster();
         let Some(leader) = cluster.leader() else { return self.scheme() };
-        let known = os::lock(&self.schemes).get(&leader.raft_address).copied();
-        if leader.id != cluster.id && known.is_none_or(|(_, at)| at.elapsed() >= SCHEME_AGE_MAX) {
+        let cached = os::lock(&self.schemes).get(&leader.raft_address).copied();
+        if leader.id != cluster.id && cached.is_none_or(|(_, at)| at.elapsed() >= SCHEME_AGE_MAX) {
             drop(self.ask_member(leader, &cluster, ASK_MAX));
         }
-        self.scheme_of(leader, &cluster)
+        self.member_scheme(leader, &cluster)
     }
 
     /// Checks that the leader is reachable. Returns `None` if there is no leader.
@@ -265,7 +265,7 @@ impl Api {
 }
 
 /// Returns the version in a probe response. Fails if a node other than `id` responded.
-fn version(info: &ProbeAnswer, id: &str) -> Result<String, ProbeError> {
+fn version(info: &ProbeResponse, id: &str) -> Result<String, ProbeError> {
     match &info.member {
         Some(other) if other.id != id => Err(ProbeError::OtherNode(other.id.clone())),
         Some(_) | None => Ok(info.version.clone()),
@@ -277,8 +277,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_reached_when_it_is_the_one_that_answers() {
-        let read = |answer: Value| ProbeAnswer::deserialize(answer).unwrap();
+    fn probe_fails_if_a_different_node_responds() {
+        let read = |response: Value| ProbeResponse::deserialize(response).unwrap();
         let info = read(json!({ "member": { "id": "2" }, "version": "10" }));
         assert_eq!(version(&info, "2").as_deref(), Ok("10"));
         assert_eq!(version(&info, "3").unwrap_err().to_string(), "node 2 answers there");

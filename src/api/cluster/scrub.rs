@@ -14,7 +14,7 @@ use super::messages::{
     LastScrub, PageOffer, PageOutcome, ScrubComparison, ScrubFinding, ScrubState, SkippedTable,
 };
 use crate::api::call::{RouteCall, RouteResult};
-use crate::api::encode::dates::moment;
+use crate::api::encode::dates::format_time;
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
@@ -28,13 +28,13 @@ use crate::node::{Comparison, DigestError, ScrubReport};
 const OFFER_BYTES_MAX: u64 = 96 << 10;
 
 pub(in crate::api) fn scrub(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    call.node.scrub(call.has(QueryFlag::Wait)).map_err(|why| reply::text(409, &why))?;
-    Ok(answer(call))
+    call.node.scrub(call.has(QueryFlag::Wait)).map_err(|error| reply::text(409, &error))?;
+    Ok(status_reply(call))
 }
 
 pub(in crate::api) fn repair(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    call.node.repair(call.has(QueryFlag::Wait)).map_err(|why| reply::text(409, &why))?;
-    Ok(answer(call))
+    call.node.repair(call.has(QueryFlag::Wait)).map_err(|error| reply::text(409, &error))?;
+    Ok(status_reply(call))
 }
 
 /// Repairs one page with bytes that the client has taken from a backup.
@@ -42,13 +42,13 @@ pub(in crate::api) fn offer_page(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = body::read_up_to(call.request, OFFER_BYTES_MAX, "", |_| Ok(()))?;
     let offer = serde_json::from_slice::<PageOffer>(&body).ok();
     let offer = offer.and_then(|offer| Some((offer.page, STANDARD.decode(offer.bytes).ok()?)));
-    let needed = "the body must have a number as page, and its bytes in base64";
-    let (page, bytes) = offer.ok_or_else(|| reply::text(400, needed))?;
+    let usage = "the body must have a number as page, and its bytes in base64";
+    let (page, bytes) = offer.ok_or_else(|| reply::text(400, usage))?;
     let healed = call.node.readers().offer_page(page, &bytes, "a client");
     Ok(call.served(call.json(&json!(PageOutcome { healed }))))
 }
 
-fn answer(call: &RouteCall<'_, '_>) -> Reply {
+fn status_reply(call: &RouteCall<'_, '_>) -> Reply {
     let status = if call.has(QueryFlag::Wait) { 200 } else { 202 };
     call.served(Reply { status, ..call.json(&describe(call.api)) })
 }
@@ -78,9 +78,10 @@ pub(in crate::api) fn describe(api: &Api) -> Value {
 
 fn describe_report(report: ScrubReport) -> LastScrub {
     let finding = |Finding { page, table, what }| ScrubFinding { page, table, what };
-    let skipped = report.skipped.into_iter().map(|(table, why)| SkippedTable { table, why });
+    let skipped =
+        report.skipped.into_iter().map(|(table, reason)| SkippedTable { table, why: reason });
     LastScrub {
-        ended: moment(report.ended),
+        ended: format_time(report.ended),
         took: duration::print(report.took),
         pages: report.pages,
         bytes: report.bytes,
@@ -91,27 +92,27 @@ fn describe_report(report: ScrubReport) -> LastScrub {
 }
 
 fn describe_comparison(comparison: Comparison) -> ScrubComparison {
-    let (result, with, nodes, index, why) = match comparison {
+    let (result, with, nodes, index, reason) = match comparison {
         Comparison::Alone => ("alone", None, None, None, None),
         Comparison::Same { with, index } => ("same", Some(with), None, Some(index), None),
         Comparison::Differ { nodes, index } => ("differ", None, Some(nodes), Some(index), None),
         Comparison::Split { nodes, index } => ("split", None, Some(nodes), Some(index), None),
-        Comparison::Unknown(why) => ("unknown", None, None, None, Some(why)),
+        Comparison::Unknown(reason) => ("unknown", None, None, None, Some(reason)),
     };
-    ScrubComparison { result: result.to_owned(), with, nodes, index, why }
+    ScrubComparison { result: result.to_owned(), with, nodes, index, why: reason }
 }
 
 /// Returns the digest at the requested index or a later one.
 pub(in crate::api) fn digest(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let digest = call.node.digest(call.params.index, call.params.timeout());
     let digest = digest.map_err(|error| digest_failure(error, call.params.index))?;
-    let answer = json!({
+    let response = json!({
         "index": digest.id.index,
         "term": digest.id.term,
         "digest": digest.sha256,
         "bytes": digest.bytes,
     });
-    Ok(call.served(call.json(&answer)))
+    Ok(call.served(call.json(&response)))
 }
 
 fn digest_failure(error: DigestError, index: u64) -> ApiError {

@@ -79,19 +79,19 @@ pub(super) fn console(call: &mut RouteCall<'_, '_>) -> RouteResult {
         // A relative address keeps the path prefix of a proxy.
         return Ok(reply::redirect(301, "console/".to_owned()));
     }
-    let found = call.request.path.strip_prefix("/console/").and_then(|name| match name {
+    let response = call.request.path.strip_prefix("/console/").and_then(|name| match name {
         "" => file("index.html", call.request),
         "session" => Some(session(call)),
         "sign-in" => Some(sign_in(call)),
         name => file(name, call.request),
     });
-    let mut reply = found.ok_or_else(|| reply::text(404, "404 page not found"))?;
+    let mut reply = response.ok_or_else(|| reply::text(404, "404 page not found"))?;
     reply.headers.extend(HEADERS.map(|(name, value)| (name, value.into())));
     Ok(reply)
 }
 
 fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
-    let text = FILES.iter().find(|(known, _)| *known == name)?.1.unpack();
+    let text = FILES.iter().find(|(file_name, _)| *file_name == name)?.1.unpack();
     let content_type = match name.rsplit_once('.')?.1 {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
@@ -99,8 +99,8 @@ fn file(name: &str, request: &Request<'_>) -> Option<Reply> {
         _ => "text/javascript; charset=utf-8",
     };
     let tag = format!("\"{:x}-{:x}\"", text.len(), crc32c::crc32c(text.as_bytes()));
-    let is_known = conditions::is_known(request, &tag);
-    let reply = if is_known { reply::empty(304) } else { reply::bytes(text.into_bytes()) };
+    let is_cached = conditions::is_cached_by_client(request, &tag);
+    let reply = if is_cached { reply::empty(304) } else { reply::bytes(text.into_bytes()) };
     Some(reply.with("Content-Type", content_type).with("ETag", tag))
 }
 
@@ -116,7 +116,7 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
     let may = |needed: Needed<'_>| {
         users.is_none_or(|users| users.check(&caller, address, needed) == Verdict::Allowed)
     };
-    let granted = Permission::ALL.into_iter().filter(|&one| may(Needed::All(&[one])));
+    let granted = Permission::ALL.into_iter().filter(|&permission| may(Needed::All(&[permission])));
     let granted = granted.map(Permission::name).chain(may(SETTINGS).then_some(SETTINGS_NAME));
     let granted = granted.chain(may(KILL).then_some("kill"));
     let user = match &caller {
@@ -138,8 +138,10 @@ fn session(call: &RouteCall<'_, '_>) -> Reply {
 /// Makes the browser prompt for a password, even if anonymous users may use the console.
 fn sign_in(call: &RouteCall<'_, '_>) -> Reply {
     let caller = Credentials::read(call.request.headers_named("Authorization"));
-    let verdict = call.api.users().map(|it| it.identify(&caller, call.request.peer.ip()));
-    verdict.and_then(|it| dispatch::enforce(&it).err()).unwrap_or_else(|| reply::empty(204))
+    let verdict = call.api.users().map(|users| users.identify(&caller, call.request.peer.ip()));
+    verdict
+        .and_then(|verdict| dispatch::enforce(&verdict).err())
+        .unwrap_or_else(|| reply::empty(204))
 }
 
 #[cfg(test)]

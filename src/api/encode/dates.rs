@@ -80,7 +80,7 @@ fn number(text: &str) -> Option<u32> {
 }
 
 /// Formats a time since the Unix epoch as RFC 3339.
-pub(in crate::api) fn moment(since_1970: Duration) -> String {
+pub(in crate::api) fn format_time(since_1970: Duration) -> String {
     let nanoseconds = i128::try_from(since_1970.as_nanos()).unwrap_or(i128::MAX);
     utc::rfc3339(nanoseconds).unwrap_or_default()
 }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_that_is_a_date_is_rendered_anew() {
+    fn date_text_is_converted_to_rfc_3339() {
         for (text, expected) in [
             ("2020-01-02", "2020-01-02T00:00:00Z"),
             ("2020-01-02Z", "2020-01-02T00:00:00Z"),

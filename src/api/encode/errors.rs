@@ -4,7 +4,7 @@
 //! rqlite clients check the HTTP status, the top-level `error` and the `error` of each result. This
 //! module never produces the last kind, because an SQL error is an ordinary outcome of a statement.
 
-use super::reply::{NOT_DONE, status_of};
+use super::reply::{NOT_DONE, status_for};
 use crate::db::running;
 use crate::memory::MemoryShortage;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError, SessionError};
@@ -42,13 +42,13 @@ const STOPPING: &str = "node is stopping";
 impl ApiError {
     /// Returns the status and the message for an error that occurs after a read has begun. `fails`
     /// is the query parameter `fail`, which requests an error status instead of 200.
-    pub(super) fn of_running_read(self, fails: bool) -> (u16, String) {
+    pub(super) fn into_read_failure(self, fails: bool) -> (u16, String) {
         match self {
             Self::InResults(error) | Self::Unknown(error) => {
                 (if fails { NOT_DONE } else { 200 }, error)
             }
             Self::NotDone(error) => (NOT_DONE, error),
-            Self::NotDoneBecause(code, error) => (status_of(code), error),
+            Self::NotDoneBecause(code, error) => (status_for(code), error),
             Self::MemoryLimit(error) => (413, error),
             Self::Text(status, error) => (status, error),
             Self::NotLeader | Self::Busy(_) | Self::NoSpace(_) | Self::TooOld(..) => {
@@ -58,11 +58,11 @@ impl ApiError {
     }
 
     /// Builds the error for a request that was not executed, with its error code if it has one.
-    fn not_done(code: Option<ErrorCode>, why: String) -> Self {
+    fn not_done(code: Option<ErrorCode>, message: String) -> Self {
         match code {
-            Some(ErrorCode::MemoryLimit) => Self::MemoryLimit(why),
-            Some(code) => Self::NotDoneBecause(code, why),
-            None => Self::NotDone(why),
+            Some(ErrorCode::MemoryLimit) => Self::MemoryLimit(message),
+            Some(code) => Self::NotDoneBecause(code, message),
+            None => Self::NotDone(message),
         }
     }
 }
@@ -70,7 +70,7 @@ impl ApiError {
 impl From<SessionError> for ApiError {
     fn from(error: SessionError) -> Self {
         match error {
-            SessionError::Memory(short) => short.into(),
+            SessionError::Memory(shortage) => shortage.into(),
             SessionError::Read(error) => error.into(),
             SessionError::Write(error) => error.into(),
         }
@@ -78,8 +78,8 @@ impl From<SessionError> for ApiError {
 }
 
 impl From<MemoryShortage> for ApiError {
-    fn from(short: MemoryShortage) -> Self {
-        Self::not_done(Some(short.code()), short.to_string())
+    fn from(shortage: MemoryShortage) -> Self {
+        Self::not_done(Some(shortage.code()), shortage.to_string())
     }
 }
 
@@ -97,8 +97,8 @@ impl From<ReadError> for ApiError {
                     .to_owned(),
             ),
             ReadError::ClientGone => Self::InResults("client has gone".to_owned()),
-            ReadError::Busy(why) => Self::Busy(why),
-            ReadError::Unavailable(why) => Self::not_done(code, why),
+            ReadError::Busy(message) => Self::Busy(message),
+            ReadError::Unavailable(message) => Self::not_done(code, message),
             ReadError::Stopped => Self::Text(503, STOPPING.to_owned()),
         }
     }
@@ -109,10 +109,10 @@ impl From<ProposeError> for ApiError {
         let code = error.code();
         match error {
             ProposeError::NotLeader => Self::NotLeader,
-            ProposeError::OutcomeUnknown(why) => Self::Unknown(why),
-            ProposeError::Refused(why) => Self::not_done(code, why),
-            ProposeError::NoRoom(why) => Self::NoSpace(why),
-            ProposeError::NotReady(why) => Self::Text(503, why),
+            ProposeError::OutcomeUnknown(message) => Self::Unknown(message),
+            ProposeError::Refused(message) => Self::not_done(code, message),
+            ProposeError::NoRoom(message) => Self::NoSpace(message),
+            ProposeError::NotReady(message) => Self::Text(503, message),
             ProposeError::Stopped => Self::Text(503, STOPPING.to_owned()),
         }
     }
@@ -122,14 +122,16 @@ impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
         let code = error.code();
         match error {
-            BackupError::Busy(why) => Self::Busy(why),
-            BackupError::NoSpace(why) => Self::Text(507, why),
-            BackupError::Failed(why)
+            BackupError::Busy(message) => Self::Busy(message),
+            BackupError::NoSpace(message) => Self::Text(507, message),
+            BackupError::Failed(message)
                 if matches!(code, Some(ErrorCode::MemoryLimit | ErrorCode::MemoryBusy)) =>
             {
-                Self::not_done(code, why)
+                Self::not_done(code, message)
             }
-            BackupError::Damaged(why) | BackupError::Failed(why) => Self::Text(500, why),
+            BackupError::Damaged(message) | BackupError::Failed(message) => {
+                Self::Text(500, message)
+            }
         }
     }
 }
@@ -137,9 +139,9 @@ impl From<BackupError> for ApiError {
 impl From<LoadError> for ApiError {
     fn from(error: LoadError) -> Self {
         match error {
-            LoadError::Upload(why) | LoadError::BadFile(why) => Self::Text(400, why),
-            LoadError::NoSpace(why) => Self::Text(507, why),
-            LoadError::Failed(why) => Self::Text(500, why),
+            LoadError::Upload(message) | LoadError::BadFile(message) => Self::Text(400, message),
+            LoadError::NoSpace(message) => Self::Text(507, message),
+            LoadError::Failed(message) => Self::Text(500, message),
             LoadError::Propose(error) => error.into(),
         }
     }
@@ -149,7 +151,9 @@ impl From<MemberError> for ApiError {
     fn from(error: MemberError) -> Self {
         match error {
             MemberError::NotLeader => Self::NotLeader,
-            MemberError::Refused(why) | MemberError::Unknown(why) => Self::Text(500, why),
+            MemberError::Refused(message) | MemberError::Unknown(message) => {
+                Self::Text(500, message)
+            }
         }
     }
 }
@@ -159,35 +163,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_maybe_is_told_in_the_nodes_own_words() {
-        let why = || "leadership lost: the write may yet be applied".to_owned();
-        let write = ApiError::from(ProposeError::OutcomeUnknown(why()));
-        assert_eq!(write, ApiError::Unknown(why()));
-        let load = ApiError::from(LoadError::Propose(ProposeError::OutcomeUnknown(why())));
-        assert_eq!(load, ApiError::Unknown(why()));
+    fn unknown_outcome_keeps_the_message_of_the_node() {
+        let message = || "leadership lost: the write may yet be applied".to_owned();
+        let write = ApiError::from(ProposeError::OutcomeUnknown(message()));
+        assert_eq!(write, ApiError::Unknown(message()));
+        let load = ApiError::from(LoadError::Propose(ProposeError::OutcomeUnknown(message())));
+        assert_eq!(load, ApiError::Unknown(message()));
         let elsewhere = ApiError::from(LoadError::Propose(ProposeError::NotLeader));
         assert_eq!(elsewhere, ApiError::NotLeader);
         assert_eq!(ApiError::from(ReadError::Stale), ApiError::InResults("stale read".to_owned()));
     }
 
     #[test]
-    fn a_shortage_of_memory_keeps_its_code_in_the_released_errors() {
-        for short in [MemoryShortage::ExceedsLimit, MemoryShortage::Busy] {
-            let expected = ApiError::from(short);
-            assert_eq!(ApiError::from(ProposeError::Refused(short.to_string())), expected);
-            assert_eq!(ApiError::from(ReadError::Unavailable(short.to_string())), expected);
-            assert_eq!(ApiError::from(BackupError::Failed(short.to_string())), expected);
+    fn memory_shortage_keeps_its_code_through_public_error_types() {
+        for shortage in [MemoryShortage::ExceedsLimit, MemoryShortage::Busy] {
+            let expected = ApiError::from(shortage);
+            assert_eq!(ApiError::from(ProposeError::Refused(shortage.to_string())), expected);
+            assert_eq!(ApiError::from(ReadError::Unavailable(shortage.to_string())), expected);
+            assert_eq!(ApiError::from(BackupError::Failed(shortage.to_string())), expected);
         }
-        assert_eq!(ApiError::from(MemoryShortage::ExceedsLimit).of_running_read(false).0, 413);
-        assert_eq!(ApiError::from(MemoryShortage::Busy).of_running_read(false).0, NOT_DONE);
+        assert_eq!(ApiError::from(MemoryShortage::ExceedsLimit).into_read_failure(false).0, 413);
+        assert_eq!(ApiError::from(MemoryShortage::Busy).into_read_failure(false).0, NOT_DONE);
     }
 
     #[test]
-    fn what_was_certainly_not_done_has_a_status_that_says_so() {
-        let why = || "leadership is being handed over; try again".to_owned();
-        assert_eq!(ApiError::from(ProposeError::Refused(why())), ApiError::NotDone(why()));
-        assert_eq!(ApiError::from(ReadError::Unavailable(why())), ApiError::NotDone(why()));
-        let load = LoadError::Propose(ProposeError::Refused(why()));
-        assert_eq!(ApiError::from(load), ApiError::NotDone(why()));
+    fn refused_requests_are_reported_as_not_done() {
+        let message = || "leadership is being handed over; try again".to_owned();
+        assert_eq!(ApiError::from(ProposeError::Refused(message())), ApiError::NotDone(message()));
+        assert_eq!(ApiError::from(ReadError::Unavailable(message())), ApiError::NotDone(message()));
+        let load = LoadError::Propose(ProposeError::Refused(message()));
+        assert_eq!(ApiError::from(load), ApiError::NotDone(message()));
     }
 }

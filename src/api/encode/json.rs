@@ -21,10 +21,10 @@ pub(in crate::api) fn push_string(out: &mut Vec<u8>, text: &str) {
 
 pub(in crate::api) fn push_escaped(out: &mut Vec<u8>, text: &str) {
     let mut rest = text.as_bytes();
-    while let Some(place) = rest.iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)]) {
-        out.extend_from_slice(&rest[..place]);
-        let byte = rest[place];
-        rest = &rest[place + 1..];
+    while let Some(position) = rest.iter().position(|byte| MAY_NEED_ESCAPE[usize::from(*byte)]) {
+        out.extend_from_slice(&rest[..position]);
+        let byte = rest[position];
+        rest = &rest[position + 1..];
         match byte {
             b'"' | b'\\' => out.extend([b'\\', byte]),
             b'\n' => out.extend(b"\\n"),
@@ -130,8 +130,8 @@ pub(in crate::api) fn push_array<T>(
     mut push: impl FnMut(&mut Vec<u8>, T),
 ) {
     out.push(b'[');
-    for (place, item) in items.into_iter().enumerate() {
-        if place > 0 {
+    for (position, item) in items.into_iter().enumerate() {
+        if position > 0 {
             out.push(b',');
         }
         push(out, item);
@@ -272,10 +272,10 @@ mod tests {
         let expected = "{\n    \"a\": [\n        1,\n        {\n            \"b\": \"x,\\\"{}\"\n        \
                         }\n    ],\n    \"c\": {},\n    \"d\": []\n}";
         assert_eq!(String::from_utf8(indent(compact)).unwrap(), expected);
-        let (mut indenter, mut pieces) = (Indenter::default(), Vec::new());
-        for piece in compact.chunks(1) {
-            indenter.feed(piece, &mut pieces);
+        let (mut indenter, mut chunked) = (Indenter::default(), Vec::new());
+        for chunk in compact.chunks(1) {
+            indenter.feed(chunk, &mut chunked);
         }
-        assert_eq!(pieces, indent(compact));
+        assert_eq!(chunked, indent(compact));
     }
 }

@@ -8,7 +8,7 @@ use super::json::{push_array, push_escaped, push_unsigned};
 
 /// The number of input bytes in one chunk. It is a multiple of three, so that base64 adds no
 /// padding between chunks.
-pub(in crate::api) const BYTES: usize = 12 << 10;
+pub(in crate::api) const CHUNK_BYTES: usize = 12 << 10;
 
 /// A callback that runs between chunks, and may send and empty the output buffer.
 pub(in crate::api) type Spill<'s> = &'s mut dyn FnMut(&mut Vec<u8>);
@@ -28,8 +28,8 @@ pub(in crate::api) fn push_text(out: &mut Vec<u8>, bytes: &[u8], spill: Spill<'_
 
 fn push_valid(out: &mut Vec<u8>, mut text: &str, spill: Spill<'_>) {
     while !text.is_empty() {
-        let (piece, rest) = text.split_at(text.floor_char_boundary(BYTES));
-        push_escaped(out, piece);
+        let (chunk, rest) = text.split_at(text.floor_char_boundary(CHUNK_BYTES));
+        push_escaped(out, chunk);
         spill(out);
         text = rest;
     }
@@ -39,9 +39,9 @@ fn push_valid(out: &mut Vec<u8>, mut text: &str, spill: Spill<'_>) {
 pub(in crate::api) fn push_base64(out: &mut Vec<u8>, bytes: &[u8], spill: Spill<'_>) {
     out.push(b'"');
     let mut encoded = String::new();
-    for piece in bytes.chunks(BYTES) {
+    for chunk in bytes.chunks(CHUNK_BYTES) {
         encoded.clear();
-        STANDARD.encode_string(piece, &mut encoded);
+        STANDARD.encode_string(chunk, &mut encoded);
         out.extend_from_slice(encoded.as_bytes());
         spill(out);
     }
@@ -62,11 +62,11 @@ mod tests {
     use crate::api::encode::json;
 
     #[test]
-    fn the_pieces_are_the_whole() {
+    fn chunked_output_equals_unchunked_output() {
         let spilled = |push: fn(&mut Vec<u8>, &[u8], Spill<'_>), bytes: &[u8]| {
             let (mut out, mut sent) = (Vec::new(), Vec::new());
             push(&mut out, bytes, &mut |out| {
-                assert!(out.len() <= 6 * BYTES + 1);
+                assert!(out.len() <= 6 * CHUNK_BYTES + 1);
                 sent.append(out);
             });
             [sent, out].concat()

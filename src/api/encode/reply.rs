@@ -21,10 +21,10 @@ pub(in crate::api) const SQL_FAILED: u16 = 400;
 pub(in crate::api) const NOT_DONE: u16 = 503;
 
 /// Initial capacity of the header list, enough for most responses.
-const HEADERS: usize = 8;
+const HEADERS_CAPACITY: usize = 8;
 
 /// Header with the number of local log entries that the response does not reflect.
-const HEADER: &str = "X-QUORLITE-UNAPPLIED";
+const UNAPPLIED_HEADER: &str = "X-QUORLITE-UNAPPLIED";
 
 /// The value of a header.
 type HeaderText = Cow<'static, str>;
@@ -46,33 +46,33 @@ impl Reply {
 }
 
 pub(in crate::api) fn empty(status: u16) -> Reply {
-    Reply { status, headers: Vec::with_capacity(HEADERS), content: Content::Empty }
+    Reply { status, headers: Vec::with_capacity(HEADERS_CAPACITY), content: Content::Empty }
 }
 
 /// A plain-text error response.
-pub(in crate::api) fn text(status: u16, sentence: &str) -> Reply {
-    let reply = Reply { status, ..bytes(format!("{sentence}\n").into_bytes()) };
+pub(in crate::api) fn text(status: u16, message: &str) -> Reply {
+    let reply = Reply { status, ..bytes(format!("{message}\n").into_bytes()) };
     reply.with("Content-Type", PLAIN).with("X-Content-Type-Options", "nosniff")
 }
 
 /// A 503 response that asks the client to retry in one second.
-pub(in crate::api) fn busy(sentence: &str) -> Reply {
-    text(503, sentence).with("Retry-After", "1")
+pub(in crate::api) fn busy(message: &str) -> Reply {
+    text(503, message).with("Retry-After", "1")
 }
 
 /// Returns the status for a request that was not executed. A killed request gets 409, so that no
 /// client retries it.
-pub(in crate::api) fn status_of(code: ErrorCode) -> u16 {
+pub(in crate::api) fn status_for(code: ErrorCode) -> u16 {
     if code == ErrorCode::Killed { 409 } else { NOT_DONE }
 }
 
-pub(in crate::api) fn killed(sentence: &str) -> Reply {
-    text(status_of(ErrorCode::Killed), sentence).with_code(ErrorCode::Killed)
+pub(in crate::api) fn killed(message: &str) -> Reply {
+    text(status_for(ErrorCode::Killed), message).with_code(ErrorCode::Killed)
 }
 
 /// A 429 response for an address that sent too many wrong passwords.
-pub(in crate::api) fn throttled(rest: Duration) -> Reply {
-    text(429, crate::auth::CLOSED).with("Retry-After", (rest.as_secs() + 1).to_string())
+pub(in crate::api) fn throttled(remaining: Duration) -> Reply {
+    text(429, crate::auth::CLOSED).with("Retry-After", (remaining.as_secs() + 1).to_string())
 }
 
 /// A 200 response. The route supplies the content type.
@@ -113,5 +113,5 @@ pub(in crate::api) fn holding(reply: Reply, permit: impl Send + 'static) -> Repl
 /// leader may not know whether its last entries are committed, but still serves reads at level
 /// `none`.
 pub(in crate::api) fn with_unapplied(reply: Reply, unapplied: u64) -> Reply {
-    if unapplied > 0 { reply.with(HEADER, unapplied.to_string()) } else { reply }
+    if unapplied > 0 { reply.with(UNAPPLIED_HEADER, unapplied.to_string()) } else { reply }
 }

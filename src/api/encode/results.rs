@@ -87,7 +87,7 @@ impl ResultOptions {
     }
 
     /// Adds the content type if the output format is not JSON, which is the route's default.
-    pub(in crate::api) fn labelled(self, mut reply: Reply) -> Reply {
+    pub(in crate::api) fn with_content_type(self, mut reply: Reply) -> Reply {
         reply.headers.extend(self.text.map(|text| ("Content-Type", text.content_type().into())));
         reply
     }
@@ -237,7 +237,7 @@ pub(in crate::api) fn push_outcome<R>(
 fn push_code(out: &mut Vec<u8>, code: &str, error: &str) {
     out.extend(b"\"code\":");
     push_string(out, code);
-    if let Some(cause) = SqlCause::of(Some(code), error) {
+    if let Some(cause) = SqlCause::classify(Some(code), error) {
         out.extend(b",\"cause\":");
         push_string(out, cause.name());
     }
@@ -346,7 +346,7 @@ mod tests {
         StatementResult::Rows(Rows { columns: owned(columns), declared: owned(declared), values })
     }
 
-    fn words(text: &str) -> Value {
+    fn text_value(text: &str) -> Value {
         Value::Text(text.to_owned())
     }
 
@@ -376,7 +376,7 @@ mod tests {
 
     #[test]
     fn rows_are_arrays_or_objects() {
-        let values = || vec![Value::Integer(1), words("a"), Value::Integer(2), Value::Null];
+        let values = || vec![Value::Integer(1), text_value("a"), Value::Integer(2), Value::Null];
         let table = || rows(&["id", "b"], &["integer", ""], values());
         let expected =
             r#"{"columns":["id","b"],"types":["integer","text"],"values":[[1,"a"],[2,null]]}"#;
@@ -399,15 +399,15 @@ mod tests {
         for (declared, value, kind, expected) in [
             ("boolean", Value::Integer(2), "boolean", "true"),
             ("boolean", Value::Integer(-1), "boolean", "false"),
-            ("boolean", words("yes"), "boolean", "\"yes\""),
+            ("boolean", text_value("yes"), "boolean", "\"yes\""),
             ("boolean", Value::Null, "boolean", "null"),
-            ("datetime", words("2020-01-02 03:04:05"), "datetime", "\"2020-01-02T03:04:05Z\""),
-            ("date", words("soon"), "date", "\"soon\""),
+            ("datetime", text_value("2020-01-02 03:04:05"), "datetime", "\"2020-01-02T03:04:05Z\""),
+            ("date", text_value("soon"), "date", "\"soon\""),
             ("timestamp", Value::Integer(0), "timestamp", "\"1970-01-01T00:00:00Z\""),
             ("timestamp", Value::Real(1.5), "timestamp", "1.5"),
             (
                 "timestamp with time zone",
-                words("2020-01-02"),
+                text_value("2020-01-02"),
                 "timestamp with time zone",
                 "\"2020-01-02\"",
             ),

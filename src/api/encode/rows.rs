@@ -32,7 +32,7 @@ use crate::node::{ReadError, Reading};
 pub(in crate::api) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// The number of bytes that are indented at a time, because indenting can expand them tenfold.
-const INDENTED_AT_ONCE: usize = 8 * 1024;
+const INDENT_CHUNK_BYTES: usize = 8 * 1024;
 
 /// Initial buffer size, enough for most responses.
 const CAPACITY: usize = 512;
@@ -67,7 +67,9 @@ impl QueryResponder {
         count: impl FnOnce(OutcomeCounts),
     ) -> io::Result<Vec<u8>> {
         let Self { reading, statements, form, started, shows_index, work: _work } = self;
-        running::with_current(|it| it.facts().sql = WorkSql::Queries(Arc::downgrade(&statements)));
+        running::with_current(|work| {
+            work.facts().sql = WorkSql::Queries(Arc::downgrade(&statements))
+        });
         let raft_index = if shows_index { reading.index } else { 0 };
         let run = |receiver: &mut dyn Receiver| match tag {
             Some(tag) => reading.run(&statements, &mut EtagReceiver(tag, receiver)),
@@ -75,16 +77,16 @@ impl QueryResponder {
         };
         if let Some(text) = form.text {
             let mut text_encoder = TextEncoder::new(outlet, text, form);
-            let ran = run(&mut text_encoder);
+            let result = run(&mut text_encoder);
             count(text_encoder.counted);
-            return text_encoder.finish(ran);
+            return text_encoder.finish(result);
         }
         let mut encoder = JsonEncoder::new(outlet, form);
-        let ran = run(&mut encoder);
+        let result = run(&mut encoder);
         count(encoder.counted);
         let seconds = started.elapsed().as_secs_f64();
         let envelope = ResponseEnvelope { seconds, raft_index, ..ResponseEnvelope::default() };
-        match ran {
+        match result {
             Ok(()) => encoder.finish(envelope),
             Err(error) => encoder.fail(error),
         }
@@ -92,7 +94,7 @@ impl QueryResponder {
 }
 
 /// Streams the results of a write, which are already in memory, like [`QueryResponder::run`].
-pub(in crate::api) fn send_held(
+pub(in crate::api) fn send_buffered(
     outlet: &mut Outlet<'_>,
     outcomes: Vec<Outcome>,
     envelope: ResponseEnvelope<'_>,
@@ -132,10 +134,10 @@ struct JsonEncoder<'o> {
     /// The client is gone, or sending was abandoned.
     is_lost: bool,
     /// Whether the HTTP status reports a failure.
-    is_marked: bool,
+    has_error_status: bool,
     /// An error that should have been reported in the HTTP status, but occurred after the status
     /// was sent.
-    late: Option<String>,
+    late_error: Option<String>,
     counted: OutcomeCounts,
 }
 
@@ -153,17 +155,17 @@ impl<'o> JsonEncoder<'o> {
             table: None,
             code: None,
             is_lost: false,
-            is_marked: false,
-            late: None,
+            has_error_status: false,
+            late_error: None,
             counted: OutcomeCounts::default(),
         }
     }
 
-    fn note_failure(&mut self, status: u16, error: &str) {
+    fn record_failure(&mut self, status: u16, error: &str) {
         self.outlet.set_status(status);
-        self.is_marked |= !self.outlet.has_begun();
-        if self.form.fails && !self.is_marked {
-            self.late.get_or_insert_with(|| error.to_owned());
+        self.has_error_status |= !self.outlet.has_begun();
+        if self.form.fails && !self.has_error_status {
+            self.late_error.get_or_insert_with(|| error.to_owned());
         }
     }
 
@@ -180,7 +182,7 @@ impl<'o> JsonEncoder<'o> {
     }
 
     fn finish(mut self, envelope: ResponseEnvelope<'_>) -> io::Result<Vec<u8>> {
-        if let Some(error) = self.late {
+        if let Some(error) = self.late_error {
             return Err(io::Error::other(error));
         }
         self.buffer.push(b']');
@@ -197,8 +199,8 @@ impl<'o> JsonEncoder<'o> {
         if self.is_lost {
             return Err(ErrorKind::ConnectionAborted.into());
         }
-        let (status, error) = ApiError::from(error).of_running_read(self.form.fails);
-        self.note_failure(status, &error);
+        let (status, error) = ApiError::from(error).into_read_failure(self.form.fails);
+        self.record_failure(status, &error);
         let envelope = ResponseEnvelope { error: Some(&error), ..ResponseEnvelope::default() };
         if !self.outlet.has_begun() {
             return Ok(results::encode(&[], envelope, self.form));
@@ -217,9 +219,9 @@ impl<'o> JsonEncoder<'o> {
     fn send_part(&mut self, part: &mut Vec<u8>, is_wanted: &dyn Fn() -> bool) {
         if self.form.pretty {
             let mut indented = Vec::new();
-            for piece in part.chunks(INDENTED_AT_ONCE) {
+            for chunk in part.chunks(INDENT_CHUNK_BYTES) {
                 indented.clear();
-                self.indenter.feed(piece, &mut indented);
+                self.indenter.feed(chunk, &mut indented);
                 self.is_lost = self.is_lost || self.outlet.send(&indented, is_wanted).is_err();
             }
         } else {
@@ -268,7 +270,7 @@ impl Receiver for JsonEncoder<'_> {
         if let StatementResult::Failed(error) = &outcome.result {
             self.counted.failures += 1;
             if self.form.fails {
-                self.note_failure(SQL_FAILED, error);
+                self.record_failure(SQL_FAILED, error);
             }
             // The error replaces the rows, unless some were already sent.
             if let Some(start) = self.statement_at {

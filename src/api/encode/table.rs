@@ -36,10 +36,10 @@ impl ResultSetEncoder {
         let columns = columns.names.into_iter().zip(columns.declared);
         let column = |(name, declared): (String, String)| {
             let key = if form.associative { key(&name) } else { Vec::new() };
-            let rendering = match rendering_of(&declared) {
+            let rendering = match rendering_for(&declared) {
                 _ if form.lossless => Rendering::Lossless,
                 _ if form.exact => Rendering::Exact,
-                Rendering::Boolean | Rendering::Moment if form.stored => Rendering::Plain,
+                Rendering::Boolean | Rendering::DateTime if form.stored => Rendering::Plain,
                 other => other,
             };
             OutputColumn { key, name, rendering, declared, blob_array: form.blob_array }
@@ -154,7 +154,7 @@ enum Rendering {
     /// `boolean`: an integer is true when it is above 0.
     Boolean,
     /// `date`, `datetime`, `timestamp`: text and integers as RFC 3339.
-    Moment,
+    DateTime,
     /// All others and expressions: a blob is base64 (or an array of numbers).
     Plain,
     /// Like `Plain`, but a real never looks like an integer.
@@ -168,10 +168,10 @@ enum Rendering {
 const TEXT_PREFIXES: &[&str] =
     &["varchar", "varying character", "nchar", "native character", "nvarchar", "clob"];
 
-fn rendering_of(declared: &str) -> Rendering {
+fn rendering_for(declared: &str) -> Rendering {
     match declared {
         "boolean" => Rendering::Boolean,
-        "date" | "datetime" | "timestamp" => Rendering::Moment,
+        "date" | "datetime" | "timestamp" => Rendering::DateTime,
         "text" | "json" => Rendering::Text,
         _ if TEXT_PREFIXES.iter().any(|prefix| declared.starts_with(prefix)) => Rendering::Text,
         _ => Rendering::Plain,
@@ -196,7 +196,7 @@ fn push_large(
     spill: Spill<'_>,
 ) {
     spill(out);
-    let is_large = |bytes: &&[u8]| bytes.len() > pieces::BYTES;
+    let is_large = |bytes: &&[u8]| bytes.len() > pieces::CHUNK_BYTES;
     if let Some(bytes) = row.text_bytes(at).filter(is_large) {
         let is_exact = str::from_utf8(bytes).is_ok_and(|text| !text.contains('\u{fffd}'));
         if column.rendering != Rendering::Lossless || is_exact {
@@ -237,7 +237,9 @@ fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn)
         (Cell::Integer(value), Rendering::Boolean) => {
             out.extend(if *value > 0 { &b"true"[..] } else { b"false" });
         }
-        (Cell::Integer(it), Rendering::Moment) if let Some(date) = dates::from_integer(*it) => {
+        (Cell::Integer(value), Rendering::DateTime)
+            if let Some(date) = dates::from_integer(*value) =>
+        {
             push_string(out, &date);
         }
         (Cell::Integer(value), _) => push_integer(out, *value),
@@ -246,7 +248,7 @@ fn push_cell(out: &mut Vec<u8>, row: &dyn Row, at: usize, column: &OutputColumn)
         }
         (Cell::Real(value), Rendering::Exact | Rendering::Lossless) => push_real(out, *value),
         (Cell::Real(value), _) => push_double(out, *value),
-        (Cell::Text(text), Rendering::Moment) => {
+        (Cell::Text(text), Rendering::DateTime) => {
             push_string(out, dates::from_text(text).as_deref().unwrap_or(text));
         }
         (Cell::Text(text), _) => push_string(out, text),

@@ -94,12 +94,12 @@ impl<'s> TextEncoder<'s> {
     }
 
     /// Completes the response, and returns its final bytes for the caller to send.
-    pub(super) fn finish(self, ran: Result<(), ReadError>) -> io::Result<Vec<u8>> {
-        let (status, error) = match (self.error, ran) {
+    pub(super) fn finish(self, result: Result<(), ReadError>) -> io::Result<Vec<u8>> {
+        let (status, error) = match (self.error, result) {
             _ if self.is_lost => return Err(ErrorKind::ConnectionAborted.into()),
             (None, Ok(())) => return Ok(self.buffer),
             (Some(error), _) => (SQL_FAILED, error),
-            (None, Err(error)) => ApiError::from(error).of_running_read(true),
+            (None, Err(error)) => ApiError::from(error).into_read_failure(true),
         };
         if self.sink.has_begun() {
             return Err(io::Error::other(error));
@@ -128,8 +128,8 @@ impl<'s> TextEncoder<'s> {
                     if self.form.no_formulas {
                         self.buffer.extend(formula_guard(&STANDARD.encode(&bytes[..1])).as_bytes());
                     }
-                    for piece in bytes.chunks(pieces::BYTES) {
-                        self.push_piece(&STANDARD.encode(piece), spills);
+                    for chunk in bytes.chunks(pieces::CHUNK_BYTES) {
+                        self.push_chunk(&STANDARD.encode(chunk), spills);
                     }
                 }
             }
@@ -155,19 +155,19 @@ impl<'s> TextEncoder<'s> {
             self.buffer.extend(formula_guard(text).as_bytes());
         }
         while !text.is_empty() {
-            let (piece, rest) = text.split_at(text.floor_char_boundary(pieces::BYTES));
+            let (chunk, rest) = text.split_at(text.floor_char_boundary(pieces::CHUNK_BYTES));
             match self.text {
-                TextFormat::Csv => self.push_piece(&within_quotes(piece), spills),
-                TextFormat::Tsv => self.push_piece(&escaped(piece), spills),
-                TextFormat::Lines => self.push_piece(piece, spills),
+                TextFormat::Csv => self.push_chunk(&within_quotes(chunk), spills),
+                TextFormat::Tsv => self.push_chunk(&escaped(chunk), spills),
+                TextFormat::Lines => self.push_chunk(chunk, spills),
             }
             text = rest;
         }
         self.buffer.extend(quote);
     }
 
-    fn push_piece(&mut self, piece: &str, spills: SpillCheck<'_>) {
-        self.buffer.extend(piece.as_bytes());
+    fn push_chunk(&mut self, chunk: &str, spills: SpillCheck<'_>) {
+        self.buffer.extend(chunk.as_bytes());
         if let Some(is_wanted) = spills
             && self.buffer.len() >= BUFFER_BYTES_MAX
         {

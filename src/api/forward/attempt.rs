@@ -30,7 +30,7 @@ const SHORT_BYTES_MAX: u64 = 64 * 1024;
 /// The reason why an attempt got no response.
 pub(super) struct AttemptError {
     pub(super) fate: Fate,
-    pub(super) why: String,
+    pub(super) message: String,
 }
 
 pub(super) struct ForwardAttempt<'r> {
@@ -46,7 +46,7 @@ impl ForwardAttempt<'_> {
     /// Sends the request and waits for the response to start.
     pub(super) fn run(&self, upload: &mut Upload<'_>) -> Result<Reply, AttemptError> {
         let link = if self.terms.is_transfer {
-            self.pool.link(true)
+            self.pool.new_agent(true)
         } else {
             self.pool.take(self.address)
         };
@@ -57,7 +57,7 @@ impl ForwardAttempt<'_> {
         let response = match self.send(&link, upload, &mut sent) {
             Ok(response) => response,
             Err(error) => {
-                super::counts::broken(&error);
+                super::counts::count_timeout(&error);
                 let is_refused =
                     matches!(&error, Error::Io(error) if tls::is_not_begun(error).is_some());
                 return Err(sent.failed(&link, is_refused, describe(&error)));
@@ -70,7 +70,7 @@ impl ForwardAttempt<'_> {
             return Err(sent.failed(&link, true, "it does not lead".to_owned()));
         }
         let relayed = self.relay(response, link);
-        relayed.map_err(|why| AttemptError { fate: Fate::Unknown, why: why.to_string() })
+        relayed.map_err(|error| AttemptError { fate: Fate::Unknown, message: error.to_string() })
     }
 
     fn send(
@@ -93,9 +93,9 @@ impl ForwardAttempt<'_> {
             _ => agent.post(uri),
         };
         match upload {
-            Upload::Bytes(bytes, kind) => {
+            Upload::Bytes(bytes, content_type) => {
                 sent.is_whole = bytes.is_empty();
-                let builder = self.prepare(builder, *kind);
+                let builder = self.prepare(builder, *content_type);
                 let builder = builder.header("Content-Length", bytes.len().to_string());
                 let mut source = BytesUpload { rest: bytes, sent };
                 builder.send(SendBody::from_reader(&mut source))
@@ -112,29 +112,29 @@ impl ForwardAttempt<'_> {
     fn prepare<B>(
         &self,
         mut builder: RequestBuilder<B>,
-        kind: Option<&'static str>,
+        content_type: Option<&'static str>,
     ) -> RequestBuilder<B> {
         for (name, value) in self.outgoing.headers {
-            let is_replaced = kind.is_some() && name.eq_ignore_ascii_case("Content-Type");
+            let is_replaced = content_type.is_some() && name.eq_ignore_ascii_case("Content-Type");
             if headers::is_forwarded(name)
                 && !is_replaced
-                && let Some(value) = headers::in_ascii(name, value)
+                && let Some(value) = headers::ascii_value(name, value)
             {
                 builder = builder.header(name, &*value);
             }
         }
-        if let Some(kind) = kind {
+        if let Some(kind) = content_type {
             builder = builder.header("Content-Type", kind);
         }
         if let Some(secret) = self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
         }
-        let left = self.terms.timeout;
-        let total = (!self.terms.is_transfer).then_some(left);
+        let remaining = self.terms.timeout;
+        let total = (!self.terms.is_transfer).then_some(remaining);
         builder
             .config()
-            .timeout_connect(Some(CONNECT_MAX.min(left)))
-            .timeout_send_request(Some(CONTINUE_MAX.min(left)))
+            .timeout_connect(Some(CONNECT_MAX.min(remaining)))
+            .timeout_send_request(Some(CONTINUE_MAX.min(remaining)))
             .timeout_await_100(Some(CONTINUE_MAX))
             .timeout_send_body(total)
             .timeout_recv_response(Some(total.unwrap_or(UNLIMITED)))
@@ -152,13 +152,13 @@ impl ForwardAttempt<'_> {
         let is_head = *self.outgoing.method == Method::Head;
         let mut source = RelayedBody {
             body: body.into_reader(),
-            left: length,
+            remaining: length,
             link: Some(link),
             address: self.address.to_owned(),
             pool: Arc::clone(self.pool),
         };
         let content = if is_head || matches!(status, 204 | 304) {
-            source.free();
+            source.release_connection();
             match length {
                 // A HEAD response declares the length that the body would have.
                 Some(_) if is_head => Content::Stream { length, source: Box::new(io::empty()) },
@@ -190,15 +190,15 @@ struct SendProgress {
 }
 
 impl SendProgress {
-    fn failed(self, link: &PooledAgent, is_refused: bool, why: String) -> AttemptError {
+    fn failed(self, link: &PooledAgent, is_refused: bool, message: String) -> AttemptError {
         let signals = &link.signals;
         let evidence = AttemptFacts {
             has_client_failed: self.client_error.is_some(),
             is_fully_sent: self.is_whole && signals.has_sent() && !signals.has_failed_to_send(),
             is_refused,
-            is_body_whole: !self.is_stream_begun,
+            can_resend_body: !self.is_stream_begun,
         };
-        AttemptError { fate: evidence.fate(), why: self.client_error.unwrap_or(why) }
+        AttemptError { fate: evidence.fate(), message: self.client_error.unwrap_or(message) }
     }
 }
 
@@ -242,14 +242,14 @@ impl Read for StreamUpload<'_> {
 struct RelayedBody {
     body: BodyReader<'static>,
     /// Bytes remaining, if known.
-    left: Option<u64>,
+    remaining: Option<u64>,
     link: Option<PooledAgent>,
     address: String,
     pool: Arc<LeaderPool>,
 }
 
 impl RelayedBody {
-    fn free(&mut self) {
+    fn release_connection(&mut self) {
         if let Some(link) = self.link.take()
             && !link.is_large
         {
@@ -262,14 +262,16 @@ impl Read for RelayedBody {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.body.read(buffer) {
             Ok(0) if !buffer.is_empty() => {
-                self.free();
+                self.release_connection();
                 Ok(0)
             }
             Ok(count) => {
-                self.left = self.left.map(|left| left.saturating_sub(count as u64));
+                self.remaining =
+                    self.remaining.map(|remaining| remaining.saturating_sub(count as u64));
                 // The caller stops at the last byte, but ureq must see the end of the body.
-                if self.left == Some(0) && self.body.read(&mut [0]).is_ok_and(|more| more == 0) {
-                    self.free();
+                if self.remaining == Some(0) && self.body.read(&mut [0]).is_ok_and(|more| more == 0)
+                {
+                    self.release_connection();
                 }
                 Ok(count)
             }
@@ -284,8 +286,8 @@ impl Read for RelayedBody {
 
 pub(super) fn describe(error: &Error) -> String {
     match error {
-        Error::Io(error) if let Some(why) = tls::is_not_begun(error) => {
-            format!("TLS handshake failed: {why}")
+        Error::Io(error) if let Some(error) = tls::is_not_begun(error) => {
+            format!("TLS handshake failed: {error}")
         }
         Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
             "it could not be reached in time".to_owned()

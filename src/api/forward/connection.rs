@@ -45,7 +45,7 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// The errors of a connection that the other side has closed.
-const CUT: [ErrorKind; 3] =
+const CLOSED_BY_PEER: [ErrorKind; 3] =
     [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset, ErrorKind::ConnectionAborted];
 
 /// A cancellation check, called with the target node's address. An error cancels the request.
@@ -114,8 +114,8 @@ impl SendSignals {
 
     fn check_cancelled(&self) -> Result<(), Error> {
         let watch = os::lock(&self.watch).clone();
-        let looked = watch.map_or(Ok(()), |(watch, address)| watch(&address));
-        looked.map_err(|why| Error::Io(io::Error::other(why)))
+        let result = watch.map_or(Ok(()), |(watch, address)| watch(&address));
+        result.map_err(|reason| Error::Io(io::Error::other(reason)))
     }
 }
 
@@ -143,7 +143,7 @@ impl Connector for LeaderConnector {
         let authority = details.uri.authority().ok_or(Error::HostNotFound)?;
         let time = details.timeout.not_zero().map_or(STALL_MAX, |time| *time);
         let deadline = Instant::now() + time;
-        let stream = first_reached(authority.as_str(), deadline)?;
+        let stream = connect_first(authority.as_str(), deadline)?;
         let config = details.config;
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
         let session = self.caller.as_ref().map(|caller| caller.session(authority.host()));
@@ -161,7 +161,7 @@ impl Connector for LeaderConnector {
 }
 
 /// Connects to the first reachable address of `host:port`, trying IPv4 addresses first.
-fn first_reached(authority: &str, deadline: Instant) -> Result<TcpStream, Error> {
+fn connect_first(authority: &str, deadline: Instant) -> Result<TcpStream, Error> {
     let left = || deadline.saturating_duration_since(Instant::now());
     let mut addresses =
         outbound::resolve(authority, left()).map_err(|error| match error.kind() {
@@ -339,8 +339,9 @@ impl Transport for LeaderConnection {
         if let Err(error) = self.send(amount, timeout) {
             signals.has_failed_to_send.store(true, Ordering::Relaxed);
             // The leader may have sent an error response before it closed the connection.
-            let is_cut = matches!(&error, Error::Io(error) if CUT.contains(&error.kind()));
-            if !is_cut || !signals.has_sent() {
+            let is_closed =
+                matches!(&error, Error::Io(error) if CLOSED_BY_PEER.contains(&error.kind()));
+            if !is_closed || !signals.has_sent() {
                 return Err(error);
             }
             signals.has_stopped_sending.store(true, Ordering::Relaxed);

@@ -37,7 +37,7 @@ pub(super) fn retried(method: &Method, path: &str) {
 }
 
 /// Counts an error if it is a timeout on an open connection.
-pub(super) fn broken(error: &ureq::Error) {
+pub(super) fn count_timeout(error: &ureq::Error) {
     use ureq::Timeout::{RecvResponse, SendBody, SendRequest};
     match error {
         ureq::Error::Timeout(SendRequest | SendBody) => stats::add(Stat::WriteTimeouts, 1),

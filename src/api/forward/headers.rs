@@ -55,8 +55,8 @@ const RELAYED: [&str; 28] = [
     error_code::FOREIGN_KEYS_HEADER,
     error_code::HEADER,
     crate::db::lineage::HEADER,
-    error_code::PAST_BYTES_HEADER,
-    error_code::PAST_LOST_HEADER,
+    error_code::UNDO_BYTES_HEADER,
+    error_code::UNDO_LOST_HEADER,
     error_code::WARNING_HEADER,
     MOMENT_HEADER,
     OLDEST_HEADER,
@@ -85,20 +85,20 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS
 
 /// Whether a request header is forwarded.
 pub(super) fn is_forwarded(name: &str) -> bool {
-    !NOT_FORWARDED.iter().any(|stays| name.eq_ignore_ascii_case(stays))
+    !NOT_FORWARDED.iter().any(|excluded| name.eq_ignore_ascii_case(excluded))
 }
 
 /// Returns the response headers to relay.
 pub(super) fn returned(headers: &HeaderMap) -> Vec<Header> {
-    let mut found = Vec::with_capacity(12);
+    let mut relayed = Vec::with_capacity(12);
     for name in RELAYED {
         for value in headers.get_all(name) {
             if let Ok(value) = value.to_str() {
-                found.push((name, value.to_owned().into()));
+                relayed.push((name, value.to_owned().into()));
             }
         }
     }
-    found
+    relayed
 }
 
 /// Builds the URI of the forwarded request.
@@ -114,7 +114,7 @@ pub(super) fn uri(raft_address: &str, path: &str, query: &str) -> String {
 /// Returns a header value as ASCII, or `None` if the header must be dropped. A conditional (`If-*`)
 /// header is escaped instead of dropped, because the leader would otherwise execute the request
 /// unconditionally.
-pub(super) fn in_ascii<'v>(name: &str, value: &'v str) -> Option<Cow<'v, str>> {
+pub(super) fn ascii_value<'v>(name: &str, value: &'v str) -> Option<Cow<'v, str>> {
     let is_condition = name.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("If-"));
     (is_condition || value.is_ascii()).then(|| utf8_percent_encode(value, &AsciiSet::EMPTY).into())
 }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_that_is_no_uri_becomes_one_that_means_the_same() {
+    fn invalid_uri_characters_in_a_query_are_escaped() {
         let uri = uri("[::1]:4002", "/db/query", "q=SELECT+'<\"{|}#'%20&pretty&timeout=1d&grep=1d");
         let wanted = "http://[::1]:4002/forward/db/query?q=SELECT+'%3C%22%7B%7C%7D%23'%20&pretty\
                       &timeout=24h0m0s&grep=1d";
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_go_on_and_the_connections_own_headers_stay() {
+    fn credentials_are_forwarded_but_hop_by_hop_headers_are_not() {
         for name in ["Authorization", "content-type", "If-None-Match", "X-Request-Id"] {
             assert!(is_forwarded(name), "{name}");
         }

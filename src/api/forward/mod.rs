@@ -58,7 +58,7 @@ const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// Size limit for `/node/` responses, enough for the largest change event as a JSON string.
-const ANSWER_BYTES_MAX: u64 = 20 << 20;
+const RESPONSE_BYTES_MAX: u64 = 20 << 20;
 
 /// The leader's addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,36 +189,37 @@ impl Forwarder {
     ) -> Passed {
         let deadline = Instant::now() + terms.timeout;
         let mut budget = RetryBudget::new(terms.retries);
-        let mut found = find();
+        let mut lookup = find();
         loop {
-            let leader = match found {
+            let leader = match lookup {
                 Lookup::Here => return Passed::Here,
                 Lookup::Nobody => return Passed::NoLeader,
                 Lookup::There(leader) => leader,
             };
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let attempt = ForwardAttempt {
                 pool: &self.pool,
                 address: &leader.raft_address,
                 secret: self.secret.as_ref(),
                 outgoing,
-                terms: &Terms { timeout: left, ..terms.clone() },
+                terms: &Terms { timeout: remaining, ..terms.clone() },
             };
-            let AttemptError { fate, why } = match attempt.run(&mut upload) {
+            let AttemptError { fate, message } = match attempt.run(&mut upload) {
                 Ok(reply) => {
                     counts::ended(outgoing.method, outgoing.path, Some(reply.status));
                     return Passed::Answer(reply);
                 }
                 Err(failed) => failed,
             };
-            let why = format!("the leader at {}: {why}", leader.raft_address);
-            log::debug!("{} was not answered by {why} ({fate:?})", outgoing.path);
+            let message = format!("the leader at {}: {message}", leader.raft_address);
+            log::debug!("{} was not answered by {message} ({fate:?})", outgoing.path);
             if !budget.allows_another(fate) || Instant::now() >= deadline {
                 counts::ended(outgoing.method, outgoing.path, None);
-                return Passed::Failed { fate, why };
+                return Passed::Failed { fate, why: message };
             }
             counts::retried(outgoing.method, outgoing.path);
-            found = look_for_another(&leader, deadline.min(Instant::now() + NEW_LEADER_WAIT), find);
+            lookup =
+                await_new_leader(&leader, deadline.min(Instant::now() + NEW_LEADER_WAIT), find);
         }
     }
 
@@ -227,11 +228,12 @@ impl Forwarder {
         &self,
         address: &str,
         name: &str,
-        question: &Value,
+        request: &Value,
         wait: Duration,
         credentials: Option<&str>,
     ) -> NodeCallResult {
-        let mut builder = self.pool.link(false).agent.post(format!("http://{address}/node/{name}"));
+        let mut builder =
+            self.pool.new_agent(false).agent.post(format!("http://{address}/node/{name}"));
         if let Some(secret) = &self.secret {
             builder = builder.header(secret.name, secret.value.as_str());
         }
@@ -240,29 +242,29 @@ impl Forwarder {
         }
         let builder = builder.header("Content-Type", "application/json");
         let builder = builder.config().timeout_connect(Some(wait)).timeout_global(Some(wait));
-        let answer = builder.build().send(question.to_string().as_bytes());
-        let answer =
-            answer.map_err(|error| NodeCallError::Connection(attempt::describe(&error)))?;
-        if answer.status() != 200 {
-            return Err(NodeCallError::Status(answer.status().as_u16()));
+        let response = builder.build().send(request.to_string().as_bytes());
+        let response =
+            response.map_err(|error| NodeCallError::Connection(attempt::describe(&error)))?;
+        if response.status() != 200 {
+            return Err(NodeCallError::Status(response.status().as_u16()));
         }
-        let text = streams::start(answer.into_body().into_reader(), ANSWER_BYTES_MAX);
+        let text = streams::read_prefix(response.into_body().into_reader(), RESPONSE_BYTES_MAX);
         let text = text.map_err(|error| NodeCallError::Connection(error.to_string()))?;
         serde_json::from_slice(&text).map_err(|_| NodeCallError::Foreign)
     }
 }
 
 /// Waits for a leader other than `failed`. On timeout, returns the latest lookup.
-fn look_for_another(failed: &Leader, until: Instant, find: &dyn Fn() -> Lookup) -> Lookup {
+fn await_new_leader(failed: &Leader, until: Instant, find: &dyn Fn() -> Lookup) -> Lookup {
     loop {
-        let found = find();
-        let is_other = match &found {
+        let lookup = find();
+        let is_other = match &lookup {
             Lookup::Here => true,
             Lookup::There(leader) => leader.raft_address != failed.raft_address,
             Lookup::Nobody => false,
         };
         if is_other || Instant::now() >= until {
-            return found;
+            return lookup;
         }
         sleep(POLL_EVERY);
     }
@@ -277,17 +279,17 @@ pub(crate) struct LeaderClient {
 impl LeaderClient {
     /// Looks up the leader. Waits briefly if a leadership transfer is in progress.
     pub(crate) fn find(&self) -> Lookup {
-        match self.look() {
+        match self.look_up() {
             Lookup::Nobody => {
-                self.node.await_hand_over();
-                self.look()
+                self.node.await_leader_transfer();
+                self.look_up()
             }
-            found @ (Lookup::Here | Lookup::There(_)) => found,
+            lookup @ (Lookup::Here | Lookup::There(_)) => lookup,
         }
     }
 
     /// Looks up the leader once. Waits briefly if this node has been elected but cannot serve yet.
-    fn look(&self) -> Lookup {
+    fn look_up(&self) -> Lookup {
         let began = Instant::now();
         loop {
             if self.node.is_leader() {

@@ -52,7 +52,7 @@ impl LeaderPool {
     }
 
     /// Creates a connection that is not open yet. Set `is_large` for a database transfer.
-    pub(super) fn link(&self, is_large: bool) -> PooledAgent {
+    pub(super) fn new_agent(&self, is_large: bool) -> PooledAgent {
         let buffer_bytes = if is_large { LARGE_BYTES } else { SMALL_BYTES };
         let signals = Arc::new(SendSignals::default());
         let config = outbound::node_config()
@@ -76,7 +76,7 @@ impl LeaderPool {
         }
         idle.links.clear();
         drop(idle);
-        self.link(false)
+        self.new_agent(false)
     }
 
     /// Adds a connection to the pool. Its last response must have been fully read.

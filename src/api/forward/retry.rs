@@ -29,7 +29,7 @@ pub(super) struct AttemptFacts {
     /// The receiver rejected the request without executing it.
     pub(super) is_refused: bool,
     /// The body can be sent from its beginning again.
-    pub(super) is_body_whole: bool,
+    pub(super) can_resend_body: bool,
 }
 
 impl AttemptFacts {
@@ -40,7 +40,7 @@ impl AttemptFacts {
             Fate::CutByClient
         } else if !is_undone {
             Fate::Unknown
-        } else if self.is_body_whole {
+        } else if self.can_resend_body {
             Fate::Unsent
         } else {
             Fate::Undone
@@ -74,20 +74,20 @@ mod tests {
         has_client_failed: false,
         is_fully_sent: true,
         is_refused: false,
-        is_body_whole: true,
+        can_resend_body: true,
     };
 
     #[test]
-    fn a_request_that_has_left_whole_is_never_repeated() {
+    fn fully_sent_request_is_never_retried() {
         assert_eq!(LOST.fate(), Fate::Unknown);
         assert!(!RetryBudget::new(9).allows_another(Fate::Unknown));
     }
 
     #[test]
-    fn what_is_certain_not_to_be_done_is_repeated_if_it_can_be() {
+    fn unexecuted_request_is_retried_if_its_body_can_be_resent() {
         let refused = AttemptFacts { is_refused: true, ..LOST };
         assert_eq!(refused.fate(), Fate::Unsent);
-        assert_eq!(AttemptFacts { is_body_whole: false, ..refused }.fate(), Fate::Undone);
+        assert_eq!(AttemptFacts { can_resend_body: false, ..refused }.fate(), Fate::Undone);
         let unsent = AttemptFacts { is_fully_sent: false, ..LOST };
         assert_eq!(unsent.fate(), Fate::Unsent);
         assert_eq!(AttemptFacts { has_client_failed: true, ..unsent }.fate(), Fate::CutByClient);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn retries_add_to_the_one_more_look_that_is_always_had() {
+    fn retries_add_to_the_two_default_attempts() {
         for (retries, attempts) in [(0, 2), (3, 5)] {
             let mut budget = RetryBudget::new(retries);
             let more = (0..9).take_while(|_| budget.allows_another(Fate::Unsent)).count();

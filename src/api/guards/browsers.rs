@@ -25,10 +25,10 @@ pub const REFUSAL: &str = "the name in the Host header is not allowed on a node 
     authentication: use the node's IP address, or add the name to -http-allow-host";
 
 /// Suffixes closed to public registration (RFC 6761, 6762 and 8375; ICANN reserved `internal`).
-const PRIVATE: &[&str] = &["localhost", "local", "internal", "home.arpa"];
+const PRIVATE_SUFFIXES: &[&str] = &["localhost", "local", "internal", "home.arpa"];
 
 /// Error returned for a rejected cross-site request.
-pub(in crate::api) const REFUSAL_OF_SITE: &str = "a browser has sent this for another web \
+pub(in crate::api) const CROSS_SITE_REFUSAL: &str = "a browser has sent this for another web \
     site: -http-allow-origin names the one whose pages may write here";
 
 /// The limit on refused host names that are logged, because an attacker can invent any number of
@@ -63,8 +63,8 @@ impl Hosts {
     /// Whether the request's `Host` header is allowed or absent. Logs a refused name once.
     pub fn admit(&self, request: &Request<'_>) -> bool {
         let host = request.header("Host").map(without_port);
-        let refused = host.filter(|host| !self.admits_all && !self.has(host));
-        if let Some(name) = refused.and_then(|host| self.note_first_refusal(host)) {
+        let refused = host.filter(|host| !self.admits_all && !self.is_allowed(host));
+        if let Some(name) = refused.and_then(|host| self.record_first_refusal(host)) {
             log::warn!(
                 "a request from {} was refused for its Host header. If that is a name of this \
                  node, start it with {}",
@@ -77,7 +77,7 @@ impl Hosts {
 
     /// Records a refused name and returns its printable form. Returns `None` if the name has
     /// already been logged, or if `LOGGED_MAX` names have been.
-    fn note_first_refusal(&self, host: &str) -> Option<String> {
+    fn record_first_refusal(&self, host: &str) -> Option<String> {
         let printable = host.chars().filter(char::is_ascii_graphic).take(NAME_BYTES_MAX);
         let name = printable.collect::<String>().to_ascii_lowercase();
         let mut logged = os::lock(&self.logged);
@@ -86,7 +86,7 @@ impl Hosts {
         is_new.then_some(name)
     }
 
-    fn has(&self, host: &str) -> bool {
+    fn is_allowed(&self, host: &str) -> bool {
         let host = host.trim_end_matches('.');
         let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let address = inner.unwrap_or(host);
@@ -97,7 +97,7 @@ impl Hosts {
         };
         !host.contains('.') && inner.is_none()
             || address.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok())
-            || PRIVATE.iter().any(is_private)
+            || PRIVATE_SUFFIXES.iter().any(is_private)
             || self.names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
     }
 }
@@ -111,14 +111,15 @@ fn without_port(authority: &str) -> &str {
 }
 
 /// Whether a request can change state and comes from a web site that is not allowed.
-pub(in crate::api) fn is_foreign(request: &Request<'_>, allowed: Option<&str>) -> bool {
+pub(in crate::api) fn is_cross_site_write(request: &Request<'_>, allowed: Option<&str>) -> bool {
     let is_harmless = matches!(request.method, Method::Get | Method::Head | Method::Options);
     !is_harmless && is_from_other_site(request, allowed)
 }
 
 pub(in crate::api) fn is_from_other_site(request: &Request<'_>, allowed: Option<&str>) -> bool {
     let origin = request.header("Origin");
-    if allowed.is_some_and(|one| one == "*" || origin == Some(one)) {
+    if allowed.is_some_and(|allowed_origin| allowed_origin == "*" || origin == Some(allowed_origin))
+    {
         return false;
     }
     match (request.header("Sec-Fetch-Site"), origin) {
@@ -128,8 +129,8 @@ pub(in crate::api) fn is_from_other_site(request: &Request<'_>, allowed: Option<
         // Metadata, section 2).
         (Some("same-site") | None, Some(origin)) => {
             let (_, authority) = origin.split_once("://").unwrap_or_default();
-            let asked = request.header("Host").map_or("", without_port);
-            !without_port(authority).eq_ignore_ascii_case(asked)
+            let host = request.header("Host").map_or("", without_port);
+            !without_port(authority).eq_ignore_ascii_case(host)
         }
         (Some(_), _) => true,
     }
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_has_no_port() {
+    fn port_is_stripped_from_the_host() {
         for (authority, expected) in
             [("a:80", "a"), ("a", "a"), ("[::1]:4001", "[::1]"), ("[::1]", "[::1]"), ("", "")]
         {
@@ -151,16 +152,16 @@ mod tests {
     #[test]
     fn few_refused_names_are_logged_and_each_once() {
         let hosts = Hosts::default();
-        assert_eq!(hosts.note_first_refusal("A.example\u{1b}").as_deref(), Some("a.example"));
-        assert_eq!(hosts.clone().note_first_refusal("a.example"), None);
+        assert_eq!(hosts.record_first_refusal("A.example\u{1b}").as_deref(), Some("a.example"));
+        assert_eq!(hosts.clone().record_first_refusal("a.example"), None);
         let long = |number| format!("{number}{}", "x".repeat(1000));
         let logged: Vec<_> =
-            (0..100).filter_map(|it| hosts.note_first_refusal(&long(it))).collect();
+            (0..100).filter_map(|number| hosts.record_first_refusal(&long(number))).collect();
         assert_eq!((logged.len(), logged[0].len()), (LOGGED_MAX - 1, NAME_BYTES_MAX));
     }
 
     #[test]
-    fn only_names_that_a_page_cannot_have_are_the_nodes() {
+    fn only_names_that_a_website_cannot_control_are_allowed() {
         let hosts = Hosts::new(["db.example.com".to_owned()]);
         for name in [
             "127.0.0.1",
@@ -175,7 +176,7 @@ mod tests {
             "a.b.internal",
             "",
         ] {
-            assert!(hosts.has(name), "{name}");
+            assert!(hosts.is_allowed(name), "{name}");
         }
         for name in [
             "evil.example",
@@ -188,7 +189,7 @@ mod tests {
             "[evil.example]",
             "[evil]",
         ] {
-            assert!(!hosts.has(name), "{name}");
+            assert!(!hosts.is_allowed(name), "{name}");
         }
         assert!(Hosts::new(["*".to_owned()]).admits_all);
     }

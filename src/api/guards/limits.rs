@@ -37,8 +37,11 @@ impl Default for Limits {
 }
 
 /// Returns the shorter of the requested and the configured timeout.
-pub(in crate::api) fn shorter(asked: Option<Duration>, max: Option<Duration>) -> Option<Duration> {
-    asked.into_iter().chain(max).min()
+pub(in crate::api) fn shorter(
+    requested: Option<Duration>,
+    max: Option<Duration>,
+) -> Option<Duration> {
+    requested.into_iter().chain(max).min()
 }
 
 /// Converts a time limit to VM instructions. Returns at least 1, since 0 means the default.
@@ -95,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_limit_is_an_amount_of_work() {
+    fn time_limit_converts_to_instructions() {
         assert_eq!(instructions(Duration::from_millis(1)), 1000 * INSTRUCTIONS_PER_MICROSECOND);
         assert_eq!(instructions(Duration::from_nanos(1)), 1);
         assert_eq!(instructions(Duration::MAX), u64::MAX);

@@ -40,7 +40,7 @@ const PARAMETER_BYTES: u64 = 48;
 const NAME_BYTES: u64 = 192;
 
 /// The cost of recording the position of one statement in a text that contains several.
-const PIECE_BYTES: u64 = 16;
+const POSITION_BYTES: u64 = 16;
 
 /// The extra bytes for an escaped character, since JSON needs up to six bytes to encode one.
 const ESCAPE_BYTES: u64 = 5;
@@ -99,23 +99,23 @@ pub(in crate::api) fn metrics(
 }
 
 /// Builds the response to a request that could not reserve memory, and so was not executed.
-pub(in crate::api) fn refusal(short: MemoryShortage) -> Reply {
-    let reply = match short {
-        MemoryShortage::ExceedsLimit => reply::text(413, short.message()),
-        MemoryShortage::Busy => reply::busy(short.message()),
+pub(in crate::api) fn refusal(shortage: MemoryShortage) -> Reply {
+    let reply = match shortage {
+        MemoryShortage::ExceedsLimit => reply::text(413, shortage.message()),
+        MemoryShortage::Busy => reply::busy(shortage.message()),
     };
-    reply.with_code(short.code())
+    reply.with_code(shortage.code())
 }
 
 /// Estimates the memory that a JSON body needs. Invalid JSON needs less, because parsing stops at
 /// the error.
-pub(in crate::api) fn of_json(body: &[u8]) -> u64 {
+pub(in crate::api) fn estimate_json(body: &[u8]) -> u64 {
     let (mut bytes, mut depth, mut is_blob) = (STATEMENT_BYTES, 0_u32, false);
     let mut rest = body;
-    while let Some((byte, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((byte, tail)) = rest.split_first() {
+        rest = tail;
         match byte {
-            b'"' => rest = behind_string(rest),
+            b'"' => rest = skip_string(rest),
             b'[' | b'{' => {
                 depth = depth.saturating_add(1);
                 is_blob = *byte == b'[' && depth > 2;
@@ -128,25 +128,26 @@ pub(in crate::api) fn of_json(body: &[u8]) -> u64 {
             _ => {}
         }
     }
-    bytes + of_bytes(body)
+    bytes + estimate_raw(body)
 }
 
 /// Estimates the memory that a body of plain SQL needs, including its conversion to JSON for the
 /// log.
-pub(in crate::api) fn of_text(body: &[u8]) -> u64 {
+pub(in crate::api) fn estimate_text(body: &[u8]) -> u64 {
     let is_escaped = |byte: &&u8| matches!(byte, 0..=0x1f | b'"' | b'\\' | b'<' | b'>' | b'&');
     let escapes = body.iter().filter(is_escaped).count() as u64;
-    STATEMENT_BYTES + of_bytes(body) + escapes * ESCAPE_BYTES * (BODY_COPIES - 1)
+    STATEMENT_BYTES + estimate_raw(body) + escapes * ESCAPE_BYTES * (BODY_COPIES - 1)
 }
 
 /// Estimates the cost that is independent of the format: the copies of the body, and a statement
 /// position for each semicolon.
-fn of_bytes(body: &[u8]) -> u64 {
-    body.len() as u64 * BODY_COPIES + memchr::memchr_iter(b';', body).count() as u64 * PIECE_BYTES
+fn estimate_raw(body: &[u8]) -> u64 {
+    body.len() as u64 * BODY_COPIES
+        + memchr::memchr_iter(b';', body).count() as u64 * POSITION_BYTES
 }
 
 /// Returns the input after the end of a JSON string whose opening quote has already been read.
-fn behind_string(mut rest: &[u8]) -> &[u8] {
+fn skip_string(mut rest: &[u8]) -> &[u8] {
     while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
         if rest[at] == b'"' {
             return &rest[at + 1..];
@@ -160,17 +161,17 @@ fn behind_string(mut rest: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    fn beyond_bytes(body: &str) -> u64 {
-        of_json(body.as_bytes()) - of_bytes(body.as_bytes())
+    fn overhead(body: &str) -> u64 {
+        estimate_json(body.as_bytes()) - estimate_raw(body.as_bytes())
     }
 
     #[test]
-    fn statements_and_parameters_weigh_and_their_text_does_not() {
-        assert_eq!(beyond_bytes(r#"["a,[\",:\\", "b"]"#), 2 * STATEMENT_BYTES);
-        let one = STATEMENT_BYTES + LIST_BYTES;
-        assert_eq!(beyond_bytes(r#"[["a", 1, [1,2,3,4]]]"#), one + 2 * PARAMETER_BYTES);
-        let named = one + 2 * PARAMETER_BYTES + 2 * NAME_BYTES;
-        assert_eq!(beyond_bytes(r#"[["a", {"b": [1,2], "c": 2}]]"#), named);
-        assert_eq!(beyond_bytes(r#"]]["open\"#), STATEMENT_BYTES);
+    fn overhead_counts_statements_and_parameters_but_not_strings() {
+        assert_eq!(overhead(r#"["a,[\",:\\", "b"]"#), 2 * STATEMENT_BYTES);
+        let one_statement = STATEMENT_BYTES + LIST_BYTES;
+        assert_eq!(overhead(r#"[["a", 1, [1,2,3,4]]]"#), one_statement + 2 * PARAMETER_BYTES);
+        let with_names = one_statement + 2 * PARAMETER_BYTES + 2 * NAME_BYTES;
+        assert_eq!(overhead(r#"[["a", {"b": [1,2], "c": 2}]]"#), with_names);
+        assert_eq!(overhead(r#"]]["open\"#), STATEMENT_BYTES);
     }
 }

@@ -80,8 +80,8 @@ pub(super) fn unseal<T: DeserializeOwned>(text: &str, owner: &str) -> Option<T> 
         return None;
     }
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let (json, found) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-    if checksum(json, owner) != *found {
+    let (json, stored_checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+    if checksum(json, owner) != *stored_checksum {
         return None;
     }
     serde_json::from_slice(json).ok()
@@ -128,21 +128,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_baton_is_read_only_for_its_owner_and_only_whole() {
+    fn baton_decodes_only_if_intact_and_for_its_owner() {
         let text =
             Baton { nonce: 7, context: SessionContext::new(None), kept: None }.encode("c ann");
         assert!(Baton::decode(&text, "c ann").unwrap().context.foreign_keys);
         assert!(Baton::decode(&text, "c bob").is_none());
-        for place in 0..text.len() {
-            let other = if &text[place..=place] == "A" { "B" } else { "A" };
-            let changed = [&text[..place], other, &text[place + 1..]].concat();
-            assert!(Baton::decode(&changed, "c ann").is_none(), "{place}");
-            assert!(Baton::decode(&text[..place], "c ann").is_none(), "{place}");
+        for position in 0..text.len() {
+            let other = if &text[position..=position] == "A" { "B" } else { "A" };
+            let changed = [&text[..position], other, &text[position + 1..]].concat();
+            assert!(Baton::decode(&changed, "c ann").is_none(), "{position}");
+            assert!(Baton::decode(&text[..position], "c ann").is_none(), "{position}");
         }
     }
 
     #[test]
-    fn a_baton_is_spent_once() {
+    fn baton_can_be_used_once() {
         let spent = UsedBatons::default();
         assert!(spent.mark_used(1) && !spent.mark_used(1));
         spent.mark_unused(1);

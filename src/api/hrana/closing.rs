@@ -30,11 +30,11 @@ pub(super) enum RollbackLoss {
 }
 
 impl RollbackLoss {
-    pub(super) fn of(step: &SessionStep) -> Self {
+    pub(super) fn for_step(step: &SessionStep) -> Self {
         match step.class() {
             class if class.is_write() => Self::Write,
             class if class.names_savepoint() => Self::Savepoint,
-            StatementClass::Pragma => match Pragma::of(&step.statement.sql) {
+            StatementClass::Pragma => match Pragma::parse(&step.statement.sql) {
                 Some(
                     Pragma { policy: PragmaPolicy::FileSetting, value: Some(_), .. }
                     | Pragma { policy: PragmaPolicy::Action, .. },
@@ -55,7 +55,7 @@ pub(super) fn fail_rolled_back<'d>(
     uncommitted: usize,
 ) {
     let has_begun_earlier = uncommitted > losses.len();
-    for (done, loss) in results.zip(losses).skip(losses.len().saturating_sub(uncommitted)) {
+    for (result, loss) in results.zip(losses).skip(losses.len().saturating_sub(uncommitted)) {
         let misleads = match loss {
             RollbackLoss::Nothing => false,
             // If the transaction began in an earlier request, the client believes that it
@@ -63,8 +63,8 @@ pub(super) fn fail_rolled_back<'d>(
             RollbackLoss::Savepoint => has_begun_earlier,
             RollbackLoss::Write => true,
         };
-        if misleads && done.has_succeeded() {
-            *done = SessionStepResult::Failed(StepError::new(SESSION_CLOSES, ROLLED_BACK));
+        if misleads && result.has_succeeded() {
+            *result = SessionStepResult::Failed(StepError::new(SESSION_CLOSES, ROLLED_BACK));
         }
     }
 }
@@ -72,20 +72,20 @@ pub(super) fn fail_rolled_back<'d>(
 /// Makes the steps of a closing request fail if they only set up state that the close would
 /// discard. `is_alone` means that the body has only one request other than the close.
 pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
-    if !steps.iter().all(|step| only_prepares(step)) {
+    if !steps.iter().all(|step| is_setup_only(step)) {
         return;
     }
     let is_alone = is_alone && steps.len() == 1;
     for step in steps {
-        let (what, way_out) = match (step.class(), Pragma::of(&step.statement.sql)) {
+        let (what, remedy) = match (step.class(), Pragma::parse(&step.statement.sql)) {
             (StatementClass::Create, _) => ("temporary object", IN_ONE_SESSION),
             (StatementClass::Pragma, Some(pragma)) if pragma.name == "recursive_triggers" => {
                 if pragma.value.map(is_on) == Some(has_recursive_triggers()) {
                     continue;
                 }
-                let way_out = "send it with the statements that need it, or change \
+                let remedy = "send it with the statements that need it, or change \
                                -recursive-triggers with quorlite settings set";
-                ("setting", way_out)
+                ("setting", remedy)
             }
             (
                 StatementClass::Pragma,
@@ -98,7 +98,7 @@ pub(super) fn refuse_lost_state(steps: Vec<&mut SessionStep>, is_alone: bool) {
         };
         let message = format!(
             "the client closes its session with this request, so the {what} would be lost before \
-             any statement could use it: {way_out}"
+             any statement could use it: {remedy}"
         );
         step.kind = StepAction::invalid(SESSION_CLOSES, &message);
     }
@@ -112,16 +112,16 @@ pub(super) fn lost_foreign_keys(steps: &[&mut SessionStep], closes: bool) -> Opt
         _ => None,
     })?;
     let is_unused =
-        steps.iter().all(|it| only_prepares(it) || it.class() == StatementClass::Pragma);
+        steps.iter().all(|step| is_setup_only(step) || step.class() == StatementClass::Pragma);
     (is_on || closes && is_unused).then_some(is_on)
 }
 
 /// Whether the step neither reads nor writes the database.
-fn only_prepares(step: &SessionStep) -> bool {
+fn is_setup_only(step: &SessionStep) -> bool {
     let sql = &step.statement.sql;
     match step.class() {
         StatementClass::Create => class::creates_temporary(sql),
-        StatementClass::Pragma => Pragma::of(sql)
+        StatementClass::Pragma => Pragma::parse(sql)
             .is_none_or(|pragma| pragma.value.is_some() && pragma.policy != PragmaPolicy::Query),
         class => {
             class.is_control()

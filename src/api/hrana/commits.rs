@@ -15,7 +15,7 @@ use crate::db::session::StepAction;
 use crate::db::splitter::Splitter;
 use crate::node::{Handle, ProposeError, ReadError, SessionError};
 
-pub(super) const IN_DOUBT: &str =
+pub(super) const MAY_HAVE_COMMITTED: &str =
     "an earlier request with this baton may have committed the transaction";
 
 const COMMITTED: &str = "an earlier request with this baton has committed, and its answer is lost";
@@ -27,9 +27,11 @@ pub(super) fn commit_writes(baton: &Baton, requests: &[HranaRequest]) -> bool {
     };
     let commits = |sql: &SqlSource| {
         let SqlSource::Text(text) = sql else { return false };
-        Splitter::pieces(text).into_iter().any(|piece| StatementClass::of(piece).commits())
+        Splitter::pieces(text)
+            .into_iter()
+            .any(|statement| StatementClass::from_sql(statement).commits())
     };
-    let only_end = || texts(requests).all(|sql| class_of(sql).is_control());
+    let only_end = || texts(requests).all(|sql| classify(sql).is_control());
     texts(requests).any(commits) && !(kept.has_no_writes && only_end())
 }
 
@@ -41,13 +43,14 @@ pub(super) fn check_uncommitted(
     wait_max: Duration,
 ) -> Result<(), SessionError> {
     let given_at = baton.kept.as_ref().and_then(|kept| kept.given_at);
-    let why = match given_at.map_or(Ok(None), |at| node.has_committed(baton.nonce, at, wait_max)) {
-        Ok(Some(false)) => return Ok(()),
-        Err(ReadError::NotLeader) => return Err(SessionError::Read(ReadError::NotLeader)),
-        Ok(Some(true)) => COMMITTED,
-        Ok(None) | Err(_) => IN_DOUBT,
-    };
-    Err(SessionError::Write(ProposeError::OutcomeUnknown(why.to_owned())))
+    let message =
+        match given_at.map_or(Ok(None), |at| node.has_committed(baton.nonce, at, wait_max)) {
+            Ok(Some(false)) => return Ok(()),
+            Err(ReadError::NotLeader) => return Err(SessionError::Read(ReadError::NotLeader)),
+            Ok(Some(true)) => COMMITTED,
+            Ok(None) | Err(_) => MAY_HAVE_COMMITTED,
+        };
+    Err(SessionError::Write(ProposeError::OutcomeUnknown(message.to_owned())))
 }
 
 /// Iterates over the SQL of all statements and scripts in the requests.
@@ -62,16 +65,20 @@ pub(super) fn texts(requests: &[HranaRequest]) -> impl Iterator<Item = &SqlSourc
 
 /// Classifies SQL. Returns `Blank` for stored SQL, and for a text that is not exactly one
 /// statement.
-pub(super) fn class_of(sql: &SqlSource) -> StatementClass {
+pub(super) fn classify(sql: &SqlSource) -> StatementClass {
     let SqlSource::Text(text) = sql else { return StatementClass::Blank };
-    if let StepAction::Run(class) = StepAction::of(text) { class } else { StatementClass::Blank }
+    if let StepAction::Run(class) = StepAction::from_sql(text) {
+        class
+    } else {
+        StatementClass::Blank
+    }
 }
 
 /// Whether these requests could commit something if they begin inside a transaction. Any failed
 /// statement may end the transaction, after which a write would commit by itself, so every
 /// statement after the first counts unless it is a SELECT.
 pub(super) fn may_commit(requests: &[HranaRequest]) -> bool {
-    let mut classes = texts(requests).map(class_of);
+    let mut classes = texts(requests).map(classify);
     classes.next().is_some_and(|first| first == StatementClass::Blank || first.commits())
         || classes.any(|class| class != StatementClass::Query)
 }

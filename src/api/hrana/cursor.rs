@@ -7,7 +7,7 @@
 
 use std::io::{self, ErrorKind, Write as _};
 
-use super::encode::{self, TAKES_ALL};
+use super::encode::{self, VEC_WRITE_INFALLIBLE};
 use super::stream::{HranaCaller, HranaResponse, PipelineResponse};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::json::push_array;
@@ -30,19 +30,20 @@ pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineRe
         let (_until_the_last_row, mut encoder) =
             (held, CursorEncoder::new(outlet, baton.as_deref()));
         if let Some((mut session, steps)) = streamed {
-            let ran = session.finish_steps(
+            let result = session.finish_steps(
                 &node,
                 steps,
                 &mut request_state,
                 wait_max,
                 &mut Some(&mut encoder),
             );
-            all = ran.unwrap_or_else(|why| vec![SessionStepResult::Failed(step_error(why.into()))]);
+            all = result
+                .unwrap_or_else(|error| vec![SessionStepResult::Failed(step_error(error.into()))]);
             for header in warnings::announce_all(session.context.warnings) {
                 encoder.outlet.add_header(header);
             }
         }
-        all.iter().try_for_each(|done| encoder.end_step(done))?;
+        all.iter().try_for_each(|result| encoder.end_step(result))?;
         encoder.finish()
     }));
     reply.with("Content-Type", reply::PLAIN)
@@ -53,16 +54,16 @@ pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineRe
 fn step_error(failure: ApiError) -> StepError {
     use ApiError as F;
     match failure {
-        F::Unknown(why) => StepError::new("OUTCOME_UNKNOWN", &why),
-        F::MemoryLimit(why) => StepError::new("REQUEST_TOO_LARGE", &why),
-        F::NoSpace(why) => StepError::new("SQLITE_FULL", &why),
+        F::Unknown(message) => StepError::new("OUTCOME_UNKNOWN", &message),
+        F::MemoryLimit(message) => StepError::new("REQUEST_TOO_LARGE", &message),
+        F::NoSpace(message) => StepError::new("SQLITE_FULL", &message),
         F::NotLeader => StepError::new("UNAVAILABLE", "the leader has changed"),
-        F::InResults(why)
-        | F::NotDone(why)
-        | F::NotDoneBecause(_, why)
-        | F::Text(_, why)
-        | F::TooOld(_, why)
-        | F::Busy(why) => StepError::new("UNAVAILABLE", &why),
+        F::InResults(message)
+        | F::NotDone(message)
+        | F::NotDoneBecause(_, message)
+        | F::Text(_, message)
+        | F::TooOld(_, message)
+        | F::Busy(message) => StepError::new("UNAVAILABLE", &message),
     }
 }
 
@@ -87,24 +88,25 @@ impl<'o> CursorEncoder<'o> {
 
     fn begin_step(&mut self, rows: &Rows) {
         if self.columns.replace(rows.columns.len()).is_none() {
-            write!(self.buffer, r#"{{"type":"step_begin","step":{},"#, self.step).expect(TAKES_ALL);
+            write!(self.buffer, r#"{{"type":"step_begin","step":{},"#, self.step)
+                .expect(VEC_WRITE_INFALLIBLE);
             encode::push_columns(&mut self.buffer, rows);
             self.buffer.extend(b"}\n");
         }
     }
 
-    fn end_step(&mut self, done: &SessionStepResult) -> io::Result<()> {
-        match done {
-            SessionStepResult::Ran(ran) => {
-                self.begin_step(&ran.rows);
-                self.send_rows(ran)?;
+    fn end_step(&mut self, result: &SessionStepResult) -> io::Result<()> {
+        match result {
+            SessionStepResult::Ran(output) => {
+                self.begin_step(&output.rows);
+                self.send_rows(output)?;
                 self.buffer.extend(br#"{"type":"step_end","#);
-                encode::push_counts(&mut self.buffer, ran);
+                encode::push_counts(&mut self.buffer, output);
                 self.buffer.extend(b"}\n");
             }
             SessionStepResult::Failed(failure) => {
                 write!(self.buffer, r#"{{"type":"step_error","step":{},"error":"#, self.step)
-                    .expect(TAKES_ALL);
+                    .expect(VEC_WRITE_INFALLIBLE);
                 encode::push_failure(&mut self.buffer, failure);
                 self.buffer.extend(b"}\n");
             }
@@ -117,14 +119,15 @@ impl<'o> CursorEncoder<'o> {
         Ok(())
     }
 
-    fn send_rows(&mut self, ran: &StepOutput) -> io::Result<()> {
+    fn send_rows(&mut self, output: &StepOutput) -> io::Result<()> {
         let send = &mut |row: &dyn Row| self.large_row(row, &|| true);
-        for (number, row) in encode::rows_of(&ran.rows).enumerate() {
-            if !send(&RowWithTexts { row, first: number * row.len(), texts: &ran.stored_texts }) {
+        for (number, row) in encode::iter_rows(&output.rows).enumerate() {
+            if !send(&RowWithTexts { row, first: number * row.len(), texts: &output.stored_texts })
+            {
                 break;
             }
         }
-        ran.spool.as_ref().map_or(Ok(()), |spool| spool.read(send))
+        output.spool.as_ref().map_or(Ok(()), |spool| spool.read(send))
     }
 
     fn is_full(&self) -> bool {
@@ -191,7 +194,7 @@ fn push_row(out: &mut Vec<u8>, row: &dyn Row, columns: Option<usize>, spill: Spi
     if !stored_texts.is_empty() {
         out.extend(br#","stored_texts":"#);
         push_array(out, stored_texts, |out, (column, bytes)| {
-            write!(out, "[{column},").expect(TAKES_ALL);
+            write!(out, "[{column},").expect(VEC_WRITE_INFALLIBLE);
             pieces::push_base64(out, bytes, spill);
             out.push(b']');
         });

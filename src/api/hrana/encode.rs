@@ -15,7 +15,7 @@ use crate::command::Value;
 use crate::db::outcome::{Cell, Rows};
 use crate::db::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
 
-pub(super) const TAKES_ALL: &str = "a Vec takes everything";
+pub(super) const VEC_WRITE_INFALLIBLE: &str = "a Vec takes everything";
 
 pub(super) fn pipeline(
     out: &mut Vec<u8>,
@@ -35,10 +35,10 @@ pub(super) fn pipeline(
 }
 
 /// Writes the response body of a version 1 route, which has a single result.
-pub(super) fn alone(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) {
+pub(super) fn single_result(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) {
     out.extend(br#"{"result":"#);
     match response {
-        HranaResponse::Execute(SessionStepResult::Ran(ran)) => push_output(out, ran, spill),
+        HranaResponse::Execute(SessionStepResult::Ran(output)) => push_output(out, output, spill),
         HranaResponse::Batch(all) => push_batch(out, all, spill),
         _ => out.extend(b"null"),
     }
@@ -65,7 +65,7 @@ pub(super) fn push_head(out: &mut Vec<u8>, baton: Option<&str>) {
 
 fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) {
     let begin = |out: &mut Vec<u8>, kind: &str| {
-        write!(out, r#"{{"type":"ok","response":{{"type":"{kind}""#).expect(TAKES_ALL);
+        write!(out, r#"{{"type":"ok","response":{{"type":"{kind}""#).expect(VEC_WRITE_INFALLIBLE);
     };
     match response {
         HranaResponse::Failed(failure)
@@ -75,10 +75,10 @@ fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) 
             push_failure(out, failure);
             return out.push(b'}');
         }
-        HranaResponse::Execute(SessionStepResult::Ran(ran)) => {
+        HranaResponse::Execute(SessionStepResult::Ran(output)) => {
             begin(out, "execute");
             out.extend(br#","result":"#);
-            push_output(out, ran, spill);
+            push_output(out, output, spill);
         }
         HranaResponse::Describe(SessionStepResult::Described(description)) => {
             begin(out, "describe");
@@ -95,7 +95,7 @@ fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) 
         }
         HranaResponse::Autocommit(is_autocommit) => {
             begin(out, "get_autocommit");
-            write!(out, r#","is_autocommit":{is_autocommit}"#).expect(TAKES_ALL);
+            write!(out, r#","is_autocommit":{is_autocommit}"#).expect(VEC_WRITE_INFALLIBLE);
         }
         HranaResponse::Plain(kind) => begin(out, kind),
     }
@@ -106,9 +106,9 @@ fn push_response(out: &mut Vec<u8>, response: &HranaResponse, spill: Spill<'_>) 
 fn push_batch(out: &mut Vec<u8>, all: &[SessionStepResult], spill: Spill<'_>) {
     for (key, lists_errors) in [(r#"{"step_results":"#, false), (r#","step_errors":"#, true)] {
         out.extend(key.as_bytes());
-        push_array(out, all, |out, done| {
-            match done {
-                SessionStepResult::Ran(ran) if !lists_errors => push_output(out, ran, spill),
+        push_array(out, all, |out, result| {
+            match result {
+                SessionStepResult::Ran(output) if !lists_errors => push_output(out, output, spill),
                 SessionStepResult::Failed(failure) if lists_errors => push_failure(out, failure),
                 _ => out.extend(b"null"),
             }
@@ -118,36 +118,36 @@ fn push_batch(out: &mut Vec<u8>, all: &[SessionStepResult], spill: Spill<'_>) {
     out.push(b'}');
 }
 
-fn push_output(out: &mut Vec<u8>, ran: &StepOutput, spill: Spill<'_>) {
+fn push_output(out: &mut Vec<u8>, output: &StepOutput, spill: Spill<'_>) {
     out.push(b'{');
-    push_columns(out, &ran.rows);
+    push_columns(out, &output.rows);
     out.extend(br#","rows":"#);
-    push_array(out, rows_of(&ran.rows), |out, row| push_row(out, row, spill));
-    if !ran.stored_texts.is_empty() {
+    push_array(out, iter_rows(&output.rows), |out, row| push_row(out, row, spill));
+    if !output.stored_texts.is_empty() {
         out.extend(br#","stored_texts":"#);
-        push_array(out, &ran.stored_texts, |out, (index, bytes)| {
-            write!(out, "[{index},").expect(TAKES_ALL);
+        push_array(out, &output.stored_texts, |out, (index, bytes)| {
+            write!(out, "[{index},").expect(VEC_WRITE_INFALLIBLE);
             pieces::push_base64(out, bytes, spill);
             out.push(b']');
         });
     }
     out.push(b',');
-    push_counts(out, ran);
+    push_counts(out, output);
     // SQLite does not count the rows that it examines, so report the rows that it returned.
     out.extend(br#","rows_read":"#);
-    push_unsigned(out, rows_of(&ran.rows).len() as u64);
+    push_unsigned(out, iter_rows(&output.rows).len() as u64);
     out.extend(br#","rows_written":"#);
-    push_unsigned(out, ran.rows_changed);
-    let micros = ran.time.as_micros();
+    push_unsigned(out, output.rows_changed);
+    let micros = output.time.as_micros();
     write!(out, r#","query_duration_ms":{}.{:03}}}"#, micros / 1000, micros % 1000)
-        .expect(TAKES_ALL);
+        .expect(VEC_WRITE_INFALLIBLE);
 }
 
-pub(super) fn push_counts(out: &mut Vec<u8>, ran: &StepOutput) {
+pub(super) fn push_counts(out: &mut Vec<u8>, output: &StepOutput) {
     out.extend(br#""affected_row_count":"#);
-    push_unsigned(out, ran.rows_changed);
+    push_unsigned(out, output.rows_changed);
     out.extend(br#","last_insert_rowid":"#);
-    match ran.last_insert_id {
+    match output.last_insert_id {
         Some(id) => push_decimal(out, id),
         None => out.extend(b"null"),
     }
@@ -163,7 +163,8 @@ fn push_description(out: &mut Vec<u8>, description: &StatementDescription) {
     });
     out.push(b',');
     push_columns(out, rows);
-    write!(out, r#","is_explain":{is_explain},"is_readonly":{is_read_only}}}"#).expect(TAKES_ALL);
+    write!(out, r#","is_explain":{is_explain},"is_readonly":{is_read_only}}}"#)
+        .expect(VEC_WRITE_INFALLIBLE);
 }
 
 pub(super) fn push_columns(out: &mut Vec<u8>, rows: &Rows) {
@@ -172,12 +173,12 @@ pub(super) fn push_columns(out: &mut Vec<u8>, rows: &Rows) {
         out.extend(br#"{"name":"#);
         push_string(out, name);
         out.extend(br#","decltype":"#);
-        push_optional(out, Some(declared.as_str()).filter(|it| !it.is_empty()));
+        push_optional(out, Some(declared.as_str()).filter(|name| !name.is_empty()));
         out.push(b'}');
     });
 }
 
-pub(super) fn rows_of(rows: &Rows) -> std::slice::ChunksExact<'_, Value> {
+pub(super) fn iter_rows(rows: &Rows) -> std::slice::ChunksExact<'_, Value> {
     rows.values.chunks_exact(rows.columns.len().max(1))
 }
 
@@ -199,7 +200,7 @@ pub(super) fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, spill: Spill<'_>) 
             match *real {
                 f64::INFINITY => out.extend(b"9e999"),
                 f64::NEG_INFINITY => out.extend(b"-9e999"),
-                finite => write!(out, "{finite:?}").expect(TAKES_ALL),
+                finite => write!(out, "{finite:?}").expect(VEC_WRITE_INFALLIBLE),
             }
         }
         Cell::Text(text) => {
@@ -209,8 +210,8 @@ pub(super) fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, spill: Spill<'_>) 
         // No base64 padding, because the Go client reads a padded blob as NULL.
         Cell::Blob(bytes) => {
             out.extend(br#"{"type":"blob","base64":""#);
-            for piece in bytes.chunks(pieces::BYTES) {
-                out.extend(STANDARD_NO_PAD.encode(piece).as_bytes());
+            for chunk in bytes.chunks(pieces::CHUNK_BYTES) {
+                out.extend(STANDARD_NO_PAD.encode(chunk).as_bytes());
                 spill(out);
             }
             out.push(b'"');
@@ -223,12 +224,12 @@ pub(super) fn push_failure(out: &mut Vec<u8>, failure: &StepError) {
     let StepError { code, extended_code, message, inserts_done } = failure;
     out.extend(br#"{"message":"#);
     push_string(out, message);
-    write!(out, r#","code":"{code}""#).expect(TAKES_ALL);
+    write!(out, r#","code":"{code}""#).expect(VEC_WRITE_INFALLIBLE);
     if *inserts_done > 0 {
-        write!(out, r#","inserts_done":{inserts_done}"#).expect(TAKES_ALL);
+        write!(out, r#","inserts_done":{inserts_done}"#).expect(VEC_WRITE_INFALLIBLE);
     }
     if let Some(extended_code) = extended_code {
-        write!(out, r#","extended_code":"{extended_code}""#).expect(TAKES_ALL);
+        write!(out, r#","extended_code":"{extended_code}""#).expect(VEC_WRITE_INFALLIBLE);
     }
     out.push(b'}');
 }

@@ -18,11 +18,11 @@ use crate::api::remote::ForwardKind;
 use crate::http::{Reply, Request};
 use crate::os;
 
-const MARK_HEADER: &str = "X-QUORLITE-FORWARDER";
+const FORWARDER_HEADER: &str = "X-QUORLITE-FORWARDER";
 
 /// The time that a client gets to continue its transaction through another node. Other writes may
 /// be blocked meanwhile.
-const MOVE_WAIT: Duration = Duration::from_millis(150);
+const FAILOVER_WAIT: Duration = Duration::from_millis(150);
 
 /// The polling interval, which bounds the delay in rolling back a transaction whose request was
 /// still running.
@@ -33,28 +33,28 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const ASK_MAX: Duration = Duration::from_secs(5);
 
 pub(in crate::api) struct ForwardedSessions {
-    mark: u64,
+    forwarder_id: u64,
     /// Whether a forwarded request has finished since the leader was last told to roll back.
     may_be_open: AtomicBool,
 }
 
 impl ForwardedSessions {
     pub(in crate::api) fn new() -> Self {
-        Self { mark: os::random_u64(), may_be_open: AtomicBool::new(false) }
+        Self { forwarder_id: os::random_u64(), may_be_open: AtomicBool::new(false) }
     }
 }
 
 /// Forwards a session's request, unless this node is the leader. `Err` holds the final response.
 pub(super) fn forward(call: &mut RouteCall<'_, '_>, body: &[u8]) -> Result<(), Reply> {
-    let ForwardedSessions { mark, may_be_open } = &call.api.forwarded_sessions;
-    call.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(MARK_HEADER));
-    call.request.headers.push((MARK_HEADER.to_owned(), mark.to_string()));
+    let ForwardedSessions { forwarder_id, may_be_open } = &call.api.forwarded_sessions;
+    call.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(FORWARDER_HEADER));
+    call.request.headers.push((FORWARDER_HEADER.to_owned(), forwarder_id.to_string()));
     call.forward_within_budget(body, ForwardKind::Session)
         .inspect_err(|_| may_be_open.store(true, Ordering::Release))
 }
 
-pub(super) fn mark_of(request: &Request<'_>) -> Option<u64> {
-    request.header(MARK_HEADER)?.parse().ok()
+pub(super) fn read_forwarder_id(request: &Request<'_>) -> Option<u64> {
+    request.header(FORWARDER_HEADER)?.parse().ok()
 }
 
 impl Api {
@@ -62,21 +62,21 @@ impl Api {
     /// forwarded transactions. The two run concurrently because a download can make `close` take a
     /// long time.
     pub(crate) fn end_transactions_during(&self, close: impl FnOnce() + Send) {
-        let ForwardedSessions { mark, may_be_open } = &self.forwarded_sessions;
-        let question = json!({ "forwarder": *mark });
+        let ForwardedSessions { forwarder_id, may_be_open } = &self.forwarded_sessions;
+        let request = json!({ "forwarder": *forwarder_id });
         thread::scope(|scope| {
             let closing = scope.spawn(close);
             if may_be_open.load(Ordering::Acquire) {
-                thread::sleep(MOVE_WAIT);
+                thread::sleep(FAILOVER_WAIT);
             }
             loop {
                 let is_closed = closing.is_finished();
                 if may_be_open.swap(false, Ordering::AcqRel)
                     && let Some(leader) = self.node.cluster().leader()
-                    && let Err(why) =
-                        self.ask_within(&leader.raft_address, "rollback", &question, ASK_MAX)
+                    && let Err(error) =
+                        self.ask_within(&leader.raft_address, "rollback", &request, ASK_MAX)
                 {
-                    log::info!("open transactions are left to the leader's idle limits: {why}");
+                    log::info!("open transactions are left to the leader's idle limits: {error}");
                 }
                 if is_closed {
                     break;
@@ -87,8 +87,10 @@ impl Api {
     }
 
     /// Handles `/node/rollback` on the leader.
-    pub(crate) fn roll_back_forwarded(&self, question: &Value) -> Value {
-        let ended = question["forwarder"].as_u64().map_or(0, |mark| self.node.end_forwarded(mark));
+    pub(crate) fn roll_back_forwarded(&self, request: &Value) -> Value {
+        let ended = request["forwarder"]
+            .as_u64()
+            .map_or(0, |forwarder_id| self.node.end_forwarded(forwarder_id));
         json!({ "ended": ended })
     }
 }

@@ -55,7 +55,7 @@ pub(in crate::api) struct LostPragmas(Mutex<VecDeque<(ClientKind, Instant)>>);
 impl LostPragmas {
     /// Records an unused `PRAGMA foreign_keys=OFF` of this client or, if `is_on`, forgets the
     /// client.
-    pub(super) fn note(&self, client: &ClientKind, is_on: bool) {
+    pub(super) fn record(&self, client: &ClientKind, is_on: bool) {
         let mut all = os::lock(&self.0);
         all.retain(|(other, _)| other != client);
         if !is_on {

@@ -115,7 +115,7 @@ pub(in crate::api) enum BadHranaBody {
 }
 
 /// Estimates the memory that a body needs until its response is sent.
-pub(super) fn weight(body: &[u8]) -> u64 {
+pub(super) fn estimate_memory(body: &[u8]) -> u64 {
     let object_bytes = |start: usize| match body[start..].strip_prefix(br#"{"type":""#) {
         Some(rest) if VALUE_TYPES.iter().any(|name| rest.starts_with(name)) => VALUE_BYTES,
         _ => OBJECT_BYTES,
@@ -199,8 +199,8 @@ impl WireRequest {
         Ok(match r#type {
             RequestType::Execute => check_statement(stmt)?,
             RequestType::Batch => check_batch(batch)?,
-            RequestType::Sequence => HranaRequest::Sequence(SqlSource::of(sql, sql_id)?),
-            RequestType::Describe => HranaRequest::Describe(SqlSource::of(sql, sql_id)?),
+            RequestType::Sequence => HranaRequest::Sequence(SqlSource::new(sql, sql_id)?),
+            RequestType::Describe => HranaRequest::Describe(SqlSource::new(sql, sql_id)?),
             RequestType::StoreSql => {
                 HranaRequest::StoreSql(id()?, sql.ok_or(BadHranaBody::Missing("sql"))?)
             }
@@ -212,7 +212,7 @@ impl WireRequest {
 }
 
 impl SqlSource {
-    fn of(text: Option<String>, id: Option<i32>) -> Result<Self, BadHranaBody> {
+    fn new(text: Option<String>, id: Option<i32>) -> Result<Self, BadHranaBody> {
         match (text, id) {
             (Some(text), None) => Ok(Self::Text(text)),
             (None, Some(id)) => Ok(Self::Stored(id)),
@@ -237,7 +237,7 @@ fn check_batch(batch: Option<WireBatch>) -> Result<HranaRequest, BadHranaBody> {
             },
             (None, None) => return Err(BadHranaBody::Missing("stmt")),
         };
-        Ok((step.condition.map(|it| it.check(position)).transpose()?, statement))
+        Ok((step.condition.map(|condition| condition.check(position)).transpose()?, statement))
     };
     steps.map(check).collect::<Result<_, _>>().map(HranaRequest::Batch)
 }
@@ -286,7 +286,7 @@ impl WireCondition {
             conds
                 .ok_or(BadHranaBody::Missing("conds"))?
                 .into_iter()
-                .map(|it| it.check(position))
+                .map(|condition| condition.check(position))
                 .collect()
         };
         Ok(match r#type {
@@ -314,8 +314,10 @@ struct WireStatement {
 
 impl WireStatement {
     fn check(self) -> Result<HranaStatement, BadHranaBody> {
-        let values: Vec<Value> = self.args.into_iter().flatten().map(|it| it.0).collect();
-        let names = self.named_args.into_iter().flatten().map(|it| (it.name, it.value.0));
+        let values: Vec<Value> =
+            self.args.into_iter().flatten().map(|argument| argument.0).collect();
+        let names =
+            self.named_args.into_iter().flatten().map(|argument| (argument.name, argument.value.0));
         let names: Vec<(String, Value)> = names.collect();
         let parameters = if names.is_empty() {
             Parameters::Positional(values)
@@ -325,7 +327,7 @@ impl WireStatement {
             Parameters::Mixed { names, values }
         };
         let (sql, wants_rows) =
-            (SqlSource::of(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
+            (SqlSource::new(self.sql, self.sql_id)?, self.want_rows.unwrap_or(true));
         Ok(HranaStatement { sql, parameters, wants_rows })
     }
 }
@@ -419,7 +421,8 @@ impl HranaResult {
         if self.rows.iter().any(|row| row.len() != self.cols.len()) {
             return None;
         }
-        let column = |it: WireColumn| (it.name, it.decltype.unwrap_or_default().to_lowercase());
+        let column =
+            |column: WireColumn| (column.name, column.decltype.unwrap_or_default().to_lowercase());
         let (columns, declared) = self.cols.into_iter().map(column).unzip();
         let values = self.rows.into_iter().flatten().map(|value| value.0).collect();
         let result = StatementResult::Rows(Rows { columns, declared, values });
@@ -465,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_shallow_and_look_back() {
+    fn conditions_have_bounded_depth_and_refer_to_earlier_steps() {
         let batch = |condition: &str| {
             let step = r#""stmt": {"sql": "SELECT 1"}"#;
             let body = format!(

@@ -9,14 +9,14 @@
 
 use std::io::ErrorKind;
 
-use super::commits::IN_DOUBT;
+use super::commits::MAY_HAVE_COMMITTED;
 use super::lost_pragmas::ClientKind;
 use super::parse::{self, HranaEndpoint, Pipeline, TicketUse};
 use super::stream::{HranaCaller, HranaResponse, PipelineError, PipelineResponse};
 use super::{cursor, encode, forwarded};
 use crate::api::VERSION;
 use crate::api::backups::backup;
-use crate::api::body::{BufferedBody, WEIGHT_FREE};
+use crate::api::body::{BufferedBody, UNRESERVED_BYTES_MAX};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::dispatch::enforce;
 use crate::api::encode::rows::BUFFER_BYTES_MAX;
@@ -92,23 +92,23 @@ pub(in crate::api) fn dump(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 /// Converts a plain-text error from the rest of the API to the JSON form that Hrana clients read.
-pub(in crate::api) fn in_json(mut reply: Reply) -> Reply {
+pub(in crate::api) fn with_json_error(mut reply: Reply) -> Reply {
     if reply.status < 400 || is_json(&reply) {
         return reply;
     }
-    let said = match &reply.content {
+    let text = match &reply.content {
         Content::Bytes(bytes) => String::from_utf8_lossy(bytes),
         _ => "the leader has refused the request".into(),
     };
-    let said = said.trim_end();
+    let text = text.trim_end();
     let (code, message) = match reply.status {
-        _ if reply.is_of_unknown_outcome() => ("OUTCOME_UNKNOWN", said),
-        400 | 405 => ("BAD_REQUEST", said),
+        _ if reply.is_of_unknown_outcome() => ("OUTCOME_UNKNOWN", text),
+        400 | 405 => ("BAD_REQUEST", text),
         401 => ("UNAUTHORIZED", "the token or password is missing, wrong, or has no permission"),
         404 => ("UNAVAILABLE", OLD_LEADER),
-        413 => ("REQUEST_TOO_LARGE", said),
-        507 => ("SQLITE_FULL", said),
-        _ => ("UNAVAILABLE", said),
+        413 => ("REQUEST_TOO_LARGE", text),
+        507 => ("SQLITE_FULL", text),
+        _ => ("UNAVAILABLE", text),
     };
     reply.content = Content::Bytes(encode::refusal(&StepError::new(code, message)));
     reply.status = if reply.status == 404 { 501 } else { reply.status };
@@ -129,12 +129,13 @@ type RawPipeline<'b> = (&'b [u8], HranaEndpoint);
 
 /// Runs the SQL of a request to any of the endpoints.
 pub(in crate::api) fn serve(call: &mut RouteCall<'_, '_>, endpoint: HranaEndpoint) -> RouteResult {
-    let mut caller = caller(call, endpoint)?;
+    let mut caller = build_caller(call, endpoint)?;
     let BufferedBody { bytes, held } = call.body()?;
     caller.held = held;
     let sent = (bytes.as_slice(), endpoint);
-    let ((baton, responses), ticket) = run_body(call, sent, &mut caller)
-        .or_else(|reply| as_results(reply, sent, &mut caller).map(|response| (response, None)))?;
+    let ((baton, responses), ticket) = run_body(call, sent, &mut caller).or_else(|reply| {
+        failure_to_results(reply, sent, &mut caller).map(|response| (response, None))
+    })?;
     let warnings = warnings::announce_all(caller.warnings);
     let mut reply = if endpoint == HranaEndpoint::Cursor {
         cursor::answer(caller, (baton, responses))
@@ -176,7 +177,7 @@ fn run_body(
         },
     };
     let failure = match result {
-        Ok(answered) => return Ok((answered, wants_ticket.then(|| caller.issue_ticket()))),
+        Ok(response) => return Ok((response, wants_ticket.then(|| caller.issue_ticket()))),
         Err(PipelineError::Refused(failure)) => return Err(failed(400, &failure)),
         Err(PipelineError::SessionLost(code, failure)) => {
             return Err(failed(400, &failure).with_code(code));
@@ -196,12 +197,12 @@ fn run_body(
 /// Converts a 5xx response for a request that could not be served into errors of its individual
 /// statements, so that the client keeps its session. Returns `reply` as `Err` if that is not
 /// possible.
-fn as_results(
+fn failure_to_results(
     reply: Reply,
     sent: RawPipeline<'_>,
     caller: &mut HranaCaller<'_>,
 ) -> Result<PipelineResponse, Reply> {
-    let (500.., false, Content::Bytes(said)) = (reply.status, is_json(&reply), &reply.content)
+    let (500.., false, Content::Bytes(message)) = (reply.status, is_json(&reply), &reply.content)
     else {
         return Err(reply);
     };
@@ -209,32 +210,39 @@ fn as_results(
     if matches!(pipeline.ticket, TicketUse::Redeem(_) | TicketUse::Outcome(_)) {
         return Err(reply);
     }
-    let said = String::from_utf8_lossy(said).trim_end().to_owned();
+    let message = String::from_utf8_lossy(message).trim_end().to_owned();
     if !reply.is_of_unknown_outcome() && caller.may_repeat_commit(&pipeline) {
-        let said = format!("{IN_DOUBT}, and this one has not run: {said}");
-        let reply = reply::text(500, &said).of_unknown_outcome();
-        return caller.answer_unserved(pipeline, &said, true).ok_or(reply);
+        let message = format!("{MAY_HAVE_COMMITTED}, and this one has not run: {message}");
+        let reply = reply::text(500, &message).of_unknown_outcome();
+        return caller.answer_unserved(pipeline, &message, true).ok_or(reply);
     }
-    caller.answer_unserved(pipeline, &said, reply.is_of_unknown_outcome()).ok_or(reply)
+    caller.answer_unserved(pipeline, &message, reply.is_of_unknown_outcome()).ok_or(reply)
 }
 
 /// Authenticates the user, and collects the settings for running the request. A missing permission
 /// fails only the statements that need it.
-fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<HranaCaller<'a>, Reply> {
+fn build_caller<'a>(
+    call: &RouteCall<'a, '_>,
+    endpoint: HranaEndpoint,
+) -> Result<HranaCaller<'a>, Reply> {
     let RouteCall { api, request, params, .. } = call;
-    let has = |name| request.header(name).is_some_and(|it| !it.is_empty() && it != "default");
-    if let Some(name) = ["x-turso-encryption-key", "x-namespace"].into_iter().find(|it| has(it)) {
+    let has =
+        |name| request.header(name).is_some_and(|value| !value.is_empty() && value != "default");
+    if let Some(name) = ["x-turso-encryption-key", "x-namespace"].into_iter().find(|name| has(name))
+    {
         return Err(reply::text(400, &format!("the header {name} is not supported")));
     }
     let (mut user, mut may) = (None, [true; 2]);
     if let Some(users) = api.users() {
-        let given = Credentials::read(request.headers_named("Authorization"));
+        let credentials = Credentials::read(request.headers_named("Authorization"));
         let address = request.peer.ip();
-        if given != Credentials::None {
-            enforce(&users.identify(&given, address))?;
-            user = users.name_of(&given);
+        if credentials != Credentials::None {
+            enforce(&users.identify(&credentials, address))?;
+            user = users.name_of(&credentials);
         }
-        let check = |it| users.check(&given, address, Needed::All(&[it])) == Verdict::Allowed;
+        let check = |permission| {
+            users.check(&credentials, address, Needed::All(&[permission])) == Verdict::Allowed
+        };
         may = [Permission::Query, Permission::Execute].map(check);
     }
     let [may_read, may_write] = may;
@@ -283,7 +291,7 @@ fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<Hrana
         warnings: StateWarnings::default(),
         kind,
         is_knex: agent.starts_with(KNEX_AGENT),
-        forwarder: forwarded::mark_of(request),
+        forwarder: forwarded::read_forwarder_id(request),
         held: api.requests.hold(),
         streamed: None,
     })
@@ -291,9 +299,9 @@ fn caller<'a>(call: &RouteCall<'a, '_>, endpoint: HranaEndpoint) -> Result<Hrana
 
 impl HranaCaller<'_> {
     fn parse(&mut self, (body, endpoint): RawPipeline<'_>) -> Result<Pipeline, Reply> {
-        let weight = parse::weight(body);
-        if weight > WEIGHT_FREE {
-            self.held.grow_to(weight, &self.request_state.memory_timeout).map_err(refusal)?;
+        let bytes = parse::estimate_memory(body);
+        if bytes > UNRESERVED_BYTES_MAX {
+            self.held.grow_to(bytes, &self.request_state.memory_timeout).map_err(refusal)?;
         }
         parse::parse(body, endpoint).map_err(|bad| reply::text(400, &bad.to_string()))
     }
@@ -302,26 +310,26 @@ impl HranaCaller<'_> {
 /// Adjusts a failure so that it reports whether the request may have written.
 fn with_outcome(failure: errors::ApiError, has_committed: bool) -> errors::ApiError {
     use errors::ApiError as F;
-    let why = match failure {
-        F::Unknown(why) => why,
-        F::InResults(why) if !has_committed => return F::NotDone(why),
+    let message = match failure {
+        F::Unknown(message) => message,
+        F::InResults(message) if !has_committed => return F::NotDone(message),
         other if !has_committed => return other,
         F::NotLeader => {
             "its first statements are committed, and then the leader changed".to_owned()
         }
-        F::InResults(why)
-        | F::NotDone(why)
-        | F::NotDoneBecause(_, why)
-        | F::MemoryLimit(why)
-        | F::NoSpace(why)
-        | F::Text(_, why)
-        | F::TooOld(_, why)
-        | F::Busy(why) => {
-            format!("its first statements are committed, and a later one has failed: {why}")
+        F::InResults(message)
+        | F::NotDone(message)
+        | F::NotDoneBecause(_, message)
+        | F::MemoryLimit(message)
+        | F::NoSpace(message)
+        | F::Text(_, message)
+        | F::TooOld(_, message)
+        | F::Busy(message) => {
+            format!("its first statements are committed, and a later one has failed: {message}")
         }
     };
     F::Unknown(format!(
-        "the outcome of this request is unknown, so look before you repeat it: {why}"
+        "the outcome of this request is unknown, so look before you repeat it: {message}"
     ))
 }
 
@@ -348,7 +356,7 @@ fn answer(
         };
         match (endpoint, responses.as_slice()) {
             (HranaEndpoint::Execute | HranaEndpoint::Batch, [first, ..]) => {
-                encode::alone(&mut out, first, spill);
+                encode::single_result(&mut out, first, spill);
             }
             (_, all) => encode::pipeline(&mut out, baton.as_deref(), ticket.as_deref(), all, spill),
         }

@@ -10,7 +10,7 @@
 
 use super::baton::{Baton, SessionRef};
 use super::closing::{self, RollbackLoss};
-use super::commits::{self, class_of, may_commit, texts};
+use super::commits::{self, classify, may_commit, texts};
 use super::lost_pragmas::ClientKind;
 use super::parse::{HranaRequest, HranaStatement, Pipeline, SqlSource};
 use crate::api::Api;
@@ -40,7 +40,7 @@ const STORED_BYTES_MAX: usize = 32 << 10;
 /// The estimated memory for one step of a script, including its result.
 const STEP_BYTES: u64 = 400;
 
-const GONE: &str = "this leader does not have the session: it was idle for too long, the leader \
+const SESSION_GONE: &str = "this leader does not have the session: it was idle for too long, the leader \
                     has changed, the client's node has stopped, or the leader had too many";
 
 /// The caller of one HTTP request: its identity, permissions and settings, and the state that
@@ -128,7 +128,7 @@ impl HranaCaller<'_> {
             return Err(PipelineError::TooManyStatements);
         }
         let run: StepRunner<'_> =
-            &|session, steps, it| session.run_steps(node, steps, it, wait_max);
+            &|session, steps, state| session.run_steps(node, steps, state, wait_max);
         let Some(baton) = baton else {
             let mut context = SessionContext::new(self.foreign_keys);
             context.last_insert_id = last_row_id;
@@ -142,8 +142,8 @@ impl HranaCaller<'_> {
         self.request_state.baton =
             baton.kept.as_ref().is_some_and(|kept| kept.is_in_transaction).then_some(nonce);
         let session = self.resume(baton, &requests);
-        let answered = session.and_then(|session| self.run_requests(session, requests, run));
-        answered.inspect_err(|_| used_batons.mark_unused(nonce))
+        let result = session.and_then(|session| self.run_requests(session, requests, run));
+        result.inspect_err(|_| used_batons.mark_unused(nonce))
     }
 
     /// Builds a status 200 response for a request that no leader has served, with an error for each
@@ -157,7 +157,7 @@ impl HranaCaller<'_> {
     pub(super) fn answer_unserved(
         &mut self,
         Pipeline { baton, requests, .. }: Pipeline,
-        said: &str,
+        message: &str,
         may_have_run: bool,
     ) -> Option<PipelineResponse> {
         let Baton { context, kept, .. } = Baton::decode(&baton?, &self.owner())?;
@@ -165,20 +165,20 @@ impl HranaCaller<'_> {
             return None;
         }
         let (session, unserved) = if kept.is_some() && !(may_have_run && may_commit(&requests)) {
-            let why = if may_have_run { "the leader has not answered" } else { said };
-            (Session::lost(context, lost(LOST, why)), StepError::new("UNAVAILABLE", why))
-        } else if context.has_failed_commit && texts(&requests).all(|sql| class_of(sql).is_end()) {
-            (Session::new(context), StepError::new("UNAVAILABLE", said))
+            let reason = if may_have_run { "the leader has not answered" } else { message };
+            (Session::lost(context, lost(LOST, reason)), StepError::new("UNAVAILABLE", reason))
+        } else if context.has_failed_commit && texts(&requests).all(|sql| classify(sql).is_end()) {
+            (Session::new(context), StepError::new("UNAVAILABLE", message))
         } else {
             let [HranaRequest::Execute(HranaStatement { sql, .. })] = &requests[..] else {
                 return None;
             };
-            let leaves_none_open = kept.is_none() || class_of(sql) == StatementClass::Commit;
+            let leaves_none_open = kept.is_none() || classify(sql) == StatementClass::Commit;
             if !self.is_knex || !leaves_none_open {
                 return None;
             }
             let code = if may_have_run { "OUTCOME_UNKNOWN" } else { "UNAVAILABLE" };
-            (Session::new(context), StepError::new(code, said))
+            (Session::new(context), StepError::new(code, message))
         };
         let run: StepRunner<'_> = &|session, steps, _| Ok(session.refuse_steps(&steps, &unserved));
         self.run_requests(session, requests, run).ok()
@@ -224,7 +224,8 @@ impl HranaCaller<'_> {
         // Refuse to continue, because a statement meant for a temporary table could reach a
         // permanent table of the same name.
         if kept.has_temporary && !matches!(requests, [HranaRequest::Close]) {
-            let message = format!("the temporary tables are lost, because {GONE}. Connect again");
+            let message =
+                format!("the temporary tables are lost, because {SESSION_GONE}. Connect again");
             let code = if kept.is_in_transaction { LOST } else { "STREAM_EXPIRED" };
             let failure = StepError::new(code, &message);
             return Err(PipelineError::SessionLost(ErrorCode::TemporaryTablesLost, failure));
@@ -233,7 +234,7 @@ impl HranaCaller<'_> {
             return Ok(Session::new(context));
         }
         let message = format!(
-            "the transaction is lost, because {GONE}. It was rolled back, unless an earlier request \
+            "the transaction is lost, because {SESSION_GONE}. It was rolled back, unless an earlier request \
              with this baton has committed it. Send ROLLBACK"
         );
         Ok(Session::lost(context, StepError::new(LOST, &message)))
@@ -241,7 +242,7 @@ impl HranaCaller<'_> {
 
     /// Whether the steps can run while the cursor's response is being sent. That response begins
     /// with the next baton, so only a query that cannot change the session may be deferred.
-    fn streams(&self, session: &Session, steps: &[SessionStep]) -> bool {
+    fn can_stream(&self, session: &Session, steps: &[SessionStep]) -> bool {
         let [step @ SessionStep { wants_rows: true, .. }] = steps else { return false };
         self.request_state.results.may_spool
             && step.class() == StatementClass::Query
@@ -266,25 +267,25 @@ impl HranaCaller<'_> {
         if self.foreign_keys.is_none()
             && let Some(is_on) = closing::lost_foreign_keys(&steps, closes)
         {
-            self.api.lost_pragmas.note(&self.kind, is_on);
+            self.api.lost_pragmas.record(&self.kind, is_on);
             if !is_on {
                 self.warnings.add(StateWarning::UnusedKeysOff);
             }
         }
         session.context.has_unused_state = false;
         if closes {
-            losses.extend(steps.iter().map(|step| RollbackLoss::of(step)));
+            losses.extend(steps.iter().map(|step| RollbackLoss::for_step(step)));
             closing::refuse_lost_state(steps, count == 2);
         }
         session.context.expects_keys_off = self.api.lost_pragmas.expects_keys_off(&self.kind);
-        let mut ran = Vec::with_capacity(count);
+        let mut finished = Vec::with_capacity(count);
         for request in prepared {
             // Report autocommit directly before a close, because libSQL's Rust crate remembers this
             // response for its next session. After a failed COMMIT, it would otherwise send no
             // BEGIN there.
-            let is_closing = closes && ran.len() + 2 == count;
-            ran.push(match request {
-                PreparedRequest::Steps(steps, respond) if self.streams(session, &steps) => {
+            let is_closing = closes && finished.len() + 2 == count;
+            finished.push(match request {
+                PreparedRequest::Steps(steps, respond) if self.can_stream(session, &steps) => {
                     let Api { node, settings, .. } = self.api;
                     let copy = session.copy_for_query(
                         node,
@@ -292,13 +293,13 @@ impl HranaCaller<'_> {
                         settings.apply_timeout,
                     );
                     let copy =
-                        copy.map_err(|why| PipelineError::Session(SessionError::Read(why)))?;
+                        copy.map_err(|error| PipelineError::Session(SessionError::Read(error)))?;
                     self.streamed = Some((copy, steps));
                     FinishedRequest::Steps(Vec::new(), respond)
                 }
                 PreparedRequest::Steps(steps, respond) => {
-                    let done = run(session, steps, &mut self.request_state);
-                    FinishedRequest::Steps(done.map_err(PipelineError::Session)?, respond)
+                    let results = run(session, steps, &mut self.request_state);
+                    FinishedRequest::Steps(results.map_err(PipelineError::Session)?, respond)
                 }
                 PreparedRequest::Autocommit => FinishedRequest::Other(HranaResponse::Autocommit(
                     is_closing || session.is_autocommit(),
@@ -307,17 +308,17 @@ impl HranaCaller<'_> {
             });
         }
         if closes {
-            let results = ran.iter_mut().flat_map(|request| match request {
-                FinishedRequest::Steps(done, _) => done.as_mut_slice(),
+            let results = finished.iter_mut().flat_map(|request| match request {
+                FinishedRequest::Steps(results, _) => results.as_mut_slice(),
                 FinishedRequest::Other(_) => &mut [],
             });
             closing::fail_rolled_back(results, &losses, session.uncommitted_steps());
         }
         let respond = |request| match request {
-            FinishedRequest::Steps(done, respond) => respond(done),
+            FinishedRequest::Steps(results, respond) => respond(results),
             FinishedRequest::Other(response) => response,
         };
-        Ok(ran.into_iter().map(respond).collect())
+        Ok(finished.into_iter().map(respond).collect())
     }
 
     fn run_requests(
@@ -349,8 +350,8 @@ impl HranaCaller<'_> {
         if session.is_writing() && (self.request_state.gone)() {
             let loss = lost(LOST, "its client has closed its side of the connection");
             let rest = Session::lost(session.context.clone(), loss);
-            let whole = std::mem::replace(&mut session, rest);
-            whole.close(&self.api.node, &mut self.request_state, wait_max);
+            let abandoned = std::mem::replace(&mut session, rest);
+            abandoned.close(&self.api.node, &mut self.request_state, wait_max);
         }
         session.forwarder = self.forwarder;
         let (context, is_in_transaction) = (session.context.clone(), !session.is_autocommit());
@@ -409,24 +410,33 @@ impl StepBuilder<'_, '_> {
                     let rollback = SessionStep::new(command::Statement::plain("ROLLBACK"));
                     steps.push(SessionStep { condition, ..rollback });
                 }
-                PreparedRequest::Steps(steps, |mut done| HranaResponse::Execute(done.remove(0)))
+                PreparedRequest::Steps(steps, |mut results| {
+                    HranaResponse::Execute(results.remove(0))
+                })
             }
             HranaRequest::Batch(steps) => {
-                let steps = steps.into_iter().map(|(condition, it)| self.step(condition, it));
+                let steps =
+                    steps.into_iter().map(|(condition, statement)| self.step(condition, statement));
                 PreparedRequest::Steps(steps.collect::<Result<_, _>>()?, HranaResponse::Batch)
             }
-            HranaRequest::Sequence(sql) => PreparedRequest::Steps(self.script(sql)?, |done| {
-                let failed = |it| {
-                    if let SessionStepResult::Failed(failure) = it { Some(failure) } else { None }
+            HranaRequest::Sequence(sql) => PreparedRequest::Steps(self.script(sql)?, |results| {
+                let failed = |result| {
+                    if let SessionStepResult::Failed(failure) = result {
+                        Some(failure)
+                    } else {
+                        None
+                    }
                 };
                 // The last error is the one that ended the script. Earlier errors only report the
                 // rollback.
-                let failure = done.into_iter().rev().find_map(failed);
+                let failure = results.into_iter().rev().find_map(failed);
                 failure.map_or(HranaResponse::Plain("sequence"), HranaResponse::Failed)
             }),
             HranaRequest::Describe(sql) => {
                 let steps = vec![SessionStep::describing(&self.text(sql)?)];
-                PreparedRequest::Steps(steps, |mut done| HranaResponse::Describe(done.remove(0)))
+                PreparedRequest::Steps(steps, |mut results| {
+                    HranaResponse::Describe(results.remove(0))
+                })
             }
             HranaRequest::StoreSql(id, text) => PreparedRequest::Done(self.store(id, text)),
             HranaRequest::CloseSql(id) => {
@@ -455,9 +465,9 @@ impl StepBuilder<'_, '_> {
     fn script(&mut self, sql: SqlSource) -> Result<Vec<SessionStep>, PipelineError> {
         let text = self.text(sql)?;
         self.charge(memchr::memchr_iter(b';', text.as_bytes()).count() as u64 * STEP_BYTES)?;
-        let step = |(position, piece): (usize, &str)| {
+        let step = |(position, statement): (usize, &str)| {
             let (sql, parameters) =
-                (SqlSource::Text(piece.to_owned()), Parameters::Positional(Vec::new()));
+                (SqlSource::Text(statement.to_owned()), Parameters::Positional(Vec::new()));
             let condition = position.checked_sub(1).map(StepCondition::Succeeded);
             self.step(condition, HranaStatement { sql, parameters, wants_rows: false })
         };
@@ -467,11 +477,11 @@ impl StepBuilder<'_, '_> {
     fn step(
         &mut self,
         condition: Option<StepCondition>,
-        it: HranaStatement,
+        statement: HranaStatement,
     ) -> Result<SessionStep, PipelineError> {
         let left = self.statements_left.checked_sub(1);
         self.statements_left = left.ok_or(PipelineError::TooManyStatements)?;
-        let HranaStatement { sql, parameters, wants_rows } = it;
+        let HranaStatement { sql, parameters, wants_rows } = statement;
         if let SqlSource::Inserts(sql) = sql {
             let statement = command::Statement { sql, parameters };
             return Ok(SessionStep {
@@ -482,7 +492,7 @@ impl StepBuilder<'_, '_> {
             });
         }
         let sql = self.text(sql)?;
-        let may_read = self.caller.may_read || StatementClass::of(&sql).is_pragma();
+        let may_read = self.caller.may_read || StatementClass::from_sql(&sql).is_pragma();
         let mut step = SessionStep::new(command::Statement { sql, parameters });
         if matches!(step.statement.parameters, Parameters::Mixed { .. }) {
             let message = "a statement takes either args or named_args";
@@ -513,7 +523,8 @@ impl StepBuilder<'_, '_> {
 
     fn charge(&mut self, bytes: u64) -> Result<(), PipelineError> {
         let HranaCaller { held, request_state, .. } = &mut *self.caller;
-        let short = |short: MemoryShortage| PipelineError::Session(SessionError::Memory(short));
-        held.grow_to(held.bytes() + bytes, &request_state.memory_timeout).map_err(short)
+        let to_error =
+            |shortage: MemoryShortage| PipelineError::Session(SessionError::Memory(shortage));
+        held.grow_to(held.bytes() + bytes, &request_state.memory_timeout).map_err(to_error)
     }
 }

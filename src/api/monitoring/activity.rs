@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hour_spans_a_change_of_leader_and_has_a_gap_for_a_lost_one() {
+    fn last_hour_sums_leaders_and_has_a_gap_without_one() {
         let restarted = vec![step(Some(1), 50, 7), step(Some(0), 0, 8)];
         let former = [None, Some(2), Some(3), None].map(|writes| step(writes, 30, 5)).to_vec();
         let hour = last_hour(&[restarted, former]);

@@ -38,12 +38,12 @@ const OVERVIEW_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The last line of the leader's report for `/readyz?leader`. An older server ignores the parameter
 /// and omits this line.
-pub(crate) const LEADS: &str = "[+]this node is the leader";
+pub(crate) const LEADER_LINE: &str = "[+]this node is the leader";
 
-const FOLLOWS: &str = "[+]this node is not the leader";
+const NOT_LEADER_LINE: &str = "[+]this node is not the leader";
 
 /// How long the leader's response is cached.
-const ANSWER_AGE_MAX: Duration = Duration::from_secs(5);
+const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the report with status 200 if the node is ready, else 503.
 pub(in crate::api) fn readyz(call: &mut RouteCall<'_, '_>) -> RouteResult {
@@ -58,14 +58,14 @@ pub(in crate::api) fn readyz(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if is_ready && call.has(QueryFlag::Leader) {
         // A leader that was paused or partitioned may not know yet that it has been replaced.
         is_ready = call.node.is_leader() && call.node.confirm_lead(call.params.timeout()).is_ok();
-        report.push(if is_ready { LEADS } else { FOLLOWS }.to_owned());
+        report.push(if is_ready { LEADER_LINE } else { NOT_LEADER_LINE }.to_owned());
     }
     let status = if is_ready { 200 } else { 503 };
     Ok(Reply { status, ..reply::bytes(report.join("\n").into_bytes()) })
 }
 
 /// Returns the message of the first failed check, or `None` if the node is ready.
-pub(super) fn why_not_ready(api: &Api) -> Option<String> {
+pub(super) fn not_ready_reason(api: &Api) -> Option<String> {
     let (mut params, mut report) = (Params::default(), Vec::new());
     params.given_timeout = Some(OVERVIEW_WAIT_MAX);
     check(api, &params, &mut report).map(|line| line.trim_start_matches("[+]").to_owned())
@@ -99,20 +99,20 @@ fn missing_voters(api: &Api, timeout: Duration) -> Option<String> {
     let voters: Vec<_> = cluster.members.values().filter(|member| member.is_voter).collect();
     // Use half of the timeout, so that the report reaches the caller before the caller gives up.
     let mut missing = api.ask_members(&voters, &cluster, timeout / 2);
-    let in_doubt = missing.values().filter(|health| health.is_in_doubt).count();
+    let distrusting = missing.values().filter(|health| health.distrusts_log).count();
     missing.retain(|_, health| health.version.is_err());
     let missing: Vec<&str> = missing.into_keys().collect();
     (!missing.is_empty()).then(|| match api.node.network_fault() {
         Some(fault) => format!("[+]voters that do not answer: {}; {fault}", missing.join(", ")),
-        None => describe_missing(&missing, in_doubt, voters.len()),
+        None => describe_missing(&missing, distrusting, voters.len()),
     })
 }
 
 /// Lists the unreachable voters, with advice. `distrusting` is the number of reachable voters that
 /// may have lost log entries, and so cannot be counted on to vote.
-fn describe_missing(missing: &[&str], in_doubt: usize, voters: usize) -> String {
+fn describe_missing(missing: &[&str], distrusting: usize, voters: usize) -> String {
     let needed = voters / 2 + 1;
-    let advice = if voters - missing.len() >= needed + in_doubt {
+    let advice = if voters - missing.len() >= needed + distrusting {
         "the others are enough to elect a leader".to_owned()
     } else if voters - missing.len() >= needed {
         "they may have the only copy of entries that another voter has lost, so start or reconnect \
@@ -137,8 +137,8 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     }
     let monitor = api.node.monitor();
     let fork = || monitor.stalemate().or_else(|| monitor.divergence());
-    if let Some(why) = api.node.superseded().or_else(fork) {
-        return Some(format!("[+]store not ready: {why}"));
+    if let Some(reason) = api.node.superseded().or_else(fork) {
+        return Some(format!("[+]store not ready: {reason}"));
     }
     match api.reach_leader(params.timeout()) {
         None => {
@@ -148,18 +148,18 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
                 .or_else(|| missing_voters(api, params.timeout()))
                 .or_else(|| report.pop());
         }
-        Some(Err(why)) => return Some(format!("[+]leader not contactable: {why}")),
+        Some(Err(error)) => return Some(format!("[+]leader not contactable: {error}")),
         Some(Ok(())) => report.push("[+]leader ok".to_owned()),
     }
-    if let Some(why) = api.node.fault().or_else(|| api.node.damage()) {
-        return Some(format!("[+]store not ready: {why}"));
+    if let Some(reason) = api.node.fault().or_else(|| api.node.damage()) {
+        return Some(format!("[+]store not ready: {reason}"));
     }
     if !api.node.is_caught_up() {
-        let why = incoming(api).or_else(|| restoring(api));
-        return Some(why.unwrap_or_else(|| "[+]store not ready".to_owned()));
+        let reason = incoming(api).or_else(|| restoring(api));
+        return Some(reason.unwrap_or_else(|| "[+]store not ready".to_owned()));
     }
     let cluster = api.node.cluster();
-    if cluster.members.get(&cluster.id).is_some_and(|own| own.is_joining) {
+    if cluster.members.get(&cluster.id).is_some_and(|member| member.is_joining) {
         return Some("[+]store not ready: this node does not vote yet".to_owned());
     }
     let disk = api.node.disk();
@@ -172,18 +172,18 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
     }
     report.push("[+]store ok".to_owned());
     if params.has(QueryFlag::Sync) {
-        if let Err(why) = api.node.wait_applied(params.timeout()) {
-            return Some(format!("[+]sync {why}"));
+        if let Err(error) = api.node.wait_applied(params.timeout()) {
+            return Some(format!("[+]sync {error}"));
         }
         report.push("[+]sync ok".to_owned());
     }
     let recent = api.node.read_faults().last.filter(|(at, _)| at.elapsed() < READ_FAULT_SHOWN);
-    if let Some((at, why)) = recent {
+    if let Some((at, error)) = recent {
         let seconds = at.elapsed().as_secs();
-        return Some(format!("[+]db not ok: (a read failed {seconds} s ago: {why}, [])"));
+        return Some(format!("[+]db not ok: (a read failed {seconds} s ago: {error}, [])"));
     }
-    if let Err(why) = api.node.probe_database() {
-        return Some(format!("[+]db not ok: ({why}, [])"));
+    if let Err(error) = api.node.probe_database() {
+        return Some(format!("[+]db not ok: ({error}, [])"));
     }
     report.push("[+]db ok".to_owned());
     let age_max = match params.backup_max_age {
@@ -191,11 +191,11 @@ fn check(api: &Api, params: &Params, report: &mut Vec<String>) -> Option<String>
         None if params.backup_target.is_some() => Duration::MAX,
         None => return None,
     };
-    if let Err(why) = check_age(api, age_max, params.backup_target.as_deref()) {
-        return Some(format!("[+]backup not ok: {why}"));
+    if let Err(error) = check_age(api, age_max, params.backup_target.as_deref()) {
+        return Some(format!("[+]backup not ok: {error}"));
     }
     let fewer = fewer_backups(&api.recent_settings(), params.backup_target.as_deref());
-    if let Some(first) = fewer.iter().find(|it| it.kind.fails(Probe::BackupAge)) {
+    if let Some(first) = fewer.iter().find(|finding| finding.kind.fails(Probe::BackupAge)) {
         return Some(format!("[+]backup not ok: {}; {}", first.text, first.fix));
     }
     report.push("[+]backup ok".to_owned());
@@ -241,43 +241,43 @@ pub(in crate::api) struct BackupAgeCache(Mutex<Option<(Instant, Option<String>, 
 /// without a label, at every target.
 fn check_age(api: &Api, age_max: Duration, label: Option<&str>) -> Result<(), NoRecentBackup> {
     let (age, stalest) = backup_age(api, label);
-    let why = match age {
+    let error = match age {
         Ok(age) if age <= age_max => return Ok(()),
         Ok(age) => NoRecentBackup::TooOld { age, age_max },
-        Err(why) => why,
+        Err(error) => error,
     };
     Err(match stalest {
-        Some(label) => NoRecentBackup::At(label, Box::new(why)),
-        None => why,
+        Some(label) => NoRecentBackup::At(label, Box::new(error)),
+        None => error,
     })
 }
 
 fn backup_age(api: &Api, label: Option<&str>) -> BackupAge {
-    let question = json!({ "look": true, "label": label });
+    let request = json!({ "look": true, "label": label });
     if api.node.is_leader() {
-        return age_in(backup::report(api.settings.backups.as_ref(), &question), label);
+        return age_from_report(backup::report(api.settings.backups.as_ref(), &request), label);
     }
-    let mut last = os::lock(&api.last_backup_answer.0);
-    if let Some((since, asked, (age, stalest))) = &*last
-        && since.elapsed() < ANSWER_AGE_MAX
-        && asked.as_deref() == label
+    let mut last = os::lock(&api.backup_age_cache.0);
+    if let Some((since, cached_label, (age, stalest))) = &*last
+        && since.elapsed() < CACHE_AGE_MAX
+        && cached_label.as_deref() == label
     {
         return (age.clone().map(|age| age + since.elapsed()), stalest.clone());
     }
-    let age =
-        ask_leader(api, &question).map_or_else(|why| (Err(why), None), |it| age_in(it, label));
+    let age = ask_leader(api, &request)
+        .map_or_else(|error| (Err(error), None), |report| age_from_report(report, label));
     *last = Some((Instant::now(), label.map(str::to_owned), age.clone()));
     age
 }
 
-fn ask_leader(api: &Api, question: &Value) -> Result<BackupsReport, NoRecentBackup> {
+fn ask_leader(api: &Api, request: &Value) -> Result<BackupsReport, NoRecentBackup> {
     let cluster = api.node.cluster();
     let leader = cluster.leader().ok_or(NoRecentBackup::NoLeader)?;
-    api.ask_for_backups(&leader.raft_address, question).map_err(NoRecentBackup::Unanswered)
+    api.ask_for_backups(&leader.raft_address, request).map_err(NoRecentBackup::Unanswered)
 }
 
 /// Extracts the backup age from the leader's report.
-fn age_in(report: BackupsReport, label: Option<&str>) -> BackupAge {
+fn age_from_report(report: BackupsReport, label: Option<&str>) -> BackupAge {
     let refusal = match (report.alarm, label) {
         (Some(alarm), _) => NoRecentBackup::Alarm(alarm),
         _ if !report.is_configured => NoRecentBackup::NotConfigured,

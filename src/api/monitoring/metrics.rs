@@ -19,7 +19,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::guards::memory;
 use crate::backup::Board;
-use crate::findings::check::{FindingLevel, Judgement, ListedFinding};
+use crate::findings::check::{DoctorReport, FindingLevel, ListedFinding};
 use crate::http::{Count, Counters};
 use crate::node::{Cluster, Status};
 use crate::os::fs;
@@ -42,19 +42,20 @@ pub(crate) fn samples(api: &Api) -> Vec<Sample> {
 }
 
 fn samples_with(api: &Api, findings: &[ListedFinding]) -> Vec<Sample> {
-    let problems = findings.iter().filter(|it| it.level == FindingLevel::Problem).count();
+    let problems = findings.iter().filter(|finding| finding.level == FindingLevel::Problem).count();
     let problems =
         ("problems", "Problems of the cluster, as /doctor reports them.", problems as u64);
-    let gauges = gauges(&api.node.status(), api).into_iter().chain(backups(api)).chain(past(api));
+    let gauges =
+        gauges(&api.node.status(), api).into_iter().chain(backups(api)).chain(undo_log_gauges(api));
     let gauge = |(key, help, value)| Sample { group: None, key, help, is_gauge: true, value };
     let [held, waits] = memory::metrics(&api.requests);
     let counters = waits.into_iter().map(|row| Sample { is_gauge: false, ..gauge(row) });
     let gauges = gauges.chain([problems]).chain(held).map(gauge);
-    samples_in_maps(api).into_iter().chain(gauges).chain(counters).collect()
+    grouped_samples(api).into_iter().chain(gauges).chain(counters).collect()
 }
 
 /// Returns the samples that belong to a group, and so appear in a map of `/debug/vars`.
-fn samples_in_maps(api: &Api) -> Vec<Sample> {
+fn grouped_samples(api: &Api) -> Vec<Sample> {
     let nodes = api.nodes_listener.get().cloned().unwrap_or_default();
     let mut all = counters(&api.listener.snapshot(), &nodes.snapshot());
     all.push(Sample {
@@ -69,8 +70,8 @@ fn samples_in_maps(api: &Api) -> Vec<Sample> {
 
 /// Returns all counters in the layout of Go's expvar package.
 pub(in crate::api) fn vars(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let mut maps = maps(&samples_in_maps(call.api));
-    let arguments = std::env::args_os().map(|one| without_secret(&one.to_string_lossy()));
+    let mut maps = maps(&grouped_samples(call.api));
+    let arguments = std::env::args_os().map(|argument| without_secret(&argument.to_string_lossy()));
     maps.insert("cmdline".to_owned(), arguments.collect());
     maps.insert("memstats".to_owned(), json!({ "resident_bytes": resident_bytes() }));
     let lines: Vec<String> = maps
@@ -103,17 +104,37 @@ fn maps(samples: &[Sample]) -> Map<String, Value> {
 }
 
 fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
-    let shown = |of: &Counters| of.get(Count::Handshakes) + of.get(Count::FailedHandshakes);
+    let handshakes = |counters: &Counters| {
+        counters.get(Count::Handshakes) + counters.get(Count::FailedHandshakes)
+    };
     let (accepted, refused) = (nodes.get(Count::Accepted), nodes.get(Count::Refused));
     let derived = [
         // Tools for rqlite read this key. It is always 0, because the database file is itself the
         // Raft snapshot.
         ("store", "num_restores_start", "Startups that had to copy a snapshot.", false, 0),
-        ("http", "tls_cert_fetched", "TLS handshakes that clients began.", false, shown(clients)),
-        ("mux", "num_tls_cert_fetched", "TLS handshakes that nodes began.", false, shown(nodes)),
+        (
+            "http",
+            "tls_cert_fetched",
+            "TLS handshakes that clients began.",
+            false,
+            handshakes(clients),
+        ),
+        (
+            "mux",
+            "num_tls_cert_fetched",
+            "TLS handshakes that nodes began.",
+            false,
+            handshakes(nodes),
+        ),
         ("mux", "num_connections_handled", "Connections of nodes accepted.", false, accepted),
         ("cluster", "num_conn_rejected", "Connections of nodes over the limit.", false, refused),
-        (stats::WRITTEN, "past", "Bytes written to the undo log.", false, stats::written_past()),
+        (
+            stats::WRITTEN,
+            "past",
+            "Bytes written to the undo log.",
+            false,
+            stats::written_undo_log(),
+        ),
     ];
     let listener = clients
         .iter()
@@ -171,7 +192,7 @@ fn push_findings(text: &mut String, findings: &[ListedFinding]) {
     push_counts(text, "quorlite_findings", "Findings of /doctor, by kind and level.", series);
 }
 
-fn push_member_problems(text: &mut String, judgement: &Judgement) {
+fn push_member_problems(text: &mut String, judgement: &DoctorReport) {
     let series = judgement.members.iter().flat_map(|(id, check)| {
         let member = escape_label(id);
         let kinds = check.problems.iter().map(|problem| problem.kind.row().name);
@@ -231,8 +252,11 @@ fn in_base_unit(key: &str, value: u64) -> (String, String) {
     (format!("{stem}_seconds"), time.as_secs_f64().to_string())
 }
 
-fn past(api: &Api) -> [(&'static str, &'static str, u64); 2] {
-    let age = api.node.past_reach().map_or(0, |it| api.node.sql_time().0.saturating_sub(it.time));
+fn undo_log_gauges(api: &Api) -> [(&'static str, &'static str, u64); 2] {
+    let age = api
+        .node
+        .oldest_undo_point()
+        .map_or(0, |oldest| api.node.sql_time().0.saturating_sub(oldest.time));
     [
         ("past_bytes", "Bytes of the undo log.", api.node.undo_log().bytes()),
         ("past_seconds", "How far the local past reaches back.", age.max(0).cast_unsigned() / 1000),
@@ -331,7 +355,7 @@ mod tests {
     use crate::http::Tally;
 
     #[test]
-    fn the_process_has_some_memory() {
+    fn resident_memory_is_reported() {
         assert!(resident_bytes() > 1 << 16);
     }
 
@@ -355,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_is_also_given_in_seconds() {
+    fn a_duration_is_also_exported_in_seconds() {
         let (mut text, help) = (String::new(), "Milliseconds of it.");
         let sample = Sample { group: None, key: "a_duration", help, is_gauge: true, value: 1500 };
         push_metric(&mut text, sample);
@@ -366,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_gets_seconds() {
+    fn time_units_are_converted_to_seconds() {
         assert_eq!(in_base_unit("open_ms", 1500), ("open_seconds".to_owned(), "1.5".to_owned()));
         assert_eq!(in_base_unit("apply_us", 250).1, "0.00025");
         assert_eq!(in_base_unit("num_items", 7), ("num_items".to_owned(), "7".to_owned()));

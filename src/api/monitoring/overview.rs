@@ -19,13 +19,13 @@ use serde_json::{Value, json};
 use super::activity;
 use super::differences::compare::lagging;
 use super::doctor::reports::Overview;
-use super::doctor::{ClusterFacts, judge};
+use super::doctor::{ClusterFacts, diagnose};
 use super::own_report::{ReportRequest, own_report};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::members;
 use crate::findings::FindingKind;
-use crate::findings::check::{Judgement, ListedFinding};
+use crate::findings::check::{DoctorReport, ListedFinding};
 use crate::node::{Cluster, Member};
 
 /// The timeout for a member's report. The member's own checks wait for one second at most.
@@ -50,15 +50,15 @@ pub(in crate::api) fn findings(api: &Api) -> Vec<ListedFinding> {
 }
 
 /// Returns the diagnosis of `/doctor` and its findings, without waiting for the cluster to settle.
-pub(super) fn examine_for_scrape(api: &Api) -> (Judgement, Vec<ListedFinding>) {
+pub(super) fn examine_for_scrape(api: &Api) -> (DoctorReport, Vec<ListedFinding>) {
     let (overview, findings) = examine(api, ReportRequest { is_scrape: true });
     (overview.doctor, findings)
 }
 
 fn examine_settled(api: &Api) -> (Overview, Vec<ListedFinding>) {
-    settled(
+    retry_until_settled(
         || examine(api, ReportRequest::default()),
-        |(_, found)| found.iter().all(|it| is_definite(it.kind)),
+        |(_, findings)| findings.iter().all(|finding| is_definite(finding.kind)),
     )
 }
 
@@ -69,27 +69,28 @@ fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) 
     let reachable = members::reachable(&all, &nodes);
     // Fetch the reports before the settings. A follower tests its backup directories for its
     // report, and its settings then include the result.
-    let asked = if request.is_scrape { &reachable } else { &all };
-    let mut overview = reports(api, &cluster, asked, request);
+    let queried = if request.is_scrape { &reachable } else { &all };
+    let mut overview = reports(api, &cluster, queried, request);
     let settings = if request.is_scrape {
         api.ask_settings(&reachable)
     } else {
-        settled(|| api.ask_settings(&reachable), |all| lagging(all).is_empty())
+        retry_until_settled(|| api.ask_settings(&reachable), |all| lagging(all).is_empty())
     };
     let accepted = api.node.cluster_state().get().all();
-    let (judgement, found) = judge(&ClusterFacts::new(&overview, nodes, &settings), &accepted);
+    let (judgement, findings) =
+        diagnose(&ClusterFacts::new(&overview, nodes, &settings), &accepted);
     overview.doctor = judgement;
-    (overview, found)
+    (overview, findings)
 }
 
 /// Repeats `ask` until its result is settled or `ASK_MAX` has passed, which gives the members time
 /// to catch up with a change of settings or leader.
-fn settled<T>(ask: impl Fn() -> T, is_settled: fn(&T) -> bool) -> T {
+fn retry_until_settled<T>(ask: impl Fn() -> T, is_settled: fn(&T) -> bool) -> T {
     let began = Instant::now();
     loop {
-        let answers = ask();
-        if is_settled(&answers) || began.elapsed() > ASK_MAX {
-            return answers;
+        let result = ask();
+        if is_settled(&result) || began.elapsed() > ASK_MAX {
+            return result;
         }
         thread::sleep(ASK_AGAIN_AFTER);
     }
@@ -101,16 +102,16 @@ fn is_definite(kind: FindingKind) -> bool {
     !matches!(kind, FindingKind::Unknown | FindingKind::ArchiveStarting)
 }
 
-fn reports(api: &Api, cluster: &Cluster, asked: &[&Member], request: ReportRequest) -> Overview {
+fn reports(api: &Api, cluster: &Cluster, queried: &[&Member], request: ReportRequest) -> Overview {
     let reports: Vec<(&String, Value)> = thread::scope(|scope| {
-        let others = asked.iter().filter(|member| member.id != cluster.id);
-        let asked = others.map(|member| {
+        let others = queried.iter().filter(|member| member.id != cluster.id);
+        let threads = others.map(|member| {
             let leads = cluster.leader.as_ref() == Some(&member.id);
-            scope.spawn(move || (&member.id, ask(api, member, leads, request)))
+            scope.spawn(move || (&member.id, fetch_report(api, member, leads, request)))
         });
-        let asked: Vec<_> = asked.collect();
-        let answers = asked.into_iter().filter_map(|asked| asked.join().ok());
-        [(&cluster.id, own_report(api, request))].into_iter().chain(answers).collect()
+        let threads: Vec<_> = threads.collect();
+        let responses = threads.into_iter().filter_map(|handle| handle.join().ok());
+        [(&cluster.id, own_report(api, request))].into_iter().chain(responses).collect()
     });
     let (mut members, mut hours) = (BTreeMap::new(), Vec::new());
     for (id, mut report) in reports {
@@ -126,18 +127,18 @@ fn reports(api: &Api, cluster: &Cluster, asked: &[&Member], request: ReportReque
         last_removed: api.node.last_removed(),
         members,
         last_hour: activity::last_hour(&hours),
-        doctor: Judgement::default(),
+        doctor: DoctorReport::default(),
     }
 }
 
-fn ask(api: &Api, member: &Member, leads: bool, request: ReportRequest) -> Value {
+fn fetch_report(api: &Api, member: &Member, leads: bool, request: ReportRequest) -> Value {
     let address = &member.raft_address;
-    let why = match api.ask_within(address, "overview", &json!(request), ASK_MAX) {
+    let reason = match api.ask_within(address, "overview", &json!(request), ASK_MAX) {
         Ok(report) if report["id"] == member.id => return report,
         Ok(report) => return json!({ "unknown": format!("node {} answers there", report["id"]) }),
-        Err(why) => why.to_string(),
+        Err(error) => error.to_string(),
     };
-    let mut report = json!({ "unknown": why });
+    let mut report = json!({ "unknown": reason });
     // A leader before release 0.3.0 has no `overview` call, and reports only these two fields.
     if leads
         && !request.is_scrape
@@ -155,7 +156,7 @@ mod tests {
     use crate::api::settings::members::is_loopback;
 
     #[test]
-    fn doctor_looks_again_only_at_what_a_new_leader_does_not_know_yet() {
+    fn only_findings_of_a_starting_leader_are_retried() {
         let kinds = [FindingKind::Unknown, FindingKind::ArchiveStarting, FindingKind::BackupFailed];
         assert_eq!(kinds.map(is_definite), [false, false, true]);
     }

@@ -9,10 +9,10 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::doctor::reports::{DiskReport, MemberReport, PastReport};
+use super::doctor::reports::{DiskReport, MemberReport, UndoLogReport};
 use super::health;
 use crate::api::Api;
-use crate::api::encode::dates::moment;
+use crate::api::encode::dates::format_time;
 use crate::api::settings::members::is_loopback;
 use crate::auth::{Credentials, Needed, Permission, Verdict};
 use crate::backup::{Board, ClusterTarget};
@@ -32,8 +32,8 @@ pub(super) struct ReportRequest {
 }
 
 /// Handles `/node/overview`.
-pub(crate) fn answer_overview(api: &Api, question: &Value) -> Value {
-    own_report(api, ReportRequest::deserialize(question).unwrap_or_default())
+pub(crate) fn answer_overview(api: &Api, request: &Value) -> Value {
+    own_report(api, ReportRequest::deserialize(request).unwrap_or_default())
 }
 
 /// Builds this node's part of the overview.
@@ -50,18 +50,18 @@ pub(super) fn own_report(api: &Api, request: ReportRequest) -> Value {
 }
 
 fn report(api: &Api) -> Value {
-    let not_ready = health::why_not_ready(api);
+    let not_ready = health::not_ready_reason(api);
     let (leads, backups) = (api.node.is_leader(), api.backups());
     let (commit, _) = api.node.progress();
     let lacking = api.node.peers().into_iter().filter_map(|peer| {
         Some((peer.id, commit.saturating_sub(peer.matched.filter(|index| *index > 0)?)))
     });
-    let (past, oldest) = (api.node.undo_log(), api.node.past_reach());
+    let (undo_log, oldest) = (api.node.undo_log(), api.node.oldest_undo_point());
     let report = MemberReport {
         id: Some(api.node.cluster().id),
         leads,
-        time: Some(moment(os::wall_clock())),
-        started: moment(api.started_wall),
+        time: Some(format_time(os::wall_clock())),
+        started: format_time(api.started_wall),
         not_ready,
         is_removed: api.node.is_removed(),
         locks_hidden: leads && api.node.are_locks_hidden(),
@@ -74,12 +74,12 @@ fn report(api: &Api) -> Value {
             database_bytes: api.node.database_bytes(),
             read_faults: api.node.read_faults().count,
         },
-        past: Some(PastReport {
-            enabled: past.limits().is_on(),
-            bytes: past.bytes(),
-            oldest_entry: oldest.map(|it| it.entry),
-            oldest_unix_ms: oldest.map(|it| it.time),
-            advice: past.shortening_advice(),
+        past: Some(UndoLogReport {
+            enabled: undo_log.limits().is_on(),
+            bytes: undo_log.bytes(),
+            oldest_entry: oldest.map(|point| point.entry),
+            oldest_unix_ms: oldest.map(|point| point.time),
+            advice: undo_log.shortening_advice(),
         }),
         is_damaged: api.node.damage().is_some(),
         clock_warning: api.node.sql_time().1,
@@ -88,7 +88,7 @@ fn report(api: &Api) -> Value {
         file_errors: file_errors(api),
         has_ignored_edits: api.all_users.has_ignored_edits(),
         is_join_user_refused: api.is_join_user_refused(),
-        findings: box_findings(api),
+        findings: local_findings(api),
         ..MemberReport::default()
     };
     let mut report = json!(report);
@@ -101,13 +101,13 @@ fn report(api: &Api) -> Value {
 
 /// Returns the findings that only this node can detect, because they concern its host or its
 /// configuration.
-fn box_findings(api: &Api) -> Vec<Finding> {
+fn local_findings(api: &Api) -> Vec<Finding> {
     let mut all = api.node.directory_findings();
-    all.extend(api.node.monitor().removed_box());
+    all.extend(api.node.monitor().removed_node_finding());
     all.extend(api.server_findings.get().into_iter().flat_map(|find| find()));
-    all.extend(api.settings.backups.iter().flat_map(Board::box_findings));
+    all.extend(api.settings.backups.iter().flat_map(Board::local_findings));
     all.extend(api.all_users.file_findings());
-    all.extend(cleartext(api));
+    all.extend(cleartext_finding(api));
     all.extend(api.blocked_writes());
     for (name, _) in api.node.setting_values().overridden() {
         let text = format!("the cluster's setting overrides its flag -{name}");
@@ -118,20 +118,24 @@ fn box_findings(api: &Api) -> Vec<Finding> {
 }
 
 /// Returns a finding if secrets are sent to other members unencrypted.
-fn cleartext(api: &Api) -> Option<Finding> {
+fn cleartext_finding(api: &Api) -> Option<Finding> {
     api.check_secret_transit().err()?;
     let targets = ClusterTarget::all_in(&api.node.cluster_state().get());
     let has_secrets = api.users().is_some()
         || api.settings.tls.is_some()
         || targets.iter().any(ClusterTarget::has_secret)
-        || api.node.setting_values().of_cluster(Setting::CDC).is_some_and(cdc::has_secret);
+        || api.node.setting_values().cluster_value(Setting::CDC).is_some_and(cdc::has_secret);
     let text = "passwords and keys go to the other members in the clear";
     let fix = "restart all nodes with -node-cert, -node-key and -node-ca-cert: quorlite help users";
     has_secrets.then(|| Finding::new(FindingKind::Cleartext, text, fix))
 }
 
 fn section(api: &Api, key: &str) -> Value {
-    os::lock(&api.sections).iter().find(|it| it.0 == key).map(|it| it.1()).unwrap_or_default()
+    os::lock(&api.sections)
+        .iter()
+        .find(|section| section.0 == key)
+        .map(|section| section.1())
+        .unwrap_or_default()
 }
 
 /// Whether other machines can change the data without a password or a certificate.
@@ -139,7 +143,7 @@ fn is_open(api: &Api) -> bool {
     let writes = Needed::OneOf(&[Permission::Execute, Permission::Load]);
     let users = api.users();
     let verdict =
-        users.map(|it| it.check(&Credentials::None, Ipv4Addr::UNSPECIFIED.into(), writes));
+        users.map(|users| users.check(&Credentials::None, Ipv4Addr::UNSPECIFIED.into(), writes));
     matches!(verdict, None | Some(Verdict::Allowed))
         && !api.settings.tls.as_ref().is_some_and(|tls| tls.verifies_clients)
         && !is_loopback(&api.settings.http_bind_address)
@@ -148,12 +152,12 @@ fn is_open(api: &Api) -> bool {
 /// Describes the configuration files and backup targets that are not in effect on this node.
 fn file_errors(api: &Api) -> Vec<String> {
     let (pending, board) = (section(api, "restart_needed"), api.settings.backups.as_ref());
-    let of_backups = board.map(Board::status).unwrap_or_default();
+    let backup_status = board.map(Board::status).unwrap_or_default();
     let texts = pending.as_object().into_iter().flat_map(Map::values);
-    let texts = texts.chain([&of_backups["file_error"]]).filter_map(Value::as_str);
+    let texts = texts.chain([&backup_status["file_error"]]).filter_map(Value::as_str);
     let refused = api.settings.users.as_ref().and_then(|users| users.state().refused);
-    let of_users = refused.map(|(_, why)| format!("its file of users is refused: {why}"));
-    let unusable = board.and_then(|board| board.not_run(None)).map(|it| it.text);
-    let outdated = os::lock(&api.box_facts.founder.warning).clone();
-    texts.map(str::to_owned).chain(of_users).chain(unusable).chain(outdated).collect()
+    let users_error = refused.map(|(_, error)| format!("its file of users is refused: {error}"));
+    let unusable = board.and_then(|board| board.not_run(None)).map(|finding| finding.text);
+    let outdated = os::lock(&api.local_facts.founder.warning).clone();
+    texts.map(str::to_owned).chain(users_error).chain(unusable).chain(outdated).collect()
 }

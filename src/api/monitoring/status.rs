@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::metrics;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::scrub;
-use crate::api::encode::dates::moment;
+use crate::api::encode::dates::format_time;
 use crate::api::encode::json::without_nulls;
 use crate::api::encode::reply;
 use crate::api::guards::memory;
@@ -36,8 +36,8 @@ pub(in crate::api) fn status(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 /// Returns the value at a dotted path, or an empty object if there is none.
 fn select(tree: &Value, key: &str) -> Value {
-    let found = key.split('.').try_fold(tree, |value, name| value.get(name));
-    found.cloned().unwrap_or_else(|| json!({}))
+    let selected = key.split('.').try_fold(tree, |value, name| value.get(name));
+    selected.cloned().unwrap_or_else(|| json!({}))
 }
 
 fn tree(api: &Api) -> Value {
@@ -66,7 +66,7 @@ fn tree(api: &Api) -> Value {
     }
     let last_backup = api.last_backup.load(Ordering::Relaxed);
     if last_backup != 0 {
-        put("last_backup_time", json!(moment(Duration::from_millis(last_backup))));
+        put("last_backup_time", json!(format_time(Duration::from_millis(last_backup))));
     }
     Value::Object(tree)
 }
@@ -78,7 +78,7 @@ fn sessions(api: &Api) -> Value {
         json!({
             "user": holding.sender.user,
             "address": holding.sender.address.to_string(),
-            "since": moment(holding.since),
+            "since": format_time(holding.since),
             "waiting": holding.waiting,
             "waiting_users": holding.waiters,
         })
@@ -143,16 +143,16 @@ fn users(state: &auth::State) -> Value {
     without_nulls(json!({
         "path": state.path,
         "count": state.users,
-        "loaded_at": moment(state.loaded),
-        "refused_at": state.refused.as_ref().map(|(when, _)| moment(*when)),
-        "refused": state.refused.as_ref().map(|(_, why)| why),
+        "loaded_at": format_time(state.loaded),
+        "refused_at": state.refused.as_ref().map(|(when, _)| format_time(*when)),
+        "refused": state.refused.as_ref().map(|(_, error)| error),
     }))
 }
 
 fn node(api: &Api) -> Value {
     json!({
-        "current_time": moment(os::wall_clock()),
-        "start_time": moment(api.started_wall),
+        "current_time": format_time(os::wall_clock()),
+        "start_time": format_time(api.started_wall),
         "uptime": duration::print(api.started.elapsed()),
     })
 }
@@ -200,12 +200,12 @@ fn store(api: &Api, status: &Status) -> Value {
         "db_conf": { "fk_constraints": status.database.foreign_keys },
         "dir": status.directory,
         "dir_size": status.directory_bytes,
-        "dir_size_friendly": friendly(status.directory_bytes),
+        "dir_size_friendly": format_size(status.directory_bytes),
         "fsm_index": status.applied.index,
         "fsm_term": status.applied.term,
-        "fsm_update_time": unix_moment(status.applied_unix_milliseconds),
+        "fsm_update_time": format_unix_ms(status.applied_unix_milliseconds),
         "leader": { "addr": raft_address(status, leader), "node_id": leader },
-        "local_past": local_past(api),
+        "local_past": undo_log(api),
         "node_id": status.cluster.id,
         "nodes": status.cluster.members.values().map(|member| json!({
             "id": member.id,
@@ -231,7 +231,7 @@ fn store(api: &Api, status: &Status) -> Value {
     store
 }
 
-fn local_past(api: &Api) -> Value {
+fn undo_log(api: &Api) -> Value {
     let log = api.node.undo_log();
     let (limits, oldest) = (log.limits(), log.oldest());
     json!({
@@ -239,9 +239,9 @@ fn local_past(api: &Api) -> Value {
         "bytes": log.bytes(),
         "bytes_max": limits.bytes_max,
         "keep": duration::print(limits.keep),
-        "oldest_entry": oldest.map(|it| it.entry),
-        "oldest_time": oldest.map(|it| unix_moment(it.time)),
-        "oldest_unix_ms": oldest.map(|it| it.time),
+        "oldest_entry": oldest.map(|point| point.entry),
+        "oldest_time": oldest.map(|point| format_unix_ms(point.time)),
+        "oldest_unix_ms": oldest.map(|point| point.time),
     })
 }
 
@@ -249,7 +249,7 @@ fn local_past(api: &Api) -> Value {
 fn quorlite(api: &Api, status: &Status) -> Value {
     let (sql_time, warning) = api.node.sql_time();
     json!({
-        "clock": { "sql_time": unix_moment(sql_time), "warning": warning },
+        "clock": { "sql_time": format_unix_ms(sql_time), "warning": warning },
         "disk": {
             "free_bytes": status.disk.free_bytes,
             "free_bytes_min": status.disk.free_bytes_min,
@@ -291,7 +291,7 @@ fn quorlite(api: &Api, status: &Status) -> Value {
 fn written() -> Value {
     let rows = stats::snapshot().filter(|(row, _)| row.group == stats::WRITTEN);
     rows.map(|(row, value)| (row.key, value))
-        .chain([("past", stats::written_past())])
+        .chain([("past", stats::written_undo_log())])
         .collect::<Value>()
 }
 
@@ -313,7 +313,7 @@ fn raft(api: &Api, status: &Status) -> Value {
         "latest_configuration": format!("[{}]", members.collect::<Vec<_>>().join(" ")),
         "latest_configuration_index": status.membership_index,
         "log_size": status.log_bytes,
-        "log_size_friendly": friendly(status.log_bytes),
+        "log_size_friendly": format_size(status.log_bytes),
         "num_peers": status.cluster.members.len().saturating_sub(1),
         "peers": peers(api),
         "state": status.role,
@@ -360,9 +360,9 @@ fn sqlite3(database: &DatabaseStatus) -> Value {
     json!({
         "compile_options": database.compile_options,
         "db_size": database.bytes,
-        "db_size_friendly": friendly(database.bytes),
+        "db_size_friendly": format_size(database.bytes),
         "extensions": db::extensions::names(),
-        "last_modified": unix_moment(database.modified_unix_milliseconds),
+        "last_modified": format_unix_ms(database.modified_unix_milliseconds),
         "mem_stats": {
             "freelist_count": database.freelist_count,
             "page_count": database.page_count,
@@ -380,12 +380,12 @@ fn raft_address<'s>(status: &'s Status, id: &str) -> &'s str {
     status.cluster.members.get(id).map_or("", |member| member.raft_address.as_str())
 }
 
-fn unix_moment(milliseconds: i64) -> String {
+fn format_unix_ms(milliseconds: i64) -> String {
     utc::rfc3339(i128::from(milliseconds) * 1_000_000).unwrap_or_default()
 }
 
 /// Formats a size in powers of 1024, such as `4.2 MB`.
-pub(super) fn friendly(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     const UNITS: &[&str] = &["KB", "MB", "GB", "TB"];
     let mut unit = "B";
     let mut tenths = bytes.saturating_mul(10);
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_friendly() {
+    fn sizes_are_formatted_with_units() {
         for (bytes, text) in [
             (0, "0 B"),
             (1023, "1023 B"),
@@ -427,7 +427,7 @@ mod tests {
             (4_400_000, "4.1 MB"),
             (u64::MAX, "1677721.5 TB"),
         ] {
-            assert_eq!(friendly(bytes), text);
+            assert_eq!(format_size(bytes), text);
         }
     }
 }

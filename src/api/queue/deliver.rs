@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::api::encode::reply::status_of;
+use crate::api::encode::reply::status_for;
 use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::api::guards::limits::instructions;
 use crate::api::running::owner::work_client;
@@ -28,25 +28,26 @@ use crate::node::past_terms;
 use crate::node::{Allowance, ProposeError, WriteOptions};
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
-use crate::util::error_code::{ErrorCode, PAST_LOST_HEADER, QUEUED_HEADER};
+use crate::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER};
 
 /// Timeout for a batch forwarded to the leader.
 const FORWARD_MAX: Duration = Duration::from_secs(60);
 /// Prefix of the leader's response when the whole batch failed.
-const FAILED: &[u8] = b"{\"results\":[],\"error\":";
+const BATCH_FAILED_PREFIX: &[u8] = b"{\"results\":[],\"error\":";
 
 /// A statement that failed in an executed batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FailedStatement {
     /// Index of the statement in the batch.
     pub(super) statement: usize,
-    pub(super) why: String,
+    pub(super) error: String,
 }
 
 /// Collects the failures from each statement's optional error.
 pub(super) fn failures(errors: impl Iterator<Item = Option<String>>) -> Vec<FailedStatement> {
-    let failure =
-        |(statement, why): (usize, Option<String>)| Some(FailedStatement { statement, why: why? });
+    let failure = |(statement, error): (usize, Option<String>)| {
+        Some(FailedStatement { statement, error: error? })
+    };
     errors.enumerate().filter_map(failure).collect()
 }
 
@@ -101,7 +102,7 @@ impl BatchSender {
         let client = work_client(&self.users, credentials, Needed::All(&[Permission::Execute]));
         let mut payload = Cow::Borrowed(payload);
         if client.is_verified {
-            WriteSender { name: client.user.clone(), marks: None }.append_to(payload.to_mut());
+            WriteSender { name: client.user.clone(), caller_ids: None }.append_to(payload.to_mut());
         }
         let work = node.running().begin(WorkKind::Write, client);
         QUEUED.clone_into(&mut work.facts().detail);
@@ -117,23 +118,24 @@ impl BatchSender {
         // The clients of the batch already have their responses, so the warnings can only be
         // logged.
         warnings::announce_all(report.state().warnings);
-        work.finish().map_err(|why| BatchWriteError::Lost(status_of(ErrorCode::Killed), why))?;
+        work.finish()
+            .map_err(|reason| BatchWriteError::Lost(status_for(ErrorCode::Killed), reason))?;
         let answer = answer.map_err(|error| match error {
-            ProposeError::OutcomeUnknown(why) => {
+            ProposeError::OutcomeUnknown(reason) => {
                 stats::add(Stat::QueuedLeadershipLost, u64::from(!node.is_leader()));
-                BatchWriteError::Unknown(why)
+                BatchWriteError::Unknown(reason)
             }
             ProposeError::Stopped => BatchWriteError::Lost(503, "node has stopped".to_owned()),
             ProposeError::NotLeader => no_leader(Stat::QueuedNotLeader),
-            ProposeError::Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => {
-                BatchWriteError::Lost(413, why)
+            ProposeError::Refused(reason) if error.code() == Some(ErrorCode::MemoryLimit) => {
+                BatchWriteError::Lost(413, reason)
             }
-            ProposeError::Refused(why)
-            | ProposeError::NoRoom(why)
-            | ProposeError::NotReady(why) => BatchWriteError::Refused(why),
+            ProposeError::Refused(reason)
+            | ProposeError::NoRoom(reason)
+            | ProposeError::NotReady(reason) => BatchWriteError::Refused(reason),
         })?;
         Ok(failures(answer.outcomes.into_iter().map(|outcome| match outcome.result {
-            StatementResult::Failed(why) => Some(why),
+            StatementResult::Failed(error) => Some(error),
             StatementResult::Written { .. } | StatementResult::Rows(_) => None,
         })))
     }
@@ -141,10 +143,10 @@ impl BatchSender {
     /// Forwards the batch to the leader. Returns `None` if this node is the leader.
     fn forward(&self, payload: &[u8], credentials: Option<&str>) -> Option<BatchWriteResult> {
         let credentials = credentials.map(|text| ("Authorization".to_owned(), text.to_owned()));
-        let (payload, marks, _) = split_sender(payload);
-        let marks = marks.map(|text| (SENDER_HEADER.to_owned(), text.to_owned()));
+        let (payload, caller_ids, _) = split_sender(payload);
+        let caller_ids = caller_ids.map(|text| (SENDER_HEADER.to_owned(), text.to_owned()));
         let mut headers = vec![(QUEUED_HEADER.to_owned(), "true".to_owned())];
-        headers.extend(credentials.into_iter().chain(marks));
+        headers.extend(credentials.into_iter().chain(caller_ids));
         let outgoing = Outgoing {
             method: &Method::Post,
             path: "/db/execute",
@@ -158,10 +160,13 @@ impl BatchSender {
             Passed::Here => return None,
             Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),
             Passed::Answer(reply) => classify(reply),
-            Passed::Failed { fate: Fate::Unknown, why } => Err(BatchWriteError::Unknown(why)),
-            Passed::Failed { fate: Fate::Unsent | Fate::Undone | Fate::CutByClient, why } => {
-                Err(BatchWriteError::Refused(why))
+            Passed::Failed { fate: Fate::Unknown, why: reason } => {
+                Err(BatchWriteError::Unknown(reason))
             }
+            Passed::Failed {
+                fate: Fate::Unsent | Fate::Undone | Fate::CutByClient,
+                why: reason,
+            } => Err(BatchWriteError::Refused(reason)),
         })
     }
 }
@@ -173,8 +178,8 @@ fn no_leader(stat: Stat) -> BatchWriteError {
 
 /// Derives the batch's outcome from the leader's response.
 fn classify(reply: Reply) -> BatchWriteResult {
-    if reply.headers.iter().any(|(name, _)| *name == PAST_LOST_HEADER) {
-        past_terms::note_loss();
+    if reply.headers.iter().any(|(name, _)| *name == UNDO_LOST_HEADER) {
+        past_terms::record_loss();
     }
     // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;
@@ -191,7 +196,7 @@ fn classify(reply: Reply) -> BatchWriteResult {
         return Err(BatchWriteError::Unknown(text()));
     }
     match reply.status {
-        200 if body.starts_with(FAILED) => Err(BatchWriteError::Refused(text())),
+        200 if body.starts_with(BATCH_FAILED_PREFIX) => Err(BatchWriteError::Refused(text())),
         200 => failures_in(body.as_slice()),
         // The leader is throttling password guesses from this address. The batch may be fine.
         429 => Err(BatchWriteError::Refused(text())),
@@ -202,12 +207,12 @@ fn classify(reply: Reply) -> BatchWriteResult {
 }
 
 /// Reads a whole `/db/execute` response. Fails if it is truncated or malformed.
-fn failures_in(answer: impl Read) -> BatchWriteResult {
-    let unread =
-        |why| BatchWriteError::Unknown(format!("the leader's answer cannot be read: {why}"));
-    let answer: ExecuteResponse =
-        serde_json::from_reader(BufReader::new(answer)).map_err(unread)?;
-    Ok(failures(answer.results.into_iter().map(|result| result.error)))
+fn failures_in(response: impl Read) -> BatchWriteResult {
+    let unreadable =
+        |error| BatchWriteError::Unknown(format!("the leader's answer cannot be read: {error}"));
+    let response: ExecuteResponse =
+        serde_json::from_reader(BufReader::new(response)).map_err(unreadable)?;
+    Ok(failures(response.results.into_iter().map(|result| result.error)))
 }
 
 /// A response, or one result in it.
@@ -227,11 +232,11 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_answer_decides_whether_a_batch_is_written_again() {
+    fn leader_response_decides_whether_a_batch_is_retried() {
         let failed = classify(reply(200, "{\"results\":[{},{\"error\":\"no such table\"}]}"));
         assert_eq!(
             failed,
-            Ok(vec![FailedStatement { statement: 1, why: "no such table".to_owned() }])
+            Ok(vec![FailedStatement { statement: 1, error: "no such table".to_owned() }])
         );
         let source = || Box::new(&b"{\"results\":[{}]}"[..]);
         let long =
@@ -254,11 +259,12 @@ mod tests {
 
     #[test]
     fn errors_are_found_amid_results() {
-        let answer = r#"{"results":[{"rows_affected":1},{"columns":["error"],"values":[["x"]]},
+        let response = r#"{"results":[{"rows_affected":1},{"columns":["error"],"values":[["x"]]},
             {"error":"no such table: \"a\""},{},{"error":"full"}],"time":0.5}"#;
-        let found = failures_in(answer.as_bytes()).unwrap();
-        let found: Vec<_> = found.iter().map(|found| (found.statement, &*found.why)).collect();
-        assert_eq!(found, [(2, "no such table: \"a\""), (4, "full")]);
+        let failures = failures_in(response.as_bytes()).unwrap();
+        let failures: Vec<_> =
+            failures.iter().map(|failure| (failure.statement, &*failure.error)).collect();
+        assert_eq!(failures, [(2, "no such table: \"a\""), (4, "full")]);
         for cut in ["", "{\"results\":[{}", "502 bad gateway"] {
             assert!(failures_in(cut.as_bytes()).is_err(), "{cut:?}");
         }

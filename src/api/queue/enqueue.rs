@@ -18,7 +18,7 @@ use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndp
 use crate::api::forward::Lookup;
 use crate::api::params::QueryFlag;
 use crate::api::sql::foreign_keys;
-use crate::api::sql::sender::sender_mark;
+use crate::api::sql::sender::read_caller_id;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
 use crate::db::query_log;
@@ -47,13 +47,13 @@ impl Api {
     /// Handles the node-to-node call `flush`, which flushes the queue and reports any possible loss
     /// of queued writes. If the request has `reported`, it instead acknowledges, by node id, the
     /// losses that `/backups/sync` has reported to a user.
-    pub(crate) fn answer_flush(&self, question: &Value) -> Value {
-        let reported = &question["reported"];
+    pub(crate) fn answer_flush(&self, request: &Value) -> Value {
+        let reported = &request["reported"];
         let is_flushed = reported.is_null() && self.flush_queue();
         let mut losses = os::lock(&self.queue.shared.losses);
-        losses.note_reported(reported[&self.node.cluster().id].as_u64().unwrap_or(0));
+        losses.record_reported(reported[&self.node.cluster().id].as_u64().unwrap_or(0));
         if self.queue.unwritten() == 0 {
-            losses.note_empty();
+            losses.record_empty();
         }
         json!({ "flushed": is_flushed, "loss": losses.unreported() })
     }
@@ -70,7 +70,7 @@ impl Api {
             submission,
             credentials: None,
             sender: None,
-            mark: String::new(),
+            caller_id: String::new(),
             is_alone: true,
             waiter: Some(waiter),
         };
@@ -100,8 +100,10 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     };
     call.check_pragmas(&submission.statements, form)?;
     check_legacy(call.node, &submission.statements)?;
-    if let Some(why) = call.node.monitor().wiped_member_error().or_else(|| call.node.superseded()) {
-        return Ok(reply::text(503, &why));
+    if let Some(reason) =
+        call.node.monitor().wiped_member_error().or_else(|| call.node.superseded())
+    {
+        return Ok(reply::text(503, &reason));
     }
     let has_leader = call.has(QueryFlag::NoLeader)
         || call.api.queue.has_written_lately()
@@ -112,10 +114,10 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Ok(reply::text(503, "leader not found"));
     }
     stats::add(Stat::QueuedStatementsIn, submission.statements.len() as u64);
-    let unkept = || call.api.queue.shared.unkept.load(Ordering::Relaxed);
-    let (before, reply) = (unkept(), put(call, submission, form, started));
-    if waits && unkept() > before {
-        past_terms::note_loss();
+    let undo_losses = || call.api.queue.shared.undo_losses.load(Ordering::Relaxed);
+    let (before, reply) = (undo_losses(), put(call, submission, form, started));
+    if waits && undo_losses() > before {
+        past_terms::record_loss();
     }
     reply
 }
@@ -134,25 +136,24 @@ fn put(
         !call.api.settings.queue.transaction && *is_on != call.node.has_foreign_keys()
     });
     let is_alone = must_be_alone(&submission.statements);
-    let (unwritten, number) =
-        (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
-    unwritten.fetch_add(number, Ordering::Relaxed);
+    let (unwritten, count) = (&call.api.queue.shared.unwritten, submission.statements.len() as u64);
+    unwritten.fetch_add(count, Ordering::Relaxed);
     if os::lock(&call.api.queue.shared.closed_until).is_some_and(|end| Instant::now() < end) {
-        unwritten.fetch_sub(number, Ordering::Relaxed);
+        unwritten.fetch_sub(count, Ordering::Relaxed);
         return Ok(reply::text(503, "node is about to restart: try again later"));
     }
     let sender = query_log::sender();
     if waiter.is_none() {
-        os::lock(&call.api.queue.shared.losses).mark();
+        os::lock(&call.api.queue.shared.losses).create_marker();
     }
-    let mark = sender_mark(call).map(|it| it.to_string()).unwrap_or_default();
-    let item = WriteQueueItem { submission, credentials, sender, mark, is_alone, waiter };
+    let caller_id = read_caller_id(call).map(|id| id.to_string()).unwrap_or_default();
+    let item = WriteQueueItem { submission, credentials, sender, caller_id, is_alone, waiter };
     let message = QueueMessage::Write(item);
     call.api.queue.messages.send_timeout(message, call.params.timeout()).map_err(|error| {
-        unwritten.fetch_sub(number, Ordering::Relaxed);
-        let why =
+        unwritten.fetch_sub(count, Ordering::Relaxed);
+        let message =
             if error.is_timeout() { "queue is full: try again later" } else { "node is stopping" };
-        reply::text(503, why)
+        reply::text(503, message)
     })?;
     stats::add(Stat::QueueObjectsIn, 1);
     let number = call.api.queue.sequence.fetch_add(1, Ordering::Relaxed);
@@ -171,7 +172,7 @@ fn put(
         }
     };
     let envelope = ResponseEnvelope {
-        error: unwritten.as_ref().map(QueuedWriteError::why),
+        error: unwritten.as_ref().map(QueuedWriteError::reason),
         seconds: started.elapsed().as_secs_f64(),
         sequence_number: Some(number),
         ..ResponseEnvelope::default()
@@ -179,7 +180,7 @@ fn put(
     let mut reply = reply::bytes(results::encode(&[], envelope, form));
     reply.headers.extend(new_foreign_keys.map(foreign_keys::warn));
     Ok(match unwritten {
-        Some(unwritten) => form.failed(unwritten.mark(reply)),
+        Some(unwritten) => form.failed(unwritten.apply_to(reply)),
         None => reply,
     })
 }

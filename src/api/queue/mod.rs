@@ -95,12 +95,12 @@ struct QueueState {
     closed_until: Mutex<Option<Instant>>,
     retries_max: AtomicU64,
     /// The batches to pass to the next process. It is initialised only once a restart is certain.
-    handed_on: OnceLock<Mutex<Vec<UnwrittenBatch>>>,
+    for_next_process: OnceLock<Mutex<Vec<UnwrittenBatch>>>,
     /// The number of statements that have been accepted, but neither written nor abandoned yet.
     unwritten: AtomicU64,
     losses: Mutex<QueueLosses>,
     /// The number of written batches that could not be recorded in the undo log.
-    unkept: AtomicU64,
+    undo_losses: AtomicU64,
 }
 
 /// A batch that has not been written yet, in the form in which it is passed to the next process.
@@ -134,9 +134,9 @@ pub(super) fn start(
         is_stopping: AtomicBool::new(false),
         closed_until: Mutex::default(),
         retries_max: AtomicU64::new(u64::MAX),
-        handed_on: OnceLock::new(),
+        for_next_process: OnceLock::new(),
         unwritten: AtomicU64::new(0),
-        unkept: AtomicU64::new(0),
+        undo_losses: AtomicU64::new(0),
         losses: Mutex::new(QueueLosses::open(remote.node.folder())),
     });
     let write_time_max = limits.write_time_max;
@@ -175,7 +175,7 @@ impl QueueThread {
     /// next process.
     pub(crate) fn end(self, restarts: bool) -> Vec<UnwrittenBatch> {
         let shared = Arc::clone(&self.shared);
-        let batches = restarts.then(|| shared.handed_on.get_or_init(Mutex::default));
+        let batches = restarts.then(|| shared.for_next_process.get_or_init(Mutex::default));
         self.stop();
         batches.map(|batches| std::mem::take(&mut *os::lock(batches))).unwrap_or_default()
     }
@@ -188,7 +188,7 @@ impl QueueThread {
         if has_panicked || !is_running {
             log::error!("the queue ended before it was stopped: queued writes may be lost");
         } else {
-            os::lock(&self.shared.losses).note_empty();
+            os::lock(&self.shared.losses).record_empty();
         }
     }
 }
@@ -230,11 +230,11 @@ impl QueueWriter {
                 QueuedBatch { credentials: first.credentials.clone(), ..QueuedBatch::default() };
             query_log::set_sender(|| first.sender.clone());
             pending.add(first);
-            let (other, is_last) = self.collect(&mut pending);
-            let number = pending.statements.len() as u64;
+            let (next_item, is_last) = self.collect(&mut pending);
+            let count = pending.statements.len() as u64;
             self.flush(pending);
-            self.shared.unwritten.fetch_sub(number, Ordering::Relaxed);
-            next = if is_last { None } else { other.or_else(|| self.receive()) };
+            self.shared.unwritten.fetch_sub(count, Ordering::Relaxed);
+            next = if is_last { None } else { next_item.or_else(|| self.receive()) };
         }
     }
 
@@ -255,15 +255,15 @@ impl QueueWriter {
         let all = batches.iter().filter_map(|batch| read(batch).ok()).map(|all| all.len() as u64);
         self.shared.unwritten.fetch_add(all.sum(), Ordering::Relaxed);
         for batch in batches {
-            os::lock(&self.shared.losses).mark();
+            os::lock(&self.shared.losses).create_marker();
             let Ok(statements) = read(&batch) else { continue };
             query_log::set_sender(|| Some(batch.sender.as_deref().unwrap_or_default().into()));
-            let (number, credentials) = (statements.len() as u64, batch.credentials.as_deref());
+            let (count, credentials) = (statements.len() as u64, batch.credentials.as_deref());
             if let Err(unwritten) = self.write(statements, batch.payload.as_bytes(), credentials) {
-                log::error!("{number} queued statements: {}", unwritten.why());
-                self.note_loss();
+                log::error!("{count} queued statements: {}", unwritten.reason());
+                self.record_loss();
             }
-            self.shared.unwritten.fetch_sub(number, Ordering::Relaxed);
+            self.shared.unwritten.fetch_sub(count, Ordering::Relaxed);
         }
     }
 
@@ -273,7 +273,7 @@ impl QueueWriter {
         let deadline = Instant::now() + self.settings.timeout;
         while !pending.is_alone && pending.statements.len() < self.settings.batch_size {
             match self.messages.recv_deadline(deadline) {
-                Ok(QueueMessage::Write(item)) if !pending.takes(&item, &self.limits) => {
+                Ok(QueueMessage::Write(item)) if !pending.accepts(&item, &self.limits) => {
                     return (Some(item), false);
                 }
                 Ok(QueueMessage::Write(item)) => pending.add(item),
@@ -299,26 +299,26 @@ impl QueueWriter {
         }
         pending.close();
         let statements = std::mem::take(&mut pending.statements);
-        let number = statements.len() as u64;
+        let count = statements.len() as u64;
         let result = self.write(statements, &pending.payload, pending.credentials.as_deref());
         match &result {
             // The batch was too large and nothing was written. Retry each request separately, so
             // that one request does not make the others fail.
             Err(QueuedWriteError::Lost(413, _)) if pending.requests.len() > 1 => {
-                return pending.one_by_one(|alone| self.flush(alone));
+                return pending.one_by_one(|single| self.flush(single));
             }
-            Err(killed @ QueuedWriteError::Lost(_, why))
+            Err(killed @ QueuedWriteError::Lost(_, reason))
                 if pending.requests.len() > 1
-                    && ErrorCode::of_message(why) == Some(ErrorCode::Killed) =>
+                    && ErrorCode::from_message(reason) == Some(ErrorCode::Killed) =>
             {
                 return self.flush_without_killed(pending, killed);
             }
             Ok(_) => {
                 stats::add(Stat::QueuedOk, 1);
-                stats::add(Stat::QueuedStatementsOut, number);
-                stats::add(Stat::DbExecutions, number);
+                stats::add(Stat::QueuedStatementsOut, count);
+                stats::add(Stat::DbExecutions, count);
             }
-            Err(unwritten) => log::error!("{number} queued statements: {}", unwritten.why()),
+            Err(unwritten) => log::error!("{count} queued statements: {}", unwritten.reason()),
         }
         // A waiting client is told the outcome, so only requests that were already acknowledged
         // count as lost.
@@ -326,46 +326,46 @@ impl QueueWriter {
         let shares_fate = self.settings.transaction && pending.requests.len() > 1;
         if is_acknowledged && !result.as_ref().is_ok_and(|failed| failed.is_empty() || !shares_fate)
         {
-            self.note_loss();
+            self.record_loss();
         }
         pending.notify_waiters(&result, self.settings.transaction);
     }
 
     /// Abandons the request that contains the killed statement, and writes the others.
     fn flush_without_killed(&self, pending: QueuedBatch, killed: &QueuedWriteError) {
-        let (position, mut end) = (killed_position(killed.why()), 0);
-        pending.one_by_one(|alone| {
+        let (position, mut end) = (killed_position(killed.reason()), 0);
+        pending.one_by_one(|single| {
             let start = end;
-            end += alone.statements.len();
+            end += single.statements.len();
             if !(start..end).contains(&position) {
-                return self.flush(alone);
+                return self.flush(single);
             }
-            log::error!("{} queued statements: {}", end - start, killed.why());
-            if alone.waiters.is_empty() {
-                self.note_loss();
+            log::error!("{} queued statements: {}", end - start, killed.reason());
+            if single.waiters.is_empty() {
+                self.record_loss();
             }
-            alone.notify_waiters(&Err(killed.clone()), self.settings.transaction);
+            single.notify_waiters(&Err(killed.clone()), self.settings.transaction);
         });
     }
 
     /// Records that acknowledged writes may be lost, unless they are being passed to the next
     /// process.
-    fn note_loss(&self) {
-        if self.shared.handed_on.get().is_none_or(|batches| os::lock(batches).is_empty()) {
-            os::lock(&self.shared.losses).note_loss();
+    fn record_loss(&self) {
+        if self.shared.for_next_process.get().is_none_or(|batches| os::lock(batches).is_empty()) {
+            os::lock(&self.shared.losses).record_loss();
         }
     }
 
     /// Logs failed statements, because a client that does not wait has no other way to learn of
     /// them.
-    fn warn_of(&self, failures: &[FailedStatement]) {
-        let Some(FailedStatement { why, .. }) = failures.first() else { return };
+    fn log_failures(&self, failures: &[FailedStatement]) {
+        let Some(FailedStatement { error: reason, .. }) = failures.first() else { return };
         let (before, mut warned) = self.failed.get();
         let count = before + failures.len();
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            let why = why.lines().next().unwrap_or_default();
+            let reason = reason.lines().next().unwrap_or_default();
             let undone = if self.settings.transaction { "; its whole batch is undone" } else { "" };
-            log::warn!("a queued statement failed ({count} so far): {why:.200}{undone}");
+            log::warn!("a queued statement failed ({count} so far): {reason:.200}{undone}");
             warned = Some(Instant::now());
         }
         self.failed.set((count, warned));
@@ -383,7 +383,7 @@ impl QueueWriter {
         loop {
             // Once one batch has been set aside for the next process, all later batches must be
             // too, to keep their order.
-            if let Some(mut batches) = self.shared.handed_on.get().map(os::lock)
+            if let Some(mut batches) = self.shared.for_next_process.get().map(os::lock)
                 && (attempts_left < ATTEMPTS_WHEN_STOPPING || !batches.is_empty())
             {
                 let payload = String::from_utf8_lossy(payload).into_owned();
@@ -395,30 +395,30 @@ impl QueueWriter {
                 ));
             }
             let write = || self.delivery.write(statements, payload, credentials);
-            let (written, has_loss) = past_terms::run(os::PastUse::MayShorten, write);
-            self.shared.unkept.fetch_add(has_loss.into(), Ordering::Relaxed);
-            let why = match written {
+            let (written, has_loss) = past_terms::run(os::UndoTrimming::MayShorten, write);
+            self.shared.undo_losses.fetch_add(has_loss.into(), Ordering::Relaxed);
+            let reason = match written {
                 Ok(failures) => {
                     let age = u64::try_from(self.shared.started.elapsed().as_millis());
                     let age = age.unwrap_or(u64::MAX).max(1);
                     self.shared.last_written.store(age, Ordering::Relaxed);
-                    self.warn_of(&failures);
+                    self.log_failures(&failures);
                     return Ok(failures);
                 }
-                Err(BatchWriteError::Unknown(why)) => {
+                Err(BatchWriteError::Unknown(reason)) => {
                     stats::add(Stat::QueuedUnknown, 1);
-                    let why = format!("outcome unknown, not repeated: {why}");
-                    return Err(QueuedWriteError::Unknown(why));
+                    let reason = format!("outcome unknown, not repeated: {reason}");
+                    return Err(QueuedWriteError::Unknown(reason));
                 }
-                Err(BatchWriteError::Lost(status, why)) => {
-                    return Err(QueuedWriteError::Lost(status, format!("lost: {why}")));
+                Err(BatchWriteError::Lost(status, reason)) => {
+                    return Err(QueuedWriteError::Lost(status, format!("lost: {reason}")));
                 }
-                Err(BatchWriteError::Refused(why)) => why,
+                Err(BatchWriteError::Refused(reason)) => reason,
             };
             stats::add(Stat::QueuedFailed, 1);
             if retries >= self.shared.retries_max.load(Ordering::Relaxed) {
-                let why = format!("lost, because -write-queue-retry is {retries}: {why}");
-                return Err(QueuedWriteError::Lost(503, why));
+                let reason = format!("lost, because -write-queue-retry is {retries}: {reason}");
+                return Err(QueuedWriteError::Lost(503, reason));
             }
             retries += 1;
             if self.shared.is_stopping.load(Ordering::Relaxed) {
@@ -426,7 +426,7 @@ impl QueueWriter {
                 if attempts_left == 0 {
                     return Err(QueuedWriteError::Lost(
                         503,
-                        format!("lost during shutdown: {why}"),
+                        format!("lost during shutdown: {reason}"),
                     ));
                 }
             }

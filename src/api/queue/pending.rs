@@ -7,7 +7,7 @@ use crossbeam_channel::Sender;
 use super::deliver::FailedStatement;
 use crate::api::Limits;
 use crate::api::body::Submission;
-use crate::command::sender::{MARKS_BYTES_MAX, WriteSender};
+use crate::command::sender::{CALLER_IDS_BYTES_MAX, WriteSender};
 use crate::command::{Asked, Statement, parse_statements};
 use crate::db::history::REQUEST_SEPARATOR;
 use crate::db::lexer::{Kind, Tokens};
@@ -23,7 +23,7 @@ pub(super) struct WriteQueueItem {
     pub(super) credentials: Option<String>,
     pub(super) sender: SqlSender,
     /// The id by which the client identifies itself in the history, or empty if it has sent none.
-    pub(super) mark: String,
+    pub(super) caller_id: String,
     /// Whether the request needs its own batch.
     pub(super) is_alone: bool,
     /// Receives the outcome, if the client is waiting.
@@ -64,14 +64,14 @@ pub(super) enum QueuedWriteError {
 }
 
 impl QueuedWriteError {
-    pub(super) fn why(&self) -> &str {
+    pub(super) fn reason(&self) -> &str {
         match self {
-            Self::Unknown(why) | Self::Lost(_, why) | Self::Failed(why) => why,
+            Self::Unknown(reason) | Self::Lost(_, reason) | Self::Failed(reason) => reason,
         }
     }
 
     /// Reflects the failure in the status or headers, for clients that ignore the body.
-    pub(super) fn mark(&self, reply: Reply) -> Reply {
+    pub(super) fn apply_to(&self, reply: Reply) -> Reply {
         match self {
             Self::Unknown(_) => reply.of_unknown_outcome(),
             Self::Lost(status, _) => Reply { status: *status, ..reply },
@@ -95,16 +95,19 @@ impl QueueWaiter {
         failures: &[FailedStatement],
         is_transaction: bool,
     ) -> Result<(), QueuedWriteError> {
-        let own = failures.partition_point(|failure| failure.statement < self.statements.start);
-        let own = failures.get(own).filter(|failure| failure.statement < self.statements.end);
-        if let Some(failure) = own {
-            return Err(QueuedWriteError::Failed(failure.why.clone()));
+        let index = failures.partition_point(|failure| failure.statement < self.statements.start);
+        let own_failure =
+            failures.get(index).filter(|failure| failure.statement < self.statements.end);
+        if let Some(failure) = own_failure {
+            return Err(QueuedWriteError::Failed(failure.error.clone()));
         }
         match failures.first() {
-            Some(FailedStatement { why, .. }) if is_transaction && !self.statements.is_empty() => {
-                let why =
-                    format!("the transaction shared with other queued writes was undone: {why}");
-                Err(QueuedWriteError::Failed(why))
+            Some(FailedStatement { error: reason, .. })
+                if is_transaction && !self.statements.is_empty() =>
+            {
+                let reason =
+                    format!("the transaction shared with other queued writes was undone: {reason}");
+                Err(QueuedWriteError::Failed(reason))
             }
             Some(_) | None => Ok(()),
         }
@@ -125,15 +128,15 @@ pub(super) struct QueuedBatch {
     /// For each request: its range in `payload`, and whether its client waits.
     pub(super) requests: Vec<(Range<usize>, bool)>,
     /// The caller id of each request that has statements, separated by commas.
-    pub(super) marks: String,
-    pub(super) has_mark: bool,
+    pub(super) caller_ids: String,
+    pub(super) has_caller_id: bool,
     /// Whether the batch holds a request that must run alone.
     pub(super) is_alone: bool,
 }
 
 impl QueuedBatch {
     /// Whether the batch would still be a valid single request after adding `item`.
-    pub(super) fn takes(&self, item: &WriteQueueItem, limits: &Limits) -> bool {
+    pub(super) fn accepts(&self, item: &WriteQueueItem, limits: &Limits) -> bool {
         let Submission { statements, payload, .. } = &item.submission;
         let count = self.statements.len() + statements.len();
         // The separator replaces the item's first bracket.
@@ -141,11 +144,11 @@ impl QueuedBatch {
         let bytes = (self.payload.len() + separator + payload.len()) as u64;
         // The log keeps only a prefix of a batch's JSON, and the history cannot show a request
         // beyond it. A batch with caller ids must therefore stay within that prefix.
-        let keeps_marks = !self.has_mark && item.mark.is_empty()
-            || self.marks.len() + item.mark.len() < MARKS_BYTES_MAX
+        let keeps_caller_ids = !self.has_caller_id && item.caller_id.is_empty()
+            || self.caller_ids.len() + item.caller_id.len() < CALLER_IDS_BYTES_MAX
                 && bytes <= Asked::JSON_BYTES_MAX as u64;
         !(item.is_alone || self.is_alone)
-            && keeps_marks
+            && keeps_caller_ids
             && item.credentials == self.credentials
             && count <= limits.statements_max
             && bytes <= limits.body_bytes_max.min(limits.held_bytes_max)
@@ -159,8 +162,8 @@ impl QueuedBatch {
         if item.submission.statements.is_empty() {
             return self.requests.push((0..0, is_awaited));
         }
-        self.marks.extend([if self.payload.is_empty() { "" } else { "," }, &item.mark]);
-        self.has_mark |= !item.mark.is_empty();
+        self.caller_ids.extend([if self.payload.is_empty() { "" } else { "," }, &item.caller_id]);
+        self.has_caller_id |= !item.caller_id.is_empty();
         self.statements.append(&mut item.submission.statements);
         self.payload.extend_from_slice(if self.payload.is_empty() {
             b"["
@@ -181,27 +184,27 @@ impl QueuedBatch {
     /// Completes the payload, after which no request can be added.
     pub(super) fn close(&mut self) {
         self.payload.push(b']');
-        let marks = self.has_mark.then(|| self.marks.clone());
-        WriteSender { name: None, marks }.append_to(&mut self.payload);
+        let caller_ids = self.has_caller_id.then(|| self.caller_ids.clone());
+        WriteSender { name: None, caller_ids }.append_to(&mut self.payload);
     }
 
     /// Passes each request to `flush` as a separate batch.
     pub(super) fn one_by_one(self, mut flush: impl FnMut(Self)) {
-        let (mut waiters, mut marks) = (self.waiters.into_iter(), self.marks.split(','));
-        for (place, is_awaited) in self.requests {
+        let (mut waiters, mut caller_ids) = (self.waiters.into_iter(), self.caller_ids.split(','));
+        for (range, is_awaited) in self.requests {
             // A request without statements only waits for those before it.
-            let is_empty = place.is_empty();
-            let mut payload = [b"[", &self.payload[place], b"]"].concat();
+            let is_empty = range.is_empty();
+            let mut payload = [b"[", &self.payload[range], b"]"].concat();
             let read = || parse_statements(&payload).expect("it was read before").0;
             let statements = if is_empty { Vec::new() } else { read() };
             payload.pop();
             let waiter = if is_awaited { waiters.next() } else { None };
             let waiter =
                 waiter.map(|waiter| QueueWaiter { statements: 0..statements.len(), ..waiter });
-            let mark = if is_empty { "" } else { marks.next().unwrap_or_default() };
+            let caller_id = if is_empty { "" } else { caller_ids.next().unwrap_or_default() };
             flush(Self {
-                marks: mark.to_owned(),
-                has_mark: !mark.is_empty(),
+                caller_ids: caller_id.to_owned(),
+                has_caller_id: !caller_id.is_empty(),
                 credentials: self.credentials.clone(),
                 statements,
                 payload,
@@ -230,7 +233,7 @@ impl QueuedBatch {
 
 /// Returns a JSON array without its brackets.
 pub(crate) fn array_contents(array: &[u8]) -> &[u8] {
-    let start = array.iter().position(|byte| *byte == b'[').map_or(0, |place| place + 1);
+    let start = array.iter().position(|byte| *byte == b'[').map_or(0, |position| position + 1);
     &array[start..array.len().saturating_sub(1).max(start)]
 }
 
@@ -248,7 +251,7 @@ mod tests {
             submission,
             credentials: None,
             sender: None,
-            mark: String::new(),
+            caller_id: String::new(),
             is_alone,
             waiter: None,
         }
@@ -256,26 +259,26 @@ mod tests {
 
     #[test]
     fn a_batch_is_no_larger_than_a_request_may_be() {
-        let takes = |body_bytes_max, statements_max| {
+        let accepts = |body_bytes_max, statements_max| {
             let limits = Limits { body_bytes_max, statements_max, ..Limits::default() };
             let mut pending = QueuedBatch::default();
-            assert!(pending.takes(&item("[\"a\"]"), &limits), "what was let in alone stays so");
+            assert!(pending.accepts(&item("[\"a\"]"), &limits), "what was let in alone stays so");
             pending.add(item("[\"a\"]"));
-            pending.takes(&item("[\"b\",\"c\"]"), &limits)
+            pending.accepts(&item("[\"b\",\"c\"]"), &limits)
         };
         assert_eq!("[\"a\"\r,\"b\",\"c\"]".len(), 14);
-        assert!(takes(14, 3) && !takes(13, 3) && !takes(14, 2));
+        assert!(accepts(14, 3) && !accepts(13, 3) && !accepts(14, 2));
     }
 
     #[test]
-    fn what_others_would_notice_shares_its_batch_with_nobody() {
-        let takes = |first: &str, second: &str| {
+    fn request_that_affects_others_gets_its_own_batch() {
+        let accepts = |first: &str, second: &str| {
             let mut pending = QueuedBatch::default();
             pending.add(item(first));
-            pending.takes(&item(second), &Limits::default())
+            pending.accepts(&item(second), &Limits::default())
         };
         let plain = "[\"INSERT INTO t(temp) VALUES('BEGIN')\"]";
-        assert!(takes(plain, plain) && takes(plain, "[\"CREATE TABLE temp(a)\"]"));
+        assert!(accepts(plain, plain) && accepts(plain, "[\"CREATE TABLE temp(a)\"]"));
         for sql in [
             "PRAGMA foreign_keys=ON",
             "DELETE FROM p; /* x */ pragma foreign_keys(1)",
@@ -288,24 +291,24 @@ mod tests {
             "DELETE FROM p; CREATE TABLE Temp.a(b)",
         ] {
             let alone = format!("[\"DELETE FROM p\", \"{sql}\"]");
-            assert!(!takes(plain, &alone) && !takes(&alone, plain), "{sql}");
+            assert!(!accepts(plain, &alone) && !accepts(&alone, plain), "{sql}");
         }
     }
 
     #[test]
-    fn what_is_not_known_to_be_written_shows_outside_of_the_body() {
-        let why = String::new;
-        let lost = QueuedWriteError::Lost(503, why()).mark(reply::empty(200));
+    fn lost_and_unknown_writes_show_in_status_or_headers() {
+        let reason = String::new;
+        let lost = QueuedWriteError::Lost(503, reason()).apply_to(reply::empty(200));
         assert_eq!((lost.status, lost.is_of_unknown_outcome()), (503, false));
-        let unknown = QueuedWriteError::Unknown(why()).mark(reply::empty(200));
+        let unknown = QueuedWriteError::Unknown(reason()).apply_to(reply::empty(200));
         assert_eq!((unknown.status, unknown.is_of_unknown_outcome()), (200, true));
-        let failed = QueuedWriteError::Failed(why()).mark(reply::empty(200));
+        let failed = QueuedWriteError::Failed(reason()).apply_to(reply::empty(200));
         assert_eq!((failed.status, failed.is_of_unknown_outcome()), (200, false));
     }
 
     #[test]
-    fn who_waits_learns_the_first_error_of_its_own_statements() {
-        let told = |is_transaction, failures: &[usize]| {
+    fn waiter_gets_the_first_error_of_its_own_statements() {
+        let errors = |is_transaction, failures: &[usize]| {
             let mut pending = QueuedBatch::default();
             let bodies = ["[\"a\", \"b\"]", "[\"\"]", "[\"c\", \"d\", \"e\"]"];
             let receivers = bodies.map(|body| {
@@ -314,17 +317,17 @@ mod tests {
                 receiver
             });
             let failure =
-                |&statement: &usize| FailedStatement { statement, why: statement.to_string() };
+                |&statement: &usize| FailedStatement { statement, error: statement.to_string() };
             pending.notify_waiters(&Ok(failures.iter().map(failure).collect()), is_transaction);
             receivers.map(|receiver| match receiver.try_recv().unwrap() {
                 Ok(()) => String::new(),
-                Err(unwritten) => unwritten.why().to_owned(),
+                Err(unwritten) => unwritten.reason().to_owned(),
             })
         };
-        assert_eq!(told(false, &[]), ["", "", ""]);
-        assert_eq!(told(false, &[1]), ["1", "", ""]);
-        assert_eq!(told(false, &[0, 1, 3, 4]), ["0", "", "3"]);
-        let [first, empty, last] = told(true, &[2]);
+        assert_eq!(errors(false, &[]), ["", "", ""]);
+        assert_eq!(errors(false, &[1]), ["1", "", ""]);
+        assert_eq!(errors(false, &[0, 1, 3, 4]), ["0", "", "3"]);
+        let [first, empty, last] = errors(true, &[2]);
         assert!(first.ends_with("undone: 2") && empty.is_empty() && last == "2", "{first}");
     }
 
@@ -349,12 +352,12 @@ mod tests {
                 submission,
                 credentials: None,
                 sender: None,
-                mark: String::new(),
+                caller_id: String::new(),
                 is_alone: false,
                 waiter: None,
             });
         }
-        pending.one_by_one(|alone| counts.push(alone.statements.len()));
+        pending.one_by_one(|single| counts.push(single.statements.len()));
         assert_eq!(counts, [1, 0]);
     }
 }

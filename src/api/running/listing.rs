@@ -47,8 +47,8 @@ impl RouteCall<'_, '_> {
         run: &dyn Fn(&mut Self) -> Reply,
     ) -> Reply {
         let (work, client) = (self.begin_work_with(kind, needed), self.request.client.clone());
-        if let Some(why) = work.refusal() {
-            return reply::killed(&why);
+        if let Some(reason) = work.refusal() {
+            return reply::killed(&reason);
         }
         work.facts().detail.clone_from(&self.request.path);
         work.facts().waker = Some(Box::new(move |phase| match phase {
@@ -62,12 +62,12 @@ impl RouteCall<'_, '_> {
                 work.facts().phase = WorkPhase::Sending;
                 let source = Box::new(FnReader(move |buffer: &mut [u8]| {
                     work.refusal()
-                        .map_or_else(|| source.read(buffer), |why| Err(io::Error::other(why)))
+                        .map_or_else(|| source.read(buffer), |reason| Err(io::Error::other(reason)))
                 }));
                 Reply { content: Content::Stream { length, source }, ..reply }
             }
             Content::Pushed(_) if work.is_open() => reply::holding(reply, work),
-            _ => work.finish().map_or_else(|why| reply::killed(&why), |()| reply),
+            _ => work.finish().map_or_else(|reason| reply::killed(&reason), |()| reply),
         }
     }
 }

@@ -25,7 +25,7 @@ const BLOCKING_MAX: Duration = Duration::from_secs(2);
 /// The request body of `/node/work`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum WorkQuestion {
+pub(super) enum WorkRequest {
     List,
     Kill(String),
     KillTag(u64),
@@ -34,7 +34,7 @@ pub(super) enum WorkQuestion {
 /// The response body of `/node/work`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct WorkAnswer {
+pub(super) struct WorkResponse {
     pub(super) work: Vec<WorkRow>,
     /// A sentence that describes the work that is blocking writes, if any.
     pub(super) in_the_way: Option<String>,
@@ -59,44 +59,58 @@ impl WorkAccess {
 
 impl Api {
     /// Handles `/node/work`, which carries the credentials of the original client.
-    pub(crate) fn answer_work(&self, question: &Value, request: &Request<'_>) -> Reply {
-        let Ok(question) = WorkQuestion::deserialize(question) else { return reply::empty(400) };
+    pub(crate) fn answer_work(&self, query: &Value, request: &Request<'_>) -> Reply {
+        let Ok(query) = WorkRequest::deserialize(query) else { return reply::empty(400) };
         match self.authorize(request, OWN_WORK).and_then(|()| self.work_access(request)) {
-            Ok(access) => reply::bytes(json!(self.own_work(&question, &access)).to_string().into()),
+            Ok(access) => {
+                reply::bytes(json!(self.handle_work_request(&query, &access)).to_string().into())
+            }
             Err(refusal) => refusal,
         }
     }
 
     pub(super) fn work_access(&self, request: &Request<'_>) -> Result<WorkAccess, Reply> {
         let Some(users) = self.users() else { return Ok(WorkAccess::All) };
-        let (given, address) =
+        let (credentials, address) =
             (Credentials::read(request.headers_named("Authorization")), request.peer.ip());
         let may_kill = |caller| users.check(caller, address, KILL) == Verdict::Allowed;
-        if given != Credentials::None && !may_kill(&Credentials::None) {
+        if credentials != Credentials::None && !may_kill(&Credentials::None) {
             self.identify(request)?;
         }
-        Ok(if may_kill(&given) { WorkAccess::All } else { WorkAccess::Own(users.name_of(&given)) })
+        Ok(if may_kill(&credentials) {
+            WorkAccess::All
+        } else {
+            WorkAccess::Own(users.name_of(&credentials))
+        })
     }
 
-    pub(super) fn own_work(&self, question: &WorkQuestion, access: &WorkAccess) -> WorkAnswer {
-        let (list, mut answer) = (self.node.running(), WorkAnswer::default());
+    pub(super) fn handle_work_request(
+        &self,
+        query: &WorkRequest,
+        access: &WorkAccess,
+    ) -> WorkResponse {
+        let (list, mut response) = (self.node.running(), WorkResponse::default());
         let (mut all, blocker, node) = (list.all(), list.blocker(), self.node.cluster().id);
         let describe = |work: &RunningWork| {
-            describe(work, &node, blocker.as_ref().is_some_and(|it| it.work.id == work.id))
+            describe(
+                work,
+                &node,
+                blocker.as_ref().is_some_and(|blocker| blocker.work.id == work.id),
+            )
         };
-        match question {
-            WorkQuestion::List => {
+        match query {
+            WorkRequest::List => {
                 all.retain(|work| access.covers(work));
-                answer.work = all.iter().map(|work| describe(work)).collect();
-                answer.in_the_way = blocker.map(|it| it.sentence());
-                return answer;
+                response.work = all.iter().map(|work| describe(work)).collect();
+                response.in_the_way = blocker.map(|blocker| blocker.sentence());
+                return response;
             }
-            WorkQuestion::Kill(id) => {
+            WorkRequest::Kill(id) => {
                 let id = WorkId::parse(id).filter(|id| id.list == list.name());
                 all.retain(|work| Some(work.id) == id);
-                answer.outcome = id.map(|_| KillOutcome::Over);
+                response.outcome = id.map(|_| KillOutcome::Over);
             }
-            WorkQuestion::KillTag(tag) => all.retain(|work| work.facts().client.tag == Some(*tag)),
+            WorkRequest::KillTag(tag) => all.retain(|work| work.facts().client.tag == Some(*tag)),
         }
         for work in all {
             let described = describe(&work);
@@ -104,17 +118,18 @@ impl Api {
                 if access.covers(&work) { self.node.kill(&work) } else { KillOutcome::Forbidden };
             if outcome == KillOutcome::Killed {
                 log::info!("{}", work.refusal().unwrap_or_default());
-                answer.work.push(described);
+                response.work.push(described);
             }
-            answer.outcome = answer.outcome.into_iter().chain([outcome]).min();
+            response.outcome = response.outcome.into_iter().chain([outcome]).min();
         }
-        answer
+        response
     }
 
     /// Returns a finding for `doctor` if some work has been blocking writes for a long time. An
     /// idle transaction is not reported while no other write is waiting for it.
     pub(in crate::api) fn blocked_writes(&self) -> Option<Finding> {
-        let blocker = self.node.running().blocker().filter(|it| it.time >= BLOCKING_MAX)?;
+        let blocker =
+            self.node.running().blocker().filter(|blocker| blocker.time >= BLOCKING_MAX)?;
         let is_harmless = blocker.waiting == 0 && blocker.work.facts().phase != WorkPhase::Writing;
         let fix = format!("wait for it, or roll it back: {}", blocker.advice());
         (blocker.work.is_open() && !is_harmless)

@@ -11,13 +11,13 @@ use crate::db::running::WorkClient;
 /// password need not have been checked.
 pub(in crate::api) fn work_client(
     users: &Users,
-    given: Option<&str>,
+    authorization: Option<&str>,
     needed: Needed<'_>,
 ) -> WorkClient {
-    if given.is_none() || !users.are_enforced() {
+    if authorization.is_none() || !users.are_enforced() {
         return WorkClient::default();
     }
-    let anybody = users.check(&Credentials::None, Ipv4Addr::UNSPECIFIED.into(), needed);
-    let user = users.name_of(&Credentials::read(given.into_iter()));
-    WorkClient { user, is_verified: anybody == Verdict::Refused, ..WorkClient::default() }
+    let anonymous_verdict = users.check(&Credentials::None, Ipv4Addr::UNSPECIFIED.into(), needed);
+    let user = users.name_of(&Credentials::read(authorization.into_iter()));
+    WorkClient { user, is_verified: anonymous_verdict == Verdict::Refused, ..WorkClient::default() }
 }

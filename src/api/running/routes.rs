@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, bounded};
 use serde_json::json;
 
 use super::listing::parse_tag;
-use super::local::{WorkAnswer, WorkQuestion};
+use super::local::{WorkRequest, WorkResponse};
 use super::messages::{KilledWork, WorkList};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
@@ -35,51 +35,52 @@ const NO_ID: &str =
 const BLOCKER_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The id of a member, and its response.
-type MemberWork = (String, Result<WorkAnswer, NodeCallError>);
+type MemberWork = (String, Result<WorkResponse, NodeCallError>);
 
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let access = call.api.work_access(call.request)?;
-    let others = ask_others(call, &WorkQuestion::List, LIST_WAIT_MAX);
-    let (mut all, mut unknown) = (call.api.own_work(&WorkQuestion::List, &access), BTreeMap::new());
-    for (member, answer) in others {
-        match answer {
-            Ok(answer) => {
-                all.work.extend(answer.work);
-                all.in_the_way = all.in_the_way.or(answer.in_the_way);
+    let others = ask_others(call, &WorkRequest::List, LIST_WAIT_MAX);
+    let (mut all, mut unknown) =
+        (call.api.handle_work_request(&WorkRequest::List, &access), BTreeMap::new());
+    for (member, response) in others {
+        match response {
+            Ok(response) => {
+                all.work.extend(response.work);
+                all.in_the_way = all.in_the_way.or(response.in_the_way);
             }
-            Err(why) => drop(unknown.insert(member, explain(&why))),
+            Err(error) => drop(unknown.insert(member, explain(&error))),
         }
     }
     sort::by_key(&mut all.work, |work| Reverse(work.age_ms));
-    let (WorkAnswer { work, in_the_way, .. }, leader) = (all, call.node.cluster().leader);
+    let (WorkResponse { work, in_the_way, .. }, leader) = (all, call.node.cluster().leader);
     Ok(call.json(&json!(WorkList { work, in_the_way, leader, unknown })))
 }
 
 pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let (name, question) = match (&call.params.work_id, &call.params.work_tag) {
-        (Some(id), None) if WorkId::parse(id).is_some() => (id, WorkQuestion::Kill(id.clone())),
-        (None, Some(text)) if let Some(tag) = parse_tag(text) => (text, WorkQuestion::KillTag(tag)),
+    let (name, query) = match (&call.params.work_id, &call.params.work_tag) {
+        (Some(id), None) if WorkId::parse(id).is_some() => (id, WorkRequest::Kill(id.clone())),
+        (None, Some(text)) if let Some(tag) = parse_tag(text) => (text, WorkRequest::KillTag(tag)),
         _ => return Ok(reply::text(400, NO_ID)),
     };
     let access = call.api.work_access(call.request)?;
-    let (mut found, mut silent) = (call.api.own_work(&question, &access), Vec::new());
-    if found.outcome.is_none() {
-        for (member, answer) in ask_others(call, &question, KILL_WAIT_MAX) {
-            match answer {
-                Ok(answer) if answer.outcome.is_some() => {
-                    found = answer;
+    let (mut result, mut unreachable) = (call.api.handle_work_request(&query, &access), Vec::new());
+    if result.outcome.is_none() {
+        for (member, response) in ask_others(call, &query, KILL_WAIT_MAX) {
+            match response {
+                Ok(response) if response.outcome.is_some() => {
+                    result = response;
                     break;
                 }
-                Err(why) if !is_too_old(&why) => {
-                    silent.push(format!("node {member}: {}", explain(&why)));
+                Err(error) if !is_too_old(&error) => {
+                    unreachable.push(format!("node {member}: {}", explain(&error)));
                 }
                 Ok(_) | Err(_) => {}
             }
         }
     }
-    let (status, why) = match found.outcome {
+    let (status, reason) = match result.outcome {
         Some(KillOutcome::Killed) => {
-            return Ok(call.json(&json!(KilledWork { killed: found.work })));
+            return Ok(call.json(&json!(KilledWork { killed: result.work })));
         }
         Some(KillOutcome::Committing) => {
             (409, "is already committing; its client gets the outcome")
@@ -87,8 +88,8 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
         Some(KillOutcome::Forbidden) => {
             (403, "is not this user's, so it takes the permission kill")
         }
-        None if !silent.is_empty() => {
-            let silent = silent.join("; ");
+        None if !unreachable.is_empty() => {
+            let silent = unreachable.join("; ");
             let text =
                 format!("{name} runs on no node that has answered; nothing is known of {silent}");
             return Ok(reply::text(503, &text));
@@ -97,16 +98,16 @@ pub(in crate::api) fn kill(call: &mut RouteCall<'_, '_>) -> RouteResult {
             (410, "is not running: it has already ended or committed, or has never existed")
         }
     };
-    Ok(reply::text(status, &format!("nothing was ended, because {name} {why}")))
+    Ok(reply::text(status, &format!("nothing was ended, because {name} {reason}")))
 }
 
 impl RouteCall<'_, '_> {
     /// Appends a description of the blocking work to the error of a request that the leader did not
     /// answer in time.
     pub(in crate::api) fn with_blocker(&self, mut error: String) -> String {
-        let answers = ask_others(self, &WorkQuestion::List, BLOCKER_WAIT_MAX);
-        let found = answers.iter().find_map(|(_, answer)| answer.ok()?.in_the_way);
-        error.extend(found.map(|sentence| format!("; {sentence}")));
+        let responses = ask_others(self, &WorkRequest::List, BLOCKER_WAIT_MAX);
+        let blocker = responses.iter().find_map(|(_, response)| response.ok()?.in_the_way);
+        error.extend(blocker.map(|sentence| format!("; {sentence}")));
         error
     }
 }
@@ -115,31 +116,31 @@ impl RouteCall<'_, '_> {
 /// so the caller need not wait for a dead member.
 fn ask_others(
     call: &RouteCall<'_, '_>,
-    question: &WorkQuestion,
+    query: &WorkRequest,
     wait_max: Duration,
 ) -> Receiver<MemberWork> {
     let cluster = call.node.cluster();
-    let (sender, answers) = bounded(cluster.members.len());
+    let (sender, responses) = bounded(cluster.members.len());
     for (id, member) in cluster.members.into_iter().filter(|(id, _)| *id != cluster.id) {
-        let (remote, own_sender) = (Arc::clone(&call.api.remote), sender.clone());
-        let (question, user) =
-            (json!(question), call.request.header("Authorization").map(str::to_owned));
+        let (remote, thread_sender) = (Arc::clone(&call.api.remote), sender.clone());
+        let (query, user) = (json!(query), call.request.header("Authorization").map(str::to_owned));
         let ask = move || {
-            let answer = remote.forwarder.ask(
+            let response = remote.forwarder.ask(
                 &member.raft_address,
                 "work",
-                &question,
+                &query,
                 wait_max,
                 user.as_deref(),
             );
-            let read = |answer| serde_json::from_value(answer).map_err(|_| NodeCallError::Foreign);
-            own_sender.send((member.id, answer.and_then(read))).ok();
+            let read =
+                |response| serde_json::from_value(response).map_err(|_| NodeCallError::Foreign);
+            thread_sender.send((member.id, response.and_then(read))).ok();
         };
-        if let Err(why) = os::spawn("work", ask) {
-            sender.send((id, Err(NodeCallError::Connection(why.to_string())))).ok();
+        if let Err(error) = os::spawn("work", ask) {
+            sender.send((id, Err(NodeCallError::Connection(error.to_string())))).ok();
         }
     }
-    answers
+    responses
 }
 
 /// Whether the member runs an older release, which refuses a call that it does not know.

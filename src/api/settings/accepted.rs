@@ -20,14 +20,15 @@ struct FindingRequest {
 
 pub(in crate::api) fn accept(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let FindingRequest { id } = call.settings_request()?;
-    let Some(found) = overview::findings(call.api).into_iter().find(|it| it.id == id) else {
+    let Some(finding) = overview::findings(call.api).into_iter().find(|finding| finding.id == id)
+    else {
         return Err(refusal(409, "no finding has that id now: quorlite doctor lists them").into());
     };
-    if !found.kind.can_be_accepted() {
-        let why = format!("this finding cannot be accepted. To mend it: {}", found.fix);
-        return Err(refusal(409, why).into());
+    if !finding.kind.can_be_accepted() {
+        let message = format!("this finding cannot be accepted. To mend it: {}", finding.fix);
+        return Err(refusal(409, message).into());
     }
-    let record = AcceptedFinding { check: found.check, text: found.text };
+    let record = AcceptedFinding { check: finding.check, text: finding.text };
     call.change_state(|state| {
         state.put(&id, &record);
         Ok(())
@@ -35,13 +36,13 @@ pub(in crate::api) fn accept(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.json(&json!(record)))
 }
 
-pub(in crate::api) fn take_back(call: &mut RouteCall<'_, '_>) -> RouteResult {
+pub(in crate::api) fn withdraw(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let FindingRequest { id } = call.settings_request()?;
     let record = call.change_state(|state| {
         let record = state.get::<AcceptedFinding>(&id);
         state.remove::<AcceptedFinding>(&id);
-        let why = "no accepted finding has that id: quorlite doctor lists them";
-        record.ok_or_else(|| refusal(409, why))
+        let message = "no accepted finding has that id: quorlite doctor lists them";
+        record.ok_or_else(|| refusal(409, message))
     })?;
     Ok(call.json(&json!(record)))
 }

@@ -21,15 +21,15 @@ use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::auth::{Credentials, SETTINGS};
 use crate::node::{StateError, WriteOptions};
 use crate::os;
-use crate::settings::calls::SettingsQuestion;
+use crate::settings::calls::SettingsQuery;
 use crate::settings::{ClusterState, STATE_BYTES_MAX};
 use crate::util::hex;
 
 /// The header of a forwarded request. Its value is a random string, a space, and the hex-encoded id
 /// of the forwarding member.
-const TICKET: &str = "X-QUORLITE-TICKET";
+const TICKET_HEADER: &str = "X-QUORLITE-TICKET";
 
-const ONLY_FROM_BOX: &str = "nothing was changed: without a login, users and settings change only \
+const ONLY_FROM_HOST: &str = "nothing was changed: without a login, users and settings change only \
     from a member's own box, and not through a proxy or a browser. Run the command there, or \
     log in as a user with the permission settings";
 
@@ -42,17 +42,21 @@ const OLD_LEADER: &str =
 /// Parses a JSON body, treating an empty body as `{}`. The error never quotes a value, because that
 /// may be a secret.
 pub(super) fn parse_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(|it| bad_json(&it))
+    serde_json::from_slice(if body.is_empty() { b"{}" } else { body })
+        .map_err(|error| bad_json(&error))
 }
 
 fn bad_json(error: &serde_json::Error) -> ApiError {
-    let mut why = error.to_string();
+    let mut message = error.to_string();
     let about_fields = ["missing field", "unknown field", "duplicate field"];
-    if error.is_data() && !about_fields.iter().any(|start| why.starts_with(start)) {
-        why =
+    if error.is_data() && !about_fields.iter().any(|start| message.starts_with(start)) {
+        message =
             format!("a value of the wrong kind at line {} column {}", error.line(), error.column());
     }
-    ApiError::Text(400, format!("nothing was changed: the body is not the expected JSON: {why}"))
+    ApiError::Text(
+        400,
+        format!("nothing was changed: the body is not the expected JSON: {message}"),
+    )
 }
 
 impl RouteCall<'_, '_> {
@@ -81,24 +85,26 @@ impl RouteCall<'_, '_> {
     /// holds the refusal, or the leader's response to the forwarded request.
     pub(super) fn forward_settings(&mut self, body: &[u8]) -> Result<(), EarlyReturn> {
         let is_client = self.params.origin == RequestOrigin::Client;
-        let is_from_box = is_client && self.request.is_from_this_machine();
+        let is_local = is_client && self.request.is_from_this_machine();
         if is_client {
-            self.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(TICKET));
+            self.request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case(TICKET_HEADER));
         }
-        if is_from_box {
+        if is_local {
             let id = hex::encode(self.node.cluster().id.as_bytes());
-            self.request.headers.push((TICKET.to_owned(), format!("{} {id}", os::random_name())));
+            self.request
+                .headers
+                .push((TICKET_HEADER.to_owned(), format!("{} {id}", os::random_name())));
         } else if !self.is_administrator() {
             self.check_ticket(body)?;
         }
         let (tickets, ticket) =
-            (&self.api.box_facts.tickets, is_from_box.then(|| self.ticket(body)));
+            (&self.api.local_facts.tickets, is_local.then(|| self.ticket(body)));
         os::lock(tickets).extend(ticket.clone());
-        let passed = self.forward_unless_leader(ForwardBody::AsSent(body), ForwardKind::Settings);
-        os::lock(tickets).retain(|it| Some(it) != ticket.as_ref());
-        match passed {
+        let result = self.forward_unless_leader(ForwardBody::AsSent(body), ForwardKind::Settings);
+        os::lock(tickets).retain(|other| Some(other) != ticket.as_ref());
+        match result {
             Err(reply) if reply.status == 404 => Err(ApiError::Text(409, OLD_LEADER.into()).into()),
-            passed => Ok(passed?),
+            result => Ok(result?),
         }
     }
 
@@ -109,7 +115,7 @@ impl RouteCall<'_, '_> {
 
     /// Computes the request's ticket: a digest of the ticket header, method, path and body.
     fn ticket(&self, body: &[u8]) -> String {
-        let header = self.request.header(TICKET).unwrap_or_default();
+        let header = self.request.header(TICKET_HEADER).unwrap_or_default();
         let head = format!("{header}\n{} {}\n", self.request.method, self.request.path);
         hex::encode(&Sha256::new_with_prefix(head).chain_update(body).finalize())
     }
@@ -117,8 +123,11 @@ impl RouteCall<'_, '_> {
     /// Asks the member specified in the ticket header to confirm that it is forwarding this
     /// request.
     fn check_ticket(&self, body: &[u8]) -> Result<(), ApiError> {
-        let refusal = || ApiError::Text(403, ONLY_FROM_BOX.to_owned());
-        let id = self.request.header(TICKET).and_then(|it| hex::decode(it.split_once(' ')?.1));
+        let refusal = || ApiError::Text(403, ONLY_FROM_HOST.to_owned());
+        let id = self
+            .request
+            .header(TICKET_HEADER)
+            .and_then(|header| hex::decode(header.split_once(' ')?.1));
         match self.api.has_ticket(&id.ok_or_else(refusal)?, &self.ticket(body)) {
             Ok(true) => Ok(()),
             Ok(false) => Err(refusal()),
@@ -142,16 +151,16 @@ impl RouteCall<'_, '_> {
         // Wait for all members to apply the change, because the caller's next request may go to any
         // of them.
         let version = self.node.cluster_state().get().version();
-        self.api.ask_about_settings::<IgnoredAny>(&SettingsQuestion::Version { version });
+        self.api.ask_about_settings::<IgnoredAny>(&SettingsQuery::Version { version });
         Ok(result)
     }
 }
 
 impl From<StateError<Self>> for ApiError {
     fn from(error: StateError<Self>) -> Self {
-        let why = match error {
-            StateError::Refused(why) => return why,
-            StateError::Propose(why) => return why.into(),
+        let message = match error {
+            StateError::Refused(error) => return error,
+            StateError::Propose(error) => return error.into(),
             StateError::NotUpgraded(ids) => format!(
                 "all members must run release 0.5.0 or later. Upgrade and start, or remove: {}",
                 ids.join(", ")
@@ -160,6 +169,6 @@ impl From<StateError<Self>> for ApiError {
                 "users, targets and locks may take {STATE_BYTES_MAX} bytes together. Remove some"
             ),
         };
-        Self::Text(409, format!("nothing was changed: {why}"))
+        Self::Text(409, format!("nothing was changed: {message}"))
     }
 }

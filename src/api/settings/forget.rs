@@ -9,10 +9,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::members::SETTINGS_ANSWER_MAX;
-use crate::api::archive::borrowing::PAST_CALL;
+use crate::api::archive::borrowing::UNDO_LOG_CALL;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::node::Level;
-use crate::settings::ForgottenPast;
+use crate::settings::UndoLogCutoff;
 
 const IN_FREE_PAGES: &str = "the unused space of the database and its WAL, until it is written \
     again. VACUUM clears the database, but its old pages go into the local past: forget after it";
@@ -39,20 +39,23 @@ pub(in crate::api) fn forget(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let has_previous = !matches!(api.node.previous(api.settings.apply_timeout), Ok(None));
     let entry = call.change_state(|state| {
         let (_, applied) = api.node.progress();
-        ForgottenPast::set(state, applied);
+        UndoLogCutoff::set(state, applied);
         Ok(applied)
     })?;
     call.log_field("up_to_entry", entry);
-    let question = json!({ "forgotten": entry });
+    let request = json!({ "forgotten": entry });
     let (mut forgotten, mut pending) = (Vec::new(), Vec::new());
-    let own = || api.answer_past(&question);
-    for (member, answer) in api.ask_all(PAST_CALL, &question, SETTINGS_ANSWER_MAX, &own) {
-        if answer["has_forgotten"] == true { &mut forgotten } else { &mut pending }.push(member.id);
+    let local_response = || api.answer_undo_log_call(&request);
+    for (member, response) in
+        api.ask_all(UNDO_LOG_CALL, &request, SETTINGS_ANSWER_MAX, &local_response)
+    {
+        if response["has_forgotten"] == true { &mut forgotten } else { &mut pending }
+            .push(member.id);
     }
     let mut remains = vec![IN_FREE_PAGES, IN_LOG];
     remains.extend(has_previous.then_some(IN_PREVIOUS));
     remains.extend([IN_TARGETS, IN_COPIES]);
-    let done =
+    let summary =
         json!({ "entry": entry, "forgotten": forgotten, "pending": pending, "remains": remains });
-    Ok(call.served(call.json(&done)))
+    Ok(call.served(call.json(&summary)))
 }

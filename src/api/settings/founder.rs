@@ -11,9 +11,9 @@ use std::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::import::BoxFiles;
+use super::import::HostConfig;
 use super::members::SETTINGS_ANSWER_MAX;
-use super::values::checked;
+use super::values::validate;
 use crate::api::Api;
 use crate::api::encode::errors::ApiError;
 use crate::backup::{ClusterTarget, InheritedTargets};
@@ -48,7 +48,7 @@ struct FounderProgress {
     sent: Value,
 }
 
-impl BoxFiles {
+impl HostConfig {
     fn make_copies(&self, state: &mut ClusterState) {
         let is_empty = self.targets.is_empty() && self.values.is_empty();
         if is_empty || state.get::<InitDone>("done").is_some() {
@@ -64,7 +64,7 @@ impl BoxFiles {
     }
 
     fn update_copies(&self, state: &mut ClusterState) {
-        let inherited = InheritedTargets::of(state);
+        let inherited = InheritedTargets::from_state(state);
         if !inherited.is_empty() {
             inherited.replace(&self.targets, state);
         }
@@ -75,7 +75,7 @@ impl BoxFiles {
 
     fn copy_value(&self, name: &str, state: &mut ClusterState) {
         state.remove::<ClusterValue>(name);
-        if let Some(Ok(value)) = self.values.get(name).map(|given| checked(name, given)) {
+        if let Some(Ok(value)) = self.values.get(name).map(|raw_value| validate(name, raw_value)) {
             state.put(name, &ClusterValue { value, is_from_init: true });
         }
     }
@@ -85,10 +85,10 @@ impl BoxFiles {
         let (mut wanted, mut fixes) = (state.clone(), Vec::new());
         self.update_copies(&mut wanted);
         let (old, new) = (ClusterTarget::all_in(state), ClusterTarget::all_in(&wanted));
-        for gone in old.iter().filter(|old| new.iter().all(|it| it.id() != old.id())) {
+        for gone in old.iter().filter(|old| new.iter().all(|target| target.id() != old.id())) {
             fixes.push(advice!("quorlite backups remove {}", gone.label()));
         }
-        if new.iter().any(|it| !old.contains(it)) {
+        if new.iter().any(|target| !old.contains(target)) {
             fixes.push(advice!("quorlite backups add FILE"));
         }
         for name in inherited_values(state) {
@@ -104,7 +104,7 @@ impl BoxFiles {
 
 fn inherited_values(state: &ClusterState) -> Vec<String> {
     let all = state.all::<ClusterValue>().into_iter();
-    all.filter(|(_, it)| it.is_from_init).map(|(name, _)| name).collect()
+    all.filter(|(_, value)| value.is_from_init).map(|(name, _)| name).collect()
 }
 
 impl Api {
@@ -115,7 +115,7 @@ impl Api {
         if !self.node.is_leader() || self.node.check_ready().is_err() {
             return false;
         }
-        let Ok(files) = BoxFiles::without_users(self) else { return false };
+        let Ok(files) = HostConfig::without_users(self) else { return false };
         let changed = self.edit_copies(&|state| files.make_copies(state));
         match changed.and_then(|()| self.node.begin_cluster_state(&WriteOptions::default())) {
             Ok(()) => files.warnings.iter().for_each(|warning| log::warn!("{warning}")),
@@ -140,7 +140,7 @@ impl Api {
         if !self.node.setting_values().is_founder {
             return None;
         }
-        let status = &self.box_facts.founder;
+        let status = &self.local_facts.founder;
         let mut progress = os::lock(&status.progress);
         let fixes = self.fixes_after_update(&mut progress)?;
         let warning = (!fixes.is_empty() && self.node.cluster().members.len() > 1).then(|| {
@@ -151,8 +151,8 @@ impl Api {
             )
         });
         let before = std::mem::replace(&mut *os::lock(&status.warning), warning.clone());
-        if let Some(why) = warning.as_ref().filter(|why| before.as_ref() != Some(why)) {
-            log::warn!("{why}");
+        if let Some(text) = warning.as_ref().filter(|text| before.as_ref() != Some(text)) {
+            log::warn!("{text}");
         }
         warning
     }
@@ -167,8 +167,9 @@ impl Api {
             return Some(Vec::new());
         }
         let mut fixes = Vec::new();
-        if !InheritedTargets::of(&state).is_empty() || !inherited_values(&state).is_empty() {
-            let files = BoxFiles::without_users(self).ok()?;
+        if !InheritedTargets::from_state(&state).is_empty() || !inherited_values(&state).is_empty()
+        {
+            let files = HostConfig::without_users(self).ok()?;
             board.reload().ok()?;
             fixes = files.fixes(&state);
             let copy = json!(files);
@@ -189,11 +190,11 @@ impl Api {
     /// contain secrets, which is safe because the nodes of a cluster created by `init` use TLS.
     fn send_copy(&self, files: &Value) -> Option<()> {
         let applied = if self.node.is_leader() {
-            self.take_copy(files)?
+            self.apply_copy(files)?
         } else {
             let address = self.node.cluster().leader()?.raft_address.clone();
-            self.with_ticket(json!({ "files": files }), |question| {
-                self.ask_within(&address, "founder", question, SETTINGS_ANSWER_MAX).ok()
+            self.with_ticket(json!({ "files": files }), |request| {
+                self.ask_within(&address, "founder", request, SETTINGS_ANSWER_MAX).ok()
             })?
         };
         // Wait until this node has applied the change, so that the next comparison sees it.
@@ -203,13 +204,13 @@ impl Api {
 
     /// Handles the call `founder`. Returns the new version of the cluster state, or `None` on
     /// failure.
-    pub(crate) fn answer_founder(&self, question: &Value) -> Option<Value> {
-        self.confirm_sender(question)?;
-        self.take_copy(&question["files"])
+    pub(crate) fn answer_founder(&self, request: &Value) -> Option<Value> {
+        self.confirm_sender(request)?;
+        self.apply_copy(&request["files"])
     }
 
-    fn take_copy(&self, files: &Value) -> Option<Value> {
-        let files = BoxFiles::deserialize(files).ok()?;
+    fn apply_copy(&self, files: &Value) -> Option<Value> {
+        let files = HostConfig::deserialize(files).ok()?;
         self.node.check_ready().ok()?;
         self.edit_copies(&|state| files.update_copies(state)).ok()?;
         Some(json!(self.node.cluster_state().get().version()))

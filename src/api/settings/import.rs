@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::change::parse_request;
-use super::values::{checked, refusal, shown};
+use super::values::{redacted, refusal, validate};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -30,7 +30,7 @@ use crate::util::advice::advice;
 
 /// The part of a host's configuration that can be stored in the cluster state.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct BoxFiles {
+pub(super) struct HostConfig {
     users: UsersImport,
     pub(super) targets: Vec<ClusterTarget>,
     pub(super) values: NamedValues,
@@ -38,7 +38,7 @@ pub(super) struct BoxFiles {
     pub(super) warnings: Vec<String>,
 }
 
-impl BoxFiles {
+impl HostConfig {
     pub(super) fn without_users(api: &Api) -> Result<Self, ApiError> {
         let file = api.settings.backups.as_ref().and_then(Board::file);
         let FileTargets { shared, mut unshared, notices, .. } =
@@ -47,20 +47,25 @@ impl BoxFiles {
             // The cluster must not get a change that this host has not put into effect. A reload
             // error can be ignored here, because `/status` shows it.
             board.reload().ok();
-            board.held().map_or(Ok(()), |why| Err(TargetError::Held(why)))?;
+            board.held().map_or(Ok(()), |error| Err(TargetError::Held(error)))?;
         }
         let mut files = Self { values: api.node.setting_values().flags.clone(), ..Self::default() };
         for target in shared {
             match target.check(api.node.folder()) {
                 Ok(()) => files.targets.push(target),
-                Err(why) => unshared.push(format!("{} stays this box's: {why}", target.place())),
+                Err(error) => {
+                    unshared.push(format!("{} stays this box's: {error}", target.place()))
+                }
             }
         }
         // Never import `off`, because that would stop the change data capture of another host.
-        if let Some(given) = files.values.remove(Setting::CDC.name).filter(|it| it != CDC_OFF) {
-            match cdc::for_cluster(given).and_then(|it| cdc::CdcConfig::of_cluster(&it)) {
-                Ok(config) => drop(files.values.insert(Setting::CDC.name.into(), config.given)),
-                Err(why) => unshared.push(format!("-cdc-config stays this box's: {why}")),
+        if let Some(raw_value) =
+            files.values.remove(Setting::CDC.name).filter(|value| value != CDC_OFF)
+        {
+            match cdc::for_cluster(raw_value).and_then(|value| cdc::CdcConfig::from_setting(&value))
+            {
+                Ok(config) => drop(files.values.insert(Setting::CDC.name.into(), config.json)),
+                Err(error) => unshared.push(format!("-cdc-config stays this box's: {error}")),
             }
         }
         Ok(Self { warnings: [unshared, notices].concat(), ..files })
@@ -70,13 +75,14 @@ impl BoxFiles {
     /// this host has no flag for it.
     fn add_contested_values(&mut self, api: &Api, members: &[MemberSettings]) {
         let values = api.node.setting_values();
-        for setting in Setting::ALL.iter().filter(|it| **it != Setting::CDC) {
-            let own = values.get(*setting);
-            let text = own.to_string();
-            let voters = members.iter().filter(|it| it.is_voter);
-            let mut all = voters.filter_map(|it| it.in_effect.as_ref()?.values.get(setting.name));
+        for setting in Setting::ALL.iter().filter(|setting| **setting != Setting::CDC) {
+            let local_value = values.get(*setting);
+            let text = local_value.to_string();
+            let voters = members.iter().filter(|member| member.is_voter);
+            let mut all =
+                voters.filter_map(|member| member.in_effect.as_ref()?.values.get(setting.name));
             if all.any(|other| *other != text) {
-                self.values.entry(setting.name.to_owned()).or_insert(own);
+                self.values.entry(setting.name.to_owned()).or_insert(local_value);
             }
         }
     }
@@ -88,10 +94,13 @@ impl BoxFiles {
 
     /// Adds a warning for each value in the cluster state that stays in effect although this host
     /// would use the default.
-    fn note_other_values(&mut self, state: &ClusterState) {
-        for setting in Setting::ALL.iter().filter(|it| !self.values.contains_key(it.name)) {
+    fn warn_about_kept_values(&mut self, state: &ClusterState) {
+        for setting in Setting::ALL.iter().filter(|setting| !self.values.contains_key(setting.name))
+        {
             let name = setting.name;
-            if state.get::<ClusterValue>(name).is_some_and(|it| it.value != setting.default_value())
+            if state
+                .get::<ClusterValue>(name)
+                .is_some_and(|record| record.value != setting.default_value())
             {
                 self.warnings.push(format!(
                     "the cluster's {name} stays, although this box has no such flag. For the \
@@ -105,7 +114,7 @@ impl BoxFiles {
     /// Adds the configuration to `state`, and returns the outcome for each user, target and value.
     fn add_to(&self, state: &mut ClusterState) -> Result<Vec<ImportedRecord>, ApiError> {
         let mut changes = Vec::new();
-        let mut note = |kind: &str, name: &str, value: Value, result: &str, fix: &str| {
+        let mut record_outcome = |kind: &str, name: &str, value: Value, result: &str, fix: &str| {
             let conflict = (result == "differs").then(|| {
                 format!(
                     "the cluster keeps its {kind} {name}, which differs from this box's. If the \
@@ -118,7 +127,7 @@ impl BoxFiles {
         let kept = |is_same| if is_same { "kept" } else { "differs" };
         for (name, result) in self.users.add_to(state)? {
             let fix = "quorlite users password, perms, token, add or remove";
-            note("user", &name, Value::Null, result, fix);
+            record_outcome("user", &name, Value::Null, result, fix);
         }
         for target in &self.targets {
             let (label, result) = match known_target(state, target) {
@@ -131,18 +140,32 @@ impl BoxFiles {
                 }
                 None => (target.add_to(state)?.0, "added"),
             };
-            note("target", &label, target.place().into(), result, "quorlite backups add FILE");
+            record_outcome(
+                "target",
+                &label,
+                target.place().into(),
+                result,
+                "quorlite backups add FILE",
+            );
         }
-        for (name, given) in &self.values {
-            let value = checked(name, given)?;
+        for (name, raw_value) in &self.values {
+            let value = validate(name, raw_value)?;
             let word = if value.is_object() { "FILE".to_owned() } else { value.to_string() };
             let fix =
                 advice!("quorlite settings set {} {}", name, word.trim_matches('"')).to_string();
-            if let Some(known) = state.get::<ClusterValue>(name).filter(|it| !it.is_from_init) {
-                note("setting", name, shown(&known.value), kept(known.value == value), &fix);
+            if let Some(known) =
+                state.get::<ClusterValue>(name).filter(|record| !record.is_from_init)
+            {
+                record_outcome(
+                    "setting",
+                    name,
+                    redacted(&known.value),
+                    kept(known.value == value),
+                    &fix,
+                );
             } else {
                 state.put(name, &ClusterValue { value, is_from_init: false });
-                note("setting", name, shown(given), "added", &fix);
+                record_outcome("setting", name, redacted(raw_value), "added", &fix);
             }
         }
         Ok(changes)
@@ -152,32 +175,35 @@ impl BoxFiles {
 /// Returns the target at the same destination as `like`, if an operator's command has added one.
 /// Targets inherited from the host that ran `init` do not count.
 fn known_target(state: &ClusterState, like: &ClusterTarget) -> Option<ClusterTarget> {
-    let inherited = InheritedTargets::of(state);
-    ClusterTarget::all_in(state).into_iter().find(|it| it.id() == like.id() && !inherited.has(it))
+    let inherited = InheritedTargets::from_state(state);
+    ClusterTarget::all_in(state)
+        .into_iter()
+        .find(|target| target.id() == like.id() && !inherited.has(target))
 }
 
 /// Fetches the members' settings. Returns them, with one sentence for each actual or possible
 /// difference.
 fn compare_members(api: &Api) -> (Vec<MemberSettings>, Vec<String>) {
     let members = api.node.cluster().members;
-    let answers = api.ask_settings(&Vec::from_iter(members.values()));
-    let mut found: Vec<_> = differences(&answers).into_iter().map(|it| it.text).collect();
-    let behind = lagging(&answers);
+    let settings = api.ask_settings(&Vec::from_iter(members.values()));
+    let mut messages: Vec<_> =
+        differences(&settings).into_iter().map(|finding| finding.text).collect();
+    let behind = lagging(&settings);
     for id in members.keys() {
-        if behind.contains(&id.as_str()) || answers.iter().all(|it| it.id != *id) {
-            found.push(format!("node {id} is away or behind, so its files may differ"));
+        if behind.contains(&id.as_str()) || settings.iter().all(|member| member.id != *id) {
+            messages.push(format!("node {id} is away or behind, so its files may differ"));
         }
     }
-    let mut told = answers.iter().filter_map(|it| it.in_effect.as_ref());
-    if members.len() > 1 && told.any(SettingsInEffect::withholds_passwords) {
-        found.push("plain passwords were not compared, so they may differ".to_owned());
+    let mut reported = settings.iter().filter_map(|member| member.in_effect.as_ref());
+    if members.len() > 1 && reported.any(SettingsInEffect::withholds_passwords) {
+        messages.push("plain passwords were not compared, so they may differ".to_owned());
     }
-    (answers, found)
+    (settings, messages)
 }
 
 pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (api, body) = (call.api, call.body()?);
-    let mut request: ImportRequest<BoxFiles> = parse_request(&body.bytes)?;
+    let mut request: ImportRequest<HostConfig> = parse_request(&body.bytes)?;
     let older = call.node.members_not_upgraded();
     if !older.is_empty() {
         return Err(StateError::<ApiError>::NotUpgraded(older).into());
@@ -189,14 +215,14 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let id = call.node.cluster().id;
     let is_for_another = request.node.as_ref().is_some_and(|chosen| *chosen != id);
     if is_for_another || request.files.is_some() || call.has(QueryFlag::Redirect) {
-        let why = format!("node {id} imports only its own files: call the chosen node itself");
-        return Err(refusal(400, why).into());
+        let message = format!("node {id} imports only its own files: call the chosen node itself");
+        return Err(refusal(400, message).into());
     }
     let mut files =
-        BoxFiles { users: api.all_users.file_import()?, ..BoxFiles::without_users(api)? };
+        HostConfig { users: api.all_users.file_import()?, ..HostConfig::without_users(api)? };
     let (members, differences) = compare_members(api);
     files.add_contested_values(api, &members);
-    files.note_other_values(&call.node.cluster_state().get());
+    files.warn_about_kept_values(&call.node.cluster_state().get());
     if files.has_secret() && !request.allow_cleartext {
         api.check_secret_transit()?;
     }
@@ -207,16 +233,16 @@ pub(in crate::api) fn import(call: &mut RouteCall<'_, '_>) -> RouteResult {
         return Ok(call.json(&json!(report)));
     }
     if request.node.is_none() && !differences.is_empty() {
-        let found = differences.join("; ");
-        let why = format!("{found}. If this box is right, send \"node\": {}", json!(id));
-        return Err(refusal(409, why).into());
+        let summary = differences.join("; ");
+        let message = format!("{summary}. If this box is right, send \"node\": {}", json!(id));
+        return Err(refusal(409, message).into());
     }
     (request.node, request.files) = (Some(id), Some(files));
     call.forward_settings(json!(request).to_string().as_bytes())?;
     import_as_leader(call, request)
 }
 
-fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest<BoxFiles>) -> RouteResult {
+fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest<HostConfig>) -> RouteResult {
     let ImportRequest { node: Some(id), files: Some(files), force, .. } = request else {
         return Err(refusal(400, "an import goes to the HTTP address of the chosen node").into());
     };
@@ -227,12 +253,13 @@ fn import_as_leader(call: &RouteCall<'_, '_>, request: ImportRequest<BoxFiles>) 
     }
     let changes = call.change_state(|state| files.add_to(state))?;
     call.api.reload_targets();
-    let mut conflicts: Vec<_> = changes.iter().filter_map(|it| it.conflict.as_deref()).collect();
+    let mut conflicts: Vec<_> =
+        changes.iter().filter_map(|change| change.conflict.as_deref()).collect();
     if !conflicts.is_empty() {
         conflicts.extend(warnings[files.warnings.len()..].iter().map(String::as_str));
-        let why =
+        let message =
             format!("the import is incomplete: {}. The rest is imported", conflicts.join("; "));
-        return Err(ApiError::Text(409, why).into());
+        return Err(ApiError::Text(409, message).into());
     }
     let (_, differences) = compare_members(call.api);
     Ok(call.json(&json!(ImportReport { node: id, changes, differences, warnings })))

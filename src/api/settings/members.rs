@@ -24,9 +24,7 @@ use crate::api::forward::NodeCallError;
 use crate::auth::Users;
 use crate::node::Member;
 use crate::os;
-use crate::settings::calls::{
-    RecordsAnswer, SettingsQuestion, TicketAnswer, UserAnswer, ValueAnswer,
-};
+use crate::settings::calls::{RecordsAnswer, SettingsQuery, TicketAnswer, UserAnswer, ValueAnswer};
 
 const SETTINGS_CALL: &str = "settings";
 
@@ -36,11 +34,11 @@ pub(in crate::api) const SETTINGS_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// The polling interval while waiting for a change to be applied. It is negligible compared with
 /// the duration of a command.
-pub(in crate::api) const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub(in crate::api) const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Facts that only this node knows, and that other members may ask it about.
 #[derive(Default)]
-pub(in crate::api) struct BoxFacts {
+pub(in crate::api) struct LocalFacts {
     /// The tickets of this node's requests in flight: the digests of changes that it is forwarding
     /// for clients on its own host, and the tokens with which it copies undo records from other
     /// members.
@@ -58,15 +56,15 @@ impl Api {
     }
 
     pub(crate) fn set_join_user(&self, name: &str) {
-        self.box_facts.join_as.get_or_init(|| name.to_owned());
+        self.local_facts.join_as.get_or_init(|| name.to_owned());
     }
 
     pub(crate) fn set_verifies_nodes(&self, verifies: bool) {
-        self.box_facts.verifies_nodes.get_or_init(|| verifies);
+        self.local_facts.verifies_nodes.get_or_init(|| verifies);
     }
 
     pub(in crate::api) fn is_join_user_refused(&self) -> bool {
-        self.box_facts.join_as.get().is_some_and(|name| self.all_users.refuses_join_of(name))
+        self.local_facts.join_as.get().is_some_and(|name| self.all_users.refuses_join_as(name))
     }
 
     /// Returns the digests with which members compare their users. A digest of plaintext passwords
@@ -76,7 +74,7 @@ impl Api {
     pub(in crate::api) fn user_digests(&self) -> Vec<String> {
         let mut digests = self.all_users.digests().to_vec();
         let is_guarded =
-            self.settings.secret.is_some() || self.box_facts.verifies_nodes.get() == Some(&true);
+            self.settings.secret.is_some() || self.local_facts.verifies_nodes.get() == Some(&true);
         let is_private = is_guarded && self.check_secret_transit().is_ok();
         if !is_private && self.all_users.has_only_plain_passwords() {
             digests.pop();
@@ -87,44 +85,47 @@ impl Api {
     /// Fails unless the members communicate over TLS or loopback, so that secrets can be sent
     /// safely.
     pub(in crate::api) fn check_secret_transit(&self) -> Result<(), ApiError> {
-        match self.address_in_clear() {
+        match self.unencrypted_address() {
             Some(address) if self.node.cluster().members.len() > 1 => {
-                let why = format!(
+                let message = format!(
                     "nothing was changed: a secret would cross the network in the clear, because \
                      the Raft address {address} has no TLS. Set -node-cert and -node-key, or \
                      insist with --allow-cleartext"
                 );
-                Err(ApiError::Text(409, why))
+                Err(ApiError::Text(409, message))
             }
             Some(_) | None => Ok(()),
         }
     }
 
     /// Returns the Raft address of a member that is reached over the network without TLS, if any.
-    pub(super) fn address_in_clear(&self) -> Option<String> {
-        let mut addresses = self.node.cluster().members.into_values().map(|it| it.raft_address);
+    pub(super) fn unencrypted_address(&self) -> Option<String> {
+        let mut addresses =
+            self.node.cluster().members.into_values().map(|member| member.raft_address);
         addresses.find(|address| self.settings.caller.is_none() && !is_loopback(address))
     }
 
-    pub(crate) fn answer_settings(&self, question: &Value) -> Value {
-        match SettingsQuestion::deserialize(question) {
-            Ok(SettingsQuestion::Ticket { ticket }) => {
-                json!(TicketAnswer { is_own: os::lock(&self.box_facts.tickets).contains(&ticket) })
+    pub(crate) fn answer_settings(&self, request: &Value) -> Value {
+        match SettingsQuery::deserialize(request) {
+            Ok(SettingsQuery::Ticket { ticket }) => {
+                json!(TicketAnswer {
+                    is_own: os::lock(&self.local_facts.tickets).contains(&ticket)
+                })
             }
-            Ok(SettingsQuestion::Records { records }) => {
+            Ok(SettingsQuery::Records { records }) => {
                 let differ = self.node.cluster_state().get().differing_records(&records);
                 json!(RecordsAnswer { differ })
             }
-            Ok(SettingsQuestion::Value { value: name }) => {
+            Ok(SettingsQuery::Value { value: name }) => {
                 let value = self.value_summaries(&self.node.cluster_state().get()).remove(&name);
                 json!(ValueAnswer { value })
             }
-            Ok(SettingsQuestion::User { user }) => json!(UserAnswer {
+            Ok(SettingsQuery::User { user }) => json!(UserAnswer {
                 knows: self.all_users.knows(&user),
-                joins_as: self.box_facts.join_as.get() == Some(&user),
+                joins_as: self.local_facts.join_as.get() == Some(&user),
                 is_open: self.users().is_none(),
             }),
-            Ok(SettingsQuestion::Version { version }) => {
+            Ok(SettingsQuery::Version { version }) => {
                 self.await_state(version);
                 json!({})
             }
@@ -138,7 +139,7 @@ impl Api {
         while self.node.cluster_state().get().version() < wanted
             && began.elapsed() < SETTINGS_ANSWER_MAX
         {
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_EVERY);
         }
     }
 
@@ -150,7 +151,9 @@ impl Api {
         ticket: &str,
     ) -> Result<bool, NodeCallError> {
         let mut members = self.node.cluster().members.into_values();
-        let Some(member) = members.find(|it| it.id.as_bytes() == id) else { return Ok(false) };
+        let Some(member) = members.find(|member| member.id.as_bytes() == id) else {
+            return Ok(false);
+        };
         self.ask_ticket(&member, ticket.to_owned(), SETTINGS_ANSWER_MAX)
     }
 
@@ -160,20 +163,23 @@ impl Api {
         ticket: String,
         timeout: Duration,
     ) -> Result<bool, NodeCallError> {
-        let question = json!(SettingsQuestion::Ticket { ticket });
-        let answer = self.ask_within(&member.raft_address, SETTINGS_CALL, &question, timeout)?;
-        Ok(TicketAnswer::deserialize(answer).is_ok_and(|it| it.is_own))
+        let request = json!(SettingsQuery::Ticket { ticket });
+        let response = self.ask_within(&member.raft_address, SETTINGS_CALL, &request, timeout)?;
+        Ok(TicketAnswer::deserialize(response).is_ok_and(|response| response.is_own))
     }
 
     /// Sends the call `settings` to all members, and returns the responses of those that replied.
     pub(super) fn ask_about_settings<T: DeserializeOwned>(
         &self,
-        question: &SettingsQuestion,
+        request: &SettingsQuery,
     ) -> Vec<(Member, T)> {
-        let question = &json!(question);
-        let own = || self.answer_settings(question);
-        let answers = self.ask_all(SETTINGS_CALL, question, SETTINGS_ANSWER_MAX, &own).into_iter();
-        answers.filter_map(|(it, answer)| Some((it, T::deserialize(answer).ok()?))).collect()
+        let request = &json!(request);
+        let local_response = || self.answer_settings(request);
+        let responses =
+            self.ask_all(SETTINGS_CALL, request, SETTINGS_ANSWER_MAX, &local_response).into_iter();
+        responses
+            .filter_map(|(member, response)| Some((member, T::deserialize(response).ok()?)))
+            .collect()
     }
 
     /// Sends a call to all members in parallel, using `local_response` for this node. Returns each
@@ -181,26 +187,32 @@ impl Api {
     pub(in crate::api) fn ask_all(
         &self,
         call: &str,
-        question: &Value,
+        request: &Value,
         timeout: Duration,
-        own_answer: &(dyn Fn() -> Value + Sync),
+        local_response: &(dyn Fn() -> Value + Sync),
     ) -> Vec<(Member, Value)> {
         let cluster = self.node.cluster();
         let ask = |member: &Member| {
             if member.id == cluster.id {
-                return own_answer();
+                return local_response();
             }
-            self.ask_within(&member.raft_address, call, question, timeout).unwrap_or_default()
+            self.ask_within(&member.raft_address, call, request, timeout).unwrap_or_default()
         };
         thread::scope(|scope| {
             let all = cluster.members.values();
-            let asked: Vec<_> = all.map(|it| (it.clone(), scope.spawn(move || ask(it)))).collect();
-            asked.into_iter().map(|(it, asked)| (it, asked.join().unwrap_or_default())).collect()
+            let threads: Vec<_> =
+                all.map(|member| (member.clone(), scope.spawn(move || ask(member)))).collect();
+            threads
+                .into_iter()
+                .map(|(member, handle)| (member, handle.join().unwrap_or_default()))
+                .collect()
         })
     }
 }
 
 pub(in crate::api) fn is_loopback(address: &str) -> bool {
     address.starts_with("localhost:")
-        || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().to_canonical().is_loopback())
+        || address
+            .parse::<SocketAddr>()
+            .is_ok_and(|address| address.ip().to_canonical().is_loopback())
 }

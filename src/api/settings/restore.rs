@@ -23,7 +23,7 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let (node, users) = (&call.api.node, &call.api.all_users);
     let edit =
         |state: &mut ClusterState| settings.add_to(state, node, users).map_err(ApiError::from);
-    let is_own = settings.are_of(node);
+    let is_own = settings.belong_to(node);
     let changes = if is_own {
         Vec::new()
     } else if dry_run {

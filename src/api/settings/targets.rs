@@ -75,40 +75,40 @@ impl Api {
         self.ask_about_backups(&json!({ "reload": true }), SETTINGS_ANSWER_MAX);
     }
 
-    fn ask_about_backups(&self, question: &Value, timeout: Duration) -> Vec<(Member, Value)> {
-        let own_answer = || json!(backup::report(self.settings.backups.as_ref(), question));
-        self.ask_all("backups", question, timeout, &own_answer)
+    fn ask_about_backups(&self, request: &Value, timeout: Duration) -> Vec<(Member, Value)> {
+        let local_response = || json!(backup::report(self.settings.backups.as_ref(), request));
+        self.ask_all("backups", request, timeout, &local_response)
     }
 
     /// Adds this node's id and a random value to `request`, and passes it to `ask`. While `ask`
     /// runs, a receiver can call back to confirm that the request came from this node (see
     /// `confirm_sender`).
-    pub(super) fn with_ticket<T>(&self, mut question: Value, ask: impl FnOnce(&Value) -> T) -> T {
-        question["sender"] = json!(self.node.cluster().id);
-        question["name"] = json!(os::random_name());
-        let (tickets, ticket) = (&self.box_facts.tickets, ticket_of(&question));
+    pub(super) fn with_ticket<T>(&self, mut request: Value, ask: impl FnOnce(&Value) -> T) -> T {
+        request["sender"] = json!(self.node.cluster().id);
+        request["name"] = json!(os::random_name());
+        let (tickets, ticket) = (&self.local_facts.tickets, ticket_for(&request));
         os::lock(tickets).extend([ticket.clone()]);
-        let answer = ask(&question);
-        os::lock(tickets).retain(|it| *it != ticket);
-        answer
+        let response = ask(&request);
+        os::lock(tickets).retain(|other| *other != ticket);
+        response
     }
 
     /// Calls back the member that `request` claims to come from. Returns `Some` if that member
     /// confirms it.
-    pub(super) fn confirm_sender(&self, question: &Value) -> Option<()> {
-        let sender = self.node.cluster().members.remove(question["sender"].as_str()?)?;
-        self.ask_ticket(&sender, ticket_of(question), ANSWER_MAX).ok()?.then_some(())
+    pub(super) fn confirm_sender(&self, request: &Value) -> Option<()> {
+        let sender = self.node.cluster().members.remove(request["sender"].as_str()?)?;
+        self.ask_ticket(&sender, ticket_for(request), ANSWER_MAX).ok()?.then_some(())
     }
 }
 
-fn ticket_of(question: &Value) -> String {
-    hex::encode(&Sha256::digest(question.to_string()))
+fn ticket_for(request: &Value) -> String {
+    hex::encode(&Sha256::digest(request.to_string()))
 }
 
 impl From<TargetError> for ApiError {
     fn from(error: TargetError) -> Self {
         let status = match error {
-            TargetError::Invalid(_) | TargetError::BoxOnly(_) | TargetError::Twice(_) => 400,
+            TargetError::Invalid(_) | TargetError::HostOnly(_) | TargetError::Twice(_) => 400,
             _ => 409,
         };
         Self::Text(status, format!("nothing was changed: {error}"))
@@ -121,9 +121,10 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
 }
 
 pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
-    let AddTargets { targets, force, .. } = call.secret_settings_request(|it: &AddTargets| {
-        !it.allow_cleartext && it.targets.iter().any(ClusterTarget::has_secret)
-    })?;
+    let AddTargets { targets, force, .. } =
+        call.secret_settings_request(|request: &AddTargets| {
+            !request.allow_cleartext && request.targets.iter().any(ClusterTarget::has_secret)
+        })?;
     check(call, &targets)?;
     let mut warnings = call.api.admit_targets(&targets, force)?;
     if !force {
@@ -134,9 +135,13 @@ pub(in crate::api) fn add(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let before = call.api.target_summaries();
     let added = call.change_state(|state| Ok(add_all(&targets, state)?))?;
     call.api.reload_targets();
-    warnings.extend(backup::shortfalls(&call.api.target_summaries(), &before).iter().map(|less| {
-        format!("the cluster now {less}. If you did not mean that, add the earlier file again")
-    }));
+    warnings.extend(backup::shortfalls(&call.api.target_summaries(), &before).iter().map(
+        |shortfall| {
+            format!(
+                "the cluster now {shortfall}. If you did not mean that, add the earlier file again"
+            )
+        },
+    ));
     Ok(call.json(&json!({ "targets": added, "warnings": warnings })))
 }
 
@@ -167,14 +172,16 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let RemoveTarget { label } = call.settings_request()?;
     // Ask before the removal, because afterwards a member no longer knows which target in its own
     // file corresponded to this one.
-    let answers = call.api.ask_about_backups(&json!({ "reload": true }), ANSWER_MAX);
+    let reports = call.api.ask_about_backups(&json!({ "reload": true }), ANSWER_MAX);
     let removed = call.change_state(|state| Ok(ClusterTarget::remove_from(state, &label)?))?;
     call.api.reload_targets();
-    let is_in_file =
-        |it: &TargetSummary| it.source != TargetSource::Cluster && it.id == removed.id();
-    let warning = |(member, answer): (Member, Value)| {
-        let what = match BackupsReport::deserialize(answer).ok().and_then(|it| it.targets) {
-            Some(own) if !own.iter().any(is_in_file) => return None,
+    let is_in_file = |target: &TargetSummary| {
+        target.source != TargetSource::Cluster && target.id == removed.id()
+    };
+    let warning = |(member, response): (Member, Value)| {
+        let what = match BackupsReport::deserialize(response).ok().and_then(|report| report.targets)
+        {
+            Some(member_targets) if !member_targets.iter().any(is_in_file) => return None,
             Some(_) => "still backs up there when it leads: take the target out of its file",
             None => {
                 "does not answer. It drops the target when it is back, unless it is in its file"
@@ -182,7 +189,7 @@ pub(in crate::api) fn remove(call: &mut RouteCall<'_, '_>) -> RouteResult {
         };
         Some(format!("node {} {what} of -auto-backup", member.id))
     };
-    let warnings: Vec<_> = answers.into_iter().filter_map(warning).collect();
+    let warnings: Vec<_> = reports.into_iter().filter_map(warning).collect();
     let target = json!({ "label": removed.label(), "place": removed.place(), "result": "removed" });
     Ok(call.json(&json!({ "targets": [target], "warnings": warnings })))
 }

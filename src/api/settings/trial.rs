@@ -20,7 +20,7 @@ use crate::os;
 type Trials = Vec<(Member, Option<TargetTrial>)>;
 
 #[derive(Default)]
-struct Findings {
+struct TrialProblems {
     refusals: Vec<String>,
     warnings: Vec<String>,
 }
@@ -28,25 +28,28 @@ struct Findings {
 impl Api {
     /// Handles the call `trial`. A trial writes files and anybody may be able to reach the Raft
     /// address, so the sending member must first confirm the request.
-    pub(crate) fn answer_trial(&self, question: &Value) -> Option<Value> {
-        self.confirm_sender(question)?;
-        self.try_targets(question)
+    pub(crate) fn answer_trial(&self, request: &Value) -> Option<Value> {
+        self.confirm_sender(request)?;
+        self.try_targets(request)
     }
 
-    fn try_targets(&self, question: &Value) -> Option<Value> {
-        let targets = Vec::<ClusterTarget>::deserialize(&question["targets"]).ok()?;
-        let (board, step) = (self.settings.backups.as_ref()?, TrialStep::read(question)?);
+    fn try_targets(&self, request: &Value) -> Option<Value> {
+        let targets = Vec::<ClusterTarget>::deserialize(&request["targets"]).ok()?;
+        let (board, step) = (self.settings.backups.as_ref()?, TrialStep::read(request)?);
         let node = self.node.cluster().id;
-        Some(json!(TargetTrial::run(board, &targets, &step, [question["trial"].as_str()?, &node])))
+        Some(json!(TargetTrial::run(board, &targets, &step, [request["trial"].as_str()?, &node])))
     }
 
     fn ask_for_trial(&self, targets: &[ClusterTarget], name: &str, step: &TrialStep) -> Trials {
-        let question = json!({ "targets": targets, "trial": name, "step": step.to_json() });
-        let answers = self.with_ticket(question, |question| {
-            let own = || self.try_targets(question).unwrap_or_default();
-            self.ask_all("trial", question, step.time_max() + SETTINGS_ANSWER_MAX, &own)
+        let request = json!({ "targets": targets, "trial": name, "step": step.to_json() });
+        let responses = self.with_ticket(request, |request| {
+            let local_response = || self.try_targets(request).unwrap_or_default();
+            self.ask_all("trial", request, step.time_max() + SETTINGS_ANSWER_MAX, &local_response)
         });
-        answers.into_iter().map(|(it, answer)| (it, serde_json::from_value(answer).ok())).collect()
+        responses
+            .into_iter()
+            .map(|(member, response)| (member, serde_json::from_value(response).ok()))
+            .collect()
     }
 }
 
@@ -57,34 +60,34 @@ pub(super) fn try_on_members(
     targets: &[ClusterTarget],
     is_forced: bool,
 ) -> Result<Vec<String>, ApiError> {
-    let (mut found, name) = (Findings::default(), os::random_name());
+    let (mut problems, name) = (TrialProblems::default(), os::random_name());
     let mut nodes = Vec::new();
     for (member, trial) in api.ask_for_trial(targets, &name, &TrialStep::Write) {
         nodes.extend(trial.as_ref().map(|_| member.id.clone()));
-        found.add(&member, trial);
+        problems.add(&member, trial);
     }
-    if targets.iter().any(ClusterTarget::is_folder) {
-        let trials = api.ask_for_trial(targets, &name, &TrialStep::Look(nodes));
+    if targets.iter().any(ClusterTarget::is_directory) {
+        let trials = api.ask_for_trial(targets, &name, &TrialStep::FindProbes(nodes));
         let mut separate = Vec::new();
         for (position, target) in targets.iter().enumerate() {
-            if found.compare_folders(&trials, position, &target.place()) {
+            if problems.compare_dirs(&trials, position, &target.place()) {
                 separate.push(target.id());
             }
         }
-        if !found.refusals.is_empty() && !is_forced {
+        if !problems.refusals.is_empty() && !is_forced {
             separate.clear();
         }
         api.ask_for_trial(targets, &name, &TrialStep::End(separate));
     }
-    if found.refusals.is_empty() || is_forced {
-        return Ok([found.refusals, found.warnings].concat());
+    if problems.refusals.is_empty() || is_forced {
+        return Ok([problems.refusals, problems.warnings].concat());
     }
-    let why = found.refusals.join("\n");
+    let reasons = problems.refusals.join("\n");
     let advice = "Backups would fail while such a node leads. Mend that, or insist with --force";
-    Err(ApiError::Text(409, format!("nothing was changed: {why}\n{advice}")))
+    Err(ApiError::Text(409, format!("nothing was changed: {reasons}\n{advice}")))
 }
 
-impl Findings {
+impl TrialProblems {
     fn add(&mut self, member: &Member, trial: Option<TargetTrial>) {
         let name = |phrase: String| format!("node {} {phrase}", member.id);
         let Some(trial) = trial else {
@@ -101,28 +104,28 @@ impl Findings {
     /// Checks which members share the directory of the target at index `position`, and records a
     /// warning or a refusal. Returns true if there are several directories and each voter has its
     /// own.
-    fn compare_folders(&mut self, trials: &Trials, position: usize, place: &str) -> bool {
-        let (mut all, mut of_voters, mut voters) = (Vec::new(), Vec::new(), 0);
+    fn compare_dirs(&mut self, trials: &Trials, position: usize, location: &str) -> bool {
+        let (mut all, mut voter_dirs, mut voters) = (Vec::new(), Vec::new(), 0);
         for (member, trial) in trials {
             let seen = trial.as_ref().and_then(|trial| trial.seen.get(position));
-            let Some(seen) = seen.filter(|it| !it.is_empty()) else { continue };
+            let Some(seen) = seen.filter(|ids| !ids.is_empty()) else { continue };
             voters += usize::from(member.is_voter);
-            for (folders, counts) in [(&mut all, true), (&mut of_voters, member.is_voter)] {
-                if counts && !folders.contains(&seen.as_str()) {
-                    folders.push(seen.as_str());
+            for (dirs, counts) in [(&mut all, true), (&mut voter_dirs, member.is_voter)] {
+                if counts && !dirs.contains(&seen.as_str()) {
+                    dirs.push(seen.as_str());
                 }
             }
         }
-        let is_separate = all.len() > 1 && of_voters.len() == voters;
+        let is_separate = all.len() > 1 && voter_dirs.len() == voters;
         if is_separate {
             self.warnings.push(format!(
-                "{place} is another disk on each box. A disk gets backups only while its box \
+                "{location} is another disk on each box. A disk gets backups only while its box \
                  leads, so restore from the box that led last, and add a target that all share"
             ));
         } else if all.len() > 1 {
-            let list = if of_voters.len() > 1 { &mut self.refusals } else { &mut self.warnings };
+            let list = if voter_dirs.len() > 1 { &mut self.refusals } else { &mut self.warnings };
             list.push(format!(
-                "only some boxes share {place}: there is one folder for node {}. Mount the shared \
+                "only some boxes share {location}: there is one folder for node {}. Mount the shared \
                  disk on all",
                 all.join(", and another for node ")
             ));

@@ -13,7 +13,7 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::auth::{self, EVERYBODY, UserChange, UserError};
 use crate::node::Member;
-use crate::settings::calls::{SettingsQuestion, UserAnswer};
+use crate::settings::calls::{SettingsQuery, UserAnswer};
 use crate::settings::routes::{ChangedUser, UserRequest};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,26 +45,26 @@ impl From<UserError> for ApiError {
             UserError::Exists(_) | UserError::Unknown(_) | UserError::LastAdministrator(_) => 409,
             _ => 400,
         };
-        unchanged(status, &error.to_string())
+        refusal(status, &error.to_string())
     }
 }
 
-fn unchanged(status: u16, why: &str) -> ApiError {
-    ApiError::Text(status, format!("nothing was changed: {why}"))
+fn refusal(status: u16, message: &str) -> ApiError {
+    ApiError::Text(status, format!("nothing was changed: {message}"))
 }
 
 impl UserRequest {
     fn parse(body: &[u8], route: UserRoute) -> Result<Self, ApiError> {
-        let given: Map<String, Value> = parse_request(body)?;
+        let fields: Map<String, Value> = parse_request(body)?;
         let request: Self = parse_request(body)?;
-        if given.keys().any(|field| !route.fields().contains(&field.as_str())) {
-            Err(unchanged(400, &format!("the only fields are {}", route.fields().join(", "))))
+        if fields.keys().any(|field| !route.fields().contains(&field.as_str())) {
+            Err(refusal(400, &format!("the only fields are {}", route.fields().join(", "))))
         } else if request.username.is_empty() {
-            Err(unchanged(400, "username is missing or empty"))
+            Err(refusal(400, "username is missing or empty"))
         } else if request.perms.is_none() && route.fields().contains(&"perms") {
-            Err(unchanged(400, "perms is missing"))
+            Err(refusal(400, "perms is missing"))
         } else if request.password.is_some() && request.hash.is_some() {
-            Err(unchanged(400, "give either password or hash"))
+            Err(refusal(400, "give either password or hash"))
         } else {
             Ok(request)
         }
@@ -75,7 +75,7 @@ impl UserRequest {
     fn to_change(
         &self,
         route: UserRoute,
-        answer: &mut ChangedUser,
+        response: &mut ChangedUser,
     ) -> Result<UserChange, UserError> {
         let hash = |field: &mut Option<String>, make: fn() -> auth::NewSecret| match (
             &self.hash,
@@ -92,16 +92,16 @@ impl UserRequest {
         let perms = self.perms.clone().unwrap_or_default();
         Ok(match route {
             UserRoute::Add => UserChange::Add {
-                password: hash(&mut answer.password, auth::NewSecret::password)?,
+                password: hash(&mut response.password, auth::NewSecret::password)?,
                 perms,
             },
             UserRoute::Remove => UserChange::Remove,
             UserRoute::Password => {
-                UserChange::Password(hash(&mut answer.password, auth::NewSecret::password)?)
+                UserChange::Password(hash(&mut response.password, auth::NewSecret::password)?)
             }
             UserRoute::Perms => UserChange::Perms(perms),
             UserRoute::Token => {
-                UserChange::AddToken(hash(&mut answer.token, auth::NewSecret::token)?)
+                UserChange::AddToken(hash(&mut response.token, auth::NewSecret::token)?)
             }
             UserRoute::Revoke => UserChange::RevokeTokens { keeps_newest: self.keep_newest },
         })
@@ -121,16 +121,16 @@ pub(in crate::api) fn change(call: &mut RouteCall<'_, '_>, route: UserRoute) -> 
     }
     call.forward_settings(&body.bytes)?;
     let (api, name) = (call.api, request.username.as_str());
-    let mut answer = ChangedUser { username: name.to_owned(), ..ChangedUser::default() };
-    let change = request.to_change(route, &mut answer)?;
+    let mut response = ChangedUser { username: name.to_owned(), ..ChangedUser::default() };
+    let change = request.to_change(route, &mut response)?;
     let edit = api.all_users.prepare(name, &change)?;
-    let members = api.ask_about_settings(&SettingsQuestion::User { user: name.to_owned() });
+    let members = api.ask_about_settings(&SettingsQuery::User { user: name.to_owned() });
     call.change_state(|state| {
         edit(state)?;
         if request.force { Ok(()) } else { check_members(name, &change, &members) }
     })?;
-    answer.warnings = warnings(api, route, name, &members);
-    Ok(call.json(&json!(answer)).with("Cache-Control", "no-store"))
+    response.warnings = warnings(api, route, name, &members);
+    Ok(call.json(&json!(response)).with("Cache-Control", "no-store"))
 }
 
 /// Refuses a change that is probably a mistake, based on the members that have responded.
@@ -139,10 +139,10 @@ fn check_members(
     change: &UserChange,
     members: &[(Member, UserAnswer)],
 ) -> Result<(), ApiError> {
-    let is_stopped = |(member, said): &&(Member, UserAnswer)| {
-        said.joins_as && change.may_stop_joins(member.is_voter)
+    let is_stopped = |(member, response): &&(Member, UserAnswer)| {
+        response.joins_as && change.may_stop_joins(member.is_voter)
     };
-    let why = if let Some((member, _)) = members.iter().find(is_stopped) {
+    let message = if let Some((member, _)) = members.iter().find(is_stopped) {
         format!(
             "node {} joins as {name:?} with the password in its file, and could no longer join or \
              announce a new address. Give it another -join-as first, or insist with --force",
@@ -150,7 +150,7 @@ fn check_members(
         )
     } else if matches!(change, UserChange::Remove)
         && name != EVERYBODY
-        && !members.iter().any(|(_, said)| said.knows)
+        && !members.iter().any(|(_, response)| response.knows)
     {
         format!(
             "no member that answers has a user {name:?}. If the file of a box that is off has it, \
@@ -159,7 +159,7 @@ fn check_members(
     } else {
         return Ok(());
     };
-    Err(unchanged(409, &why))
+    Err(refusal(409, &message))
 }
 
 fn warnings(
@@ -169,7 +169,7 @@ fn warnings(
     members: &[(Member, UserAnswer)],
 ) -> Vec<String> {
     let mut all = Vec::new();
-    let open = members.iter().find(|(_, said)| said.is_open);
+    let open = members.iter().find(|(_, response)| response.is_open);
     if let Some((member, _)) = open
         && name != EVERYBODY
     {
@@ -181,7 +181,7 @@ fn warnings(
         ));
     } else if open.is_some()
         && api.settings.secret.is_none()
-        && let Some(address) = api.address_in_clear()
+        && let Some(address) = api.unencrypted_address()
     {
         all.push(format!(
             "whoever reaches the Raft address {address} can still pose as a node, which needs no \

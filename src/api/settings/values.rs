@@ -12,7 +12,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::{Api, Limits};
 use crate::cdc::{self, CdcConfig};
 use crate::node::Level;
-use crate::settings::calls::{SettingsQuestion, ValueAnswer};
+use crate::settings::calls::{SettingsQuery, ValueAnswer};
 use crate::settings::routes::{ListedSetting, SettingList, ValueRequest};
 use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
 use crate::util::advice::advice;
@@ -23,52 +23,56 @@ const DELIVERY_MAX: Duration = Duration::from_secs(15);
 
 /// The polling interval for that wait, a fraction of the time for which a batch of events is
 /// collected.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 impl Api {
     /// Returns this node's request limits, overridden by any values in the cluster state.
     pub(in crate::api) fn limits(&self) -> Limits {
-        let (values, own) = (self.node.setting_values(), self.settings.limits);
-        let bytes = values.of_cluster(Setting::RESULT_BYTES).and_then(Value::as_u64);
+        let (values, local) = (self.node.setting_values(), self.settings.limits);
+        let bytes = values.cluster_value(Setting::RESULT_BYTES).and_then(Value::as_u64);
         Limits {
-            query_time_max: values.time_or(Setting::QUERY_TIMEOUT, own.query_time_max),
-            write_time_max: values.time_or(Setting::WRITE_TIMEOUT, own.write_time_max),
-            result_bytes_max: bytes.unwrap_or(own.result_bytes_max),
-            ..own
+            query_time_max: values.time_or(Setting::QUERY_TIMEOUT, local.query_time_max),
+            write_time_max: values.time_or(Setting::WRITE_TIMEOUT, local.write_time_max),
+            result_bytes_max: bytes.unwrap_or(local.result_bytes_max),
+            ..local
         }
     }
 
     /// Returns the values that are effective on this node under `state`, without secrets, so that
     /// the members can compare them.
     pub(in crate::api) fn value_summaries(&self, state: &ClusterState) -> BTreeMap<String, String> {
-        let own = self.node.setting_values();
-        let values = SettingValues::new(&own.flags, own.is_founder, state);
-        let summary = |it: Value| if it.is_object() { cdc::summary(&it) } else { it.to_string() };
-        Setting::ALL.iter().map(|it| (it.name.to_owned(), summary(values.get(*it)))).collect()
+        let local = self.node.setting_values();
+        let values = SettingValues::new(&local.flags, local.is_founder, state);
+        let summary =
+            |value: Value| if value.is_object() { cdc::summary(&value) } else { value.to_string() };
+        Setting::ALL
+            .iter()
+            .map(|setting| (setting.name.to_owned(), summary(values.get(*setting))))
+            .collect()
     }
 }
 
-pub(super) fn refusal(status: u16, why: impl Display) -> ApiError {
-    ApiError::Text(status, format!("nothing was changed: {why}"))
+pub(super) fn refusal(status: u16, message: impl Display) -> ApiError {
+    ApiError::Text(status, format!("nothing was changed: {message}"))
 }
 
 /// Returns a value with its secrets removed.
-pub(super) fn shown(value: &Value) -> Value {
+pub(super) fn redacted(value: &Value) -> Value {
     if value.is_object() { cdc::describe(value).into() } else { value.clone() }
 }
 
 /// Validates a value for the cluster state, and returns it in the form in which it is stored.
-pub(super) fn checked(name: &str, given: &Value) -> Result<Value, ApiError> {
-    let value = Setting::named(name).and_then(|it| it.parse(given));
-    let value = value.map_err(|why| refusal(400, why))?;
+pub(super) fn validate(name: &str, raw_value: &Value) -> Result<Value, ApiError> {
+    let value = Setting::named(name).and_then(|setting| setting.parse(raw_value));
+    let value = value.map_err(|error| refusal(400, error))?;
     if value.is_object() {
-        return Ok(CdcConfig::of_cluster(&value).map_err(|why| refusal(400, why))?.given);
+        return Ok(CdcConfig::from_setting(&value).map_err(|error| refusal(400, error))?.json);
     }
     Ok(value)
 }
 
 fn row(values: &SettingValues, setting: Setting) -> ListedSetting {
-    let value = shown(&values.get(setting));
+    let value = redacted(&values.get(setting));
     ListedSetting {
         name: setting.name.to_owned(),
         value,
@@ -80,18 +84,19 @@ fn row(values: &SettingValues, setting: Setting) -> ListedSetting {
 pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let values = call.node.setting_values();
     let settings = Setting::ALL.iter().map(|setting| row(&values, *setting)).collect();
-    let warnings = values.overridden().map(|(_, why)| why).collect();
+    let warnings = values.overridden().map(|(_, warning)| warning).collect();
     Ok(call.json(&json!(SettingList { settings, warnings })))
 }
 
 pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let ValueRequest { name, value, force, .. } =
-        call.secret_settings_request(|it: &ValueRequest| {
-            let endpoint = it.value.as_ref().and_then(|given| Setting::CDC.parse(given).ok());
-            !it.allow_cleartext && endpoint.as_ref().is_some_and(cdc::has_secret)
+        call.secret_settings_request(|request: &ValueRequest| {
+            let endpoint =
+                request.value.as_ref().and_then(|raw_value| Setting::CDC.parse(raw_value).ok());
+            !request.allow_cleartext && endpoint.as_ref().is_some_and(cdc::has_secret)
         })?;
-    let setting = Setting::named(&name).map_err(|why| refusal(400, why))?;
-    let value = checked(&name, &value.unwrap_or_default())?;
+    let setting = Setting::named(&name).map_err(|error| refusal(400, error))?;
+    let value = validate(&name, &value.unwrap_or_default())?;
     if value == CDC_OFF && !force {
         await_delivery(call)?;
     }
@@ -106,7 +111,7 @@ pub(in crate::api) fn set(call: &mut RouteCall<'_, '_>) -> RouteResult {
 
 pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let ValueRequest { name, value, force, .. } = call.settings_request()?;
-    let setting = Setting::named(&name).map_err(|why| refusal(400, why))?;
+    let setting = Setting::named(&name).map_err(|error| refusal(400, error))?;
     if value.is_some() {
         return Err(refusal(400, "DELETE takes no value").into());
     }
@@ -116,7 +121,7 @@ pub(in crate::api) fn unset(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.change_state(|state| Ok(state.remove::<ClusterValue>(setting.name)))?;
     let (name, default) = (setting.name, setting.default_value().to_string());
     let mut warnings = Vec::new();
-    let question = SettingsQuestion::Value { value: name.to_owned() };
+    let question = SettingsQuery::Value { value: name.to_owned() };
     for (member, ValueAnswer { value }) in call.api.ask_about_settings(&question) {
         if value.is_some_and(|value| value != default) {
             warnings.push(format!(
@@ -145,10 +150,10 @@ fn await_delivery(call: &RouteCall<'_, '_>) -> Result<(), EarlyReturn> {
             return Ok(());
         }
         if began.elapsed() > DELIVERY_MAX.min(call.params.timeout()) {
-            let why = "change events still wait for the endpoint (quorlite status cdc). Try again \
+            let message = "change events still wait for the endpoint (quorlite status cdc). Try again \
                        later, set another endpoint, or drop them with --force";
-            return Err(refusal(409, why).into());
+            return Err(refusal(409, message).into());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
 }

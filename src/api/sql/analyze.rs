@@ -43,8 +43,8 @@ pub(in crate::api) fn sql(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let errors: Result<Vec<_>, ReadError> = job.run(|| {
         statements.iter().map(|statement| call.node.syntax_error(&statement.sql)).collect()
     });
-    if let Some(short) = job.shortage() {
-        return Ok(refusal(short));
+    if let Some(shortage) = job.shortage() {
+        return Ok(refusal(shortage));
     }
     let mut out = b"{\"results\":".to_vec();
     push_array(&mut out, statements.iter().zip(&errors?), |out, (statement, error)| {
@@ -79,7 +79,7 @@ fn push_analysis(out: &mut Vec<u8>, statement: &Statement, error: Option<&str>, 
 
 /// Separates syntax errors from other SQLite errors, such as a missing table.
 fn is_about_syntax(error: &str) -> bool {
-    matches!(SqlCause::of(None, error), Some(SqlCause::Syntax | SqlCause::Incomplete))
+    matches!(SqlCause::classify(None, error), Some(SqlCause::Syntax | SqlCause::Incomplete))
 }
 
 struct Rewriter<'r> {
@@ -99,25 +99,27 @@ struct Bracket {
 impl Rewriter<'_> {
     fn rewrite(&mut self, sql: &str) -> String {
         let all: Vec<Token<'_>> = Tokens::of(sql).collect();
-        let solid: Vec<usize> =
+        let non_blank: Vec<usize> =
             (0..all.len()).filter(|position| all[*position].kind != Kind::Blank).collect();
-        let at = |n: usize| solid.get(n).map(|position| all[*position]);
+        let at = |n: usize| non_blank.get(n).map(|position| all[*position]);
         let (mut out, mut copied) = (String::new(), 0);
         let mut brackets = vec![Bracket { name: String::new(), argument: 0, is_ordering: false }];
-        let mut defines = false;
+        let mut is_create = false;
         let mut n = 0;
         while let Some(token) = at(n) {
             let before = n.checked_sub(1).and_then(at);
             if before.is_none_or(|before| before.is_sign(";")) {
-                defines = token.is_word("create");
+                is_create = token.is_word("create");
             }
             let bracket = brackets.last_mut().expect("the outermost is never closed");
             let ahead = [at(n + 1), at(n + 2), at(n + 3)];
             if let Some((width, text)) = self.replacement(token, before, ahead, bracket)
-                && !defines
+                && !is_create
             {
-                out.extend(all[copied..solid[n]].iter().map(|token| token.text).chain([&*text]));
-                copied = solid[n + width - 1] + 1;
+                out.extend(
+                    all[copied..non_blank[n]].iter().map(|token| token.text).chain([&*text]),
+                );
+                copied = non_blank[n + width - 1] + 1;
                 n += width;
                 continue;
             }
@@ -222,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_stays() {
+    fn other_sql_is_unchanged() {
         for sql in [
             "SELECT * FROM t ORDER BY random() LIMIT 1",
             "SELECT * FROM (SELECT a FROM t ORDER BY abs(random()))",
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn only_complaints_about_syntax_count() {
+    fn only_syntax_errors_are_reported() {
         assert!(is_about_syntax("near \"SELEC\": syntax error"));
         assert!(!is_about_syntax("no such table: t"));
     }

@@ -31,8 +31,8 @@ pub(super) fn headers(facts: &RequestFacts, shows_setting: bool) -> Vec<Header> 
 /// Returns the value of the last `PRAGMA foreign_keys` in the statements. This is needed for a
 /// queued request, which gets its response before it runs.
 pub(in crate::api) fn last_setting(statements: &[Statement]) -> Option<bool> {
-    let texts = statements.iter().filter(|it| contains(&it.sql, "foreign_keys"));
-    let classes = texts.flat_map(|text| Splitter::pieces(&text.sql)).map(StatementClass::of);
+    let texts = statements.iter().filter(|statement| contains(&statement.sql, "foreign_keys"));
+    let classes = texts.flat_map(|text| Splitter::pieces(&text.sql)).map(StatementClass::from_sql);
     classes.rev().find_map(|class| match class {
         StatementClass::ForeignKeys(is_on) => Some(is_on),
         _ => None,

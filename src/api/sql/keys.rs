@@ -27,14 +27,14 @@ pub(in crate::api) const REPLAYED: &str = "Idempotent-Replayed";
 /// The prefix of the paths that require a key.
 const PREFIX: &str = "/db/once/";
 
-const ELSEWHERE: &str = "only /db/execute and /db/request take an Idempotency-Key, and not with \
+const KEY_UNSUPPORTED: &str = "only /db/execute and /db/request take an Idempotency-Key, and not with \
                          queue; nothing was done";
 
 const OLD_LEADER: &str = "the leader is of an older release, which has no Idempotency-Key; nothing \
                           was done: upgrade it, or let another node lead";
 
 /// Rewrites the path of a write that has a key to the corresponding path under `/db/once/`.
-pub(in crate::api) fn move_to_own_path(request: &mut Request<'_>) {
+pub(in crate::api) fn move_to_once_path(request: &mut Request<'_>) {
     let is_named = |name: &&str| request.path.starts_with(&format!("/db/{name}"));
     if request.header(HEADER).is_some()
         && let Some(name) = ["execute", "request"].into_iter().find(is_named)
@@ -53,20 +53,20 @@ pub(in crate::api) fn check(call: &RouteCall<'_, '_>, writes: bool) -> Result<()
     let request = &*call.request;
     if is_keyed(request) {
         if call.has(QueryFlag::Queue) {
-            return Err(reply::text(400, ELSEWHERE));
+            return Err(reply::text(400, KEY_UNSUPPORTED));
         }
         if name(request).is_none() {
             let text = format!("this request needs one {HEADER}, and {KEY_RULE}; nothing was done");
             return Err(reply::text(400, &text));
         }
     } else if writes && request.header(HEADER).is_some() {
-        return Err(reply::text(400, ELSEWHERE));
+        return Err(reply::text(400, KEY_UNSUPPORTED));
     }
     Ok(())
 }
 
 /// Replaces the 404 of an older leader, which does not know `/db/once/`, with an explanation.
-pub(in crate::api) fn relayed(request: &Request<'_>, reply: Reply) -> Reply {
+pub(in crate::api) fn explain_old_leader(request: &Request<'_>, reply: Reply) -> Reply {
     if reply.status == 404 && is_keyed(request) { reply::text(501, OLD_LEADER) } else { reply }
 }
 
@@ -83,7 +83,7 @@ fn name<'r>(request: &'r Request<'_>) -> Option<&'r str> {
 }
 
 /// Returns the key of a write, if it has one. `json` holds the write's statements.
-pub(super) fn of(
+pub(super) fn read_key(
     request: &Request<'_>,
     user: Option<&str>,
     batch: &Batch,
@@ -101,31 +101,31 @@ pub(super) fn of(
 
 /// Builds the response to a request that has not run and is not a repeat.
 pub(super) fn refused(skip_reason: &SkipReason) -> Reply {
-    let (status, why) = match skip_reason {
+    let (status, message) = match skip_reason {
         SkipReason::Repeat(_) | SkipReason::OtherRequest => {
             (422, "this key was used for another request: take a new key for each".to_owned())
         }
         SkipReason::TableFull => {
-            let why = format!(
+            let message = format!(
                 "the {SLOTS_MAX} places for keys were all taken within {} hours: try later, or \
                  forget the keys that no client will repeat, as in DELETE FROM {PLAIN} WHERE at < \
                  unixepoch('now', '-1 hour')",
                 AGE_SECONDS / 3600
             );
-            (507, why)
+            (507, message)
         }
         SkipReason::AnswerTooLarge => {
-            let why = format!(
+            let message = format!(
                 "the answer is too large to keep with its key, above {} MiB: return fewer rows, or \
                  put many rows into one statement",
                 ANSWER_BYTES_MAX >> 20
             );
-            (413, why)
+            (413, message)
         }
-        SkipReason::BadTable(why) => {
+        SkipReason::BadTable(message) => {
             let advice = "rename it if it is yours, or else delete the rows that were changed";
-            (409, format!("the table {PLAIN} cannot keep keys ({why}): {advice}"))
+            (409, format!("the table {PLAIN} cannot keep keys ({message}): {advice}"))
         }
     };
-    reply::text(status, &format!("nothing was written: {why}"))
+    reply::text(status, &format!("nothing was written: {message}"))
 }

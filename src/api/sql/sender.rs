@@ -8,7 +8,7 @@
 use crate::api::call::RouteCall;
 use crate::auth::{Needed, Permission};
 use crate::command::sender::{
-    JOBS_HEADER, JOBS_MAX, SENDER_HEADER, SenderMark, WriteSender, are_marks,
+    CallerId, JOBS_HEADER, JOBS_MAX, SENDER_HEADER, WriteSender, are_caller_ids,
 };
 use crate::node::WriteOptions;
 use crate::os;
@@ -34,15 +34,16 @@ pub(in crate::api) fn recorded_sender(
     user: Option<String>,
 ) -> Option<WriteSender> {
     let is_client = is_own_client(call);
-    let (name, marks) = (user.or(is_client.then(String::new)), marks(call).map(str::to_owned));
-    if let Some(mark) = marks.as_ref().filter(|it| !it.contains(',')) {
+    let (name, ids) =
+        (user.or(is_client.then(String::new)), caller_ids_header(call).map(str::to_owned));
+    if let Some(id) = ids.as_ref().filter(|ids| !ids.contains(',')) {
         let mut recent = os::lock(&call.api.recent_senders);
-        if !recent.contains(mark) {
+        if !recent.contains(id) {
             recent.truncate(RECENT_MAX - 1);
-            recent.push_front(mark.clone());
+            recent.push_front(id.clone());
         }
     }
-    (name.is_some() || marks.is_some()).then_some(WriteSender { name, marks })
+    (name.is_some() || ids.is_some()).then_some(WriteSender { name, caller_ids: ids })
 }
 
 /// Returns the write options that record who has sent an upload, or has requested a restore or an
@@ -57,23 +58,23 @@ pub(in crate::api) fn writing_user(call: &RouteCall<'_, '_>) -> Option<String> {
     call.api.verified_user(call.request, Needed::All(&[Permission::Execute]))
 }
 
-pub(in crate::api) fn sender_mark(call: &RouteCall<'_, '_>) -> Option<SenderMark> {
-    SenderMark::parse(marks(call)?)
+pub(in crate::api) fn read_caller_id(call: &RouteCall<'_, '_>) -> Option<CallerId> {
+    CallerId::parse(caller_ids_header(call)?)
 }
 
 /// Prepares the search for the last write by the request's sender.
 pub(in crate::api) fn last_write(call: &RouteCall<'_, '_>) -> LastWrite {
     let jobs = call.request.header(JOBS_HEADER).unwrap_or_default().split(',').take(JOBS_MAX);
-    let jobs = jobs.filter_map(SenderMark::parse).collect();
+    let jobs = jobs.filter_map(CallerId::parse).collect();
     let (user, recent) = (writing_user(call), os::lock(&call.api.recent_senders));
     LastWrite::new(
         user,
-        sender_mark(call),
+        read_caller_id(call),
         jobs,
-        recent.iter().filter_map(|mark| SenderMark::parse(mark)),
+        recent.iter().filter_map(|id| CallerId::parse(id)),
     )
 }
 
-fn marks<'r>(call: &'r RouteCall<'_, '_>) -> Option<&'r str> {
-    call.request.header(SENDER_HEADER).filter(|it| are_marks(it))
+fn caller_ids_header<'r>(call: &'r RouteCall<'_, '_>) -> Option<&'r str> {
+    call.request.header(SENDER_HEADER).filter(|value| are_caller_ids(value))
 }

@@ -16,7 +16,7 @@ use crate::api::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndp
 use crate::api::encode::rows::{self, OutcomeCounts, QueryResponder};
 use crate::api::guards::limits::{instructions, shorter};
 use crate::api::guards::memory::{READ_BYTES, refusal};
-use crate::api::mangled::{self, TextWatch};
+use crate::api::mangled::{self, TextInspector};
 use crate::api::params::{self, Params, QueryFlag, RequestOrigin};
 use crate::api::queue;
 use crate::api::remote::{ForwardBody, ForwardKind};
@@ -61,7 +61,7 @@ pub(in crate::api) fn execute(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if !call.has_text_body() || !mangled::is_from_curl(call.request) {
         return write(call, submission, mode);
     }
-    let mut watch = TextWatch::new(true);
+    let mut watch = TextInspector::new(true);
     for statement in &submission.statements {
         watch.feed(statement.sql.as_bytes());
     }
@@ -76,7 +76,7 @@ pub(super) fn read_once(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Rout
 }
 
 /// Runs read-only statements on the historical state that `at` or `before` selects.
-pub(super) fn read_past(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> RouteResult {
+pub(super) fn read_historical(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> RouteResult {
     // A historical state contains deleted data, as a backup does, so it needs the same permission.
     call.api.authorize(call.request, Needed::All(&[Permission::Backup]))?;
     if call.params.watch.is_some() {
@@ -180,7 +180,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
     let wait_max = call.api.settings.apply_timeout;
     let json_bytes = payload.len();
     let user = writing_user(call);
-    let key = keys::of(call.request, user.as_deref(), &batch, &payload);
+    let key = keys::read_key(call.request, user.as_deref(), &batch, &payload);
     if let Some(sender) = recorded_sender(call, user) {
         sender.append_to(&mut payload);
     }
@@ -204,7 +204,7 @@ fn write(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode
         let work = call.begin_write();
         let answer = call.node.execute_by(batch, &payload, wait_max, allowance, &terms);
         let caution = if terms.key.is_some() { OTHER_ATTEMPTS } else { "" };
-        work.finish().map_err(|why| ProposeError::Refused(why + caution)).and(answer)
+        work.finish().map_err(|reason| ProposeError::Refused(reason + caution)).and(answer)
     };
     let answered = |answer| {
         let mut reply = results(call, answer, report.take(), held, mode);
@@ -256,7 +256,7 @@ fn read(call: &mut RouteCall<'_, '_>, submission: Submission, mode: RequestMode)
         let _held = held;
         job.run(|| responder.run(outlet, None, count))
     }));
-    Ok(call.served(form.labelled(reply::with_unapplied(reply, unapplied))))
+    Ok(call.served(form.with_content_type(reply::with_unapplied(reply, unapplied))))
 }
 
 /// Reserves the memory for a read, and waits until its consistency level is met. Returns `None` if
@@ -335,7 +335,7 @@ fn results(
         reply::pushed(Box::new(move |outlet| {
             let _until_the_last_row = (held, kept);
             let envelope = ResponseEnvelope { codes: codes.as_ref(), ..envelope };
-            rows::send_held(outlet, answer.outcomes, envelope, mode.form)
+            rows::send_buffered(outlet, answer.outcomes, envelope, mode.form)
         }))
     };
     reply.headers.extend(headers.unwrap_or_default());
@@ -345,9 +345,9 @@ fn results(
 /// Rejects statements that a member running release 0.1.0 could not decode.
 pub(in crate::api) fn check_legacy(node: &Handle, all: &[Statement]) -> Result<(), Reply> {
     let is_readable = all.iter().all(Statement::is_for_first_releases) || !node.is_legacy();
-    let sentence = "parameters must be either positional or a single object of named values \
+    let message = "parameters must be either positional or a single object of named values \
                     until all nodes of the cluster are upgraded";
-    if is_readable { Ok(()) } else { Err(reply::text(400, sentence)) }
+    if is_readable { Ok(()) } else { Err(reply::text(400, message)) }
 }
 
 fn count_outcomes(counted: &OutcomeCounts, endpoint: SqlEndpoint, is_transaction: bool) {

@@ -10,8 +10,8 @@
 use std::io::{self, Cursor};
 use std::time::{Duration, Instant};
 
-use super::statements::{RequestMode, begin_read, level, read_once, read_past};
-use crate::api::backups::conditions::is_known;
+use super::statements::{RequestMode, begin_read, level, read_historical, read_once};
+use crate::api::backups::conditions::is_cached_by_client;
 use crate::api::body::{self, Submission};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply::{self, SQL_FAILED};
@@ -42,7 +42,7 @@ const RESULT_BYTES_MAX: usize = 16 << 20;
 
 /// Header with the milliseconds since the last restore or takeover, which may have taken a lock's
 /// row away from its holder.
-const REPLACED: &str = "X-QUORLITE-REPLACED";
+const REPLACED_HEADER: &str = "X-QUORLITE-REPLACED";
 
 const UNCHANGED: u16 = 304;
 
@@ -54,7 +54,7 @@ const BEHIND: &str = "a long write keeps the leader from applying the newest cha
 /// The fraction of connections that may wait for a change: two in three. The rest are kept for the
 /// writes that they are waiting for. The usual 320 connections of a small host then allow 213
 /// waiters.
-const WAITERS_OF_CONNECTIONS: (usize, usize) = (2, 3);
+const WAITER_FRACTION: (usize, usize) = (2, 3);
 
 /// The limit on waiters until the listener's connection limit is known.
 pub(in crate::api) const WAITERS_DEFAULT: usize = 200;
@@ -68,7 +68,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Responds once the result's tag differs from `If-None-Match`, or with 304 after `wait`.
 fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> RouteResult {
-    let submission = watched(call, mode)?;
+    let submission = read_statements(call, mode)?;
     let is_forwarded = call.params.origin == RequestOrigin::Node;
     // A follower may have applied a change before the leader has, and it forwards only one run for
     // each change. The leader must therefore catch up first.
@@ -120,7 +120,7 @@ fn watch(call: &mut RouteCall<'_, '_>, mode: RequestMode, wait: Duration) -> Rou
 }
 
 /// Reads and checks the statements.
-fn watched(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Result<Submission, Reply> {
+fn read_statements(call: &mut RouteCall<'_, '_>, mode: RequestMode) -> Result<Submission, Reply> {
     let submission = if call.request.method == Method::Get {
         call.sql_in_query()
     } else {
@@ -154,8 +154,8 @@ fn run_once(
     let mode = RequestMode { started: Instant::now(), ..mode };
     if mode.level != Level::None && !call.node.is_leader() {
         let (job, body) = (call.job(FORWARD_BYTES)?, ForwardBody::AsJson(&submission.payload));
-        if let Err(answer) = call.forward_unless_leader(body, ForwardKind::Data(mode.form)) {
-            return Ok(reply::holding(answer, job));
+        if let Err(response) = call.forward_unless_leader(body, ForwardKind::Data(mode.form)) {
+            return Ok(reply::holding(response, job));
         }
     }
     let begun = begin_read(call, submission.statements.clone(), mode)?;
@@ -163,23 +163,25 @@ fn run_once(
         let job = call.job(FORWARD_BYTES)?;
         return Ok(reply::holding(call.retry_elsewhere(&submission.payload, mode.form), job));
     };
-    let (mut whole, mut tag) = (BufferedResponse::default(), ResultEtag::default());
-    let ran = job.run(|| responder.run(&mut whole, Some(&mut tag), drop));
-    let BufferedResponse { mut bytes, status, headers, refused } = whole;
+    let (mut buffered, mut tag) = (BufferedResponse::default(), ResultEtag::default());
+    let result = job.run(|| responder.run(&mut buffered, Some(&mut tag), drop));
+    let BufferedResponse { mut bytes, status, headers, refused } = buffered;
     refused.map_or(Ok(()), Err)?;
-    bytes.extend(ran.map_err(|why| reply::text(status.unwrap_or(SQL_FAILED), &why.to_string()))?);
+    bytes.extend(
+        result.map_err(|error| reply::text(status.unwrap_or(SQL_FAILED), &error.to_string()))?,
+    );
     let (status, tag) = (status.unwrap_or(200), tag.finish());
-    let mut reply = if status == 200 && is_known(call.request, &tag) {
+    let mut reply = if status == 200 && is_cached_by_client(call.request, &tag) {
         reply::empty(UNCHANGED)
     } else {
         let reply = reply::stream(Some(bytes.len() as u64), Box::new(Cursor::new(bytes)));
-        reply::holding(mode.form.labelled(Reply { status, ..reply }), job)
+        reply::holding(mode.form.with_content_type(Reply { status, ..reply }), job)
     };
     reply.headers.extend(headers);
     if status == 200 {
         reply = reply.with("ETag", tag).with("Cache-Control", "no-store");
         let ago = call.node.locks_replaced_ago().map(|ago| ago.as_millis().to_string());
-        reply.headers.extend(ago.map(|ago| (REPLACED, ago.into())));
+        reply.headers.extend(ago.map(|ago| (REPLACED_HEADER, ago.into())));
     }
     Ok(call.served(reply::with_unapplied(reply, unapplied)))
 }
@@ -199,8 +201,8 @@ impl ResponseSink for BufferedResponse {
         let refused = if self.bytes.len() + part.len() > RESULT_BYTES_MAX {
             let mib = RESULT_BYTES_MAX >> 20;
             reply::text(413, &format!("watch takes a result of up to {mib} MiB: select less"))
-        } else if let Err(short) = memory::charge(part.len()) {
-            refusal(short)
+        } else if let Err(shortage) = memory::charge(part.len()) {
+            refusal(shortage)
         } else {
             self.bytes.extend_from_slice(part);
             return Ok(());
@@ -225,7 +227,7 @@ impl ResponseSink for BufferedResponse {
 }
 
 pub(in crate::api) fn waiters_max(connections_max: usize) -> usize {
-    let (waiters, connections) = WAITERS_OF_CONNECTIONS;
+    let (waiters, connections) = WAITER_FRACTION;
     connections_max * waiters / connections
 }
 
@@ -242,8 +244,8 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let fails = call.has(QueryFlag::Fail) || text.is_some() || call.params.watch.is_some();
     let form = ResultOptions { fails, text, ..ResultOptions::new(SqlEndpoint::Query, call.params) };
     let mode = RequestMode::new(form, level(call));
-    if call.params.names_moment() {
-        return read_past(call, mode);
+    if call.params.has_moment() {
+        return read_historical(call, mode);
     }
     // On a follower, the handler returns early with the leader's response, which must be checked
     // too.
@@ -253,11 +255,12 @@ pub(in crate::api) fn query(call: &mut RouteCall<'_, '_>) -> RouteResult {
     });
     // An older leader ignores the parameters that it does not know.
     let header = |wanted| reply.headers.iter().find(|(name, _)| *name == wanted);
-    let lacks_text = text.is_some() && header("Content-Type").is_none_or(|it| it.1 == reply::JSON);
-    let lacks_tag = call.params.watch.is_some() && header("ETag").is_none();
-    if reply.status == 200 && (lacks_text || lacks_tag) {
-        let sentence = "the leader is too old for watch and format: upgrade it, or use level=none";
-        return Ok(reply::text(501, sentence));
+    let is_format_ignored =
+        text.is_some() && header("Content-Type").is_none_or(|header| header.1 == reply::JSON);
+    let is_watch_ignored = call.params.watch.is_some() && header("ETag").is_none();
+    if reply.status == 200 && (is_format_ignored || is_watch_ignored) {
+        let message = "the leader is too old for watch and format: upgrade it, or use level=none";
+        return Ok(reply::text(501, message));
     }
     Ok(reply)
 }
@@ -267,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_box_takes_two_hundred_waiters_and_they_share_a_tenth_of_a_core() {
+    fn a_small_host_allows_213_waiters_that_share_a_tenth_of_a_core() {
         let (waiters, work) = (ConcurrencyLimit::new(WAITERS_DEFAULT), Duration::from_millis(1));
         waiters.set_max(waiters_max(320));
         let mut all: Vec<_> = std::iter::from_fn(|| waiters.try_acquire()).collect();

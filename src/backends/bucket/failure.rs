@@ -56,32 +56,34 @@ impl BucketError {
     }
 
     /// A permanent failure of the operation that `context` describes.
-    pub(in crate::backends) fn of(context: &str, why: impl Display) -> Self {
-        Self::new(BucketErrorKind::Permanent, format!("{context}: {why}"))
+    pub(in crate::backends) fn permanent(context: &str, reason: impl Display) -> Self {
+        Self::new(BucketErrorKind::Permanent, format!("{context}: {reason}"))
     }
 
     /// A connection error or timeout.
-    pub(in crate::backends) fn of_connection(
+    pub(in crate::backends) fn from_connection_error(
         context: &str,
         host: &str,
         error: &ureq::Error,
     ) -> Self {
-        let why = match error {
+        let reason = match error {
             ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
                 format!("{host} cannot be reached: the connection timed out")
             }
             ureq::Error::Timeout(_) => format!("{host} stopped responding"),
             ureq::Error::HostNotFound => format!("there is no host {host}"),
-            ureq::Error::ConnectProxyFailed(why) => format!("the proxy does not connect: {why}"),
+            ureq::Error::ConnectProxyFailed(reason) => {
+                format!("the proxy does not connect: {reason}")
+            }
             ureq::Error::Io(error) if crate::tls::is_not_tls(error) => {
                 format!("{host} does not speak TLS: for plain HTTP, write http://{host}")
             }
             error => format!("{host}: {error}"),
         };
         // If our clock is far off, certificate validation fails before the service can report it.
-        let is_of_time = why.contains("not valid yet") || why.contains("expired");
-        let hint = is_of_time.then_some("check the clock of this machine");
-        Self::transient(format!("{context}: {why}")).advise(hint)
+        let is_clock_error = reason.contains("not valid yet") || reason.contains("expired");
+        let hint = is_clock_error.then_some("check the clock of this machine");
+        Self::transient(format!("{context}: {reason}")).with_hint(hint)
     }
 
     pub(in crate::backends) fn transient(text: String) -> Self {
@@ -89,24 +91,24 @@ impl BucketError {
     }
 
     /// An error response from the service. The message quotes its status, code and text.
-    pub(in crate::backends) fn of_service(
+    pub(in crate::backends) fn from_service_error(
         context: &str,
         kind: BucketErrorKind,
         status: u16,
         code: &str,
         message: &str,
     ) -> Self {
-        let said = match (code, message.trim_end_matches('.')) {
+        let detail = match (code, message.trim_end_matches('.')) {
             ("", "") => format!("it answered {status}"),
             ("", message) => format!("it answered {status}: {message}"),
             (code, "") => format!("{code} ({status})"),
             (code, message) => format!("{code} ({status}): {message}"),
         };
-        Self { kind, code: code.to_owned(), text: format!("{context}: {said}") }
+        Self { kind, code: code.to_owned(), text: format!("{context}: {detail}") }
     }
 
     /// Adds advice for the operator to the message.
-    pub(in crate::backends) fn advise(mut self, hint: Option<&str>) -> Self {
+    pub(in crate::backends) fn with_hint(mut self, hint: Option<&str>) -> Self {
         if let Some(hint) = hint {
             self.text = format!("{}; {hint}", self.text);
         }
@@ -118,7 +120,7 @@ impl BucketError {
     }
 
     /// Adds the number of attempts and their total time to the message.
-    pub(in crate::backends) fn after(mut self, attempts: u32, time: Duration) -> Self {
+    pub(in crate::backends) fn with_attempts(mut self, attempts: u32, time: Duration) -> Self {
         if attempts > 1 {
             let time = duration::print(Duration::from_secs(time.as_secs()));
             self.text = format!("{} (tried {attempts} times in {time})", self.text);
@@ -143,19 +145,19 @@ impl From<BucketError> for BackendError {
 
 /// For optional requests: turns every non-transient failure, such as a missing permission or an
 /// unsupported feature, into `None`.
-pub(in crate::backends) fn if_offered<T>(
-    answer: Result<T, BucketError>,
+pub(in crate::backends) fn if_available<T>(
+    result: Result<T, BucketError>,
 ) -> Result<Option<T>, BucketError> {
-    match answer {
+    match result {
         Err(failure) if failure.is_transient() => Err(failure),
-        answer => Ok(answer.ok()),
+        result => Ok(result.ok()),
     }
 }
 
 /// Truncates a service's message and replaces its control characters, which could inject terminal
 /// escapes into the log.
-pub(in crate::backends) fn printable(words: &str) -> String {
-    words.chars().take(MESSAGE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+pub(in crate::backends) fn printable(message: &str) -> String {
+    message.chars().take(MESSAGE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 #[cfg(test)]
@@ -163,10 +165,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_without_tls_gets_the_remedy() {
-        let error = ureq::Error::Io(crate::tls::plain_answer());
+    fn error_for_endpoint_without_tls_suggests_http() {
+        let error = ureq::Error::Io(crate::tls::plain_http_error());
         assert!(
-            BucketError::of_connection("list", "nas:9000", &error).text.contains("http://nas:9000")
+            BucketError::from_connection_error("list", "nas:9000", &error)
+                .text
+                .contains("http://nas:9000")
         );
     }
 }

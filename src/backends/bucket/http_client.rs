@@ -46,7 +46,7 @@ const RATE_MIN: u64 = 2 << 10;
 const BODY_STALL_MAX: Duration = Duration::from_mins(10);
 
 /// Size limit of a buffered response. A list of 1,000 uploads needs half of it.
-pub(in crate::backends) const ANSWER_BYTES_MAX: u64 = 2 << 20;
+pub(in crate::backends) const RESPONSE_BYTES_MAX: u64 = 2 << 20;
 
 /// An HTTP client that is independent of any service's protocol.
 #[derive(Clone)]
@@ -55,7 +55,7 @@ pub(in crate::backends) struct BucketHttpClient {
     stall_timeout: Duration,
     /// Whether a truncated download of a small file, such as the catalogue, is retried. A restore
     /// fails instead.
-    pub(super) rereads: bool,
+    pub(super) retries_truncated: bool,
     pub(in crate::backends) stop: Stop,
     pub(in crate::backends) link: Link,
     progress: Arc<RequestProgress>,
@@ -89,7 +89,7 @@ impl BucketHttpClient {
         purpose: &BackendPurpose,
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
-        let (stall_timeout, rereads) = match purpose {
+        let (stall_timeout, retries_truncated) = match purpose {
             BackendPurpose::Restore(timeout) => (*timeout, false),
             BackendPurpose::Backup(_) | BackendPurpose::Archive => (IDLE_TIMEOUT, true),
         };
@@ -112,7 +112,7 @@ impl BucketHttpClient {
         Ok(Self {
             agent,
             stall_timeout,
-            rereads,
+            retries_truncated,
             stop: stop.clone(),
             link: Link::default(),
             progress: Arc::default(),
@@ -125,13 +125,14 @@ impl BucketHttpClient {
         mut attempt: impl FnMut() -> Result<T, BucketError>,
     ) -> Result<T, BucketError> {
         let mut done = None;
-        self.progress.retry(&self.link, &self.stop, &mut || attempt().map(|it| done = Some(it)))?;
+        self.progress
+            .retry(&self.link, &self.stop, &mut || attempt().map(|value| done = Some(value)))?;
         Ok(done.expect("an attempt has succeeded"))
     }
 
     /// Sleeps for the backoff delay after `earlier_retries` retries. Fails early on shutdown.
-    pub(in crate::backends) fn pause(&self, earlier: u32) -> Result<(), BucketError> {
-        retry::pause(retry::backoff(earlier), &self.stop, &|| true).map(drop)
+    pub(in crate::backends) fn pause(&self, earlier_retries: u32) -> Result<(), BucketError> {
+        retry::pause(retry::backoff(earlier_retries), &self.stop, &|| true).map(drop)
     }
 
     /// Sends a request once, and returns the response whatever its status.
@@ -140,7 +141,8 @@ impl BucketHttpClient {
         call: &BucketRequest<'_>,
     ) -> Result<BucketResponse, BucketError> {
         retry::pause(self.link.service.pause_left(), &self.stop, &|| true)?;
-        let invalid = |_| BucketError::of(call.context, "endpoint and key do not form a valid URL");
+        let invalid =
+            |_| BucketError::permanent(call.context, "endpoint and key do not form a valid URL");
         let url: http::Uri = call.url.parse().map_err(invalid)?;
         let mut request = http::Request::builder().method(call.method).uri(&url);
         for (name, value) in call.headers {
@@ -149,7 +151,8 @@ impl BucketHttpClient {
         if !matches!(call.method, "PUT" | "POST") {
             return self.run(call, &url, request.body(SendBody::none()));
         }
-        let mut body = self.link.pace(StoppableBody { left: call.body, client: self }, &self.stop);
+        let mut body =
+            self.link.pace(StoppableBody { remaining: call.body, client: self }, &self.stop);
         let request = request.header("content-length", call.body.len());
         self.run(call, &url, request.body(SendBody::from_reader(&mut body)))
     }
@@ -163,7 +166,7 @@ impl BucketHttpClient {
         let bytes = u64::try_from(call.body.len()).unwrap_or(u64::MAX);
         let for_body = Duration::from_secs(bytes / RATE_MIN).min(BODY_STALL_MAX);
         let stall_timeout = call.idle_timeout.max(self.stall_timeout + for_body);
-        let request = request.map_err(|error| BucketError::of(call.context, error))?;
+        let request = request.map_err(|error| BucketError::permanent(call.context, error))?;
         let request = self
             .agent
             .configure_request(request)
@@ -177,28 +180,28 @@ impl BucketHttpClient {
             .build();
         let is_long = bytes >= LARGE_BYTES || self.link.has_waiter() || self.stop.is_set();
         let watch = is_long.then(|| self.watch(call.context));
-        let answer = self.agent.run(request);
+        let response = self.agent.run(request);
         drop(watch);
         self.stop.check().map_err(BucketError::local)?;
         let host = url.authority().map(ToString::to_string).unwrap_or_default();
-        let answer =
-            answer.map_err(|error| BucketError::of_connection(call.context, &host, &error))?;
-        let (head, body) = answer.into_parts();
+        let response = response
+            .map_err(|error| BucketError::from_connection_error(call.context, &host, &error))?;
+        let (head, body) = response.into_parts();
         self.progress.has_answered.fetch_or(head.status.is_success(), Ordering::Relaxed);
-        let answer = BucketResponse { status: head.status.as_u16(), headers: head.headers, body };
+        let response = BucketResponse { status: head.status.as_u16(), headers: head.headers, body };
         if !head.status.is_success() {
-            self.link.service.note_pause(&answer);
+            self.link.service.record_retry_after(&response);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Starts a thread that reports the progress of the current request and aborts it if it stalls
     /// during shutdown. The thread runs until the returned worker is dropped.
     fn watch(&self, context: &str) -> io::Result<Worker> {
-        let (own, context) = (self.clone(), context.to_owned());
+        let (client, context) = (self.clone(), context.to_owned());
         Worker::spawn("transfer", Duration::MAX, move |sleeper| {
-            if own.progress.watch(&own.link, &own.stop, &context, sleeper) {
-                own.agent.shutdown();
+            if client.progress.watch(&client.link, &client.stop, &context, sleeper) {
+                client.agent.shutdown();
             }
         })
     }
@@ -213,8 +216,9 @@ impl BucketHttpClient {
                 }
             }
         });
-        let tell = |error| log::debug!("shutdown will have to wait for the object store: {error}");
-        watch.map_err(tell).ok()
+        let log_failure =
+            |error| log::debug!("shutdown will have to wait for the object store: {error}");
+        watch.map_err(log_failure).ok()
     }
 }
 
@@ -240,32 +244,32 @@ impl BucketResponse {
 
     /// Reads the body, truncated to `bytes_max`.
     pub(in crate::backends) fn bytes(self, bytes_max: u64) -> io::Result<Vec<u8>> {
-        streams::start(self.body.into_reader(), bytes_max)
+        streams::read_prefix(self.body.into_reader(), bytes_max)
     }
 
     /// Reads the body as text, truncated to `RESPONSE_BYTES_MAX`.
     pub(in crate::backends) fn text(self) -> io::Result<String> {
-        Ok(String::from_utf8_lossy(&self.bytes(ANSWER_BYTES_MAX)?).into_owned())
+        Ok(String::from_utf8_lossy(&self.bytes(RESPONSE_BYTES_MAX)?).into_owned())
     }
 
     /// Like [`Self::text`], but a read error is a transient failure.
     pub(in crate::backends) fn whole_text(self, context: &str) -> Result<String, BucketError> {
-        let cut =
+        let truncated =
             |error| BucketError::transient(format!("{context}: its answer was cut short: {error}"));
-        self.text().map_err(cut)
+        self.text().map_err(truncated)
     }
 }
 
 /// A request body that counts the bytes sent and fails on shutdown.
 struct StoppableBody<'a> {
-    left: &'a [u8],
+    remaining: &'a [u8],
     client: &'a BucketHttpClient,
 }
 
 impl Read for StoppableBody<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.client.stop.check()?;
-        let count = self.left.by_ref().take(LARGE_BYTES).read(buffer)?;
+        let count = self.remaining.by_ref().take(LARGE_BYTES).read(buffer)?;
         self.client.progress.sent.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
     }

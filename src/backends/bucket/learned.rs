@@ -38,42 +38,46 @@ pub(in crate::backends) struct LearnedService {
     /// No request is sent before this time.
     paused_until: Mutex<Option<Instant>>,
     /// The precondition headers, such as `if-match`, that the service does not support in a PUT.
-    pub(in crate::backends) lacking_conditions: Mutex<BTreeSet<String>>,
+    pub(in crate::backends) unsupported_conditions: Mutex<BTreeSet<String>>,
 }
 
 impl LearnedService {
     /// The service's time, in seconds since 1970. Use it only for dealings with the service, such
     /// as signing requests.
     pub(in crate::backends) fn now(&self) -> i64 {
-        own_seconds().saturating_add(self.seconds_ahead.load(Relaxed))
+        local_seconds().saturating_add(self.seconds_ahead.load(Relaxed))
     }
 
     /// Adopts the time in the `Date` header of `refusal` if it is far from `expected`, and returns
     /// whether it did, so that the caller can sign the request again. This also cancels an earlier
     /// correction once our own clock has been fixed.
-    pub(in crate::backends) fn corrects_time(
+    pub(in crate::backends) fn adjust_clock(
         &self,
         refusal: &BucketResponse,
         expected: i64,
         bucket: &str,
     ) -> bool {
-        let theirs = refusal.header("date").and_then(http_seconds);
-        let Some(theirs) = theirs.filter(|it| it.abs_diff(expected) >= SKEW_SECONDS_MIN) else {
+        let service_time = refusal.header("date").and_then(http_seconds);
+        let Some(service_time) =
+            service_time.filter(|time| time.abs_diff(expected) >= SKEW_SECONDS_MIN)
+        else {
             return false;
         };
-        let ahead = theirs - own_seconds();
+        let ahead = service_time - local_seconds();
         self.seconds_ahead.store(ahead, Relaxed);
         let is_new = WARNED_SECONDS.swap(ahead, Relaxed).abs_diff(ahead) >= SKEW_SECONDS_MIN;
-        if let Some(why) = wrong_clock(theirs).filter(|_| is_new) {
-            log::warn!("requests to {bucket} are signed with the service's time, because {why}");
+        if let Some(warning) = clock_skew_warning(service_time).filter(|_| is_new) {
+            log::warn!(
+                "requests to {bucket} are signed with the service's time, because {warning}"
+            );
         }
         true
     }
 
     /// Records the `Retry-After` header of a failed request, if there is one.
-    pub(super) fn note_pause(&self, answer: &BucketResponse) {
-        let Some(value) = answer.header("retry-after") else { return };
-        let now = answer.header("date").and_then(http_seconds).unwrap_or_else(|| self.now());
+    pub(super) fn record_retry_after(&self, response: &BucketResponse) {
+        let Some(value) = response.header("retry-after") else { return };
+        let now = response.header("date").and_then(http_seconds).unwrap_or_else(|| self.now());
         let mut until = os::lock(&self.paused_until);
         *until = (*until).max(retry_after(value, now).map(|pause| Instant::now() + pause));
     }
@@ -91,15 +95,15 @@ pub(in crate::backends) fn http_seconds(date: &str) -> Option<i64> {
 
 /// Returns a message that describes how far our clock is from `service_time` (in seconds since
 /// 1970), or `None` if the clocks are close.
-pub(in crate::backends) fn wrong_clock(theirs: i64) -> Option<String> {
-    let now = own_seconds();
-    let skew = Some(now.abs_diff(theirs)).filter(|&skew| skew >= SKEW_SECONDS_MIN)?;
+pub(in crate::backends) fn clock_skew_warning(service_time: i64) -> Option<String> {
+    let now = local_seconds();
+    let skew = Some(now.abs_diff(service_time)).filter(|&skew| skew >= SKEW_SECONDS_MIN)?;
     let skew = duration::print(Duration::from_secs(skew));
-    let side = if now > theirs { "ahead" } else { "behind" };
+    let side = if now > service_time { "ahead" } else { "behind" };
     Some(format!("the clock of this machine is {skew} {side}: {SET_CLOCK}"))
 }
 
-fn own_seconds() -> i64 {
+fn local_seconds() -> i64 {
     os::unix_milliseconds() / 1000
 }
 
@@ -114,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_seconds_or_a_date_and_has_a_limit() {
+    fn retry_after_accepts_seconds_or_a_date_and_is_capped() {
         for (value, seconds) in [
             ("7", Some(7)),
             ("18446744073709551615", Some(60)),

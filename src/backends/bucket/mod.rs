@@ -21,10 +21,10 @@ mod retry;
 pub(super) mod tests;
 mod transfer;
 
-pub(super) use failure::{BucketError, BucketErrorKind, if_offered, printable};
+pub(super) use failure::{BucketError, BucketErrorKind, if_available, printable};
 pub(crate) use http_client::IDLE_TIMEOUT;
 pub(super) use http_client::{BucketHttpClient, BucketRequest, BucketResponse, COMPLETE_TIMEOUT};
-pub(super) use learned::{LearnedService, SET_CLOCK, http_seconds, wrong_clock};
+pub(super) use learned::{LearnedService, SET_CLOCK, clock_skew_warning, http_seconds};
 pub(super) use object_store::{
     ListingPage, ListingQuery, ObjectKeys, ObjectStore, SampleObjects, listed_time, storage_class,
 };

@@ -61,7 +61,7 @@ pub(in crate::backends) trait ObjectStore:
     ) -> Result<BucketResponse, BucketError>;
 
     /// Extracts the object's metadata from a response of `get_once`.
-    fn metadata(answer: &BucketResponse) -> FileMetadata;
+    fn metadata(response: &BucketResponse) -> FileMetadata;
 
     /// Fetches one page of a listing.
     fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError>;
@@ -108,7 +108,7 @@ pub(in crate::backends) struct ObjectKeys {
 impl ObjectKeys {
     fn key(&self, name: &str) -> String {
         match self.path.rsplit_once('/') {
-            Some((folder, _)) => format!("{folder}/{name}"),
+            Some((dir, _)) => format!("{dir}/{name}"),
             None => name.to_owned(),
         }
     }
@@ -119,20 +119,20 @@ impl ObjectKeys {
     }
 
     /// Returns the key for `name`, and the prefix of error messages about `operation` on it.
-    fn request(&self, what: &str, name: &str) -> (String, String) {
-        (self.key(name), self.context(what, &self.key(name)))
+    fn key_and_context(&self, operation: &str, name: &str) -> (String, String) {
+        (self.key(name), self.context(operation, &self.key(name)))
     }
 
     /// The prefix of error messages, such as "cannot store s3://bucket/key".
-    pub(in crate::backends) fn context(&self, what: &str, key: &str) -> String {
-        format!("cannot {what} {}", self.locate(key))
+    pub(in crate::backends) fn context(&self, operation: &str, key: &str) -> String {
+        format!("cannot {operation} {}", self.locate(key))
     }
 }
 
 /// One request for a listing.
 pub(in crate::backends) struct ListingQuery<'a> {
     /// Only keys with this prefix are listed.
-    pub(in crate::backends) start: &'a str,
+    pub(in crate::backends) prefix: &'a str,
     /// Keys up to this one are not needed.
     pub(in crate::backends) after: Option<&'a str>,
     /// The maximum number of keys to return; `None` requests a full page.
@@ -185,34 +185,36 @@ impl<S: ObjectStore> StorageBackend for S {
     }
 
     fn lifecycle(&self, backup: &str, bytes: u64) -> Result<BucketLifecycle, BackendError> {
-        let (key, context) = self.keys().request("read the lifecycle rules of", backup);
+        let (key, context) = self.keys().key_and_context("read the lifecycle rules of", backup);
         let small = |end: &str| (format!("{}{end}", self.keys().path), SMALL_FILE_BYTES);
         Ok(self.rules(&[(key, bytes), small(CATALOGUE), small(&format!("{LOG}/0"))], &context)?)
     }
 
     fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
-        let (own, (key, context)) = (self.clone(), self.keys().request("read", name));
+        let (store, (key, context)) = (self.clone(), self.keys().key_and_context("read", name));
         Ok(download(context.clone(), S::metadata, move |rest| {
-            own.http().retry(|| own.get_once(&key, &context, rest))
+            store.http().retry(|| store.get_once(&key, &context, rest))
         })?)
     }
 
     /// Unlike `get`, this does not resume: a retry starts again at the first byte.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        let (key, context) = self.keys().request("read", name);
-        let kind = if self.http().rereads || self.http().link.has_waiter() {
+        let (key, context) = self.keys().key_and_context("read", name);
+        let kind = if self.http().retries_truncated || self.http().link.has_waiter() {
             BucketErrorKind::Transient
         } else {
             BucketErrorKind::Permanent
         };
-        let cut = |why: &str| BucketError::new(kind, format!("{context}: it was cut short{why}"));
+        let truncated =
+            |detail: &str| BucketError::new(kind, format!("{context}: it was cut short{detail}"));
         Ok(self.http().retry(|| {
-            let answer = self.get_once(&key, &context, None)?;
-            let expected = answer.length();
-            let bytes =
-                answer.bytes(WHOLE_BYTES_MAX).map_err(|error| cut(&format!(": {error}")))?;
+            let response = self.get_once(&key, &context, None)?;
+            let expected = response.length();
+            let bytes = response
+                .bytes(WHOLE_BYTES_MAX)
+                .map_err(|error| truncated(&format!(": {error}")))?;
             let is_whole = expected.is_none_or(|expected| expected == bytes.len() as u64);
-            if is_whole { Ok(bytes) } else { Err(cut("")) }
+            if is_whole { Ok(bytes) } else { Err(truncated("")) }
         })?)
     }
 
@@ -226,12 +228,12 @@ impl<S: ObjectStore> StorageBackend for S {
         after: &str,
         count: usize,
     ) -> Result<Option<Vec<ListedFile>>, BackendError> {
-        let (start, context) = self.keys().request("list", prefix);
+        let (start, context) = self.keys().key_and_context("list", prefix);
         let last_known = (after > prefix).then(|| self.keys().key(after));
         let (mut files, mut tokens, mut token) = (Vec::new(), BTreeSet::new(), None);
         while tokens.len() < PAGES_MAX {
             let query = ListingQuery {
-                start: &start,
+                prefix: &start,
                 after: last_known.as_deref(),
                 count: (token.is_none() && count < KEYS_MAX).then_some(count),
                 token: token.as_deref(),
@@ -248,23 +250,28 @@ impl<S: ObjectStore> StorageBackend for S {
             if files.len() >= count && files.is_sorted_by(|a, b| a.name <= b.name) {
                 return Ok(Some(files));
             }
-            let Some(next) = page.next.filter(|it| !it.is_empty()) else { return Ok(Some(files)) };
+            let Some(next) = page.next.filter(|next| !next.is_empty()) else {
+                return Ok(Some(files));
+            };
             if !tokens.insert(next.clone()) {
                 break;
             }
             token = Some(next);
         }
-        Err(BucketError::of(&context, "the service does not end the list; check the endpoint")
-            .into())
+        Err(BucketError::permanent(
+            &context,
+            "the service does not end the list; check the endpoint",
+        )
+        .into())
     }
 
     fn put(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         let PutRequest { name, content, source, may_replace } = put;
-        let (key, context) = self.keys().request("store", name);
+        let (key, context) = self.keys().key_and_context("store", name);
         if !matches!(content, FileRole::Catalogue) {
             return Ok(self.upload(&key, content, &mut GuardedReader { source, may_replace })?);
         }
-        let body = crate::util::streams::start(source, u64::MAX)?;
+        let body = crate::util::streams::read_prefix(source, u64::MAX)?;
         may_replace()?;
         Ok(self.put_document(&key, &context, &body)?)
     }
@@ -291,7 +298,7 @@ impl<S: ObjectStore> StorageBackend for S {
     }
 
     fn remove(&self, name: &str) -> Result<(), BackendError> {
-        let (key, context) = self.keys().request("remove", name);
+        let (key, context) = self.keys().key_and_context("remove", name);
         optional(self.delete(&key, &context).map_err(BackendError::from)).map(drop)
     }
 }

@@ -46,7 +46,7 @@ pub(super) const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
 /// for this long is aborted.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-const TOO_SHORT: &str = "the connection breaks again and again before a part has arrived. See \
+const UNSTABLE_LINK_HINT: &str = "the connection breaks again and again before a part has arrived. See \
     \"Slow links\" in quorlite help targets";
 
 /// Tracks the progress of one client's requests.
@@ -57,7 +57,7 @@ pub(super) struct RequestProgress {
     /// Whether any request has had a successful response.
     pub(super) has_answered: AtomicBool,
     /// How many attempts of the current request have sent at least `LARGE_BYTES` and then failed.
-    costly: AtomicU32,
+    costly_attempts: AtomicU32,
 }
 
 impl RequestProgress {
@@ -69,37 +69,38 @@ impl RequestProgress {
         attempt: &mut dyn FnMut() -> Result<(), BucketError>,
     ) -> Result<(), BucketError> {
         let began = Instant::now();
-        self.costly.store(0, Relaxed);
+        self.costly_attempts.store(0, Relaxed);
         for count in 1.. {
             let before = self.sent.load(Relaxed);
             let failure = match attempt() {
                 Err(failure) if failure.is_transient() => failure,
-                answered => {
+                result => {
                     link.report(LinkState::Moving);
-                    return answered.map_err(|failure| failure.after(count, began.elapsed()));
+                    return result.map_err(|failure| failure.with_attempts(count, began.elapsed()));
                 }
             };
-            let mut time = backoff(count - 1);
+            let mut delay = backoff(count - 1);
             if self.sent.load(Relaxed) - before >= LARGE_BYTES {
-                let earlier = self.costly.fetch_add(1, Relaxed);
-                time = time.max(os::backoff(PAUSE, COSTLY_PAUSE_MAX, earlier));
+                let earlier = self.costly_attempts.fetch_add(1, Relaxed);
+                delay = delay.max(os::backoff(PAUSE, COSTLY_PAUSE_MAX, earlier));
             }
             if count < ATTEMPTS_MAX {
                 log::debug!("{}; trying again", failure.text);
-                pause(time, stop, &|| true)?;
+                pause(delay, stop, &|| true)?;
                 continue;
             }
-            let hint = (self.is_futile() && failure.code.is_empty()).then_some(TOO_SHORT);
-            let failure = failure.after(count, began.elapsed()).advise(hint);
-            let waits = || link.report(LinkState::Broken(&failure.text));
-            if !self.has_answered.load(Relaxed) || began.elapsed() >= OUTAGE_MAX || !waits() {
+            let hint = (self.is_futile() && failure.code.is_empty()).then_some(UNSTABLE_LINK_HINT);
+            let failure = failure.with_attempts(count, began.elapsed()).with_hint(hint);
+            let keep_waiting = || link.report(LinkState::Broken(&failure.text));
+            if !self.has_answered.load(Relaxed) || began.elapsed() >= OUTAGE_MAX || !keep_waiting()
+            {
                 return Err(failure);
             }
             if count == ATTEMPTS_MAX {
-                let most = duration::print(OUTAGE_MAX);
-                log::warn!("{}; waiting up to {most} to go on from there", failure.text);
+                let limit = duration::print(OUTAGE_MAX);
+                log::warn!("{}; waiting up to {limit} to go on from there", failure.text);
             }
-            if !pause(time, stop, &waits)? {
+            if !pause(delay, stop, &keep_waiting)? {
                 return Err(failure);
             }
         }
@@ -109,7 +110,7 @@ impl RequestProgress {
     /// Whether so many attempts have failed midway that sending bytes no longer suggests that the
     /// request will succeed.
     fn is_futile(&self) -> bool {
-        self.costly.load(Relaxed) >= ATTEMPTS_MAX
+        self.costly_attempts.load(Relaxed) >= ATTEMPTS_MAX
     }
 
     /// Reports the progress of a request in flight to the link's waiter, until the request ends.
@@ -121,17 +122,17 @@ impl RequestProgress {
         context: &str,
         sleeper: &os::Sleeper,
     ) -> bool {
-        let (mut seen, mut moved) = (self.sent.load(Relaxed), Instant::now());
+        let (mut last_sent, mut moved_at) = (self.sent.load(Relaxed), Instant::now());
         while sleeper.sleep(STOP_POLL_EVERY) {
             let sent = self.sent.load(Relaxed);
-            if sent != seen {
-                (seen, moved) = (sent, Instant::now());
+            if sent != last_sent {
+                (last_sent, moved_at) = (sent, Instant::now());
                 if !self.is_futile() {
                     link.report(LinkState::Moving);
                 }
-            } else if stop.is_set() && moved.elapsed() >= STOP_GRACE {
+            } else if stop.is_set() && moved_at.elapsed() >= STOP_GRACE {
                 return true;
-            } else if moved.elapsed() >= SILENCE_MAX {
+            } else if moved_at.elapsed() >= SILENCE_MAX {
                 link.report(LinkState::Silent(&format!(
                     "{context}: the connection shows no progress"
                 )));
@@ -142,8 +143,8 @@ impl RequestProgress {
 }
 
 /// The delay before the next retry, after `earlier_retries` retries.
-pub(super) fn backoff(earlier: u32) -> Duration {
-    os::backoff(PAUSE, PAUSE_MAX, earlier)
+pub(super) fn backoff(earlier_retries: u32) -> Duration {
+    os::backoff(PAUSE, PAUSE_MAX, earlier_retries)
 }
 
 /// Sleeps for `time`, or until `keep_waiting` returns `false`, and returns the last result of
@@ -151,12 +152,12 @@ pub(super) fn backoff(earlier: u32) -> Duration {
 pub(super) fn pause(
     time: Duration,
     stop: &Stop,
-    waits: &dyn Fn() -> bool,
+    keep_waiting: &dyn Fn() -> bool,
 ) -> Result<bool, BucketError> {
     let until = Instant::now() + time;
-    while Instant::now() < until && waits() {
+    while Instant::now() < until && keep_waiting() {
         stop.check().map_err(BucketError::local)?;
         std::thread::sleep(STOP_POLL_EVERY);
     }
-    Ok(waits())
+    Ok(keep_waiting())
 }

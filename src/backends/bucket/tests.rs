@@ -11,44 +11,45 @@ use crate::os;
 /// value that the client sent last.
 pub(in crate::backends) const TOKEN: &str = "x-amz-meta-quorlite-upload: ";
 
-pub(in crate::backends) struct Script {
+pub(in crate::backends) struct ScriptedStore {
     pub(in crate::backends) url: String,
     heads: Arc<Mutex<Vec<String>>>,
 }
 
-impl Script {
-    pub(in crate::backends) fn new(answers: &[(&str, &str)]) -> Self {
-        Self::slow(Duration::ZERO, answers)
+impl ScriptedStore {
+    pub(in crate::backends) fn new(responses: &[(&str, &str)]) -> Self {
+        Self::slow(Duration::ZERO, responses)
     }
 
     /// Each response is a pair: the status with any headers, and the body. The last response is
     /// delayed by `silence`.
-    pub(in crate::backends) fn slow(silence: Duration, answers: &[(&str, &str)]) -> Self {
+    pub(in crate::backends) fn slow(silence: Duration, responses: &[(&str, &str)]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let script = Self { url, heads: Arc::default() };
         let heads = Arc::clone(&script.heads);
-        let answers: Vec<_> = answers.iter().map(|&(a, b)| (a.to_owned(), b.to_owned())).collect();
+        let responses: Vec<_> =
+            responses.iter().map(|&(a, b)| (a.to_owned(), b.to_owned())).collect();
         let serve = move || {
             let mut token = String::new();
-            for (at, (status, body)) in answers.iter().enumerate() {
+            for (index, (status, body)) in responses.iter().enumerate() {
                 let mut reader = BufReader::new(listener.accept().unwrap().0);
                 let mut head = String::new();
                 while reader.read_line(&mut head).unwrap() > 2 {}
                 let value = |name| head.lines().find_map(|line| line.strip_prefix(name));
-                let length = value("content-length: ").map_or(0, |it| it.parse().unwrap());
+                let length = value("content-length: ").map_or(0, |text| text.parse().unwrap());
                 io::copy(&mut reader.by_ref().take(length), &mut io::sink()).unwrap();
-                token = value(TOKEN).map_or(token, |it| format!("{TOKEN}{it}"));
+                token = value(TOKEN).map_or(token, |text| format!("{TOKEN}{text}"));
                 os::lock(&heads).push(head);
-                if at + 1 == answers.len() {
+                if index + 1 == responses.len() {
                     std::thread::sleep(silence);
                 }
                 let (status, length) = (status.replace(TOKEN, &token), body.len());
-                let answer = format!(
+                let response = format!(
                     "HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
                 );
                 // The client may have disconnected.
-                reader.get_mut().write_all(answer.as_bytes()).ok();
+                reader.get_mut().write_all(response.as_bytes()).ok();
             }
         };
         drop(os::spawn("service", serve).unwrap());

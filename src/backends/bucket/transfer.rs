@@ -39,7 +39,7 @@ struct ResumableDownload {
     context: String,
     /// Describes the version being read.
     metadata: FileMetadata,
-    read: u64,
+    bytes_read: u64,
     /// The checksum of the bytes read.
     crc32c: u32,
     body: Box<dyn Read + Send>,
@@ -54,9 +54,17 @@ pub(in crate::backends) fn download(
     describe: fn(&BucketResponse) -> FileMetadata,
     get: impl Fn(Option<ResumeRange<'_>>) -> Result<BucketResponse, BucketError> + Send + 'static,
 ) -> Result<BoxedReader, BucketError> {
-    let (answer, get) = (get(None)?, Box::new(get));
-    let (metadata, body) = (describe(&answer), Box::new(answer.into_reader()));
-    Ok(Box::new(ResumableDownload { get, context, metadata, read: 0, crc32c: 0, body, resumes: 0 }))
+    let (response, get) = (get(None)?, Box::new(get));
+    let (metadata, body) = (describe(&response), Box::new(response.into_reader()));
+    Ok(Box::new(ResumableDownload {
+        get,
+        context,
+        metadata,
+        bytes_read: 0,
+        crc32c: 0,
+        body,
+        resumes: 0,
+    }))
 }
 
 impl ResumableDownload {
@@ -64,10 +72,10 @@ impl ResumableDownload {
     fn check(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(expected) = self.metadata.crc32c else { return Ok(()) };
         self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
-        let is_over = bytes.is_empty() || self.metadata.bytes == Some(self.read);
-        if is_over && self.crc32c != expected {
-            let why = "its CRC32C shows that it was corrupted in transit; try again";
-            return Err(io::Error::other(format!("{}: {why}", self.context)));
+        let is_complete = bytes.is_empty() || self.metadata.bytes == Some(self.bytes_read);
+        if is_complete && self.crc32c != expected {
+            let reason = "its CRC32C shows that it was corrupted in transit; try again";
+            return Err(io::Error::other(format!("{}: {reason}", self.context)));
         }
         Ok(())
     }
@@ -76,16 +84,17 @@ impl ResumableDownload {
     fn recover(&mut self, error: &io::Error) -> io::Result<()> {
         let can_resume = self.metadata.bytes.is_some() && self.metadata.version.is_some();
         if !can_resume || self.resumes >= RESUMES_MAX {
-            let text = format!("{}: it broke off after {} bytes: {error}", self.context, self.read);
+            let text =
+                format!("{}: it broke off after {} bytes: {error}", self.context, self.bytes_read);
             return Err(io::Error::new(error.kind(), text));
         }
         self.resumes += 1;
-        log::info!("{}: resuming at byte {} after: {error}", self.context, self.read);
-        let range = &format!("bytes={}-", self.read);
+        log::info!("{}: resuming at byte {} after: {error}", self.context, self.bytes_read);
+        let range = &format!("bytes={}-", self.bytes_read);
         let rest = self.metadata.version.as_deref().map(|version| ResumeRange { version, range });
-        let why = match (self.get)(rest) {
-            Ok(answer) if begins_at(&answer) == Some(self.read) => {
-                self.body = Box::new(answer.into_reader());
+        let reason = match (self.get)(rest) {
+            Ok(response) if range_start(&response) == Some(self.bytes_read) => {
+                self.body = Box::new(response.into_reader());
                 return Ok(());
             }
             Ok(_) => "the service cannot resume the download",
@@ -94,13 +103,13 @@ impl ResumableDownload {
             }
             Err(_) => "it was replaced while it was read; try again",
         };
-        Err(io::Error::other(format!("{}: {why}", self.context)))
+        Err(io::Error::other(format!("{}: {reason}", self.context)))
     }
 }
 
 impl Read for ResumableDownload {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if buffer.is_empty() || self.metadata.bytes == Some(self.read) {
+        if buffer.is_empty() || self.metadata.bytes == Some(self.bytes_read) {
             return Ok(0);
         }
         loop {
@@ -109,10 +118,10 @@ impl Read for ResumableDownload {
                     io::Error::new(io::ErrorKind::UnexpectedEof, "it ended too early")
                 }
                 Ok(count) => {
-                    self.read += count as u64;
+                    self.bytes_read += count as u64;
                     self.resumes = 0;
                     self.check(&buffer[..count])?;
-                    if self.metadata.bytes == Some(self.read) {
+                    if self.metadata.bytes == Some(self.bytes_read) {
                         // The connection returns to the pool only after its body has reported EOF.
                         io::copy(&mut self.body.by_ref().take(1), &mut io::sink()).ok();
                     }
@@ -127,11 +136,11 @@ impl Read for ResumableDownload {
 }
 
 /// The start offset of a partial response.
-fn begins_at(answer: &BucketResponse) -> Option<u64> {
-    if answer.status != 206 {
+fn range_start(response: &BucketResponse) -> Option<u64> {
+    if response.status != 206 {
         return None;
     }
-    let range = answer.header("content-range")?;
+    let range = response.header("content-range")?;
     range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok()
 }
 
@@ -150,7 +159,7 @@ pub(in crate::backends) fn fill(
         let wanted = READ_BYTES.min(bytes - part.len() as u64);
         let read = source.take(wanted).read_to_end(part);
         let read =
-            read.map_err(|error| BucketError::of("cannot read the backup to store", error))?;
+            read.map_err(|error| BucketError::permanent("cannot read the backup to store", error))?;
         if (read as u64) < wanted {
             return Ok(true);
         }
@@ -165,7 +174,7 @@ pub(in crate::backends) fn check_total(
     bytes: u64,
 ) -> Result<(), BucketError> {
     let Some(expected) = expected.filter(|expected| *expected != bytes) else { return Ok(()) };
-    Err(BucketError::of(
+    Err(BucketError::permanent(
         context,
         format!("the backup should have {expected} bytes but has {bytes}"),
     ))

@@ -39,7 +39,7 @@ const NAME_DEFAULT: &str = "quorlite.sqlite";
 
 /// The suffixes that form subdirectories when appended to the name of backups. The commands see the
 /// files in these subdirectories under flat names.
-const SUBFOLDERS: [&str; 2] = [LOG, VERSIONS];
+const SUBDIRS: [&str; 2] = [LOG, VERSIONS];
 
 /// Default time that a command may stall. A hung command must not block all later backups.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
@@ -104,13 +104,13 @@ impl CommandBackend {
     }
 
     /// Makes the backend use the upload rate limit of `link`.
-    pub(super) fn over(self, link: Link) -> Self {
+    pub(super) fn with_link(self, link: Link) -> Self {
         Self { link, ..self }
     }
 
     /// In a restore without `fetch`, returns `command`, which then prints the only backup. Returns
     /// `None` otherwise.
-    fn printing(&self) -> Option<&ExternalCommand> {
+    fn restore_command(&self) -> Option<&ExternalCommand> {
         let prints_backup =
             matches!(self.purpose, BackendPurpose::Restore(_)) && self.fetch.is_none();
         if prints_backup { self.command.as_ref() } else { None }
@@ -118,21 +118,21 @@ impl CommandBackend {
 
     /// The environment variable that passes a file name to a command. Subdirectories are flattened
     /// (`db.log/1` becomes `db.log.1`), so that the commands need not create any.
-    fn variable(&self, name: &str) -> (&'static str, String) {
+    fn name_variable(&self, name: &str) -> (&'static str, String) {
         let flat = name.strip_prefix(&self.name).map(|rest| rest.replace('/', "."));
         ("QUORLITE_BACKUP_NAME", flat.map_or(name.to_owned(), |rest| self.name.clone() + &rest))
     }
 
     /// Converts a line of `list` output to a file name, reversing the flattening of
     /// `name_variable`.
-    fn listed(&self, line: &str) -> Option<String> {
+    fn parse_listed_name(&self, line: &str) -> Option<String> {
         let last = line.rsplit('/').next().filter(|last| !last.is_empty())?;
         // The configured name may itself contain directories.
         let base = self.name.rsplit('/').next()?;
         let Some(rest) = last.strip_prefix(base) else { return Some(last.to_owned()) };
-        let nested = SUBFOLDERS.iter().find_map(|folder| {
-            Some(format!("{folder}/{}", rest.strip_prefix(folder)?.strip_prefix('.')?))
-        });
+        let nested = SUBDIRS
+            .iter()
+            .find_map(|dir| Some(format!("{dir}/{}", rest.strip_prefix(dir)?.strip_prefix('.')?)));
         Some(format!("{}{}", self.name, nested.as_deref().unwrap_or(rest)))
     }
 }
@@ -147,7 +147,7 @@ impl StorageBackend for CommandBackend {
     }
 
     fn locate(&self, name: &str) -> String {
-        match self.printing() {
+        match self.restore_command() {
             Some(program) => format!("the output of {}", program.name()),
             None => format!("the output of fetch for {name}"),
         }
@@ -179,12 +179,12 @@ impl StorageBackend for CommandBackend {
     }
 
     fn get(&self, name: &str) -> Result<BoxedReader, BackendError> {
-        if let Some(program) = self.printing() {
+        if let Some(program) = self.restore_command() {
             return program.output(&[]);
         }
         let fetch =
             self.fetch.as_ref().ok_or_else(|| BackendError::Permanent(NO_FETCH.to_owned()))?;
-        let mut output = BufReader::new(fetch.output(&[self.variable(name)])?);
+        let mut output = BufReader::new(fetch.output(&[self.name_variable(name)])?);
         match output.fill_buf() {
             Ok([]) => Err(BackendError::Missing(format!("fetch prints nothing for {name}"))),
             Ok(_) => Ok(Box::new(output)),
@@ -197,7 +197,7 @@ impl StorageBackend for CommandBackend {
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
         // A restore without `fetch` can read only one file.
-        if self.printing().is_some() {
+        if self.restore_command().is_some() {
             return Ok(None);
         }
         let Some(list) = &self.list else { return Ok(None) };
@@ -209,9 +209,10 @@ impl StorageBackend for CommandBackend {
             return Err(BackendError::Permanent(text));
         }
         let output = String::from_utf8_lossy(&output);
-        let names: BTreeSet<_> = output.lines().filter_map(|line| self.listed(line)).collect();
+        let names: BTreeSet<_> =
+            output.lines().filter_map(|line| self.parse_listed_name(line)).collect();
         let is_wanted =
-            |name: &String| name.strip_prefix(prefix).is_some_and(|it| !it.contains('/'));
+            |name: &String| name.strip_prefix(prefix).is_some_and(|rest| !rest.contains('/'));
         let files = names
             .into_iter()
             .filter(is_wanted)
@@ -223,7 +224,7 @@ impl StorageBackend for CommandBackend {
         let PutRequest { name, content, source, may_replace } = put;
         let store =
             self.command.as_ref().ok_or_else(|| BackendError::Permanent(NO_COMMAND.to_owned()))?;
-        let mut variables = vec![self.variable(name)];
+        let mut variables = vec![self.name_variable(name)];
         if let FileRole::Backup(copy, _) = content {
             variables.push(("QUORLITE_BACKUP_INDEX", copy.index.to_string()));
             variables.push(("QUORLITE_BACKUP_TAG", copy.tag.clone()));
@@ -240,7 +241,7 @@ impl StorageBackend for CommandBackend {
     fn set_aside(&self, name: &str, kept_as: &str) -> Result<(), BackendError> {
         match (&self.command, optional(self.get(kept_as))?) {
             (Some(store), None) => store.run_on(
-                &[self.variable(kept_as)],
+                &[self.name_variable(kept_as)],
                 &mut self.link.pace(self.get(name)?, &self.stop),
             ),
             _ => {
@@ -254,7 +255,7 @@ impl StorageBackend for CommandBackend {
     /// checked only after the command has failed.
     fn remove(&self, name: &str) -> Result<(), BackendError> {
         let Some(remove) = &self.remove else { return Ok(()) };
-        let run = || remove.run_on(&[self.variable(name)], &mut io::empty());
+        let run = || remove.run_on(&[self.name_variable(name)], &mut io::empty());
         if self.purpose == BackendPurpose::Archive {
             let exists = optional(self.stat(name))?.is_some();
             return if exists { run() } else { Ok(()) };
@@ -311,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listed_names_get_their_folders_back() {
+    fn listing_restores_flattened_subdirectories() {
         let list = |command: Option<&str>, prefix| {
             let mut sub = json!({"name": "db", "fetch": "true"});
             command.into_iter().for_each(|command| sub["list"] = json!(command));
@@ -319,7 +320,9 @@ mod tests {
             let files = CommandBackend::new(sub, BackendPurpose::Archive, &Stop::default())
                 .unwrap()
                 .list(prefix);
-            files.map(|it| it.map(|it| it.into_iter().map(|file| file.name).collect::<Vec<_>>()))
+            files.map(|listing| {
+                listing.map(|files| files.into_iter().map(|file| file.name).collect::<Vec<_>>())
+            })
         };
         let all = Some(r"printf 'db.log.1.gz\r\n/a/db.lists.c.2\n\nfolder/\n1_db\ndb.logs\ndb'");
         for (prefix, expected) in [
@@ -335,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_words_or_a_text_for_a_shell() {
+    fn a_command_is_an_argv_array_or_a_shell_string() {
         let words = |value| parse("command", Some(value));
         assert_eq!(words(json!("a | b")).unwrap().unwrap().last().unwrap(), "a | b");
         assert_eq!(words(json!(["a", "b c"])).unwrap().unwrap(), ["a", "b c"]);

@@ -39,10 +39,10 @@ const FEED_BYTES: usize = 64 << 10;
 const GUARD: &str = "{ read -r sent && exec >&- && read -r ended; } || kill -KILL 0";
 
 /// Bytes read at a time.
-const PIECE_BYTES: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// The number of chunks that are read ahead.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;
 
 /// Interval between checks for shutdown.
 const STOP_POLL_EVERY: Duration = Duration::from_millis(100);
@@ -60,8 +60,8 @@ struct InputProcess {
 struct Watchdog {
     _running: Sender<()>,
     /// Set if the watchdog has killed the command.
-    ended_for: Arc<Mutex<Option<CommandFailure>>>,
-    waits_since: LastProgress,
+    kill_reason: Arc<Mutex<Option<CommandFailure>>>,
+    last_progress: LastProgress,
 }
 
 /// When the command last made progress; `None` while it has nothing to read.
@@ -101,19 +101,19 @@ impl InputProcess {
     fn feed(mut self, source: &mut dyn Read) -> Result<(), CommandError> {
         let fed = self.send(source).and_then(|()| self.await_reading());
         match &fed {
-            Ok(()) => self.tell_guard(),
+            Ok(()) => self.notify_guard(),
             // The command has exited, or is about to.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
             Err(_) => kill(self.group()),
         }
         drop(self.input.take());
         let status = self.process.wait().map_err(CommandFailure::Broken)?;
-        let ended_for = os::lock(&self.watchdog.ended_for).take();
-        let cause = match (ended_for, fed) {
+        let kill_reason = os::lock(&self.watchdog.kill_reason).take();
+        let cause = match (kill_reason, fed) {
             (Some(cause), _) => cause,
             (None, _) if !status.success() => CommandFailure::Failed(status),
             (None, Ok(())) => {
-                self.tell_guard();
+                self.notify_guard();
                 self.guard.wait().map_err(CommandFailure::Broken)?;
                 return Ok(());
             }
@@ -130,15 +130,15 @@ impl InputProcess {
         let Some(input) = &mut self.input else { return Ok(()) };
         let mut buffer = vec![0; FEED_BYTES];
         while let count @ 1.. = source.read(&mut buffer)? {
-            self.watchdog.waits(true);
+            self.watchdog.set_waiting(true);
             input.write_all(&buffer[..count])?;
-            self.watchdog.waits(false);
+            self.watchdog.set_waiting(false);
         }
         Ok(())
     }
 
     /// Sends the guard one of its two lines. If the guard is gone, so is the command.
-    fn tell_guard(&mut self) {
+    fn notify_guard(&mut self) {
         if let Some(Err(error)) = self.guard.stdin.as_mut().map(|input| input.write_all(b"\n")) {
             log::debug!("the command's guard is gone: {error}");
         }
@@ -156,7 +156,7 @@ impl InputProcess {
             let has_ended = self.process.try_wait()?.is_some();
             let before = std::mem::replace(&mut left, ioctl_fionread(input)?);
             if left != before {
-                self.watchdog.waits(true);
+                self.watchdog.set_waiting(true);
             }
             if left == 0 {
                 return Ok(());
@@ -172,32 +172,32 @@ impl InputProcess {
 impl Watchdog {
     fn start(group: Pid, timeout: Duration, stop: Stop) -> io::Result<Self> {
         let (running, ended) = bounded::<()>(0);
-        let ended_for = Arc::new(Mutex::new(None));
-        let verdict = Arc::clone(&ended_for);
-        let waits_since = LastProgress::default();
-        let since = Arc::clone(&waits_since);
+        let kill_reason = Arc::new(Mutex::new(None));
+        let shared_reason = Arc::clone(&kill_reason);
+        let last_progress = LastProgress::default();
+        let since = Arc::clone(&last_progress);
         os::spawn("backup-watch", move || {
             while ended.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
                 let late = os::lock(&since).is_some_and(|since| since.elapsed() > timeout);
-                let why = if stop.is_set() {
+                let cause = if stop.is_set() {
                     CommandFailure::Stopping
                 } else if late {
                     CommandFailure::Stalled
                 } else {
                     continue;
                 };
-                *os::lock(&verdict) = Some(why);
+                *os::lock(&shared_reason) = Some(cause);
                 kill(group);
                 return;
             }
         })?;
-        Ok(Self { _running: running, ended_for, waits_since })
+        Ok(Self { _running: running, kill_reason, last_progress })
     }
 
     /// Restarts the timeout if `for_command` is true. Otherwise suspends it, because we are waiting
     /// for the source and the command is not to blame.
-    fn waits(&self, for_command: bool) {
-        *os::lock(&self.waits_since) = for_command.then(Instant::now);
+    fn set_waiting(&self, for_command: bool) {
+        *os::lock(&self.last_progress) = for_command.then(Instant::now);
     }
 }
 
@@ -212,8 +212,8 @@ fn guard(input: &PipeWriter) -> io::Result<Child> {
 pub(super) struct OutputProcess {
     program: ExternalCommand,
     child: Child,
-    pieces: Receiver<io::Result<Vec<u8>>>,
-    piece: io::Cursor<Vec<u8>>,
+    chunks: Receiver<io::Result<Vec<u8>>>,
+    chunk: io::Cursor<Vec<u8>>,
     stderr: StderrTail,
     has_ended: bool,
 }
@@ -229,24 +229,24 @@ pub(super) fn start(
     let no_input = OpenOptions::new().write(true).open("/dev/null")?.into_unwatched()?;
     let (mut child, stderr) = program.spawn(variables, no_input.into(), Stdio::piped(), None)?;
     let stdout = child.stdout.take();
-    let (send, pieces) = bounded(PIECES_MAX);
-    let (program, piece) = (program.clone(), io::Cursor::default());
-    let output = OutputProcess { program, child, pieces, piece, stderr, has_ended: false };
+    let (send, chunks) = bounded(CHUNKS_MAX);
+    let (program, chunk) = (program.clone(), io::Cursor::default());
+    let output = OutputProcess { program, child, chunks, chunk, stderr, has_ended: false };
     os::spawn("restore-read", move || {
         stdout.into_iter().for_each(|stdout| forward_output(stdout, &send));
     })?;
     Ok(output)
 }
 
-fn forward_output(mut stdout: ChildStdout, pieces: &Sender<io::Result<Vec<u8>>>) {
+fn forward_output(mut stdout: ChildStdout, chunks: &Sender<io::Result<Vec<u8>>>) {
     loop {
-        let mut piece = vec![0; PIECE_BYTES];
-        match streams::read(&mut stdout, &mut piece) {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        match streams::read(&mut stdout, &mut chunk) {
             Ok(0) => return,
-            Ok(count) => piece.truncate(count),
-            Err(error) => return drop(pieces.send(Err(error))),
+            Ok(count) => chunk.truncate(count),
+            Err(error) => return drop(chunks.send(Err(error))),
         }
-        if pieces.send(Ok(piece)).is_err() {
+        if chunks.send(Ok(chunk)).is_err() {
             return;
         }
     }
@@ -254,11 +254,11 @@ fn forward_output(mut stdout: ChildStdout, pieces: &Sender<io::Result<Vec<u8>>>)
 
 impl OutputProcess {
     /// The next chunk of output; `None` after the command has exited successfully.
-    fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let began = Instant::now();
         loop {
-            match self.pieces.recv_timeout(STOP_POLL_EVERY) {
-                Ok(piece) => return piece.map(Some),
+            match self.chunks.recv_timeout(STOP_POLL_EVERY) {
+                Ok(chunk) => return chunk.map(Some),
                 Err(RecvTimeoutError::Disconnected) => return self.end().map(|()| None),
                 Err(RecvTimeoutError::Timeout) => {}
             }
@@ -268,14 +268,14 @@ impl OutputProcess {
 
     fn check(&self, began: Instant) -> io::Result<()> {
         let silence = began.elapsed();
-        let why = if self.program.stop.is_set() {
+        let cause = if self.program.stop.is_set() {
             CommandFailure::Stopping
         } else if silence >= self.program.timeout {
             CommandFailure::Silent(silence)
         } else {
             return Ok(());
         };
-        Err(io::Error::new(ErrorKind::TimedOut, format!("{} {why}", self.program.name())))
+        Err(io::Error::new(ErrorKind::TimedOut, format!("{} {cause}", self.program.name())))
     }
 
     /// Waits for the exit after EOF. Only the status shows whether the output was complete.
@@ -301,12 +301,12 @@ impl OutputProcess {
 impl Read for OutputProcess {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            let count = self.piece.read(buffer)?;
+            let count = self.chunk.read(buffer)?;
             if count > 0 || buffer.is_empty() || self.has_ended {
                 return Ok(count);
             }
-            match self.next()? {
-                Some(piece) => self.piece = io::Cursor::new(piece),
+            match self.next_chunk()? {
+                Some(chunk) => self.chunk = io::Cursor::new(chunk),
                 None => return Ok(0),
             }
         }
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_goes_well_only_when_it_has_read_everything() {
+    fn a_command_succeeds_only_if_it_reads_all_input() {
         const LONG: u64 = 60_000;
         for bytes in [0, 10, 1 << 20] {
             run(&format!("test $(wc -c) = {bytes}"), bytes, LONG).unwrap();

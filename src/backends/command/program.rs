@@ -24,7 +24,7 @@ const SHELLS: [&str; 2] = ["sh", "bash"];
 const OPTIONS: [&str; 3] = ["-o", "pipefail", "-c"];
 
 /// The number of bytes kept from the end of a command's stderr.
-const BYTES_MAX: usize = 500;
+const TAIL_BYTES_MAX: usize = 500;
 
 /// How long to wait for EOF after the command exits. Its children may keep stderr open.
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -161,11 +161,11 @@ impl StderrTail {
         let shared = Arc::clone(&tail);
         os::spawn("command-stderr", move || {
             let _open = open;
-            let mut buffer = [0; BYTES_MAX];
+            let mut buffer = [0; TAIL_BYTES_MAX];
             while let Ok(count @ 1..) = pipe.read(&mut buffer) {
                 let mut tail = os::lock(&shared);
                 tail.extend_from_slice(&buffer[..count]);
-                let too_many = tail.len().saturating_sub(BYTES_MAX);
+                let too_many = tail.len().saturating_sub(TAIL_BYTES_MAX);
                 drop(tail.drain(..too_many));
             }
         })?;
@@ -204,20 +204,20 @@ mod tests {
     }
 
     #[test]
-    fn words_that_come_late_are_waited_for() {
-        let heard = |said: &'static [u8]| {
-            let (words, mut stderr) = StderrTail::collect().unwrap();
-            let speaks = os::spawn("test-speaks", move || {
+    fn stderr_tail_waits_for_late_output() {
+        let tail_of = |output: &'static [u8]| {
+            let (collector, mut stderr) = StderrTail::collect().unwrap();
+            let writer = os::spawn("test-speaks", move || {
                 std::thread::sleep(Duration::from_millis(50));
-                stderr.write_all(said).unwrap();
+                stderr.write_all(output).unwrap();
             })
             .unwrap();
-            let last = words.tail();
-            speaks.join().unwrap();
+            let last = collector.tail();
+            writer.join().unwrap();
             last
         };
-        assert_eq!(heard(b"no  space\non it\n"), "; it said: no space on it");
-        assert_eq!(heard(b"\x1b]0;title\x07full"), "; it said: ]0;title full");
-        assert_eq!(heard(b""), "");
+        assert_eq!(tail_of(b"no  space\non it\n"), "; it said: no space on it");
+        assert_eq!(tail_of(b"\x1b]0;title\x07full"), "; it said: ]0;title full");
+        assert_eq!(tail_of(b""), "");
     }
 }

@@ -25,32 +25,32 @@ const MODE: u32 = 0o644;
 
 /// The disk of a backup directory, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FolderDisk {
+pub(crate) struct BackupDisk {
     pub(crate) id: Option<String>,
     /// Whether the data directory is on the same file system.
     pub(crate) has_data: bool,
 }
 
-impl FolderDisk {
+impl BackupDisk {
     /// Reads the disk's identity. Returns `None` unless the target is a directory that exists.
-    pub(crate) fn of(address: &BackendConfig, data: &Path) -> Option<Self> {
-        if address.kind != "file" {
+    pub(crate) fn for_target(config: &BackendConfig, data_dir: &Path) -> Option<Self> {
+        if config.kind != "file" {
             return None;
         }
-        let folder = PathBuf::from(address.sub.clone().required_text("dir").ok()?);
-        let has_data = fs::metadata(&folder).ok()?.dev() == fs::metadata(data).ok()?.dev();
-        let file = super::open(&folder.join(FILE));
+        let dir = PathBuf::from(config.sub.clone().required_text("dir").ok()?);
+        let has_data = fs::metadata(&dir).ok()?.dev() == fs::metadata(data_dir).ok()?.dev();
+        let file = super::open(&dir.join(FILE));
         let id = file.and_then(|file| io::read_to_string(file.take(ID_BYTES_MAX)));
         Some(Self { id: id.ok().filter(|id| !id.is_empty()), has_data })
     }
 
     /// Gives the disk of a directory an id, unless it has one. Failures are ignored, because
     /// backups work without an id.
-    pub(crate) fn name(folder: &Path) {
-        let path = folder.join(FILE);
+    pub(crate) fn assign_id(dir: &Path) {
+        let path = dir.join(FILE);
         match fs::symlink_metadata(&path) {
             // A power cut can leave the file empty.
-            Ok(found) if found.len() == 0 => drop(fs::remove_file(&path)),
+            Ok(metadata) if metadata.len() == 0 => drop(fs::remove_file(&path)),
             Ok(_) => return,
             Err(_) => {}
         }
@@ -59,11 +59,11 @@ impl FolderDisk {
             return;
         };
         let written = file.write_all(crate::os::random_name().as_bytes());
-        if let Err(why) = written
+        if let Err(error) = written
             .and_then(|()| durable::sync(&file, &path))
             .and_then(|()| copies::sync_folder_of(&path))
         {
-            log::debug!("the disk gets its identity later: {why}");
+            log::debug!("the disk gets its identity later: {error}");
             fs::remove_file(&path).ok();
         }
     }

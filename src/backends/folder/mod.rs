@@ -40,7 +40,7 @@ use crate::storage::durable::{self, TemporaryPath};
 use crate::util::stop::Stop;
 
 /// Name prefix of temporary files.
-const UNFINISHED: &str = ".upload-";
+const TEMP_PREFIX: &str = ".upload-";
 
 /// Name of the file that tests whether the directory is writable.
 const PROBE: &str = "touch";
@@ -52,10 +52,10 @@ pub(crate) const METADATA: &str = "METADATA.json";
 const MODE: u32 = 0o600;
 
 /// Permissions of the archive's directory. The archived log is as sensitive as the database.
-const LOG_FOLDER_MODE: u32 = 0o700;
+const LOG_DIR_MODE: u32 = 0o700;
 
-pub(super) struct FolderBackend {
-    folder: PathBuf,
+pub(super) struct DirectoryBackend {
+    dir: PathBuf,
     name: String,
     purpose: BackendPurpose,
     /// Makes the names of temporary files unique to this process.
@@ -66,23 +66,23 @@ pub(super) struct FolderBackend {
     disk: Option<Mutex<MountCheck>>,
 }
 
-impl FolderBackend {
+impl DirectoryBackend {
     pub(super) fn new(
         sub: Fields,
         purpose: BackendPurpose,
         stop: &Stop,
     ) -> Result<Self, ConfigError> {
-        let (folder, name, disk);
+        let (dir, name, disk);
         if let BackendPurpose::Backup(data) = &purpose {
-            (folder, name) = folder_and_name(sub)?;
-            disk = Some(Mutex::new(MountCheck::new(&folder, data)));
+            (dir, name) = dir_and_name(sub)?;
+            disk = Some(Mutex::new(MountCheck::new(&dir, data)));
         } else {
             let path = path(sub)?;
             name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            (folder, disk) = (path.parent().unwrap_or(&path).to_owned(), None);
+            (dir, disk) = (path.parent().unwrap_or(&path).to_owned(), None);
         }
         Ok(Self {
-            folder,
+            dir,
             name,
             purpose,
             token: os::random_name(),
@@ -93,7 +93,7 @@ impl FolderBackend {
     }
 
     /// Makes the backend use the upload rate limit of `link`.
-    pub(super) fn over(self, link: Link) -> Self {
+    pub(super) fn with_link(self, link: Link) -> Self {
         Self { link, ..self }
     }
 
@@ -103,7 +103,7 @@ impl FolderBackend {
     fn check_no_journal(&self, name: &str) -> Result<(), BackendError> {
         for ending in ["-journal", "-wal"] {
             let path = self.path(&format!("{name}{ending}"));
-            if fs::symlink_metadata(&path).is_ok_and(|found| found.len() > 0) {
+            if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() > 0) {
                 return Err(BackendError::Permanent(format!(
                     "{} belongs to the copy that is to be replaced: open that with sqlite3 once, \
                      or remove the file",
@@ -115,42 +115,43 @@ impl FolderBackend {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 
-    fn unfinished(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{UNFINISHED}{}-{name}", self.token))
+    fn temp_path(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{TEMP_PREFIX}{}-{name}", self.token))
     }
 
     /// Removes the abandoned temporary files whose final name satisfies `matches_name`.
-    fn discard_where(&self, is_it: impl Fn(&str) -> bool) -> Result<(), BackendError> {
-        let entries: io::Result<Vec<_>> = fs::read_dir(&self.folder).and_then(Iterator::collect);
-        let is_meant = |entry: &&fs::DirEntry| {
+    fn discard_where(&self, matches_name: impl Fn(&str) -> bool) -> Result<(), BackendError> {
+        let entries: io::Result<Vec<_>> = fs::read_dir(&self.dir).and_then(Iterator::collect);
+        let is_match = |entry: &&fs::DirEntry| {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let token_and_name = name.strip_prefix(UNFINISHED).and_then(|it| it.split_once('-'));
-            token_and_name.is_some_and(|(_, of)| is_it(of))
+            let token_and_name =
+                name.strip_prefix(TEMP_PREFIX).and_then(|rest| rest.split_once('-'));
+            token_and_name.is_some_and(|(_, final_name)| matches_name(final_name))
         };
-        let entries = entries.map_err(|error| durable::at(&self.folder, &error))?;
-        for path in entries.iter().filter(is_meant).map(fs::DirEntry::path) {
+        let entries = entries.map_err(|error| durable::at(&self.dir, &error))?;
+        for path in entries.iter().filter(is_match).map(fs::DirEntry::path) {
             match lock(&path) {
                 Ok(_lock) => copies::remove(&path)?,
-                Err(why) => log::debug!("skipping an upload that is still running: {why}"),
+                Err(error) => log::debug!("skipping an upload that is still running: {error}"),
             }
         }
         Ok(())
     }
 
     /// Replaces a file atomically, through the temporary file `temp`.
-    fn replace(&self, unfinished: PathBuf, put: PutRequest<'_>) -> Result<(), BackendError> {
+    fn replace(&self, temp: PathBuf, put: PutRequest<'_>) -> Result<(), BackendError> {
         let PutRequest { name, content, source, may_replace } = put;
-        let unfinished = TemporaryPath::new(unfinished);
-        let _lock = self.write(&unfinished, source)?;
+        let temp = TemporaryPath::new(temp);
+        let _lock = self.write(&temp, source)?;
         may_replace()?;
         if let FileRole::Backup(..) = content {
             self.check_no_journal(name)?;
         }
-        rename::rename_over(content.seen(), &unfinished, &self.path(name))?;
-        unfinished.keep();
+        rename::rename_over(content.expected_state(), &temp, &self.path(name))?;
+        temp.keep();
         Ok(())
     }
 
@@ -158,9 +159,9 @@ impl FolderBackend {
     fn write(&self, path: &Path, source: &mut dyn Read) -> io::Result<File> {
         // An earlier attempt of this process may have left the file.
         fs::remove_file(path).ok();
-        let made = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path);
-        let mut file = made.map_err(|error| durable::at(path, &error))?;
-        copies::share(&file, &self.folder);
+        let created = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path);
+        let mut file = created.map_err(|error| durable::at(path, &error))?;
+        copies::share(&file, &self.dir);
         // Some file systems have no locks. There, only its unique name protects the file.
         flock(&file, FlockOperation::NonBlockingLockExclusive).ok();
         let copied = self.link.write_file(source, &mut file, &self.stop);
@@ -192,12 +193,12 @@ impl FolderBackend {
     }
 
     fn put_log(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
-        if let Some(folder) = self.path(put.name).parent().filter(|folder| !folder.exists()) {
-            create_log_folder(folder, &self.folder)?;
+        if let Some(dir) = self.path(put.name).parent().filter(|dir| !dir.exists()) {
+            create_log_dir(dir, &self.dir)?;
         }
         // The temporary name ends with the backup's name, so that `probe` removes the file at the
         // next start if a crash leaves it behind.
-        self.replace(self.path(&format!("{UNFINISHED}{}-{}", os::random_name(), self.name)), put)
+        self.replace(self.path(&format!("{TEMP_PREFIX}{}-{}", os::random_name(), self.name)), put)
     }
 
     /// Opens a file for reading. Only a restore follows symlinks, because there the operator has
@@ -212,26 +213,26 @@ impl FolderBackend {
     fn read_error(&self, name: &str, error: &io::Error) -> BackendError {
         // The archive must not mistake an unmounted disk for the end of the log.
         let is_missing = error.kind() == io::ErrorKind::NotFound
-            && (self.purpose != BackendPurpose::Archive || self.folder.is_dir());
+            && (self.purpose != BackendPurpose::Archive || self.dir.is_dir());
         let text = self.unreadable(name, error);
         if is_missing { BackendError::Missing(text) } else { BackendError::Temporary(text) }
     }
 
     /// Lists the regular files in `subdir` whose names begin with `start`. `subdir` is empty or
     /// ends with a slash.
-    fn files(&self, subfolder: &str, start: &str) -> io::Result<Vec<ListedFile>> {
+    fn files(&self, subdir: &str, start: &str) -> io::Result<Vec<ListedFile>> {
         let mut files = Vec::new();
-        for entry in fs::read_dir(self.path(subfolder))? {
+        for entry in fs::read_dir(self.path(subdir))? {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };
-            if !name.starts_with(start) || name.starts_with(UNFINISHED) {
+            if !name.starts_with(start) || name.starts_with(TEMP_PREFIX) {
                 continue;
             }
             match entry.metadata() {
                 Ok(file) if file.is_file() => {
                     let time = jiff::Timestamp::try_from(file.modified()?).ok();
                     let stored_at = time.map(jiff::Timestamp::as_millisecond);
-                    let (name, bytes) = (format!("{subfolder}{name}"), Some(file.len()));
+                    let (name, bytes) = (format!("{subdir}{name}"), Some(file.len()));
                     files.push(ListedFile { name, stored_at, bytes, ..ListedFile::default() });
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -247,7 +248,7 @@ impl FolderBackend {
     }
 }
 
-impl StorageBackend for FolderBackend {
+impl StorageBackend for DirectoryBackend {
     fn kind(&self) -> BackendKind {
         BackendKind::Folder
     }
@@ -261,26 +262,26 @@ impl StorageBackend for FolderBackend {
     }
 
     fn describe(&self) -> String {
-        format!("dir:{}, file:{}", self.folder.display(), self.name)
+        format!("dir:{}, file:{}", self.dir.display(), self.name)
     }
 
     fn make_room(&self, needed: u64) {
-        drop(os::make_room_with(&self.folder, needed, os::PastUse::ForBackup));
+        drop(os::reclaim_space_with(&self.dir, needed, os::UndoTrimming::ForBackup));
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        os::free_bytes(&self.folder).ok()
+        os::free_bytes(&self.dir).ok()
     }
 
     fn probe(&self) -> Result<(), BackendError> {
         let Some(mut disk) = self.disk.as_ref().map(os::lock) else { return Ok(()) };
-        disk.create_folder()?;
+        disk.create_dir()?;
         disk.check()?;
         let catalogue = format!("{}{CATALOGUE}", self.name);
         self.discard_where(|name| {
             name.ends_with(&self.name) || [METADATA, PROBE, &catalogue].contains(&name)
         })?;
-        let probe = self.unfinished(PROBE);
+        let probe = self.temp_path(PROBE);
         let file = self.write(&probe, &mut io::empty())?;
         // Another node that probes the same directory may already have removed the file as a
         // leftover.
@@ -297,9 +298,9 @@ impl StorageBackend for FolderBackend {
     fn stat(&self, name: &str) -> Result<FileMetadata, BackendError> {
         let path = self.path(name);
         match fs::symlink_metadata(&path) {
-            Ok(found) => {
-                let version = Some(rename::version_of(&found));
-                Ok(FileMetadata { bytes: Some(found.len()), version, ..FileMetadata::default() })
+            Ok(metadata) => {
+                let version = Some(rename::version_of(&metadata));
+                Ok(FileMetadata { bytes: Some(metadata.len()), version, ..FileMetadata::default() })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(BackendError::Missing(self.unreadable(name, &error)))
@@ -333,23 +334,23 @@ impl StorageBackend for FolderBackend {
 
     /// Takes no lock, because retention removes only backups.
     fn read(&self, name: &str) -> Result<Vec<u8>, BackendError> {
-        let read = crate::util::streams::start(self.open_file(name)?, u64::MAX);
+        let read = crate::util::streams::read_prefix(self.open_file(name)?, u64::MAX);
         read.map_err(|error| BackendError::Temporary(self.unreadable(name, &error)))
     }
 
     fn list(&self, prefix: &str) -> Result<Option<Vec<ListedFile>>, BackendError> {
-        let (subfolder, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
-        let files = self.files(subfolder, start).map_err(|error| match error.kind() {
+        let (subdir, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
+        let files = self.files(subdir, start).map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => {
-                BackendError::Denied(self.unreadable(subfolder, &error))
+                BackendError::Denied(self.unreadable(subdir, &error))
             }
-            _ if self.purpose == BackendPurpose::Archive && !self.folder.is_dir() => {
+            _ if self.purpose == BackendPurpose::Archive && !self.dir.is_dir() => {
                 BackendError::Temporary(format!(
                     "{} does not exist: mount its disk, or correct dir",
-                    self.folder.display()
+                    self.dir.display()
                 ))
             }
-            _ => self.read_error(subfolder, &error),
+            _ => self.read_error(subdir, &error),
         });
         Ok(Some(optional(files)?.unwrap_or_default()))
     }
@@ -359,13 +360,13 @@ impl StorageBackend for FolderBackend {
         match put.content {
             FileRole::Backup(copy, _) => {
                 self.check_no_journal(name)?;
-                self.replace(self.unfinished(name), put)?;
+                self.replace(self.temp_path(name), put)?;
                 if name == self.name || !name.starts_with(super::PIN_PREFIX) {
                     self.write_metadata(copy);
                 }
                 Ok(())
             }
-            FileRole::Catalogue => self.replace(self.unfinished(name), put),
+            FileRole::Catalogue => self.replace(self.temp_path(name), put),
             FileRole::Log | FileRole::Appended => self.put_log(put).map_err(|error| {
                 let text = format!("cannot store {}: {error}", self.locate(name));
                 let is_taken = matches!(error, BackendError::Changed(_));
@@ -384,7 +385,7 @@ impl StorageBackend for FolderBackend {
     }
 
     fn discard(&self, name: &str) -> Result<(), BackendError> {
-        self.discard_where(|of| of == name)
+        self.discard_where(|final_name| final_name == name)
     }
 
     fn remove(&self, name: &str) -> Result<(), BackendError> {
@@ -394,10 +395,8 @@ impl StorageBackend for FolderBackend {
         }
         // The name comes from the catalogue, which other users may have written.
         if name.contains('/') {
-            let folder = self.folder.display();
-            return Err(BackendError::Permanent(format!(
-                "{name} is no name of a backup in {folder}"
-            )));
+            let dir = self.dir.display();
+            return Err(BackendError::Permanent(format!("{name} is no name of a backup in {dir}")));
         }
         let _lock = lock(&path)?;
         Ok(copies::remove(&path)?)
@@ -405,31 +404,31 @@ impl StorageBackend for FolderBackend {
 }
 
 /// Creates `dir`, a subdirectory of the backup directory `backups`, unless it exists.
-pub(crate) fn create_log_folder(folder: &Path, backups: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(LOG_FOLDER_MODE).create(folder) {
+pub(crate) fn create_log_dir(dir: &Path, backups: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(LOG_DIR_MODE).create(dir) {
         // Another writer was faster.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        made => made?,
+        created => created?,
     }
-    copies::share_folder(folder, backups);
-    copies::sync_folder_of(folder)
+    copies::share_dir(dir, backups);
+    copies::sync_folder_of(dir)
 }
 
 /// Parses the settings `dir` and `name` of a backend that stores backups.
-fn folder_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
-    let (folder, name) = (sub.required_text("dir")?, sub.required_text("name")?);
+fn dir_and_name(mut sub: Fields) -> Result<(PathBuf, String), ConfigError> {
+    let (dir, name) = (sub.required_text("dir")?, sub.required_text("name")?);
     sub.finish()?;
-    let is_relative = Path::new(&folder).is_relative();
-    forbid(is_relative, &format!("dir in sub must be an absolute path: {folder}"))?;
+    let is_relative = Path::new(&dir).is_relative();
+    forbid(is_relative, &format!("dir in sub must be an absolute path: {dir}"))?;
     let is_path = name.contains('/') || name == "." || name == "..";
     forbid(is_path, &format!("name in sub must be a plain file name: {name}"))?;
-    Ok((folder.into(), name))
+    Ok((dir.into(), name))
 }
 
 /// Parses the path of a backup to read, given either as `dir` and `name` or as `path`.
 pub(super) fn path(mut sub: Fields) -> Result<PathBuf, ConfigError> {
     let path = match (sub.text("dir")?, sub.text("name")?) {
-        (Some(folder), Some(name)) => Path::new(&folder).join(name),
+        (Some(dir), Some(name)) => Path::new(&dir).join(name),
         (None, None) => PathBuf::from(sub.required_text("path")?),
         _ => return Err(ConfigError::rule("dir and name must both be given in sub, or path")),
     };

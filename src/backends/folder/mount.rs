@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use super::disk::FolderDisk;
+use super::disk::BackupDisk;
 use crate::backends::BackendError;
 use crate::backends::facts::{TargetFact, TargetFacts};
 use crate::os;
@@ -19,10 +19,10 @@ use crate::os::fs::{self, DirBuilder};
 use crate::storage::{copies, durable};
 
 /// Permissions of the directory, if the node creates it.
-const FOLDER_MODE: u32 = 0o755;
+const DIR_MODE: u32 = 0o755;
 
 pub(super) struct MountCheck {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The data directory. Backups should be on a different disk.
     data: PathBuf,
     /// Records across restarts which file system the directory was on.
@@ -30,17 +30,17 @@ pub(super) struct MountCheck {
 }
 
 impl MountCheck {
-    pub(super) fn new(folder: &Path, data: &Path) -> Self {
-        let facts = TargetFacts::new(data, folder.display().to_string());
-        Self { folder: folder.to_owned(), data: data.to_owned(), facts }
+    pub(super) fn new(dir: &Path, data: &Path) -> Self {
+        let facts = TargetFacts::new(data, dir.display().to_string());
+        Self { dir: dir.to_owned(), data: data.to_owned(), facts }
     }
 
     /// Creates the directory, unless it exists or its disk is not mounted.
-    pub(super) fn create_folder(&self) -> io::Result<()> {
-        if !self.folder.exists() && !self.is_unmounted()? && !os::is_unmounted(&self.folder) {
-            let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&self.folder);
-            made.map_err(|error| durable::at(&self.folder, &error))?;
-            let shown = self.folder.display();
+    pub(super) fn create_dir(&self) -> io::Result<()> {
+        if !self.dir.exists() && !self.is_unmounted()? && !os::is_unmounted(&self.dir) {
+            let created = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&self.dir);
+            created.map_err(|error| durable::at(&self.dir, &error))?;
+            let shown = self.dir.display();
             log::info!("the folder for backups was not there and is made: {shown}");
         }
         Ok(())
@@ -49,12 +49,12 @@ impl MountCheck {
     /// Fails if the directory is missing or its disk is not mounted. Otherwise records which disk
     /// the directory is on.
     pub(super) fn check(&mut self) -> Result<(), BackendError> {
-        let shown = self.folder.display();
+        let shown = self.dir.display();
         // A directory that is already in use stays usable, whatever is added to fstab later.
-        if !self.folder.exists() || self.facts.get(TargetFact::Mount).is_none() {
-            check_mounted(&self.folder)?;
+        if !self.dir.exists() || self.facts.get(TargetFact::Mount).is_none() {
+            check_mounted(&self.dir)?;
         }
-        if !self.folder.exists() {
+        if !self.dir.exists() {
             return Err(BackendError::Temporary(format!(
                 "the folder {shown} is not there: mount its disk, or make it"
             )));
@@ -66,17 +66,17 @@ impl MountCheck {
                 self.facts.file.display()
             )));
         }
-        self.facts.note(TargetFact::Mount, &mount_of(&self.folder)?.to_string_lossy());
+        self.facts.record(TargetFact::Mount, &mount_of(&self.dir)?.to_string_lossy());
         if self.is_on_own_disk()? {
-            self.facts.note(TargetFact::OwnDisk, "yes");
-            FolderDisk::name(&self.folder);
+            self.facts.record(TargetFact::OwnDisk, "yes");
+            BackupDisk::assign_id(&self.dir);
         }
         Ok(())
     }
 
     pub(super) fn warn_if_unsafe(&self) {
-        let shown = self.folder.display();
-        if !copies::can_sync(&self.folder) {
+        let shown = self.dir.display();
+        if !copies::can_sync(&self.dir) {
             log::warn!("backups in {shown}: {}", copies::NOT_SYNCED);
         }
         if self.facts.get(TargetFact::OwnDisk).is_none() {
@@ -89,41 +89,41 @@ impl MountCheck {
 
     /// Whether the backup directory is on a different file system from the data directory.
     fn is_on_own_disk(&self) -> io::Result<bool> {
-        let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
-        let own = device(&self.folder).map_err(|error| durable::at(&self.folder, &error))?;
-        Ok(device(&self.data).is_ok_and(|data| data != own))
+        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev());
+        let dir_device = device(&self.dir).map_err(|error| durable::at(&self.dir, &error))?;
+        Ok(device(&self.data).is_ok_and(|data| data != dir_device))
     }
 
     /// Whether the disk that used to hold the directory is not mounted.
     fn is_unmounted(&self) -> io::Result<bool> {
-        let mut there = self.folder.ancestors().filter(|folder| folder.exists());
-        let mount = mount_of(there.next().unwrap_or(Path::new("/")))?;
+        let mut existing = self.dir.ancestors().filter(|dir| dir.exists());
+        let mount = mount_of(existing.next().unwrap_or(Path::new("/")))?;
         let was_mounted =
             |known: &str| Path::new(known) != mount && Path::new(known).starts_with(&mount);
         let is_below = self.facts.get(TargetFact::Mount).is_some_and(was_mounted);
-        let was_apart = self.facts.get(TargetFact::OwnDisk).is_some();
-        Ok(is_below || was_apart && self.folder.exists() && !self.is_on_own_disk()?)
+        let had_own_disk = self.facts.get(TargetFact::OwnDisk).is_some();
+        Ok(is_below || had_own_disk && self.dir.exists() && !self.is_on_own_disk()?)
     }
 }
 
 /// Fails if `/etc/fstab` puts the directory on a disk that is not mounted.
-pub(crate) fn check_mounted(folder: &Path) -> Result<(), BackendError> {
-    if !os::is_unmounted(folder) {
+pub(crate) fn check_mounted(dir: &Path) -> Result<(), BackendError> {
+    if !os::is_unmounted(dir) {
         return Ok(());
     }
     Err(BackendError::Temporary(format!(
         "{} belongs on a disk of /etc/fstab that is not mounted: mount that disk, or choose \
          another directory",
-        folder.display()
+        dir.display()
     )))
 }
 
 /// The mount point of the file system that holds this directory.
-fn mount_of(folder: &Path) -> io::Result<PathBuf> {
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
-    let whole = fs::canonicalize(folder).map_err(|error| durable::at(folder, &error))?;
-    let own = device(&whole)?;
-    let on_it =
-        whole.ancestors().take_while(|folder| device(folder).is_ok_and(|found| found == own));
-    Ok(on_it.last().unwrap_or(&whole).to_owned())
+fn mount_of(dir: &Path) -> io::Result<PathBuf> {
+    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev());
+    let canonical = fs::canonicalize(dir).map_err(|error| durable::at(dir, &error))?;
+    let dir_device = device(&canonical)?;
+    let on_device =
+        canonical.ancestors().take_while(|dir| device(dir).is_ok_and(|other| other == dir_device));
+    Ok(on_device.last().unwrap_or(&canonical).to_owned())
 }

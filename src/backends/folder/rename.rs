@@ -54,14 +54,14 @@ pub(super) fn rename_over(seen: &Seen, from: &Path, to: &Path) -> Result<(), Bac
 }
 
 /// Locks a directory until the result is dropped; `None` if that is not possible.
-fn lock(folder: &Path) -> Option<File> {
-    let file = File::open(folder).ok()?;
+fn lock(dir: &Path) -> Option<File> {
+    let file = File::open(dir).ok()?;
     for _ in 0..LOCK_ATTEMPTS {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_PAUSE),
             locked => return locked.ok().map(|()| file),
         }
     }
-    log::warn!("another program keeps {} locked: going on without the lock", folder.display());
+    log::warn!("another program keeps {} locked: going on without the lock", dir.display());
     None
 }

@@ -4,12 +4,12 @@ use rustix::fs::Mode;
 
 use super::*;
 
-fn folder(path: &Path) -> Result<FolderBackend, ConfigError> {
+fn open_backend(path: &Path) -> Result<DirectoryBackend, ConfigError> {
     let sub = Fields::new("in sub", json!({ "dir": path, "name": "b.gz" }))?;
-    FolderBackend::new(sub, BackendPurpose::Backup(std::env::temp_dir()), &Stop::default())
+    DirectoryBackend::new(sub, BackendPurpose::Backup(std::env::temp_dir()), &Stop::default())
 }
 
-fn put_copy(place: &FolderBackend, source: &mut dyn Read) -> Result<(), BackendError> {
+fn put_backup(backend: &DirectoryBackend, source: &mut dyn Read) -> Result<(), BackendError> {
     let name = "b.gz";
     let copy = Copy {
         name: name.to_owned(),
@@ -19,8 +19,8 @@ fn put_copy(place: &FolderBackend, source: &mut dyn Read) -> Result<(), BackendE
         taken_at: 8,
         sha256: None,
     };
-    let seen = place.version(name)?.map_or(Seen::Absent, Seen::Marked);
-    place.put(PutRequest {
+    let seen = backend.version(name)?.map_or(Seen::Absent, Seen::Marked);
+    backend.put(PutRequest {
         name,
         content: FileRole::Backup(&copy, &seen),
         source,
@@ -28,19 +28,19 @@ fn put_copy(place: &FolderBackend, source: &mut dyn Read) -> Result<(), BackendE
     })
 }
 
-fn size(place: &FolderBackend) -> Option<u64> {
-    optional(place.stat("b.gz")).unwrap().and_then(|file| file.bytes)
+fn size(backend: &DirectoryBackend) -> Option<u64> {
+    optional(backend.stat("b.gz")).unwrap().and_then(|file| file.bytes)
 }
 
 #[test]
-fn only_a_restore_follows_links_and_only_an_archive_needs_its_folder() {
+fn only_a_restore_follows_links_and_only_an_archive_needs_its_directory() {
     let top = tempfile::tempdir().unwrap();
     fs::write(top.path().join("copy"), "copy").unwrap();
     std::os::unix::fs::symlink("copy", top.path().join("link")).unwrap();
     let get = |path: &str, purpose| {
         let sub = Fields::new("in sub", json!({ "path": top.path().join(path) })).unwrap();
-        let place = FolderBackend::new(sub, purpose, &Stop::default()).unwrap();
-        place.get(place.name()).map(drop)
+        let backend = DirectoryBackend::new(sub, purpose, &Stop::default()).unwrap();
+        backend.get(backend.name()).map(drop)
     };
     let restore = || BackendPurpose::Restore(std::time::Duration::MAX);
     assert_eq!(get("link", restore()), Ok(()));
@@ -51,16 +51,16 @@ fn only_a_restore_follows_links_and_only_an_archive_needs_its_folder() {
 }
 
 #[test]
-fn a_copy_is_whole_or_not_there_and_stays_while_it_is_read() {
+fn a_backup_is_written_atomically_and_not_removed_while_read() {
     let outer = tempfile::tempdir().unwrap();
     let path = outer.path().join("x/y");
-    let target = folder(&path).unwrap();
+    let target = open_backend(&path).unwrap();
     assert!(target.check().unwrap_err().to_string().contains("is not there: mount its disk"));
     target.probe().unwrap();
     assert_eq!(optional(target.read("b.gz.catalogue.json")), Ok(None));
-    put_copy(&target, &mut &b"one"[..]).unwrap();
-    let mut broken = (&b"tw"[..]).chain(Broken);
-    put_copy(&target, &mut broken).unwrap_err();
+    put_backup(&target, &mut &b"one"[..]).unwrap();
+    let mut broken = (&b"tw"[..]).chain(AlwaysFailingReader);
+    put_backup(&target, &mut broken).unwrap_err();
     assert_eq!(fs::read(path.join("b.gz")).unwrap(), b"one");
     assert_eq!(size(&target), Some(3));
     let metadata = fs::read_to_string(path.join(METADATA)).unwrap();
@@ -82,22 +82,22 @@ fn a_copy_is_whole_or_not_there_and_stays_while_it_is_read() {
     target.discard("b.gz").unwrap();
     assert!(!path.join(".upload-x-b.gz").exists());
     assert_eq!(fs::read_dir(&path).unwrap().count(), 3, "METADATA.json and what is another's");
-    assert!(folder(Path::new("relative")).is_err());
+    assert!(open_backend(Path::new("relative")).is_err());
 }
 
 #[test]
-fn what_others_planted_is_neither_followed_nor_waited_for() {
-    let folder_of_all = tempfile::tempdir().unwrap();
-    let place = folder_of_all.path();
-    let precious = place.join("precious");
+fn planted_symlinks_are_not_followed_and_fifos_do_not_block() {
+    let shared_dir = tempfile::tempdir().unwrap();
+    let dir = shared_dir.path();
+    let precious = dir.join("precious");
     fs::write(&precious, "precious").unwrap();
     let names = [".touch", "METADATA.json.tmp", "METADATA.json", "b.gz.catalogue.json.tmp"];
     for name in names.into_iter().chain(["b.gz"]) {
-        std::os::unix::fs::symlink(&precious, place.join(name)).unwrap();
+        std::os::unix::fs::symlink(&precious, dir.join(name)).unwrap();
     }
-    let pipe = place.join("b.gz.catalogue.json");
+    let pipe = dir.join("b.gz.catalogue.json");
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, Mode::RUSR | Mode::WUSR).unwrap();
-    let target = folder(place).unwrap();
+    let target = open_backend(dir).unwrap();
     target.probe().unwrap();
     assert!(
         optional(target.read("b.gz.catalogue.json"))
@@ -110,22 +110,22 @@ fn what_others_planted_is_neither_followed_nor_waited_for() {
         .put(PutRequest { name, content: FileRole::Catalogue, source, may_replace: &mut || Ok(()) })
         .unwrap();
     assert_eq!(optional(target.read("b.gz.catalogue.json")), Ok(Some(b"catalogue".to_vec())));
-    put_copy(&target, &mut &b"one"[..]).unwrap();
+    put_backup(&target, &mut &b"one"[..]).unwrap();
     assert_eq!(fs::read(&precious).unwrap(), b"precious");
-    assert!(fs::symlink_metadata(place.join("b.gz")).unwrap().is_file());
+    assert!(fs::symlink_metadata(dir.join("b.gz")).unwrap().is_file());
     assert!(target.remove("../precious").unwrap_err().to_string().contains("no name of a backup"));
 }
 
 #[test]
-fn an_append_only_folder_is_listed_and_nothing_in_it_is_replaced() {
+fn an_append_only_directory_is_listed_and_no_file_is_replaced() {
     let top = tempfile::tempdir().unwrap();
-    let place = folder(top.path()).unwrap();
+    let backend = open_backend(top.path()).unwrap();
     let append = |name, mut bytes: &[u8]| {
         let (source, may_replace) = (&mut bytes, &mut || Ok(()));
-        place.put(PutRequest { name, content: FileRole::Appended, source, may_replace })
+        backend.put(PutRequest { name, content: FileRole::Appended, source, may_replace })
     };
     let names = |prefix| {
-        let files = place.list(prefix).unwrap().unwrap();
+        let files = backend.list(prefix).unwrap().unwrap();
         assert!(files.iter().all(|file| file.stored_at > Some(0)));
         files.into_iter().map(|file| file.name).collect::<Vec<_>>()
     };
@@ -133,19 +133,19 @@ fn an_append_only_folder_is_listed_and_nothing_in_it_is_replaced() {
     append("b.gz.lists/a.1", b"one").unwrap();
     append("b.gz.lists/b.1", b"").unwrap();
     assert!(matches!(append("b.gz.lists/a.1", b"two"), Err(BackendError::Changed(_))));
-    assert_eq!(place.read("b.gz.lists/a.1").unwrap(), b"one");
-    put_copy(&place, &mut &b"copy"[..]).unwrap();
+    assert_eq!(backend.read("b.gz.lists/a.1").unwrap(), b"one");
+    put_backup(&backend, &mut &b"copy"[..]).unwrap();
     std::os::unix::fs::symlink("b.gz", top.path().join("link")).unwrap();
     assert_eq!(names("b.gz.lists/a."), ["b.gz.lists/a.1"]);
     assert_eq!(names(""), ["b.gz"], "no METADATA.json, folder or link");
     let sub = Fields::new("in sub", json!({ "path": top.path().join("away/b.gz") })).unwrap();
-    let away = FolderBackend::new(sub, BackendPurpose::Archive, &Stop::default()).unwrap();
-    assert!(matches!(away.list("b.gz.log/"), Err(BackendError::Temporary(_))));
+    let unmounted = DirectoryBackend::new(sub, BackendPurpose::Archive, &Stop::default()).unwrap();
+    assert!(matches!(unmounted.list("b.gz.log/"), Err(BackendError::Temporary(_))));
 }
 
-struct Broken;
+struct AlwaysFailingReader;
 
-impl Read for Broken {
+impl Read for AlwaysFailingReader {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(io::Error::other("broken"))
     }

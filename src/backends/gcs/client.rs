@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::failure;
 use super::settings::{AccountKey, GcsSettings, encode, is_url};
 use crate::backends::bucket::{
-    BucketError, BucketHttpClient, BucketRequest, BucketResponse, http_seconds, wrong_clock,
+    BucketError, BucketHttpClient, BucketRequest, BucketResponse, clock_skew_warning, http_seconds,
 };
 use crate::backends::{BackendPurpose, Link};
 use crate::fields::{ConfigError, Fields};
@@ -81,18 +81,18 @@ impl GcsClient {
     }
 
     /// Makes the client use the rate limit and outage handling of `link`.
-    pub(in crate::backends) fn over(mut self, link: Link) -> Self {
+    pub(in crate::backends) fn with_link(mut self, link: Link) -> Self {
         self.http.link = link;
         self
     }
 
     /// Fetches the JSON description of an object.
     pub(super) fn resource(&self, context: &str, key: &str) -> Result<Value, BucketError> {
-        self.ask(&BucketRequest::new(context, "GET", &self.settings.object_url(key)))
+        self.request_json(&BucketRequest::new(context, "GET", &self.settings.object_url(key)))
     }
 
     /// Sends a request and reads its JSON response, retrying transient failures.
-    pub(super) fn ask(&self, request: &BucketRequest<'_>) -> Result<Value, BucketError> {
+    pub(super) fn request_json(&self, request: &BucketRequest<'_>) -> Result<Value, BucketError> {
         self.http.retry(|| json(request.context, self.send_once(request)?))
     }
 
@@ -102,18 +102,20 @@ impl GcsClient {
         request: &BucketRequest<'_>,
     ) -> Result<BucketResponse, BucketError> {
         let _watch = self.http.abort_on_shutdown();
-        let mut answer = self.send_with_token(request)?;
+        let mut response = self.send_with_token(request)?;
         // A token can expire early if it is revoked or the machine was suspended.
-        if answer.status == 401 {
+        if response.status == 401 {
             *os::lock(&self.token) = None;
-            answer = self.send_with_token(request)?;
+            response = self.send_with_token(request)?;
         }
-        match answer.status {
-            200..=299 => Ok(answer),
-            INCOMPLETE if request.method == "PUT" => Ok(answer),
-            status => {
-                Err(failure::of_answer(request.context, status, &answer.text().unwrap_or_default()))
-            }
+        match response.status {
+            200..=299 => Ok(response),
+            INCOMPLETE if request.method == "PUT" => Ok(response),
+            status => Err(failure::storage_error(
+                request.context,
+                status,
+                &response.text().unwrap_or_default(),
+            )),
         }
     }
 
@@ -125,34 +127,34 @@ impl GcsClient {
 
     /// Returns the value of the `Authorization` header, fetching a new token if necessary.
     fn token(&self, context: &str) -> Result<String, BucketError> {
-        let mut held = os::lock(&self.token);
-        let token = match held.take() {
+        let mut cached = os::lock(&self.token);
+        let token = match cached.take() {
             Some(token) if Instant::now() < token.renew_at => token,
             Some(_) | None => self.fetch_token(context)?,
         };
-        Ok(held.insert(token).header.clone())
+        Ok(cached.insert(token).header.clone())
     }
 
     /// Requests a new access token. The key file is read each time, so that a new key needs no
     /// restart.
     fn fetch_token(&self, context: &str) -> Result<AccessToken, BucketError> {
-        let ours = |why| BucketError::of(context, why);
-        let account = ServiceAccount::read(&self.settings.credentials).map_err(ours)?;
+        let key_error = |error| BucketError::permanent(context, error);
+        let account = ServiceAccount::read(&self.settings.credentials).map_err(key_error)?;
         let (began, now) = (Instant::now(), os::wall_clock().as_secs());
-        let form = account.form(now).map_err(ours)?;
+        let form = account.token_request_body(now).map_err(key_error)?;
         let context = format!("{context}: {} gets no token", account.email);
         let headers = &[("content-type", "application/x-www-form-urlencoded")];
         let request = BucketRequest::new(&context, "POST", &account.token_uri);
-        let answer =
+        let response =
             self.http.send(&BucketRequest { headers, body: form.as_bytes(), ..request })?;
-        if answer.status != 200 {
-            let clock = answer.header("date").and_then(http_seconds).and_then(wrong_clock);
-            let (status, body) = (answer.status, answer.text().unwrap_or_default());
-            return Err(failure::of_token(&context, status, &body, clock.as_deref()));
+        if response.status != 200 {
+            let clock = response.header("date").and_then(http_seconds).and_then(clock_skew_warning);
+            let (status, body) = (response.status, response.text().unwrap_or_default());
+            return Err(failure::token_error(&context, status, &body, clock.as_deref()));
         }
-        let granted = json(&context, answer)?;
+        let granted = json(&context, response)?;
         let missing =
-            || BucketError::of(&context, "the answer has no access_token; check token_uri");
+            || BucketError::permanent(&context, "the answer has no access_token; check token_uri");
         let token = granted["access_token"].as_str().ok_or_else(missing)?;
         let life = granted["expires_in"].as_u64().unwrap_or(LIFE_SECONDS).min(LIFE_SECONDS);
         let renew_at = began + Duration::from_secs(life).saturating_sub(RENEW_BEFORE);
@@ -161,9 +163,9 @@ impl GcsClient {
 }
 
 /// Reads the body of a successful response.
-pub(super) fn json(context: &str, answer: BucketResponse) -> Result<Value, BucketError> {
-    serde_json::from_str(&answer.whole_text(context)?).map_err(|_| {
-        BucketError::of(context, "the answer is not JSON; check endpoint and token_uri")
+pub(super) fn json(context: &str, response: BucketResponse) -> Result<Value, BucketError> {
+    serde_json::from_str(&response.whole_text(context)?).map_err(|_| {
+        BucketError::permanent(context, "the answer is not JSON; check endpoint and token_uri")
     })
 }
 
@@ -185,7 +187,7 @@ pub(super) enum AccountKeyError {
     )]
     Invalid(PathBuf, &'static str),
     #[error("credentials must be the JSON key of a service account, but {0}")]
-    Given(&'static str),
+    Inline(&'static str),
     #[error(transparent)]
     Signing(#[from] CannotSign),
 }
@@ -194,7 +196,7 @@ impl ServiceAccount {
     pub(super) fn read(key: &AccountKey) -> Result<Self, AccountKeyError> {
         let path = match key {
             AccountKey::File(path) => path.as_path(),
-            AccountKey::Given(text) => return Self::parse(text).map_err(AccountKeyError::Given),
+            AccountKey::Inline(text) => return Self::parse(text).map_err(AccountKeyError::Inline),
         };
         let unreadable = |error| AccountKeyError::Unreadable(path.to_owned(), error);
         let file = fs::metadata(path).map_err(unreadable)?;
@@ -203,7 +205,7 @@ impl ServiceAccount {
         } else {
             Err("it is not a small file")
         };
-        account.map_err(|why| AccountKeyError::Invalid(path.to_owned(), why))
+        account.map_err(|reason| AccountKeyError::Invalid(path.to_owned(), reason))
     }
 
     fn parse(text: &str) -> Result<Self, &'static str> {
@@ -226,7 +228,7 @@ impl ServiceAccount {
 
     /// Builds the form body of a token request, which holds the signed JWT. `now` is in seconds
     /// since 1970.
-    pub(super) fn form(&self, now: u64) -> Result<String, AccountKeyError> {
+    pub(super) fn token_request_body(&self, now: u64) -> Result<String, AccountKeyError> {
         let mut header = json!({"alg": "RS256", "typ": "JWT"});
         if let Some(id) = &self.key_id {
             header["kid"] = json!(id);
@@ -235,7 +237,8 @@ impl ServiceAccount {
             "iss": self.email, "scope": SCOPE, "aud": TOKEN_URI,
             "iat": now, "exp": now + LIFE_SECONDS,
         });
-        let signed = [header, claims].map(|it| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
+        let signed =
+            [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         let signature = URL_SAFE_NO_PAD.encode(self.key.sign(signed.as_bytes())?);
         Ok(format!("grant_type={}&assertion={signed}.{signature}", encode(GRANT)))
     }

@@ -6,11 +6,12 @@ use serde_json::Value;
 use crate::backends::bucket::{BucketError, BucketErrorKind, SET_CLOCK, printable};
 
 /// Classifies an error response of the storage API.
-pub(in crate::backends) fn of_answer(context: &str, status: u16, body: &str) -> BucketError {
+pub(in crate::backends) fn storage_error(context: &str, status: u16, body: &str) -> BucketError {
     let (reason, message) = match serde_json::from_str::<Value>(body) {
-        Ok(json) => {
-            (words(&json["error"]["errors"][0]["reason"]), words(&json["error"]["message"]))
-        }
+        Ok(json) => (
+            printable_string(&json["error"]["errors"][0]["reason"]),
+            printable_string(&json["error"]["message"]),
+        ),
         Err(_) if body.trim_start().starts_with('<') => (String::new(), String::new()),
         // Downloads report their errors as plain text.
         Err(_) => (String::new(), printable(body.trim())),
@@ -39,22 +40,23 @@ pub(in crate::backends) fn of_answer(context: &str, status: u16, body: &str) -> 
         (412, _) => (BucketErrorKind::Changed, None),
         _ => (BucketErrorKind::Permanent, None),
     };
-    BucketError::of_service(context, kind, status, &reason, &message).advise(hint)
+    BucketError::from_service_error(context, kind, status, &reason, &message).with_hint(hint)
 }
 
 /// Classifies an error response of the token service. The result is never `Missing` or `Denied`,
 /// because it implies nothing about an object. `clock` is a warning about our clock, if the
 /// response's date shows that it is wrong.
-pub(in crate::backends) fn of_token(
+pub(in crate::backends) fn token_error(
     context: &str,
     status: u16,
     body: &str,
     clock: Option<&str>,
 ) -> BucketError {
     let json: Value = serde_json::from_str(body).unwrap_or_default();
-    let (code, message) = (words(&json["error"]), words(&json["error_description"]));
+    let (code, message) =
+        (printable_string(&json["error"]), printable_string(&json["error_description"]));
     if is_transient(status) {
-        return BucketError::of_service(
+        return BucketError::from_service_error(
             context,
             BucketErrorKind::Transient,
             status,
@@ -70,14 +72,14 @@ pub(in crate::backends) fn of_token(
         }
         _ => "the key or its account may be deleted or disabled: put a new key at credentials_path",
     };
-    BucketError::of_service(context, BucketErrorKind::Permanent, status, &code, &message)
-        .advise(Some(hint))
+    BucketError::from_service_error(context, BucketErrorKind::Permanent, status, &code, &message)
+        .with_hint(Some(hint))
 }
 
 fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500..=599)
 }
 
-fn words(value: &Value) -> String {
+fn printable_string(value: &Value) -> String {
     printable(value.as_str().unwrap_or_default())
 }

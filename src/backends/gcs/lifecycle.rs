@@ -29,9 +29,9 @@ pub(super) fn effect(
         };
         let applies = objects.iter().zip([class, None, None]).any(|((key, _), class)| {
             let class = class.or(bucket["storageClass"].as_str());
-            allows("matchesPrefix", &|it| key.starts_with(it))
-                && allows("matchesSuffix", &|it| key.ends_with(it))
-                && allows("matchesStorageClass", &|it| class == Some(it))
+            allows("matchesPrefix", &|prefix| key.starts_with(prefix))
+                && allows("matchesSuffix", &|suffix| key.ends_with(suffix))
+                && allows("matchesStorageClass", &|name| class == Some(name))
         });
         if !applies || rule["action"]["type"] != "Delete" {
             continue;

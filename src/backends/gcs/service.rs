@@ -17,7 +17,7 @@ use crate::backends::backend::{BucketLifecycle, FileMetadata, FileRole, ListedFi
 use crate::backends::bucket::{
     BucketError, BucketErrorKind, BucketHttpClient, BucketRequest, BucketResponse,
     COMPLETE_TIMEOUT, ListingPage, ListingQuery, ObjectKeys, ObjectStore, ResumeRange,
-    SampleObjects, if_offered, listed_time,
+    SampleObjects, if_available, listed_time,
 };
 use crate::fields::whole;
 
@@ -40,7 +40,7 @@ impl ObjectStore for GcsClient {
     fn prepare(&self) -> Result<(), BucketError> {
         let (context, url) = (self.keys().context("look at", ""), self.settings.bucket_url());
         if !self.is_prepared.load(Ordering::Relaxed)
-            && let Err(failure) = self.ask(&BucketRequest::new(&context, "GET", &url))
+            && let Err(failure) = self.request_json(&BucketRequest::new(&context, "GET", &url))
         {
             match (failure.kind, &self.settings.project) {
                 // The IAM roles for objects do not permit reading the bucket's metadata, so this is
@@ -69,14 +69,15 @@ impl ObjectStore for GcsClient {
         let mut url = first.clone();
         for _ in 0..REWRITES_MAX {
             let request = BucketRequest::new(&context, "POST", &url);
-            let state = self.ask(&BucketRequest { idle_timeout: COMPLETE_TIMEOUT, ..request })?;
+            let state =
+                self.request_json(&BucketRequest { idle_timeout: COMPLETE_TIMEOUT, ..request })?;
             if state["done"] == true {
                 return Ok(());
             }
             let Some(token) = state["rewriteToken"].as_str() else { break };
             url = format!("{first}?rewriteToken={}", encode(token));
         }
-        Err(BucketError::of(&context, "the service does not finish the copy"))
+        Err(BucketError::permanent(&context, "the service does not finish the copy"))
     }
 
     fn delete(&self, key: &str, context: &str) -> Result<BucketResponse, BucketError> {
@@ -97,34 +98,34 @@ impl ObjectStore for GcsClient {
         self.send_once(&BucketRequest { url: &url, headers: &[("range", range)], ..request })
     }
 
-    fn metadata(answer: &BucketResponse) -> FileMetadata {
+    fn metadata(response: &BucketResponse) -> FileMetadata {
         // Google may decompress an object stored with `Content-Encoding: gzip` while serving it. It
         // then ignores ranges, and the checksum does not match the bytes received.
-        let is_packed = |header| answer.header(header) == Some("gzip");
-        if is_packed("x-goog-stored-content-encoding") && !is_packed("content-encoding") {
-            return FileMetadata { bytes: answer.length(), ..FileMetadata::default() };
+        let is_gzip = |header| response.header(header) == Some("gzip");
+        if is_gzip("x-goog-stored-content-encoding") && !is_gzip("content-encoding") {
+            return FileMetadata { bytes: response.length(), ..FileMetadata::default() };
         }
-        let stored = || answer.header("x-goog-stored-content-length")?.parse().ok();
-        let version = answer.header("x-goog-generation").map(str::to_owned);
+        let stored = || response.header("x-goog-stored-content-length")?.parse().ok();
+        let version = response.header("x-goog-generation").map(str::to_owned);
         FileMetadata {
-            bytes: answer.length().or_else(stored),
+            bytes: response.length().or_else(stored),
             version,
-            crc32c: checksum(answer),
+            crc32c: checksum(response),
             is_cold: false,
         }
     }
 
     fn page(&self, query: &ListingQuery<'_>, context: &str) -> Result<ListingPage, BucketError> {
         let url = self.settings.list_url(query);
-        let page = self.ask(&BucketRequest::new(context, "GET", &url))?;
+        let page = self.request_json(&BucketRequest::new(context, "GET", &url))?;
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let items = page["items"].as_array().into_iter().flatten();
-        let objects = items.filter_map(|it| {
+        let objects = items.filter_map(|item| {
             Some(ListedFile {
-                name: text(&it["name"])?,
-                stored_at: it["timeCreated"].as_str().and_then(listed_time),
-                bytes: whole(&it["size"]),
-                checksum: text(&it["crc32c"]),
+                name: text(&item["name"])?,
+                stored_at: item["timeCreated"].as_str().and_then(listed_time),
+                bytes: whole(&item["size"]),
+                checksum: text(&item["crc32c"]),
                 // All of Google's classes can be read immediately, including ARCHIVE.
                 may_be_cold: false,
             })
@@ -137,9 +138,10 @@ impl ObjectStore for GcsClient {
         objects: &SampleObjects,
         context: &str,
     ) -> Result<BucketLifecycle, BucketError> {
-        let answer =
+        let result =
             self.send_once(&BucketRequest::new(context, "GET", &self.settings.bucket_url()));
-        let bucket = if_offered(answer.and_then(|it| read_json(context, it)))?.unwrap_or_default();
+        let bucket = if_available(result.and_then(|response| read_json(context, response)))?
+            .unwrap_or_default();
         Ok(lifecycle::effect(&bucket, objects, self.settings.storage_class.as_deref()))
     }
 
@@ -163,7 +165,7 @@ impl ObjectStore for GcsClient {
                 upload.resource["storageClass"] = json!(class);
             }
         }
-        upload.generation = match content.seen() {
+        upload.generation = match content.expected_state() {
             Seen::Unknown => None,
             Seen::Absent => Some(ABSENT),
             Seen::Marked(generation) => Some(generation),
@@ -179,7 +181,8 @@ impl GcsClient {
         let url = format!("{}?project={}", self.settings.buckets_url(), encode(project));
         let body = json!({"name": bucket}).to_string();
         let request = BucketRequest::new(&context, "POST", &url);
-        match self.ask(&BucketRequest { headers: JSON, body: body.as_bytes(), ..request }) {
+        match self.request_json(&BucketRequest { headers: JSON, body: body.as_bytes(), ..request })
+        {
             Ok(_) => log::info!("created the bucket {bucket} in project {project}"),
             // An earlier attempt may have succeeded although its response was lost.
             Err(failure) if failure.code == "conflict" => log::debug!("{}", failure.text),
@@ -190,9 +193,10 @@ impl GcsClient {
 }
 
 /// The CRC32C of a download. The hashes come in one header or in several.
-fn checksum(answer: &BucketResponse) -> Option<u32> {
-    let headers = answer.headers.get_all("x-goog-hash").iter();
-    let mut hashes = headers.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(','));
+fn checksum(response: &BucketResponse) -> Option<u32> {
+    let headers = response.headers.get_all("x-goog-hash").iter();
+    let mut hashes =
+        headers.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
     decode_checksum(hashes.find_map(|hash| hash.trim().strip_prefix("crc32c="))?)
 }
 

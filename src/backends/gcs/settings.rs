@@ -34,7 +34,7 @@ pub(super) struct GcsSettings {
 #[derive(Clone)]
 pub(super) enum AccountKey {
     File(PathBuf),
-    Given(String),
+    Inline(String),
 }
 
 impl GcsSettings {
@@ -45,7 +45,7 @@ impl GcsSettings {
         let bucket = sub.required_text("bucket")?;
         let path = sub.required_text("name")?;
         let credentials = match sub.take("credentials") {
-            Some(key) => AccountKey::Given(key.to_string()),
+            Some(key) => AccountKey::Inline(key.to_string()),
             None => AccountKey::File(sub.required_text("credentials_path")?.into()),
         };
         forbid(sub.take("credentials_path").is_some(), "give credentials or its path, not both")?;
@@ -77,7 +77,7 @@ impl GcsSettings {
     /// within the size limit of a response.
     pub(super) fn list_url(&self, query: &ListingQuery<'_>) -> String {
         let fields = encode("items(name,timeCreated,size,crc32c),nextPageToken");
-        let (prefix, mut page) = (encode(query.start), String::new());
+        let (prefix, mut page) = (encode(query.prefix), String::new());
         page.extend(query.after.map(|key| format!("&startOffset={}", encode(key))));
         // Request one more, because the listing includes the key `startOffset` itself.
         page.extend(query.count.map(|count| format!("&maxResults={}", count + 1)));

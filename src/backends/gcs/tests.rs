@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::GcsClient;
-use crate::backends::bucket::tests::Script;
+use crate::backends::bucket::tests::ScriptedStore;
 use crate::backends::{
     BackendError, BackendPurpose, FileRole, ListedFile, PutRequest, StorageBackend as _,
 };
@@ -12,8 +12,9 @@ use crate::util::stop::Stop;
 
 /// Runs `work` against a mock server with these responses. Returns its result and the heads of all
 /// requests after the initial token request.
-fn run<T>(answers: &[(&str, &str)], work: impl FnOnce(GcsClient) -> T) -> (T, Vec<String>) {
-    let script = Script::new(&[&[("200 OK", r#"{"access_token": "t"}"#)], answers].concat());
+fn run<T>(responses: &[(&str, &str)], work: impl FnOnce(GcsClient) -> T) -> (T, Vec<String>) {
+    let script =
+        ScriptedStore::new(&[&[("200 OK", r#"{"access_token": "t"}"#)], responses].concat());
     let key = json!({
         "type": "service_account", "client_email": "a@example.invalid", "private_key_id": "1",
         "private_key": include_str!("../../../tests/backups/gcs/not-a-secret.pem"),
@@ -30,13 +31,14 @@ fn run<T>(answers: &[(&str, &str)], work: impl FnOnce(GcsClient) -> T) -> (T, Ve
 }
 
 #[test]
-fn a_listing_has_all_pages() {
+fn a_listing_includes_all_pages() {
     let item = json!({
         "name": "x/db.log/a b", "timeCreated": "1970-01-01T00:00:01.500Z", "size": "9",
         "crc32c": "4waSgw==",
     });
     let first = json!({"items": [item], "nextPageToken": "a+b"}).to_string();
-    let (listed, heads) = run(&[("200 OK", &first), ("200 OK", "{}")], |it| it.list("db.log/"));
+    let (listed, heads) =
+        run(&[("200 OK", &first), ("200 OK", "{}")], |client| client.list("db.log/"));
     let file = ListedFile {
         name: "db.log/a b".to_owned(),
         stored_at: Some(1500),
@@ -49,7 +51,7 @@ fn a_listing_has_all_pages() {
 }
 
 #[test]
-fn an_equal_object_of_another_writer_is_not_ours() {
+fn append_fails_if_another_writer_stored_identical_content() {
     let equal = ("200 OK", r#"{"size": "9", "crc32c": "4waSgw=="}"#);
     for status in ["412 No", "403 No"] {
         let (stored, heads) = run(&[(status, ""), equal], |client| {

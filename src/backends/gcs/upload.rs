@@ -58,7 +58,7 @@ struct UploadChunk {
 /// The state of a resumable upload at the service.
 enum ResumableState {
     /// The service has stored this many bytes.
-    Has(u64),
+    Received(u64),
     /// The service has created the object with this description.
     Done(Value),
 }
@@ -87,7 +87,7 @@ impl<'a> GcsUpload<'a> {
         let token = &self.resource["metadata"][TOKEN_FIELD];
         match self.client.resource(self.context, self.key) {
             // An earlier attempt has succeeded although its response was lost.
-            Ok(it) if it["metadata"][TOKEN_FIELD] == *token => Ok(()),
+            Ok(object) if object["metadata"][TOKEN_FIELD] == *token => Ok(()),
             Ok(_) => Err(BucketError { kind: BucketErrorKind::Changed, ..failure }),
             Err(_) => Err(failure),
         }
@@ -133,7 +133,7 @@ impl<'a> GcsUpload<'a> {
             (self.url("multipart"), format!("multipart/related; boundary={boundary}"));
         let request = BucketRequest::new(self.context, "POST", &url);
         let request = BucketRequest { headers: &[("content-type", &kind)], body: &body, ..request };
-        self.check(&self.client.ask(&request)?, bytes, &checksum)
+        self.check(&self.client.request_json(&request)?, bytes, &checksum)
     }
 
     /// Starts a resumable upload and returns its URL.
@@ -141,10 +141,10 @@ impl<'a> GcsUpload<'a> {
         let (url, body) = (self.url("resumable"), self.resource.to_string());
         let request = BucketRequest::new(self.context, "POST", &url);
         let request = BucketRequest { headers: JSON, body: body.as_bytes(), ..request };
-        let answer = self.client.http.retry(|| self.client.send_once(&request))?;
+        let response = self.client.http.retry(|| self.client.send_once(&request))?;
         // Use only the query, which identifies the upload, so that the data and the access token go
         // to no host but the configured endpoint.
-        let location = answer.header("location").and_then(|url| url.split_once('?'));
+        let location = response.header("location").and_then(|url| url.split_once('?'));
         let (_, query) = location.ok_or_else(|| self.failure("the answer names no upload"))?;
         Ok(self.client.settings.upload_url(query))
     }
@@ -163,7 +163,7 @@ impl<'a> GcsUpload<'a> {
                 ResumableState::Done(_) => {
                     return Err(self.failure("the service ended the upload early"));
                 }
-                ResumableState::Has(bytes) => chunk.confirm(bytes).ok_or_else(|| {
+                ResumableState::Received(bytes) => chunk.confirm(bytes).ok_or_else(|| {
                     self.failure(&format!("the service has {bytes} of {} bytes sent", chunk.end()))
                 })?,
             }
@@ -183,14 +183,14 @@ impl<'a> GcsUpload<'a> {
                 // Ask how much has arrived. The query omits the total length, because with it the
                 // query could complete the upload without its checksum.
                 match self.put(session, &[("content-range", "bytes */*")], &[])? {
-                    ResumableState::Has(bytes) if bytes == chunk.start => {}
+                    ResumableState::Received(bytes) if bytes == chunk.start => {}
                     progress => return Ok(progress),
                 }
             }
             match self.put(session, &headers, &chunk.bytes)? {
-                ResumableState::Has(bytes) if bytes == chunk.start => Err(BucketError::transient(
-                    format!("{}: it stalls at byte {bytes}", self.context),
-                )),
+                ResumableState::Received(bytes) if bytes == chunk.start => Err(
+                    BucketError::transient(format!("{}: it stalls at byte {bytes}", self.context)),
+                ),
                 progress => Ok(progress),
             }
         })
@@ -204,15 +204,15 @@ impl<'a> GcsUpload<'a> {
     ) -> Result<ResumableState, BucketError> {
         let request =
             BucketRequest { headers, body, ..BucketRequest::new(self.context, "PUT", url) };
-        let answer = self.client.send_once(&request)?;
-        if answer.status != INCOMPLETE {
-            return client::json(self.context, answer).map(ResumableState::Done);
+        let response = self.client.send_once(&request)?;
+        if response.status != INCOMPLETE {
+            return client::json(self.context, response).map(ResumableState::Done);
         }
-        let Some(range) = answer.header("range") else { return Ok(ResumableState::Has(0)) };
+        let Some(range) = response.header("range") else { return Ok(ResumableState::Received(0)) };
         let bytes =
             range.rsplit_once('-').and_then(|(_, last)| last.parse::<u64>().ok()?.checked_add(1));
         bytes
-            .map(ResumableState::Has)
+            .map(ResumableState::Received)
             .ok_or_else(|| self.failure("the answer has an invalid Range"))
     }
 
@@ -232,8 +232,8 @@ impl<'a> GcsUpload<'a> {
         }
     }
 
-    fn failure(&self, why: &str) -> BucketError {
-        BucketError::of(self.context, why)
+    fn failure(&self, reason: &str) -> BucketError {
+        BucketError::permanent(self.context, reason)
     }
 }
 

@@ -80,7 +80,7 @@ impl S3Client {
     }
 
     /// Makes the client use the rate limit and outage handling of `link`.
-    pub(in crate::backends) fn over(mut self, link: Link) -> Self {
+    pub(in crate::backends) fn with_link(mut self, link: Link) -> Self {
         self.http.link = link;
         self
     }
@@ -111,20 +111,20 @@ impl S3Client {
     }
 
     /// Like `request_xml_once`, but retries transient failures.
-    pub(super) fn ask(&self, call: &S3Request<'_>) -> Result<XmlElement, BucketError> {
-        self.http.retry(|| self.ask_once(call))
+    pub(super) fn request_xml(&self, call: &S3Request<'_>) -> Result<XmlElement, BucketError> {
+        self.http.retry(|| self.request_xml_once(call))
     }
 
     /// Sends a request once and parses its XML response. An error that occurs after the service has
     /// sent the status arrives in the body of a 200 response.
-    pub(super) fn ask_once(&self, call: &S3Request<'_>) -> Result<XmlElement, BucketError> {
-        let answer = self.send_once(call)?;
-        let (status, headers) = (answer.status, answer.headers.clone());
+    pub(super) fn request_xml_once(&self, call: &S3Request<'_>) -> Result<XmlElement, BucketError> {
+        let response = self.send_once(call)?;
+        let (status, headers) = (response.status, response.headers.clone());
         let _watch = (!call.idle_timeout.is_zero()).then(|| self.http.abort_on_shutdown());
-        let text = answer.whole_text(call.context)?;
+        let text = response.whole_text(call.context)?;
         match XmlElement::parse(text.trim()) {
             Some(root) if root.name() == "Error" => {
-                Err(of_answer(call.context, status, &headers, &text))
+                Err(response_error(call.context, status, &headers, &text))
             }
             Some(root) => Ok(root),
             None => {
@@ -146,29 +146,29 @@ impl S3Client {
         let S3Request { context, body, idle_timeout, .. } = *call;
         let (method, headers, service) = (call.method.to_str(), &*headers, &self.http.link.service);
         let send = |now| {
-            let url = &self.signed(call, headers, now)?;
+            let url = &self.signed_url(call, headers, now)?;
             let _watch = (!idle_timeout.is_zero()).then(|| self.http.abort_on_shutdown());
             self.http.send(&BucketRequest { context, method, url, headers, body, idle_timeout })
         };
         let (began, signed_at) = (Instant::now(), service.now());
-        let mut answer = send(signed_at)?;
+        let mut response = send(signed_at)?;
         // A wrong clock causes the same rejection as a missing permission. Only the `Date` header
         // distinguishes them.
         let expected = signed_at.saturating_add_unsigned(began.elapsed().as_secs());
-        if matches!(answer.status, 400 | 401 | 403)
-            && service.corrects_time(&answer, expected, &self.settings.keys.bucket)
+        if matches!(response.status, 400 | 401 | 403)
+            && service.adjust_clock(&response, expected, &self.settings.keys.bucket)
         {
-            answer = send(service.now())?;
+            response = send(service.now())?;
         }
-        if matches!(answer.status, 200 | 204 | 206) {
-            return Ok(answer);
+        if matches!(response.status, 200 | 204 | 206) {
+            return Ok(response);
         }
-        let (status, headers) = (answer.status, answer.headers.clone());
+        let (status, headers) = (response.status, response.headers.clone());
         // If the body is unreadable, the status is enough.
-        Err(of_answer(context, status, &headers, &answer.text().unwrap_or_default()))
+        Err(response_error(context, status, &headers, &response.text().unwrap_or_default()))
     }
 
-    fn signed(
+    fn signed_url(
         &self,
         call: &S3Request<'_>,
         headers: &[(&str, &str)],
@@ -195,7 +195,7 @@ impl S3Client {
 }
 
 /// Builds the error for a failed response from its status, headers and XML body.
-pub(super) fn of_answer(
+pub(super) fn response_error(
     context: &str,
     status: u16,
     headers: &HeaderMap,
@@ -209,17 +209,17 @@ pub(super) fn of_answer(
     let region = value("Region").or_else(|| header("x-amz-bucket-region"));
     let cause = cause(&code, &message);
     let hint = hint(status, cause, region, value("Endpoint"));
-    BucketError::of_service(context, kind(status, cause, &message), status, &code, &message)
-        .advise(hint.as_deref())
+    BucketError::from_service_error(context, kind(status, cause, &message), status, &code, &message)
+        .with_hint(hint.as_deref())
 }
 
 /// Refines the error code. `AccessDenied` can also mean an expired request or an exceeded cap,
 /// which must not be mistaken for write-only credentials.
 fn cause<'c>(code: &'c str, message: &str) -> &'c str {
-    let says = |words: &str| code == "AccessDenied" && message.contains(words);
-    if ["Request has expired", "not yet valid", "not valid yet"].into_iter().any(says) {
+    let mentions = |words: &str| code == "AccessDenied" && message.contains(words);
+    if ["Request has expired", "not yet valid", "not valid yet"].into_iter().any(mentions) {
         "RequestExpired"
-    } else if says("cap exceeded") {
+    } else if mentions("cap exceeded") {
         "CapExceeded"
     } else {
         code
@@ -305,13 +305,13 @@ fn hint(status: u16, code: &str, region: Option<&str>, endpoint: Option<&str>) -
 mod tests {
     use super::*;
 
-    fn of(status: u16, code: &str, more: &str) -> BucketError {
+    fn error_for(status: u16, code: &str, more: &str) -> BucketError {
         let body = format!("<Error><Code>{code}</Code><Message>Why.</Message>{more}</Error>");
-        of_answer("cannot store s3://b/k", status, &HeaderMap::new(), &body)
+        response_error("cannot store s3://b/k", status, &HeaderMap::new(), &body)
     }
 
     #[test]
-    fn services_words_become_sentences_with_a_hint() {
+    fn error_responses_are_classified_and_get_a_hint() {
         let region = "<Region>eu-west-1</Region>";
         for (status, code, more, kind, word) in [
             (403, "RequestTimeTooSkewed", "", BucketErrorKind::Permanent, "clock"),
@@ -340,7 +340,7 @@ mod tests {
             (200, "PreconditionFailed", "", BucketErrorKind::Changed, "Why"),
             (412, "PreconditionFailed", "", BucketErrorKind::Changed, "Why"),
         ] {
-            let failure = of(status, code, more);
+            let failure = error_for(status, code, more);
             assert_eq!(failure.kind, kind, "{code}");
             assert!(failure.text.contains(word), "{}", failure.text);
             assert!(failure.text.starts_with("cannot store s3://b/k: "), "{}", failure.text);
@@ -348,10 +348,10 @@ mod tests {
         for (message, word) in [("Request has expired", "clock"), ("cap exceeded", "raise")] {
             let body =
                 format!("<Error><Code>AccessDenied</Code><Message>{message}</Message></Error>");
-            let BucketError { kind, text, .. } = of_answer("a", 403, &HeaderMap::new(), &body);
+            let BucketError { kind, text, .. } = response_error("a", 403, &HeaderMap::new(), &body);
             assert!(kind == BucketErrorKind::Permanent && text.contains(word), "{text}");
         }
-        let bare = of_answer("a", 502, &HeaderMap::new(), "<html>");
+        let bare = response_error("a", 502, &HeaderMap::new(), "<html>");
         assert_eq!(
             (bare.kind, bare.text.as_str()),
             (BucketErrorKind::Transient, "a: it answered 502")

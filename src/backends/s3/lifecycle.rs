@@ -10,7 +10,7 @@ use super::client::{S3Client, S3Request};
 use super::xml::XmlElement;
 use crate::backends::BucketLifecycle;
 use crate::backends::bucket::{
-    BucketError, BucketResponse, SampleObjects, http_seconds, if_offered, listed_time,
+    BucketError, BucketResponse, SampleObjects, http_seconds, if_available, listed_time,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -21,27 +21,28 @@ pub(super) fn read(
     context: &str,
 ) -> Result<BucketLifecycle, BucketError> {
     let head = S3Request::new(context, Method::Head, Some(&objects[0].0));
-    let backup = if_offered(client.send_once(&head))?;
+    let backup = if_available(client.send_once(&head))?;
     let call = S3Request::new(context, Method::Get, None);
-    let rules = match client.ask_once(&S3Request { query: &[("lifecycle", "")], ..call }) {
+    let rules = match client.request_xml_once(&S3Request { query: &[("lifecycle", "")], ..call }) {
         Err(failure) if failure.code == "NoSuchLifecycleConfiguration" => {
             Some(XmlElement::default())
         }
-        answer => if_offered(answer)?.filter(|root| root.name().contains("Lifecycle")),
+        result => if_available(result)?.filter(|root| root.name().contains("Lifecycle")),
     };
     let Some(rules) = rules else {
         let expiry_days = backup.as_ref().and_then(announced_days);
         return Ok(BucketLifecycle { expiry_days, keeps_versions: false });
     };
-    let version = backup.as_ref().and_then(|it| it.header("x-amz-version-id"));
+    let version = backup.as_ref().and_then(|response| response.header("x-amz-version-id"));
     let mut effect = effect(&rules, objects, client.http.link.service.now());
     effect.keeps_versions &= version.is_some_and(|id| id != "null");
     // Some services report a version ID although they keep no old versions.
     if effect.keeps_versions {
         let call = S3Request::new(context, Method::Get, None);
-        let state =
-            if_offered(client.ask_once(&S3Request { query: &[("versioning", "")], ..call }))?;
-        effect.keeps_versions = state.is_some_and(|it| it.value("Status") == Some("Enabled"));
+        let state = if_available(
+            client.request_xml_once(&S3Request { query: &[("versioning", "")], ..call }),
+        )?;
+        effect.keeps_versions = state.is_some_and(|root| root.value("Status") == Some("Enabled"));
     }
     Ok(effect)
 }
@@ -51,14 +52,18 @@ pub(super) fn read(
 fn effect(rules: &XmlElement, objects: &SampleObjects, now: i64) -> BucketLifecycle {
     let is_ours =
         |rule: &&XmlElement| objects.iter().any(|(key, bytes)| applies(rule, key, *bytes));
-    let ours = || rules.all("Rule").filter(is_ours);
+    let matching_rules = || rules.all("Rule").filter(is_ours);
     let days = |expiry: &XmlElement| match expiry.value("Date") {
         Some(date) => Some(whole_days(listed_time(date)? / 1000 - now)),
         None => expiry.value("Days")?.parse().ok().filter(|days| *days > 0),
     };
     BucketLifecycle {
-        expiry_days: ours().flat_map(|rule| rule.all("Expiration")).filter_map(days).min(),
-        keeps_versions: ours().all(|rule| rule.exact("NoncurrentVersionExpiration").is_none()),
+        expiry_days: matching_rules()
+            .flat_map(|rule| rule.all("Expiration"))
+            .filter_map(days)
+            .min(),
+        keeps_versions: matching_rules()
+            .all(|rule| rule.raw_value("NoncurrentVersionExpiration").is_none()),
     }
 }
 
@@ -67,12 +72,12 @@ fn effect(rules: &XmlElement, objects: &SampleObjects, now: i64) -> BucketLifecy
 /// tags.
 fn applies(rule: &XmlElement, key: &str, bytes: u64) -> bool {
     let filter = rule.all("Filter").next();
-    let levels = [Some(rule), filter, filter.and_then(|it| it.all("And").next())];
+    let levels = [Some(rule), filter, filter.and_then(|filter| filter.all("And").next())];
     rule.value("Status") == Some("Enabled")
         && levels.into_iter().flatten().all(|level| {
             let size = |name| level.value(name)?.parse::<u64>().ok();
-            key.starts_with(level.exact("Prefix").unwrap_or_default())
-                && level.exact("Tag").is_none()
+            key.starts_with(level.raw_value("Prefix").unwrap_or_default())
+                && level.raw_value("Tag").is_none()
                 && size("ObjectSizeGreaterThan").is_none_or(|least| bytes > least)
                 && size("ObjectSizeLessThan").is_none_or(|most| bytes < most)
         })

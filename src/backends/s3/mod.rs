@@ -30,4 +30,4 @@ mod xml;
 pub(super) use client::S3Client;
 pub(super) use profile::AwsProfile;
 pub(super) use service::is_cold_class;
-pub(crate) use settings::{S3_REGION_DEFAULT, lasting_s3_keys, s3_region_in_environment};
+pub(crate) use settings::{S3_REGION_DEFAULT, long_term_s3_keys, s3_region_in_environment};

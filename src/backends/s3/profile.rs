@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::settings::in_section;
+use super::settings::ini_value;
 use crate::fields::ConfigError;
 use crate::fields::expand::EnvLookup;
 use crate::text;
@@ -48,13 +48,13 @@ impl<'e> AwsProfile<'e> {
         }
         match (self.service_endpoint(), self.setting("endpoint_url")) {
             (Ok(None) | Err(_), Some(endpoint)) => Ok(Some(endpoint)),
-            (found, _) => found,
+            (result, _) => result,
         }
     }
 
     fn setting(&self, key: &str) -> Option<String> {
-        in_section(&self.text, &format!("profile {}", self.name), key)
-            .or_else(|| in_section(&self.text, &self.name, key))
+        ini_value(&self.text, &format!("profile {}", self.name), key)
+            .or_else(|| ini_value(&self.text, &self.name, key))
     }
 
     /// The S3 endpoint in the profile's `services` section. Fails if the profile refers to a

@@ -27,12 +27,12 @@ impl S3Client {
     /// Tests whether the object is in cold storage by requesting one byte. The class alone is not
     /// enough, because the user may have retrieved the object, and other services use Amazon's
     /// names for classes that are immediately readable.
-    fn refuses_as_cold(&self, key: &str) -> Result<bool, BucketError> {
+    fn is_in_cold_storage(&self, key: &str) -> Result<bool, BucketError> {
         let context = self.keys().context("read", key);
         let call = S3Request::new(&context, Method::Get, Some(key));
         match self.send(&S3Request { headers: &[("range", "bytes=0-0")], ..call }) {
             Err(failure) if failure.is_transient() => Err(failure),
-            answer => Ok(answer.is_err_and(|failure| failure.code == "InvalidObjectState")),
+            result => Ok(result.is_err_and(|failure| failure.code == "InvalidObjectState")),
         }
     }
 }
@@ -47,17 +47,17 @@ impl ObjectStore for S3Client {
     }
 
     fn stat_object(&self, key: &str) -> Result<FileMetadata, BucketError> {
-        let answer = self.head(key)?;
+        let response = self.head(key)?;
         // The second header marks the archive tiers of the class INTELLIGENT_TIERING.
-        let may_be_cold = answer.header("x-amz-storage-class").is_some_and(is_cold_class)
-            || answer.header("x-amz-archive-status").is_some();
-        let is_cold = may_be_cold && self.refuses_as_cold(key)?;
-        Ok(FileMetadata { is_cold, ..Self::metadata(&answer) })
+        let may_be_cold = response.header("x-amz-storage-class").is_some_and(is_cold_class)
+            || response.header("x-amz-archive-status").is_some();
+        let is_cold = may_be_cold && self.is_in_cold_storage(key)?;
+        Ok(FileMetadata { is_cold, ..Self::metadata(&response) })
     }
 
-    fn metadata(answer: &BucketResponse) -> FileMetadata {
-        let version = answer.header("etag").map(str::to_owned);
-        FileMetadata { bytes: answer.length(), version, ..FileMetadata::default() }
+    fn metadata(response: &BucketResponse) -> FileMetadata {
+        let version = response.header("etag").map(str::to_owned);
+        FileMetadata { bytes: response.length(), version, ..FileMetadata::default() }
     }
 
     fn duplicate(&self, from: &str, to: &str) -> Result<(), BucketError> {
@@ -84,9 +84,13 @@ impl ObjectStore for S3Client {
         }
         body.push_str("</Delete>");
         let call = S3Request::new("cannot remove a batch of files", Method::Post, None);
-        self.ask_once(&S3Request { query: &[("delete", "")], body: body.as_bytes(), ..call })
-            .inspect_err(|failure| log::debug!("{}", failure.text))
-            .is_ok_and(|root| root.name() == "DeleteResult" && root.exact("Error").is_none())
+        self.request_xml_once(&S3Request {
+            query: &[("delete", "")],
+            body: body.as_bytes(),
+            ..call
+        })
+        .inspect_err(|failure| log::debug!("{}", failure.text))
+        .is_ok_and(|root| root.name() == "DeleteResult" && root.raw_value("Error").is_none())
     }
 
     fn get_once(
@@ -109,21 +113,25 @@ impl ObjectStore for S3Client {
             ("delimiter", Some("/")),
             ("list-type", Some("2")),
             ("max-keys", count.as_deref()),
-            ("prefix", Some(query.start)),
+            ("prefix", Some(query.prefix)),
             ("start-after", query.after),
         ];
-        let query: Vec<_> = query.iter().filter_map(|&(name, it)| Some((name, it?))).collect();
-        let root =
-            self.ask(&S3Request { query: &query, ..S3Request::new(context, Method::Get, None) })?;
+        let query: Vec<_> =
+            query.iter().filter_map(|&(name, value)| Some((name, value?))).collect();
+        let root = self.request_xml(&S3Request {
+            query: &query,
+            ..S3Request::new(context, Method::Get, None)
+        })?;
         let is_last = root.value("IsTruncated") != Some("true");
-        let next = root.exact("NextContinuationToken").filter(|next| !is_last && !next.is_empty());
+        let next =
+            root.raw_value("NextContinuationToken").filter(|next| !is_last && !next.is_empty());
         if root.name() != "ListBucketResult" || !is_last && next.is_none() {
-            let why = "the answer is not one of ListObjectsV2; check the endpoint";
-            return Err(BucketError::of(context, why));
+            let reason = "the answer is not one of ListObjectsV2; check the endpoint";
+            return Err(BucketError::permanent(context, reason));
         }
         let objects = root.all("Contents").filter_map(|object| {
             Some(ListedFile {
-                name: object.exact("Key")?.to_owned(),
+                name: object.raw_value("Key")?.to_owned(),
                 stored_at: object.value("LastModified").and_then(listed_time),
                 bytes: object.value("Size").and_then(|size| size.parse().ok()),
                 checksum: object.value("ETag").map(|tag| tag.trim_matches('"').to_owned()),
@@ -154,7 +162,8 @@ impl ObjectStore for S3Client {
         from: &mut dyn Read,
     ) -> Result<(), BucketError> {
         let context = self.keys().context("store", key);
-        let mut upload = S3Upload { seen: content.seen(), ..S3Upload::new(self, key, &context) };
+        let mut upload =
+            S3Upload { seen: content.expected_state(), ..S3Upload::new(self, key, &context) };
         let FileRole::Backup(copy, _) = content else { return upload.run(from).map(drop) };
         let index = copy.index.to_string();
         let mut headers = vec![
@@ -162,13 +171,14 @@ impl ObjectStore for S3Client {
             ("x-amz-meta-quorlite-tag", copy.tag.as_str()),
             (INDEX_HEADER, index.as_str()),
         ];
-        headers
-            .extend(self.settings.storage_class.as_deref().map(|it| ("x-amz-storage-class", it)));
+        headers.extend(
+            self.settings.storage_class.as_deref().map(|class| ("x-amz-storage-class", class)),
+        );
         (upload.headers, upload.bytes) = (&headers, copy.bytes);
         let bytes = upload.run(from)?;
         // If the object cannot be inspected, as with create-only credentials, trust the successful
         // upload, because the service has verified its checksums.
-        match upload.is_there(bytes) {
+        match upload.matches_stored_object(bytes) {
             Ok(true) => Ok(()),
             Ok(false) => Err(BucketError::local(format!(
                 "{} does not match the backup that was just uploaded",

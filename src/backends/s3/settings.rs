@@ -20,7 +20,7 @@ use crate::fields::{ConfigError, Fields, forbid};
 use crate::text;
 
 /// The characters to percent-encode in a key that is part of a URL path.
-const PLAIN: &AsciiSet =
+const KEY_ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 pub(crate) const S3_REGION_DEFAULT: &str = "us-east-1";
@@ -75,7 +75,7 @@ impl S3Settings {
 
     /// The value of the `x-amz-copy-source` header for this key.
     pub(super) fn copy_source(&self, key: &str) -> String {
-        format!("{}/{}", self.bucket.name(), utf8_percent_encode(key, PLAIN))
+        format!("{}/{}", self.bucket.name(), utf8_percent_encode(key, KEY_ENCODED))
     }
 }
 
@@ -86,11 +86,12 @@ pub(crate) fn s3_region_in_environment() -> Option<String> {
 
 /// Returns this process's access key ID and secret, to be stored in the cluster's settings. Fails
 /// for temporary credentials, because they would expire.
-pub(crate) fn lasting_s3_keys() -> Result<[String; 2], ConfigError> {
-    let none = "there are no keys here: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name \
+pub(crate) fn long_term_s3_keys() -> Result<[String; 2], ConfigError> {
+    let missing_message = "there are no keys here: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name \
                 a profile of ~/.aws/credentials in AWS_PROFILE";
-    let found = find_credentials(&|name| std::env::var(name).ok());
-    let S3Credentials { id, secret, token } = found.map_err(|_| ConfigError::rule(none))?;
+    let credentials = find_credentials(&|name| std::env::var(name).ok());
+    let S3Credentials { id, secret, token } =
+        credentials.map_err(|_| ConfigError::rule(missing_message))?;
     let rule = "its keys have a session token, so the backups would end when that expires. Use \
                 long-term keys, or give each box the URL in -auto-backup and renew its \
                 ~/.aws/credentials";
@@ -156,28 +157,29 @@ fn find_credentials(variable: EnvLookup<'_>) -> Result<S3Credentials, BucketErro
     let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
     let file = set("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
     let file = file.or_else(|| Some(Path::new(&set("HOME")?).join(".aws/credentials")));
-    let looked = "there are no keys: access_key_id and secret_access_key are empty in the \
+    let searched = "there are no keys: access_key_id and secret_access_key are empty in the \
                   configuration, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
     let hint = "instance and container roles are not supported";
-    let none = |why: &str| BucketError::local(format!("{looked}, and {why}; {hint}"));
-    let file = file.ok_or_else(|| none("HOME is not set to locate a credentials file"))?;
+    let not_found = |reason: &str| BucketError::local(format!("{searched}, and {reason}; {hint}"));
+    let file = file.ok_or_else(|| not_found("HOME is not set to locate a credentials file"))?;
     let shown = file.display();
-    let text = text::read(&file).map_err(|why| none(&format!("{shown} cannot be read ({why})")))?;
-    of_profile(&text, &profile)
-        .ok_or_else(|| none(&format!("{shown} has none for profile {profile}")))
+    let text = text::read(&file)
+        .map_err(|error| not_found(&format!("{shown} cannot be read ({error})")))?;
+    profile_credentials(&text, &profile)
+        .ok_or_else(|| not_found(&format!("{shown} has none for profile {profile}")))
 }
 
 /// Parses the keys in the section `[profile]`.
-fn of_profile(text: &str, profile: &str) -> Option<S3Credentials> {
+fn profile_credentials(text: &str, profile: &str) -> Option<S3Credentials> {
     let [id, secret, token] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"]
-        .map(|name| in_section(text, profile, name));
+        .map(|name| ini_value(text, profile, name));
     Some(S3Credentials { id: id?, secret: secret?, token })
 }
 
 /// The last value of the setting `wanted` in a section of an INI file; `None` if it is missing or
 /// empty.
-pub(super) fn in_section(text: &str, section: &str, wanted: &str) -> Option<String> {
-    let (mut is_inside, mut found) = (false, None);
+pub(super) fn ini_value(text: &str, section: &str, wanted: &str) -> Option<String> {
+    let (mut is_inside, mut last_value) = (false, None);
     for line in text.split(['\n', '\r']).map(str::trim) {
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             is_inside = name.trim() == section;
@@ -185,10 +187,10 @@ pub(super) fn in_section(text: &str, section: &str, wanted: &str) -> Option<Stri
             && let Some((name, value)) = line.split_once('=')
             && name.trim() == wanted
         {
-            found = Some(value.trim());
+            last_value = Some(value.trim());
         }
     }
-    found.filter(|value| !value.is_empty()).map(str::to_owned)
+    last_value.filter(|value| !value.is_empty()).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_are_addressed_as_their_services_want_it() {
+    fn bucket_urls_use_path_or_virtual_host_style_as_needed() {
         for (endpoint, name, forced, expected) in [
             ("", "b", false, "https://b.s3.eu-west-1.amazonaws.com/a/b%20c"),
             ("", "b", true, "https://s3.eu-west-1.amazonaws.com/b/a/b%20c"),
@@ -224,11 +226,11 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_comes_before_the_file_and_the_sentence_names_both() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("keys");
+    fn the_environment_precedes_the_file_and_the_error_mentions_both() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("keys");
         let path = file.to_str().unwrap().to_owned();
-        let found = |more: &[(&str, &str)]| {
+        let find = |more: &[(&str, &str)]| {
             let variable = |name: &str| {
                 let known = more.iter().find(|(known, _)| *known == name);
                 let file = (name == "AWS_SHARED_CREDENTIALS_FILE").then(|| path.clone());
@@ -236,7 +238,7 @@ mod tests {
             };
             find_credentials(&variable)
         };
-        let error = found(&[("AWS_ACCESS_KEY_ID", "only")]).unwrap_err().text;
+        let error = find(&[("AWS_ACCESS_KEY_ID", "only")]).unwrap_err().text;
         assert!(error.contains("AWS_SECRET_ACCESS_KEY") && error.contains(&path), "{error}");
         let text = "[default]\naws_access_key_id = one\n# aws_secret_access_key = no\n\
                     aws_secret_access_key=a=b\n[ other ]\naws_access_key_id=two\n\
@@ -247,10 +249,10 @@ mod tests {
             secret: secret.to_owned(),
             token: token.map(str::to_owned),
         };
-        assert_eq!(found(&[]), Ok(keys("one", "a=b", None)));
-        assert_eq!(found(&[("AWS_PROFILE", "other")]), Ok(keys("two", "c", Some("t"))));
-        assert!(found(&[("AWS_PROFILE", "half")]).unwrap_err().text.contains("profile half"));
+        assert_eq!(find(&[]), Ok(keys("one", "a=b", None)));
+        assert_eq!(find(&[("AWS_PROFILE", "other")]), Ok(keys("two", "c", Some("t"))));
+        assert!(find(&[("AWS_PROFILE", "half")]).unwrap_err().text.contains("profile half"));
         let set = [("AWS_ACCESS_KEY_ID", "e"), ("AWS_SECRET_ACCESS_KEY", "f")];
-        assert_eq!(found(&set), Ok(keys("e", "f", None)));
+        assert_eq!(find(&set), Ok(keys("e", "f", None)));
     }
 }

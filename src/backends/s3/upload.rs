@@ -53,7 +53,7 @@ const OBJECT_BYTES_MAX: u64 = 5 << 40;
 const EQUAL_PARTS: u64 = 5_000;
 
 /// Number of later parts between doublings of the size. This fits 6 TiB into `PARTS_MAX` parts.
-const PARTS_A_SIZE: u64 = 500;
+const PARTS_PER_DOUBLING: u64 = 500;
 
 pub(super) const SOURCE_HEADER: &str = "x-amz-copy-source";
 
@@ -90,8 +90,8 @@ impl<'a> S3Upload<'a> {
         let database = self.client.http.link.database_bytes();
         let total = self.bytes.or(database.map(packed_bytes_max));
         let mut read_part = |part: &mut Vec<u8>, number| {
-            let bytes =
-                part_bytes(number, total).map_err(|why| BucketError::of(self.context, why))?;
+            let bytes = part_bytes(number, total)
+                .map_err(|error| BucketError::permanent(self.context, error))?;
             debug_assert!(bytes >= PART_BYTES_MIN, "services refuse smaller parts");
             fill(part, source, bytes)
         };
@@ -102,7 +102,7 @@ impl<'a> S3Upload<'a> {
             self.put_whole(&part)?;
             return Ok(sent);
         }
-        self.in_parts(|id| {
+        self.multipart(|id| {
             let (mut part, mut tags) = (part, Vec::new());
             while !part.is_empty() {
                 let number = tags.len() as u64 + 1;
@@ -118,24 +118,24 @@ impl<'a> S3Upload<'a> {
 
     /// Runs a multipart upload. `send` receives the upload ID, stores the parts and returns their
     /// ETags.
-    pub(super) fn in_parts(
+    pub(super) fn multipart(
         &self,
         send: impl FnOnce(&str) -> Result<Vec<String>, BucketError>,
     ) -> Result<(), BucketError> {
         self.remove_leftovers();
         let id = self.begin()?;
-        let joined = send(&id).and_then(|tags| {
+        let result = send(&id).and_then(|tags| {
             self.check_unchanged()?;
             self.commit(|condition| self.complete(&id, &tags, condition))
         });
-        match &joined {
+        match &result {
             Err(failure) if failure.kind == BucketErrorKind::Unknown => {
                 self.client.mark_completing(&id);
             }
             Err(_) => self.abort(&id),
             Ok(()) => {}
         }
-        joined
+        result
     }
 
     /// A request about the object.
@@ -153,14 +153,14 @@ impl<'a> S3Upload<'a> {
     /// sent twice.
     fn put_whole(&self, body: &[u8]) -> Result<(), BucketError> {
         let Some((name, _)) = self.condition() else { return self.put(body, None) };
-        let lacking = &self.client.http.link.service.lacking_conditions;
-        let is_lacking = os::lock(lacking).contains(name);
-        if is_lacking && self.check_unchanged()? == ObjectState::Same {
+        let unsupported = &self.client.http.link.service.unsupported_conditions;
+        let is_unsupported = os::lock(unsupported).contains(name);
+        if is_unsupported && self.check_unchanged()? == ObjectState::Same {
             return self.put(body, None);
         }
         self.commit(|condition| {
             self.put(body, condition)?;
-            os::lock(lacking).extend(condition.is_none().then(|| name.to_owned()));
+            os::lock(unsupported).extend(condition.is_none().then(|| name.to_owned()));
             Ok(())
         })
     }
@@ -190,17 +190,17 @@ impl<'a> S3Upload<'a> {
     /// Starts a multipart upload and returns its ID.
     fn begin(&self) -> Result<String, BucketError> {
         let call = self.call(Method::Post, &[("uploads", "")], &[]);
-        let answer = self.client.send(&S3Request { headers: &self.headers(None), ..call })?;
-        let root = XmlElement::parse(&answer.whole_text(self.context)?);
+        let response = self.client.send(&S3Request { headers: &self.headers(None), ..call })?;
+        let root = XmlElement::parse(&response.whole_text(self.context)?);
         let id = root.and_then(|root| root.value("UploadId").map(str::to_owned));
-        id.ok_or_else(|| BucketError::of(self.context, "no UploadId in the response"))
+        id.ok_or_else(|| BucketError::permanent(self.context, "no UploadId in the response"))
     }
 
     fn send_part(&self, id: &str, number: u64, body: &[u8]) -> Result<String, BucketError> {
         let number = number.to_string();
         let query = [("partNumber", number.as_str()), ("uploadId", id)];
-        let answer = self.client.send(&self.call(Method::Put, &query, body))?;
-        let tag = answer.header("etag").map(str::to_owned);
+        let response = self.client.send(&self.call(Method::Put, &query, body))?;
+        let tag = response.header("etag").map(str::to_owned);
         tag.ok_or_else(|| {
             BucketError::local(format!("{}: no ETag for part {number}", self.context))
         })
@@ -228,16 +228,16 @@ impl<'a> S3Upload<'a> {
         let call = self.call(Method::Post, &query, body.as_bytes());
         let call =
             S3Request { headers: condition.as_slice(), idle_timeout: COMPLETE_TIMEOUT, ..call };
-        let (began, mut may_go_on) = (Instant::now(), false);
+        let (began, mut may_be_working) = (Instant::now(), false);
         for count in 1.. {
-            let Err(failure) = self.client.ask_once(&call) else { return Ok(()) };
+            let Err(failure) = self.client.request_xml_once(&call) else { return Ok(()) };
             if self.client.http.stop.is_set() {
                 return Err(BucketError { kind: BucketErrorKind::Unknown, ..failure });
             }
             // An error without a code comes from a proxy, so the service may still be working.
-            may_go_on |= failure.is_transient() && failure.code.is_empty();
+            may_be_working |= failure.is_transient() && failure.code.is_empty();
             // An earlier attempt may have succeeded although its response was lost.
-            if (may_go_on || count > 1) && self.object_state() == ObjectState::Ours {
+            if (may_be_working || count > 1) && self.object_state() == ObjectState::Ours {
                 return Ok(());
             }
             // After a conflict, this upload can never be completed. The caller must start a new
@@ -247,14 +247,14 @@ impl<'a> S3Upload<'a> {
             }
             // Allow at least two attempts, because `object_state` may have spent the whole timeout
             // waiting for the end of an outage.
-            let is_over = if may_go_on {
+            let is_over = if may_be_working {
                 count > 1 && began.elapsed() >= COMPLETE_TIMEOUT
             } else {
                 count >= ATTEMPTS_MAX
             };
-            let kind = if may_go_on { BucketErrorKind::Unknown } else { failure.kind };
+            let kind = if may_be_working { BucketErrorKind::Unknown } else { failure.kind };
             if is_over {
-                return Err(BucketError { kind, ..failure }.after(count, began.elapsed()));
+                return Err(BucketError { kind, ..failure }.with_attempts(count, began.elapsed()));
             }
             log::debug!("{}; trying again", failure.text);
             self.client
@@ -266,11 +266,12 @@ impl<'a> S3Upload<'a> {
     }
 
     /// Whether the object's length and metadata match this upload. Fails if the HEAD request does.
-    pub(super) fn is_there(&self, bytes: u64) -> Result<bool, BucketError> {
-        let answer = self.client.head(self.key)?;
-        let mut notes = self.headers.iter().filter(|(name, _)| name.starts_with("x-amz-meta-"));
-        let is_this = notes.all(|(name, value)| answer.header(name).is_none_or(|is| is == *value));
-        Ok(is_this && answer.length().is_none_or(|length| length == bytes))
+    pub(super) fn matches_stored_object(&self, bytes: u64) -> Result<bool, BucketError> {
+        let response = self.client.head(self.key)?;
+        let mut metadata = self.headers.iter().filter(|(name, _)| name.starts_with("x-amz-meta-"));
+        let is_match = metadata
+            .all(|(name, value)| response.header(name).is_none_or(|stored| stored == *value));
+        Ok(is_match && response.length().is_none_or(|length| length == bytes))
     }
 
     /// Aborts a multipart upload. If that fails, the next upload tries again.
@@ -289,13 +290,13 @@ impl<'a> S3Upload<'a> {
         let query = [("prefix", self.key), ("uploads", "")];
         let call = S3Request::new("cannot list uploads", Method::Get, None);
         let listed = self.client.send_once(&S3Request { query: &query, ..call });
-        let listed = listed.and_then(|answer| answer.whole_text("cannot list uploads"));
+        let listed = listed.and_then(|response| response.whole_text("cannot list uploads"));
         let root = match listed {
             Ok(text) => XmlElement::parse(&text),
             Err(failure) => return log::debug!("{}", failure.text),
         };
         for upload in root.iter().flat_map(|root| root.all("Upload")) {
-            if upload.exact("Key") == Some(self.key)
+            if upload.raw_value("Key") == Some(self.key)
                 && let Some(id) = upload.value("UploadId")
                 && !self.client.may_be_completing(id)
             {
@@ -358,10 +359,10 @@ impl<'a> S3Upload<'a> {
 
     pub(super) fn object_state(&self) -> ObjectState {
         let now = match self.client.head(self.key) {
-            Ok(answer) if answer.header(TOKEN_HEADER) == Some(&self.token) => {
+            Ok(response) if response.header(TOKEN_HEADER) == Some(&self.token) => {
                 return ObjectState::Ours;
             }
-            Ok(answer) => Seen::Marked(answer.header("etag").unwrap_or_default().to_owned()),
+            Ok(response) => Seen::Marked(response.header("etag").unwrap_or_default().to_owned()),
             Err(failure) if failure.kind == BucketErrorKind::Missing => Seen::Absent,
             Err(_) => return ObjectState::Unknown,
         };
@@ -387,7 +388,7 @@ pub(super) fn part_bytes(number: u64, total: Option<u64>) -> Result<u64, ObjectT
         None if number > PARTS_MAX => Err(ObjectTooLarge),
         None if number <= EQUAL_PARTS => Ok(STREAM_PART_BYTES),
         None => {
-            let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_A_SIZE);
+            let doubled = (number - EQUAL_PARTS).div_ceil(PARTS_PER_DOUBLING);
             Ok((STREAM_PART_BYTES << doubled).min(PART_BYTES_MAX))
         }
     }
@@ -421,17 +422,18 @@ impl S3Client {
         let original = self.head(from)?;
         let Some(bytes) = original.length().filter(|&bytes| bytes > bytes_max) else {
             let call = S3Request { headers: &[(SOURCE_HEADER, source)], ..call };
-            return self.ask(&call).map(drop);
+            return self.request_xml(&call).map(drop);
         };
-        let upload = S3Upload { headers: &notes(&original), ..S3Upload::new(self, to, context) };
+        let upload =
+            S3Upload { headers: &metadata_headers(&original), ..S3Upload::new(self, to, context) };
         let step = bytes_max.max(bytes.div_ceil(PARTS_MAX));
-        upload.in_parts(|id| {
+        upload.multipart(|id| {
             let tags = (0..bytes.div_ceil(step)).map(|at| {
                 let range = format!("bytes={}-{}", at * step, bytes.min((at + 1) * step) - 1);
                 let number = (at + 1).to_string();
                 let query = &[("partNumber", number.as_str()), ("uploadId", id)];
                 let headers = &[(SOURCE_HEADER, &**source), ("x-amz-copy-source-range", &range)];
-                let done = self.ask(&S3Request { query, headers, ..call.clone() })?;
+                let done = self.request_xml(&S3Request { query, headers, ..call.clone() })?;
                 let tag = done.value("ETag").map(str::to_owned);
                 tag.ok_or_else(|| {
                     BucketError::local(format!("{context}: no ETag for part {number}"))
@@ -450,10 +452,10 @@ impl S3Client {
 }
 
 /// The content type and metadata headers of an object, which a multipart copy does not inherit.
-fn notes(object: &BucketResponse) -> Vec<(&str, &str)> {
+fn metadata_headers(object: &BucketResponse) -> Vec<(&str, &str)> {
     let names = object.headers.keys().map(ureq::http::HeaderName::as_str);
-    let is_note = |name: &&str| *name == "content-type" || name.starts_with("x-amz-meta-");
-    let names = names.filter(is_note).filter(|name| *name != TOKEN_HEADER);
+    let is_metadata = |name: &&str| *name == "content-type" || name.starts_with("x-amz-meta-");
+    let names = names.filter(is_metadata).filter(|name| *name != TOKEN_HEADER);
     names.filter_map(|name| Some((name, object.header(name)?))).collect()
 }
 
@@ -471,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn every_copy_up_to_the_largest_object_fits_into_the_parts() {
+    fn every_backup_up_to_the_largest_object_fits_the_part_limit() {
         let whole = |total: Option<u64>| {
             let sizes = (1..=PARTS_MAX).map(|number| part_bytes(number, total).unwrap());
             let (mut sum, mut needed) = (0, 0);

@@ -26,11 +26,11 @@ impl XmlElement {
             let parent = open.last_mut()?;
             match event {
                 Event::Start(start) if depth <= DEPTH_MAX => {
-                    open.push(Self::named(start.local_name().as_ref()));
+                    open.push(Self::with_name(start.local_name().as_ref()));
                 }
                 Event::Start(_) => return None,
                 Event::Empty(start) => {
-                    parent.children.push(Self::named(start.local_name().as_ref()));
+                    parent.children.push(Self::with_name(start.local_name().as_ref()));
                 }
                 Event::End(_) => {
                     let done = open.pop()?;
@@ -53,7 +53,7 @@ impl XmlElement {
         root.children.into_iter().next()
     }
 
-    fn named(name: &str) -> Self {
+    fn with_name(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
@@ -63,12 +63,12 @@ impl XmlElement {
 
     /// The text of the first child of this name, without the spaces around it.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
-        self.exact(name).map(str::trim)
+        self.raw_value(name).map(str::trim)
     }
 
     /// Like [`Self::value`], but without trimming. Use it for keys, which may begin or end with a
     /// space.
-    pub(super) fn exact(&self, name: &str) -> Option<&str> {
+    pub(super) fn raw_value(&self, name: &str) -> Option<&str> {
         let child = self.children.iter().find(|child| child.name == name);
         child.map(|child| child.text.as_str())
     }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_are_read_and_what_is_none_is_not() {
+    fn valid_xml_is_parsed_and_invalid_xml_is_rejected() {
         let text = "<?xml version=\"1.0\"?>\n<Error xmlns=\"x\"><Code>A</Code>\
                     <Message>a &lt;b&#62; &amp;c</Message><Empty/></Error>";
         let error = XmlElement::parse(text).unwrap();

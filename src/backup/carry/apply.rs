@@ -9,7 +9,7 @@ use crate::settings::{ClusterState, ClusterValue, Setting};
 impl StoredSettings {
     /// Whether the settings come from this node's own cluster, including under a name that it had
     /// before a takeover (a manual failover).
-    pub(crate) fn are_of(&self, node: &Handle) -> bool {
+    pub(crate) fn belong_to(&self, node: &Handle) -> bool {
         self.cluster == node.cluster_name()
             || node.monitor().replaced_timelines().contains(&self.cluster)
     }
@@ -23,9 +23,10 @@ impl StoredSettings {
         users: &Users,
     ) -> Result<Vec<String>, UserError> {
         let mut lines = users.restore(&self.users, &self.file_users, state)?;
-        for (name, given) in &self.values {
-            let setting = Setting::named(name).ok().filter(|it| *it != Setting::CDC);
-            let parsed = setting.and_then(|it| Some((it.name, it.parse(given).ok()?)));
+        for (name, text) in &self.values {
+            let setting = Setting::named(name).ok().filter(|setting| *setting != Setting::CDC);
+            let parsed =
+                setting.and_then(|setting| Some((setting.name, setting.parse(text).ok()?)));
             let Some((name, value)) = parsed else {
                 lines.push(format!("setting {name:?}: left out, because this node cannot take it"));
                 continue;

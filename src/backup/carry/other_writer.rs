@@ -20,7 +20,7 @@ impl ClusterTarget {
             return Ok(None);
         };
         let (place, time) = (self.place(), local_time(written));
-        if database_made_at(node).is_some_and(|made| written > made) {
+        if database_created_at(node).is_some_and(|created| written > created) {
             return Err(TargetError::InUse { place, time });
         }
         Ok(Some(format!(
@@ -32,7 +32,7 @@ impl ClusterTarget {
 
 /// The creation time of the database file in Unix milliseconds. Every load or restore creates a new
 /// file. Returns `None` if the file system does not record creation times.
-fn database_made_at(node: &Handle) -> Option<i64> {
+fn database_created_at(node: &Handle) -> Option<i64> {
     let file = statx(CWD, node.readers().path(), AtFlags::empty(), StatxFlags::BTIME).ok()?;
     let is_known = StatxFlags::from_bits_retain(file.stx_mask).contains(StatxFlags::BTIME);
     is_known.then(|| file.stx_btime.tv_sec * 1000 + i64::from(file.stx_btime.tv_nsec / 1_000_000))

@@ -104,7 +104,7 @@ impl SettingsThread {
             checked_at: None,
             file_users: None,
         };
-        status.with(|it| it.request_settings = Some(request));
+        status.with(|state| state.request_settings = Some(request));
         let work = move |sleeper: &Sleeper| {
             probed.wait();
             writer.run(&requests, sleeper);
@@ -129,13 +129,16 @@ impl Drop for SettingsThread {
 impl TargetStatus {
     /// Waits until the settings are stored, for as long as `keep_waiting` returns true. Returns an
     /// error message if the target does not have them.
-    pub(in crate::backup) fn await_settings(&self, waits: &dyn Fn() -> bool) -> Option<String> {
+    pub(in crate::backup) fn await_settings(
+        &self,
+        keep_waiting: &dyn Fn() -> bool,
+    ) -> Option<String> {
         let (reply, done) = bounded(1);
-        self.with(|it| it.request_settings.clone())?.send(reply).ok();
+        self.with(|state| state.request_settings.clone())?.send(reply).ok();
         loop {
             match done.recv_timeout(POLL_EVERY) {
-                Ok(()) => return self.with(|it| it.settings_error.clone()),
-                Err(RecvTimeoutError::Timeout) if waits() => {}
+                Ok(()) => return self.with(|state| state.settings_error.clone()),
+                Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
                 Err(_) => return Some("the settings are not stored yet. Try again".to_owned()),
             }
         }
@@ -153,19 +156,19 @@ impl SettingsWriter {
             };
             if !archive::is_ready_leader(&self.node) {
                 (self.stored, pause) = (None, POLL_EVERY);
-                self.status.with(|it| it.settings_error = None);
+                self.status.with(|state| state.settings_error = None);
                 continue;
             }
-            let error = self.store_if_due().err().map(|why| {
-                format!("the target lacks the newest users and settings of the cluster: {why}")
+            let error = self.store_if_due().err().map(|cause| {
+                format!("the target lacks the newest users and settings of the cluster: {cause}")
             });
-            if let Some(why) = error.as_ref()
+            if let Some(message) = error.as_ref()
                 && pause == POLL_EVERY
             {
-                log::warn!("{why}");
+                log::warn!("{message}");
             }
             pause = if error.is_some() { RETRY_AFTER_MAX.min(pause * 2) } else { POLL_EVERY };
-            self.status.with(|it| it.settings_error = error);
+            self.status.with(|state| state.settings_error = error);
             if let Some(reply) = reply {
                 reply.send(()).ok();
             }
@@ -182,7 +185,7 @@ impl SettingsWriter {
             users_file: self.users.file_version(),
             newest_backup: (newest.sequence, newest.taken_at),
         };
-        let checked_at = self.status.archive(|log| log.check().map(|it| it.unix_ms));
+        let checked_at = self.status.archive(|log| log.check().map(|check| check.unix_ms));
         let is_check_due = std::mem::replace(&mut self.checked_at, checked_at) != checked_at;
         let is_lost = || StoredSettings::checksum(&self.store, &stamp.cluster) != self.checksum;
         if self.stored.as_ref() != Some(&stamp) || is_check_due && is_lost() {
@@ -201,9 +204,10 @@ impl SettingsWriter {
         self.file_users.take_if(|(version, _)| *version != stamp.users_file);
         let hash = || (stamp.users_file, self.users.stored_file_users());
         let file_users = self.file_users.get_or_insert_with(hash).1.clone();
-        let (state, own) = (self.node.cluster_state().get(), self.node.setting_values());
-        let values = SettingValues::new(&own.flags, own.is_founder, &state);
-        let changed = Setting::ALL.iter().filter(|it| values.get(**it) != it.default_value());
+        let (state, local) = (self.node.cluster_state().get(), self.node.setting_values());
+        let values = SettingValues::new(&local.flags, local.is_founder, &state);
+        let changed =
+            Setting::ALL.iter().filter(|setting| values.get(**setting) != setting.default_value());
         let users = state.all::<ClusterUser>().into_iter();
         StoredSettings {
             version: SETTINGS_FORMAT,
@@ -213,8 +217,10 @@ impl SettingsWriter {
             foreign_keys: stamp.foreign_keys,
             users: users.map(|(name, user)| (name, json!(user))).collect(),
             file_users,
-            values: changed.map(|it| (it.name.to_owned(), values.get(*it))).collect(),
-            targets: ClusterTarget::all_in(&state).iter().map(|it| json!(it)).collect(),
+            values: changed
+                .map(|setting| (setting.name.to_owned(), values.get(*setting)))
+                .collect(),
+            targets: ClusterTarget::all_in(&state).iter().map(|target| json!(target)).collect(),
         }
     }
 }

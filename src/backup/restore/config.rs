@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
 
 /// The fields of `-auto-backup` that only control how backups are made. A restore ignores them.
-const OF_BACKUPS: [&str; 14] = [
+const BACKUP_ONLY_FIELDS: [&str; 14] = [
     "interval",
     "schedule",
     "log",
@@ -71,7 +71,8 @@ pub(in crate::backup) fn parse(
     lookup: EnvLookup<'_>,
     stop: &Stop,
 ) -> Result<AutoRestoreConfig, ConfigError> {
-    let targets = TargetSpec::parse_each(text, lookup, |spec| RestoreTargetConfig::of(spec, stop))?;
+    let targets =
+        TargetSpec::parse_each(text, lookup, |spec| RestoreTargetConfig::from_spec(spec, stop))?;
     let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
     // Wait indefinitely for a single unreachable target. In all other cases, the configuration
     // specifies what to do instead.
@@ -85,11 +86,13 @@ pub(in crate::backup) fn parse(
     let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
     moments.dedup();
     let locations: Vec<_> = targets.iter().map(|target| target.location.clone()).collect();
-    let takes_settings = targets.iter().all(|target| target.takes_settings);
-    let settings_at = if takes_settings { locations.clone() } else { Vec::new() };
-    let has_log = targets.iter().any(|it| it.is_of_backups && !it.location.lacks_log);
-    let is_as_for_backups =
-        moments.is_empty() && timeline.is_none() && targets.iter().all(|it| it.is_of_backups);
+    let restores_settings = targets.iter().all(|target| target.restores_settings);
+    let settings_at = if restores_settings { locations.clone() } else { Vec::new() };
+    let has_log =
+        targets.iter().any(|target| target.is_backup_config && !target.location.has_no_log);
+    let is_as_for_backups = moments.is_empty()
+        && timeline.is_none()
+        && targets.iter().all(|target| target.is_backup_config);
     let backup_targets = if is_as_for_backups { locations.clone() } else { Vec::new() };
     let goal = match &moments[..] {
         [] if has_log => RestoreGoal::Moment(locations, Ok(Moment::Latest)),
@@ -111,9 +114,9 @@ pub(in crate::backup) fn parse(
 /// One target in the file.
 struct RestoreTargetConfig {
     location: TargetLocation,
-    is_of_backups: bool,
+    is_backup_config: bool,
     timeout: Option<Duration>,
-    takes_settings: bool,
+    restores_settings: bool,
     continues_on_failure: bool,
     moment: Option<ConfiguredMoment>,
     timeline: Option<String>,
@@ -126,12 +129,12 @@ enum ConfiguredMoment {
 }
 
 impl RestoreTargetConfig {
-    fn of(spec: TargetSpec, stop: &Stop) -> Result<Self, ConfigError> {
-        let TargetSpec { location, is_of_backups, mut fields, .. } = spec;
+    fn from_spec(spec: TargetSpec, stop: &Stop) -> Result<Self, ConfigError> {
+        let TargetSpec { location, is_backup_config: is_of_backups, mut fields, .. } = spec;
         let has_encrypt = fields.take("encrypt").is_some();
         fields.take("identity_file");
         if is_of_backups {
-            for name in OF_BACKUPS {
+            for name in BACKUP_ONLY_FIELDS {
                 fields.take(name);
             }
         }
@@ -142,7 +145,7 @@ impl RestoreTargetConfig {
         forbid(at.is_some() && before.is_some(), "at and before exclude each other")?;
         let moment = at.map(ConfiguredMoment::At).or(before.map(ConfiguredMoment::Before));
         let timeline = fields.text("timeline")?;
-        let takes_settings = fields.flag("settings")?.unwrap_or(true);
+        let restores_settings = fields.flag("settings")?.unwrap_or(true);
         forbid(
             has_encrypt && !is_of_backups,
             "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
@@ -155,9 +158,9 @@ impl RestoreTargetConfig {
         }
         Ok(Self {
             location,
-            is_of_backups,
+            is_backup_config: is_of_backups,
             timeout,
-            takes_settings,
+            restores_settings,
             continues_on_failure,
             moment,
             timeline,
@@ -186,7 +189,8 @@ impl Restore {
         let has_sign = |word: &String| SIGNS_OF_STORING.iter().any(|sign| word.contains(sign));
         let stores = |ConfiguredCommand { words, has_fetch }: &ConfiguredCommand| {
             !has_fetch
-                && (storing.iter().any(|it| it.words == *words) || words.iter().any(has_sign))
+                && (storing.iter().any(|command| command.words == *words)
+                    || words.iter().any(has_sign))
         };
         if !commands_in(file).iter().any(stores) {
             return Ok(());
@@ -222,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_restored_from_is_refused() {
+    fn invalid_restore_sources_are_refused() {
         let refused = |text: &str| {
             let lookup = |name: &str| (name == "TYPE").then(|| "exec".to_owned());
             parse(text, &lookup, &Stop::default()).err().map(|error| error.to_string())

@@ -22,7 +22,7 @@ use crate::util::target_url::NAME_DEFAULT;
     "{0} is missing or not mounted, so it is not known whether there are backups. Mount its disk. \
      For the very first start, create the folder on it"
 )]
-pub(crate) struct AbsentFolder(String);
+pub(crate) struct MissingDirectory(String);
 
 /// Whether `targets` is not empty, none of them holds a backup, and the `-auto-backup`
 /// configuration at `backup` lists them all.
@@ -30,25 +30,27 @@ pub(super) fn is_first_start(
     targets: &[TargetLocation],
     backup: &Path,
     stop: &Stop,
-) -> Result<bool, AbsentFolder> {
+) -> Result<bool, MissingDirectory> {
     if targets.is_empty() {
         return Ok(false);
     }
-    let place = |target: &TargetLocation| TargetDestination::on_this_box(&target.address);
+    let destination = |target: &TargetLocation| TargetDestination::resolved(&target.address);
     let written = TargetSpec::read(backup).unwrap_or_default();
-    let mut verdict = Ok(true);
+    let mut result = Ok(true);
     for target in targets {
-        match place(target) {
-            own if written.iter().all(|it| place(&it.location) != own) => return Ok(false),
-            TargetDestination::Folder { folder, .. } if is_absent(&folder) => {
-                verdict = Err(AbsentFolder(folder.display().to_string()));
+        match destination(target) {
+            wanted if written.iter().all(|spec| destination(&spec.location) != wanted) => {
+                return Ok(false);
+            }
+            TargetDestination::Directory { dir, .. } if is_absent(&dir) => {
+                result = Err(MissingDirectory(dir.display().to_string()));
             }
             _ if is_empty(target, stop) == Ok(true) => {}
             // The restore itself reports a target that does not respond.
             _ => return Ok(false),
         }
     }
-    verdict
+    result
 }
 
 fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> {
@@ -60,11 +62,13 @@ fn is_empty(target: &TargetLocation, stop: &Stop) -> Result<bool, BackendError> 
         file.contains(name)
             || name == NAME_DEFAULT && (file.ends_with(CATALOGUE) || file.ends_with(".gz"))
     };
-    Ok(backend.list("")?.is_some_and(|all| !all.iter().any(|file| is_backup(&file.name)))
-        && backend.list(&format!("{name}{LOG}/"))?.is_some_and(|all| all.is_empty())
-        && backend.list_first(&versions::folder(&*backend), "", 1)?.is_some_and(|it| it.is_empty()))
+    Ok(backend.list("")?.is_some_and(|files| !files.iter().any(|file| is_backup(&file.name)))
+        && backend.list(&format!("{name}{LOG}/"))?.is_some_and(|files| files.is_empty())
+        && backend
+            .list_first(&versions::directory(&*backend), "", 1)?
+            .is_some_and(|files| files.is_empty()))
 }
 
-fn is_absent(folder: &Path) -> bool {
-    !fs::is_folder(folder) || os::is_unmounted(folder)
+fn is_absent(dir: &Path) -> bool {
+    !fs::is_dir(dir) || os::is_unmounted(dir)
 }

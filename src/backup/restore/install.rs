@@ -78,8 +78,8 @@ impl Restore {
         users: Arc<Users>,
         stop: Stop,
     ) -> io::Result<Installing> {
-        let seen = stop.clone();
-        let work = move |sleeper: &Sleeper| run(&self, &node, &users, &seen, sleeper);
+        let thread_stop = stop.clone();
+        let work = move |sleeper: &Sleeper| run(&self, &node, &users, &thread_stop, sleeper);
         Ok(Installing { stop, worker: Worker::spawn("restore", Duration::MAX, work)? })
     }
 }
@@ -99,18 +99,18 @@ fn run(
                 finish(restore, node, outcome);
                 break;
             }
-            InstallAttempt::NoBackup(why) => {
+            InstallAttempt::NoBackup(reason) => {
                 // Stop, because another node may have the backup, and a supervisor may restart this
                 // one.
                 log::error!("auto-restore: the cluster has no data, so this node stops");
                 crate::os::ask_to_stop();
-                return Some(why);
+                return Some(reason);
             }
-            InstallAttempt::Failed(why) => {
+            InstallAttempt::Failed(reason) => {
                 stats::add(Stat::AutoRestoresFailed, 1);
-                if why != last_logged {
-                    log::error!("auto-restore: {why}; it is tried again until it works");
-                    last_logged = why;
+                if reason != last_logged {
+                    log::error!("auto-restore: {reason}; it is tried again until it works");
+                    last_logged = reason;
                 }
                 sleeper.sleep(RETRY_AFTER);
             }
@@ -139,52 +139,52 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
         Ok(false) => return InstallAttempt::Done(Restored::NotEmpty),
         Ok(true) if !is_leader => return InstallAttempt::TooEarly,
         Ok(true) => {}
-        Err(why) => return InstallAttempt::Failed(why),
+        Err(reason) => return InstallAttempt::Failed(reason),
     }
-    if let Some(why) = &restore.failure {
-        return InstallAttempt::NoBackup(why.clone());
+    if let Some(reason) = &restore.failure {
+        return InstallAttempt::NoBackup(reason.clone());
     }
-    if let Err(why) = restore.apply_settings(node, users) {
-        return match why {
-            Refused(why) | NoRoom(why) | NotReady(why) => InstallAttempt::Failed(why),
+    if let Err(reason) = restore.apply_settings(node, users) {
+        return match reason {
+            Refused(reason) | NoRoom(reason) | NotReady(reason) => InstallAttempt::Failed(reason),
             NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
         };
     }
     let path = restore.backup_path();
-    let mut copy = match File::open(&path) {
-        Ok(copy) => copy,
+    let mut file = match File::open(&path) {
+        Ok(file) => file,
         Err(error) => {
             return InstallAttempt::Failed(format!("cannot read {}: {error}", path.display()));
         }
     };
-    match node.restore_from(&mut copy, WAIT_MAX, &restore.origin()) {
+    match node.restore_from(&mut file, WAIT_MAX, &restore.origin()) {
         Ok(outcome) => InstallAttempt::Done(outcome),
         Err(LoadError::Propose(error)) => match error {
             // Leave it to the current leader. If our entry is applied after all, the next attempt
             // finds data.
             NotLeader | OutcomeUnknown(_) | Stopped => InstallAttempt::TooEarly,
-            Refused(why) if error.code() == Some(ErrorCode::MemoryLimit) => {
-                InstallAttempt::NoBackup(why)
+            Refused(reason) if error.code() == Some(ErrorCode::MemoryLimit) => {
+                InstallAttempt::NoBackup(reason)
             }
-            Refused(why) | NoRoom(why) | NotReady(why) => InstallAttempt::Failed(why),
+            Refused(reason) | NoRoom(reason) | NotReady(reason) => InstallAttempt::Failed(reason),
         },
         Err(
-            LoadError::Failed(why)
-            | LoadError::Upload(why)
-            | LoadError::BadFile(why)
-            | LoadError::NoSpace(why),
-        ) => InstallAttempt::Failed(why),
+            LoadError::Failed(reason)
+            | LoadError::Upload(reason)
+            | LoadError::BadFile(reason)
+            | LoadError::NoSpace(reason),
+        ) => InstallAttempt::Failed(reason),
     }
 }
 
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     // Do not mark a database from `quorlited adopt` as a replaceable backup, because it may be the
     // only copy.
-    if !fs::is_present(&restore.folder.join(ADOPTED)) {
-        node.monitor().note_restored();
+    if !fs::is_present(&restore.dir.join(ADOPTED)) {
+        node.monitor().record_restored();
     }
     // Not fatal: the next start finds that the backup is not needed.
-    if let Err(error) = remove(&restore.folder) {
+    if let Err(error) = remove(&restore.dir) {
         log::warn!("auto-restore: cannot remove the fetched backup: {error}");
     }
     match outcome {

@@ -32,7 +32,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use self::config::RestoreGoal;
-use self::first_start::{AbsentFolder, is_first_start};
+use self::first_start::{MissingDirectory, is_first_start};
 use self::settings::SettingsSource;
 use crate::backup::config::{ConfigFileError, read_file};
 use crate::backup::shared::access;
@@ -50,7 +50,7 @@ use crate::util::stop::Stop;
 pub use install::Installing;
 
 /// The directory that exists while a restore is in progress.
-const FOLDER: &str = "restore";
+const RESTORE_DIR: &str = "restore";
 
 /// The name of that directory while it is being removed.
 const DONE: &str = "restore.done";
@@ -81,7 +81,7 @@ const ADOPTED: &str = "adopted";
 const POSTPONED: &str = "postponed";
 
 /// The temporary directory in which a state is rebuilt from an archive.
-const SCRATCH: &str = "scratch";
+const TEMP_DIR: &str = "scratch";
 
 /// Directory entries whose presence shows that a data directory has been used.
 const USED: [&str; 3] = ["identity", "raft", "db"];
@@ -89,7 +89,7 @@ const USED: [&str; 3] = ["identity", "raft", "db"];
 /// A restore whose backup is not yet loaded.
 #[derive(Debug)]
 pub struct Restore {
-    folder: PathBuf,
+    dir: PathBuf,
     /// The reason why there is no backup, if the node has started without one.
     failure: Option<String>,
 }
@@ -111,8 +111,8 @@ impl Restore {
             read_file("auto-restore", file, |text, lookup| config::parse(text, lookup, stop))
         };
         let plan = file.map(read).transpose()?;
-        let restore = Self { folder: directory.join(FOLDER), failure: None };
-        if plan.is_none() && !fs::is_present(&restore.folder) {
+        let restore = Self { dir: directory.join(RESTORE_DIR), failure: None };
+        if plan.is_none() && !fs::is_present(&restore.dir) {
             return Ok(None);
         }
         let _lock = DirectoryLock::take(directory).map_err(io::Error::other)?;
@@ -122,7 +122,7 @@ impl Restore {
         }
         let Some(plan) = plan else {
             log::warn!("-auto-restore is not given any more: the backup is thrown away");
-            remove(&restore.folder)?;
+            remove(&restore.dir)?;
             return Ok(None);
         };
         if fs::is_present(&restore.backup_path()) {
@@ -130,8 +130,8 @@ impl Restore {
             return Ok(Some(restore));
         }
         let is_used = USED.iter().any(|name| fs::is_present(&directory.join(name)));
-        if is_used && !fs::is_present(&restore.folder.join(POSTPONED)) {
-            remove(&restore.folder)?;
+        if is_used && !fs::is_present(&restore.dir.join(POSTPONED)) {
+            remove(&restore.dir)?;
             log::info!("auto-restore is skipped: this node has data");
             stats::add(Stat::AutoRestoresSkipped, 1);
             return Ok(None);
@@ -139,9 +139,10 @@ impl Restore {
         for target in &plan.backup_targets {
             access::warn_of_other_owner(&target.address);
         }
-        match backup.map_or(Ok(false), |it| is_first_start(&plan.backup_targets, it, stop)) {
+        match backup.map_or(Ok(false), |config| is_first_start(&plan.backup_targets, config, stop))
+        {
             Ok(true) => {
-                remove(&restore.folder)?;
+                remove(&restore.dir)?;
                 log::warn!(
                     "auto-restore is skipped: the targets of -auto-backup have no backup yet"
                 );
@@ -153,25 +154,25 @@ impl Restore {
             Err(absent) if !plan.continues_on_failure && !is_used => return Err(absent.into()),
             Ok(false) | Err(_) => {}
         }
-        durable::create_folder(&restore.folder)?;
+        durable::create_folder(&restore.dir)?;
         restore.fetch(plan, joins || is_used, stop)
     }
 
     /// Moves an already checked `database` into place as the backup that the next start loads. The
     /// caller must hold the lock on the data directory.
     pub(crate) fn adopt(directory: &Path, database: &Path, origin: &str) -> io::Result<()> {
-        let folder = directory.join(FOLDER);
-        remove(&folder)?;
-        durable::create_folder(&folder)?;
+        let dir = directory.join(RESTORE_DIR);
+        remove(&dir)?;
+        durable::create_folder(&dir)?;
         copies::make_private(database)?;
         durable::sync_file(database)?;
-        durable::rename(database, &folder.join(BACKUP_FILE))?;
-        durable::replace(&folder.join(ADOPTED), origin.as_bytes())
+        durable::rename(database, &dir.join(BACKUP_FILE))?;
+        durable::replace(&dir.join(ADOPTED), origin.as_bytes())
     }
 
     /// The `origin` of an [adopted](Self::adopt) backup that is waiting to be loaded.
     pub(crate) fn adopted(directory: &Path) -> io::Result<Option<String>> {
-        let path = directory.join(FOLDER).join(ADOPTED);
+        let path = directory.join(RESTORE_DIR).join(ADOPTED);
         durable::optional(&path, fs::read_to_string(&path))
     }
 
@@ -184,33 +185,38 @@ impl Restore {
         let is_moment = matches!(plan.goal, RestoreGoal::Moment(..));
         let fetched = self.fetch_goal(plan.goal, plan.timeline, plan.settings_at, stop);
         let fetched =
-            fetched.map_err(|error| error.in_folder(self.folder.parent().unwrap_or(&self.folder)));
-        let why = if let Err(AutoRestoreError::Fetch(why)) = &fetched { Some(why) } else { None };
+            fetched.map_err(|error| error.with_directory(self.dir.parent().unwrap_or(&self.dir)));
+        let fetch_error = if let Err(AutoRestoreError::Fetch(fetch_error)) = &fetched {
+            Some(fetch_error)
+        } else {
+            None
+        };
         let lacks_settings = matches!(fetched, Err(AutoRestoreError::Settings(_)));
-        let needs_user = lacks_settings || why.is_some_and(FetchError::needs_user);
+        let needs_user = lacks_settings || fetch_error.is_some_and(FetchError::needs_user);
         // Diverged timelines must not keep a member with a new disk from joining its cluster.
-        let is_ambiguous = matches!(why, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
+        let is_ambiguous =
+            matches!(fetch_error, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
         let may_wait =
             joins && (is_moment && !plan.continues_on_failure || is_ambiguous || lacks_settings);
         stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
-        let why = match fetched {
+        let error = match fetched {
             Ok(()) => return Ok(Some(self)),
-            Err(AutoRestoreError::Fetch(why)) if is_moment && !plan.backup_targets.is_empty() => {
-                AutoRestoreError::EndOfLog(why)
+            Err(AutoRestoreError::Fetch(error)) if is_moment && !plan.backup_targets.is_empty() => {
+                AutoRestoreError::EndOfLog(error)
             }
-            Err(why) => why,
+            Err(error) => error,
         };
         if may_wait {
-            log::warn!("auto-restore: {why}; the node goes on in case its cluster has data");
-            durable::remove_folder(&self.folder.join(SCRATCH))?;
-            durable::create_folder(&self.folder.join(POSTPONED))?;
-            return Ok(Some(Self { failure: Some(why.to_string()), ..self }));
+            log::warn!("auto-restore: {error}; the node goes on in case its cluster has data");
+            durable::remove_dir_tree(&self.dir.join(TEMP_DIR))?;
+            durable::create_folder(&self.dir.join(POSTPONED))?;
+            return Ok(Some(Self { failure: Some(error.to_string()), ..self }));
         }
-        remove(&self.folder)?;
+        remove(&self.dir)?;
         if !plan.continues_on_failure || needs_user || stop.is_set() {
-            return Err(why);
+            return Err(error);
         }
-        log::error!("auto-restore: {why}; the node starts empty (continue_on_failure)");
+        log::error!("auto-restore: {error}; the node starts empty (continue_on_failure)");
         Ok(None)
     }
 
@@ -221,9 +227,9 @@ impl Restore {
         settings_at: Vec<TargetLocation>,
         stop: &Stop,
     ) -> Result<(), AutoRestoreError> {
-        let way =
+        let option =
             if matches!(goal, RestoreGoal::Moment(..)) { "--at latest" } else { "--newest-copy" };
-        let command = format!("{ADVICE} with {way}:");
+        let command = format!("{ADVICE} with {option}:");
         let mut settings = SettingsSource {
             locations: settings_at,
             is_named: timeline.is_some(),
@@ -232,12 +238,16 @@ impl Restore {
         };
         let choice = timeline.as_deref().map(Ancestor::choice);
         let mut options = TimelineOptions { timeline, command, ..TimelineOptions::default() };
-        let cache = restore::Downloads::new(&self.folder);
+        let cache = restore::Downloads::new(&self.dir);
         TargetLocation::cache_all(&mut settings.locations, &cache);
         let (file, mut origin) = match goal {
             RestoreGoal::NewestBackup(mut listings) => {
-                TargetLocation::cache_all(listings.iter_mut().map(|it| &mut it.location), &cache);
-                let locations: Vec<_> = listings.iter().map(|it| it.location.clone()).collect();
+                TargetLocation::cache_all(
+                    listings.iter_mut().map(|listing| &mut listing.location),
+                    &cache,
+                );
+                let locations: Vec<_> =
+                    listings.iter().map(|listing| listing.location.clone()).collect();
                 let options = options.for_start(&locations, stop)?;
                 self.fetch_backup(BackupCandidates::new(listings, options, stop))?
             }
@@ -257,17 +267,18 @@ impl Restore {
         };
         origin.add_notes(choice);
         self.keep(&file, &origin, &settings)?;
-        Ok(durable::remove_folder(&self.folder.join(SCRATCH))?)
+        Ok(durable::remove_dir_tree(&self.dir.join(TEMP_DIR))?)
     }
 
     /// Downloads the newest backup, and returns its path and lineage.
     fn fetch_backup(
         &self,
-        copies: BackupCandidates,
+        candidates: BackupCandidates,
     ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
-        log::info!("auto-restore: fetching {}", copies.describe());
-        let staged = self.folder.join(FETCHED);
-        let restore::FetchedBackup { bytes, place, ancestry, .. } = copies.fetch(&staged)?;
+        log::info!("auto-restore: fetching {}", candidates.describe());
+        let staged = self.dir.join(FETCHED);
+        let restore::FetchedBackup { bytes, location: place, ancestry, .. } =
+            candidates.fetch(&staged)?;
         log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
         Ok((staged, ancestry))
     }
@@ -281,13 +292,13 @@ impl Restore {
         settings: &SettingsSource,
     ) -> Result<(), AutoRestoreError> {
         self.fetch_settings(settings, origin)?;
-        durable::replace(&self.folder.join(ORIGIN), origin.to_string().as_bytes())?;
+        durable::replace(&self.dir.join(ORIGIN), origin.to_string().as_bytes())?;
         Ok(durable::rename(file, &self.backup_path())?)
     }
 
     /// The backup's lineage. It is empty for an adopted backup.
     fn origin(&self) -> Lineage {
-        Lineage::parse(&fs::read_to_string(self.folder.join(ORIGIN)).unwrap_or_default())
+        Lineage::parse(&fs::read_to_string(self.dir.join(ORIGIN)).unwrap_or_default())
     }
 
     fn rebuild(
@@ -301,37 +312,37 @@ impl Restore {
             location.identities().map_err(FetchError::from)?;
         }
         let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
-        let is_named = options.gives_up_others();
+        let is_named = options.abandons_others();
         let archive = ArchiveSet::open(locations, options, stop, warn)?.pick(moment, warn)?;
         let (point, _) = archive.locate_confirmed(moment, |_, _| false)?;
         let origin = restore::ancestry(locations, archive.timeline(), point.entry, is_named, stop);
         archive.others().into_iter().for_each(&mut *warn);
         let place = archive.at_target();
         log::info!("auto-restore: building the state after {point} from the archive{place}");
-        let scratch = self.folder.join(SCRATCH);
-        durable::remove_folder(&scratch).and_then(|()| durable::create_folder(&scratch))?;
-        let tell = &mut |step| match step {
-            Step::Skipped(why) => log::error!("{why}; an older one is tried"),
+        let scratch = self.dir.join(TEMP_DIR);
+        durable::remove_dir_tree(&scratch).and_then(|()| durable::create_folder(&scratch))?;
+        let on_step = &mut |step| match step {
+            Step::Skipped(error) => log::error!("{error}; an older one is tried"),
             Step::Reached(point) => log::debug!("auto-restore: at {point}"),
         };
-        let built = archive.rebuild_with_fallbacks(point, &scratch, tell, warn)?;
+        let built = archive.rebuild_with_fallbacks(point, &scratch, on_step, warn)?;
         Ok((built, origin))
     }
 
     fn backup_path(&self) -> PathBuf {
-        self.folder.join(BACKUP_FILE)
+        self.dir.join(BACKUP_FILE)
     }
 }
 
 /// Ends the restore by removing its directory. The directory is renamed first, because removal is
 /// not atomic.
-fn remove(folder: &Path) -> io::Result<()> {
-    let done = folder.with_file_name(DONE);
-    durable::remove_folder(&done)?;
-    if fs::is_present(folder) {
-        durable::rename(folder, &done)?;
+fn remove(dir: &Path) -> io::Result<()> {
+    let done = dir.with_file_name(DONE);
+    durable::remove_dir_tree(&done)?;
+    if fs::is_present(dir) {
+        durable::rename(dir, &done)?;
     }
-    durable::remove_folder(&done)
+    durable::remove_dir_tree(&done)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -352,7 +363,7 @@ pub(crate) enum AutoRestoreError {
     )]
     Settings(ArchiveError),
     #[error(transparent)]
-    Absent(#[from] AbsentFolder),
+    Absent(#[from] MissingDirectory),
     /// The data directory is locked, full or broken.
     #[error(transparent)]
     Local(#[from] io::Error),
@@ -360,10 +371,10 @@ pub(crate) enum AutoRestoreError {
 
 impl AutoRestoreError {
     /// Adds the data `directory` to the error if its disk is the cause.
-    fn in_folder(self, directory: &Path) -> Self {
+    fn with_directory(self, directory: &Path) -> Self {
         match self {
-            Self::Fetch(why) if why.is_local() => {
-                ArchiveError::from(why).in_folder(directory, crate::os::MOVE_DATA).into()
+            Self::Fetch(error) if error.is_local() => {
+                ArchiveError::from(error).with_dir_advice(directory, crate::os::MOVE_DATA).into()
             }
             other => other,
         }

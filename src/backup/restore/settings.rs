@@ -48,14 +48,14 @@ impl Restore {
         from: &SettingsSource,
         origin: &Lineage,
     ) -> Result<(), AutoRestoreError> {
-        let path = self.folder.join(FILE);
+        let path = self.dir.join(FILE);
         durable::remove(&path)?;
         match StoredSettings::find(&from.locations, origin, from.is_named, &from.stop) {
             Ok(Some(mut settings)) => {
                 settings
                     .take_outputs(&source())
                     .iter()
-                    .for_each(|it| log::warn!("auto-restore: {it}"));
+                    .for_each(|warning| log::warn!("auto-restore: {warning}"));
                 durable::replace(&path, json!(settings).to_string().as_bytes())?;
                 copies::make_private(&path)?;
             }
@@ -68,11 +68,11 @@ impl Restore {
                 durable::replace(&path, json!(settings).to_string().as_bytes())?;
             }
             Ok(None) => log::info!("auto-restore: {NO_SETTINGS}"),
-            Err(why) if why.is_locked() => {
+            Err(error) if error.is_locked() => {
                 let cluster = StoredSettings::cluster_of(origin).unwrap_or_default();
-                report_missing(cluster, &why.to_string());
+                report_missing(cluster, &error.to_string());
             }
-            Err(why) => return Err(AutoRestoreError::Settings(why)),
+            Err(error) => return Err(AutoRestoreError::Settings(error)),
         }
         Ok(())
     }
@@ -80,10 +80,12 @@ impl Restore {
     /// Applies the fetched settings to the cluster. After an error, the caller retries.
     pub(super) fn apply_settings(&self, node: &Handle, users: &Users) -> Result<(), ProposeError> {
         let local = |error: io::Error| ProposeError::NotReady(error.to_string());
-        let path = self.folder.join(FILE);
+        let path = self.dir.join(FILE);
         let bytes = durable::optional(&path, fs::read(&path)).map_err(local)?;
         let settings = bytes.and_then(|bytes| StoredSettings::parse(&bytes));
-        let Some(settings) = settings.filter(|it| !it.are_of(node)) else { return Ok(()) };
+        let Some(settings) = settings.filter(|stored| !stored.belong_to(node)) else {
+            return Ok(());
+        };
         if settings.foreign_keys {
             node.enforce_foreign_keys()?;
         }
@@ -92,23 +94,23 @@ impl Restore {
             settings.add_to(state, node, users)
         }) {
             Ok(lines) => lines.iter().for_each(|line| log::info!("auto-restore: {line}")),
-            Err(StateError::Propose(why)) => return Err(why),
+            Err(StateError::Propose(error)) => return Err(error),
             Err(StateError::NotUpgraded(ids)) => {
                 let ids = ids.join(", ");
                 return Err(ProposeError::NotReady(format!(
                     "the settings need release 0.5.0 on {ids}"
                 )));
             }
-            Err(StateError::Refused(why)) => report_missing(cluster, &why.to_string()),
+            Err(StateError::Refused(error)) => report_missing(cluster, &error.to_string()),
             Err(StateError::TooLarge) => report_missing(cluster, "they are too large"),
         }
         durable::remove(&path).map_err(local)
     }
 }
 
-fn report_missing(cluster: &str, why: &str) {
+fn report_missing(cluster: &str, reason: &str) {
     log::error!(
-        "auto-restore: users and settings do not come back: {why}. To try again, run: {}",
+        "auto-restore: users and settings do not come back: {reason}. To try again, run: {}",
         advice!("quorlite settings restore {}", cluster).and([source()])
     );
 }

@@ -13,7 +13,7 @@ use crate::os::{self, MountTable, fs};
 use crate::util::advice::{Advice, advice};
 
 #[derive(Debug, thiserror::Error)]
-pub(in crate::backup) enum FolderAccessError {
+pub(in crate::backup) enum DirAccessError {
     #[error(
         "systemd gives the service a {0} of its own, and empties it at each stop. Choose another \
          folder, such as /var/backups/quorlite"
@@ -44,34 +44,34 @@ pub(in crate::backup) enum FolderAccessError {
 }
 
 /// Checks that the server can write backups with this `name` to `dir`.
-pub(super) fn check(folder: &Path, name: &str) -> Result<(), FolderAccessError> {
-    let real = real_path(folder);
+pub(super) fn check(dir: &Path, name: &str) -> Result<(), DirAccessError> {
+    let real = real_path(dir);
     if let Some(private) = MountTable::read().private_tmp(&real) {
-        return Err(FolderAccessError::Private(private.display().to_string()));
+        return Err(DirAccessError::Private(private.display().to_string()));
     }
     if os::is_unmounted(&real) {
-        return Err(FolderAccessError::Unmounted);
+        return Err(DirAccessError::Unmounted);
     }
     let nearest = real.ancestors().find(|above| fs::is_present(above));
     let Some(nearest) = nearest.filter(|above| above.is_dir()) else { return Ok(()) };
     if nearest != real && access(nearest, Access::EXEC_OK).is_err() {
-        return Err(FolderAccessError::Closed(nearest.display().to_string()));
+        return Err(DirAccessError::Closed(nearest.display().to_string()));
     }
-    if statvfs(nearest).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY)) {
-        return Err(FolderAccessError::ReadOnly);
+    if statvfs(nearest).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY)) {
+        return Err(DirAccessError::ReadOnly);
     }
     check_readable(&real, name)?;
     access(nearest, Access::WRITE_OK | Access::EXEC_OK)
-        .map_err(|_| FolderAccessError::Owner(own_folder(&real)))
+        .map_err(|_| DirAccessError::Owner(chown_dir_advice(&real)))
 }
 
 /// Logs the commands that fix the problem if the server is not allowed to read the backups at a
 /// target.
 pub(in crate::backup) fn warn_of_other_owner(address: &BackendConfig) {
-    if let TargetDestination::Folder { folder, name } = TargetDestination::of(address)
-        && let Err(why) = check_readable(&real_path(&folder), &name)
+    if let TargetDestination::Directory { dir, name } = TargetDestination::from_address(address)
+        && let Err(error) = check_readable(&real_path(&dir), &name)
     {
-        log::warn!("cannot read {}: {why}", folder.display());
+        log::warn!("cannot read {}: {error}", dir.display());
     }
 }
 
@@ -80,24 +80,23 @@ pub(in crate::backup) fn warn_of_other_owner(address: &BackendConfig) {
 ///
 /// The advice selects the files by name, because the directory may hold other files too, and
 /// because systemd hides the ids of other users from the service.
-fn check_readable(folder: &Path, name: &str) -> Result<(), FolderAccessError> {
+fn check_readable(dir: &Path, name: &str) -> Result<(), DirAccessError> {
     let names = [CATALOGUE, LOG, VERSIONS].map(|ending| format!("{name}{ending}"));
-    let is_denied = |file: &str| access(folder.join(file), Access::READ_OK) == Err(Errno::ACCESS);
-    if !fs::is_folder(folder) || !names.iter().map(String::as_str).chain([METADATA]).any(is_denied)
-    {
+    let is_denied = |file: &str| access(dir.join(file), Access::READ_OK) == Err(Errno::ACCESS);
+    if !fs::is_dir(dir) || !names.iter().map(String::as_str).chain([METADATA]).any(is_denied) {
         return Ok(());
     }
-    let own_files = advice!(
+    let chown_files = advice!(
         "sudo find {} -mindepth 1 -maxdepth 1 \\( -name {} -o -name {} \\) -exec chown -hR {} {} +",
-        folder.display(),
+        dir.display(),
         format!("*{name}*"),
         METADATA,
         geteuid().as_raw(),
         "{}"
     );
-    Err(FolderAccessError::OtherOwner(own_folder(folder), own_files))
+    Err(DirAccessError::OtherOwner(chown_dir_advice(dir), chown_files))
 }
 
-fn own_folder(folder: &Path) -> Advice {
-    advice!("sudo install -d -o {} {}", geteuid().as_raw(), folder.display())
+fn chown_dir_advice(dir: &Path) -> Advice {
+    advice!("sudo install -d -o {} {}", geteuid().as_raw(), dir.display())
 }

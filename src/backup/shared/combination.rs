@@ -29,40 +29,43 @@ impl CombinedTargets {
     pub(in crate::backup) fn new(
         file: &[BackupPlan],
         cluster: &[ClusterTarget],
-        data: &Path,
-        room: BackupNeeds,
+        data_dir: &Path,
+        capacity: BackupNeeds,
     ) -> Self {
-        let summaries = file.iter().map(TargetSummary::of).collect();
-        let mut all = Self { plans: file.to_vec(), added: Vec::new(), summaries };
+        let summaries = file.iter().map(TargetSummary::from_plan).collect();
+        let mut combined = Self { plans: file.to_vec(), added: Vec::new(), summaries };
         for target in cluster {
-            if let Err(why) = all.add(target, data, room) {
+            if let Err(error) = combined.add(target, data_dir, capacity) {
                 // Keep the retention in the summary, because the next `backups add` compares with
                 // it.
-                let known = target.plan(data).map(|it| TargetSummary::of(&it)).unwrap_or_default();
-                all.summaries.push(TargetSummary {
+                let known = target
+                    .plan(data_dir)
+                    .map(|plan| TargetSummary::from_plan(&plan))
+                    .unwrap_or_default();
+                combined.summaries.push(TargetSummary {
                     keep_ms: known.keep_ms,
                     keep: known.keep,
                     append_only: known.append_only,
-                    label: all.free_label(target),
+                    label: combined.free_label(target),
                     cluster_label: Some(target.label().to_owned()),
                     place: target.place(),
                     id: target.id(),
-                    error: Some(why.to_string()),
+                    error: Some(error.to_string()),
                     ..TargetSummary::default()
                 });
             }
         }
-        all
+        combined
     }
 
     fn add(
         &mut self,
         target: &ClusterTarget,
-        data: &Path,
-        room: BackupNeeds,
+        data_dir: &Path,
+        capacity: BackupNeeds,
     ) -> Result<(), TargetError> {
-        let destination = TargetDestination::on_this_box(&target.address()?);
-        let is_same = |it: &BackupPlan| TargetDestination::on_this_box(&it.address) == destination;
+        let destination = TargetDestination::resolved(&target.address()?);
+        let is_same = |plan: &BackupPlan| TargetDestination::resolved(&plan.address) == destination;
         let cluster_label = Some(target.label().to_owned());
         if let Some(position) = self.plans.iter().position(is_same) {
             let same = &mut self.summaries[position];
@@ -73,11 +76,11 @@ impl CombinedTargets {
             same.cluster_label = cluster_label;
             return Ok(());
         }
-        let plan = BackupPlan { label: self.free_label(target), ..target.plan(data)? };
-        if !BackupNeeds::of(self.plans.iter().chain([&plan])).fits(room) {
+        let plan = BackupPlan { label: self.free_label(target), ..target.plan(data_dir)? };
+        if !BackupNeeds::for_plans(self.plans.iter().chain([&plan])).fits(capacity) {
             return Err(TargetError::NeedsMemory);
         }
-        let summary = TargetSummary { cluster_label, ..TargetSummary::of(&plan) };
+        let summary = TargetSummary { cluster_label, ..TargetSummary::from_plan(&plan) };
         self.summaries.insert(self.plans.len(), summary);
         self.plans.push(plan);
         self.added.push(target.clone());
@@ -86,7 +89,7 @@ impl CombinedTargets {
 
     fn free_label(&self, target: &ClusterTarget) -> String {
         let mut label = target.label().to_owned();
-        while self.summaries.iter().any(|it| it.label == label) {
+        while self.summaries.iter().any(|summary| summary.label == label) {
             label.insert_str(0, LABEL_PREFIX);
         }
         label

@@ -19,8 +19,8 @@ const DEFAULT_DOMAINS: [&str; 2] = [".amazonaws.com", ".googleapis.com"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::backup) enum TargetDestination {
-    Folder {
-        folder: PathBuf,
+    Directory {
+        dir: PathBuf,
         name: String,
     },
     Bucket {
@@ -34,13 +34,13 @@ pub(in crate::backup) enum TargetDestination {
 }
 
 impl TargetDestination {
-    pub(in crate::backup) fn of(address: &BackendConfig) -> Self {
+    pub(in crate::backup) fn from_address(address: &BackendConfig) -> Self {
         let text = |name| address.sub.clone().text(name).ok().flatten().unwrap_or_default();
         let (bucket, name) = (text("bucket"), text("name"));
         let url = match address.kind.as_str() {
             "file" => {
-                let folder = Path::new(&text("dir")).components().collect();
-                return Self::Folder { folder, name };
+                let dir = Path::new(&text("dir")).components().collect();
+                return Self::Directory { dir, name };
             }
             "s3" => format!("s3://{bucket}/{}", text("path").trim_start_matches('/')),
             "gcs" => format!("gs://{bucket}/{name}"),
@@ -51,11 +51,11 @@ impl TargetDestination {
 
     /// Returns the destination with this host's symbolic links resolved. This is called at startup,
     /// so it does not descend into a network share, or an automount point whose disk is missing.
-    pub(in crate::backup) fn on_this_box(address: &BackendConfig) -> Self {
-        match Self::of(address) {
-            Self::Folder { folder, name } => {
-                let outside = MountTable::read().resolve_up_to_blocking(&folder);
-                Self::Folder { folder: outside.unwrap_or_else(|| real_path(&folder)), name }
+    pub(in crate::backup) fn resolved(address: &BackendConfig) -> Self {
+        match Self::from_address(address) {
+            Self::Directory { dir, name } => {
+                let outside = MountTable::read().resolve_up_to_blocking(&dir);
+                Self::Directory { dir: outside.unwrap_or_else(|| real_path(&dir)), name }
             }
             other => other,
         }
@@ -64,7 +64,7 @@ impl TargetDestination {
     /// The description that `/status` shows.
     pub(in crate::backup) fn describe(&self) -> String {
         match self {
-            Self::Folder { folder, name } => format!("dir:{}, file:{name}", folder.display()),
+            Self::Directory { dir, name } => format!("dir:{}, file:{name}", dir.display()),
             Self::Bucket { url, .. } => url.clone(),
             Self::Command { name } if name.is_empty() => "a command".to_owned(),
             Self::Command { name } => format!("a command, as {name}"),
@@ -81,15 +81,15 @@ impl TargetDestination {
 /// The URL with which a client can read a target. It must contain no secrets, so a command target
 /// has no URL.
 pub(super) fn reader_url(address: &BackendConfig) -> Option<String> {
-    let whole = match TargetDestination::of(address) {
-        TargetDestination::Folder { folder, name } => {
-            format!("file://{}/{name}", std::path::absolute(folder).ok()?.to_str()?)
+    let whole = match TargetDestination::from_address(address) {
+        TargetDestination::Directory { dir, name } => {
+            format!("file://{}/{name}", std::path::absolute(dir).ok()?.to_str()?)
         }
         TargetDestination::Bucket { url, .. } => url,
         TargetDestination::Command { .. } => return None,
     };
-    let (folder, name) = whole.rsplit_once('/')?;
-    target_url::of_place(folder, name, |field| match address.sub.peek(field) {
+    let (dir, name) = whole.rsplit_once('/')?;
+    target_url::for_location(dir, name, |field| match address.sub.peek(field) {
         Some(Value::String(text)) => Some(text).filter(|text| !text.is_empty()),
         Some(other) => Some(other.to_string()),
         // The default of `force_path_style` differs between a URL and a file.

@@ -18,7 +18,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::record::{ClusterTarget, TargetError};
-use crate::backends::{lasting_s3_keys, s3_region_in_environment, source};
+use crate::backends::{long_term_s3_keys, s3_region_in_environment, source};
 use crate::backup::{TargetSpec, config};
 use crate::encrypt::Recipients;
 use crate::fields::{ConfigError, expand};
@@ -46,9 +46,9 @@ pub(crate) struct FileTargets {
 
 impl FileTargets {
     pub(crate) fn read(file: &Path) -> Result<Self, TargetError> {
-        let mut all = Self::default();
+        let mut targets = Self::default();
         let (given, probed) = config::read_file("auto-backup", file, |text, lookup| {
-            all.specs = TargetSpec::parse_each(text, lookup, Ok)?;
+            targets.specs = TargetSpec::parse_each(text, lookup, Ok)?;
             let given = source::parse(text, lookup)?;
             if is_url(text) {
                 return Ok((given.clone(), given));
@@ -78,26 +78,28 @@ impl FileTargets {
             };
             match ready.and_then(|()| target.resolve()) {
                 Ok(()) => {
-                    all.notices.extend(had_identity.then(|| format!("{name}: {NO_IDENTITY}")));
-                    all.shared.push(target);
+                    targets.notices.extend(had_identity.then(|| format!("{name}: {NO_IDENTITY}")));
+                    targets.shared.push(target);
                 }
-                Err(why) => all.unshared.push(format!("{name} cannot be the cluster's: {why}")),
+                Err(error) => {
+                    targets.unshared.push(format!("{name} cannot be the cluster's: {error}"))
+                }
             }
         }
-        Ok(all)
+        Ok(targets)
     }
 }
 
 impl ClusterTarget {
     /// Parses a URL into a target, without adding credentials.
-    pub(crate) fn of_url(url: &str) -> Result<Self, ConfigError> {
+    pub(crate) fn from_url(url: &str) -> Result<Self, ConfigError> {
         source::parse(url, &|name| std::env::var(name).ok()).map(Self::from)
     }
 
     /// Adds this machine's S3 credentials, because a URL contains none.
     fn add_keys(&mut self) -> Result<(), TargetError> {
         if self.0["type"] == "s3" {
-            let [id, secret] = lasting_s3_keys()?;
+            let [id, secret] = long_term_s3_keys()?;
             self.0["sub"]["access_key_id"] = id.into();
             self.0["sub"]["secret_access_key"] = secret.into();
         }
@@ -107,11 +109,11 @@ impl ClusterTarget {
     /// Removes `identity_file` (the secret key) and `prove`, which needs it. Returns whether the
     /// target had a secret key.
     fn drop_identity(&mut self) -> bool {
-        let had_it = take(self.0.get_mut("encrypt"), "identity_file").is_some();
-        if had_it {
+        let had_identity = take(self.0.get_mut("encrypt"), "identity_file").is_some();
+        if had_identity {
             take(Some(&mut self.0), "prove");
         }
-        had_it
+        had_identity
     }
 
     /// Replaces file paths with the contents of the files.
@@ -132,8 +134,8 @@ impl ClusterTarget {
         {
             *given = contents(given)?;
             if given.contains("PRIVATE KEY") {
-                let why = "the file of ca_cert holds a private key too. Take that out";
-                return Err(TargetError::BoxOnly(why));
+                let reason = "the file of ca_cert holds a private key too. Take that out";
+                return Err(TargetError::HostOnly(reason));
             }
         }
         if let Some(given) = self.0.pointer_mut("/encrypt/recipients")
@@ -146,7 +148,7 @@ impl ClusterTarget {
 }
 
 fn list(value: Value) -> Vec<Value> {
-    if let Value::Array(all) = value { all } else { vec![value] }
+    if let Value::Array(values) = value { values } else { vec![value] }
 }
 
 fn take(object: Option<&mut Value>, name: &str) -> Option<Value> {
@@ -159,6 +161,6 @@ fn contents(path: &str) -> Result<String, ConfigError> {
         Ok(_) => Err(ConfigError::Rule(format!(
             "{path} has more than {NAMED_FILE_BYTES_MAX} bytes. Keep only what this target needs"
         ))),
-        Err(why) => Err(ConfigError::Rule(format!("cannot read {path}: {why}"))),
+        Err(error) => Err(ConfigError::Rule(format!("cannot read {path}: {error}"))),
     }
 }

@@ -27,26 +27,26 @@ const ENDINGS: [&str; 8] = ["db", "sqlite", "sqlite3", "bak", "gz", "zst", "zstd
 const METADATA_BYTES_MAX: u64 = 8 << 10;
 
 pub(super) fn check_names(destination: &TargetDestination) -> Result<(), TargetError> {
-    let TargetDestination::Folder { folder, name } = destination else { return Ok(()) };
-    if folder.is_relative() || folder.components().any(|it| it == Component::ParentDir) {
-        return Err(TargetError::BoxOnly("dir in sub must be an absolute path without \"..\""));
+    let TargetDestination::Directory { dir, name } = destination else { return Ok(()) };
+    if dir.is_relative() || dir.components().any(|component| component == Component::ParentDir) {
+        return Err(TargetError::HostOnly("dir in sub must be an absolute path without \"..\""));
     }
     let ending = name.rsplit_once('.').map_or("", |(_, ending)| ending).to_ascii_lowercase();
     let rule = format!("name in sub must end like a backup, in one of .{}", ENDINGS.join(" ."));
     Ok(forbid(!ENDINGS.contains(&ending.as_str()), &rule)?)
 }
 
-pub(super) fn check_outside(address: &BackendConfig, data: &Path) -> Result<(), ConfigError> {
-    let TargetDestination::Folder { folder, .. } = TargetDestination::on_this_box(address) else {
+pub(super) fn check_outside(address: &BackendConfig, data_dir: &Path) -> Result<(), ConfigError> {
+    let TargetDestination::Directory { dir, .. } = TargetDestination::resolved(address) else {
         return Ok(());
     };
-    check_not_below(&folder, data)
+    check_not_below(&dir, data_dir)
 }
 
 /// Fails if `dir` is inside the data directory. The caller must have resolved its symbolic links.
-pub(super) fn check_not_below(folder: &Path, data: &Path) -> Result<(), ConfigError> {
+pub(super) fn check_not_below(dir: &Path, data_dir: &Path) -> Result<(), ConfigError> {
     let rule = "dir in sub lies in the data directory: choose a folder outside it";
-    forbid(folder.starts_with(real_path(data)), rule)
+    forbid(dir.starts_with(real_path(data_dir)), rule)
 }
 
 /// Fails if a backup to a directory target of the cluster would replace or rename a file that is
@@ -67,9 +67,9 @@ pub(in crate::backup) fn check_no_foreign_file(
         )))
     };
     if let Some(file) = optional(backend.get(METADATA))? {
-        let text = streams::start(file, METADATA_BYTES_MAX)?;
-        let found: Value = serde_json::from_slice(&text).unwrap_or_default();
-        let is_ours = found["id"].is_string() && found["timestamp"].is_number();
+        let text = streams::read_prefix(file, METADATA_BYTES_MAX)?;
+        let metadata: Value = serde_json::from_slice(&text).unwrap_or_default();
+        let is_ours = metadata["id"].is_string() && metadata["timestamp"].is_number();
         // A power cut can leave our own file empty, or full of zeros.
         if !is_ours && text.iter().any(|byte| *byte != 0) {
             return foreign(METADATA);
@@ -79,7 +79,7 @@ pub(in crate::backup) fn check_no_foreign_file(
         return Ok(());
     }
     let listed = optional(backend.read(&target.catalogue_name()))?.unwrap_or_default();
-    let is_backup = Catalogue::parse(&listed).is_ok_and(|it| it.is_known(name))
+    let is_backup = Catalogue::parse(&listed).is_ok_and(|catalogue| catalogue.is_known(name))
         || backend.get(name).ok().and_then(label::read_label).is_some();
     if is_backup { Ok(()) } else { foreign(name) }
 }

@@ -30,7 +30,7 @@ impl Record for InheritedTargets {
 }
 
 impl InheritedTargets {
-    pub(crate) fn of(state: &ClusterState) -> Self {
+    pub(crate) fn from_state(state: &ClusterState) -> Self {
         state.get(RECORD_NAME).unwrap_or_default()
     }
 
@@ -46,14 +46,14 @@ impl InheritedTargets {
     /// remains local to the host.
     pub(crate) fn replace(mut self, file: &[ClusterTarget], state: &mut ClusterState) {
         let mut new = file.to_vec();
-        new.retain(|it| !self.commanded.contains(&it.id()));
+        new.retain(|target| !self.commanded.contains(&target.id()));
         for old in ClusterTarget::all_in(state) {
             if !self.has(&old) {
-                new.retain(|it| it.id() != old.id());
+                new.retain(|target| target.id() != old.id());
                 continue;
             }
             state.remove::<ClusterTarget>(old.label());
-            for same in new.iter_mut().filter(|it| it.id() == old.id()) {
+            for same in new.iter_mut().filter(|target| target.id() == old.id()) {
                 if same.check_replaces(&old).is_err() {
                     same.clone_from(&old);
                 } else if same.label().is_empty() {
@@ -64,7 +64,8 @@ impl InheritedTargets {
         self.following.clear();
         // Add labelled targets first, so that an automatic number cannot take a later target's
         // label.
-        let (unlabelled, labelled): (Vec<_>, _) = new.iter().partition(|it| it.label().is_empty());
+        let (unlabelled, labelled): (Vec<_>, _) =
+            new.iter().partition(|target| target.label().is_empty());
         for target in labelled.into_iter().chain(unlabelled) {
             if target.add_to(state).is_ok() {
                 self.following.insert(target.id());
@@ -76,10 +77,10 @@ impl InheritedTargets {
     /// Detaches this destination from the file, so that only commands change its target from now
     /// on.
     pub(super) fn release(target: &ClusterTarget, state: &mut ClusterState) {
-        let mut all = Self::of(state);
-        all.following.remove(&target.id());
-        all.commanded.insert(target.id());
-        all.store(state);
+        let mut inherited = Self::from_state(state);
+        inherited.following.remove(&target.id());
+        inherited.commanded.insert(target.id());
+        inherited.store(state);
     }
 
     fn store(&self, state: &mut ClusterState) {

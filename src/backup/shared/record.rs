@@ -56,7 +56,7 @@ pub(crate) enum TargetError {
     Invalid(#[from] ConfigError),
     /// Such a target is allowed only in a host's own `-auto-backup` file.
     #[error("{0}")]
-    BoxOnly(&'static str),
+    HostOnly(&'static str),
     #[error(
         "it names a variable that is not set here. Set it; if the $ belongs to the value, put that \
          value into a variable"
@@ -148,12 +148,14 @@ impl ClusterTarget {
 
     /// Describes the destination, without secrets.
     pub(crate) fn place(&self) -> String {
-        self.address().map(|it| TargetDestination::of(&it).describe()).unwrap_or_default()
+        self.address()
+            .map(|address| TargetDestination::from_address(&address).describe())
+            .unwrap_or_default()
     }
 
     /// Describes who will be able to read the backups, without secrets.
     pub(crate) fn describe_readers(&self) -> String {
-        let host = match self.address().map(|it| TargetDestination::of(&it)) {
+        let host = match self.address().map(|address| TargetDestination::from_address(&address)) {
             Ok(TargetDestination::Bucket { host, .. }) if !host.is_empty() => format!(" on {host}"),
             _ => String::new(),
         };
@@ -165,23 +167,25 @@ impl ClusterTarget {
 
     /// Identifies the destination.
     pub(crate) fn id(&self) -> String {
-        self.address().map(|it| TargetDestination::of(&it).id()).unwrap_or_default()
+        self.address()
+            .map(|address| TargetDestination::from_address(&address).id())
+            .unwrap_or_default()
     }
 
     pub(crate) fn has_secret(&self) -> bool {
-        !self.0["heartbeat"].is_null() || !self.is_folder()
+        !self.0["heartbeat"].is_null() || !self.is_directory()
     }
 
-    pub(crate) fn is_folder(&self) -> bool {
-        self.address().is_ok_and(|it| it.kind == "file")
+    pub(crate) fn is_directory(&self) -> bool {
+        self.address().is_ok_and(|address| address.kind == "file")
     }
 
     pub(super) fn address(&self) -> Result<BackendConfig, ConfigError> {
-        Ok(TargetSpec::of_record(self.0.clone())?.location.address)
+        Ok(TargetSpec::from_record(self.0.clone())?.location.address)
     }
 
     fn safeguards(&self) -> Result<Safeguards, ConfigError> {
-        TargetSpec::of_record(self.0.clone())?.safeguards()
+        TargetSpec::from_record(self.0.clone())?.safeguards()
     }
 
     /// Fails if this target would implicitly drop a safeguard (retention, `append_only`,
@@ -200,10 +204,11 @@ impl ClusterTarget {
     pub(crate) fn review(
         &self,
         in_effect: &[TargetSummary],
-        data: &Path,
+        data_dir: &Path,
     ) -> Result<Vec<String>, TargetError> {
-        let (plan, place) = (self.plan(data)?, self.place());
-        let old = in_effect.iter().find(|it| it.id == self.id()).map(Safeguards::of_summary);
+        let (plan, place) = (self.plan(data_dir)?, self.place());
+        let old =
+            in_effect.iter().find(|summary| summary.id == self.id()).map(Safeguards::from_summary);
         old.iter().try_for_each(|old| self.check_keeps(old))?;
         let mut warnings = plan.stated.warnings(old.as_ref(), &place);
         warnings.extend(plan.is_append_only.then(|| lifecycle_advice(&plan, &place)));
@@ -214,9 +219,9 @@ impl ClusterTarget {
     pub(super) fn check_rules(&self) -> Result<(), TargetError> {
         let (address, sub, encrypt) = (self.address()?, &self.0["sub"], &self.0["encrypt"]);
         let text = |name: &str| sub[name].as_str().unwrap_or_default();
-        let is_key = |it: &Value| it.as_str().is_none_or(Recipients::is_like_key);
+        let is_key = |key: &Value| key.as_str().is_none_or(Recipients::is_like_key);
         let recipients = &encrypt["recipients"];
-        let why = match address.kind.as_str() {
+        let reason = match address.kind.as_str() {
             "exec" => "it runs a command, which only a box's own file of -auto-backup may name",
             "s3" if text("access_key_id").is_empty() || text("secret_access_key").is_empty() => {
                 "it would use the credentials of each box. Give it access_key_id and \
@@ -235,22 +240,22 @@ impl ClusterTarget {
             _ if !recipients.as_array().into_iter().flatten().chain([recipients]).all(is_key) => {
                 "recipients must be the public keys themselves, such as \"age1...\""
             }
-            _ => return folder::check_names(&TargetDestination::of(&address)),
+            _ => return folder::check_names(&TargetDestination::from_address(&address)),
         };
-        Err(TargetError::BoxOnly(why))
+        Err(TargetError::HostOnly(reason))
     }
 
     /// Fails if the node with this data directory could not run the target.
-    pub(crate) fn check(&self, data: &Path) -> Result<(), TargetError> {
-        self.plan(data).map(drop)
+    pub(crate) fn check(&self, data_dir: &Path) -> Result<(), TargetError> {
+        self.plan(data_dir).map(drop)
     }
 
     /// Returns the target's validated settings for the node with this data directory. No variable
     /// is expanded.
-    pub(in crate::backup) fn plan(&self, data: &Path) -> Result<BackupPlan, TargetError> {
+    pub(in crate::backup) fn plan(&self, data_dir: &Path) -> Result<BackupPlan, TargetError> {
         self.check_rules()?;
         let (address, mut value) = (self.address()?, self.0.clone());
-        folder::check_outside(&address, data)?;
+        folder::check_outside(&address, data_dir)?;
         if self.lacks_region() {
             // Falling back to the host's `AWS_REGION` would make the region depend on which node
             // leads.
@@ -258,13 +263,14 @@ impl ClusterTarget {
         }
         Ok(BackupPlan {
             is_from_cluster: true,
-            ..config::plan(TargetSpec::of_record(value)?, data)?.0
+            ..config::plan(TargetSpec::from_record(value)?, data_dir)?.0
         })
     }
 
     pub(super) fn lacks_region(&self) -> bool {
         let region = &self.0["sub"]["region"];
-        (region.is_null() || region == "") && self.address().is_ok_and(|it| it.kind == "s3")
+        (region.is_null() || region == "")
+            && self.address().is_ok_and(|address| address.kind == "s3")
     }
 
     /// Adds the target, replacing any with the same destination. Returns its label and what
@@ -275,7 +281,7 @@ impl ClusterTarget {
     ) -> Result<(String, TargetChange), TargetError> {
         self.check_rules()?;
         let mut others = state.all::<Self>();
-        let old = others.values().find(|it| it.id() == self.id()).cloned();
+        let old = others.values().find(|other| other.id() == self.id()).cloned();
         let old_label = old.as_ref().map(|old| old.label().to_owned());
         others.retain(|label, _| Some(label) != old_label.as_ref());
         if others.len() >= TARGETS_MAX {
@@ -283,7 +289,9 @@ impl ClusterTarget {
         }
         let label = if self.label().is_empty() {
             let mut numbers = (1..=TARGETS_MAX).map(|number| number.to_string());
-            old_label.or_else(|| numbers.find(|it| !others.contains_key(it))).unwrap_or_default()
+            old_label
+                .or_else(|| numbers.find(|number| !others.contains_key(number)))
+                .unwrap_or_default()
         } else {
             self.label().to_owned()
         };
@@ -308,8 +316,8 @@ impl ClusterTarget {
 
     /// Removes the target with this label, and returns it.
     pub(crate) fn remove_from(state: &mut ClusterState, label: &str) -> Result<Self, TargetError> {
-        let found = state.get(label).or_else(|| state.get(label.trim_start_matches(LABEL_PREFIX)));
-        let target: Self = found.ok_or_else(|| TargetError::Unknown(label.to_owned()))?;
+        let stored = state.get(label).or_else(|| state.get(label.trim_start_matches(LABEL_PREFIX)));
+        let target: Self = stored.ok_or_else(|| TargetError::Unknown(label.to_owned()))?;
         state.remove::<Self>(target.label());
         InheritedTargets::release(&target, state);
         Ok(target)

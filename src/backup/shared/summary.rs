@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::destination::{TargetDestination, reader_url, short_hash};
-use crate::backends::FolderDisk;
+use crate::backends::BackupDisk;
 use crate::backup::config::{BackupFrequency, BackupPlan};
 use crate::backup::policy::RetentionPolicy;
 use crate::backup::spec::TargetSpec;
@@ -58,16 +58,16 @@ pub(crate) struct TargetSummary {
     pub(crate) error: Option<String>,
     /// The disk of a directory target. It is reported only to other members.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) disk: Option<FolderDisk>,
+    pub(crate) disk: Option<BackupDisk>,
 }
 
 impl TargetSummary {
-    pub(in crate::backup) fn of(plan: &BackupPlan) -> Self {
-        let destination = TargetDestination::of(&plan.address);
+    pub(in crate::backup) fn from_plan(plan: &BackupPlan) -> Self {
+        let destination = TargetDestination::from_address(&plan.address);
         let (every, recipients) = (plan.describe_frequency(), plan.keys.short_names());
         let log = plan.log.as_ref().map(|log| log.every);
         let log_ms = log.map(os::milliseconds);
-        let keep = plan.keep.map(|it| [it.count, it.daily, it.weekly, it.monthly]);
+        let keep = plan.keep.map(|keep| [keep.count, keep.daily, keep.weekly, keep.monthly]);
         let keep_ms = if keep == Some([0; 4]) { plan.span().map(os::milliseconds) } else { None };
         let keep = (keep, plan.span().map(os::milliseconds));
         let has_heartbeat = plan.heartbeat.is_some();
@@ -101,7 +101,7 @@ impl TargetSummary {
     /// Copies this target's label, log interval, retention and `append_only` into `spec`, which was
     /// parsed from `url`.
     pub(crate) fn complete(&self, mut spec: TargetSpec) -> TargetSpec {
-        (spec.location.label, spec.location.lacks_log) = (self.label.clone(), self.log.is_none());
+        (spec.location.label, spec.location.has_no_log) = (self.label.clone(), self.log.is_none());
         spec.fields.set("log", json!(self.log));
         spec.fields.set("keep", json!(self.keep));
         spec.fields.set("append_only", json!(self.append_only));
@@ -109,10 +109,12 @@ impl TargetSummary {
     }
 
     fn shortfall(&self, other: &Self) -> Option<String> {
-        let is_slower = |own: Option<i64>, its| own.zip(its).is_some_and(|(own, its)| own > its);
+        let is_slower = |ms: Option<i64>, other_ms| {
+            ms.zip(other_ms).is_some_and(|(ms, other_ms)| ms > other_ms)
+        };
         let Self { place, every, .. } = self;
         Some(match (&self.error, &self.log) {
-            (Some(why), _) => format!("takes no backups to {place}, because {why}"),
+            (Some(reason), _) => format!("takes no backups to {place}, because {reason}"),
             (_, None) if other.log.is_some() => format!("keeps no archive at {place}"),
             _ if self.recipients.is_empty() && !other.recipients.is_empty() => {
                 format!("takes no encrypted backups to {place}")
@@ -130,20 +132,21 @@ impl TargetSummary {
 
 /// Describes how a node with the targets `local` takes fewer backups than one with `other`. Each
 /// phrase is meant to follow the name of that node.
-pub(crate) fn shortfalls(own: &[TargetSummary], other: &[TargetSummary]) -> Vec<String> {
-    let is_unmatched = |it: &&TargetSummary| other.iter().all(|its| its.id != it.id);
+pub(crate) fn shortfalls(local: &[TargetSummary], other: &[TargetSummary]) -> Vec<String> {
+    let is_unmatched = |target: &&TargetSummary| other.iter().all(|peer| peer.id != target.id);
     // The files of two hosts may each specify their own destination, such as a USB disk.
-    let mut spare = own.iter().filter(|it| it.source == TargetSource::File).filter(is_unmatched);
+    let mut spare =
+        local.iter().filter(|target| target.source == TargetSource::File).filter(is_unmatched);
     let compare = |wanted: &TargetSummary| {
-        let mut same: Vec<_> = own.iter().filter(|it| it.id == wanted.id).collect();
+        let mut same: Vec<_> = local.iter().filter(|target| target.id == wanted.id).collect();
         if same.is_empty() && wanted.source == TargetSource::File {
             same.extend(spare.next());
         }
         // Several commands can have the same id, in which case the best one counts.
-        let least = same.iter().map(|it| it.shortfall(wanted)).min();
+        let least = same.iter().map(|target| target.shortfall(wanted)).min();
         least.unwrap_or_else(|| Some(format!("takes no backups to {}", wanted.place)))
     };
-    other.iter().filter(|it| it.error.is_none()).filter_map(compare).collect()
+    other.iter().filter(|target| target.error.is_none()).filter_map(compare).collect()
 }
 
 #[cfg(test)]
@@ -156,7 +159,7 @@ mod tests {
     fn node(more: &str) -> [TargetSummary; 1] {
         let sub = r#""type": "file", "timestamp": true, "sub": {"dir": "/backups", "name": "b"}"#;
         let parsed = config::parse(&format!("{{{sub}, {more}}}"), &|_| None, Path::new("/data"));
-        [TargetSummary::of(&parsed.unwrap()[0].0)]
+        [TargetSummary::from_plan(&parsed.unwrap()[0].0)]
     }
 
     #[test]

@@ -16,15 +16,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::access::{self, FolderAccessError};
+use super::access::{self, DirAccessError};
 use super::destination::{TargetDestination, real_path, short_hash};
 use super::folder;
 use super::record::{ClusterTarget, TargetError};
 use super::summary::{TargetSource, TargetSummary};
-use crate::backends::FolderDisk;
+use crate::backends::BackupDisk;
 use crate::backends::{
     BackendError, FileRole, LOG, MayReplace, PutRequest, StorageBackend, check_mounted,
-    create_log_folder,
+    create_log_dir,
 };
 use crate::backup::status::{Board, ReloadError};
 use crate::backup::target::Context;
@@ -38,7 +38,7 @@ use crate::util::stop::Stop;
 const TRIAL_MAX: Duration = Duration::from_secs(20);
 
 /// The timeout of the later steps, which only access a directory that has just responded.
-const MARKS_MAX: Duration = Duration::from_secs(8);
+const LATER_STEP_MAX: Duration = Duration::from_secs(8);
 
 /// A step of the trial. All members finish one step before the next begins.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ pub(crate) enum TrialStep {
     /// Tests each target, and creates a probe file in each directory.
     Write,
     /// Looks for the probe files of these nodes.
-    Look(Vec<String>),
+    FindProbes(Vec<String>),
     /// Removes the probe files. The targets with these ids were accepted, and are on separate
     /// disks.
     End(Vec<String>),
@@ -57,7 +57,7 @@ impl TrialStep {
         let list = Vec::deserialize(&question["step"][1]).ok();
         match question["step"][0].as_str()? {
             "write" => Some(Self::Write),
-            "look" => list.map(Self::Look),
+            "look" => list.map(Self::FindProbes),
             "end" => list.map(Self::End),
             _ => None,
         }
@@ -66,13 +66,13 @@ impl TrialStep {
     pub(crate) fn to_json(&self) -> Value {
         match self {
             Self::Write => json!(["write"]),
-            Self::Look(nodes) => json!(["look", nodes]),
+            Self::FindProbes(nodes) => json!(["look", nodes]),
             Self::End(separate) => json!(["end", separate]),
         }
     }
 
     pub(crate) fn time_max(&self) -> Duration {
-        if matches!(self, Self::Write) { TRIAL_MAX } else { MARKS_MAX }
+        if matches!(self, Self::Write) { TRIAL_MAX } else { LATER_STEP_MAX }
     }
 }
 
@@ -94,11 +94,11 @@ enum TrialError {
     #[error(transparent)]
     Node(#[from] ReloadError),
     #[error(transparent)]
-    Access(#[from] FolderAccessError),
+    Access(#[from] DirAccessError),
     #[error("{0}")]
     NotRun(String),
     #[error("it does not answer within {} seconds", TRIAL_MAX.as_secs())]
-    Late,
+    TimedOut,
 }
 
 impl TargetTrial {
@@ -113,23 +113,26 @@ impl TargetTrial {
         let (deadline, stop) = (os::now() + step.time_max(), Stop::default());
         let begin = |position| {
             let (reply, answer) = oneshot::channel();
-            let (board, all, stop) = (board.clone(), targets.to_vec(), stop.clone());
+            let (board, targets, stop) = (board.clone(), targets.to_vec(), stop.clone());
             let (step, names) = (step.clone(), names.map(str::to_owned));
-            let work =
-                move || drop(reply.send(take_step(&board, &all, position, &step, &names, stop)));
+            let work = move || {
+                drop(reply.send(take_step(&board, &targets, position, &step, &names, stop)))
+            };
             os::spawn("backup-trial", work).map(|_| answer)
         };
         let begun: Vec<_> = (0..targets.len()).map(begin).collect();
         let mut trial = Self::default();
         for (target, answer) in targets.iter().zip(begun) {
-            let answer = answer.map_err(|why| TrialError::NotRun(why.to_string()));
-            match answer.and_then(|it| it.recv_deadline(deadline).or(Err(TrialError::Late))?) {
+            let answer = answer.map_err(|error| TrialError::NotRun(error.to_string()));
+            match answer.and_then(|receiver| {
+                receiver.recv_deadline(deadline).or(Err(TrialError::TimedOut))?
+            }) {
                 Ok((notices, seen)) => {
                     trial.notices.extend(notices);
                     trial.seen.push(seen);
                 }
-                Err(why) => {
-                    trial.failures.push(format!("cannot use {}: {why}", target.place()));
+                Err(error) => {
+                    trial.failures.push(format!("cannot use {}: {error}", target.place()));
                     trial.seen.push(String::new());
                 }
             }
@@ -142,41 +145,42 @@ impl TargetTrial {
 /// Runs a step for one target. Returns the notices, and the nodes whose probe files were found.
 fn take_step(
     board: &Board,
-    all: &[ClusterTarget],
+    targets: &[ClusterTarget],
     position: usize,
     step: &TrialStep,
     [trial, node]: &[String; 2],
     stop: Stop,
 ) -> Result<(Vec<String>, String), TrialError> {
-    let (new, reloader) = (&all[position], board.reloader().ok_or(ReloadError::Stopping)?);
+    let (new, reloader) = (&targets[position], board.reloader().ok_or(ReloadError::Stopping)?);
     let (mut notices, mut seen) = (Vec::new(), Vec::new());
     if matches!(step, TrialStep::Write) {
-        notices = try_one(board, all, position, stop)?;
+        notices = try_one(board, targets, position, stop)?;
     }
     let plan = new.plan(reloader.data_directory())?;
-    let TargetDestination::Folder { folder, name } = TargetDestination::of(&plan.address) else {
+    let TargetDestination::Directory { dir, name } = TargetDestination::from_address(&plan.address)
+    else {
         return Ok((notices, String::new()));
     };
-    let mark = |node: &str| {
-        folder.join(format!(".trial-{}", short_hash(&format!("{trial} {position} {node}"))))
+    let probe_file = |node: &str| {
+        dir.join(format!(".trial-{}", short_hash(&format!("{trial} {position} {node}"))))
     };
     match step {
-        TrialStep::Write => drop(File::create_new(mark(node)).map_err(BackendError::from)?),
+        TrialStep::Write => drop(File::create_new(probe_file(node)).map_err(BackendError::from)?),
         // Look up each name, because NFS may serve a listing from its cache but has never seen
         // these names.
-        TrialStep::Look(nodes) => {
-            seen.extend(nodes.iter().filter(|it| fs::is_present(&mark(it))).cloned());
+        TrialStep::FindProbes(nodes) => {
+            seen.extend(nodes.iter().filter(|node| fs::is_present(&probe_file(node))).cloned());
         }
         TrialStep::End(separate) => {
-            fs::remove_file(mark(node)).map_err(BackendError::from)?;
+            fs::remove_file(probe_file(node)).map_err(BackendError::from)?;
             if separate.contains(&new.id()) {
-                FolderDisk::name(&folder);
+                BackupDisk::assign_id(&dir);
             }
             // Without this directory, a leader running 0.5.0 would wait for the previous leader's
             // archive to appear.
-            let archive = folder.join(format!("{name}{LOG}"));
+            let archive = dir.join(format!("{name}{LOG}"));
             if plan.log.is_some() && separate.contains(&new.id()) && !fs::is_present(&archive) {
-                create_log_folder(&archive, &folder).map_err(BackendError::from)?;
+                create_log_dir(&archive, &dir).map_err(BackendError::from)?;
             }
         }
     }
@@ -186,20 +190,22 @@ fn take_step(
 /// Tests one target, and returns the notices for the user.
 fn try_one(
     board: &Board,
-    all: &[ClusterTarget],
+    targets: &[ClusterTarget],
     position: usize,
     stop: Stop,
 ) -> Result<Vec<String>, TrialError> {
-    let (new, reloader) = (&all[position], board.reloader().ok_or(ReloadError::Stopping)?);
-    let (data, place) = (reloader.data_directory(), new.place());
-    let plan = new.plan(data)?;
+    let (new, reloader) = (&targets[position], board.reloader().ok_or(ReloadError::Stopping)?);
+    let (data_dir, place) = (reloader.data_directory(), new.place());
+    let plan = new.plan(data_dir)?;
     let mut notices = Vec::new();
-    for effect in reloader.summaries_with(all).into_iter().filter(|it| it.id == new.id()) {
-        if let Some(why) = effect.error {
-            return Err(TrialError::NotRun(why));
+    for effect in
+        reloader.summaries_with(targets).into_iter().filter(|summary| summary.id == new.id())
+    {
+        if let Some(reason) = effect.error {
+            return Err(TrialError::NotRun(reason));
         }
         if effect.source == TargetSource::Both {
-            let is_alike = effect.digest == TargetSummary::of(&plan).digest;
+            let is_alike = effect.digest == TargetSummary::from_plan(&plan).digest;
             let what = if is_alike { "its own settings" } else { "OTHER settings" };
             notices.push(format!(
                 "keeps {what} for {place}, until you take that target out of its file of \
@@ -207,27 +213,27 @@ fn try_one(
             ));
         }
     }
-    let destination = TargetDestination::of(&plan.address);
-    if let TargetDestination::Folder { folder, name } = &destination {
-        folder::check_not_below(&real_path(folder), data).map_err(TargetError::from)?;
+    let destination = TargetDestination::from_address(&plan.address);
+    if let TargetDestination::Directory { dir, name } = &destination {
+        folder::check_not_below(&real_path(dir), data_dir).map_err(TargetError::from)?;
         // Check the mount first, or the advice about access would create the directory below an
         // empty mount point.
-        check_mounted(folder)?;
-        access::check(folder, name)?;
+        check_mounted(dir)?;
+        access::check(dir, name)?;
     }
     let target =
-        plan.open(&Context { folder: data.to_owned(), stop }).map_err(TargetError::from)?;
+        plan.open(&Context { folder: data_dir.to_owned(), stop }).map_err(TargetError::from)?;
     folder::check_no_foreign_file(&plan, &target)?;
     target.backend.probe()?;
     target.backend.check()?;
-    if let TargetDestination::Folder { folder, .. } = destination {
-        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-        if device(&folder) == device(data) {
-            let shown = folder.display();
+    if let TargetDestination::Directory { dir, .. } = destination {
+        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+        if device(&dir) == device(data_dir) {
+            let shown = dir.display();
             notices.push(format!("has {shown} on the file system of its data: is a disk missing?"));
         }
-        if copies::is_in_memory(&folder) {
-            notices.push(format!("has {} {}", folder.display(), copies::IN_MEMORY));
+        if copies::is_in_memory(&dir) {
+            notices.push(format!("has {} {}", dir.display(), copies::IN_MEMORY));
         }
         return Ok(notices);
     }

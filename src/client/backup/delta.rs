@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use super::destination::FileDestination;
 use super::download::{self, BUFFER_BYTES, ChunkSink, DownloadError, Downloaded, START_BYTES};
 use super::fetch::BackupRequest;
-use super::retention::BackupFolder;
+use super::retention::BackupDir;
 use super::source::BackupSpec;
 use crate::client::connection::{OpenedBody, ServerResponse};
 use crate::client::failure::{Failure, Status};
@@ -35,7 +35,7 @@ pub(super) struct DeltaBase {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoDeltaBase {
     #[error(transparent)]
-    Folder(#[from] Failure),
+    Directory(#[from] Failure),
     #[error("there is no old backup {0}")]
     Missing(String),
     #[error("cannot read {0}: {1}")]
@@ -51,15 +51,15 @@ impl DeltaBase {
         spec: &BackupSpec,
     ) -> Result<DeltaBase, NoDeltaBase> {
         let path = if destination.pattern.has_fields() {
-            BackupFolder::read(destination)?.newest_path()
+            BackupDir::read(destination)?.newest_path()
         } else {
             Some(destination.target(Timestamp::UNIX_EPOCH)).filter(|path| path.exists())
         };
-        let path = path.ok_or_else(|| NoDeltaBase::Missing(destination.shown()))?;
+        let path = path.ok_or_else(|| NoDeltaBase::Missing(destination.display_path()))?;
         let unreadable = |error| NoDeltaBase::Unreadable(path.clone(), error);
         let file = File::open(&path).map_err(unreadable)?;
         let bytes = file.metadata().map_err(unreadable)?.len();
-        let start = streams::start(&file, START_BYTES as u64).map_err(unreadable)?;
+        let start = streams::read_prefix(&file, START_BYTES as u64).map_err(unreadable)?;
         if !spec.may_begin_with(&start) {
             return Err(NoDeltaBase::NotPlain(path));
         }
@@ -99,9 +99,9 @@ impl DeltaBase {
 
 impl BackupRequest<'_> {
     /// Prints why no delta can be used, and makes the next request fetch the whole database.
-    pub(super) fn give_up_delta(&mut self, why: impl Display) {
+    pub(super) fn abandon_delta(&mut self, reason: impl Display) {
         self.base = None;
-        self.terminal.remark(format_args!("{why}, so the whole database is copied"));
+        self.terminal.remark(format_args!("{reason}, so the whole database is copied"));
     }
 
     /// Applies the delta in `response` to `base`, and passes the new backup to `write` in chunks.
@@ -114,20 +114,20 @@ impl BackupRequest<'_> {
         write: ChunkSink<'_>,
     ) -> Result<Downloaded, DownloadError> {
         let name = base.path.display();
-        let broken = |error: io::Error| match error.kind() {
+        let to_download_error = |error: io::Error| match error.kind() {
             ErrorKind::InvalidData => {
                 DownloadError::DeltaMismatch(format!("the delta does not fit {name} ({error})"))
             }
             _ => DownloadError::Truncated(0, error.to_string()),
         };
-        let old = base.rewound().map_err(broken)?;
-        let mut new = Patched::new(old, response.reader()).map_err(broken)?;
+        let old = base.rewound().map_err(to_download_error)?;
+        let mut new = Patched::new(old, response.reader()).map_err(to_download_error)?;
         let bytes = new.length();
         self.check_disk_space(destination, bytes).map_err(DownloadError::Failed)?;
         let progress = self.terminal.progress("copying", Some(bytes));
         let (mut buffer, mut start) = (vec![0; BUFFER_BYTES], Vec::new());
         let sha256 = loop {
-            let count = download::fill(&mut new, &mut buffer).map_err(broken)?;
+            let count = download::fill(&mut new, &mut buffer).map_err(to_download_error)?;
             start.extend_from_slice(&buffer[..count.min(START_BYTES - start.len())]);
             write(&buffer[..count]).map_err(DownloadError::Failed)?;
             progress.add(count as u64);

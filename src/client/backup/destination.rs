@@ -30,22 +30,22 @@ use super::temp_names::{self, TempNames};
 use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
-use crate::client::sidecar::{self, SidecarPlace};
+use crate::client::sidecar::{self, SidecarLocation};
 use crate::os;
 use crate::os::fs::{self, File, Metadata, OpenOptions};
 use crate::storage::copies;
 
 /// Suffix of the temporary directory that verification uses.
-const SCRATCH: &str = ".check";
+const CHECK_DIR_SUFFIX: &str = ".check";
 
 /// Attempts to create and lock the temporary file, which another run may remove in between.
 const TRIES_MAX: usize = 10;
 
 /// Timeout for the directory lock, which any user who can read the directory could hold forever.
-const FOLDER_WAIT_MAX: Duration = Duration::from_secs(5);
+const DIR_LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Polling interval for the directory lock.
-const FOLDER_POLL_EVERY: Duration = Duration::from_millis(10);
+const DIR_LOCK_POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Paths that mean standard output. They are never opened, because standard output may be a socket,
 /// or a file that is open for appending.
@@ -63,7 +63,7 @@ pub(super) enum BackupOutput {
 /// The directory and the file name pattern of a backup to a file.
 #[derive(Debug)]
 pub(super) struct FileDestination {
-    folder: PathBuf,
+    dir: PathBuf,
     pub(super) pattern: FileNamePattern,
     /// The random part of the temporary names that are used when the predictable names are taken.
     token: String,
@@ -87,60 +87,60 @@ pub(super) struct PartFile {
 /// The temporary file's lock is not enough, because it excludes no other run after the rename. If
 /// locking is unsupported or times out, the run continues without the lock, and another run that
 /// finishes at the same time may miss a sidecar.
-pub(super) struct FolderLock {
+pub(super) struct DirLock {
     _lock: Option<File>,
 }
 
-impl FolderLock {
-    pub(super) fn lock(folder: &Path) -> FolderLock {
-        let (file, began) = (File::open(folder).ok(), Instant::now());
+impl DirLock {
+    pub(super) fn lock(dir: &Path) -> DirLock {
+        let (file, began) = (File::open(dir).ok(), Instant::now());
         let is_held =
             |file| flock(file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
-        while file.as_ref().is_some_and(is_held) && began.elapsed() < FOLDER_WAIT_MAX {
-            thread::sleep(FOLDER_POLL_EVERY);
+        while file.as_ref().is_some_and(is_held) && began.elapsed() < DIR_LOCK_WAIT_MAX {
+            thread::sleep(DIR_LOCK_POLL_EVERY);
         }
-        FolderLock { _lock: file }
+        DirLock { _lock: file }
     }
 }
 
 impl FileDestination {
     /// Parses and validates the value of `-o`.
-    pub(super) fn of(path: &Path) -> Result<FileDestination, Failure> {
+    pub(super) fn parse(path: &Path) -> Result<FileDestination, Failure> {
         let shown = path.display();
         let ends_in_slash = path.as_os_str().as_encoded_bytes().ends_with(b"/");
         let name = match path.file_name() {
             Some(name) if !ends_in_slash => name,
             _ => return Err(Failure::usage(format!("-o {shown}: this is no name of a file"))),
         };
-        let pattern = FileNamePattern::parse(name).map_err(|what| {
+        let pattern = FileNamePattern::parse(name).map_err(|bad_field| {
             let known = "%Y %m %d %H %M %S and %% are known";
-            Failure::usage(format!("-o {shown}: {what} means nothing; {known}"))
+            Failure::usage(format!("-o {shown}: {bad_field} means nothing; {known}"))
         })?;
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let folder = folder.unwrap_or(Path::new(".")).to_owned();
-        if mentions_fields(folder.as_os_str()) {
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        let dir = dir.unwrap_or(Path::new(".")).to_owned();
+        if mentions_fields(dir.as_os_str()) {
             let text = "the time stands in the file's name only, not in that of a folder";
             return Err(Failure::usage(format!("-o {shown}: {text}")));
         }
-        let destination = FileDestination::new(folder, pattern);
+        let destination = FileDestination::new(dir, pattern);
         if !destination.pattern.has_fields() {
             return destination.resolved();
         }
-        refuse_foreign_symlinks(&destination.folder)?;
+        refuse_foreign_symlinks(&destination.dir)?;
         Ok(destination)
     }
 
     /// Uses exactly this path, without interpreting `%`.
     pub(super) fn literal(path: &Path) -> Result<FileDestination, Failure> {
-        let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+        let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(Failure::usage(format!("{}: this is no name of a file", path.display())));
         };
-        let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-        FileDestination::new(folder.to_owned(), FileNamePattern::literal(name)).resolved()
+        let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+        FileDestination::new(dir.to_owned(), FileNamePattern::literal(name)).resolved()
     }
 
-    fn new(folder: PathBuf, pattern: FileNamePattern) -> FileDestination {
-        FileDestination { folder, pattern, token: os::random_name() }
+    fn new(dir: PathBuf, pattern: FileNamePattern) -> FileDestination {
+        FileDestination { dir, pattern, token: os::random_name() }
     }
 
     /// Follows symlinks, so that the backup replaces the linked file and not the link itself. Fails
@@ -148,17 +148,16 @@ impl FileDestination {
     fn resolved(self) -> Result<FileDestination, Failure> {
         let path = self.target(Timestamp::UNIX_EPOCH);
         refuse_foreign_symlinks(&path)?;
-        let Ok(found) = fs::symlink_metadata(&path) else { return Ok(self) };
-        if found.is_symlink() {
+        let Ok(metadata) = fs::symlink_metadata(&path) else { return Ok(self) };
+        if metadata.is_symlink() {
             let path = fs::canonicalize(&path)
                 .map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
-            let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+            let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
                 return Err(Failure::usage("-o leads to the root folder"));
             };
-            return FileDestination::new(folder.to_owned(), FileNamePattern::literal(name))
-                .resolved();
+            return FileDestination::new(dir.to_owned(), FileNamePattern::literal(name)).resolved();
         }
-        if !found.is_file() {
+        if !metadata.is_file() {
             return Err(Failure::usage(format!(
                 "-o {}: this is no regular file or pipe; - is standard output",
                 path.display()
@@ -167,59 +166,56 @@ impl FileDestination {
         Ok(self)
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Returns the path for a backup taken at `at`.
     pub(super) fn target(&self, at: Timestamp) -> PathBuf {
-        self.beside(self.pattern.name(at))
+        self.path_for(self.pattern.name(at))
     }
 
     /// Returns the path of `name` in the backup directory.
-    pub(super) fn beside(&self, name: impl AsRef<Path>) -> PathBuf {
-        if self.folder == Path::new(".") {
-            name.as_ref().to_owned()
-        } else {
-            self.folder.join(name)
-        }
+    pub(super) fn path_for(&self, name: impl AsRef<Path>) -> PathBuf {
+        if self.dir == Path::new(".") { name.as_ref().to_owned() } else { self.dir.join(name) }
     }
 
     /// Returns the temporary names with this suffix, such as `.NAME.part`.
-    pub(super) fn temp_names(&self, kind: &str) -> TempNames {
-        let named = |token: &str| {
+    pub(super) fn temp_names(&self, suffix: &str) -> TempNames {
+        let name_with = |token: &str| {
             let mut name = OsString::from(".");
             name.push(&self.pattern.text);
             name.push(token);
-            name.push(kind);
-            self.beside(name)
+            name.push(suffix);
+            self.path_for(name)
         };
-        TempNames { plain: named(""), random: named(&format!(".{}", self.token)) }
+        TempNames { plain: name_with(""), random: name_with(&format!(".{}", self.token)) }
     }
 
     /// Creates and locks the temporary file. Fails immediately if another run holds the lock.
     pub(super) fn begin(&self) -> Result<PartFile, Failure> {
         let names = self.temp_names(".part");
-        let (shown, folder) = (names.plain.display(), self.folder.display());
+        let (shown, dir) = (names.plain.display(), self.dir.display());
         let failed = |error: &io::Error| Failure::local(format!("cannot write {shown}"), error);
         for _ in 0..TRIES_MAX {
-            let made = names.clear_unlocked().and_then(|()| names.make_file());
-            let (temp_path, file) = made.map_err(|error| match error.kind() {
-                io::ErrorKind::WouldBlock => {
-                    Failure::local_file(format!("another backup to {} is running", self.shown()))
-                }
-                io::ErrorKind::NotFound if !self.folder.exists() => {
-                    Failure::local_file(format!("the folder {folder} does not exist"))
+            let created = names.clear_unlocked().and_then(|()| names.make_file());
+            let (temp_path, file) = created.map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock => Failure::local_file(format!(
+                    "another backup to {} is running",
+                    self.display_path()
+                )),
+                io::ErrorKind::NotFound if !self.dir.exists() => {
+                    Failure::local_file(format!("the folder {dir} does not exist"))
                 }
                 _ => failed(&error),
             })?;
             if temp_names::lock_new(&file, temp_path.path()).map_err(|error| failed(&error))? {
-                self.temp_names(SCRATCH).clear();
+                self.temp_names(CHECK_DIR_SUFFIX).clear();
                 let part = PartFile { temp_path, file, encryptor: None, remote: None };
-                if !copies::only_streams(&self.folder) {
+                if !copies::only_streams(&self.dir) {
                     return Ok(part);
                 }
-                let (file, temp_path) = inspect::make_scratch(&inspect::scratch_folder())?;
+                let (file, temp_path) = inspect::make_temp_file(&inspect::temp_file_dir())?;
                 return Ok(PartFile {
                     temp_path,
                     file,
@@ -235,23 +231,24 @@ impl FileDestination {
 
     /// Creates the temporary directory for verification. It is on the target's disk, where free
     /// space can be expected, and has a predictable name so that the next run can clean it up.
-    pub(super) fn make_scratch(&self) -> Result<TempPath, Failure> {
-        let names = self.temp_names(SCRATCH);
+    pub(super) fn make_check_dir(&self) -> Result<TempPath, Failure> {
+        let names = self.temp_names(CHECK_DIR_SUFFIX);
         let what = || format!("cannot make {}", names.plain.display());
-        names.make_folder().map_err(|error| Failure::local(what(), &error))
+        names.make_dir().map_err(|error| Failure::local(what(), &error))
     }
 
     /// Returns the unexpanded path, for messages.
-    pub(super) fn shown(&self) -> String {
-        self.beside(&self.pattern.text).display().to_string()
+    pub(super) fn display_path(&self) -> String {
+        self.path_for(&self.pattern.text).display().to_string()
     }
 }
 
 /// Fails if `path` goes through another user's symlink.
 fn refuse_foreign_symlinks(path: &Path) -> Result<(), Failure> {
-    let found = temp_names::foreign_symlink_in(path);
-    let found = found.map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
-    let Some(link) = found else { return Ok(()) };
+    let symlink = temp_names::foreign_symlink_in(path);
+    let symlink =
+        symlink.map_err(|error| Failure::local(format!("-o {}", path.display()), &error))?;
+    let Some(link) = symlink else { return Ok(()) };
     Err(Failure::local_file(format!(
         "-o {}: {} is another user's link, and could redirect the write: name the file that \
          it leads to, if that is right",
@@ -271,9 +268,9 @@ impl PartFile {
         &self,
         target: &Path,
         spec: &BackupSpec,
-        place: SidecarPlace,
+        location: SidecarLocation,
     ) -> Result<(), Failure> {
-        let path = place.path_for(target);
+        let path = location.path_for(target);
         if !sidecar::is_replaceable(&path) {
             let target = target.display();
             return Err(Failure::local_file(format!(
@@ -300,15 +297,15 @@ pub(super) fn stream_at(path: &Path) -> Option<BackupOutput> {
     if STDOUT.iter().any(|name| path == Path::new(name)) {
         return Some(BackupOutput::Stdout);
     }
-    let is_pipe = fs::metadata(path).is_ok_and(|found| found.file_type().is_fifo());
+    let is_pipe = fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());
     is_pipe.then(|| BackupOutput::Pipe(path.to_owned()))
 }
 
 /// Opens a pipe, and waits for its reader. Refuses one that another user may have planted.
 pub(super) fn open_pipe(path: &Path) -> Result<File, Failure> {
     let failed = |error| Failure::unwritable(path, &error);
-    let check = |found: Metadata| {
-        if found.file_type().is_fifo() && [0, geteuid().as_raw()].contains(&found.uid()) {
+    let check = |metadata: Metadata| {
+        if metadata.file_type().is_fifo() && [0, geteuid().as_raw()].contains(&metadata.uid()) {
             return Ok(());
         }
         Err(Failure::local_file(format!(

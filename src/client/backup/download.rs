@@ -73,21 +73,21 @@ pub(super) fn copy(
     loop {
         let count = fill(&mut reader, &mut buffer)
             .map_err(|error| DownloadError::Truncated(bytes, error.to_string()))?;
-        let piece = &buffer[..count];
+        let chunk = &buffer[..count];
         if bytes == 0 {
-            start.extend_from_slice(&piece[..count.min(START_BYTES)]);
-            let is_cut = count == 0 && announced.is_some_and(|announced| announced > 0);
-            if !is_cut && !spec.may_begin_with(&start) {
+            start.extend_from_slice(&chunk[..count.min(START_BYTES)]);
+            let is_truncated = count == 0 && announced.is_some_and(|announced| announced > 0);
+            if !is_truncated && !spec.may_begin_with(&start) {
                 return bad(&format!("the server did not send {}", spec.noun()));
             }
         }
         if count == 0 {
             break;
         }
-        end.extend_from_slice(&piece[count.saturating_sub(END_BYTES)..]);
+        end.extend_from_slice(&chunk[count.saturating_sub(END_BYTES)..]);
         end.drain(..end.len().saturating_sub(END_BYTES));
-        hash.update(piece);
-        write(piece).map_err(DownloadError::Failed)?;
+        hash.update(chunk);
+        write(chunk).map_err(DownloadError::Failed)?;
         bytes += count as u64;
         progress.add(count as u64);
     }
@@ -97,15 +97,15 @@ pub(super) fn copy(
     if !spec.may_end_with(&end) {
         return bad("the backup is cut short: SQL text of a server ends with COMMIT;");
     }
-    if let Some(fault) = spec.length_error(&start, bytes) {
-        return bad(&format!("the backup is bad: {fault}"));
+    if let Some(error) = spec.length_error(&start, bytes) {
+        return bad(&format!("the backup is bad: {error}"));
     }
     let sha256: [u8; 32] = hash.finalize().into();
-    let found = STANDARD.encode(sha256);
-    match digests.iter().find(|announced| **announced != found) {
+    let actual = STANDARD.encode(sha256);
+    match digests.iter().find(|announced| **announced != actual) {
         None => Ok(Downloaded { bytes, sha256, transferred: None }),
         Some(announced) => bad(&format!(
-            "the backup is not what the server announced: its SHA-256 is {found}, not {announced}"
+            "the backup is not what the server announced: its SHA-256 is {actual}, not {announced}"
         )),
     }
 }

@@ -33,7 +33,7 @@ const IN_MEMORY_MAX: usize = 8;
 const IN_FILE_MAX: usize = 4096;
 
 /// A message to the encryption thread.
-enum ClearChunk {
+enum PlainChunk {
     InMemory(Vec<u8>),
     /// The length of the next chunk, which must be read from the plaintext file.
     InFile(usize),
@@ -44,22 +44,22 @@ enum ClearChunk {
 
 /// The encryption of one backup. Dropping it abandons the work.
 pub(super) struct BackupEncryptor {
-    pieces: Option<Sender<ClearChunk>>,
+    chunks: Option<Sender<PlainChunk>>,
     thread: Option<JoinHandle<io::Result<Downloaded>>>,
     is_abandoned: Arc<AtomicBool>,
     /// The encrypted file. `None` for a stream.
     path: Option<PathBuf>,
     /// The unencrypted copy, if the backup will be verified.
-    clear: Option<(File, TempPath)>,
+    plain: Option<(File, TempPath)>,
 }
 
 /// The state of the encryption thread.
 struct EncryptionWorker {
     recipients: Recipients,
-    pieces: Receiver<ClearChunk>,
+    chunks: Receiver<PlainChunk>,
     is_abandoned: Arc<AtomicBool>,
     path: Option<PathBuf>,
-    clear: Option<File>,
+    plain: Option<File>,
 }
 
 /// Counts and hashes what is written. A stream needs no hash.
@@ -71,20 +71,22 @@ struct HashingFile {
 
 /// Creates the private directory in which the unencrypted copy is verified. Fails if `TMPDIR` or
 /// `SQLITE_TMPDIR` is inside the backup directory, where no plaintext may be written.
-pub(super) fn prepare_check(target: &Path) -> Result<(), Failure> {
-    let of_sqlite = std::env::var_os("SQLITE_TMPDIR").map(PathBuf::from);
+pub(super) fn prepare_check(backup_dir: &Path) -> Result<(), Failure> {
+    let sqlite_tmpdir = std::env::var_os("SQLITE_TMPDIR").map(PathBuf::from);
     // A missing directory is reported later, when the backup begins.
-    let Ok(real) = fs::canonicalize(target) else { return Ok(()) };
-    for (name, folder) in
-        [("TMPDIR", Some(inspect::scratch_folder())), ("SQLITE_TMPDIR", of_sqlite)]
+    let Ok(real_dir) = fs::canonicalize(backup_dir) else { return Ok(()) };
+    for (name, dir) in
+        [("TMPDIR", Some(inspect::temp_file_dir())), ("SQLITE_TMPDIR", sqlite_tmpdir)]
     {
-        let is_inside = |it: &PathBuf| fs::canonicalize(it).is_ok_and(|it| it.starts_with(&real));
-        if let Some(folder) = folder.filter(is_inside) {
+        let is_inside = |dir: &PathBuf| {
+            fs::canonicalize(dir).is_ok_and(|resolved| resolved.starts_with(&real_dir))
+        };
+        if let Some(dir) = dir.filter(is_inside) {
             return Err(Failure::usage(format!(
                 "the check of an encrypted backup needs a clear copy in {}, which is in the \
                  backup's folder: set {name} to a folder outside {}, or give --no-verify",
-                folder.display(),
-                real.display()
+                dir.display(),
+                real_dir.display()
             )));
         }
     }
@@ -98,48 +100,48 @@ impl BackupEncryptor {
         recipients: &Recipients,
         output: File,
         path: Option<&Path>,
-        clear: Option<(File, TempPath)>,
+        plain: Option<(File, TempPath)>,
     ) -> Result<BackupEncryptor, Failure> {
         let failed = |error| Failure::local("cannot start the encryption", &error);
-        let (sender, pieces) = bounded(if clear.is_some() { IN_FILE_MAX } else { IN_MEMORY_MAX });
+        let (sender, chunks) = bounded(if plain.is_some() { IN_FILE_MAX } else { IN_MEMORY_MAX });
         let (path, is_abandoned) = (path.map(Path::to_owned), Arc::default());
-        let work = EncryptionWorker {
+        let worker = EncryptionWorker {
             recipients: recipients.clone(),
-            pieces,
+            chunks,
             is_abandoned: Arc::clone(&is_abandoned),
             path: path.clone(),
-            clear: clear.as_ref().map(|(file, _)| file.try_clone()).transpose().map_err(failed)?,
+            plain: plain.as_ref().map(|(file, _)| file.try_clone()).transpose().map_err(failed)?,
         };
-        let thread = os::spawn("encrypt", move || work.run(output)).map_err(failed)?;
+        let thread = os::spawn("encrypt", move || worker.run(output)).map_err(failed)?;
         Ok(BackupEncryptor {
-            pieces: Some(sender),
+            chunks: Some(sender),
             thread: Some(thread),
             is_abandoned,
             path,
-            clear,
+            plain,
         })
     }
 
-    pub(super) fn clear_path(&self) -> Option<&Path> {
-        self.clear.as_ref().map(|(_, copy)| copy.path())
+    pub(super) fn plaintext_path(&self) -> Option<&Path> {
+        self.plain.as_ref().map(|(_, copy)| copy.path())
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        let Some((file, copy)) = &mut self.clear else {
-            return self.send(ClearChunk::InMemory(bytes.to_vec()));
+        let Some((file, copy)) = &mut self.plain else {
+            return self.send(PlainChunk::InMemory(bytes.to_vec()));
         };
         file.write_all(bytes).map_err(|error| unwritable(copy, &error))?;
-        self.send(ClearChunk::InFile(bytes.len()))
+        self.send(PlainChunk::InFile(bytes.len()))
     }
 
     /// Tells the thread that the backup is complete, without waiting for it.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
-        self.send(ClearChunk::End)
+        self.send(PlainChunk::End)
     }
 
     /// Waits for the thread. Returns the size of the result, and its hash if it is a file.
     pub(super) fn wait(&mut self) -> Result<Downloaded, Failure> {
-        self.pieces = None;
+        self.chunks = None;
         let ended = self.thread.take().and_then(|thread| thread.join().ok());
         ended.unwrap_or_else(|| Err(abandoned())).map_err(|error| match &self.path {
             Some(path) => Failure::unwritable(path, &error),
@@ -147,8 +149,8 @@ impl BackupEncryptor {
         })
     }
 
-    fn send(&mut self, piece: ClearChunk) -> Result<(), Failure> {
-        let is_sent = self.pieces.as_ref().is_some_and(|pieces| pieces.send(piece).is_ok());
+    fn send(&mut self, chunk: PlainChunk) -> Result<(), Failure> {
+        let is_sent = self.chunks.as_ref().is_some_and(|chunks| chunks.send(chunk).is_ok());
         // The thread exits early only on an error, which `wait` returns.
         if is_sent { Ok(()) } else { self.wait().map(drop) }
     }
@@ -165,23 +167,26 @@ impl Drop for BackupEncryptor {
 impl EncryptionWorker {
     fn run(&self, file: File) -> io::Result<Downloaded> {
         // Not even the header is written before the server has sent something.
-        let mut piece = self.next()?;
+        let mut chunk = self.next()?;
         let output =
             HashingFile { file, bytes: 0, hash: self.path.as_ref().map(|_| Sha256::new()) };
         let mut writer = self.recipients.encrypt_into(output)?;
-        let (mut buffer, mut at) = (Vec::new(), 0);
+        let (mut buffer, mut offset) = (Vec::new(), 0);
         loop {
-            match piece {
-                ClearChunk::InMemory(bytes) => writer.write_all(&bytes)?,
-                ClearChunk::InFile(count) => {
+            match chunk {
+                PlainChunk::InMemory(bytes) => writer.write_all(&bytes)?,
+                PlainChunk::InFile(count) => {
                     buffer.resize(count, 0);
-                    self.clear.as_ref().ok_or_else(abandoned)?.read_exact_at(&mut buffer, at)?;
+                    self.plain
+                        .as_ref()
+                        .ok_or_else(abandoned)?
+                        .read_exact_at(&mut buffer, offset)?;
                     writer.write_all(&buffer)?;
-                    at += count as u64;
+                    offset += count as u64;
                 }
-                ClearChunk::End => break,
+                PlainChunk::End => break,
             }
-            piece = self.next()?;
+            chunk = self.next()?;
         }
         let HashingFile { file, bytes, hash } = writer.finish()?;
         if let Some(path) = &self.path {
@@ -194,9 +199,9 @@ impl EncryptionWorker {
         })
     }
 
-    fn next(&self) -> io::Result<ClearChunk> {
-        let piece = self.pieces.recv().map_err(|_| abandoned())?;
-        if self.is_abandoned.load(Ordering::Relaxed) { Err(abandoned()) } else { Ok(piece) }
+    fn next(&self) -> io::Result<PlainChunk> {
+        let chunk = self.chunks.recv().map_err(|_| abandoned())?;
+        if self.is_abandoned.load(Ordering::Relaxed) { Err(abandoned()) } else { Ok(chunk) }
     }
 }
 

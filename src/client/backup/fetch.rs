@@ -98,17 +98,17 @@ impl BackupRequest<'_> {
 
     /// Sends the request once. If the ETag of an existing backup is given and the data has not
     /// changed since, the response has status 304.
-    pub(super) fn ask(&mut self, known: Option<&str>) -> Result<ServerResponse, Failure> {
+    pub(super) fn send(&mut self, known_etag: Option<&str>) -> Result<ServerResponse, Failure> {
         let headers: Vec<_> =
-            known.map(|tag| ("If-None-Match", tag.to_owned())).into_iter().collect();
-        let answer_max = if self.spec.vacuum { VACUUM_TIMEOUT } else { RESPONSE_TIMEOUT };
+            known_etag.map(|tag| ("If-None-Match", tag.to_owned())).into_iter().collect();
+        let timeout = if self.spec.vacuum { VACUUM_TIMEOUT } else { RESPONSE_TIMEOUT };
         let mut target = self.spec.request(self.options.from.as_ref(), self.options.max_age);
         if self.options.incomplete {
             target += if target.contains('?') { "&incomplete" } else { "?incomplete" };
         }
         let call = ClientCall::get(&target)
             .with_headers(&headers)
-            .with_timeout(TimeoutPolicy::Transfer(answer_max));
+            .with_timeout(TimeoutPolicy::Transfer(timeout));
         let response = match &self.base {
             None => self.client.send(call),
             Some(base) => self.client.send(ClientCall {
@@ -118,9 +118,9 @@ impl BackupRequest<'_> {
                 ..call
             }),
         };
-        if let Some(why) = self.base.as_ref().and_then(|base| base.fallback_reason(&response)) {
-            self.give_up_delta(why);
-            return self.ask(known);
+        if let Some(reason) = self.base.as_ref().and_then(|base| base.fallback_reason(&response)) {
+            self.abandon_delta(reason);
+            return self.send(known_etag);
         }
         let response = response?.successful()?;
         let is_bounded = self.options.max_age.is_some();
@@ -130,21 +130,21 @@ impl BackupRequest<'_> {
                 Err(Failure::refused(text))
             }
             200 => Ok(response),
-            304 if known.is_some() => Ok(response),
+            304 if known_etag.is_some() => Ok(response),
             other => Err(Failure::bad_file(format!("the server answered {other} and no backup"))),
         }
     }
 
     /// Repeats the request, allowing time for a leader election.
-    fn ask_again(&mut self, known: Option<&str>) -> Result<ServerResponse, Failure> {
+    fn send_again(&mut self, known_etag: Option<&str>) -> Result<ServerResponse, Failure> {
         for _ in 1..PAUSES {
             thread::sleep(PAUSE);
-            match self.ask(known) {
+            match self.send(known_etag) {
                 Err(failure) if failure.status == Status::NotReady => {}
                 other => return other,
             }
         }
-        self.ask(known)
+        self.send(known_etag)
     }
 
     /// Downloads the backup into `part`. Returns `None` if `known_etag` is still current.
@@ -152,26 +152,27 @@ impl BackupRequest<'_> {
         &mut self,
         part: &mut PartFile,
         destination: &FileDestination,
-        known: Option<&str>,
+        known_etag: Option<&str>,
     ) -> Result<Option<(BackupHeaders, Downloaded)>, Failure> {
         let mut attempt = 1;
         loop {
             let taken_at = now();
-            let mut response = if attempt == 1 { self.ask(known)? } else { self.ask_again(known)? };
+            let mut response =
+                if attempt == 1 { self.send(known_etag)? } else { self.send_again(known_etag)? };
             if response.status == 304 {
                 return Ok(None);
             }
             self.check_target(part, &destination.target(taken_at))?;
-            let head = self.head(&response, taken_at);
+            let headers = self.parse_headers(&response, taken_at);
             match self.fill(part, &mut response, destination) {
-                Ok(downloaded) => return Ok(Some((head, downloaded))),
-                Err(DownloadError::Truncated(_, why)) if attempt < ATTEMPTS => {
-                    let text = format!("the server ended the backup early ({why}); once more");
+                Ok(downloaded) => return Ok(Some((headers, downloaded))),
+                Err(DownloadError::Truncated(_, reason)) if attempt < ATTEMPTS => {
+                    let text = format!("the server ended the backup early ({reason}); once more");
                     self.terminal.remark(text);
                 }
-                Err(DownloadError::Truncated(_, why)) => return Err(truncated(&why)),
-                Err(DownloadError::DeltaMismatch(why)) => {
-                    self.give_up_delta(why);
+                Err(DownloadError::Truncated(_, reason)) => return Err(truncated(&reason)),
+                Err(DownloadError::DeltaMismatch(reason)) => {
+                    self.abandon_delta(reason);
                     continue;
                 }
                 Err(DownloadError::Failed(failure)) => return Err(failure),
@@ -209,24 +210,24 @@ impl BackupRequest<'_> {
         let check_space = |bytes: u64| self.check_disk_space(destination, bytes);
         check_space(response.length().unwrap_or(0)).map_err(DownloadError::Failed)?;
         if let Some(recipients) = self.recipients {
-            let clear = (!self.options.no_verify)
+            let plain = (!self.options.no_verify)
                 .then(|| private_folder::make_file(response.length().unwrap_or(0)));
-            let clear = clear.transpose().map_err(DownloadError::Failed)?;
+            let plain = plain.transpose().map_err(DownloadError::Failed)?;
             let output = file.try_clone().map_err(|error| DownloadError::Failed(failed(error)))?;
-            let started = BackupEncryptor::start(recipients, output, Some(&path), clear);
+            let started = BackupEncryptor::start(recipients, output, Some(&path), plain);
             *encryptor = Some(started.map_err(DownloadError::Failed)?);
         }
-        let (mut unchecked, mut behind) = (0, WriteBehind::measuring());
-        let mut write = |piece: &[u8]| {
-            unchecked += piece.len() as u64;
+        let (mut unchecked, mut write_behind) = (0, WriteBehind::measuring());
+        let mut write = |chunk: &[u8]| {
+            unchecked += chunk.len() as u64;
             if unchecked > SPACE_CHECK_BYTES {
                 check_space(0)?;
                 unchecked = 0;
             }
-            behind.catch_up(file).map_err(failed)?;
+            write_behind.catch_up(file).map_err(failed)?;
             match encryptor {
-                Some(encryptor) => encryptor.write(piece),
-                None => file.write_all(piece).map_err(failed),
+                Some(encryptor) => encryptor.write(chunk),
+                None => file.write_all(chunk).map_err(failed),
             }
         };
         let downloaded = match &self.base {
@@ -243,14 +244,15 @@ impl BackupRequest<'_> {
         destination: &FileDestination,
         bytes: u64,
     ) -> Result<(), Failure> {
-        let folder = destination.folder();
-        let what = || format!("cannot tell the free space of the disk of {}", destination.shown());
-        let free = os::free_bytes(folder).map_err(|error| Failure::local(what(), &error))?;
+        let dir = destination.dir();
+        let what =
+            || format!("cannot tell the free space of the disk of {}", destination.display_path());
+        let free = os::free_bytes(dir).map_err(|error| Failure::local(what(), &error))?;
         if free >= bytes.saturating_add(self.free_min()) {
             return Ok(());
         }
         Err(Failure::local_file(no_space_message(
-            destination.shown(),
+            destination.display_path(),
             free,
             bytes,
             self.free_min(),
@@ -262,7 +264,7 @@ impl BackupRequest<'_> {
         self.options.min_free.unwrap_or(0)
     }
 
-    fn head(&self, response: &ServerResponse, taken_at: Timestamp) -> BackupHeaders {
+    fn parse_headers(&self, response: &ServerResponse, taken_at: Timestamp) -> BackupHeaders {
         let number = |name: &str| response.header(name).and_then(|text| text.parse().ok());
         let node = response.header("x-rqlite-served-by").unwrap_or(self.client.node());
         let lineage = Lineage::parse(response.header(lineage::HEADER).unwrap_or_default());
@@ -270,7 +272,7 @@ impl BackupRequest<'_> {
             index: number(INDEX_HEADER),
             term: number("x-quorlite-raft-term"),
             etag: response.header("etag").map(str::to_owned),
-            version: DataVersion::of_etag(response.header("etag").unwrap_or_default(), &lineage),
+            version: DataVersion::from_etag(response.header("etag").unwrap_or_default(), &lineage),
             node: node.to_owned(),
             taken_at,
         }
@@ -281,8 +283,8 @@ pub(super) fn no_such_table(name: &str) -> Failure {
     Failure::refused(format!("no such table: {name}"))
 }
 
-pub(super) fn truncated(why: &str) -> Failure {
-    Failure::unreachable(format!("the server ended the backup early: {why}"))
+pub(super) fn truncated(reason: &str) -> Failure {
+    Failure::unreachable(format!("the server ended the backup early: {reason}"))
 }
 
 fn now() -> Timestamp {
@@ -293,13 +295,13 @@ fn now() -> Timestamp {
 
 /// Describes a lack of space. `bytes` is 0 if the size of the rest of the backup is unknown.
 /// `reserve` is the number of bytes that must stay free.
-fn no_space_message(destination: impl Display, free: u64, bytes: u64, kept: u64) -> String {
+fn no_space_message(destination: impl Display, free: u64, bytes: u64, reserve: u64) -> String {
     let mut facts = vec![format!("{} free", DecimalBytes(free))];
     facts.extend((bytes > 0).then(|| format!("{} needed", DecimalBytes(bytes))));
-    facts.extend((kept > 0).then(|| format!("{} must stay free", DecimalBytes(kept))));
-    let purpose = if kept == 0 { " for the backup" } else { "" };
-    let way = "Make room there, or name a file on another disk";
-    format!("the disk of {destination} has no room{purpose}: {}. {way}", facts.join(", "))
+    facts.extend((reserve > 0).then(|| format!("{} must stay free", DecimalBytes(reserve))));
+    let purpose = if reserve == 0 { " for the backup" } else { "" };
+    let remedy = "Make room there, or name a file on another disk";
+    format!("the disk of {destination} has no room{purpose}: {}. {remedy}", facts.join(", "))
 }
 
 #[cfg(test)]

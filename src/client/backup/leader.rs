@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 impl BackupRequest<'_> {
     /// Adds the lineage to `new` if the response had none. Release 0.5.0 neither sends nor forwards
     /// the lineage header.
-    pub(super) fn complete(&mut self, new: &mut DataVersion) {
+    pub(super) fn add_missing_lineage(&mut self, new: &mut DataVersion) {
         if new.changed.index > 0
             && new.lineage.term_ranges.is_empty()
             && let Some(lineage) = self.leader_lineage()

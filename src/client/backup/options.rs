@@ -11,7 +11,7 @@ use super::run;
 use super::source::{BackupFileFormat, BackupSpec, SourceNode};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
-use crate::client::sidecar::SidecarPlace;
+use crate::client::sidecar::SidecarLocation;
 use crate::client::values::{BadValue, read_duration, read_size};
 use crate::encrypt::Recipients;
 
@@ -69,7 +69,7 @@ pub(super) struct SharedBackupOptions {
     #[arg(skip)]
     pub(super) is_silent: bool,
     #[arg(skip)]
-    pub(super) sidecar_place: SidecarPlace,
+    pub(super) sidecar_place: SidecarLocation,
 }
 
 /// Help text below the options of `backup`.
@@ -149,19 +149,20 @@ pub(in crate::client) struct DumpCommand {
 /// dumps those tables as SQL, or all tables if the list is empty.
 pub(in crate::client) fn to_file(
     path: &Path,
-    sql_of: Option<Vec<String>>,
+    dump_tables: Option<Vec<String>>,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let format = if sql_of.is_some() { BackupFileFormat::Sql } else { BackupFileFormat::Binary };
-    let tables = sql_of.unwrap_or_default();
+    let format =
+        if dump_tables.is_some() { BackupFileFormat::Sql } else { BackupFileFormat::Binary };
+    let tables = dump_tables.unwrap_or_default();
     let spec = BackupSpec { format, vacuum: false, compress: false, tables };
-    run_silently(path, &spec, SidecarPlace::Visible, session)
+    run_silently(path, &spec, SidecarLocation::Visible, session)
 }
 
 /// Like [`to_file`], but creates no visible sidecar (the metadata file `FILE.json`), because
 /// `sqlite3` leaves only the backup itself.
 pub(in crate::client) fn to_lone_file(path: &Path, session: &mut Session) -> Result<(), Failure> {
-    run_silently(path, &PLAIN, SidecarPlace::Hidden, session)
+    run_silently(path, &PLAIN, SidecarLocation::Hidden, session)
 }
 
 /// Like [`to_lone_file`], but vacuums the backup so that it has no free pages.
@@ -169,17 +170,20 @@ pub(in crate::client) fn vacuum_to_lone_file(
     path: &Path,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    run_silently(path, &BackupSpec { vacuum: true, ..PLAIN }, SidecarPlace::Hidden, session)
+    run_silently(path, &BackupSpec { vacuum: true, ..PLAIN }, SidecarLocation::Hidden, session)
 }
 
 fn run_silently(
     path: &Path,
     spec: &BackupSpec,
-    sidecar_place: SidecarPlace,
+    sidecar_location: SidecarLocation,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let options =
-        SharedBackupOptions { is_silent: true, sidecar_place, ..SharedBackupOptions::default() };
+    let options = SharedBackupOptions {
+        is_silent: true,
+        sidecar_place: sidecar_location,
+        ..SharedBackupOptions::default()
+    };
     run::run(&options, spec, &BackupOutput::File(FileDestination::literal(path)?), session)
 }
 
@@ -220,16 +224,16 @@ impl SharedBackupOptions {
     }
 
     fn run(&self, spec: &BackupSpec, output: &Path, session: &mut Session) -> Result<(), Failure> {
-        if let Some(fault) = spec.usage_error() {
-            return Err(Failure::usage(fault));
+        if let Some(error) = spec.usage_error() {
+            return Err(Failure::usage(error));
         }
         if self.max_age.is_some() && !self.needs_no_leader() {
             let text = "--max-age goes with --from any or a URL only: the leader is never stale";
             return Err(Failure::usage(text));
         }
         let output = match stream_at(output) {
-            Some(stream) => self.stream(spec, stream)?,
-            None => self.file(output)?,
+            Some(stream) => self.check_stream(spec, stream)?,
+            None => self.file_output(output)?,
         };
         run::run(self, spec, &output, session)
     }
@@ -241,12 +245,16 @@ impl SharedBackupOptions {
             return Ok(None);
         }
         let recipients = Recipients::read(&self.recipients)?;
-        recipients.encrypt_into(io::sink()).map_err(|why| Failure::usage(why.to_string()))?;
+        recipients.encrypt_into(io::sink()).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(Some(recipients))
     }
 
     /// Checks that the options are valid for a backup to standard output or a pipe.
-    fn stream(&self, spec: &BackupSpec, output: BackupOutput) -> Result<BackupOutput, Failure> {
+    fn check_stream(
+        &self,
+        spec: &BackupSpec,
+        output: BackupOutput,
+    ) -> Result<BackupOutput, Failure> {
         let is_terminal = matches!(output, BackupOutput::Stdout) && io::stdout().is_terminal();
         let is_text =
             spec.format == BackupFileFormat::Sql && !spec.compress && self.recipients.is_empty();
@@ -260,13 +268,15 @@ impl SharedBackupOptions {
             (self.min_free.is_some(), "--min-free"),
             (self.json, "--json"),
         ];
-        let Some((_, name)) = needing_a_file.iter().find(|it| it.0) else { return Ok(output) };
+        let Some((_, name)) = needing_a_file.iter().find(|option| option.0) else {
+            return Ok(output);
+        };
         let text = format!("{name} needs a file: -o FILE rather than standard output or a pipe");
         Err(Failure::usage(text))
     }
 
-    fn file(&self, path: &Path) -> Result<BackupOutput, Failure> {
-        let destination = FileDestination::of(path)?;
+    fn file_output(&self, path: &Path) -> Result<BackupOutput, Failure> {
+        let destination = FileDestination::parse(path)?;
         if self.keep.is_some() && !destination.pattern.has_fields() {
             let text = "--keep needs a pattern, such as -o app-%Y%m%d.db: a fixed name is reused";
             return Err(Failure::usage(text));

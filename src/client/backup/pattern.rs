@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_fills_in_what_the_pattern_then_has() {
+    fn patterns_expand_the_time_and_match_their_own_names() {
         let at = Timestamp::from_second(1_700_000_005).unwrap();
         let daily = pattern("app-%Y%m%d.100%%.db");
         assert_eq!(daily.name(at), "app-20231114.100%.db");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn unknown_fields_are_rejected() {
         assert_eq!(FileNamePattern::parse(OsStr::new("a%j")).unwrap_err().to_string(), "%j");
         assert!(FileNamePattern::parse(OsStr::new("a%")).is_err());
         assert_eq!(FileNamePattern::literal(OsStr::new("a%Y")).name(Timestamp::UNIX_EPOCH), "a%Y");

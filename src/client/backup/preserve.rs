@@ -17,9 +17,9 @@ use super::recovery::{how_to_compare, how_to_restore};
 use super::source::is_dump;
 use crate::client::connection::ConnectionSettings;
 use crate::client::inspect;
-use crate::client::sidecar::{self, Sidecar, SidecarPlace};
+use crate::client::sidecar::{self, Sidecar, SidecarLocation};
 use crate::client::terminal::Terminal;
-use crate::db::mirror::beside;
+use crate::db::mirror::with_suffix;
 use crate::db::upload;
 use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::encrypt::is_encrypted;
@@ -47,7 +47,7 @@ pub(in crate::client) enum PreserveReason {
 /// The file, if any, at the path that the new backup will get.
 pub(super) struct ExistingFile {
     path: PathBuf,
-    found: Option<Metadata>,
+    metadata: Option<Metadata>,
     /// `None` if the file may be replaced.
     reason: Option<PreserveReason>,
 }
@@ -63,7 +63,7 @@ pub(in crate::client) struct PreservedFile {
 
 impl PreserveReason {
     /// Returns `None` if the old file may be overwritten.
-    pub(in crate::client) fn of(verdict: CopyVerdict) -> Option<PreserveReason> {
+    pub(in crate::client) fn from_verdict(verdict: CopyVerdict) -> Option<PreserveReason> {
         match verdict {
             CopyVerdict::Ancestor => None,
             CopyVerdict::Ahead => Some(PreserveReason::Ahead),
@@ -73,7 +73,7 @@ impl PreserveReason {
     }
 
     /// Returns the reason as a phrase that follows the file's name in a message.
-    pub(super) fn sentence(self) -> &'static str {
+    pub(super) fn phrase(self) -> &'static str {
         match self {
             PreserveReason::OtherCluster => "is a backup of another cluster",
             PreserveReason::Ahead => "has writes that the cluster has lost",
@@ -100,9 +100,11 @@ impl PreserveReason {
 impl ExistingFile {
     /// Decides whether a backup of the state `new` may overwrite `path`. May read the whole file.
     pub(super) fn examine(path: &Path, new: &DataVersion, terminal: Terminal) -> ExistingFile {
-        let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
-        let reason = found.as_ref().and_then(|found| reason(path, found.len(), new, terminal));
-        ExistingFile { path: path.to_owned(), found, reason }
+        let metadata = fs::symlink_metadata(path).ok().filter(Metadata::is_file);
+        let reason = metadata
+            .as_ref()
+            .and_then(|metadata| preserve_reason(path, metadata.len(), new, terminal));
+        ExistingFile { path: path.to_owned(), metadata, reason }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -110,24 +112,24 @@ impl ExistingFile {
     }
 
     /// Returns the file's sidecar if the file is intact and has writes that the new backup lacks.
-    pub(super) fn if_ahead(&self) -> Option<Sidecar> {
+    pub(super) fn sidecar_if_ahead(&self) -> Option<Sidecar> {
         (self.reason == Some(PreserveReason::Ahead)).then(|| Sidecar::read(&self.path))?
     }
 
     /// Whether the file was replaced or modified since `examine`.
     pub(super) fn has_changed(&self) -> bool {
         let now = fs::symlink_metadata(&self.path).ok().filter(Metadata::is_file);
-        now.as_ref().map(inspect::InodeStamp::of)
-            != self.found.as_ref().map(inspect::InodeStamp::of)
+        now.as_ref().map(inspect::InodeStamp::from_metadata)
+            != self.metadata.as_ref().map(inspect::InodeStamp::from_metadata)
     }
 
     /// Preserves the file if necessary, and otherwise returns `None`. Uses a hard link so that the
     /// original path is never missing, and falls back to a rename. On error nothing has changed.
     pub(super) fn preserve(&self) -> io::Result<Option<PreservedFile>> {
-        let (Some(reason), Some(found)) = (self.reason, &self.found) else { return Ok(None) };
-        let preserved = PreservedFile::plan(&self.path, reason, found);
+        let (Some(reason), Some(metadata)) = (self.reason, &self.metadata) else { return Ok(None) };
+        let preserved = PreservedFile::plan(&self.path, reason, metadata);
         let advice = "move it away, or give the new backup another name";
-        preserved.put().map_err(|error| preserved.failure(&error, advice))?;
+        preserved.link().map_err(|error| preserved.failure(&error, advice))?;
         Ok(Some(preserved))
     }
 }
@@ -137,26 +139,27 @@ impl PreservedFile {
     pub(in crate::client) fn plan(
         old: &Path,
         reason: PreserveReason,
-        found: &Metadata,
+        metadata: &Metadata,
     ) -> PreservedFile {
-        let (path, described) = (free_name(old, reason, found), sidecar::path_of(old));
-        let place = Sidecar::read_at(&described).map(|it| it.place()).unwrap_or_default();
-        let sidecars = (described, place.path_for(&path));
+        let (path, sidecar_path) = (free_name(old, reason, metadata), sidecar::path_of(old));
+        let location =
+            Sidecar::read_at(&sidecar_path).map(|sidecar| sidecar.location()).unwrap_or_default();
+        let sidecars = (sidecar_path, location.path_for(&path));
         PreservedFile { old: old.to_owned(), path, reason, sidecars }
     }
 
     /// Builds the error for an old file that must be kept but could not get its new name.
     pub(in crate::client) fn failure(&self, error: &io::Error, advice: &str) -> io::Error {
-        let (why, path) = (self.reason.sentence(), self.path.display());
-        let text = format!("it {why}, and cannot be kept as {path}: {error}; {advice}");
+        let (reason, path) = (self.reason.phrase(), self.path.display());
+        let text = format!("it {reason}, and cannot be kept as {path}: {error}; {advice}");
         io::Error::new(error.kind(), text)
     }
 
     /// Returns the warning for the user.
     pub(in crate::client) fn warning(&self, settings: &ConnectionSettings) -> String {
         let (old, path) = (self.old.display(), self.path.display());
-        let why = self.reason.sentence();
-        let how = match self.reason {
+        let reason = self.reason.phrase();
+        let advice = match self.reason {
             PreserveReason::Ahead | PreserveReason::OtherCluster => {
                 how_to_restore(&self.path, settings)
             }
@@ -165,11 +168,11 @@ impl PreservedFile {
             }
         };
         format!(
-            "the old {old} {why}: it is kept as {path}; remove that file when nobody needs it. {how}"
+            "the old {old} {reason}: it is kept as {path}; remove that file when nobody needs it. {advice}"
         )
     }
 
-    fn put(&self) -> io::Result<()> {
+    fn link(&self) -> io::Result<()> {
         if let Some(part) = inspect::unmerged_journals(&self.old).into_iter().flatten().next() {
             let text = format!("{} holds a part of it, or a program uses it", part.display());
             return Err(io::Error::other(text));
@@ -187,32 +190,33 @@ impl PreservedFile {
     pub(super) fn undo(&self) {
         let (old, new) = &self.sidecars;
         for (old, new) in [(&self.old, &self.path), (old, new)] {
-            if is_same(old, new) {
+            if is_same_file(old, new) {
                 fs::remove_file(new).ok();
-            } else if !is_there(old) {
+            } else if !exists(old) {
                 fs::rename(new, old).ok();
             }
         }
     }
 }
 
-fn free_name(old: &Path, reason: PreserveReason, found: &Metadata) -> PathBuf {
-    let modified = found.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
+fn free_name(old: &Path, reason: PreserveReason, metadata: &Metadata) -> PathBuf {
+    let modified = metadata.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
     let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();
-    let named = |number: u64| {
+    let candidate = |number: u64| {
         let count = if number > 1 { format!("-{number}") } else { String::new() };
-        beside(old, &format!(".{}-{date}{count}", reason.file_suffix()))
+        with_suffix(old, &format!(".{}-{date}{count}", reason.file_suffix()))
     };
     let is_free = |path: &PathBuf| {
-        let sidecars = [SidecarPlace::Visible, SidecarPlace::Hidden].map(|it| it.path_for(path));
+        let sidecars = [SidecarLocation::Visible, SidecarLocation::Hidden]
+            .map(|location| location.path_for(path));
         // A killed run may already have linked this file.
-        is_same(old, path) || !is_there(path) && !sidecars.iter().any(|it| is_there(it))
+        is_same_file(old, path) || !exists(path) && !sidecars.iter().any(|path| exists(path))
     };
-    (1..).map(named).find(is_free).expect("no folder has so many files")
+    (1..).map(candidate).find(is_free).expect("no folder has so many files")
 }
 
 /// Returns why the file at `path` must be kept, or `None` if the state `new` may overwrite it.
-fn reason(
+fn preserve_reason(
     path: &Path,
     bytes: u64,
     new: &DataVersion,
@@ -229,7 +233,7 @@ fn reason(
         CopyVerdict::Unknown if old.cluster == new.cluster && old.lineage.is_empty() => {
             Some(PreserveReason::OlderSidecar)
         }
-        verdict => PreserveReason::of(verdict),
+        verdict => PreserveReason::from_verdict(verdict),
     }
 }
 
@@ -244,7 +248,7 @@ fn may_hold_database(path: &Path) -> bool {
 fn link_or_rename(old: &Path, new: &Path) -> io::Result<()> {
     match fs::hard_link(old, new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            if is_same(old, new) {
+            if is_same_file(old, new) {
                 Ok(())
             } else {
                 Err(error)
@@ -258,12 +262,13 @@ fn link_or_rename(old: &Path, new: &Path) -> io::Result<()> {
     }
 }
 
-fn is_there(path: &Path) -> bool {
+fn exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
 /// Whether both paths refer to the same inode.
-fn is_same(one: &Path, other: &Path) -> bool {
-    let identity = |path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
-    identity(one).is_some_and(|one| identity(other) == Some(one))
+fn is_same_file(path: &Path, other: &Path) -> bool {
+    let identity =
+        |path| fs::symlink_metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    identity(path).is_some_and(|inode| identity(other) == Some(inode))
 }

@@ -22,13 +22,13 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use super::destination::{FileDestination, FolderLock, PartFile};
+use super::destination::{DirLock, FileDestination, PartFile};
 use super::preserve::{ExistingFile, PreservedFile};
 use super::temp_names::MODE;
 use crate::client::connection::ConnectionSettings;
 use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
-use crate::client::sidecar::{Sidecar, SidecarPlace};
+use crate::client::sidecar::{Sidecar, SidecarLocation};
 use crate::client::terminal::{Terminal, warn};
 use crate::os::fs::{self, File};
 use crate::restore::edits::ModificationTime;
@@ -60,50 +60,55 @@ impl PartFile {
     pub(super) fn publish(
         mut self,
         destination: &FileDestination,
-        _folder: &FolderLock,
+        _dir_lock: &DirLock,
         old: &ExistingFile,
-        (sidecar, place): (&mut Sidecar, SidecarPlace),
+        (sidecar, location): (&mut Sidecar, SidecarLocation),
         settings: &ConnectionSettings,
     ) -> Result<Option<PathBuf>, Failure> {
         let target = old.path();
         let failed = |what: &str, error| Failure::local(format!("cannot {what}"), &error);
         if let Some(mut remote) = self.remote.take() {
             let sent =
-                File::open(self.path()).and_then(|mut it| io::copy(&mut it, &mut remote.file));
+                File::open(self.path()).and_then(|mut file| io::copy(&mut file, &mut remote.file));
             sent.map_err(|error| Failure::unwritable(remote.path(), &error))?;
             self = *remote;
         }
-        let found = fs::symlink_metadata(target).ok();
-        if found.as_ref().is_some_and(|found| !found.is_file()) {
+        let existing = fs::symlink_metadata(target).ok();
+        if existing.as_ref().is_some_and(|metadata| !metadata.is_file()) {
             return Err(Failure::local_file(format!("{} is no regular file", target.display())));
         }
-        let description =
-            self.finish_with_sidecar(destination, found.as_ref(), (sidecar, place))?;
+        let sidecar_temp =
+            self.finish_with_sidecar(destination, existing.as_ref(), (sidecar, location))?;
         let part = self.path().to_owned();
-        hidden_sidecar::tidy(destination.folder());
-        let [own, other] = [place, place.other()].map(|it| it.path_for(target));
+        hidden_sidecar::tidy(destination.dir());
+        let [sidecar_path, other_path] =
+            [location, location.other()].map(|location| location.path_for(target));
         let steps = PublishPaths {
             part: &part,
             target,
-            new_sidecar: description.as_ref().map(TempPath::path),
-            sidecar: &own,
-            present_sidecar: if Sidecar::read_at(&other).is_some() { &other } else { &own },
-            old_sidecar: &destination.temp_names(OLD_SIDECAR).free(),
+            new_sidecar: sidecar_temp.as_ref().map(TempPath::path),
+            sidecar: &sidecar_path,
+            present_sidecar: if Sidecar::read_at(&other_path).is_some() {
+                &other_path
+            } else {
+                &sidecar_path
+            },
+            old_sidecar: &destination.temp_names(OLD_SIDECAR).into_unused_path(),
         };
-        let is_placed = self.temp_path.publish(target, || {
-            if found.is_none() { steps.place_first() } else { steps.replace(old) }
+        let outcome = self.temp_path.publish(target, || {
+            if existing.is_none() { steps.publish_first() } else { steps.replace(old) }
         });
-        let (preserved, is_described) =
-            is_placed.map_err(|error| failed(&format!("replace {}", target.display()), error))?;
+        let (preserved, sidecar_result) =
+            outcome.map_err(|error| failed(&format!("replace {}", target.display()), error))?;
         if let Some(preserved) = &preserved {
             warn(preserved.warning(settings));
         }
-        is_described.map_err(|error| {
+        sidecar_result.map_err(|error| {
             let what = format!("{} is replaced, but not described", target.display());
             Failure::local(what, &error)
         })?;
-        if let Some(description) = description {
-            description.forget();
+        if let Some(sidecar_temp) = sidecar_temp {
+            sidecar_temp.forget();
         }
         Ok(preserved.map(|preserved| preserved.path))
     }
@@ -114,13 +119,14 @@ impl PartFile {
         &self,
         destination: &FileDestination,
         old: Option<&fs::Metadata>,
-        (sidecar, place): (&mut Sidecar, SidecarPlace),
+        (sidecar, location): (&mut Sidecar, SidecarLocation),
     ) -> Result<Option<TempPath>, Failure> {
         let unfinished = |error| Failure::local("cannot finish the copy", &error);
         sidecar.record_modification_time(self.path());
         // Write the attribute first, because the new permissions may forbid writing it.
-        let is_attribute = place == SidecarPlace::Hidden && sidecar.write_attribute(self.path());
-        let given = self.give_access(old, destination.folder()).map_err(|error| {
+        let is_attribute =
+            location == SidecarLocation::Hidden && sidecar.write_attribute(self.path());
+        let metadata = self.set_permissions(old, destination.dir()).map_err(|error| {
             let what = format!("cannot set the permissions of {}", self.path().display());
             Failure::local(what, &error)
         })?;
@@ -129,27 +135,29 @@ impl PartFile {
         if is_attribute {
             return durable::sync(&self.file, self.path()).map(|()| None).map_err(unfinished);
         }
-        let (description, mut file) =
+        let (sidecar_temp, mut file) =
             names.make_file().map_err(|error| Failure::unwritable(&names.plain, &error))?;
         // The sidecar gets the backup's permissions, plus owner access for the next run.
         durable::sync(&self.file, self.path())
-            .and_then(|()| set_access(&file, given.mode() | MODE, given.gid()))
-            .and_then(|()| file.write_all(sidecar.stored_in(place, self.path()).text().as_bytes()))
-            .map(|()| ModificationTime::copy_to_sidecar(self.path(), description.path()))
-            .and_then(|()| durable::sync(&file, description.path()))
+            .and_then(|()| set_access(&file, metadata.mode() | MODE, metadata.gid()))
+            .and_then(|()| {
+                file.write_all(sidecar.stored_in(location, self.path()).text().as_bytes())
+            })
+            .map(|()| ModificationTime::copy_to_sidecar(self.path(), sidecar_temp.path()))
+            .and_then(|()| durable::sync(&file, sidecar_temp.path()))
             .map_err(unfinished)?;
-        Ok(Some(description))
+        Ok(Some(sidecar_temp))
     }
 
     /// Sets the permissions of the new backup, and returns its metadata. The old file's mode and
     /// group are copied only if it has the same owner, so that another user cannot choose who may
     /// read the backup.
-    fn give_access(&self, old: Option<&fs::Metadata>, folder: &Path) -> io::Result<fs::Metadata> {
+    fn set_permissions(&self, old: Option<&fs::Metadata>, dir: &Path) -> io::Result<fs::Metadata> {
         // Some file systems assign all files to one user, so compare with our own file.
         let owner = self.file.metadata()?.uid();
         match old.filter(|old| old.uid() == owner) {
             Some(old) => set_access(&self.file, old.mode(), old.gid())?,
-            None => copies::share(&self.file, folder),
+            None => copies::share(&self.file, dir),
         }
         self.file.metadata()
     }
@@ -167,7 +175,7 @@ type PublishOutcome = (Option<PreservedFile>, io::Result<()>);
 
 impl PublishPaths<'_> {
     /// Publishes a backup when no file exists at the target.
-    fn place_first(&self) -> io::Result<PublishOutcome> {
+    fn publish_first(&self) -> io::Result<PublishOutcome> {
         if self.present_sidecar != self.sidecar {
             fs::remove_file(self.present_sidecar)?;
         }
@@ -184,7 +192,9 @@ impl PublishPaths<'_> {
     fn replace(&self, old: &ExistingFile) -> io::Result<PublishOutcome> {
         let preserved = old.preserve()?;
         let replaced = fs::rename(self.present_sidecar, self.old_sidecar)
-            .or_else(|why| if why.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(why) })
+            .or_else(
+                |error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) },
+            )
             .and_then(|()| copies::sync_folder_of(self.target))
             .and_then(|()| fs::rename(self.part, self.target));
         if let Err(error) = replaced {
@@ -196,11 +206,11 @@ impl PublishPaths<'_> {
             return Err(error);
         }
         // The new backup stays in place even if a later step fails.
-        let named = copies::sync_folder_of(self.target);
+        let synced = copies::sync_folder_of(self.target);
         let place_sidecar = |new| copies::rename(new, self.sidecar);
-        let is_described = named.and_then(|()| self.new_sidecar.map_or(Ok(()), place_sidecar));
+        let sidecar_result = synced.and_then(|()| self.new_sidecar.map_or(Ok(()), place_sidecar));
         fs::remove_file(self.old_sidecar).ok();
-        Ok((preserved, is_described))
+        Ok((preserved, sidecar_result))
     }
 }
 
@@ -208,21 +218,22 @@ impl FileDestination {
     /// Cleans up after an interrupted `publish`: moves a sidecar from its temporary name into place
     /// if its backup has none, and otherwise removes it. The caller must exclude other runs.
     pub(super) fn recover_sidecars(&self, terminal: Terminal) {
-        for kind in [NEW_SIDECAR, OLD_SIDECAR] {
-            let names = self.temp_names(kind);
+        for suffix in [NEW_SIDECAR, OLD_SIDECAR] {
+            let names = self.temp_names(suffix);
             let Some(hidden) = names.leftover() else { continue };
-            let _folder = FolderLock::lock(self.folder());
+            let _dir_lock = DirLock::lock(self.dir());
             if let Some(sidecar) = Sidecar::read_at(hidden)
                 && let Some(name) =
                     sidecar.facts.name.as_deref().filter(|name| self.pattern.matches(name.as_ref()))
             {
-                let backup = self.beside(name);
-                let described = sidecar.place().path_for(&backup);
-                let is_missing = fs::symlink_metadata(&described).is_err();
-                let fits = fs::metadata(&backup).is_ok_and(|found| sidecar.has_size(found.len()));
+                let backup = self.path_for(name);
+                let sidecar_path = sidecar.location().path_for(&backup);
+                let is_missing = fs::symlink_metadata(&sidecar_path).is_err();
+                let fits =
+                    fs::metadata(&backup).is_ok_and(|metadata| sidecar.has_size(metadata.len()));
                 if is_missing && fits && sidecar.matches_hash(&backup, terminal).unwrap_or(false) {
                     // If this fails the backup is never pruned, which only costs disk space.
-                    fs::rename(hidden, described).ok();
+                    fs::rename(hidden, sidecar_path).ok();
                 }
             }
             // The file may have been renamed above.

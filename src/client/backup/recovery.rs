@@ -20,7 +20,7 @@ pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> Stri
     let kept = KeptCopy::at(copy, settings);
     let entry = kept.sidecar.as_ref().map(|sidecar| sidecar.data_version().changed.index);
     let later =
-        entry.map_or("later writes".to_owned(), |it| format!("writes after its entry {it}"));
+        entry.map_or("later writes".to_owned(), |index| format!("writes after its entry {index}"));
     format!(
         "{}. `{}` puts its rows in the place of the present ones. If the cluster has backup \
          targets, they may hold {later}, so first run `{}`",
@@ -62,7 +62,8 @@ impl<'a> KeptCopy<'a> {
 
     /// Adds the connection options to `command`, and `--identity` if the file is encrypted.
     fn with_keys(&self, command: Advice) -> Advice {
-        let is_encrypted = self.sidecar.as_ref().is_some_and(|it| !it.recipients().is_empty());
+        let is_encrypted =
+            self.sidecar.as_ref().is_some_and(|sidecar| !sidecar.recipients().is_empty());
         let command = self.settings.aim(command);
         match &self.settings.identity_files[..] {
             _ if !is_encrypted => command,

@@ -24,7 +24,7 @@ use crate::util::hex;
 /// A backup that has been downloaded completely.
 pub(super) struct FinishedBackup {
     pub(super) target: PathBuf,
-    pub(super) head: BackupHeaders,
+    pub(super) headers: BackupHeaders,
     pub(super) downloaded: Downloaded,
     /// Orders the backups of one file name pattern, independently of the clock.
     pub(super) sequence: u64,
@@ -35,17 +35,18 @@ pub(super) struct FinishedBackup {
 }
 
 impl FinishedBackup {
-    pub(super) fn warn_of_indexes(&self) {
-        if let Some(how) = &self.index_damage {
-            let (target, why) = (self.target.display(), load::broken_live(how));
-            warn(format_args!("{target} is kept, but not verified: {why}"));
+    pub(super) fn warn_of_index_damage(&self) {
+        if let Some(damage) = &self.index_damage {
+            let (target, reason) = (self.target.display(), load::broken_live_index_message(damage));
+            warn(format_args!("{target} is kept, but not verified: {reason}"));
         }
     }
 }
 
 impl BackupRequest<'_> {
-    pub(super) fn describe(&self, done: &FinishedBackup) -> Sidecar {
-        let FinishedBackup { target, head, downloaded, sequence, took, index_damage } = done;
+    pub(super) fn build_sidecar(&self, done: &FinishedBackup) -> Sidecar {
+        let FinishedBackup { target, headers: head, downloaded, sequence, took, index_damage } =
+            done;
         // The sidecar is not encrypted, so it must not reveal the table names of an encrypted
         // backup. An empty list (all tables) is recorded, because the advice on restoring a dump
         // depends on it.
@@ -81,12 +82,12 @@ impl BackupRequest<'_> {
         &self,
         path: &Path,
         sidecar: &Sidecar,
-        mut more: Value,
+        mut extra: Value,
         output: &mut impl Write,
     ) -> Result<(), Failure> {
         if self.options.json {
-            more["path"] = json!(path.to_string_lossy());
-            writeln!(output, "{}", sidecar.with(more))?;
+            extra["path"] = json!(path.to_string_lossy());
+            writeln!(output, "{}", sidecar.with(extra))?;
         }
         Ok(output.flush()?)
     }

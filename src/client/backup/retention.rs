@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::destination::{FileDestination, FolderLock};
+use super::destination::{DirLock, FileDestination};
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
@@ -25,14 +25,14 @@ use crate::storage::copies;
 use crate::util::sort;
 
 /// The backups in a directory that match the destination's pattern.
-pub(super) struct BackupFolder<'a> {
+pub(super) struct BackupDir<'a> {
     destination: &'a FileDestination,
-    backups: Vec<BackupInFolder>,
+    backups: Vec<BackupInDir>,
     /// Sidecars whose backups no longer exist.
     orphans: Vec<PathBuf>,
 }
 
-struct BackupInFolder {
+struct BackupInDir {
     path: PathBuf,
     bytes: u64,
     modified: SystemTime,
@@ -57,7 +57,7 @@ impl PrunedFiles {
     }
 }
 
-impl BackupInFolder {
+impl BackupInDir {
     /// Whether another intact backup in `all` has all writes of this one. A backup of the state
     /// `new` has just been checked, so it is not hashed again.
     fn is_covered(&self, new: &DataVersion, all: &[&Self], terminal: Terminal) -> bool {
@@ -71,28 +71,29 @@ impl BackupInFolder {
                 && (!is_lost(self) || is_lost(other))
         });
         descendants.clone().any(|other| other.version == *new)
-            || descendants.any(|other| other.is_described(terminal))
+            || descendants.any(|other| other.matches_sidecar(terminal))
     }
 
     /// Whether the file matches its sidecar. Reads the whole file. False if it is unreadable.
-    fn is_described(&self, terminal: Terminal) -> bool {
+    fn matches_sidecar(&self, terminal: Terminal) -> bool {
         self.sidecar.has_size(self.bytes)
             && self.sidecar.matches_hash(&self.path, terminal).unwrap_or(false)
     }
 }
 
-impl<'a> BackupFolder<'a> {
+impl<'a> BackupDir<'a> {
     /// Lists the destination's directory.
-    pub(super) fn read(destination: &'a FileDestination) -> Result<BackupFolder<'a>, Failure> {
-        let mut found = BackupFolder { destination, backups: Vec::new(), orphans: Vec::new() };
-        let take = |entry: io::Result<fs::DirEntry>| found.take(&entry?.file_name());
-        let read = fs::read_dir(destination.folder()).and_then(|mut all| all.try_for_each(take));
-        read.map(|()| found)
-            .map_err(|error| Failure::unreadable(destination.folder().display(), &error))
+    pub(super) fn read(destination: &'a FileDestination) -> Result<BackupDir<'a>, Failure> {
+        let mut listing = BackupDir { destination, backups: Vec::new(), orphans: Vec::new() };
+        let add_entry = |entry: io::Result<fs::DirEntry>| listing.add_entry(&entry?.file_name());
+        let read =
+            fs::read_dir(destination.dir()).and_then(|mut entries| entries.try_for_each(add_entry));
+        read.map(|()| listing)
+            .map_err(|error| Failure::unreadable(destination.dir().display(), &error))
     }
 
-    fn take(&mut self, name: &OsStr) -> io::Result<()> {
-        let path = self.destination.beside(name);
+    fn add_entry(&mut self, name: &OsStr) -> io::Result<()> {
+        let path = self.destination.path_for(name);
         if self.destination.pattern.matches(name) {
             // The file may have been removed since the listing.
             let Ok(metadata) = fs::symlink_metadata(&path) else { return Ok(()) };
@@ -101,12 +102,13 @@ impl<'a> BackupFolder<'a> {
             {
                 let (bytes, modified) = (metadata.len(), metadata.modified()?);
                 let version = sidecar.data_version();
-                self.backups.push(BackupInFolder { path, bytes, modified, sidecar, version });
+                self.backups.push(BackupInDir { path, bytes, modified, sidecar, version });
             }
-        } else if let Some(of) = path.to_str().and_then(|path| path.strip_suffix(".json")) {
-            let of = PathBuf::from(of);
-            let is_ours = of.file_name().is_some_and(|name| self.destination.pattern.matches(name));
-            if is_ours && !of.exists() && Sidecar::read(&of).is_some() {
+        } else if let Some(backup) = path.to_str().and_then(|path| path.strip_suffix(".json")) {
+            let backup = PathBuf::from(backup);
+            let is_ours =
+                backup.file_name().is_some_and(|name| self.destination.pattern.matches(name));
+            if is_ours && !backup.exists() && Sidecar::read(&backup).is_some() {
                 self.orphans.push(path);
             }
         }
@@ -123,24 +125,24 @@ impl<'a> BackupFolder<'a> {
         self.newest().map(|backup| backup.path.clone())
     }
 
-    fn newest(&self) -> Option<&BackupInFolder> {
+    fn newest(&self) -> Option<&BackupInDir> {
         self.backups.iter().max_by_key(|backup| (backup.sidecar.facts.sequence, backup.modified))
     }
 
     /// Returns the path and sidecar of the newest backup if it is intact. With `verify`, it must
     /// have been verified and must match its hash; otherwise only its size is checked.
-    pub(super) fn newest_whole(
+    pub(super) fn newest_intact(
         &self,
         verify: bool,
         terminal: Terminal,
     ) -> Option<(PathBuf, Sidecar)> {
         let newest = self.newest()?;
-        let is_whole = if verify {
-            newest.sidecar.facts.is_verified && newest.is_described(terminal)
+        let is_intact = if verify {
+            newest.sidecar.facts.is_verified && newest.matches_sidecar(terminal)
         } else {
             newest.sidecar.has_size(newest.bytes)
         };
-        is_whole.then(|| (newest.path.clone(), newest.sidecar.clone()))
+        is_intact.then(|| (newest.path.clone(), newest.sidecar.clone()))
     }
 
     /// Removes this cluster's backups beyond the newest `keep`, and records the outcome in
@@ -153,20 +155,20 @@ impl<'a> BackupFolder<'a> {
         pruning: &mut PrunedFiles,
     ) -> Result<(), Failure> {
         let fitting = self.backups.iter().filter(|backup| backup.sidecar.has_size(backup.bytes));
-        let (mut own, others): (Vec<_>, Vec<_>) =
+        let (mut ours, others): (Vec<_>, Vec<_>) =
             fitting.partition(|backup| backup.version.cluster == new.cluster);
         pruning.others = others.len();
         let mut old = Vec::new();
         // Hash the files before taking the lock.
-        for backup in surplus(own.clone(), keep) {
-            if !backup.is_covered(new, &own, terminal) {
+        for backup in surplus(ours.clone(), keep) {
+            if !backup.is_covered(new, &ours, terminal) {
                 pruning.spared.push(backup.path.clone());
-            } else if backup.is_described(terminal) {
-                own.retain(|other| other.path != backup.path);
+            } else if backup.matches_sidecar(terminal) {
+                ours.retain(|other| other.path != backup.path);
                 old.push(backup);
             }
         }
-        let _folder = FolderLock::lock(self.destination.folder());
+        let _dir_lock = DirLock::lock(self.destination.dir());
         let remove = |path: &Path| {
             copies::remove(path)
                 .map_err(|error| Failure::local("cannot remove an old backup", &error))
@@ -177,11 +179,11 @@ impl<'a> BackupFolder<'a> {
                 continue;
             }
             // Remove the sidecar last: a backup without one would never be pruned.
-            let described = sidecar::path_of(&backup.path);
+            let sidecar_path = sidecar::path_of(&backup.path);
             remove(&backup.path)?;
             // A sidecar in an extended attribute was removed together with its backup.
-            if Sidecar::read_at(&described).is_some() {
-                remove(&described)?;
+            if Sidecar::read_at(&sidecar_path).is_some() {
+                remove(&sidecar_path)?;
             }
             pruning.removed.push(backup.path.clone());
         }
@@ -193,14 +195,19 @@ impl<'a> BackupFolder<'a> {
 }
 
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
-fn surplus(mut found: Vec<&BackupInFolder>, keep: usize) -> Vec<&BackupInFolder> {
+fn surplus(mut backups: Vec<&BackupInDir>, keep: usize) -> Vec<&BackupInDir> {
     // The name breaks ties.
-    sort::by_key(&mut found, |it| (it.sidecar.facts.sequence, it.modified, it.path.clone()));
-    let newest_verified = found.iter().rposition(|backup| backup.sidecar.facts.is_verified);
-    let old = found.len().saturating_sub(keep);
-    found.truncate(old);
-    let numbered = found.into_iter().enumerate();
-    numbered.filter(|(at, _)| Some(*at) != newest_verified).map(|(_, backup)| backup).collect()
+    sort::by_key(&mut backups, |backup| {
+        (backup.sidecar.facts.sequence, backup.modified, backup.path.clone())
+    });
+    let newest_verified = backups.iter().rposition(|backup| backup.sidecar.facts.is_verified);
+    let old = backups.len().saturating_sub(keep);
+    backups.truncate(old);
+    let numbered = backups.into_iter().enumerate();
+    numbered
+        .filter(|(index, _)| Some(*index) != newest_verified)
+        .map(|(_, backup)| backup)
+        .collect()
 }
 
 #[cfg(test)]
@@ -210,15 +217,10 @@ mod tests {
     use super::*;
     use crate::client::sidecar::BackupFacts;
 
-    fn backup(
-        name: &str,
-        sequence: Option<u64>,
-        is_verified: bool,
-        seconds: u64,
-    ) -> BackupInFolder {
+    fn backup(name: &str, sequence: Option<u64>, is_verified: bool, seconds: u64) -> BackupInDir {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
         let sidecar = Sidecar::new(BackupFacts { sequence, is_verified, ..BackupFacts::default() });
-        BackupInFolder {
+        BackupInDir {
             path: name.into(),
             bytes: 0,
             modified,
@@ -227,30 +229,33 @@ mod tests {
         }
     }
 
-    fn removed(found: &[BackupInFolder], keep: usize) -> Vec<&OsStr> {
-        surplus(found.iter().collect(), keep).iter().map(|it| it.path.as_os_str()).collect()
+    fn removed(backups: &[BackupInDir], keep: usize) -> Vec<&OsStr> {
+        surplus(backups.iter().collect(), keep)
+            .iter()
+            .map(|backup| backup.path.as_os_str())
+            .collect()
     }
 
     #[test]
-    fn the_sequence_decides_and_not_the_clock() {
-        let found = [
+    fn backups_are_ordered_by_sequence_not_by_time() {
+        let backups = [
             backup("2030", Some(1), true, 900),
             backup("1970", Some(3), true, 1),
             backup("2029", Some(2), true, 800),
         ];
-        assert_eq!(removed(&found, 1), ["2030", "2029"]);
-        assert_eq!(removed(&found, 2), ["2030"]);
-        assert!(removed(&found, 3).is_empty());
+        assert_eq!(removed(&backups, 1), ["2030", "2029"]);
+        assert_eq!(removed(&backups, 2), ["2030"]);
+        assert!(removed(&backups, 3).is_empty());
     }
 
     #[test]
-    fn the_newest_verified_one_stays() {
-        let found = [
+    fn the_newest_verified_backup_is_kept() {
+        let backups = [
             backup("a", Some(1), true, 1),
             backup("b", Some(2), true, 2),
             backup("c", Some(3), false, 3),
             backup("d", Some(4), false, 4),
         ];
-        assert_eq!(removed(&found, 1), ["a", "c"]);
+        assert_eq!(removed(&backups, 1), ["a", "c"]);
     }
 }

@@ -20,7 +20,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::delta::DeltaBase;
-use super::destination::{BackupOutput, FileDestination, FolderLock, PartFile, open_pipe};
+use super::destination::{BackupOutput, DirLock, FileDestination, PartFile, open_pipe};
 use super::download::{self, ChunkSink, DownloadError};
 use super::encryptor::{self, BackupEncryptor};
 use super::fetch::{ATTEMPTS, BackupRequest, no_such_table, truncated};
@@ -28,7 +28,7 @@ use super::options::SharedBackupOptions;
 use super::preserve::{ExistingFile, PreserveReason};
 use super::recovery::how_to_restore;
 use super::report::{FinishedBackup, pruning_summary};
-use super::retention::{BackupFolder, PrunedFiles};
+use super::retention::{BackupDir, PrunedFiles};
 use super::source::{BackupFileFormat, BackupSpec};
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect::{self, VerifiedFile};
@@ -47,22 +47,22 @@ use crate::storage::{copies, durable};
 pub(super) fn run(
     options: &SharedBackupOptions,
     spec: &BackupSpec,
-    to: &BackupOutput,
+    destination: &BackupOutput,
     session: &mut Session,
 ) -> Result<(), Failure> {
     let Session { client, terminal, output, .. } = session;
     let recipients = options.recipients()?;
-    let mut named =
+    let mut source_client =
         options.from.as_ref().map_or(Ok(None), |from| from.client(client.settings()))?;
-    let (client, recipients) = (named.as_mut().unwrap_or(client), recipients.as_ref());
+    let (client, recipients) = (source_client.as_mut().unwrap_or(client), recipients.as_ref());
     let mut request =
         BackupRequest { client, terminal: *terminal, options, spec, recipients, base: None };
-    match to {
+    match destination {
         BackupOutput::Stdout if recipients.is_some() || !output.is_terminal() => {
             request.write_to_pipe(io::stdout().as_fd().try_clone_to_owned()?.into())
         }
         BackupOutput::Stdout => {
-            request.stream(&mut |piece| Ok(output.write_all(piece)?))?;
+            request.stream(&mut |chunk| Ok(output.write_all(chunk)?))?;
             Ok(output.flush()?)
         }
         BackupOutput::Pipe(path) => {
@@ -81,15 +81,15 @@ pub(super) fn run(
 impl BackupRequest<'_> {
     /// Streams the backup into `output`, encrypted if there are recipients.
     fn write_to_pipe(&mut self, output: File) -> Result<(), Failure> {
-        read_ahead::write_through(output, &mut |file| self.write_as_asked(file))
+        read_ahead::write_through(output, &mut |file| self.write_maybe_encrypted(file))
     }
 
-    fn write_as_asked(&mut self, mut output: File) -> Result<(), Failure> {
+    fn write_maybe_encrypted(&mut self, mut output: File) -> Result<(), Failure> {
         let Some(recipients) = self.recipients else {
-            return self.stream(&mut |piece| Ok(output.write_all(piece)?));
+            return self.stream(&mut |chunk| Ok(output.write_all(chunk)?));
         };
         let mut encryptor = BackupEncryptor::start(recipients, output, None, None)?;
-        self.stream(&mut |piece| encryptor.write(piece))?;
+        self.stream(&mut |chunk| encryptor.write(chunk))?;
         encryptor.end()?;
         encryptor.wait().map(drop)
     }
@@ -101,12 +101,12 @@ impl BackupRequest<'_> {
         let is_quiet = self.terminal.is_quiet || io::stdout().is_terminal();
         let terminal = Terminal { is_quiet };
         for attempt in 1.. {
-            let mut response = self.ask(None)?;
+            let mut response = self.send(None)?;
             match download::copy(&mut response, self.spec, terminal, write) {
                 Ok(_) => break,
                 Err(DownloadError::Truncated(0, _)) if attempt < ATTEMPTS => {}
-                Err(DownloadError::Truncated(_, why) | DownloadError::DeltaMismatch(why)) => {
-                    return Err(truncated(&why));
+                Err(DownloadError::Truncated(_, reason) | DownloadError::DeltaMismatch(reason)) => {
+                    return Err(truncated(&reason));
                 }
                 Err(DownloadError::Failed(failure)) => return Err(failure),
             }
@@ -122,7 +122,7 @@ impl BackupRequest<'_> {
     ) -> Result<(), Failure> {
         let began = Instant::now();
         if self.recipients.is_some() && !self.options.no_verify {
-            encryptor::prepare_check(destination.folder())?;
+            encryptor::prepare_check(destination.dir())?;
         }
         let mut part = destination.begin()?;
         destination.recover_sidecars(self.terminal);
@@ -131,52 +131,54 @@ impl BackupRequest<'_> {
         if self.options.is_delta {
             match DeltaBase::find(destination, self.spec) {
                 Ok(base) => self.base = Some(base),
-                Err(why) => self.give_up_delta(why),
+                Err(reason) => self.abandon_delta(reason),
             }
         }
-        let Some((mut head, mut downloaded)) = self.download(&mut part, destination, etag)? else {
+        let Some((mut headers, mut downloaded)) = self.download(&mut part, destination, etag)?
+        else {
             let (path, sidecar) = known.expect("only what is known is unchanged");
-            return self.unchanged(destination, &path, &sidecar, output);
+            return self.finish_unchanged(destination, &path, &sidecar, output);
         };
-        self.complete(&mut head.version);
-        let target = destination.target(head.taken_at);
+        self.add_missing_lineage(&mut headers.version);
+        let target = destination.target(headers.taken_at);
         // Hash the old file before taking the lock.
-        let (mut old, index_damage) = self.examine(&part, destination, &target, &head.version)?;
+        let (mut old, index_damage) =
+            self.examine(&part, destination, &target, &headers.version)?;
         if let Some(mut encryptor) = part.encryptor.take() {
             downloaded = encryptor.wait()?;
             // Delete the unencrypted copy before checking free space, since it may be on this disk.
             drop(encryptor);
             self.check_disk_space(destination, 0)?;
         }
-        let folder = FolderLock::lock(destination.folder());
+        let dir_lock = DirLock::lock(destination.dir());
         if old.has_changed() {
-            old = ExistingFile::examine(&target, &head.version, self.terminal);
+            old = ExistingFile::examine(&target, &headers.version, self.terminal);
         }
-        let backups = BackupFolder::read(destination)?;
+        let backups = BackupDir::read(destination)?;
         let sequence = backups.next_sequence();
         let done = FinishedBackup {
             target,
-            head,
+            headers,
             downloaded,
             sequence,
             took: began.elapsed(),
             index_damage,
         };
-        let mut sidecar = self.describe(&done);
+        let mut sidecar = self.build_sidecar(&done);
         self.check_target(&part, &done.target)?;
-        if let Some(newer) = old.if_ahead()
-            && self.is_lagging(&done.head.version, &newer.data_version())
+        if let Some(newer) = old.sidecar_if_ahead()
+            && self.is_lagging(&done.headers.version, &newer.data_version())
         {
-            drop(folder);
+            drop(dir_lock);
             self.accept_newer(&done, newer.has_form_of(&sidecar))?;
-            return self.unchanged(destination, &done.target, &newer, output);
+            return self.finish_unchanged(destination, &done.target, &newer, output);
         }
-        let (settings, place) = (self.client.settings(), self.options.sidecar_place);
+        let (settings, location) = (self.client.settings(), self.options.sidecar_place);
         let preserved =
-            part.publish(destination, &folder, &old, (&mut sidecar, place), settings)?;
-        drop(folder);
-        self.warn_if_set_back(&backups, &done);
-        done.warn_of_indexes();
+            part.publish(destination, &dir_lock, &old, (&mut sidecar, location), settings)?;
+        drop(dir_lock);
+        self.warn_if_writes_lost(&backups, &done);
+        done.warn_of_index_damage();
         self.warn_if_no_longer_encrypted(&backups, &done.target);
         self.finish(destination, &done, &sidecar, preserved.as_deref(), output)
     }
@@ -190,20 +192,20 @@ impl BackupRequest<'_> {
         preserved: Option<&Path>,
         output: &mut impl Write,
     ) -> Result<(), Failure> {
-        let (pruning, pruned) = self.prune(destination, &done.head.version);
-        if !copies::can_sync(destination.folder()) {
-            let folder = destination.folder().display();
-            self.terminal.remark(format_args!("{folder}: {}", copies::NOT_SYNCED));
+        let (pruning, pruned) = self.prune(destination, &done.headers.version);
+        if !copies::can_sync(destination.dir()) {
+            let dir = destination.dir().display();
+            self.terminal.remark(format_args!("{dir}: {}", copies::NOT_SYNCED));
         }
         if !self.options.is_silent {
             self.report(done, sidecar, &pruning);
         }
         let preserved = preserved.map(Path::to_string_lossy);
-        let mut more = json!({ "removed": pruning.removed_as_text(), "kept_aside": preserved });
+        let mut extra = json!({ "removed": pruning.removed_as_text(), "kept_aside": preserved });
         if self.options.is_delta {
-            more["delta_bytes"] = json!(done.downloaded.transferred);
+            extra["delta_bytes"] = json!(done.downloaded.transferred);
         }
-        let printed = self.print(&done.target, sidecar, more, output);
+        let printed = self.print(&done.target, sidecar, extra, output);
         printed
             .and(pruned)
             .map_err(|failure| failure_after_backup("written", &done.target, &failure))
@@ -219,7 +221,7 @@ impl BackupRequest<'_> {
             return Ok(None);
         }
         let newest =
-            BackupFolder::read(destination)?.newest_whole(!self.options.no_verify, self.terminal);
+            BackupDir::read(destination)?.newest_intact(!self.options.no_verify, self.terminal);
         let names = self.recipients.map(Recipients::short_names).unwrap_or_default();
         Ok(newest.filter(|(_, sidecar)| sidecar.recipients() == names))
     }
@@ -228,7 +230,7 @@ impl BackupRequest<'_> {
     /// counts as the result if it has the requested form (format and options); otherwise this
     /// fails.
     fn accept_newer(&self, done: &FinishedBackup, has_same_form: bool) -> Result<(), Failure> {
-        let (node, target) = (&done.head.node, done.target.display());
+        let (node, target) = (&done.headers.node, done.target.display());
         let text =
             format!("{node} has not applied all writes that {target} has, so that file stays");
         if !has_same_form {
@@ -244,19 +246,19 @@ impl BackupRequest<'_> {
 
     /// Warns if the previous backup has writes that the cluster has lost. With a file name pattern,
     /// that backup is not overwritten and keeps its name, so only the run that follows it warns.
-    fn warn_if_set_back(&mut self, earlier: &BackupFolder<'_>, done: &FinishedBackup) {
+    fn warn_if_writes_lost(&mut self, earlier: &BackupDir<'_>, done: &FinishedBackup) {
         let Some(last) = earlier.newest_path().filter(|last| *last != done.target) else { return };
-        let Some(old) = Sidecar::read(&last).map(|it| it.data_version()) else { return };
-        let new = &done.head.version;
+        let Some(old) = Sidecar::read(&last).map(|sidecar| sidecar.data_version()) else { return };
+        let new = &done.headers.version;
         if new.verdict_on(&old) == CopyVerdict::Ahead && !self.is_lagging(new, &old) {
-            let (why, how) =
-                (PreserveReason::Ahead.sentence(), how_to_restore(&last, self.client.settings()));
+            let (reason, advice) =
+                (PreserveReason::Ahead.phrase(), how_to_restore(&last, self.client.settings()));
             let last = last.display();
-            warn(format_args!("{last} {why}, so --keep does not remove it. {how}"));
+            warn(format_args!("{last} {reason}, so --keep does not remove it. {advice}"));
         }
     }
 
-    fn warn_if_no_longer_encrypted(&self, earlier: &BackupFolder<'_>, new: &Path) {
+    fn warn_if_no_longer_encrypted(&self, earlier: &BackupDir<'_>, new: &Path) {
         if self.recipients.is_none()
             && let Some(last) = earlier.newest_path()
             && decrypt::is_encrypted(&last)
@@ -267,7 +269,7 @@ impl BackupRequest<'_> {
     }
 
     /// Prunes and reports when the existing backup at `path` is kept instead of a new one.
-    fn unchanged(
+    fn finish_unchanged(
         &self,
         destination: &FileDestination,
         path: &Path,
@@ -280,8 +282,8 @@ impl BackupRequest<'_> {
         let removal = pruning_summary(&pruning);
         self.terminal.remark(format!("unchanged: {}{index}{removal}", path.display()));
         let removed = pruning.removed_as_text();
-        let more = json!({ "unchanged": true, "removed": removed, "kept_aside": null });
-        self.print(path, sidecar, more, output)?;
+        let extra = json!({ "unchanged": true, "removed": removed, "kept_aside": null });
+        self.print(path, sidecar, extra, output)?;
         pruned.map_err(|failure| failure_after_backup("unchanged", path, &failure))?;
         if self.options.exit_unchanged { Err(Failure::silent(Status::Unchanged)) } else { Ok(()) }
     }
@@ -308,10 +310,10 @@ impl BackupRequest<'_> {
         let syncing = os::spawn("sync", move || durable::sync(&file, &path)).map_err(failed)?;
         let (target, new) = (target.to_owned(), new.clone());
         let examine = move || ExistingFile::examine(&target, &new, Terminal { is_quiet: true });
-        let looking = os::spawn("old-copy", examine).map_err(failed)?;
+        let examining = os::spawn("old-copy", examine).map_err(failed)?;
         let damage = verify()?;
         syncing.join().expect("a sync returns its errors").map_err(failed)?;
-        Ok((looking.join().expect("a look at a file has no errors"), damage))
+        Ok((examining.join().expect("a look at a file has no errors"), damage))
     }
 
     /// Checks a database, or runs every statement of a dump. Returns a description of the damage if
@@ -321,58 +323,57 @@ impl BackupRequest<'_> {
         part: &PartFile,
         destination: &FileDestination,
     ) -> Result<Option<String>, Failure> {
-        let scratch;
-        let found = if let Some(clear) =
-            part.encryptor.as_ref().and_then(BackupEncryptor::clear_path)
+        let check_dir;
+        let checked = if let Some(plaintext) =
+            part.encryptor.as_ref().and_then(BackupEncryptor::plaintext_path)
         {
-            self.check_privately(clear, destination)
+            self.verify_plaintext(plaintext, destination)
         } else if part.remote.is_some() {
-            inspect::examine_with_reserve(part.path(), &inspect::scratch_folder(), 0, self.terminal)
+            inspect::examine_with_reserve(part.path(), &inspect::temp_file_dir(), 0, self.terminal)
         } else {
-            scratch = destination.make_scratch()?;
+            check_dir = destination.make_check_dir()?;
             inspect::examine_with_reserve(
                 part.path(),
-                scratch.path(),
+                check_dir.path(),
                 self.free_min(),
                 self.terminal,
             )
         };
-        let found = found.map_err(|failure| match failure.status {
+        let checked = checked.map_err(|failure| match failure.status {
             Status::BadFile => Failure::bad_file(format!("the backup is bad: {failure}")),
             _ => failure,
         })?;
         let is_text = self.spec.format == BackupFileFormat::Sql;
-        if (found.kind == Kind::Script) != is_text || found.is_packed != self.spec.compress {
+        if (checked.kind == Kind::Script) != is_text || checked.is_packed != self.spec.compress {
             return Err(Failure::bad_file("the server sent a backup of another kind"));
         }
-        if self.spec.format == BackupFileFormat::Delete && found.form.is_wal {
+        if self.spec.format == BackupFileFormat::Delete && checked.form.is_wal {
             let text = "the server sent a database in WAL mode: it does not know --fmt delete";
             return Err(Failure::bad_file(text));
         }
         if self.spec.tables.is_empty() {
-            return Ok(found.index_damage);
+            return Ok(checked.index_damage);
         }
-        let elements = found.elements()?;
-        let is_there = |name: &String| {
+        let elements = checked.elements()?;
+        let has_table = |name: &String| {
             elements.iter().any(|element| element.kind == "table" && element.name == *name)
         };
-        match self.spec.tables.iter().find(|name| !is_there(name)) {
+        match self.spec.tables.iter().find(|name| !has_table(name)) {
             Some(name) => Err(no_such_table(name)),
-            None => Ok(found.index_damage),
+            None => Ok(checked.index_damage),
         }
     }
 
     /// Verifies the unencrypted copy of an encrypted backup, outside the destination directory.
-    fn check_privately(
+    fn verify_plaintext(
         &self,
-        clear: &Path,
+        plaintext: &Path,
         destination: &FileDestination,
     ) -> Result<VerifiedFile, Failure> {
-        let folder = private_folder::enter()?;
-        let disk = |path: &Path| path.metadata().ok().map(|found| found.dev());
-        let free_min =
-            if disk(&folder) == disk(destination.folder()) { self.free_min() } else { 0 };
-        inspect::examine_with_reserve(clear, &folder, free_min, self.terminal).map_err(
+        let dir = private_folder::enter()?;
+        let disk = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+        let free_min = if disk(&dir) == disk(destination.dir()) { self.free_min() } else { 0 };
+        inspect::examine_with_reserve(plaintext, &dir, free_min, self.terminal).map_err(
             |mut failure| {
                 if failure.status == Status::LocalFile {
                     failure.text += "; set TMPDIR to a folder with room";
@@ -391,7 +392,7 @@ impl BackupRequest<'_> {
     ) -> (PrunedFiles, Result<(), Failure>) {
         let mut pruning = PrunedFiles::default();
         let prune =
-            |keep| BackupFolder::read(destination)?.prune(keep, new, self.terminal, &mut pruning);
+            |keep| BackupDir::read(destination)?.prune(keep, new, self.terminal, &mut pruning);
         let pruned = self.options.keep.map_or(Ok(()), prune);
         (pruning, pruned)
     }
@@ -400,6 +401,6 @@ impl BackupRequest<'_> {
 /// Wraps an error that occurred after the backup itself succeeded.
 fn failure_after_backup(what: &str, path: &Path, failure: &Failure) -> Failure {
     // An empty text means that stdout was closed. Stderr may still be read.
-    let why = if failure.text.is_empty() { "nobody reads the output" } else { &failure.text };
-    Failure::new(failure.status, format!("{} is {what}, but {why}", path.display()))
+    let reason = if failure.text.is_empty() { "nobody reads the output" } else { &failure.text };
+    Failure::new(failure.status, format!("{} is {what}, but {reason}", path.display()))
 }

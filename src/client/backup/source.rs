@@ -99,26 +99,26 @@ impl BackupSpec {
 
     /// Path and query of the request.
     pub(super) fn request(&self, from: Option<&SourceNode>, age_max: Option<Duration>) -> String {
-        let mut words = Vec::new();
+        let mut params = Vec::new();
         if self.format != BackupFileFormat::Binary {
-            words.push(format!("fmt={}", name_of(&self.format)));
+            params.push(format!("fmt={}", name_of(&self.format)));
         }
-        words.extend(self.vacuum.then(|| "vacuum".to_owned()));
-        words.extend(self.compress.then(|| "compress".to_owned()));
+        params.extend(self.vacuum.then(|| "vacuum".to_owned()));
+        params.extend(self.compress.then(|| "compress".to_owned()));
         if !self.tables.is_empty() {
             let names = self.tables.iter().map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC));
             let names: Vec<String> = names.map(|name| name.to_string()).collect();
-            words.push(format!("tables={}", names.join(",")));
+            params.push(format!("tables={}", names.join(",")));
         }
         match from {
-            Some(SourceNode::Leader) => words.push("redirect".to_owned()),
-            Some(SourceNode::Any | SourceNode::Node(..)) => words.push("noleader".to_owned()),
+            Some(SourceNode::Leader) => params.push("redirect".to_owned()),
+            Some(SourceNode::Any | SourceNode::Node(..)) => params.push("noleader".to_owned()),
             None => {}
         }
         if let Some(age_max) = age_max {
-            words.push(format!("freshness={}ns&freshness_strict", age_max.as_nanos()));
+            params.push(format!("freshness={}ns&freshness_strict", age_max.as_nanos()));
         }
-        with_query("db/backup", &words)
+        with_query("db/backup", &params)
     }
 
     /// Returns a description of the expected file type, for error messages.
@@ -135,13 +135,13 @@ impl BackupSpec {
     /// Whether `start`, the first 100 bytes or all of a shorter file, fits this format.
     pub(super) fn may_begin_with(&self, start: &[u8]) -> bool {
         let is_file = upload::may_be_file(start);
-        let is_packed = start.starts_with(&upload::GZIP);
+        let is_gzip = start.starts_with(&upload::GZIP);
         if self.compress {
-            return is_packed;
+            return is_gzip;
         }
         match self.format {
             BackupFileFormat::Sql => is_dump(start),
-            BackupFileFormat::Binary | BackupFileFormat::Delete => is_file && !is_packed,
+            BackupFileFormat::Binary | BackupFileFormat::Delete => is_file && !is_gzip,
         }
     }
 
@@ -170,11 +170,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_read() {
+    fn source_nodes_are_parsed() {
         assert_eq!("leader".parse(), Ok(SourceNode::Leader));
         assert_eq!("any".parse(), Ok(SourceNode::Any));
-        let there = Some(Scheme::Https);
-        assert_eq!("https://[::1]:2/".parse(), Ok(SourceNode::Node(there, "[::1]:2".to_owned())));
+        let https = Some(Scheme::Https);
+        assert_eq!("https://[::1]:2/".parse(), Ok(SourceNode::Node(https, "[::1]:2".to_owned())));
         assert_eq!("//a".parse(), Ok(SourceNode::Node(None, "a:4001".to_owned())));
         for text in ["", "follower", "a:1", "ftp://a:1", "http://", "http://u:p@a:1", "//a:b"] {
             assert!(text.parse::<SourceNode>().is_err(), "{text}");
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn dumps_are_known_by_their_beginning() {
+    fn dumps_are_recognised_by_their_first_lines() {
         assert!(is_dump(b"PRAGMA foreign_keys=OFF;\nBEGIN"));
         assert!(is_dump(b"PRAGMA encoding='UTF-16le';\nPRAGMA foreign_keys=OFF;\nBEGIN"));
         for other in ["", "PRAGMA encoding='UTF-16le';", "PRAGMA x;\nPRAGMA foreign_keys=OFF;"] {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_say_everything() {
+    fn the_query_contains_all_options() {
         let mut spec = BackupSpec {
             format: BackupFileFormat::Binary,
             vacuum: false,

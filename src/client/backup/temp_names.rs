@@ -38,9 +38,9 @@ impl TempNames {
     }
 
     /// Creates a private directory.
-    pub(super) fn make_folder(&self) -> io::Result<TempPath> {
+    pub(super) fn make_dir(&self) -> io::Result<TempPath> {
         self.clear();
-        self.make(|path| fs::DirBuilder::new().mode(0o700).create(path)).map(|(made, ())| made)
+        self.make(|path| fs::DirBuilder::new().mode(0o700).create(path)).map(|(path, ())| path)
     }
 
     fn make<T>(&self, make: impl Fn(&Path) -> io::Result<T>) -> io::Result<(TempPath, T)> {
@@ -48,34 +48,34 @@ impl TempNames {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 TempPath::create(&self.random, || make(&self.random))
             }
-            made => made,
+            result => result,
         }
     }
 
     /// Returns the plain name if this user owns a file there, even a hard-linked one.
     pub(super) fn leftover(&self) -> Option<&Path> {
-        let found = fs::symlink_metadata(&self.plain).ok()?;
-        let is_own = found.uid() == geteuid().as_raw();
-        (is_own && found.is_file()).then_some(&self.plain)
+        let metadata = fs::symlink_metadata(&self.plain).ok()?;
+        let is_own = metadata.uid() == geteuid().as_raw();
+        (is_own && metadata.is_file()).then_some(&self.plain)
     }
 
     /// Returns an unused name as the destination of a rename.
-    pub(super) fn free(self) -> PathBuf {
+    pub(super) fn into_unused_path(self) -> PathBuf {
         self.clear();
         if fs::symlink_metadata(&self.plain).is_err() { self.plain } else { self.random }
     }
 
     /// Removes this user's leftover at the plain name. On failure the random name still works.
     pub(super) fn clear(&self) {
-        let Some(found) = fs::symlink_metadata(&self.plain).ok().filter(is_own) else { return };
-        let remove = if found.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+        let Some(metadata) = fs::symlink_metadata(&self.plain).ok().filter(is_own) else { return };
+        let remove = if metadata.is_dir() { fs::remove_dir_all } else { fs::remove_file };
         remove(&self.plain).ok();
     }
 
     /// Like `clear`, but returns `WouldBlock` if another run still holds the file's lock.
     pub(super) fn clear_unlocked(&self) -> io::Result<()> {
-        let is_left =
-            fs::symlink_metadata(&self.plain).is_ok_and(|found| is_own(&found) && found.is_file());
+        let is_left = fs::symlink_metadata(&self.plain)
+            .is_ok_and(|metadata| is_own(&metadata) && metadata.is_file());
         if !is_left {
             return Ok(());
         }
@@ -86,7 +86,7 @@ impl TempNames {
         // The file may have been removed or replaced.
         let Ok(file) = opened else { return Ok(()) };
         lock(&file)?;
-        if is_named(&file, &self.plain) {
+        if has_path(&file, &self.plain) {
             fs::remove_file(&self.plain)?;
         }
         Ok(())
@@ -102,47 +102,47 @@ fn lock(file: &File) -> io::Result<()> {
 pub(super) fn lock_new(file: &File, path: &Path) -> io::Result<bool> {
     match lock(file) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-        locked => locked.map(|()| is_named(file, path)),
+        locked => locked.map(|()| has_path(file, path)),
     }
 }
 
 /// Whether `path` still refers to the open file.
-fn is_named(file: &File, path: &Path) -> bool {
-    let identity = |found: Metadata| (found.dev(), found.ino());
+fn has_path(file: &File, path: &Path) -> bool {
+    let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
     let ours = file.metadata().map(identity).ok();
     ours.is_some() && ours == fs::symlink_metadata(path).map(identity).ok()
 }
 
 /// Whether this user owns the entry and it has no other hard link.
-fn is_own(found: &Metadata) -> bool {
-    found.uid() == geteuid().as_raw() && (found.is_dir() || found.nlink() == 1)
+fn is_own(metadata: &Metadata) -> bool {
+    metadata.uid() == geteuid().as_raw() && (metadata.is_dir() || metadata.nlink() == 1)
 }
 
 /// Returns the first symlink in `path` that neither this user nor root owns. Its owner could
 /// redirect the write. Fails on a symlink loop.
 pub(super) fn foreign_symlink_in(path: &Path) -> io::Result<Option<PathBuf>> {
-    let own = [0, geteuid().as_raw()];
-    let mut left: Vec<_> = parts(path);
-    let (mut at, mut links) = (PathBuf::new(), 0);
-    while let Some(part) = left.pop() {
+    let trusted_uids = [0, geteuid().as_raw()];
+    let mut remaining: Vec<_> = parts(path);
+    let (mut resolved, mut links) = (PathBuf::new(), 0);
+    while let Some(part) = remaining.pop() {
         if part == Path::new("..") {
             // `resolved` contains no symlinks, so `..` can simply be appended.
-            at.push(part);
+            resolved.push(part);
             continue;
         }
-        let next = at.join(&part);
+        let next = resolved.join(&part);
         match fs::symlink_metadata(&next) {
-            Ok(found) if found.is_symlink() => {
+            Ok(metadata) if metadata.is_symlink() => {
                 links += 1;
-                if !own.contains(&found.uid()) {
+                if !trusted_uids.contains(&metadata.uid()) {
                     return Ok(Some(next));
                 }
                 if links > LINKS_MAX {
                     return Err(Errno::LOOP.into());
                 }
-                left.extend(parts(&fs::read_link(&next)?));
+                remaining.extend(parts(&fs::read_link(&next)?));
             }
-            Ok(_) => at = next,
+            Ok(_) => resolved = next,
             // A missing component has no symlinks below it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
@@ -164,9 +164,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_of_others_are_found_wherever_they_stand() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+    fn foreign_symlinks_are_found_in_any_component() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
         fs::create_dir_all(at("a/b")).unwrap();
         symlink("../a/b", at("a/own")).unwrap();
         symlink("own/theirs", at("a/chain")).unwrap();
@@ -179,8 +179,8 @@ mod tests {
         // Only root can change the owner of a symlink.
         if lchown(at("a/b/theirs"), Some(12_345), None).is_ok() {
             for path in ["a/chain", "a/own/theirs", "a/b/theirs/x"] {
-                let found = foreign_symlink_in(&at(path)).unwrap();
-                assert!(found.is_some_and(|link| link.ends_with("b/theirs")), "{path}");
+                let symlink = foreign_symlink_in(&at(path)).unwrap();
+                assert!(symlink.is_some_and(|link| link.ends_with("b/theirs")), "{path}");
             }
         }
     }

@@ -28,7 +28,7 @@ const UNFRAMED: BenchHttpError = BenchHttpError::Malformed("the reply's chunks a
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BenchHttpError {
     /// Connecting, sending or receiving failed.
-    #[error("{}", in_words(.0))]
+    #[error("{}", describe_io_error(.0))]
     Io(#[from] io::Error),
     /// The connection ended before the reply did.
     #[error("the server closed the connection before the end")]
@@ -153,17 +153,17 @@ impl BenchConnection {
     pub(super) fn receive_body(
         &mut self,
         head: &ReplyHead,
-        take: BodySink<'_>,
+        sink: BodySink<'_>,
     ) -> Result<(), BenchHttpError> {
         match head.body {
-            BodyFraming::Bytes(count) => self.pass_on(count, take)?,
-            BodyFraming::UntilClosed => match self.pass_on(u64::MAX, take) {
+            BodyFraming::Bytes(count) => self.pass_on(count, sink)?,
+            BodyFraming::UntilClosed => match self.pass_on(u64::MAX, sink) {
                 Err(BenchHttpError::CutShort) => {}
                 passed => passed?,
             },
             BodyFraming::Chunks => {
                 while let count @ 1.. = self.receive(parse_chunk_size)? {
-                    self.pass_on(count, take)?;
+                    self.pass_on(count, sink)?;
                     if !self.receive(is_empty_line)? {
                         return Err(UNFRAMED);
                     }
@@ -179,13 +179,13 @@ impl BenchConnection {
     }
 
     /// Passes the next `left` bytes of the body to `sink`.
-    fn pass_on(&mut self, mut left: u64, take: BodySink<'_>) -> Result<(), BenchHttpError> {
+    fn pass_on(&mut self, mut left: u64, sink: BodySink<'_>) -> Result<(), BenchHttpError> {
         while left > 0 {
             if self.start == self.end {
                 self.fill()?;
             }
             let count = usize::try_from(left).unwrap_or(usize::MAX).min(self.end - self.start);
-            take(&self.buffer[self.start..][..count])?;
+            sink(&self.buffer[self.start..][..count])?;
             self.start += count;
             left -= count as u64;
         }
@@ -249,7 +249,7 @@ fn is_empty_line(bytes: &[u8]) -> ParseResult<bool> {
     Ok(memchr::memchr(b'\n', bytes).map(|at| (matches!(bytes[..at], [] | [b'\r']), at + 1)))
 }
 
-fn in_words(error: &io::Error) -> String {
+fn describe_io_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
             "the server did not answer in time".to_owned()
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_read_however_they_are_cut() {
+    fn replies_are_parsed_however_they_are_split() {
         let table: &[(&str, u16, bool, &str)] = &[
             ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", 200, false, "hello"),
             ("HTTP/1.1 204 No Content\r\n\r\n", 204, false, ""),
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply_is_an_error() {
+    fn malformed_replies_are_errors() {
         for reply in [
             "SSH-2.0-OpenSSH\r\n",
             "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",

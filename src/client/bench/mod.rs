@@ -121,9 +121,9 @@ impl BenchCommand {
         let workloads = workload::select(self.workload.as_deref())?;
         let url = match &self.url {
             Some(text) => BenchUrl::parse(text)?,
-            None => BenchUrl::of(session.client.settings())?,
+            None => BenchUrl::from_settings(session.client.settings())?,
         };
-        let server = BenchServer::find(url)?;
+        let server = BenchServer::resolve(url)?;
         if server.is_unoptimised() {
             terminal::warn(format_args!("the server {UNOPTIMISED_NOTICE}"));
         } else if !IS_OPTIMISED {
@@ -164,13 +164,13 @@ fn measure_all(
     show: &dyn Fn(&str),
     lines: &mut Vec<ReportLine>,
 ) -> Result<(), Failure> {
-    let (mut ready, mut foreign_keys) = (None, None);
+    let (mut prepared, mut foreign_keys) = (None, None);
     for workload in workloads {
-        let is_copy = matches!(workload.kind, WorkloadKind::Backup(_) | WorkloadKind::Load);
-        let clients = if is_copy { &[1] } else { settings.clients.as_slice() };
+        let is_transfer = matches!(workload.kind, WorkloadKind::Backup(_) | WorkloadKind::Load);
+        let clients = if is_transfer { &[1] } else { settings.clients.as_slice() };
         for clients in clients.iter().copied().map(usize::from) {
             let dataset = workload.dataset();
-            if dataset == Dataset::Empty || ready != Some(dataset) {
+            if dataset == Dataset::Empty || prepared != Some(dataset) {
                 show(&format!("{}: preparing", workload.name));
                 foreign_keys = if dataset == Dataset::Shop {
                     Some(server.open_shop(Shop { customers: settings.customers })?)
@@ -178,7 +178,7 @@ fn measure_all(
                     server.prepare(dataset, settings.size)?;
                     None
                 };
-                ready = Some(dataset);
+                prepared = Some(dataset);
             }
             show(&format!("{}, {clients} clients", workload.name));
             lines.push(measure(server, settings, workload, clients, lines.len(), foreign_keys)?);
@@ -216,7 +216,7 @@ fn measure(
         WorkloadKind::Load => transfers::measure_load(server)?,
         kind => {
             let requests = match kind {
-                WorkloadKind::Shop(action) => RequestSource::Made(&move |client, count| {
+                WorkloadKind::Shop(action) => RequestSource::Generated(&move |client, count| {
                     shop.request(&server.url, action, [number, client, count])
                 }),
                 _ => RequestSource::Prebuilt(&workload.requests(&server.url)),

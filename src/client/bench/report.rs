@@ -60,7 +60,7 @@ impl ReportLine {
 
 /// Writes a table of requests, one of transfers, and an example of each line's errors.
 pub(super) fn write_tables(output: &mut dyn Write, lines: &[ReportLine]) -> Result<(), Failure> {
-    let (mut requests, mut copied) = (Vec::new(), Vec::new());
+    let (mut requests, mut transfer_rows) = (Vec::new(), Vec::new());
     for line in lines {
         match line {
             ReportLine::Requests { workload, clients, figures, .. } => requests.push(vec![
@@ -71,7 +71,7 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[ReportLine]) -> Resu
                 format!("{:.0}", figures.p99),
                 figures.total.errors.count().to_string(),
             ]),
-            ReportLine::Transfers { workload, figures } => copied.push(vec![
+            ReportLine::Transfers { workload, figures } => transfer_rows.push(vec![
                 (*workload).to_owned(),
                 format!("{:.1}", figures.bytes as f64 / 1e6),
                 format!("{:.1}", figures.wait_milliseconds),
@@ -85,12 +85,12 @@ pub(super) fn write_tables(output: &mut dyn Write, lines: &[ReportLine]) -> Resu
         let headings = ["workload", "clients", "requests/s", "p50 us", "p99 us", "errors"];
         write_columns(output, &headings, &requests)?;
     }
-    if !copied.is_empty() {
+    if !transfer_rows.is_empty() {
         if !requests.is_empty() {
             writeln!(output)?;
         }
         let headings = ["workload", "MB", "wait ms", "seconds", "MB/s", "errors"];
-        write_columns(output, &headings, &copied)?;
+        write_columns(output, &headings, &transfer_rows)?;
     }
     for line in lines {
         if let Some(first) = &line.errors().first {
@@ -113,18 +113,18 @@ pub(super) fn to_json(line: &ReportLine) -> Value {
             "workload": workload,
             "clients": clients,
             "rows_per_request": rows_per_request,
-            "requests_per_second": tenth(figures.per_second),
-            "rounds": figures.rounds.iter().copied().map(tenth).collect::<Vec<_>>(),
-            "p50_us": tenth(figures.p50),
-            "p99_us": tenth(figures.p99),
+            "requests_per_second": round_to_tenth(figures.per_second),
+            "rounds": figures.rounds.iter().copied().map(round_to_tenth).collect::<Vec<_>>(),
+            "p50_us": round_to_tenth(figures.p50),
+            "p99_us": round_to_tenth(figures.p99),
             "errors": errors,
         }),
         ReportLine::Transfers { workload, figures } => json!({
             "workload": workload,
             "bytes": figures.bytes,
-            "wait_ms": tenth(figures.wait_milliseconds),
+            "wait_ms": round_to_tenth(figures.wait_milliseconds),
             "seconds": figures.seconds,
-            "mb_per_second": tenth(figures.megabytes_per_second),
+            "mb_per_second": round_to_tenth(figures.megabytes_per_second),
             "errors": errors,
         }),
     };
@@ -135,7 +135,7 @@ pub(super) fn to_json(line: &ReportLine) -> Value {
 }
 
 /// Rounds to one decimal, because further digits are noise.
-fn tenth(value: f64) -> f64 {
+fn round_to_tenth(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 

@@ -40,7 +40,7 @@ pub(super) enum RequestSource<'a> {
     /// Sent in rotation.
     Prebuilt(&'a [Vec<u8>]),
     /// Generated from the client's number and the count of its requests so far.
-    Made(&'a (dyn Fn(usize, usize) -> Vec<u8> + Sync)),
+    Generated(&'a (dyn Fn(usize, usize) -> Vec<u8> + Sync)),
 }
 
 /// What to measure.
@@ -76,24 +76,25 @@ pub(super) fn measure(plan: &RoundPlan<'_>) -> Result<RequestStats, Failure> {
             let client = builder.spawn_scoped(scope, move || run_client(plan, number, round));
             client.map(|client| clients.push(client))
         });
-        let lengths = if started.is_ok() { keep_time(plan.time, round) } else { Vec::new() };
+        let lengths = if started.is_ok() { time_rounds(plan.time, round) } else { Vec::new() };
         round.store(ROUNDS + 1, Ordering::Relaxed);
         let mut samples = vec![RoundSample::default(); ROUNDS + 2];
         for client in clients {
-            let seen = client.join().expect("a client has nothing to panic about");
-            for (sum, sample) in samples.iter_mut().zip(&seen) {
+            let client_samples = client.join().expect("a client has nothing to panic about");
+            for (sum, sample) in samples.iter_mut().zip(&client_samples) {
                 sum.add(sample);
             }
         }
-        started.map(|()| figures(&samples[1..=ROUNDS], &lengths))
+        started.map(|()| summarise(&samples[1..=ROUNDS], &lengths))
     });
-    measured
-        .map_err(|why| Failure::refused(format!("cannot start {} clients: {why}", plan.clients)))
+    measured.map_err(|error| {
+        Failure::refused(format!("cannot start {} clients: {error}", plan.clients))
+    })
 }
 
 /// Sleeps through the warm-up and the rounds, advancing `round`. Returns each round's actual
 /// length.
-fn keep_time(time: Duration, round: &AtomicUsize) -> Vec<Duration> {
+fn time_rounds(time: Duration, round: &AtomicUsize) -> Vec<Duration> {
     let length = time / u32::try_from(ROUNDS).expect("there are few rounds");
     thread::sleep(length);
     let mut begun = Instant::now();
@@ -106,7 +107,7 @@ fn keep_time(time: Duration, round: &AtomicUsize) -> Vec<Duration> {
     lengths.collect()
 }
 
-fn figures(samples: &[RoundSample], lengths: &[Duration]) -> RequestStats {
+fn summarise(samples: &[RoundSample], lengths: &[Duration]) -> RequestStats {
     let mut total = RoundSample::default();
     for sample in samples {
         total.add(sample);
@@ -137,13 +138,13 @@ fn run_client(plan: &RoundPlan<'_>, number: usize, round: &AtomicUsize) -> Vec<R
     for count in 0.. {
         let request: &[u8] = &match plan.requests {
             RequestSource::Prebuilt(all) => Cow::from(&all[(number + count) % all.len()]),
-            RequestSource::Made(make) => Cow::from(make(number, count)),
+            RequestSource::Generated(make) => Cow::from(make(number, count)),
         };
         let begun = Instant::now();
         let outcome = send(&mut client, request);
         let latency = begun.elapsed();
         let current = round.load(Ordering::Relaxed);
-        client.note(&mut samples[current], latency, &outcome);
+        client.record(&mut samples[current], latency, &outcome);
         if current > ROUNDS {
             break;
         }
@@ -173,9 +174,9 @@ impl BenchClient<'_> {
 
     /// Sends the requests of a transaction, one per line of `lines`. Returns the HTTP status of the
     /// last request that was sent.
-    fn transact(&mut self, all: &[u8]) -> Result<u16, BenchHttpError> {
+    fn transact(&mut self, lines: &[u8]) -> Result<u16, BenchHttpError> {
         let (url, mut baton) = (&self.plan.server.url, b"null".to_vec());
-        for requests in all.split(|byte| *byte == b'\n') {
+        for requests in lines.split(|byte| *byte == b'\n') {
             let status = self.attempt(&hrana::request(url, &baton, requests))?;
             if status != 200 {
                 return Ok(status);
@@ -193,7 +194,7 @@ impl BenchClient<'_> {
         Ok(200)
     }
 
-    fn note(
+    fn record(
         &self,
         sample: &mut RoundSample,
         latency: Duration,

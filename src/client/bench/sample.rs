@@ -127,7 +127,7 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
 mod tests {
     use super::*;
 
-    fn of(nanoseconds: impl IntoIterator<Item = u64>) -> Histogram {
+    fn histogram_with(nanoseconds: impl IntoIterator<Item = u64>) -> Histogram {
         let mut histogram = Histogram::default();
         for value in nanoseconds {
             histogram.record(Duration::from_nanos(value));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_holds_what_is_near_its_middle() {
+    fn values_are_close_to_their_bucket_midpoint() {
         for value in (0..200).chain([1_000, 65_535, 65_536, 1_234_567, 9_876_543_210]) {
             let (middle, value) = (middle(bucket(value)), value as f64);
             assert!((middle - value).abs() <= value / 64.0, "{value} became {middle}");
@@ -147,15 +147,15 @@ mod tests {
 
     #[test]
     fn percentiles_are_ranks() {
-        let hundred = of((1..=100).map(|i| i * 1_000_000));
+        let hundred = histogram_with((1..=100).map(|i| i * 1_000_000));
         for (percent, expected) in [(1, 1_000.0), (50, 50_000.0), (99, 99_000.0), (100, 1e5)] {
-            let found: f64 = hundred.percentile(percent);
-            assert!((found - expected).abs() <= expected / 64.0, "p{percent} is {found}");
+            let actual: f64 = hundred.percentile(percent);
+            assert!((actual - expected).abs() <= expected / 64.0, "p{percent} is {actual}");
         }
-        assert!(of([]).percentile(50).abs() < f64::EPSILON, "nothing gives 0");
-        assert!(of([0]).percentile(50).abs() < f64::EPSILON, "a zero is one");
-        let mut both = of([1_000; 99]);
-        both.add(&of([1_000_000_000]));
+        assert!(histogram_with([]).percentile(50).abs() < f64::EPSILON, "nothing gives 0");
+        assert!(histogram_with([0]).percentile(50).abs() < f64::EPSILON, "a zero is one");
+        let mut both = histogram_with([1_000; 99]);
+        both.add(&histogram_with([1_000_000_000]));
         assert_eq!(both.count(), 100, "added up");
         assert!(both.percentile(99) < 1.1 && both.percentile(100) > 9e5, "one slow of hundred");
     }

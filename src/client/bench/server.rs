@@ -38,7 +38,7 @@ pub(super) struct BenchServer {
 }
 
 impl BenchServer {
-    pub(super) fn find(url: BenchUrl) -> Result<BenchServer, Failure> {
+    pub(super) fn resolve(url: BenchUrl) -> Result<BenchServer, Failure> {
         let host = url.host.as_str();
         let unknown = |error| Failure::unreachable(format!("cannot find {host}: {error}"));
         let addresses: Vec<_> = (host, url.port).to_socket_addrs().map_err(unknown)?.collect();
@@ -69,9 +69,9 @@ impl BenchServer {
     }
 
     /// Recreates and fills the table `quorlite_bench`. `size` applies to [`Dataset::Bytes`].
-    pub(super) fn prepare(&self, need: Dataset, size: u64) -> Result<(), Failure> {
+    pub(super) fn prepare(&self, dataset: Dataset, size: u64) -> Result<(), Failure> {
         self.execute(&json!([DROP, CREATE]))?;
-        match need {
+        match dataset {
             Dataset::Empty | Dataset::Shop => Ok(()),
             Dataset::Rows => self.execute(&json!([[fill(ROWS, "NULL")]])),
             Dataset::Bytes => {
@@ -101,7 +101,7 @@ impl BenchServer {
         if !is_enforced {
             self.check_reply(status, &body)?;
         }
-        shop.filling().try_for_each(|sql| self.execute(&json!([sql])))?;
+        shop.fill_statements().try_for_each(|sql| self.execute(&json!([sql])))?;
         Ok(is_enforced)
     }
 
@@ -138,8 +138,11 @@ impl BenchServer {
 
     fn check_reply(&self, status: u16, body: &[u8]) -> Result<(), Failure> {
         if status != 200 || has_error(body) {
-            let what = describe(status, body);
-            return Err(status_failure(status, format!("{} answered {what}", self.url.authority)));
+            let description = describe(status, body);
+            return Err(status_failure(
+                status,
+                format!("{} answered {description}", self.url.authority),
+            ));
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ const PAGE: &str = "SELECT s.id, i.title, s.cents, s.at FROM quorlite_bench_sale
                     JOIN quorlite_bench_item i ON i.id = s.item \
                     WHERE s.customer = ? ORDER BY s.id DESC LIMIT 10";
 
-const TAKE: &str = "UPDATE quorlite_bench_item SET stock = stock - 1 WHERE id = ?";
+const LOWER_STOCK: &str = "UPDATE quorlite_bench_item SET stock = stock - 1 WHERE id = ?";
 
 const SELL: &str = "INSERT INTO quorlite_bench_sale(customer, item, cents) \
                     SELECT ?, id, cents FROM quorlite_bench_item WHERE id = ?";
@@ -113,7 +113,7 @@ impl Shop {
     /// Sales are added in several passes over the customers. This spreads one customer's sales over
     /// the whole table, while each statement changes few index pages, however large the indexes
     /// are.
-    pub(super) fn filling(self) -> impl Iterator<Item = String> {
+    pub(super) fn fill_statements(self) -> impl Iterator<Item = String> {
         let items = self.items();
         let customer = format!("i, 'c' || i || '@example.org', {}", hexadecimal(40));
         let item = format!("i, {}, 100 + i % 900, {STOCK}", hexadecimal(60));
@@ -130,14 +130,14 @@ impl Shop {
 
     /// Returns a request for a customer and an item that are chosen by hashing `seed`. Prebuilt
     /// requests would touch only a few rows, which fit into any cache.
-    pub(super) fn request(self, url: &BenchUrl, action: ShopAction, turn: [usize; 3]) -> Vec<u8> {
-        let bits = BuildHasherDefault::<DefaultHasher>::default().hash_one(turn);
+    pub(super) fn request(self, url: &BenchUrl, action: ShopAction, seed: [usize; 3]) -> Vec<u8> {
+        let bits = BuildHasherDefault::<DefaultHasher>::default().hash_one(seed);
         let (is_sale, bits) = (bits.is_multiple_of(REQUESTS_PER_SALE), bits / REQUESTS_PER_SALE);
         let (customer, item) =
             (1 + bits % self.customers, 1 + bits / self.customers % self.items());
         let page = || ("/db/query", format!(r#"[["{PAGE}",{customer}]]"#));
         let sale = || {
-            let body = format!(r#"[["{TAKE}",{item}],["{SELL}",{customer},{item}]]"#);
+            let body = format!(r#"[["{LOWER_STOCK}",{item}],["{SELL}",{customer},{item}]]"#);
             ("/db/execute?transaction", body)
         };
         let (target, body) = match action {
@@ -193,9 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn requests_name_every_customer_and_item_and_no_other() {
-        let keys = |action, place| -> BTreeSet<u64> {
-            let key = |body: &Value| body.pointer(place).unwrap().as_u64().unwrap();
+    fn requests_cover_exactly_the_existing_customers_and_items() {
+        let keys = |action, pointer| -> BTreeSet<u64> {
+            let key = |body: &Value| body.pointer(pointer).unwrap().as_u64().unwrap();
             bodies(action).iter().map(key).collect()
         };
         assert_eq!(keys(ShopAction::Page, "/0/1"), (1..=95).collect());
@@ -207,8 +207,8 @@ mod tests {
     fn a_tenth_of_the_mix_are_sales() {
         let bodies = bodies(ShopAction::Mixed);
         let count = |sql| bodies.iter().filter(|body| body[0][0] == sql).count();
-        assert!((400..600).contains(&count(TAKE)), "{}", count(TAKE));
-        assert_eq!(count(TAKE) + count(PAGE), bodies.len());
+        assert!((400..600).contains(&count(LOWER_STOCK)), "{}", count(LOWER_STOCK));
+        assert_eq!(count(LOWER_STOCK) + count(PAGE), bodies.len());
     }
 
     #[test]

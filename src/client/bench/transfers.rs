@@ -64,39 +64,43 @@ pub(super) fn measure_backup(
 
 /// Fetches one backup and loads it, several times.
 pub(super) fn measure_load(server: &BenchServer) -> Result<TransferStats, Failure> {
-    let (file, kept) = inspect::make_scratch(&inspect::scratch_folder())?;
+    let (file, temp_path) = inspect::make_temp_file(&inspect::temp_file_dir())?;
     // With a plain `std::fs::File`, `io::copy` sends the data without leaving the kernel.
-    let mut file =
-        file.into_unwatched().map_err(|error| Failure::local(kept.path().display(), &error))?;
-    fetch(server, "fmt=binary", &mut file)?.map_err(|why| match why {
+    let mut file = file
+        .into_unwatched()
+        .map_err(|error| Failure::local(temp_path.path().display(), &error))?;
+    fetch(server, "fmt=binary", &mut file)?.map_err(|error| match error {
         TransferError::Reply(status, _) => {
-            status_failure(status, format!("no backup to load: {why}"))
+            status_failure(status, format!("no backup to load: {error}"))
         }
-        TransferError::Broken(_) => Failure::unreachable(format!("no backup to load: {why}")),
+        TransferError::Broken(_) => Failure::unreachable(format!("no backup to load: {error}")),
     })?;
     repeat(|| send(server, &mut file))
 }
 
 fn repeat(
-    mut copy: impl FnMut() -> Result<Result<TransferTiming, TransferError>, Failure>,
+    mut transfer: impl FnMut() -> Result<Result<TransferTiming, TransferError>, Failure>,
 ) -> Result<TransferStats, Failure> {
-    let (mut copies, mut errors) = (Vec::new(), ErrorCounts::default());
+    let (mut timings, mut errors) = (Vec::new(), ErrorCounts::default());
     for _ in 0..TRANSFERS {
-        let copied = copy()?;
-        match copied {
-            Ok(copy) => copies.push(copy),
+        let outcome = transfer()?;
+        match outcome {
+            Ok(timing) => timings.push(timing),
             Err(TransferError::Reply(200, _)) => errors.sql += 1,
             Err(TransferError::Reply(..)) => errors.status += 1,
             Err(TransferError::Broken(_)) => errors.broken += 1,
         }
-        errors.first = errors.first.or(copied.err().map(|why| why.to_string()));
+        errors.first = errors.first.or(outcome.err().map(|error| error.to_string()));
     }
-    let over = |figure: fn(&TransferTiming) -> f64| median(copies.iter().map(figure).collect());
+    let median_of =
+        |figure: fn(&TransferTiming) -> f64| median(timings.iter().map(figure).collect());
     Ok(TransferStats {
-        bytes: copies.last().map_or(0, |copy| copy.bytes),
-        wait_milliseconds: over(|copy| copy.wait.as_secs_f64() * 1e3),
-        seconds: over(|copy| copy.total.as_secs_f64()),
-        megabytes_per_second: over(|copy| copy.bytes as f64 / 1e6 / copy.total.as_secs_f64()),
+        bytes: timings.last().map_or(0, |timing| timing.bytes),
+        wait_milliseconds: median_of(|timing| timing.wait.as_secs_f64() * 1e3),
+        seconds: median_of(|timing| timing.total.as_secs_f64()),
+        megabytes_per_second: median_of(|timing| {
+            timing.bytes as f64 / 1e6 / timing.total.as_secs_f64()
+        }),
         errors,
     })
 }
@@ -109,7 +113,7 @@ fn fetch(
 ) -> Result<Result<TransferTiming, TransferError>, Failure> {
     let mut connection = server.connect(TIMEOUT, BUFFER_BYTES)?;
     let request = http::request(&server.url, "GET", &format!("/db/backup?{parameters}"), b"");
-    let mut full = None;
+    let mut write_error = None;
     let mut attempt = || -> Result<TransferTiming, TransferError> {
         let begun = Instant::now();
         connection.stream.write_all(&request).map_err(BenchHttpError::Io)?;
@@ -122,15 +126,15 @@ fn fetch(
             first.get_or_insert_with(|| begun.elapsed());
             bytes += piece.len() as u64;
             sink.write_all(piece).map_err(|error| {
-                full = Some(error);
+                write_error = Some(error);
                 BenchHttpError::Malformed("it could not be kept")
             })
         })?;
         let total = begun.elapsed();
         Ok(TransferTiming { bytes, wait: first.unwrap_or(total), total })
     };
-    let copy = attempt();
-    full.map_or(Ok(copy), |error| Err(Failure::local("cannot keep the backup", &error)))
+    let outcome = attempt();
+    write_error.map_or(Ok(outcome), |error| Err(Failure::local("cannot keep the backup", &error)))
 }
 
 /// Uploads one file to `/db/load`. The two levels of errors are as in `fetch`.
@@ -149,8 +153,9 @@ fn send(
         let sent = io::copy(file, &mut connection.stream);
         let waiting = Instant::now();
         // A server that refuses the upload may answer and close before it has read everything.
-        let head =
-            connection.receive_head().map_err(|why| sent.err().map_or(why, BenchHttpError::Io))?;
+        let head = connection
+            .receive_head()
+            .map_err(|error| sent.err().map_or(error, BenchHttpError::Io))?;
         let reply = start_of_body(&mut connection, &head)?;
         if head.status != 200 || has_error(&reply) {
             return Err(TransferError::Reply(head.status, reply));

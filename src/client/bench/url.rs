@@ -23,7 +23,7 @@ pub(super) struct BenchUrl {
 impl BenchUrl {
     /// Parses a URL without resolving the host.
     pub(super) fn parse(text: &str) -> Result<BenchUrl, Failure> {
-        let bad = |what: &str| Failure::usage(format!("{}: {what}", without_user(text)));
+        let bad = |reason: &str| Failure::usage(format!("{}: {reason}", without_user(text)));
         let rest = match text.split_once("://") {
             None => text,
             Some(("http", rest)) => rest,
@@ -36,8 +36,9 @@ impl BenchUrl {
         if rest.contains(['/', '?', '#']) {
             return Err(bad("the URL ends with the port; a path is not part of it"));
         }
-        let (user, place) = (rest.rsplit_once('@').map(|it| it.0), without_user(rest));
-        let (host, port) = host_and_port(place).ok_or_else(|| bad("not of the form host:port"))?;
+        let (user, address) = (rest.rsplit_once('@').map(|parts| parts.0), without_user(rest));
+        let (host, port) =
+            host_and_port(address).ok_or_else(|| bad("not of the form host:port"))?;
         let host = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
         let port = port.unwrap_or(PORT);
         let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '[' | ']' | '"');
@@ -50,7 +51,7 @@ impl BenchUrl {
     }
 
     /// Returns the first node in `settings`. HTTPS and path prefixes are not supported.
-    pub(super) fn of(settings: &ConnectionSettings) -> Result<BenchUrl, Failure> {
+    pub(super) fn from_settings(settings: &ConnectionSettings) -> Result<BenchUrl, Failure> {
         if settings.scheme != Scheme::Http || settings.prefix != "/" || settings.socket.is_some() {
             let text = "a benchmark connects by http:// only, and without a prefix";
             return Err(Failure::usage(text));
@@ -78,7 +79,7 @@ mod tests {
     use crate::client::failure::Status;
 
     #[test]
-    fn urls_are_taken_apart() {
+    fn urls_are_parsed() {
         for (text, authority, authorization) in [
             ("http://localhost:4001", "localhost:4001", None),
             ("http://localhost:4001/", "localhost:4001", None),
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_is_refused() {
+    fn invalid_urls_are_refused() {
         for text in ["", "http://", ":4001", "ftp://a", "a:b", "a:70000", "http://a/db", "::1"] {
             assert!(
                 BenchUrl::parse(text).is_err_and(|failure| failure.status == Status::Usage),

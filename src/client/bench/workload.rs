@@ -111,19 +111,20 @@ const ALL: &[Workload] = &[
 /// every server supports, and `shop-*`, which needs separate tables.
 pub(super) fn select(list: Option<&str>) -> Result<Vec<&'static Workload>, Failure> {
     let Some(list) = list else {
-        let is_usual =
-            |it: &&Workload| ![LOAD, "hrana", "shop"].iter().any(|name| it.is_meant_by(name));
-        return Ok(ALL.iter().filter(is_usual).collect());
+        let is_default = |workload: &&Workload| {
+            ![LOAD, "hrana", "shop"].iter().any(|name| workload.matches_name(name))
+        };
+        return Ok(ALL.iter().filter(is_default).collect());
     };
     let names: Vec<&str> = list.split(',').collect();
     for name in &names {
-        if !ALL.iter().any(|workload| workload.is_meant_by(name)) {
+        if !ALL.iter().any(|workload| workload.matches_name(name)) {
             let text = format!("unknown workload {name}; see quorlite bench --help");
             return Err(Failure::usage(text));
         }
     }
-    let is_meant = |workload: &&Workload| names.iter().any(|name| workload.is_meant_by(name));
-    Ok(ALL.iter().filter(is_meant).collect())
+    let is_selected = |workload: &&Workload| names.iter().any(|name| workload.matches_name(name));
+    Ok(ALL.iter().filter(is_selected).collect())
 }
 
 impl WorkloadKind {
@@ -140,7 +141,7 @@ impl WorkloadKind {
 }
 
 impl Workload {
-    fn is_meant_by(&self, name: &str) -> bool {
+    fn matches_name(&self, name: &str) -> bool {
         let rest = self.name.strip_prefix(name);
         !name.is_empty() && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
     }
@@ -219,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_select_themselves_and_their_kin() {
+    fn a_name_selects_a_workload_or_a_group() {
         let names = |list| -> Vec<_> {
             select(list).unwrap().into_iter().map(|workload| workload.name).collect()
         };

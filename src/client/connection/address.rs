@@ -63,11 +63,12 @@ pub(in crate::client) enum PasswordScope {
 }
 
 impl PasswordScope {
-    pub(super) fn has(&self, host: &str) -> bool {
+    pub(super) fn contains(&self, host: &str) -> bool {
         let PasswordScope::Only(hosts) = self else { return true };
         // An invalid host is rejected elsewhere.
-        let plain = |host: &str| host_of(host).unwrap_or(host.to_owned()).to_ascii_lowercase();
-        hosts.iter().any(|known| plain(known) == plain(host))
+        let normalise =
+            |host: &str| parse_host(host).unwrap_or(host.to_owned()).to_ascii_lowercase();
+        hosts.iter().any(|known| normalise(known) == normalise(host))
     }
 }
 
@@ -82,7 +83,7 @@ impl NodeAddress {
             AddressSyntax::Url => "http://HOST:PORT",
             AddressSyntax::UrlOrHost => "http://HOST:PORT or HOST:PORT",
         };
-        let refused = |why| BadAddress::Shape { why, wanted };
+        let refused = |reason| BadAddress::Shape { why: reason, wanted };
         let (scheme, rest) = match text.split_once("//") {
             Some((scheme, rest)) => (scheme, rest),
             None if syntax == AddressSyntax::UrlOrHost => ("", text),
@@ -102,7 +103,7 @@ impl NodeAddress {
             return Err(refused("it goes on behind the port"));
         }
         let (host, port) = split(rest).ok_or_else(|| refused("the port is not a number"))?;
-        Ok(NodeAddress { scheme, host: host_of(host)?, port })
+        Ok(NodeAddress { scheme, host: parse_host(host)?, port })
     }
 }
 
@@ -113,7 +114,7 @@ pub(in crate::client) fn read_url(text: &str) -> Result<(Option<Scheme>, String)
 }
 
 /// Validates a host without a port. Adds brackets to an IPv6 address.
-pub(super) fn host_of(text: &str) -> Result<String, BadAddress> {
+pub(super) fn parse_host(text: &str) -> Result<String, BadAddress> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     if let Ok(address) = bare.unwrap_or(text).parse::<Ipv6Addr>() {
         return Ok(format!("[{address}]"));
@@ -131,9 +132,9 @@ pub(super) fn host_of(text: &str) -> Result<String, BadAddress> {
 }
 
 /// Validates `host:port`. An IPv6 address must be in brackets.
-pub(super) fn node_of(text: &str) -> Result<String, BadAddress> {
+pub(super) fn parse_node(text: &str) -> Result<String, BadAddress> {
     match split(text) {
-        Some((host, Some(port))) => Ok(format!("{}:{port}", host_of(host)?)),
+        Some((host, Some(port))) => Ok(format!("{}:{port}", parse_host(host)?)),
         Some((_, None)) | None => Err(BadAddress::NoPort(without_user(text).to_owned())),
     }
 }
@@ -165,18 +166,18 @@ pub(in crate::client) fn with_query(path: &str, parameters: &[String]) -> String
 mod tests {
     use super::*;
 
-    fn place(scheme: Option<Scheme>, host: &str, port: Option<u16>) -> NodeAddress {
+    fn node_address(scheme: Option<Scheme>, host: &str, port: Option<u16>) -> NodeAddress {
         NodeAddress { scheme, host: host.to_owned(), port }
     }
 
     #[test]
-    fn variables_hold_urls() {
+    fn urls_are_parsed_in_both_syntaxes() {
         for (text, expected) in [
-            ("//db1", place(None, "db1", None)),
-            ("//db1:80", place(None, "db1", Some(80))),
-            ("http://db1:80/", place(Some(Scheme::Http), "db1", Some(80))),
-            ("https://[::1]:80", place(Some(Scheme::Https), "[::1]", Some(80))),
-            ("https://[0:0::1]", place(Some(Scheme::Https), "[::1]", None)),
+            ("//db1", node_address(None, "db1", None)),
+            ("//db1:80", node_address(None, "db1", Some(80))),
+            ("http://db1:80/", node_address(Some(Scheme::Http), "db1", Some(80))),
+            ("https://[::1]:80", node_address(Some(Scheme::Https), "[::1]", Some(80))),
+            ("https://[0:0::1]", node_address(Some(Scheme::Https), "[::1]", None)),
         ] {
             assert_eq!(
                 NodeAddress::parse(text, AddressSyntax::Url).as_ref(),
@@ -186,11 +187,11 @@ mod tests {
             assert_eq!(NodeAddress::parse(text, AddressSyntax::UrlOrHost), Ok(expected), "{text}");
         }
         let plain = NodeAddress::parse("localhost:4001", AddressSyntax::UrlOrHost);
-        assert_eq!(plain, Ok(place(None, "localhost", Some(4001))));
+        assert_eq!(plain, Ok(node_address(None, "localhost", Some(4001))));
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_addresses_are_refused() {
         for (text, word) in [
             ("localhost", "no //"),
             ("localhost:4001", "no //"),
@@ -219,14 +220,14 @@ mod tests {
             ("db-1.x_y", "db-1.x_y"),
             ("10.0.0.1", "10.0.0.1"),
         ] {
-            assert_eq!(host_of(text).as_deref(), Ok(expected));
+            assert_eq!(parse_host(text).as_deref(), Ok(expected));
         }
         for text in ["", "a:1", "http://a", "a/b", "[a]", "a b", "fe80::1%eth0"] {
-            assert!(host_of(text).is_err(), "{text}");
+            assert!(parse_host(text).is_err(), "{text}");
         }
-        assert_eq!(node_of("[::1]:5").as_deref(), Ok("[::1]:5"));
+        assert_eq!(parse_node("[::1]:5").as_deref(), Ok("[::1]:5"));
         for text in ["a", "a:", "a:x", ":1", "::1", "a:1:2", ""] {
-            assert!(node_of(text).is_err(), "{text}");
+            assert!(parse_node(text).is_err(), "{text}");
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::client::spool::SpoolReader;
 use crate::client::terminal::warn;
 use crate::command::sender::SENDER_HEADER;
 use crate::util::advice::advice;
-use crate::util::error_code::{PAST_BYTES_HEADER, PAST_LOST_HEADER, TAG_HEADER};
+use crate::util::error_code::{TAG_HEADER, UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
 use crate::util::streams;
 use crate::{duration, outbound, proxy, tls};
 
@@ -52,7 +52,7 @@ pub(super) const NO_ANSWER: &str = "no answer from ";
 const UNAPPLIED_HEADER: &str = "x-quorlite-unapplied";
 
 /// The response header of a node that must rejoin its cluster, and has not run the request.
-const OUT_HEADER: &str = "x-quorlite-out";
+const MUST_REJOIN_HEADER: &str = "x-quorlite-out";
 
 const UNAUTHORISED: u16 = 401;
 
@@ -77,7 +77,7 @@ pub(in crate::client) struct Client {
     /// The index of the node in use in `settings.nodes`.
     current: usize,
     /// For each node, whether it was unreachable when last tried, so that it is reported only once.
-    missed: Vec<bool>,
+    unreachable: Vec<bool>,
     /// Whether the warning about unapplied entries was printed.
     has_warned: bool,
 }
@@ -110,8 +110,8 @@ impl Client {
         let chain = UnixConnector(settings.socket.clone(), outbound::connector(layer))
             .chain(TrackingConnector(Arc::clone(&send_state)));
         let agent = Agent::with_parts(config, chain, DefaultResolver::default());
-        let missed = vec![false; settings.nodes.len()];
-        Ok(Client { settings, agent, send_state, current: 0, missed, has_warned: false })
+        let unreachable = vec![false; settings.nodes.len()];
+        Ok(Client { settings, agent, send_state, current: 0, unreachable, has_warned: false })
     }
 
     /// Returns `host:port` of the node in use.
@@ -126,7 +126,7 @@ impl Client {
     /// Disables failover: all further requests go to the node in use.
     pub(in crate::client) fn pin_node(&mut self) {
         self.settings.nodes = vec![self.node().to_owned()];
-        (self.current, self.missed) = (0, vec![false]);
+        (self.current, self.unreachable) = (0, vec![false]);
     }
 
     /// Makes the next request start with the next node in the list.
@@ -162,7 +162,7 @@ impl Client {
     ///
     /// `Status::Unreachable` if no node received the request, and `Status::Unknown` if one may
     /// have. HTTP errors are returned as `Ok`; see [`ServerResponse::successful`].
-    pub(super) fn send_plainly(
+    pub(super) fn send_with_retries(
         &mut self,
         mut call: ClientCall<'_>,
     ) -> Result<ServerResponse, Failure> {
@@ -184,8 +184,8 @@ impl Client {
             let is_final = response.status != TOO_MANY || !can_repeat;
             let wait = response.retry_after().max(pause);
             if is_final || wait > left {
-                self.warn_of_missing(&response);
-                self.tell_of_past(&response);
+                self.warn_of_unapplied(&response);
+                self.report_undo_log(&response);
                 return Ok(response);
             }
             self.settings.terminal.remark(format_args!(
@@ -202,11 +202,11 @@ impl Client {
     /// Prints the server's notices about its undo log (the old page contents that make writes
     /// revertible): that it could not record this write, or that it still holds the pages of a
     /// database that has shrunk.
-    fn tell_of_past(&self, response: &ServerResponse) {
-        if let Some(why) = response.header(PAST_LOST_HEADER) {
-            warn(format_args!("quorlite: warning: {why}"));
+    fn report_undo_log(&self, response: &ServerResponse) {
+        if let Some(warning) = response.header(UNDO_LOST_HEADER) {
+            warn(format_args!("quorlite: warning: {warning}"));
         }
-        if let Some(Ok(bytes)) = response.header(PAST_BYTES_HEADER).map(str::parse::<u64>) {
+        if let Some(Ok(bytes)) = response.header(UNDO_BYTES_HEADER).map(str::parse::<u64>) {
             self.settings.terminal.remark(format_args!(
                 "quorlite: the database is smaller, but the local past still holds its old pages, \
                  and takes {}. To free that, if you need to take back no write so far: {}",
@@ -217,7 +217,7 @@ impl Client {
     }
 
     /// Warns, only once, that acknowledged writes may be missing from a response.
-    fn warn_of_missing(&mut self, response: &ServerResponse) {
+    fn warn_of_unapplied(&mut self, response: &ServerResponse) {
         let Some(count) = response.header(UNAPPLIED_HEADER) else { return };
         if !std::mem::replace(&mut self.has_warned, true) {
             let entries = if count == "1" { "entry" } else { "entries" };
@@ -231,20 +231,20 @@ impl Client {
 
     fn send_to_any(&mut self, call: &mut ClientCall<'_>) -> Result<ServerResponse, Failure> {
         let count = self.settings.nodes.len();
-        let (mut reasons, mut out) = (Vec::new(), None);
+        let (mut reasons, mut rejoin_response) = (Vec::new(), None);
         for step in 0..count {
             let at = (self.current + step) % count;
-            let followed = self.follow(&self.settings.nodes[at], call).and_then(|response| {
-                if response.header(OUT_HEADER).is_none() || count == 1 {
+            let followed = self.send_to_node(&self.settings.nodes[at], call).and_then(|response| {
+                if response.header(MUST_REJOIN_HEADER).is_none() || count == 1 {
                     return Ok(response);
                 }
-                let why = format!("{} has to rejoin its cluster", node_name(&response.url));
-                out = Some(response);
-                Err(SendFailure::Unsent(why))
+                let reason = format!("{} has to rejoin its cluster", node_name(&response.url));
+                rejoin_response = Some(response);
+                Err(SendFailure::Unsent(reason))
             });
             match followed {
                 Ok(response) => {
-                    (self.current, self.missed[at]) = (at, false);
+                    (self.current, self.unreachable[at]) = (at, false);
                     return Ok(response);
                 }
                 // A body such as stdin cannot be reopened for the next node. In that case, report
@@ -254,22 +254,22 @@ impl Client {
                     reasons.push(failure.text);
                     break;
                 }
-                Err(SendFailure::Unanswered(why)) if call.effect == SideEffect::Some => {
-                    return Err(lost::unknown(&why));
+                Err(SendFailure::Unanswered(reason)) if call.effect == SideEffect::Some => {
+                    return Err(lost::unknown(&reason));
                 }
-                Err(SendFailure::Unsent(why) | SendFailure::Unanswered(why)) => {
-                    let is_news = !std::mem::replace(&mut self.missed[at], true);
-                    if is_news && step + 1 < count {
+                Err(SendFailure::Unsent(reason) | SendFailure::Unanswered(reason)) => {
+                    let is_first_failure = !std::mem::replace(&mut self.unreachable[at], true);
+                    if is_first_failure && step + 1 < count {
                         let next = &self.settings.nodes[(at + 1) % count];
                         self.settings
                             .terminal
-                            .remark(format_args!("quorlite: {why}; trying {next}"));
+                            .remark(format_args!("quorlite: {reason}; trying {next}"));
                     }
-                    reasons.push(why);
+                    reasons.push(reason);
                 }
             }
         }
-        if let Some(response) = out {
+        if let Some(response) = rejoin_response {
             return Ok(response);
         }
         let text = match reasons.as_slice() {
@@ -281,7 +281,11 @@ impl Client {
     }
 
     /// Sends the request to `node`, and follows its redirects.
-    fn follow(&self, node: &str, call: &mut ClientCall<'_>) -> Result<ServerResponse, SendFailure> {
+    fn send_to_node(
+        &self,
+        node: &str,
+        call: &mut ClientCall<'_>,
+    ) -> Result<ServerResponse, SendFailure> {
         let user = self.settings.user_for(node);
         let scheme = if node == SOCKET { Scheme::Http } else { self.settings.scheme }.name();
         let text = format!("{scheme}://{node}{}{}", self.settings.prefix, call.target);
@@ -292,11 +296,11 @@ impl Client {
             let response = self.exchange(&url, user, call)?;
             match redirect::redirected(&url, &response) {
                 None => {
-                    return Ok(response.sent_as(user.map(|it| &*it.0), &self.settings));
+                    return Ok(response.with_denial(user.map(|user| &*user.0), &self.settings));
                 }
                 Some(Ok(next)) => url = next,
-                Some(Err(why)) => {
-                    return Err(SendFailure::Unsent(format!("{}: {why}", node_name(&url))));
+                Some(Err(reason)) => {
+                    return Err(SendFailure::Unsent(format!("{}: {reason}", node_name(&url))));
                 }
             }
         }
@@ -310,12 +314,13 @@ impl Client {
         call: &mut ClientCall<'_>,
     ) -> Result<ServerResponse, SendFailure> {
         let mut request = head(url, user, call);
-        let unread =
+        let read_failure =
             |error| SendFailure::Local(Failure::local("cannot read the data to send", &error));
         let policies = (call.timeout_policy, call.effect);
-        let is_bare = matches!(call.body, CallBody::Empty) && call.effect == SideEffect::Some;
-        let _in_flight = is_bare.then(InFlightWrite::begin);
-        let (kind, inner, length): (_, Box<dyn Read + '_>, _) = match &mut call.body {
+        let is_bodiless_write =
+            matches!(call.body, CallBody::Empty) && call.effect == SideEffect::Some;
+        let _in_flight = is_bodiless_write.then(InFlightWrite::begin);
+        let (content_type, inner, length): (_, Box<dyn Read + '_>, _) = match &mut call.body {
             CallBody::Empty => return self.run(request, SendBody::none(), url, policies),
             CallBody::Json(bytes) => {
                 ("application/json", Box::new(*bytes), Some(bytes.len() as u64))
@@ -324,7 +329,7 @@ impl Client {
                 ("application/json", Box::new(SpoolReader::new(*spool)), Some(spool.bytes()))
             }
             CallBody::Stream(open) => {
-                let (opened, length) = open().map_err(unread)?;
+                let (opened, length) = open().map_err(read_failure)?;
                 // Lets the server refuse before the upload starts.
                 request = request.header("Expect", "100-continue");
                 ("application/octet-stream", opened, length)
@@ -341,26 +346,26 @@ impl Client {
             in_flight,
             failed: None,
         };
-        request = request.header("Content-Type", kind);
+        request = request.header("Content-Type", content_type);
         if let Some(length) = source.length {
             request = request.header("Content-Length", length);
         }
-        let is_copy = matches!(call.body, CallBody::Stream(_));
-        let answered = self.run(request, SendBody::from_reader(&mut source), url, policies);
-        let is_cut = is_copy
+        let is_upload = matches!(call.body, CallBody::Stream(_));
+        let result = self.run(request, SendBody::from_reader(&mut source), url, policies);
+        let is_partial = is_upload
             && self.send_state.has_sent()
             && (!source.is_whole || self.send_state.has_stopped_sending());
-        let answered = answered.map_err(|lost| match lost {
+        let result = result.map_err(|failure| match failure {
             // Servers discard a partial upload.
-            SendFailure::Unanswered(why) | SendFailure::Unsent(why) if is_cut => {
-                SendFailure::Unsent(format!("{why}, before all of it was sent"))
+            SendFailure::Unanswered(reason) | SendFailure::Unsent(reason) if is_partial => {
+                SendFailure::Unsent(format!("{reason}, before all of it was sent"))
             }
-            lost => lost,
+            other => other,
         });
         match source.failed {
             // The server cannot have accepted a truncated body.
-            Some(error) if answered.is_err() => Err(unread(error)),
-            _ => answered,
+            Some(error) if result.is_err() => Err(read_failure(error)),
+            _ => result,
         }
     }
 
@@ -371,7 +376,7 @@ impl Client {
         url: &Uri,
         (timeout_policy, effect): (TimeoutPolicy, SideEffect),
     ) -> Result<ServerResponse, SendFailure> {
-        let usage = |why: String| SendFailure::Local(Failure::usage(why));
+        let usage = |reason: String| SendFailure::Local(Failure::usage(reason));
         let request = request.body(body).map_err(|error| usage(error.to_string()))?;
         let proxy = proxy::find(url).map_err(usage)?;
         let proxy = if is_socket(url) { None } else { proxy };
@@ -403,8 +408,8 @@ impl Client {
         let response = self.agent.run(configured.build()).map_err(|error| {
             let (node, timeout) = (node_name(url), self.settings.timeout);
             let late = |time| format!("{NO_ANSWER}{node} within {}", duration::print(time));
-            let passed = if let ureq::Error::Timeout(which) = error { Some(which) } else { None };
-            let why = match (passed, timeout_policy) {
+            let expired = if let ureq::Error::Timeout(which) = error { Some(which) } else { None };
+            let reason = match (expired, timeout_policy) {
                 (Some(Timeout::Connect), _) if timeout > CONNECT_TIMEOUT => None,
                 (Some(_), TimeoutPolicy::Idle)
                 | (Some(Timeout::Global), TimeoutPolicy::Configured) => {
@@ -416,14 +421,14 @@ impl Client {
                 ) => Some(late(time)),
                 _ => None,
             };
-            let why = why.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));
+            let reason = reason.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));
             // A server that closed the connection early has an incomplete request, and runs none of
             // it.
             let is_whole = self.send_state.has_sent() && !self.send_state.has_stopped_sending();
             if is_whole && !lost::is_refused_by_tls(&error) {
-                SendFailure::Unanswered(why)
+                SendFailure::Unanswered(reason)
             } else {
-                SendFailure::Unsent(why)
+                SendFailure::Unsent(reason)
             }
         })?;
         let (head, body) = response.into_parts();
@@ -462,9 +467,9 @@ fn head(
         request = request.header(*name, value);
     }
     if call.method == "POST"
-        && let Some(mark) = own_mark::next_mark(call.effect == SideEffect::Some)
+        && let Some(sender_id) = own_mark::next_header(call.effect == SideEffect::Some)
     {
-        request = request.header(SENDER_HEADER, mark);
+        request = request.header(SENDER_HEADER, sender_id);
     }
     // Credentials are also sent after a redirect, which normally points to the leader. `redirect`
     // refuses a downgrade from https to http.

@@ -33,7 +33,7 @@ impl Client {
             let settings = self.settings_from_node();
             cancel::begin_request(Arc::new(move |tag| kill(settings.clone(), tag)));
         }
-        match self.send_plainly(call) {
+        match self.send_with_retries(call) {
             Ok(response) if response.error_code() == Some(ErrorCode::Killed) => {
                 cancel::renew_tag();
                 response.successful()
@@ -51,8 +51,8 @@ impl Client {
     /// Returns the settings for a second, quiet client that starts with the node in use.
     pub(super) fn settings_from_node(&self) -> ConnectionSettings {
         let mut settings = self.settings().clone();
-        let place = settings.nodes.iter().position(|node| node == self.node());
-        settings.nodes.rotate_left(place.unwrap_or(0));
+        let position = settings.nodes.iter().position(|node| node == self.node());
+        settings.nodes.rotate_left(position.unwrap_or(0));
         settings.terminal.is_quiet = true;
         settings
     }
@@ -62,7 +62,7 @@ impl Client {
         let wait = TimeoutPolicy::Within(BLOCKER_WAIT_MAX.min(self.settings().timeout));
         let mut client = Self::new(self.settings_from_node()).ok()?;
         let list =
-            client.send_plainly(ClientCall::get("ps").with_timeout(wait)).ok()?.json().ok()?;
+            client.send_with_retries(ClientCall::get("ps").with_timeout(wait)).ok()?.json().ok()?;
         Some(self.settings().aim_sentence(list["in_the_way"].as_str()?))
     }
 }
@@ -70,7 +70,9 @@ impl Client {
 fn kill(settings: ConnectionSettings, tag: &str) -> KillReply {
     let (target, wait) = (format!("kill?tag={tag}"), TimeoutPolicy::Within(CANCEL_WAIT_MAX));
     let call = ClientCall::post(&target, CallBody::Empty, SideEffect::None).with_timeout(wait);
-    match Client::new(settings).and_then(|mut client| client.send_plainly(call)).map(|it| it.status)
+    match Client::new(settings)
+        .and_then(|mut client| client.send_with_retries(call))
+        .map(|reply| reply.status)
     {
         Ok(200) => KillReply::Killed,
         Ok(409 | 410 | 503) => KillReply::Missed,

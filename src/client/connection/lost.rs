@@ -24,8 +24,8 @@ pub(super) enum SendFailure {
 }
 
 /// Returns the failure for a write that may or may not have been applied.
-pub(in crate::client) fn unknown(why: &str) -> Failure {
-    let text = format!("nobody knows whether it was done, look before you repeat it: {why}");
+pub(in crate::client) fn unknown(reason: &str) -> Failure {
+    let text = format!("nobody knows whether it was done, look before you repeat it: {reason}");
     Failure::new(Status::Unknown, text)
 }
 
@@ -61,7 +61,7 @@ pub(super) fn describe(error: &Error) -> String {
         Error::Protocol(error) => {
             format!("the server does not speak HTTP (perhaps -s https): {error}")
         }
-        Error::ConnectProxyFailed(why) => format!("the proxy does not connect: {why}"),
+        Error::ConnectProxyFailed(reason) => format!("the proxy does not connect: {reason}"),
         error => error.to_string(),
     }
 }
@@ -86,7 +86,7 @@ fn describe_tls(error: &rustls::Error) -> String {
 }
 
 fn describe_certificate(error: &CertificateError) -> String {
-    let (what, why): (_, &dyn Display) = match error {
+    let (problem, reason): (_, &dyn Display) = match error {
         // A bad signature usually means a different CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             ("is of an unknown issuer", &"-c FILE names one")
@@ -100,8 +100,8 @@ fn describe_certificate(error: &CertificateError) -> String {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             ("is for another name", error)
         }
-        CertificateError::Other(why) => ("is not valid", why),
+        CertificateError::Other(reason) => ("is not valid", reason),
         error => ("is not valid", error),
     };
-    format!("the server cannot be trusted: its certificate {what} ({why})")
+    format!("the server cannot be trusted: its certificate {problem} ({reason})")
 }

@@ -16,7 +16,7 @@ use crate::util::error_code::NO_LEADER;
 const DIAGNOSIS_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// How each line of `/readyz` begins.
-const CHECK_MARK: &str = "[+]";
+const CHECK_PREFIX: &str = "[+]";
 
 /// The last line of `/readyz` if the node knows no more specific cause.
 const NO_KNOWN_CAUSE: &str = "leader does not exist";
@@ -31,7 +31,7 @@ impl Client {
         }
         let doctor = self.settings().aim(advice!("quorlite doctor"));
         let wait = self.settings().aim(advice!("quorlite ready --wait 1m"));
-        Some(match self.ask_readiness() {
+        Some(match self.fetch_readiness() {
             Some((200, _)) => {
                 format!("The node knows a leader again. If this happens often, run: {doctor}")
             }
@@ -58,13 +58,14 @@ impl Client {
 
     /// Returns the HTTP status of `/readyz` and its last line, or `None` if the request fails or
     /// the response has another format.
-    fn ask_readiness(&self) -> Option<(u16, String)> {
+    fn fetch_readiness(&self) -> Option<(u16, String)> {
         let wait = TimeoutPolicy::Within(DIAGNOSIS_WAIT_MAX.min(self.settings().timeout));
         let mut client = Self::new(self.settings_from_node()).ok()?;
         client.pin_node();
-        let response = client.send_plainly(ClientCall::get("readyz").with_timeout(wait)).ok()?;
+        let response =
+            client.send_with_retries(ClientCall::get("readyz").with_timeout(wait)).ok()?;
         let status = response.status;
         let report = String::from_utf8(response.bytes().ok()?).ok()?;
-        Some((status, report.lines().last()?.strip_prefix(CHECK_MARK)?.to_owned()))
+        Some((status, report.lines().last()?.strip_prefix(CHECK_PREFIX)?.to_owned()))
     }
 }

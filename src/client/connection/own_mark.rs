@@ -11,7 +11,7 @@ use std::sync::{LazyLock, Mutex};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::command::sender::{JOBS_HEADER, JOBS_MAX, MarkedCommand, MarkedProcess, SenderMark};
+use crate::command::sender::{CallerCommand, CallerId, CallerProcess, JOBS_HEADER, JOBS_MAX};
 use crate::os;
 use crate::os::ancestors::{self, SessionProcess};
 
@@ -23,52 +23,52 @@ const CALLER_VARIABLE: &str = "QUORLITE_CALLER";
 const RANDOM_ID_BITS: u32 = 40;
 
 /// The caller's id, or `None` if the variable is unset and `/proc` is unavailable.
-static CALLER: LazyLock<Option<SenderMark>> =
+static CALLER: LazyLock<Option<CallerId>> =
     LazyLock::new(|| match std::env::var_os(CALLER_VARIABLE).filter(|name| !name.is_empty()) {
-        Some(name) => Some(SenderMark::named(&Sha256::digest(name.as_bytes()))),
-        None => mark_of(&ancestors::in_session()),
+        Some(name) => Some(CallerId::named(&Sha256::digest(name.as_bytes()))),
+        None => id_for_chain(&ancestors::in_session()),
     });
 
-static COMMAND: LazyLock<Mutex<MarkedCommand>> = LazyLock::new(|| {
+static COMMAND: LazyLock<Mutex<CallerCommand>> = LazyLock::new(|| {
     // Every write stores the command id, so use a short one if the caller's id already identifies
     // this process.
-    let is_unique = CALLER.as_ref().is_some_and(SenderMark::identifies_process);
+    let is_unique = CALLER.as_ref().is_some_and(CallerId::identifies_process);
     let id = if is_unique { 0 } else { os::random_u64() >> (u64::BITS - RANDOM_ID_BITS) };
-    Mutex::new(MarkedCommand { id, continues: false })
+    Mutex::new(CallerCommand { id, continues: false })
 });
 
 /// Returns the value of the sender header for the next request. After a request that `may_write`,
 /// all further requests are flagged as continuing the same command.
-pub(super) fn next_mark(may_write: bool) -> Option<String> {
+pub(super) fn next_header(may_write: bool) -> Option<String> {
     let mut command = os::lock(&COMMAND);
-    let mark = CALLER.clone()?.with_command(*command);
+    let sender = CALLER.clone()?.with_command(*command);
     command.continues |= may_write;
-    Some(mark.to_string())
+    Some(sender.to_string())
 }
 
 /// Begins a new command in the same process, as each input of the interactive shell does.
 pub(in crate::client) fn begin_command() {
     let mut command = os::lock(&COMMAND);
-    *command = MarkedCommand { id: command.id + 1, continues: false };
+    *command = CallerCommand { id: command.id + 1, continues: false };
 }
 
 /// Returns the name and value of the header that lists the jobs running concurrently with this
 /// command. The list is needed because not every job can detect that it runs in the background.
 pub(in crate::client) fn jobs_header() -> (&'static str, String) {
-    let is_named = CALLER.as_ref().is_some_and(SenderMark::is_named);
+    let is_named = CALLER.as_ref().is_some_and(CallerId::is_named);
     let jobs = if is_named { Vec::new() } else { ancestors::running_jobs() };
-    let marks = jobs.iter().take(JOBS_MAX).filter_map(|job| Some(mark_of(job)?.to_string()));
-    (JOBS_HEADER, marks.collect::<Vec<_>>().join(","))
+    let ids = jobs.iter().take(JOBS_MAX).filter_map(|job| Some(id_for_chain(job)?.to_string()));
+    (JOBS_HEADER, ids.collect::<Vec<_>>().join(","))
 }
 
 /// Builds the id for a chain of processes, whose first element identifies the session.
-fn mark_of(all: &[SessionProcess]) -> Option<SenderMark> {
-    let first = all.first()?;
+fn id_for_chain(chain: &[SessionProcess]) -> Option<CallerId> {
+    let first = chain.first()?;
     let session = format!("{} {} {}", ancestors::id_space()?, first.id, first.started);
-    let processes = all.iter().zip(&all[1..]).map(|(parent, child)| MarkedProcess {
+    let processes = chain.iter().zip(&chain[1..]).map(|(parent, child)| CallerProcess {
         delay: child.started.saturating_sub(parent.started),
         id: child.id.to_le_bytes()[0],
         is_background: child.is_background,
     });
-    Some(SenderMark::new(&Sha256::digest(session), processes))
+    Some(CallerId::new(&Sha256::digest(session), processes))
 }

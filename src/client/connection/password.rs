@@ -19,7 +19,7 @@ const LINE_BYTES_MAX: u64 = 4096;
 
 /// Strips `user:password@` from an address, for messages.
 pub(in crate::client) fn without_user(text: &str) -> &str {
-    text.rsplit_once('@').map_or(text, |(_, place)| place)
+    text.rsplit_once('@').map_or(text, |(_, address)| address)
 }
 
 /// Strips credentials from the arguments quoted in a `clap` error.
@@ -46,7 +46,9 @@ pub(super) fn complete(
         (Some(UserAndPassword { name, password: Some(password) }), None) => {
             Ok(Some((name, password)))
         }
-        (Some(user), None) => ask(&user.name).map(|password| Some((user.name, password))),
+        (Some(user), None) => {
+            prompt_for_user(&user.name).map(|password| Some((user.name, password)))
+        }
     }
 }
 
@@ -78,17 +80,17 @@ pub(in crate::client) fn first_line(source: impl io::Read) -> io::Result<String>
 }
 
 /// Prompts on the terminal for the password of this user.
-fn ask(name: &str) -> Result<String, Failure> {
-    let ways = "give it by --password-file FILE, by QUORLITE_USER=NAME:PASSWORD or in a file of \
+fn prompt_for_user(name: &str) -> Result<String, Failure> {
+    let hint = "give it by --password-file FILE, by QUORLITE_USER=NAME:PASSWORD or in a file of \
                 options";
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(format!("{name} has no password, and no terminal: {ways}")));
+        return Err(Failure::usage(format!("{name} has no password, and no terminal: {hint}")));
     }
     prompt(&format!("Password of {name}: ")).map_err(|error| {
         if error.kind() == io::ErrorKind::Interrupted {
             return Failure::silent(Status::Interrupted);
         }
-        Failure::usage(format!("{name} has no password ({error}): {ways}"))
+        Failure::usage(format!("{name} has no password ({error}): {hint}"))
     })
 }
 

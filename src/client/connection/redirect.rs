@@ -41,8 +41,8 @@ fn resolve(from: &Uri, location: &str) -> Result<Uri, RedirectError> {
     } else if location.contains("://") {
         location.to_owned()
     } else {
-        let folder = from.path().rfind('/').map_or("/", |end| &from.path()[..=end]);
-        format!("{scheme}://{authority}{folder}{location}")
+        let dir = from.path().rfind('/').map_or("/", |end| &from.path()[..=end]);
+        format!("{scheme}://{authority}{dir}{location}")
     };
     let Ok(next) = text.parse::<Uri>() else { return Err(RedirectError::NoUrl(text)) };
     match next.scheme_str() {

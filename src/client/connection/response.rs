@@ -44,7 +44,7 @@ pub(in crate::client) struct ServerResponse {
 impl ServerResponse {
     /// For status 401, records why `user` was refused. rqlite and older nodes do not report the
     /// reason.
-    pub(super) fn sent_as(self, user: Option<&str>, settings: &ConnectionSettings) -> Self {
+    pub(super) fn with_denial(self, user: Option<&str>, settings: &ConnectionSettings) -> Self {
         let denial = || match (user, self.header(Denial::HEADER).and_then(Denial::from_header)) {
             (None, _) => "it wants a user (-u USER, --password-file FILE)".to_owned(),
             (Some(user), None) => format!(
@@ -53,7 +53,7 @@ impl ServerResponse {
             (Some(user), Some(Denial::Login)) => format!(
                 "the password of {user} is wrong, or there is no such user (-u, --password-file)"
             ),
-            (Some(user), Some(Denial::Permission { lacks, has })) => {
+            (Some(user), Some(Denial::Permission { missing: lacks, has })) => {
                 // `users perms` replaces the whole list, so include the permissions that the user
                 // has.
                 let all = format!("{has},{lacks}");
@@ -80,8 +80,9 @@ impl ServerResponse {
     /// Prints the server's reason for a status 401, for callers whose own message imitates rqlite's
     /// and so has no reason.
     pub(in crate::client) fn warn_of_denial(&self) {
-        if let Some(why) = self.denial.as_ref().filter(|_| self.header(Denial::HEADER).is_some()) {
-            print_error(why);
+        if let Some(reason) = self.denial.as_ref().filter(|_| self.header(Denial::HEADER).is_some())
+        {
+            print_error(reason);
         }
     }
 
@@ -90,7 +91,7 @@ impl ServerResponse {
     }
 
     /// The values of a header that may be repeated.
-    pub(in crate::client) fn all_of(&self, name: &str) -> impl Iterator<Item = &str> {
+    pub(in crate::client) fn header_values(&self, name: &str) -> impl Iterator<Item = &str> {
         self.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok())
     }
 
@@ -149,7 +150,7 @@ impl ServerResponse {
         let (path, denial) = (self.url.path().to_owned(), self.denial.clone());
         self.check(|line, text| {
             let hint = match (code, denial) {
-                (_, Some(why)) => why,
+                (_, Some(reason)) => reason,
                 (407, _) => {
                     "the proxy wants a user (http_proxy=http://USER:PASSWORD@HOST:PORT)".to_owned()
                 }
@@ -159,8 +160,8 @@ impl ServerResponse {
                 _ if text.is_empty() => return format!("the server answered {line}"),
                 _ => return text.to_owned(),
             };
-            let said = if text.is_empty() { String::new() } else { format!(": {text}") };
-            format!("{node} answered {line}{said}; {hint}")
+            let detail = if text.is_empty() { String::new() } else { format!(": {text}") };
+            format!("{node} answered {line}{detail}; {hint}")
         })
     }
 
@@ -168,13 +169,13 @@ impl ServerResponse {
     /// `401 Unauthorized`, and the server's text, which may be empty.
     pub(in crate::client) fn successful_with(
         self,
-        word: impl FnOnce(&str, &str) -> String,
+        message: impl FnOnce(&str, &str) -> String,
     ) -> Result<ServerResponse, Failure> {
         self.warn_of_denial();
-        self.check(word)
+        self.check(message)
     }
 
-    fn check(self, word: impl FnOnce(&str, &str) -> String) -> Result<ServerResponse, Failure> {
+    fn check(self, message: impl FnOnce(&str, &str) -> String) -> Result<ServerResponse, Failure> {
         // If the server does not know the outcome, the HTTP status is irrelevant.
         let is_unknown = self.header("x-quorlite-outcome") == Some("unknown");
         let is_done = self.status < 300 || self.status == 304;
@@ -190,21 +191,21 @@ impl ServerResponse {
             text = format!("{text}. {}", sources::https_advice(&self.url));
         }
         // A proxy that lost its upstream connection does not know the outcome either.
-        let is_open =
+        let may_have_run =
             matches!(code, 502 | 504) || (code >= 500 && error_code::leaves_outcome_unknown(&text));
-        let is_unknown = is_unknown || (self.effect == SideEffect::Some && is_open);
+        let is_unknown = is_unknown || (self.effect == SideEffect::Some && may_have_run);
         let status = match code {
-            _ if is_unknown => return Err(lost::unknown(&word(&line, &text))),
+            _ if is_unknown => return Err(lost::unknown(&message(&line, &text))),
             // The queue or a proxy timed out, but the write may still be applied.
             408 if self.effect == SideEffect::Some => {
-                return Err(lost::unknown(&word(&line, &text)));
+                return Err(lost::unknown(&message(&line, &text)));
             }
             401 | 403 => Status::Unauthorised,
             503 | TOO_MANY => Status::NotReady,
             500 if error_code::means_not_ready(&text) => Status::NotReady,
             _ => Status::Refused,
         };
-        Err(Failure::new(status, word(&line, &text)))
+        Err(Failure::new(status, message(&line, &text)))
     }
 
     /// The status with its reason, such as `503 Service Unavailable`.
@@ -216,10 +217,10 @@ impl ServerResponse {
 }
 
 /// Returns the failure for a truncated response body. For a write, the outcome is unknown.
-pub(in crate::client) fn cut_short(effect: SideEffect, why: &dyn Display) -> Failure {
+pub(in crate::client) fn cut_short(effect: SideEffect, reason: &dyn Display) -> Failure {
     match effect {
-        SideEffect::Some => lost::unknown(&why.to_string()),
-        SideEffect::None => Failure::unreachable(format!("the answer was cut short: {why}")),
+        SideEffect::Some => lost::unknown(&reason.to_string()),
+        SideEffect::None => Failure::unreachable(format!("the answer was cut short: {reason}")),
     }
 }
 

@@ -92,7 +92,7 @@ impl<In: Transport> Connector<In> for TrackingConnector {
     ) -> Result<Option<Self::Out>, Error> {
         let is_target = details.uri.authority() == os::lock(&self.0.target).as_ref();
         let send_state = is_target.then(|| Arc::clone(&self.0));
-        Ok(chained.map(|inner| TrackedTransport { inner, send_state, is_shown: false }))
+        Ok(chained.map(|inner| TrackedTransport { inner, send_state, has_reoffered_input: false }))
     }
 }
 
@@ -103,7 +103,7 @@ pub(super) struct TrackedTransport<T> {
     /// `None` for a connection to a proxy.
     send_state: Option<Arc<SendState>>,
     /// Whether buffered input was offered to ureq again since the last write.
-    is_shown: bool,
+    has_reoffered_input: bool,
 }
 
 impl<T: Transport> Transport for TrackedTransport<T> {
@@ -112,7 +112,7 @@ impl<T: Transport> Transport for TrackedTransport<T> {
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        self.is_shown = false;
+        self.has_reoffered_input = false;
         let Some(send_state) = &self.send_state else {
             return self.inner.transmit_output(amount, timeout);
         };
@@ -134,8 +134,8 @@ impl<T: Transport> Transport for TrackedTransport<T> {
     fn await_input(&mut self, mut timeout: NextTimeout) -> Result<bool, Error> {
         // ureq peeks at an error response while waiting for `100 Continue`. It would then wait for
         // more input and hang if the server keeps the connection open.
-        if !self.is_shown && !self.inner.buffers().input().is_empty() {
-            self.is_shown = true;
+        if !self.has_reoffered_input && !self.inner.buffers().input().is_empty() {
+            self.has_reoffered_input = true;
             return Ok(true);
         }
         // The idle timeout does not apply while the server prepares its response.

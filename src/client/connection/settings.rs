@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::address::{
-    AddressSyntax, BadAddress, NodeAddress, PORT, PasswordScope, SOCKET, host_of, is_path, node_of,
-    split,
+    AddressSyntax, BadAddress, NodeAddress, PORT, PasswordScope, SOCKET, is_path, parse_host,
+    parse_node, split,
 };
 use super::{password, sources};
 use crate::client::failure::Failure;
@@ -144,10 +144,11 @@ impl fmt::Debug for UserAndPassword {
 impl ConnectionArguments {
     /// Turns `-H [SCHEME://]HOST:PORT` into `-s SCHEME -H HOST -p PORT`.
     pub(super) fn split_host(mut self) -> Result<ConnectionArguments, BadAddress> {
-        if let Some(url) = self.host.as_deref().filter(|it| it.contains('/') && !is_path(it)) {
+        if let Some(url) = self.host.as_deref().filter(|host| host.contains('/') && !is_path(host))
+        {
             let NodeAddress { scheme, host, port } =
                 NodeAddress::parse(url, AddressSyntax::UrlOrHost)?;
-            if scheme.zip(self.scheme).is_some_and(|(one, other)| one != other) {
+            if scheme.zip(self.scheme).is_some_and(|(in_url, flag)| in_url != flag) {
                 return Err(BadAddress::TwoSchemes);
             }
             self.scheme = scheme.or(self.scheme);
@@ -171,7 +172,7 @@ impl ConnectionArguments {
         }
         if this.has_password() {
             weaker.password_file = None;
-        } else if this.user.as_ref().is_some_and(|user| weaker.knows(user)) {
+        } else if this.user.as_ref().is_some_and(|user| weaker.has_password_for(user)) {
             this.user = None;
         }
         if this.client_cert.is_some() || this.client_key.is_some() {
@@ -200,7 +201,7 @@ impl ConnectionArguments {
     }
 
     /// Whether these options hold the password of `user`.
-    fn knows(&self, user: &UserAndPassword) -> bool {
+    fn has_password_for(&self, user: &UserAndPassword) -> bool {
         self.has_password() && self.user.as_ref().is_some_and(|known| known.name == user.name)
     }
 
@@ -214,7 +215,7 @@ impl ConnectionArguments {
 
     /// Formats the options that identify the cluster and the user, for use in a suggested command.
     /// A password is never included.
-    fn to_repeat(&self) -> Advice {
+    fn to_advice(&self) -> Advice {
         let alternatives = self.alternatives.iter().map(|node| advice!("-a {}", node));
         let options = [
             self.host.as_ref().map(|host| advice!("-H {}", host)),
@@ -232,7 +233,7 @@ impl ConnectionArguments {
     }
 
     /// Whether the host, port or scheme is set.
-    pub(super) fn names_node(&self) -> bool {
+    pub(super) fn specifies_node(&self) -> bool {
         self.host.is_some() || self.port.is_some() || self.scheme.is_some()
     }
 }
@@ -247,20 +248,20 @@ impl ConnectionSettings {
         let (given, password_scope) = sources::complete(given.clone(), terminal)?;
         // Spell out an address that came from the environment. A user who reads a suggested command
         // in cron's mail does not have the crontab's variables.
-        if !repeated.names_node() && sources::has_node_variable() {
+        if !repeated.specifies_node() && sources::has_node_variable() {
             repeated = given.clone().with_whole_address();
         }
         let host = given.host.as_deref().unwrap_or(HOST);
         let socket = is_path(host).then(|| PathBuf::from(host));
-        let (node, password_scope) = match host_of(host) {
+        let (node, password_scope) = match parse_host(host) {
             // `sources` has already dropped any password that is not meant for this socket.
             _ if socket.is_some() => (SOCKET.to_owned(), PasswordScope::Any),
             Ok(host) => (format!("{host}:{}", given.port.unwrap_or(PORT)), password_scope),
-            Err(why) => return Err(Failure::usage(why.to_string())),
+            Err(error) => return Err(Failure::usage(error.to_string())),
         };
         let mut nodes = vec![node];
         for text in &given.alternatives {
-            let node = node_of(text).map_err(|why| Failure::usage(format!("-a: {why}")))?;
+            let node = parse_node(text).map_err(|error| Failure::usage(format!("-a: {error}")))?;
             if !nodes.contains(&node) {
                 nodes.push(node);
             }
@@ -275,7 +276,7 @@ impl ConnectionSettings {
             nodes,
             socket,
             scheme: given.scheme.unwrap_or_default(),
-            prefix: prefix_of(given.prefix.as_deref().unwrap_or_default())?,
+            prefix: normalise_prefix(given.prefix.as_deref().unwrap_or_default())?,
             user: password::complete(given.user, given.password_file.as_deref())?,
             password_file: given.password_file,
             password_scope,
@@ -287,9 +288,9 @@ impl ConnectionSettings {
                 Some(time) => time,
             },
             terminal,
-            given_options: repeated.to_repeat(),
+            given_options: repeated.to_advice(),
             cluster_options: ConnectionArguments { user: None, password_file: None, ..repeated }
-                .to_repeat(),
+                .to_advice(),
         })
     }
 
@@ -315,12 +316,12 @@ impl ConnectionSettings {
     /// The name and password, if they may be sent to the node at `host:port`.
     pub(in crate::client) fn user_for(&self, node: &str) -> Option<&(String, String)> {
         let (host, _) = node.rsplit_once(':')?;
-        if self.password_scope.has(host) { self.user.as_ref() } else { None }
+        if self.password_scope.contains(host) { self.user.as_ref() } else { None }
     }
 }
 
 /// Normalises a path prefix to begin and end with a slash.
-fn prefix_of(text: &str) -> Result<String, Failure> {
+fn normalise_prefix(text: &str) -> Result<String, Failure> {
     let is_path = |c: char| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '"' | '<' | '>');
     if !text.chars().all(is_path) {
         return Err(Failure::usage(format!("-P: {text} is no path of a URL")));
@@ -334,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_colon_ends_the_name_and_no_password_shows() {
+    fn the_first_colon_ends_the_name_and_debug_hides_the_password() {
         let user = UserAndPassword::from("me:a:b".to_owned());
         assert_eq!((user.name.as_str(), user.password.as_deref()), ("me", Some("a:b")));
         assert!(!format!("{user:?}").contains("a:b"));
@@ -343,23 +344,23 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_a_weaker_source_are_not_those_of_a_named_one() {
+    fn an_explicit_host_drops_the_alternatives_of_a_weaker_source() {
         let weak = ConnectionArguments {
             host: Some("a".to_owned()),
             alternatives: vec!["b:1".to_owned()],
             ..ConnectionArguments::default()
         };
-        let named =
+        let explicit =
             ConnectionArguments { host: Some("c".to_owned()), ..ConnectionArguments::default() };
-        assert!(named.or(weak.clone()).alternatives.is_empty());
+        assert!(explicit.or(weak.clone()).alternatives.is_empty());
         assert_eq!(ConnectionArguments::default().or(weak).alternatives, ["b:1"]);
     }
 
     #[test]
     fn prefixes_begin_and_end_with_a_slash() {
         for (text, expected) in [("", "/"), ("/", "/"), ("a", "/a/"), ("/a/b/", "/a/b/")] {
-            assert_eq!(prefix_of(text).unwrap(), expected);
+            assert_eq!(normalise_prefix(text).unwrap(), expected);
         }
-        assert!(prefix_of("a b").is_err() && prefix_of("a?b").is_err());
+        assert!(normalise_prefix("a b").is_err() && normalise_prefix("a?b").is_err());
     }
 }

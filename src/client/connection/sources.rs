@@ -59,7 +59,7 @@ pub(super) fn complete(
     if given.password_file.is_some() && given.has_password() {
         return Err(Failure::usage("the password is given twice, by -u and by --password-file"));
     }
-    let given = given.split_host().map_err(|why| Failure::usage(format!("--host: {why}")))?;
+    let given = given.split_host().map_err(|error| Failure::usage(format!("--host: {error}")))?;
     let environment = from_environment(&given)?;
     Ok(merge(given, environment, from_file(terminal)?))
 }
@@ -69,14 +69,14 @@ fn merge(
     environment: ConnectionArguments,
     mut file: ConnectionArguments,
 ) -> (ConnectionArguments, PasswordScope) {
-    let password_scope = password_scope_of(&file);
+    let password_scope = file_password_scope(&file);
     if let Some(host) = given.host.as_deref().or(environment.host.as_deref())
-        && !password_scope.has(host)
+        && !password_scope.contains(host)
     {
         // Do not send the file's password to this host.
         (file.user, file.password_file) = (None, None);
     }
-    if environment.names_node() && !given.names_node() {
+    if environment.specifies_node() && !given.specifies_node() {
         // An environment variable sets the whole address. Missing parts get the defaults, and not
         // the file's values.
         (file.host, file.port, file.scheme) = (None, None, None);
@@ -85,16 +85,16 @@ fn merge(
         |options: &ConnectionArguments| options.has_password() || options.password_file.is_some();
     let stronger = given.or(environment);
     let is_given = has_secret(&stronger);
-    let all = stronger.or(file);
-    let is_of_file = !is_given && has_secret(&all);
-    (all, if is_of_file { password_scope } else { PasswordScope::Any })
+    let merged = stronger.or(file);
+    let is_from_file = !is_given && has_secret(&merged);
+    (merged, if is_from_file { password_scope } else { PasswordScope::Any })
 }
 
 /// The hosts that the file's credentials are meant for.
-fn password_scope_of(file: &ConnectionArguments) -> PasswordScope {
-    let Some(named) = &file.host else { return PasswordScope::Any };
+fn file_password_scope(file: &ConnectionArguments) -> PasswordScope {
+    let Some(host) = &file.host else { return PasswordScope::Any };
     let others = file.alternatives.iter().filter_map(|node| Some(node.rsplit_once(':')?.0));
-    PasswordScope::Only(others.chain([named.as_str()]).map(str::to_owned).collect())
+    PasswordScope::Only(others.chain([host.as_str()]).map(str::to_owned).collect())
 }
 
 /// Whether an environment variable may have selected the node.
@@ -104,26 +104,27 @@ pub(super) fn has_node_variable() -> bool {
 }
 
 fn from_environment(given: &ConnectionArguments) -> Result<ConnectionArguments, Failure> {
-    let mut found = ConnectionArguments::default();
+    let mut options = ConnectionArguments::default();
     let variables =
         [("QUORLITE_HOST", AddressSyntax::UrlOrHost), ("RQLITE_HOST", AddressSyntax::Url)];
-    if !given.names_node() {
+    if !given.specifies_node() {
         for (name, syntax) in variables {
             let Some(text) = read(name)? else { continue };
-            let address = NodeAddress::parse(&text, syntax).map_err(|why| {
-                Failure::usage(format!("{name} is {}: {why}", without_user(&text)))
+            let address = NodeAddress::parse(&text, syntax).map_err(|error| {
+                Failure::usage(format!("{name} is {}: {error}", without_user(&text)))
             })?;
-            (found.scheme, found.port) = (address.scheme, address.port);
-            found.host = Some(address.host);
+            (options.scheme, options.port) = (address.scheme, address.port);
+            options.host = Some(address.host);
             break;
         }
     }
     if !given.has_password() {
-        found.user = read("QUORLITE_USER")?.map(Into::into);
+        options.user = read("QUORLITE_USER")?.map(Into::into);
     }
     let files = env::var_os("QUORLITE_IDENTITY").unwrap_or_default();
-    found.identity = env::split_paths(&files).filter(|file| !file.as_os_str().is_empty()).collect();
-    Ok(found)
+    options.identity =
+        env::split_paths(&files).filter(|file| !file.as_os_str().is_empty()).collect();
+    Ok(options)
 }
 
 /// Reads an environment variable. An empty one counts as unset.
@@ -137,9 +138,9 @@ fn read(name: &str) -> Result<Option<String>, Failure> {
 
 fn from_file(terminal: Terminal) -> Result<ConnectionArguments, Failure> {
     let Some((text, path)) = read_file()? else { return Ok(ConnectionArguments::default()) };
-    let found = parse(&text, &path)?;
-    warn_of_readers(&found, &path, terminal);
-    Ok(found)
+    let options = parse(&text, &path)?;
+    warn_if_readable(&options, &path, terminal);
+    Ok(options)
 }
 
 /// Returns the value of `--placeholder` in the configuration file, and the path of that file.
@@ -152,26 +153,26 @@ pub(in crate::client) fn placeholder_in_file() -> Result<Option<(PathBuf, PathBu
 fn read_file() -> Result<Option<(String, PathBuf)>, Failure> {
     /// Caches the text and path of a configuration that came from a pipe, which can be read only
     /// once.
-    static OF_PIPE: OnceLock<(String, PathBuf)> = OnceLock::new();
-    let named = env::var_os("QUORLITE_CONFIG");
-    let is_named = named.is_some();
-    let candidates = match named {
+    static PIPE_CACHE: OnceLock<(String, PathBuf)> = OnceLock::new();
+    let explicit = env::var_os("QUORLITE_CONFIG");
+    let is_explicit = explicit.is_some();
+    let candidates = match explicit {
         Some(path) if path.is_empty() => return Ok(None),
         Some(path) => vec![PathBuf::from(path)],
-        None => usual_files(),
+        None => default_files(),
     };
     for path in candidates {
-        if let Some(known) = OF_PIPE.get().filter(|it| it.1 == path) {
-            return Ok(Some(known.clone()));
+        if let Some(cached) = PIPE_CACHE.get().filter(|cached| cached.1 == path) {
+            return Ok(Some(cached.clone()));
         }
         match text::read(&path) {
             Ok(text) => {
                 if !fs::is_file(&path) {
-                    OF_PIPE.get_or_init(|| (text.clone(), path.clone()));
+                    PIPE_CACHE.get_or_init(|| (text.clone(), path.clone()));
                 }
                 return Ok(Some((text, path)));
             }
-            Err(error) if !is_named && is_absent(&error) => {}
+            Err(error) if !is_explicit && is_absent(&error) => {}
             Err(error) => return Err(Failure::unreadable(path.display(), &error)),
         }
     }
@@ -180,15 +181,15 @@ fn read_file() -> Result<Option<(String, PathBuf)>, Failure> {
 
 /// Returns the paths of the user's, the system's and the service's configuration file. The first
 /// that exists is used.
-fn usual_files() -> Vec<PathBuf> {
-    let of_user = env::var_os("XDG_CONFIG_HOME")
+fn default_files() -> Vec<PathBuf> {
+    let user_file = env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
         .or_else(|| Some(Path::new(&env::var_os("HOME")?).join(".config")));
-    let of_user = of_user.map(|folder| folder.join("quorlite").join("config"));
+    let user_file = user_file.map(|dir| dir.join("quorlite").join("config"));
     // Skip the file unless it is visible, because other users cannot even check whether it exists.
-    let of_service = Some(PathBuf::from(SERVICE_FILE)).filter(|path| path.exists());
-    of_user.into_iter().chain([PathBuf::from(SYSTEM_FILE)]).chain(of_service).collect()
+    let service_file = Some(PathBuf::from(SERVICE_FILE)).filter(|path| path.exists());
+    user_file.into_iter().chain([PathBuf::from(SYSTEM_FILE)]).chain(service_file).collect()
 }
 
 /// Returns advice on how to reach a node that has refused plain HTTP at `url`.
@@ -220,38 +221,40 @@ fn parse_lines(text: &str, path: &Path) -> Result<ConfigLine, Failure> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let refused =
-            |why: &str| Failure::usage(format!("{}, line {}: {why}", path.display(), number + 1));
+        let refused = |reason: &str| {
+            Failure::usage(format!("{}, line {}: {reason}", path.display(), number + 1))
+        };
         if !line.starts_with('-') {
             return Err(refused("an option such as --host=db1 was expected"));
         }
-        ConfigLine::try_parse_from(words(line)).map_err(|error| refused(&sentence(error)))?;
+        ConfigLine::try_parse_from(words(line)).map_err(|error| refused(&short_message(error)))?;
         all.extend(words(line));
     }
     // If an option is repeated, the last value wins.
     ConfigLine::try_parse_from(all)
-        .map_err(|error| Failure::usage(format!("{}: {}", path.display(), sentence(error))))
+        .map_err(|error| Failure::usage(format!("{}: {}", path.display(), short_message(error))))
 }
 
 fn parse(text: &str, path: &Path) -> Result<ConnectionArguments, Failure> {
-    let refused = |why: &str| Failure::usage(format!("{}: {why}", path.display()));
-    let found = parse_lines(text, path)?;
-    let mut found = found.connection.split_host().map_err(|why| refused(&why.to_string()))?;
-    if found.password_file.is_some() && found.has_password() {
+    let refused = |reason: &str| Failure::usage(format!("{}: {reason}", path.display()));
+    let config = parse_lines(text, path)?;
+    let mut options =
+        config.connection.split_host().map_err(|error| refused(&error.to_string()))?;
+    if options.password_file.is_some() && options.has_password() {
         return Err(refused("the password is given twice"));
     }
-    let folder = path.parent().unwrap_or(Path::new(""));
+    let dir = path.parent().unwrap_or(Path::new(""));
     let ConnectionArguments { password_file, ca_cert, client_cert, client_key, identity, .. } =
-        &mut found;
+        &mut options;
     let files = [password_file, ca_cert, client_cert, client_key].into_iter().flatten();
-    for named in files.chain(identity) {
-        *named = folder.join(&named);
+    for file in files.chain(identity) {
+        *file = dir.join(&file);
     }
-    Ok(found)
+    Ok(options)
 }
 
 /// Returns the message of a `clap` error without the usage hints.
-fn sentence(error: clap::Error) -> String {
+fn short_message(error: clap::Error) -> String {
     let hint = error.get(ContextKind::SuggestedArg).map(|name| format!("; did you mean {name}?"));
     let text = without_users(error).to_string();
     let first = text.lines().next().unwrap_or_default();
@@ -270,9 +273,9 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 /// Warns if other users can read the password.
-fn warn_of_readers(found: &ConnectionArguments, path: &Path, terminal: Terminal) {
+fn warn_if_readable(options: &ConnectionArguments, path: &Path, terminal: Terminal) {
     let mode = fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
-    if found.has_password() && mode & READABLE_BY_OTHERS != 0 {
+    if options.has_password() && mode & READABLE_BY_OTHERS != 0 {
         let path = path.display();
         terminal.remark(format_args!(
             "quorlite: others can read the password in {path}: chmod 600 {path}"
@@ -285,20 +288,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_holds_options_one_a_line() {
+    fn a_file_holds_one_option_per_line() {
         let text = "# nodes\n\n --host=db1\n-p 80\n-P/a\n--user me:a b\n-i\n--host db2\n-c ca.pem\n\
             -d /c.pem";
-        let found = parse(text, Path::new("etc/f")).unwrap();
-        assert_eq!(found.ca_cert.as_deref(), Some(Path::new("etc/ca.pem")));
-        assert_eq!(found.client_cert.as_deref(), Some(Path::new("/c.pem")));
-        assert_eq!(found.host.as_deref(), Some("db2"));
-        assert_eq!((found.port, found.prefix.as_deref()), (Some(80), Some("/a")));
-        assert_eq!(found.user.unwrap().password.as_deref(), Some("a b"));
-        assert!(found.insecure);
+        let options = parse(text, Path::new("etc/f")).unwrap();
+        assert_eq!(options.ca_cert.as_deref(), Some(Path::new("etc/ca.pem")));
+        assert_eq!(options.client_cert.as_deref(), Some(Path::new("/c.pem")));
+        assert_eq!(options.host.as_deref(), Some("db2"));
+        assert_eq!((options.port, options.prefix.as_deref()), (Some(80), Some("/a")));
+        assert_eq!(options.user.unwrap().password.as_deref(), Some("a b"));
+        assert!(options.insecure);
         for end in ["\r\n", "\r"] {
-            let found = parse(&format!("# ours{end}--host=db1{end}-p 80{end}"), Path::new("f"));
-            let found = found.unwrap();
-            assert_eq!((found.host.as_deref(), found.port), (Some("db1"), Some(80)), "{end:?}");
+            let parsed = parse(&format!("# ours{end}--host=db1{end}-p 80{end}"), Path::new("f"));
+            let options = parsed.unwrap();
+            assert_eq!((options.host.as_deref(), options.port), (Some("db1"), Some(80)), "{end:?}");
         }
     }
 
@@ -336,7 +339,7 @@ mod tests {
             let (_, password_scope) =
                 merge(options(given), ConnectionArguments::default(), options(file));
             assert_eq!(
-                (password_scope.has("a"), password_scope.has("b")),
+                (password_scope.contains("a"), password_scope.contains("b")),
                 (true, is_for_b),
                 "{file} {given}"
             );
@@ -351,8 +354,8 @@ mod tests {
             ("-H ::1", "::1", None),
             ("-H fe80::1:80", "fe80::1:80", None),
         ] {
-            let found = parse(text, Path::new("f")).unwrap();
-            assert_eq!((found.host.as_deref(), found.port), (Some(host), port), "{text}");
+            let options = parse(text, Path::new("f")).unwrap();
+            assert_eq!((options.host.as_deref(), options.port), (Some(host), port), "{text}");
         }
     }
 }

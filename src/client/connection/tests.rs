@@ -16,7 +16,7 @@ const BYTES: u64 = 64 << 20;
 
 impl ConnectionSettings {
     /// Returns default settings for one node at `host:port`.
-    fn of(node: &str) -> ConnectionSettings {
+    fn for_node(node: &str) -> ConnectionSettings {
         ConnectionSettings {
             nodes: vec![node.to_owned()],
             socket: None,
@@ -49,7 +49,7 @@ fn upload(source: fn() -> Box<dyn Read>, serve: fn(TcpStream)) -> Result<u16, (S
         serve(stream);
     });
     let mut client =
-        Client::new(ConnectionSettings::of(&address.to_string())).expect("it can be made");
+        Client::new(ConnectionSettings::for_node(&address.to_string())).expect("it can be made");
     let answer = client.send(ClientCall {
         method: "POST",
         target: "db/load",
@@ -83,7 +83,7 @@ fn a_refusal_is_seen_before_and_amid_an_upload() {
 }
 
 #[test]
-fn half_an_upload_is_known_to_do_nothing() {
+fn only_a_complete_upload_has_an_unknown_outcome() {
     let cut = upload(zeros, |mut stream| {
         stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").expect("it listens");
         stream.read_exact(&mut [0; 1 << 20]).expect("the upload begins");
@@ -96,21 +96,21 @@ fn half_an_upload_is_known_to_do_nothing() {
         io::copy(&mut stream.take(BYTES), &mut io::sink()).expect("it comes whole");
     });
     assert_eq!(whole.unwrap_err().0, Status::Unknown);
-    let torn = upload(
-        || Box::new(io::repeat(0).take(1 << 20).chain(Torn)),
+    let unreadable = upload(
+        || Box::new(io::repeat(0).take(1 << 20).chain(BadSectorFile)),
         |mut stream| {
             stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").expect("it listens");
             // The client may close or reset the connection.
             io::copy(&mut stream, &mut io::sink()).ok();
         },
     );
-    let (status, text) = torn.unwrap_err();
+    let (status, text) = unreadable.unwrap_err();
     assert_eq!(status, Status::LocalFile);
     assert!(text.contains("a bad sector"), "{text}");
 }
 
 #[test]
-fn what_changes_something_takes_a_connection_of_its_own() {
+fn a_write_uses_a_fresh_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = listener.local_addr().unwrap().to_string();
     let server = os::spawn("server", move || {
@@ -124,7 +124,7 @@ fn what_changes_something_takes_a_connection_of_its_own() {
     });
     let mut client = Client::new(ConnectionSettings {
         timeout: Duration::from_secs(9),
-        ..ConnectionSettings::of(&node)
+        ..ConnectionSettings::for_node(&node)
     })
     .unwrap();
     assert_eq!(client.get("status").unwrap().bytes().unwrap(), b"{}");
@@ -155,14 +155,14 @@ fn echo() -> String {
 }
 
 #[test]
-fn a_password_goes_only_to_its_audience() {
+fn a_password_is_sent_only_to_hosts_in_its_scope() {
     for (host, is_sent) in [("127.0.0.1", true), ("db1", false)] {
         let user = Some(("me".to_owned(), "pw".to_owned()));
         let password_scope = PasswordScope::Only(vec![host.to_owned()]);
         let mut client = Client::new(ConnectionSettings {
             user,
             password_scope,
-            ..ConnectionSettings::of(&echo())
+            ..ConnectionSettings::for_node(&echo())
         })
         .unwrap();
         let head = String::from_utf8(client.get("status").unwrap().bytes().unwrap()).unwrap();
@@ -171,11 +171,13 @@ fn a_password_goes_only_to_its_audience() {
 }
 
 #[test]
-fn a_client_that_stays_asks_no_other_node() {
+fn a_pinned_client_does_not_fail_over() {
     let nodes = vec![echo(), echo(), echo()];
-    let mut client =
-        Client::new(ConnectionSettings { nodes: nodes.clone(), ..ConnectionSettings::of("") })
-            .unwrap();
+    let mut client = Client::new(ConnectionSettings {
+        nodes: nodes.clone(),
+        ..ConnectionSettings::for_node("")
+    })
+    .unwrap();
     for _ in 0..2 {
         client.get("status").unwrap();
     }
@@ -187,9 +189,9 @@ fn a_client_that_stays_asks_no_other_node() {
 const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
 
 /// A file that cannot be read.
-struct Torn;
+struct BadSectorFile;
 
-impl Read for Torn {
+impl Read for BadSectorFile {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(io::Error::other("a bad sector"))
     }

@@ -13,7 +13,7 @@ use crate::client::output::RowFormat;
 use crate::db::class::StatementClass;
 use crate::restore::{self, parse_time};
 use crate::util::advice::absolute;
-use crate::util::guess::BREAK;
+use crate::util::guess::WORD_SEPARATOR;
 use crate::util::target_url;
 use crate::{duration, os};
 
@@ -37,7 +37,7 @@ const SCHEDULES: [(&str, &str); 3] = [
 /// kind.
 pub(super) fn read(kind: &str, word: &str) -> Option<String> {
     let is_among = |names: &str, word: &str| names.split(' ').any(|name| name == word);
-    let ends_with = |endings| ending(word).is_some_and(|it| is_among(endings, it));
+    let ends_with = |endings| ending(word).is_some_and(|suffix| is_among(endings, suffix));
     let is_path = !word.contains("://") && !is_sql(word);
     let fits = match kind {
         "sql" => is_sql(word),
@@ -70,8 +70,8 @@ pub(super) fn read(kind: &str, word: &str) -> Option<String> {
 fn convert(kind: &str, word: &str) -> Option<String> {
     let path = Path::new(word);
     match kind {
-        "names" => word.split(',').all(is_name).then(|| word.replace(',', BREAK)),
-        "pair" => word.contains('=').then(|| word.replacen('=', BREAK, 1)),
+        "names" => word.split(',').all(is_name).then(|| word.replace(',', WORD_SEPARATOR)),
+        "pair" => word.contains('=').then(|| word.replacen('=', WORD_SEPARATOR, 1)),
         "user" => word.split(':').next().map(str::to_owned),
         "login" => word.split_once(':').map(|(name, _)| name.to_owned()),
         "ending" => ending(word).map(str::to_owned),
@@ -81,15 +81,15 @@ fn convert(kind: &str, word: &str) -> Option<String> {
         "when" => schedule(word),
         "folder" => {
             let is_plain = !word.contains([':', '?', '#', '%']) && ending(word).is_none();
-            let is_folder = word.contains('/') || os::fs::is_folder(path);
-            (is_plain && is_folder && !os::fs::is_file(path)).then(|| absolute(path))
+            let is_dir = word.contains('/') || os::fs::is_dir(path);
+            (is_plain && is_dir && !os::fs::is_file(path)).then(|| absolute(path))
         }
-        "existing" => convert("folder", word).filter(|_| os::fs::is_folder(path)),
+        "existing" => convert("folder", word).filter(|_| os::fs::is_dir(path)),
         // A URL to which a parameter can be appended.
         "target" if target_url::is_url(word) => {
             Some(format!("{word}{}", if word.contains('?') { '&' } else { '?' }))
         }
-        "target" => convert("folder", word).map(|folder| format!("file://{folder}?")),
+        "target" => convert("folder", word).map(|dir| format!("file://{dir}?")),
         _ => None,
     }
 }
@@ -112,14 +112,17 @@ fn is_name(word: &str) -> bool {
 
 fn is_sql(word: &str) -> bool {
     word.contains([' ', '\n', ';'])
-        && !matches!(StatementClass::of(word), StatementClass::Unknown | StatementClass::Blank)
+        && !matches!(
+            StatementClass::from_sql(word),
+            StatementClass::Unknown | StatementClass::Blank
+        )
 }
 
 /// Whether all statements only read. A semicolon inside a string can make a read look like a write.
 /// That is harmless, because the command for writes prints rows too.
 fn is_read(sql: &str) -> bool {
-    sql.split(';').filter(|it| !it.trim().is_empty()).all(|statement| {
-        let class = StatementClass::of(statement);
+    sql.split(';').filter(|part| !part.trim().is_empty()).all(|statement| {
+        let class = StatementClass::from_sql(statement);
         class.is_read() || (class.is_pragma() && !statement.contains('='))
     })
 }
@@ -140,7 +143,7 @@ fn words(word: &str) -> Option<String> {
     let dotted = first.strip_prefix('.').filter(|name| is_name(name));
     let is_phrase =
         first.starts_with('\\') || look_up(&[("show describe desc", "")], first).is_some();
-    let all = [&[dotted.unwrap_or(first)], rest].concat().join(BREAK);
+    let all = [&[dotted.unwrap_or(first)], rest].concat().join(WORD_SEPARATOR);
     (dotted.is_some() || (is_phrase && all != word)).then_some(all)
 }
 

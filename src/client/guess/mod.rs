@@ -23,11 +23,11 @@ use clap::error::ErrorKind;
 use super::{arguments, help};
 use crate::settings::Setting;
 use crate::util::advice::advice;
-use crate::util::guess::{self, BREAK, CommandLine, Hint, Program};
+use crate::util::guess::{self, CommandLine, Hint, Program, WORD_SEPARATOR};
 use crate::{config, manual};
 
 /// First words that show that the user meant to run the server, `quorlited`.
-const OF_SERVER: [&str; 12] = [
+const SERVER_WORDS: [&str; 12] = [
     "start",
     "serve",
     "server",
@@ -55,10 +55,10 @@ impl Program for Client {
     }
 
     fn options(&self, command: &str) -> Vec<(String, bool)> {
-        let own = self.0.find_subcommand(command).into_iter().flat_map(Command::get_arguments);
-        let shared = self.0.get_arguments().filter(|it| it.is_global_set() || command.is_empty());
+        let specific = self.0.find_subcommand(command).into_iter().flat_map(Command::get_arguments);
+        let shared = self.0.get_arguments().filter(|arg| arg.is_global_set() || command.is_empty());
         let mut options = vec![("--help".to_owned(), false)];
-        for option in own.chain(shared) {
+        for option in specific.chain(shared) {
             let takes_value = option.get_action().takes_values() && !option.is_require_equals_set();
             let long = option.get_long().map(|name| format!("--{name}"));
             let short = option.get_short().map(|letter| format!("-{letter}"));
@@ -78,7 +78,7 @@ impl Program for Client {
             "misspelt"
                 if word.contains(['-', ':', '_']) && !word.contains(['/', '.', '@', ' ']) =>
             {
-                return Some(word.replacen(['-', ':', '_'], BREAK, 1));
+                return Some(word.replacen(['-', ':', '_'], WORD_SEPARATOR, 1));
             }
             "misspelt" => {
                 let names = self.0.get_subcommands().map(Command::get_name);
@@ -101,7 +101,10 @@ pub(crate) fn is_command(word: &str) -> bool {
 /// Returns the client commands that these arguments, which were given to the server, may have
 /// meant.
 pub(crate) fn for_server(given: &[String]) -> Vec<Hint> {
-    hints_of(given, rewrite(given).into_iter().filter(|line| !line.words.is_empty()).collect())
+    hints_for_lines(
+        given,
+        rewrite(given).into_iter().filter(|line| !line.words.is_empty()).collect(),
+    )
 }
 
 /// Returns suggestions for a command line that was valid, but may not mean what the user intended.
@@ -109,8 +112,8 @@ pub(crate) fn for_server(given: &[String]) -> Vec<Hint> {
 pub(super) fn after_parsed(given: &[OsString]) -> Option<String> {
     let given = words(given)?;
     let mut lines = rewrite(&given);
-    lines.retain(|line| line.is_rewritten || flag_of_server(line).is_some());
-    guess::text(&hints_of(&given, lines))
+    lines.retain(|line| line.is_rewritten || server_flag_hint(line).is_some());
+    guess::text(&hints_for_lines(&given, lines))
 }
 
 /// Returns suggestions for a command line that the parser rejected.
@@ -136,9 +139,10 @@ pub(super) fn after_short_help(given: &[OsString]) -> Option<String> {
 pub(super) fn examples(given: &[OsString]) -> String {
     let lines = words(given).map(|words| rewrite(&words)).unwrap_or_default();
     let program = arguments::definition();
-    let has_sql = || words(given).into_iter().flatten().any(|it| kinds::read("sql", &it).is_some());
-    let named = lines.iter().find_map(|line| program.find_subcommand(line.command()));
-    let Some(command) = named.or_else(|| has_sql().then(|| program.find_subcommand("query"))?)
+    let has_sql =
+        || words(given).into_iter().flatten().any(|arg| kinds::read("sql", &arg).is_some());
+    let guessed = lines.iter().find_map(|line| program.find_subcommand(line.command()));
+    let Some(command) = guessed.or_else(|| has_sql().then(|| program.find_subcommand("query"))?)
     else {
         return format!("{}All commands: quorlite --help", help::daily_commands(&program));
     };
@@ -161,31 +165,31 @@ fn rewrite(given: &[String]) -> Vec<CommandLine> {
 }
 
 fn hints(given: &[String]) -> Vec<Hint> {
-    if given.first().is_some_and(|first| OF_SERVER.contains(&first.as_str())) {
+    if given.first().is_some_and(|first| SERVER_WORDS.contains(&first.as_str())) {
         return config::guess::hints(given, true);
     }
-    hints_of(given, rewrite(given))
+    hints_for_lines(given, rewrite(given))
 }
 
-fn hints_of(given: &[String], lines: Vec<CommandLine>) -> Vec<Hint> {
-    let of_line = |mut line: CommandLine| {
+fn hints_for_lines(given: &[String], lines: Vec<CommandLine>) -> Vec<Hint> {
+    let to_hint = |mut line: CommandLine| {
         // Drop `--yes`, because the user has confirmed the command that was typed, and not the
         // guessed one.
         if !given.iter().any(|word| word == line.command()) {
             line.options.retain(|option| !["-y", "--yes"].contains(&option.name.as_str()));
         }
-        flag_of_server(&line).or_else(|| hint(line))
+        server_flag_hint(&line).or_else(|| hint(line))
     };
-    lines.into_iter().filter_map(of_line).collect()
+    lines.into_iter().filter_map(to_hint).collect()
 }
 
 /// Formats a line as a hint, with its passwords masked. Returns `None` if the client would reject
 /// the line.
 fn hint(mut line: CommandLine) -> Option<Hint> {
-    let into = line.options.iter().position(|option| option.name == "->");
-    let file = into.and_then(|at| line.options.remove(at).value);
-    for option in line.options.iter_mut().filter(|it| ["-u", "--user"].contains(&&*it.name)) {
-        if let Some((name, _)) = option.value.as_deref().and_then(|it| it.split_once(':')) {
+    let redirect = line.options.iter().position(|option| option.name == "->");
+    let file = redirect.and_then(|at| line.options.remove(at).value);
+    for option in line.options.iter_mut().filter(|flag| ["-u", "--user"].contains(&&*flag.name)) {
+        if let Some((name, _)) = option.value.as_deref().and_then(|user| user.split_once(':')) {
             option.value = Some(format!("{name}:PASSWORD"));
         }
     }
@@ -207,7 +211,7 @@ fn hint(mut line: CommandLine) -> Option<Hint> {
 
 /// Returns a warning for a command that replaces data, because the user may have meant to add data.
 fn warning(line: &CommandLine) -> Option<&'static str> {
-    let has = |names: &[&str]| line.options.iter().any(|it| names.contains(&it.name.as_str()));
+    let has = |names: &[&str]| line.options.iter().any(|flag| names.contains(&flag.name.as_str()));
     let loads = ["restore", "boot", "undo"].contains(&line.command());
     if !loads || has(&["--dry-run", "-o", "--output", "--only-missing", "--help"]) {
         None
@@ -220,9 +224,9 @@ fn warning(line: &CommandLine) -> Option<&'static str> {
 
 /// Suggests a command line for the server if the name after `settings set` is one of the server's
 /// flags and not a cluster setting.
-fn flag_of_server(line: &CommandLine) -> Option<Hint> {
+fn server_flag_hint(line: &CommandLine) -> Option<Hint> {
     let [command, action, name, _] = line.words.as_slice() else { return None };
-    let is_setting = Setting::ALL.iter().any(|it| it.name == name);
+    let is_setting = Setting::ALL.iter().any(|setting| setting.name == name);
     if command != "settings" || action != "set" || is_setting {
         return None;
     }

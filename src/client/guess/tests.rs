@@ -6,15 +6,17 @@ use super::*;
 fn split(line: &str) -> Vec<String> {
     let outside = |part: &str| part.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     let parts = line.split('\'').enumerate();
-    parts.flat_map(|(at, it)| if at % 2 == 0 { outside(it) } else { vec![it.to_owned()] }).collect()
+    parts
+        .flat_map(|(i, part)| if i % 2 == 0 { outside(part) } else { vec![part.to_owned()] })
+        .collect()
 }
 
-fn meant(words: &[String]) -> Vec<String> {
+fn suggestions(words: &[String]) -> Vec<String> {
     hints(words).iter().map(|hint| hint.command.to_string()).collect()
 }
 
 #[test]
-fn wrong_lines_get_the_right_one() {
+fn wrong_lines_get_the_intended_command() {
     for (line, right) in [
         ("-H db1 'select 1'", "query 'select 1' -H db1"),
         ("-h localhost -U ann -c 'DELETE FROM t'", "execute 'DELETE FROM t' -H localhost -u ann"),
@@ -46,25 +48,25 @@ fn wrong_lines_get_the_right_one() {
         ("--param a --param b 'select ?, ?'", "query 'select ?, ?' a b"),
         ("help user", "users --help"),
     ] {
-        assert_eq!(meant(&split(line)).first(), Some(&format!("quorlite {right}")), "{line}");
+        assert_eq!(suggestions(&split(line)).first(), Some(&format!("quorlite {right}")), "{line}");
     }
     assert_eq!(
-        meant(&split("serve --port 1 d")),
+        suggestions(&split("serve --port 1 d")),
         ["quorlited -http-addr localhost:1 -raft-addr localhost:2 d"]
     );
-    assert_eq!(meant(&split("config set slow-query 1s")), ["quorlited -query-log VALUE DIR"]);
+    assert_eq!(suggestions(&split("config set slow-query 1s")), ["quorlited -query-log VALUE DIR"]);
     for line in [
         "restore a.db --into=b.db",
         "query 'select 1' --into a.db",
         "restore a.db --table-except t",
         "backup a.db --keep-days 7",
     ] {
-        assert_eq!(meant(&split(line)), [""; 0], "{line}");
+        assert_eq!(suggestions(&split(line)), [""; 0], "{line}");
     }
 }
 
 #[test]
-fn a_hint_that_replaces_the_database_says_so_and_still_asks() {
+fn a_hint_that_replaces_the_database_warns_and_drops_yes() {
     for line in ["import a.db --yes", "load a.db -y", "reset --yes", "rollback 1h --force", "a.db"]
     {
         let text = guess::text(&hints(&split(line))).unwrap();
@@ -94,7 +96,7 @@ fn no_hint_holds_a_password() {
         "backup a.db --key AGE-SECRET-KEY-1sesame",
         "--url 'http://ann:open sesame@db1' status",
     ] {
-        let hints = meant(&split(line));
+        let hints = suggestions(&split(line));
         assert!(!hints.is_empty() && !hints.concat().contains("sesame"), "{line}: {hints:?}");
     }
 }
@@ -140,13 +142,14 @@ fn every_rule_leads_to_a_hint() {
         ("query", "--help"),
     ];
     let client = Client(arguments::definition());
-    let mut lost = guess::samples(rules::RULES, &sample);
-    lost.retain(|words| {
+    let mut unmatched = guess::samples(rules::RULES, &sample);
+    unmatched.retain(|words| {
         !surroundings.iter().any(|(before, after)| {
             let lines =
                 guess::rewrite(&client, &[split(before), words.clone(), split(after)].concat());
-            !lines.is_empty() && lines.into_iter().all(|it| it.is_rewritten && hint(it).is_some())
+            !lines.is_empty()
+                && lines.into_iter().all(|line| line.is_rewritten && hint(line).is_some())
         })
     });
-    assert!(lost.is_empty(), "{lost:?}");
+    assert!(unmatched.is_empty(), "{unmatched:?}");
 }

@@ -7,65 +7,65 @@
 
 use std::path::{Path, PathBuf};
 
-use super::FilesBeside;
+use super::CompanionCheck;
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
-use crate::client::sidecar::{self, Sidecar, SidecarPlace};
+use crate::client::sidecar::{self, Sidecar, SidecarLocation};
 use crate::client::terminal::{Terminal, warn};
 use crate::db::inventory;
 use crate::restore::RecordedChecksum;
 
 /// Returns the file that a symbolic link points to, or else `path` as the user wrote it.
-fn followed(path: &Path) -> PathBuf {
+fn resolve_link(path: &Path) -> PathBuf {
     let real = if path.is_symlink() { path.canonicalize().ok() } else { None };
     real.unwrap_or_else(|| path.to_owned())
 }
 
 /// Returns the path under which to look for the sidecar: `path` if it has one, and otherwise the
 /// file that it links to. A link such as `latest.db` seldom has its own sidecar.
-pub(in crate::client) fn described(path: &Path) -> PathBuf {
-    if Sidecar::read(path).is_some() { path.to_owned() } else { followed(path) }
+pub(in crate::client) fn described_path(path: &Path) -> PathBuf {
+    if Sidecar::read(path).is_some() { path.to_owned() } else { resolve_link(path) }
 }
 
 /// Returns the sidecar if the backup matches it. `rule` decides whether a difference is a failure.
 pub(super) fn check_sidecar(
     path: &Path,
-    rule: FilesBeside,
+    rule: CompanionCheck,
     terminal: Terminal,
 ) -> Result<Option<Sidecar>, Failure> {
-    let backup = described(path);
-    let found = match Sidecar::read_verified(&backup, terminal) {
+    let backup = described_path(path);
+    let matching = match Sidecar::read_verified(&backup, terminal) {
         Err(failure) if failure.status == Status::BadFile => {
             return accept_change(&backup, rule, failure).map(|()| None);
         }
-        found => found?,
+        result => result?,
     };
-    let place = sidecar::path_of(&backup);
-    let hidden = SidecarPlace::Hidden.path_for(&backup);
-    if found.is_none() && place.exists() && sidecar::is_replaceable(&place) {
-        let (place, backup) = (place.display(), backup.display());
+    let sidecar_path = sidecar::path_of(&backup);
+    let hidden = SidecarLocation::Hidden.path_for(&backup);
+    if matching.is_none() && sidecar_path.exists() && sidecar::is_replaceable(&sidecar_path) {
+        let (sidecar_path, backup) = (sidecar_path.display(), backup.display());
         warn(format_args!(
-            "{place} is damaged, so a changed value in {backup} would not be noticed"
+            "{sidecar_path} is damaged, so a changed value in {backup} would not be noticed"
         ));
-    } else if found.is_none() && Sidecar::read_at(&hidden).is_some() {
+    } else if matching.is_none() && Sidecar::read_at(&hidden).is_some() {
         let (hidden, backup) = (hidden.display(), backup.display());
         warn(format_args!(
             "{backup} has replaced the file that {hidden} describes, so a changed value would not \
              be noticed"
         ));
     }
-    Ok(found)
+    Ok(matching)
 }
 
 /// Warns of a backup that differs from its sidecar if `rule` allows that, and fails otherwise.
-fn accept_change(backup: &Path, rule: FilesBeside, failure: Failure) -> Result<(), Failure> {
+fn accept_change(backup: &Path, rule: CompanionCheck, failure: Failure) -> Result<(), Failure> {
     // Always allow edits if the sidecar is hidden, because the user cannot be expected to remove
     // it.
-    let allows_edits = rule != FilesBeside::Compare || !sidecar::is_visible(backup);
+    let allows_edits = rule != CompanionCheck::Compare || !sidecar::is_visible(backup);
     if allows_edits && sidecar::was_edited(backup) {
-        let (name, place) = (backup.display(), sidecar::name_in_messages(backup));
+        let (name, sidecar_name) = (backup.display(), sidecar::name_in_messages(backup));
         warn(format_args!(
-            "{name} was edited after it was taken, so it differs from {place}. It is used as it is \
+            "{name} was edited after it was taken, so it differs from {sidecar_name}. It is used as it is \
              now"
         ));
         return Ok(());
@@ -73,8 +73,8 @@ fn accept_change(backup: &Path, rule: FilesBeside, failure: Failure) -> Result<(
     warn_or_fail(rule, failure)
 }
 
-fn warn_or_fail(rule: FilesBeside, failure: Failure) -> Result<(), Failure> {
-    if rule != FilesBeside::Warn {
+fn warn_or_fail(rule: CompanionCheck, failure: Failure) -> Result<(), Failure> {
+    if rule != CompanionCheck::Warn {
         return Err(failure);
     }
     warn(format_args!("{failure}. It is used as it is now"));
@@ -86,17 +86,17 @@ fn warn_or_fail(rule: FilesBeside, failure: Failure) -> Result<(), Failure> {
 pub(in crate::client) fn warn_of_changed_dump(path: &Path, terminal: Terminal) {
     if path != Path::new("-") && path.is_file() {
         // The script itself reports a file that cannot be read.
-        check_sidecar(path, FilesBeside::Warn, terminal).ok();
+        check_sidecar(path, CompanionCheck::Warn, terminal).ok();
     }
 }
 
 /// Fails if a scheduled backup does not match the catalogue in its directory.
 pub(super) fn check_catalogue(
     path: &Path,
-    rule: FilesBeside,
+    rule: CompanionCheck,
     terminal: Terminal,
 ) -> Result<(), Failure> {
-    let Some(recorded) = RecordedChecksum::in_catalogue_beside(&followed(path)) else {
+    let Some(recorded) = RecordedChecksum::in_sibling_catalogue(&resolve_link(path)) else {
         return Ok(());
     };
     let (name, _waiting) = (path.display(), terminal.spinner("reading"));
@@ -106,7 +106,7 @@ pub(super) fn check_catalogue(
     let text = format!(
         "{name} is not the file that {} describes: it has changed since it was taken (use a copy \
          of it in another folder if that was on purpose)",
-        recorded.place
+        recorded.origin
     );
     warn_or_fail(rule, Failure::bad_file(text))
 }
@@ -115,7 +115,7 @@ pub(super) fn check_catalogue(
 pub(super) fn check_closed(path: &Path) -> Result<(), Failure> {
     let name = path.display().to_string();
     let form = || inventory::form(path).map_err(|error| inspect::load_failure(&name, error));
-    let other = match inspect::unmerged_journals(&followed(path)) {
+    let other = match inspect::unmerged_journals(&resolve_link(path)) {
         [Some(wal), _] if form()?.is_wal => wal,
         [_, Some(journal)] => journal,
         [_, None] => return Ok(()),

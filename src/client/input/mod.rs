@@ -30,7 +30,7 @@ use crate::db::mirror;
 use crate::db::upload::GZIP;
 use crate::encrypt;
 
-pub(super) use beside::{described, warn_of_changed_dump};
+pub(super) use beside::{described_path, warn_of_changed_dump};
 pub(super) use raw::RawInput;
 
 /// How every SQLite file begins.
@@ -38,7 +38,7 @@ pub(super) const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
 
 /// How strictly a backup must agree with its companion files.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FilesBeside {
+pub(super) enum CompanionCheck {
     /// Any difference is a failure.
     Compare,
     /// A backup that was edited after it was taken causes only a warning. For `.restore` and
@@ -70,15 +70,15 @@ pub(super) struct CheckedInput {
 
 impl CheckedInput {
     /// Opens and checks a command-line argument. `-` is standard input.
-    pub(super) fn of(path: &Path, session: &Session) -> Result<Self, Failure> {
-        Self::new(RawInput::of(path)?, FilesBeside::Compare, session)
+    pub(super) fn from_argument(path: &Path, session: &Session) -> Result<Self, Failure> {
+        Self::new(RawInput::from_argument(path)?, CompanionCheck::Compare, session)
     }
 
     /// Compares the backup with its companion files, reads its ancestry, and decrypts it. For a
     /// mirror (a file that `quorlite mirror` keeps updating), takes a consistent copy instead.
     pub(super) fn new(
         raw: RawInput,
-        beside: FilesBeside,
+        rule: CompanionCheck,
         session: &Session,
     ) -> Result<Self, Failure> {
         let mut input = Self {
@@ -94,16 +94,17 @@ impl CheckedInput {
         if let Some(copy) = input.path().map(copy_of_mirror).transpose()?.flatten() {
             return input.with_content(copy);
         }
-        let start = input.start(encrypt::START_BYTES as u64).map_err(|it| input.unreadable(&it))?;
+        let start =
+            input.start(encrypt::START_BYTES as u64).map_err(|error| input.unreadable(&error))?;
         input.was_encrypted = encrypt::is_encrypted(&start);
         // Without a key decryption will fail anyway, so do not spend time hashing a large file.
         let lacks_key = input.was_encrypted && session.identities()?.is_empty();
         // Compare before decrypting, because a damaged header would look like a wrong key.
-        if beside != FilesBeside::Ignore && !lacks_key {
-            input.sidecar = input.compare(&start, beside, session)?;
+        if rule != CompanionCheck::Ignore && !lacks_key {
+            input.sidecar = input.compare(&start, rule, session)?;
         }
         if let Some(path) = input.path() {
-            input.origin = ancestry::of_file(&described(path), input.sidecar.is_some());
+            input.origin = ancestry::read_origin(&described_path(path), input.sidecar.is_some());
         }
         if !input.was_encrypted {
             return Ok(input);
@@ -115,7 +116,7 @@ impl CheckedInput {
     fn compare(
         &self,
         start: &[u8],
-        rule: FilesBeside,
+        rule: CompanionCheck,
         session: &Session,
     ) -> Result<Option<Sidecar>, Failure> {
         let Some(path) = self.path() else { return Ok(None) };
@@ -137,7 +138,7 @@ impl CheckedInput {
             name: self.name.clone(),
             sidecar: self.sidecar.clone(),
             origin: self.origin.clone(),
-            content: RawInput::of(copy.path())?,
+            content: RawInput::from_argument(copy.path())?,
             copy: Some(copy),
             ..*self
         })
@@ -148,7 +149,7 @@ impl CheckedInput {
         if self.path().is_some() {
             return Ok(self);
         }
-        let (mut file, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
+        let (mut file, copy) = inspect::make_temp_file(&inspect::temp_file_dir())?;
         let copied = self.open().and_then(|(mut reader, _)| io::copy(&mut reader, &mut file));
         copied.map_err(|error| Failure::local(format!("cannot copy {}", self.name), &error))?;
         self.with_content(copy)
@@ -195,10 +196,12 @@ impl CheckedInput {
 /// Returns `None` if `path` is not a mirror.
 fn copy_of_mirror(path: &Path) -> Result<Option<TempPath>, Failure> {
     let is_mirror = |real: &PathBuf| {
-        [mirror::LOCK_ENDING, "-wal"].iter().all(|ending| mirror::beside(real, ending).exists())
+        [mirror::LOCK_ENDING, "-wal"]
+            .iter()
+            .all(|ending| mirror::with_suffix(real, ending).exists())
     };
     let Some(real) = path.canonicalize().ok().filter(is_mirror) else { return Ok(None) };
-    let (_, copy) = inspect::make_scratch(&inspect::scratch_folder())?;
+    let (_, copy) = inspect::make_temp_file(&inspect::temp_file_dir())?;
     mirror::copy_live(&real, copy.path()).map_err(|error| {
         let text = format!("cannot copy the mirror {}: {error}", path.display());
         match error.into() {

@@ -40,28 +40,28 @@ struct StreamState {
 
 impl RawInput {
     /// Opens a command-line argument. `-` is standard input.
-    pub(in crate::client) fn of(path: &Path) -> Result<RawInput, Failure> {
+    pub(in crate::client) fn from_argument(path: &Path) -> Result<RawInput, Failure> {
         if path == Path::new("-") {
             let stdin = Box::new(io::stdin());
             return Ok(RawInput::stream("standard input".to_owned(), true, stdin));
         }
         let unreadable = |error| Failure::unreadable(path.display(), &error);
-        RawInput::at(path).map_err(unreadable)
+        RawInput::from_path(path).map_err(unreadable)
     }
 
     /// Opens a path, without treating `-` specially.
-    pub(in crate::client) fn at(path: &Path) -> io::Result<RawInput> {
+    pub(in crate::client) fn from_path(path: &Path) -> io::Result<RawInput> {
         let file = File::open(path)?;
-        let found = file.metadata()?;
-        if found.is_dir() {
+        let metadata = file.metadata()?;
+        if metadata.is_dir() {
             return Err(io::Error::other("it is a folder"));
         }
         let name = path.display().to_string();
-        if found.is_file() {
+        if metadata.is_file() {
             let content = InputContent::File {
                 path: path.to_owned(),
                 _file: file,
-                stamp: InodeStamp::of(&found),
+                stamp: InodeStamp::from_metadata(&metadata),
             };
             return Ok(RawInput { name, is_stdin: false, content });
         }
@@ -84,7 +84,7 @@ impl RawInput {
             InputContent::File { path, .. } => return inspect::start_of(path, count),
             InputContent::Stream(stream) => stream.0.borrow_mut(),
         };
-        let start = streams::start(&mut shared.reader, count)?;
+        let start = streams::read_prefix(&mut shared.reader, count)?;
         let rest = std::mem::replace(&mut shared.reader, Box::new(io::empty()));
         shared.reader = Box::new(io::Cursor::new(start.clone()).chain(rest));
         Ok(start)
@@ -96,15 +96,15 @@ impl RawInput {
         match &self.content {
             InputContent::File { path, stamp, .. } => {
                 let file = File::open(path)?;
-                let found = file.metadata()?;
-                if InodeStamp::of(&found) != *stamp {
+                let metadata = file.metadata()?;
+                if InodeStamp::from_metadata(&metadata) != *stamp {
                     let name = path.display();
                     return Err(io::Error::other(format!(
                         "{name} was replaced or written to since it was looked at, nothing of it \
                          was sent"
                     )));
                 }
-                Ok((Box::new(file.take(found.len())), Some(found.len())))
+                Ok((Box::new(file.take(metadata.len())), Some(metadata.len())))
             }
             InputContent::Stream(stream) if stream.0.borrow().is_begun => {
                 Err(io::Error::other(format!("{} can be read only once", self.name)))
@@ -130,11 +130,11 @@ mod tests {
     use crate::os::fs;
 
     #[test]
-    fn only_the_file_that_was_found_is_sent() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+    fn a_file_that_changed_after_opening_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         fs::write(&path, b"first").unwrap();
-        let source = RawInput::of(&path).unwrap();
+        let source = RawInput::from_argument(&path).unwrap();
         assert_eq!(source.start(2).unwrap(), b"fi");
         let (mut reader, length) = source.open().unwrap();
         // A file that grows during the upload is cut at the announced length.
@@ -143,15 +143,15 @@ mod tests {
         assert_eq!(io::read_to_string(&mut reader).unwrap(), "first");
         let refusal = |source: &RawInput| source.open().map(|_| ()).unwrap_err().to_string();
         assert!(refusal(&source).contains("was replaced or written to"), "{}", refusal(&source));
-        let source = RawInput::of(&path).unwrap();
-        let other = folder.path().join("other");
+        let source = RawInput::from_argument(&path).unwrap();
+        let other = dir.path().join("other");
         fs::copy(&path, &other).unwrap();
         fs::rename(&other, &path).unwrap();
         assert!(refusal(&source).contains("was replaced or written to"), "{}", refusal(&source));
     }
 
     #[test]
-    fn a_look_at_a_stream_takes_nothing_from_it() {
+    fn peeking_at_a_stream_consumes_nothing() {
         let source = RawInput::stream("pipe".to_owned(), false, Box::new(&b"abc"[..]));
         for (count, start) in [(2, "ab"), (9, "abc"), (1, "a")] {
             assert_eq!(source.start(count).unwrap(), start.as_bytes());

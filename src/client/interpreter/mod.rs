@@ -12,7 +12,7 @@ use self::reader::InputReader;
 use super::cancel;
 use super::failure::Failure;
 use super::sender::InputStatement;
-use super::spool::{Spool, SpoolReader, not_kept};
+use super::spool::{Spool, SpoolReader, spool_failure};
 use crate::db::splitter::is_shell_setting;
 
 pub(super) use reader::{InputItem, ItemKind, Syntax, unreadable};
@@ -56,10 +56,10 @@ impl Input {
         syntax: Syntax,
         may_wait: fn() -> bool,
     ) -> Input {
-        Input::of_items(name, Box::new(InputReader::new(name, source, syntax, may_wait)))
+        Input::from_items(name, Box::new(InputReader::new(name, source, syntax, may_wait)))
     }
 
-    pub(super) fn of_items(name: &str, items: InputItems) -> Input {
+    pub(super) fn from_items(name: &str, items: InputItems) -> Input {
         Input { name: name.to_owned(), items: Some(items), ..Input::default() }
     }
 
@@ -77,12 +77,12 @@ impl Input {
         let name = self.name.clone();
         let items = self.items.into_iter().flatten().filter_map(move |item| match item {
             Ok(InputItem { kind: ItemKind::Command, text, line }) => {
-                let why = format!("{name}:{line}: a dot-command is not SQL: use `script`");
-                (!is_shell_setting(&text)).then(|| Err(Failure::usage(why)))
+                let message = format!("{name}:{line}: a dot-command is not SQL: use `script`");
+                (!is_shell_setting(&text)).then(|| Err(Failure::usage(message)))
             }
             other => Some(other),
         });
-        Input::of_items(&self.name, Box::new(items))
+        Input::from_items(&self.name, Box::new(items))
     }
 
     /// Leaves the rest unread.
@@ -98,15 +98,18 @@ impl Input {
     ) -> Result<(), Failure> {
         let mut spool = Spool::new();
         while let Some(InputItem { kind, text, line }) = self.next()? {
-            serde_json::to_writer(&mut spool, &(kind, &text, line)).map_err(not_kept)?;
-            spool.check_room().map_err(not_kept)?;
+            serde_json::to_writer(&mut spool, &(kind, &text, line)).map_err(spool_failure)?;
+            spool.check_space().map_err(spool_failure)?;
             if matches!(kind, ItemKind::Statement | ItemKind::Joined) {
                 check(&InputStatement::new(text, line))?;
             }
         }
         let item = |(kind, text, line)| InputItem { kind, text, line };
-        let kept = serde_json::Deserializer::from_reader(BufReader::new(SpoolReader::new(spool)));
-        self.items = Some(Box::new(kept.into_iter().map(move |it| it.map(item).map_err(not_kept))));
+        let spooled =
+            serde_json::Deserializer::from_reader(BufReader::new(SpoolReader::new(spool)));
+        self.items = Some(Box::new(
+            spooled.into_iter().map(move |fields| fields.map(item).map_err(spool_failure)),
+        ));
         self.is_checked = true;
         Ok(())
     }
@@ -119,9 +122,9 @@ impl Input {
 /// Runs `input` to its end, and then returns to the input that was running.
 pub(super) fn run(dialect: &mut dyn Dialect, input: Input) -> Result<(), Failure> {
     let outer = std::mem::replace(dialect.input(), input);
-    let ran = run_items(dialect);
+    let result = run_items(dialect);
     *dialect.input() = outer;
-    ran
+    result
 }
 
 fn run_items(dialect: &mut dyn Dialect) -> Result<(), Failure> {

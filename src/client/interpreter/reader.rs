@@ -171,11 +171,11 @@ impl InputReader {
 
     fn is_command(&self, at: usize) -> bool {
         let (words, is_first) = (self.line[at..].trim_ascii(), at == 0 && self.starts_line);
-        let leaves = || [b"quit", b"exit"].iter().any(|it| words.eq_ignore_ascii_case(*it));
+        let is_quit = || [b"quit", b"exit"].iter().any(|word| words.eq_ignore_ascii_case(*word));
         self.splitter.is_between()
             && match self.syntax {
                 Syntax::Script => words.starts_with(b"."),
-                Syntax::Shell => is_first && (words.starts_with(b".") || leaves()),
+                Syntax::Shell => is_first && (words.starts_with(b".") || is_quit()),
                 Syntax::Sqlite3 => is_first && self.line.starts_with(b"."),
             }
     }
@@ -216,10 +216,10 @@ impl Iterator for InputReader {
 }
 
 /// Maps a read error to `BadFile` for invalid data, and otherwise to `LocalFile`.
-pub(in crate::client) fn unreadable(what: &str, error: &io::Error) -> Failure {
+pub(in crate::client) fn unreadable(name: &str, error: &io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::InvalidData => Failure::bad_file(format!("{what}: {error}")),
-        _ => Failure::unreadable(what, error),
+        io::ErrorKind::InvalidData => Failure::bad_file(format!("{name}: {error}")),
+        _ => Failure::unreadable(name, error),
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
     fn items(text: &str, syntax: Syntax) -> Vec<String> {
         let reader =
             InputReader::new("", Box::new(io::Cursor::new(text.to_owned())), syntax, || false);
-        let show = |it: InputItem| format!("{} {:?} {}", it.line, it.kind, it.text.trim());
+        let show = |item: InputItem| format!("{} {:?} {}", item.line, item.kind, item.text.trim());
         reader.map(|item| show(item.unwrap())).collect()
     }
 
@@ -252,8 +252,8 @@ mod tests {
 
     #[test]
     fn a_line_may_be_longer_than_the_buffer() {
-        let found = items(&("SELECT ';.';".repeat(50_000) + "\n.quit"), Syntax::Script);
-        assert!(found[1..50_000].iter().all(|it| it == "1 Joined SELECT ';.';"));
-        assert_eq!(found[50_000..], ["2 Command .quit"]);
+        let parsed = items(&("SELECT ';.';".repeat(50_000) + "\n.quit"), Syntax::Script);
+        assert!(parsed[1..50_000].iter().all(|item| item == "1 Joined SELECT ';.';"));
+        assert_eq!(parsed[50_000..], ["2 Command .quit"]);
     }
 }

@@ -36,7 +36,7 @@ const FORWARDED_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, 
 
 /// The guard reads the clock at least this often, because its timer does not advance during a
 /// suspend.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Exit statuses as in a shell: the command cannot be run, was not found, or was killed by a signal
 /// (whose number is added to `SIGNALLED`).
@@ -76,17 +76,17 @@ impl GuardProcess {
     /// Starts the guard, which starts the command. The command gets SIGTERM `grace` before the
     /// uptime `end`, and SIGKILL at `end`.
     pub(super) fn start(
-        words: &[OsString],
+        args: &[OsString],
         variables: [(&str, String); 2],
         (end, grace): (Duration, Duration),
     ) -> io::Result<Self> {
-        let (socket, theirs) = UnixStream::pair()?;
-        fcntl_setfd(&theirs, FdFlags::empty())?;
+        let (socket, guard_socket) = UnixStream::pair()?;
+        fcntl_setfd(&guard_socket, FdFlags::empty())?;
         process_tree::adopt_orphans()?;
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(forwarded_signals())?;
         interrupt::leave_signals_alone();
         let numbers = [
-            theirs.as_raw_fd().into(),
+            guard_socket.as_raw_fd().into(),
             process::getpgrp().as_raw_pid().into(),
             milliseconds(end),
             milliseconds(grace),
@@ -94,7 +94,7 @@ impl GuardProcess {
         let mut guard = Command::new("/proc/self/exe");
         // The server binary accepts `GUARD` too, because it may be installed as the client.
         guard.arg0("lock-guard").arg(GUARD).args(numbers.map(|number: i64| number.to_string()));
-        let process = guard.args(words).envs(variables).process_group(0).spawn()?;
+        let process = guard.args(args).envs(variables).process_group(0).spawn()?;
         let socket = Arc::new(socket);
         let to_guard = Arc::clone(&socket);
         os::spawn("passing", move || {
@@ -117,7 +117,7 @@ impl GuardProcess {
     /// Waits up to `time` for the command to end. Returns `None` if it is still running.
     pub(super) fn wait(&mut self, time: Duration) -> Option<CommandEnd> {
         self.socket
-            .set_read_timeout(Some(time.clamp(Duration::from_millis(1), LOOK_EVERY)))
+            .set_read_timeout(Some(time.clamp(Duration::from_millis(1), CLOCK_CHECK_EVERY)))
             .ok()?;
         let is_killed = match (&*self.socket).read(&mut [0]) {
             Ok(count) => count > 0,
@@ -145,13 +145,13 @@ enum GuardEvent {
 pub(in crate::client) fn run(arguments: &[OsString]) -> ExitCode {
     let number = |word: &OsString| word.to_str()?.parse::<u64>().ok();
     let numbers: Option<Vec<u64>> = arguments.iter().take(4).map(number).collect();
-    let (Some(&[socket, group, end, grace]), Some([program, words @ ..])) =
+    let (Some(&[socket, group, end, grace]), Some([program, args @ ..])) =
         (numbers.as_deref(), arguments.get(4..))
     else {
         return ExitCode::from(CANNOT_RUN);
     };
     let mut command = Command::new(program);
-    command.args(words).process_group(i32::try_from(group).unwrap_or(0));
+    command.args(args).process_group(i32::try_from(group).unwrap_or(0));
     let times = [end, grace].map(Duration::from_millis);
     match guard(i32::try_from(socket).unwrap_or(0), &mut command, times) {
         Ok(status) => ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX)),
@@ -173,12 +173,12 @@ fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) ->
     process_tree::adopt_orphans()?;
     process_tree::die_with_parent(command);
     let is_due = |end: Duration| process_tree::uptime() + grace >= end;
-    let cut = |end: Duration| {
+    let kill_command = |end: Duration| {
         process_tree::end_descendants(end.min(process_tree::uptime() + grace));
         (&*socket).write_all(&[1]).map(|()| 0).or(Ok(0))
     };
     if is_due(end) {
-        return cut(end);
+        return kill_command(end);
     }
     let child = Pid::from_child(&command.spawn()?);
     let (sender, events) = unbounded();
@@ -191,15 +191,15 @@ fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) ->
         sender.send(GuardEvent::ClientGone).ok();
     })?;
     os::spawn("children", move || {
-        let all = std::iter::repeat_with(|| process::wait(WaitOptions::empty()));
-        let mut all = all.take_while(|one| !matches!(one, Err(rustix::io::Errno::CHILD)));
-        let own = all.find_map(|one| one.ok()?.filter(|(process, _)| *process == child));
-        own.map(|(_, status)| ended.send(GuardEvent::Ended(status)).ok());
+        let exits = std::iter::repeat_with(|| process::wait(WaitOptions::empty()));
+        let mut exits = exits.take_while(|exit| !matches!(exit, Err(rustix::io::Errno::CHILD)));
+        let exited = exits.find_map(|exit| exit.ok()?.filter(|(process, _)| *process == child));
+        exited.map(|(_, status)| ended.send(GuardEvent::Ended(status)).ok());
     })?;
     let mut is_signalled = false;
     while !is_due(end) {
         match events
-            .recv_timeout(end.saturating_sub(process_tree::uptime() + grace).min(LOOK_EVERY))
+            .recv_timeout(end.saturating_sub(process_tree::uptime() + grace).min(CLOCK_CHECK_EVERY))
         {
             Ok(GuardEvent::FromClient(number)) if number >= 0 => {
                 end = Duration::from_millis(number.unsigned_abs());
@@ -221,5 +221,5 @@ fn guard(socket: i32, command: &mut Command, [mut end, grace]: [Duration; 2]) ->
             Err(_) => {}
         }
     }
-    cut(end)
+    kill_command(end)
 }

@@ -31,8 +31,8 @@ impl LocksCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let locks = row::list(session)?;
         if self.json {
-            let all: Value = locks.iter().map(ListedLock::to_json).collect();
-            return Ok(writeln!(session.output, "{all:#}")?);
+            let list: Value = locks.iter().map(ListedLock::to_json).collect();
+            return Ok(writeln!(session.output, "{list:#}")?);
         }
         if locks.is_empty() {
             session.terminal.remark("no lock is held");

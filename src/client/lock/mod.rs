@@ -45,7 +45,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// Timeout of the holder's check whether the database was restored. The holder checks every second,
 /// so it has ended its command before a new holder has waited for the shortest lease.
-const LOOK_MAX: Duration = Duration::from_millis(500);
+const RESTORE_CHECK_MAX: Duration = Duration::from_millis(500);
 
 /// How long a release is retried. The lock becomes free after its lease anyway.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
@@ -173,10 +173,12 @@ impl HeldLock {
     }
 
     /// Whether a restore may have removed the lock's row since the last renewal.
-    fn is_in_doubt(&self, session: &mut Session) -> bool {
-        let looked =
-            self.claim.clock(session, LOOK_MAX).inspect_err(|_| session.client.next_node());
-        matches!(looked, Ok((_, Some(age))) if self.renewed + age <= uptime())
+    fn may_have_lost_row(&self, session: &mut Session) -> bool {
+        let response = self
+            .claim
+            .clock(session, RESTORE_CHECK_MAX)
+            .inspect_err(|_| session.client.next_node());
+        matches!(response, Ok((_, Some(age))) if self.renewed + age <= uptime())
     }
 
     /// Like `LockClaim::clock`, but returns `None` after a transient failure. A permanent failure
@@ -196,7 +198,8 @@ impl HeldLock {
     }
 
     fn renew_if_due(&mut self, session: &mut Session) {
-        let is_due = uptime() >= self.renewed + self.claim.lease / 3 || self.is_in_doubt(session);
+        let is_due =
+            uptime() >= self.renewed + self.claim.lease / 3 || self.may_have_lost_row(session);
         let sent = uptime();
         if !is_due || sent >= self.end() {
             return;
@@ -250,9 +253,11 @@ impl LockCommand {
         };
         let CommandEnd::Status(status) = end else {
             held.claim.release(session).ok();
-            let why =
-                held.renewal_error.map_or("this process was held up".to_owned(), |it| it.text);
-            let text = format!("the lock {} is lost, so the command was ended: {why}", self.name);
+            let reason = held
+                .renewal_error
+                .map_or("this process was held up".to_owned(), |error| error.text);
+            let text =
+                format!("the lock {} is lost, so the command was ended: {reason}", self.name);
             return Err(Failure::new(Status::LockLost, text));
         };
         held.release(session);
@@ -268,16 +273,17 @@ impl LockCommand {
     fn acquire(&self, session: &mut Session) -> Result<HeldLock, Failure> {
         let claim = LockClaim::new(&self.name, self.lease);
         let (began, watch_request) = (uptime(), claim.watch_request());
-        let mut wait = Wait { began, watch_request, seen: None, changes: 0, has_told: false };
+        let mut wait = Wait { began, watch_request, seen: None, changes: 0, has_printed: false };
         let (fence, renewed) = loop {
             match self.try_acquire(session, &claim, &mut wait) {
                 Ok(Some(taken)) => break taken,
                 Ok(None) => {}
                 Err(failure) => {
                     let limit = self.limit().saturating_add(RELEASE_MAX);
-                    let is_away = wait.seen.is_none() && failure.status == Status::Unreachable;
+                    let never_reached =
+                        wait.seen.is_none() && failure.status == Status::Unreachable;
                     let is_late = uptime().saturating_sub(wait.began) >= limit;
-                    if is_away || is_late || !failure.is_retryable() {
+                    if never_reached || is_late || !failure.is_retryable() {
                         return Err(failure);
                     }
                     session.client.next_node();
@@ -295,9 +301,10 @@ impl LockCommand {
             if start.is_none()
                 && let Some((_, replaced)) = held.clock_or_release(session)?
             {
-                let rest = replaced.map(|age| self.lease.saturating_sub(age)).unwrap_or_default();
-                start = Some(uptime() + rest);
-                if rest.is_zero() {
+                let remaining =
+                    replaced.map(|age| self.lease.saturating_sub(age)).unwrap_or_default();
+                start = Some(uptime() + remaining);
+                if remaining.is_zero() {
                     break;
                 }
                 session.terminal.remark(
@@ -346,7 +353,7 @@ impl LockCommand {
                 return Err(Failure::silent(Status::Locked));
             }
             WaiterAction::Wait(time) => {
-                if row.is_some() && !std::mem::replace(&mut wait.has_told, true) {
+                if row.is_some() && !std::mem::replace(&mut wait.has_printed, true) {
                     session.terminal.remark(format_args!("quorlite: {}; waiting", self.state(row)));
                 }
                 time
@@ -362,7 +369,7 @@ impl LockCommand {
                 self.lease
             }
         };
-        if let Some(row) = row::next(session, &mut wait.watch_request, time)?
+        if let Some(row) = row::wait_for_change(session, &mut wait.watch_request, time)?
             && wait.seen.as_ref().is_none_or(|(before, _)| *before != row)
         {
             (wait.seen, wait.changes) = (Some((row, Instant::now())), wait.changes + 1);
@@ -389,7 +396,7 @@ struct Wait {
     /// The number of different states observed so far.
     changes: u32,
     /// Whether the "waiting" message has been printed.
-    has_told: bool,
+    has_printed: bool,
 }
 
 #[cfg(test)]
@@ -413,7 +420,7 @@ mod tests {
     };
 
     #[test]
-    fn no_clock_frees_a_lock_before_its_lease_was_watched() {
+    fn a_waiter_observes_a_whole_lease_whatever_the_leader_clock() {
         for now in [i64::MIN, 0, 100_000, 161_000, i64::MAX] {
             for left in [Duration::ZERO, Duration::MAX] {
                 let row = LockRow { kept_until: i64::MIN, ..held() };
@@ -426,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn without_patience_only_a_holder_that_seems_dead_is_waited_for() {
+    fn after_the_timeout_only_a_seemingly_dead_holder_is_awaited() {
         let hasty = LockWaiter { left: Duration::ZERO, ..PATIENT };
         assert_eq!(hasty.next_action(&held()), WaiterAction::GiveUp);
         for now in [161_000, 100_000] {
@@ -442,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_run_is_judged_by_when_it_began() {
+    fn at_least_applies_to_the_start_time_of_a_run() {
         let kept = LockRow { holder: None, kept_until: 103_000, ..held() };
         let late = |waited| LockWaiter { has_at_least: true, now: 200_000, waited, ..PATIENT };
         assert_eq!(late(98 * SECOND).next_action(&kept), WaiterAction::GiveUp);
@@ -450,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_lock_is_waited_for_only_by_who_keeps_none() {
+    fn a_kept_lock_is_awaited_only_without_at_least() {
         let kept = LockRow { holder: None, kept_until: 103_000, ..held() };
         assert_eq!(PATIENT.next_action(&kept), WaiterAction::Wait(2 * SECOND));
         assert_eq!(

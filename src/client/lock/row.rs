@@ -118,7 +118,7 @@ impl LockClaim {
         );
         let response =
             session.client.send(call.with_timeout(TimeoutPolicy::Within(self.lease / 8)))?;
-        ResponseBody::of(response, SideEffect::None)
+        ResponseBody::from_response(response, SideEffect::None)
     }
 
     /// Returns the leader's clock in Unix milliseconds, and the time since a restore or a takeover
@@ -136,7 +136,7 @@ impl LockClaim {
         );
         let response = session.client.send(call.with_timeout(TimeoutPolicy::Within(time)))?;
         let replaced = response.header(REPLACED_HEADER).and_then(|text| text.parse().ok());
-        let now = value(&ResponseBody::of(response, SideEffect::None)?)?
+        let now = value(&ResponseBody::from_response(response, SideEffect::None)?)?
             .ok_or_else(Failure::not_of_this_api)?;
         Ok((now, replaced.map(Duration::from_millis)))
     }
@@ -144,7 +144,7 @@ impl LockClaim {
 
 /// Waits up to `time` for the row to change. Returns `None` if it did not, and `Some(None)` if the
 /// row does not exist.
-pub(super) fn next(
+pub(super) fn wait_for_change(
     session: &mut Session,
     watch_request: &mut WatchRequest,
     time: Duration,
@@ -177,7 +177,7 @@ pub(super) fn list(session: &mut Session) -> Result<Vec<ListedLock>, Failure> {
     );
     let body = json!([sql]).to_string();
     let response = session.client.post("db/query?codes", body.as_bytes(), SideEffect::None)?;
-    let text = value_if_table::<String>(&ResponseBody::of(response, SideEffect::None)?)?;
+    let text = value_if_table::<String>(&ResponseBody::from_response(response, SideEffect::None)?)?;
     serde_json::from_str(text.as_deref().unwrap_or("[]"))
         .map_err(|error| Failure::refused(format!("a row in quorlite_locks is odd: {error}")))
 }
@@ -202,7 +202,7 @@ fn value_if_table<T: for<'d> Deserialize<'d>>(
 /// The first value of the last statement.
 fn value<T: for<'d> Deserialize<'d>>(received: &ResponseBody) -> Result<Option<T>, Failure> {
     match received.results()?.results.last() {
-        Some(StatementReply::Failed(why)) => Err(Failure::refused(why)),
+        Some(StatementReply::Failed(error)) => Err(Failure::refused(error)),
         Some(StatementReply::Rows(rows)) => (rows.values.iter().flatten().next())
             .map(|cell| serde_json::from_str(cell.get()).map_err(|_| Failure::not_of_this_api()))
             .transpose(),

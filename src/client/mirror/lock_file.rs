@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use crate::client::failure::Failure;
-use crate::db::mirror::{LOCK_ENDING, beside};
+use crate::db::mirror::{LOCK_ENDING, with_suffix};
 use crate::os;
 use crate::os::fs::{File, OpenOptions};
 use crate::os::process_tree::uptime;
@@ -36,8 +36,10 @@ impl MirrorLockFile {
     /// Locks the lock file. Fails if `mirror` exists but is not a mirror, or if another process
     /// holds the lock.
     pub(super) fn claim(mirror: &Path) -> Result<Self, Failure> {
-        let (path, name) = (beside(mirror, LOCK_ENDING), mirror.display());
-        if mirror.symlink_metadata().is_ok() && !path.metadata().is_ok_and(|it| it.len() > 0) {
+        let (path, name) = (with_suffix(mirror, LOCK_ENDING), mirror.display());
+        if mirror.symlink_metadata().is_ok()
+            && !path.metadata().is_ok_and(|metadata| metadata.len() > 0)
+        {
             let text = format!("{name} exists, and is no mirror: name another file, or remove it");
             return Err(Failure::refused(text));
         }
@@ -55,8 +57,8 @@ impl MirrorLockFile {
     /// Marks the file that is about to get the mirror's name as one that may be overwritten, by
     /// making the lock file non-empty. A run that never created a mirror leaves an empty lock file.
     pub(super) fn allow_overwrite(&mut self, mirror: &Path) -> Result<(), Failure> {
-        let path = beside(mirror, LOCK_ENDING);
-        if !path.metadata().is_ok_and(|it| it.len() > 0) {
+        let path = with_suffix(mirror, LOCK_ENDING);
+        if !path.metadata().is_ok_and(|metadata| metadata.len() > 0) {
             // Check again if the lock file was removed or another program has created the mirror's
             // path.
             if !path.exists() || mirror.symlink_metadata().is_ok() {
@@ -71,7 +73,7 @@ impl MirrorLockFile {
 
     /// Records that the mirror was up to date `ago`. Errors are ignored, since they only make it
     /// seem older.
-    pub(super) fn note_current(&mut self, ago: Duration) {
+    pub(super) fn record_up_to_date(&mut self, ago: Duration) {
         os::lock_first(&self.file, uptime().saturating_sub(ago).as_secs() + UNKNOWN + 1).ok();
         if self.written_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
             let time = os::wall_clock().saturating_sub(ago).as_secs();
@@ -83,7 +85,7 @@ impl MirrorLockFile {
 
 /// Returns the seconds since the mirror was last known to be up to date.
 pub(super) fn age(mirror: &Path) -> Result<u64, Failure> {
-    let path = beside(mirror, LOCK_ENDING);
+    let path = with_suffix(mirror, LOCK_ENDING);
     let failed = |error: io::Error| Failure::local(path.display(), &error);
     mirror.metadata().map_err(|error| Failure::local(mirror.display(), &error))?;
     let file = File::open(&path).map_err(failed)?;

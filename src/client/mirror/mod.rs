@@ -29,7 +29,7 @@ use super::session::Session;
 use super::terminal;
 use crate::db::delta::{self, Patched};
 use crate::db::mirror as file;
-use crate::db::mirror::{MirrorError, MirrorPosition, beside};
+use crate::db::mirror::{MirrorError, MirrorPosition, with_suffix};
 use crate::os;
 use crate::os::fs::{self, File};
 use crate::storage::durable;
@@ -40,7 +40,7 @@ const WAIT: Duration = Duration::from_secs(10);
 
 /// Minimum time between two requests, so that the mirror of a busy cluster applies entries in
 /// batches.
-const ASK_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Interval between full comparisons, which detect silent corruption by a bad disk.
 const COMPARE_EVERY: Duration = Duration::from_hours(24);
@@ -94,8 +94,8 @@ struct MirrorState<'a> {
 /// An open mirror file that holds the state of the database at `position`.
 struct OpenMirror {
     file: file::Mirror,
-    at: MirrorPosition,
-    compared: Instant,
+    position: MirrorPosition,
+    compared_at: Instant,
 }
 
 impl MirrorCommand {
@@ -115,16 +115,16 @@ impl MirrorCommand {
             is_patchable: true,
         };
         loop {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             let pause = match state.step(session) {
                 Ok(current) => {
-                    current.inspect(|at| state.lock_file.note_current(at.elapsed()));
+                    current.inspect(|at| state.lock_file.record_up_to_date(at.elapsed()));
                     if self.once && current.is_some() {
                         return Ok(());
                     } else if current.is_some() && std::mem::take(&mut failures) > 0 {
                         session.terminal.remark("quorlite: the mirror is up to date again");
                     }
-                    ASK_EVERY.saturating_sub(asked.elapsed())
+                    POLL_EVERY.saturating_sub(sent_at.elapsed())
                 }
                 Err(failure) => {
                     let is_local = failure.status == Status::LocalFile;
@@ -148,24 +148,25 @@ impl MirrorState<'_> {
     /// Sends one request. Returns the time at which the file is now known to have been up to date,
     /// or `None` if it is not yet.
     fn step(&mut self, session: &mut Session) -> Result<Option<Instant>, Failure> {
-        let Some(OpenMirror { file, at, compared }) = &mut self.following else {
-            let asked = Instant::now();
+        let Some(OpenMirror { file, position: at, compared_at: compared }) = &mut self.following
+        else {
+            let sent_at = Instant::now();
             self.following = self.compare(session)?;
-            return Ok(self.following.as_ref().map(|_| asked));
+            return Ok(self.following.as_ref().map(|_| sent_at));
         };
         let target = &format!("db/mirror?watch={}s", WAIT.as_secs());
         let headers = &[("If-Match", format!("\"{}\"", at.text()))];
         let call = ClientCall::get(target).with_timeout(TimeoutPolicy::Transfer(2 * WAIT));
         let response = session.client.send(call.with_headers(headers))?;
         if response.status != PRECONDITION_FAILED && compared.elapsed() < COMPARE_EVERY {
-            let (answered, mut response) = (Instant::now(), accepted(response)?);
-            self.position_file.advance(&TimelinePosition::of(*at, &response))?;
+            let (received_at, mut response) = (Instant::now(), check_response(response)?);
+            self.position_file.advance(&TimelinePosition::from_response(*at, &response))?;
             let followed =
                 file.follow(at, &mut BufReader::with_capacity(BUFFER_BYTES, response.reader()));
             // An older leader, which sends no term ranges, reports the position only in the body.
-            self.position_file.advance(&TimelinePosition::of(*at, &response))?;
+            self.position_file.advance(&TimelinePosition::from_response(*at, &response))?;
             match followed {
-                Ok(is_current) => return Ok(is_current.then_some(answered)),
+                Ok(is_current) => return Ok(is_current.then_some(received_at)),
                 Err(MirrorError::Changed | MirrorError::Unusable) => {
                     terminal::print_error(format_args!(
                         "{}: {}; putting it right",
@@ -180,22 +181,22 @@ impl MirrorState<'_> {
                 }
             }
         }
-        self.is_patchable = self.following.take().is_some_and(|it| it.file.close());
+        self.is_patchable = self.following.take().is_some_and(|mirror| mirror.file.close());
         Ok(None)
     }
 
     /// Makes the file equal to the leader's database. Returns `None` if that needs another attempt.
     fn compare(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         if !self.is_patchable || !self.file.exists() {
-            let following = self.make(session)?;
+            let following = self.recreate(session)?;
             self.is_patchable = true;
             return Ok(following);
         }
         let opened = file::Mirror::open(self.file).and_then(|file| Ok((file.checksums()?, file)));
         let patched = match opened {
             Ok((sums, mut file)) => {
-                let (at, mut response) = ask_for_delta(session, sums)?;
-                let state = TimelinePosition::of(at, &response);
+                let (at, mut response) = request_delta(session, sums)?;
+                let state = TimelinePosition::from_response(at, &response);
                 if self.position_file.reason_to_keep(&state).is_some() {
                     // Close the connection first, because the leader would not wait while a large
                     // file is being preserved.
@@ -204,7 +205,11 @@ impl MirrorState<'_> {
                 }
                 self.prepare_for(&state, session)?;
                 let mut delta = BufReader::with_capacity(BUFFER_BYTES, response.reader());
-                file.resync(&mut delta).map(|()| OpenMirror { file, at, compared: Instant::now() })
+                file.resync(&mut delta).map(|()| OpenMirror {
+                    file,
+                    position: at,
+                    compared_at: Instant::now(),
+                })
             }
             Err(error) => Err(error),
         };
@@ -219,24 +224,24 @@ impl MirrorState<'_> {
 
     /// Downloads a new file and renames it into place once it is complete. Returns `None` if
     /// another program wrote to the file before it could be opened, so that it needs a comparison.
-    fn make(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
+    fn recreate(&mut self, session: &mut Session) -> Result<Option<OpenMirror>, Failure> {
         let local = |error| Failure::local(self.file.display(), &error);
         let mut sums = Vec::new();
         delta::checksums(io::empty(), 0).read_to_end(&mut sums).map_err(local)?;
-        let path = beside(self.file, "-mirror-new");
+        let path = with_suffix(self.file, "-mirror-new");
         let (temp_path, mut new) =
             TempPath::create(&path, || File::create(&path)).map_err(local)?;
         copy_access(self.file, &new).map_err(local)?;
-        let (at, mut response) = ask_for_delta(session, sums)?;
-        let state = TimelinePosition::of(at, &response);
-        let cut = |error| self.failure(&MirrorError::Cut(error));
-        let mut content = Patched::new(io::empty(), response.reader()).map_err(cut)?;
+        let (at, mut response) = request_delta(session, sums)?;
+        let state = TimelinePosition::from_response(at, &response);
+        let truncated = |error| self.failure(&MirrorError::Cut(error));
+        let mut content = Patched::new(io::empty(), response.reader()).map_err(truncated)?;
         let mut buffer = vec![0; BUFFER_BYTES];
         while content.sha256().is_none() {
-            let count = content.read(&mut buffer).map_err(cut)?;
+            let count = content.read(&mut buffer).map_err(truncated)?;
             new.write_all(&buffer[..count]).map_err(local)?;
         }
-        let made = file::seal(&new).map_err(local)?;
+        let sealed = file::seal(&new).map_err(local)?;
         durable::sync(&new, &path).map_err(local)?;
         drop(new);
         self.lock_file.allow_overwrite(self.file)?;
@@ -250,14 +255,19 @@ impl MirrorState<'_> {
         }
         // Remove the old WAL first, because SQLite would apply it to the new file.
         let publish = || {
-            let mut old = ["", "-wal", "-shm"].into_iter().map(|ending| beside(self.file, ending));
+            let mut old =
+                ["", "-wal", "-shm"].into_iter().map(|ending| with_suffix(self.file, ending));
             old.try_for_each(|path| durable::unlink(&path).map(drop))?;
             fs::rename(&path, self.file)
         };
         temp_path.publish(self.file, publish).map_err(local)?;
         interrupt::forget_published();
         let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
-        Ok(file.was_opened_as(made).then(|| OpenMirror { file, at, compared: Instant::now() }))
+        Ok(file.was_opened_as(sealed).then(|| OpenMirror {
+            file,
+            position: at,
+            compared_at: Instant::now(),
+        }))
     }
 
     /// Must be called before the file is overwritten with `state`. Preserves the file if it may be
@@ -277,18 +287,20 @@ impl MirrorState<'_> {
     }
 }
 
-fn accepted(response: ServerResponse) -> Result<ServerResponse, Failure> {
+fn check_response(response: ServerResponse) -> Result<ServerResponse, Failure> {
     if response.lacks_route() {
         return Err(Failure::refused("mirror needs Quorlite 0.4.0 or later, also on the leader"));
     }
     // Every server error is worth a retry, because the next attempt may reach another leader.
     let status = (response.status >= 500).then_some(Status::NotReady);
-    response.successful().map_err(|it| Failure { status: status.unwrap_or(it.status), ..it })
+    response
+        .successful()
+        .map_err(|error| Failure { status: status.unwrap_or(error.status), ..error })
 }
 
 /// Requests the pages that differ from the checksums `sums`. Returns the position that the file
 /// will have after the delta, and the response, whose remaining body is the delta.
-fn ask_for_delta(
+fn request_delta(
     session: &mut Session,
     sums: Vec<u8>,
 ) -> Result<(MirrorPosition, ServerResponse), Failure> {
@@ -297,7 +309,7 @@ fn ask_for_delta(
     let timeout_policy = TimeoutPolicy::Transfer(session.client.settings().timeout);
     let call = ClientCall::post("db/mirror", CallBody::Stream(&mut open), SideEffect::None)
         .with_timeout(timeout_policy);
-    let mut response = accepted(session.client.send(call)?)?;
+    let mut response = check_response(session.client.send(call)?)?;
     let at = MirrorPosition::read(&mut response.reader());
     Ok((at.map_err(|error| super::connection::cut_short(SideEffect::None, &error))?, response))
 }

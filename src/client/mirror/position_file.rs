@@ -14,7 +14,7 @@ use crate::client::backup::PreserveReason;
 use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::db::lineage::{Ancestor, Lineage, TermRange};
-use crate::db::mirror::{MirrorPosition, beside};
+use crate::db::mirror::{MirrorPosition, with_suffix};
 use crate::db::verdict::DataVersion;
 use crate::os::fs::{self, File};
 use crate::storage::durable;
@@ -27,26 +27,26 @@ const TEXT_BYTES: usize = 127;
 
 /// Identifies a state of a cluster's database.
 pub(super) struct TimelinePosition {
-    at: MirrorPosition,
+    position: MirrorPosition,
     /// The random ids of the Raft terms that led to this state. `None` from a leader of release
     /// 0.4.0.
     lineage: Option<Lineage>,
 }
 
 impl TimelinePosition {
-    pub(super) fn of(at: MirrorPosition, response: &ServerResponse) -> Self {
-        Self { at, lineage: response.header("ETag").and_then(Lineage::in_etag) }
+    pub(super) fn from_response(position: MirrorPosition, response: &ServerResponse) -> Self {
+        Self { position, lineage: response.header("ETag").and_then(Lineage::in_etag) }
     }
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace();
-        let at = MirrorPosition::parse(words.next()?)?;
-        Some(Self { at, lineage: words.next().map(Lineage::parse) })
+        let position = MirrorPosition::parse(words.next()?)?;
+        Some(Self { position, lineage: words.next().map(Lineage::parse) })
     }
 
     fn text(&self) -> String {
         let newest = self.newest().map(TermRange::to_string).unwrap_or_default();
-        format!("{:TEXT_BYTES$}\n", format!("{} {newest}", self.at.text()))
+        format!("{:TEXT_BYTES$}\n", format!("{} {newest}", self.position.text()))
     }
 
     fn newest(&self) -> Option<&TermRange> {
@@ -57,8 +57,8 @@ impl TimelinePosition {
     /// `new`, or `None` if it need not be.
     fn reason_to_keep(&self, new: &Self) -> Option<PreserveReason> {
         let have_lineages = self.newest().is_some() && new.lineage.is_some();
-        let [own, new] = [self, new].map(|state| state.data_version(have_lineages));
-        PreserveReason::of(new.verdict_on(&own))
+        let [old, new] = [self, new].map(|state| state.data_version(have_lineages));
+        PreserveReason::from_verdict(new.verdict_on(&old))
     }
 
     /// Converts the position for a comparison, by lineage or else by entry index alone. A
@@ -73,9 +73,10 @@ impl TimelinePosition {
             });
             lineage.ancestors = renamed.collect();
         } else {
-            lineage.term_ranges = vec![TermRange { last: self.at.index, ..TermRange::default() }];
+            lineage.term_ranges =
+                vec![TermRange { last: self.position.index, ..TermRange::default() }];
         }
-        DataVersion::at_end(&self.at.cluster.to_string(), &lineage)
+        DataVersion::at_end(&self.position.cluster.to_string(), &lineage)
     }
 }
 
@@ -88,13 +89,13 @@ pub(super) struct PositionFile {
 
 impl PositionFile {
     pub(super) fn read(mirror: &Path) -> Self {
-        let path = beside(mirror, ENDING);
+        let path = with_suffix(mirror, ENDING);
         Self { text: fs::read_to_string(&path).unwrap_or_default(), path, is_written: true }
     }
 
     pub(super) fn reason_to_keep(&self, new: &TimelinePosition) -> Option<PreserveReason> {
         match TimelinePosition::parse(&self.text) {
-            Some(own) => own.reason_to_keep(new),
+            Some(old) => old.reason_to_keep(new),
             None => Some(PreserveReason::Unknown),
         }
     }
@@ -132,7 +133,7 @@ mod tests {
 
     #[test]
     fn only_a_descendant_may_overwrite_a_mirror() {
-        let own = TimelinePosition::parse(
+        let old = TimelinePosition::parse(
             &TimelinePosition::parse("7-20-1 2:a:9,3:b:19").unwrap().text(),
         )
         .unwrap();
@@ -147,7 +148,7 @@ mod tests {
             ("7-12-2", Some(PreserveReason::Ahead)),
         ] {
             assert_eq!(
-                own.reason_to_keep(&TimelinePosition::parse(new).unwrap()),
+                old.reason_to_keep(&TimelinePosition::parse(new).unwrap()),
                 expected,
                 "{new}"
             );

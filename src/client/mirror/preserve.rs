@@ -12,7 +12,7 @@ use crate::client::backup::{PreserveReason, PreservedFile};
 use crate::client::connection::ConnectionSettings;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal;
-use crate::db::mirror::{Mirror, MirrorError, beside};
+use crate::db::mirror::{Mirror, MirrorError, with_suffix};
 use crate::os::fs::File;
 use crate::storage::durable;
 
@@ -25,8 +25,8 @@ pub(super) fn keep(
     reason: PreserveReason,
     settings: &ConnectionSettings,
 ) -> io::Result<()> {
-    let Some(found) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
-    let preserved = PreservedFile::plan(mirror, reason, &found);
+    let Some(metadata) = durable::optional(mirror, mirror.metadata())? else { return Ok(()) };
+    let preserved = PreservedFile::plan(mirror, reason, &metadata);
     // Computing the checksums shows whether SQLite can read all pages.
     let copied = match Mirror::open(mirror).and_then(|file| file.checksums().map(|_| file)) {
         Ok(file) if file.is_empty() => return Ok(()),
@@ -43,9 +43,9 @@ pub(super) fn keep(
 /// name `to` appears only when the copy is complete.
 fn copy_damaged(mirror: &Path, to: &Path) -> io::Result<()> {
     for ending in ["-wal", ""] {
-        let path = beside(mirror, ending);
+        let path = with_suffix(mirror, ending);
         if let Some(mut part) = durable::optional(&path, File::open(&path))? {
-            write(mirror, &beside(to, ending), |copy| io::copy(&mut part, copy).map(drop))?;
+            write(mirror, &with_suffix(to, ending), |copy| io::copy(&mut part, copy).map(drop))?;
         }
     }
     Ok(())
@@ -57,7 +57,7 @@ fn write(
     to: &Path,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let path = beside(mirror, "-mirror-old");
+    let path = with_suffix(mirror, "-mirror-old");
     let (temp_path, mut copy) = TempPath::create(&path, || File::create(&path))?;
     copy_access(mirror, &copy)?;
     fill(&mut copy)?;

@@ -12,7 +12,7 @@ use crate::client::connection::ClientCall;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::{backups, settings_call};
-use crate::findings::check::{HealthCheck, Judgement, ListedAcceptance, ListedFinding};
+use crate::findings::check::{DoctorReport, HealthCheck, ListedAcceptance, ListedFinding};
 use crate::findings::{AcceptedFinding, FindingKind};
 use crate::util::advice::advice;
 
@@ -52,10 +52,10 @@ impl DoctorCommand {
                  later with -H",
             ));
         }
-        let answer = response.json()?;
-        let judgement: Judgement = backups::read(&answer)?;
+        let report = response.json()?;
+        let judgement: DoctorReport = backups::read(&report)?;
         if self.json {
-            writeln!(session.output, "{answer:#}")?;
+            writeln!(session.output, "{report:#}")?;
         } else {
             if !session.terminal.is_quiet {
                 write_summary(&judgement, session)?;
@@ -92,17 +92,18 @@ impl DoctorCommand {
 }
 
 /// Prints everything except the problems.
-fn write_summary(judgement: &Judgement, session: &mut Session) -> Result<(), Failure> {
-    let Judgement { ok, title, notes, accepted, checks, members, .. } = judgement;
-    let row = |it: &HealthCheck| vec![it.name.clone(), it.state.clone(), it.detail.clone()];
+fn write_summary(judgement: &DoctorReport, session: &mut Session) -> Result<(), Failure> {
+    let DoctorReport { ok, title, notes, accepted, checks, members, .. } = judgement;
+    let row =
+        |check: &HealthCheck| vec![check.name.clone(), check.state.clone(), check.detail.clone()];
     let rows: Vec<_> = checks.iter().chain(members.values()).map(row).collect();
     write_aligned(&mut session.output, &rows)?;
     if !accepted.is_empty() {
         writeln!(session.output, "\nAccepted:")?;
     }
     for ListedAcceptance { id, check, text, is_present } in accepted {
-        let past = if *is_present { "" } else { " (not found now)" };
-        writeln!(session.output, "{check}: {text}\n  id: {id}{past}")?;
+        let suffix = if *is_present { "" } else { " (not found now)" };
+        writeln!(session.output, "{check}: {text}\n  id: {id}{suffix}")?;
     }
     if !notes.is_empty() {
         writeln!(session.output, "\nNotes:")?;

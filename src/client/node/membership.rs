@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::api::cluster::messages::{ListedMember, MemberList, RecoveryAnswer, RecoveryStage};
+use crate::api::cluster::messages::{ListedMember, MemberList, RecoveryResponse, RecoveryStage};
 use crate::client::backups::read;
 use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::{Failure, Status};
@@ -33,9 +33,9 @@ const STEPDOWN_RETRIES_MAX: u32 = 2;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The polling interval while waiting for a takeover or rejoin.
-const STEP_POLL_EVERY: Duration = Duration::from_millis(200);
+const RECOVERY_POLL_EVERY: Duration = Duration::from_millis(200);
 
-const MORE: &str = "It acts on the node in -H alone. See quorlite help two-boxes.";
+const RECOVERY_HELP: &str = "It acts on the node in -H alone. See quorlite help two-boxes.";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::client) struct RemoveCommand {
@@ -75,7 +75,7 @@ impl RemoveCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         // Servers report success for an unknown id, so catch typos here.
         match session.client.fetch(MEMBERS) {
-            Ok(members) if let Some(ids) = ids_without(&members, &self.id) => {
+            Ok(members) if let Some(ids) = members_if_missing(&members, &self.id) => {
                 let text = format!("the cluster has no node {}. Its ids are: {ids}", self.id);
                 return Err(Failure::refused(text));
             }
@@ -110,8 +110,8 @@ impl StepdownCommand {
         let Some(mut leader) = before else { return send_change(session, "POST", target, &body) };
         for _ in 0..=STEPDOWN_RETRIES_MAX {
             send_change(session, "POST", target, &body)?;
-            let Some(third) = self.wait_for_other(session, &leader)? else { return Ok(()) };
-            leader = third;
+            let Some(winner) = self.wait_for_new_leader(session, &leader)? else { return Ok(()) };
+            leader = winner;
         }
         let text = format!("the node {leader} was elected instead (see quorlite nodes)");
         Err(Failure::not_ready(text))
@@ -119,7 +119,7 @@ impl StepdownCommand {
 
     /// Polls until the connected node knows the new leader, which it may learn later than other
     /// nodes. Returns the leader's id if it is not the requested node, and `None` on success.
-    fn wait_for_other(
+    fn wait_for_new_leader(
         &self,
         session: &mut Session,
         before: &str,
@@ -186,7 +186,7 @@ fn read_count(text: &str) -> Result<u64, BadValue> {
 }
 
 /// Returns the members' ids and addresses for an error message, if `id` is certainly not a member.
-fn ids_without(members: &Value, id: &str) -> Option<String> {
+fn members_if_missing(members: &Value, id: &str) -> Option<String> {
     let MemberList { nodes, .. } = read(members).ok()?;
     let described = |node: &ListedMember| match &node.api_addr {
         Some(address) => format!("{} (at {address})", node.id),
@@ -197,7 +197,7 @@ fn ids_without(members: &Value, id: &str) -> Option<String> {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = format!("{MORE}\n\nExample: quorlite takeover -H db2"))]
+#[command(after_help = format!("{RECOVERY_HELP}\n\nExample: quorlite takeover -H db2"))]
 pub(in crate::client) struct TakeoverCommand {
     /// Do not ask
     #[arg(short, long)]
@@ -207,7 +207,7 @@ pub(in crate::client) struct TakeoverCommand {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = format!("{MORE}\n\nExample: quorlite rejoin -H db1"))]
+#[command(after_help = format!("{RECOVERY_HELP}\n\nExample: quorlite rejoin -H db1"))]
 pub(in crate::client) struct RejoinCommand {
     #[command(flatten)]
     wait_option: WaitOption,
@@ -243,7 +243,7 @@ impl TakeoverCommand {
 impl RejoinCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         plan(session, "rejoin")?;
-        let RecoveryAnswer { id, lost_settings, file, .. } =
+        let RecoveryResponse { id, lost_settings, file, .. } =
             start_and_wait(session, "rejoin", self.wait_option.wait)?;
         if let Some(lost) = lost_settings {
             warn(lost);
@@ -254,13 +254,15 @@ impl RejoinCommand {
 }
 
 /// Asks the node what a takeover or rejoin would do, and fails if it would refuse.
-fn plan(session: &mut Session, step: &str) -> Result<RecoveryAnswer, Failure> {
+fn plan(session: &mut Session, operation: &str) -> Result<RecoveryResponse, Failure> {
     session.client.pin_node();
-    let response = session.client.get(step)?;
+    let response = session.client.get(operation)?;
     if response.status == 404 {
-        return Err(Failure::refused(format!("{step} needs Quorlite 0.3.0 or later on this node")));
+        return Err(Failure::refused(format!(
+            "{operation} needs Quorlite 0.3.0 or later on this node"
+        )));
     }
-    let plan: RecoveryAnswer = read(&response.json()?)?;
+    let plan: RecoveryResponse = read(&response.json()?)?;
     plan.refusal.as_deref().map(Failure::refused).map_or(Ok(plan), Err)
 }
 
@@ -268,18 +270,18 @@ fn plan(session: &mut Session, step: &str) -> Result<RecoveryAnswer, Failure> {
 /// node accepted it.
 fn start_and_wait(
     session: &mut Session,
-    step: &str,
+    operation: &str,
     wait: Duration,
-) -> Result<RecoveryAnswer, Failure> {
-    let accepted: RecoveryAnswer =
-        read(&session.client.post(step, b"", SideEffect::Some)?.json()?)?;
+) -> Result<RecoveryResponse, Failure> {
+    let accepted: RecoveryResponse =
+        read(&session.client.post(operation, b"", SideEffect::Some)?.json()?)?;
     let _spinner = session.terminal.spinner("waiting for the node");
     let began = Instant::now();
     while began.elapsed() < wait {
-        sleep(STEP_POLL_EVERY);
+        sleep(RECOVERY_POLL_EVERY);
         // The node does not respond while it restarts.
-        let Ok(state) = session.client.fetch(step) else { continue };
-        let RecoveryAnswer { progress, failure, .. } = read(&state).unwrap_or_default();
+        let Ok(state) = session.client.fetch(operation) else { continue };
+        let RecoveryResponse { progress, failure, .. } = read(&state).unwrap_or_default();
         match progress {
             Some(RecoveryStage::Running) => {}
             Some(RecoveryStage::Done) => return Ok(accepted),
@@ -290,7 +292,7 @@ fn start_and_wait(
         }
     }
     let text = format!(
-        "the node has accepted the {step}, but has not confirmed its end: see `quorlite ready` \
+        "the node has accepted the {operation}, but has not confirmed its end: see `quorlite ready` \
          and the node's log. {}",
         accepted.warning.unwrap_or_default()
     );

@@ -14,7 +14,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::raw;
 use super::summary::NodeStatus;
-use crate::api::LEADS;
+use crate::api::LEADER_LINE;
 use crate::client::connection::{ClientCall, TimeoutPolicy};
 use crate::client::failure::{self, Failure};
 use crate::client::session::Session;
@@ -114,23 +114,24 @@ fn read<'v, T: Deserialize<'v>>(response: &'v Value) -> Result<T, Failure> {
 impl NodesCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let list: MemberList = read(&session.client.fetch("nodes?ver=2&nonvoters")?)?;
-        let sent = list.nodes.ok_or(Failure::refused("this server does not list its nodes"))?;
-        let nodes = sent.iter().map(read).collect::<Result<Vec<Member>, _>>()?;
+        let json = list.nodes.ok_or(Failure::refused("this server does not list its nodes"))?;
+        let nodes = json.iter().map(read).collect::<Result<Vec<Member>, _>>()?;
         let warnings = match list.superseded {
             // The node still lists the members from before the takeover, so their state is
             // meaningless.
-            Some(why) => [Some(format!("warning: {why}")), None, None],
-            None => [warning(&nodes), unreachable_replicas(&nodes), bad_disks(&nodes)],
+            Some(reason) => [Some(format!("warning: {reason}")), None, None],
+            None => [quorum_warning(&nodes), unreachable_replicas(&nodes), bad_disks(&nodes)],
         };
         let mut alarms: Vec<String> = nodes.iter().filter_map(lost_writes).collect();
         for Difference { text, fix } in list.settings_differ.into_iter().flatten() {
             alarms.push(format!("warning: {text}; {fix}"));
         }
-        let shown = nodes.into_iter().zip(sent).filter(|it| self.all || it.0.voter != Some(false));
-        let (nodes, sent): (Vec<Member>, Vec<Value>) = shown.unzip();
+        let shown =
+            nodes.into_iter().zip(json).filter(|pair| self.all || pair.0.voter != Some(false));
+        let (nodes, json): (Vec<Member>, Vec<Value>) = shown.unzip();
         let output = &mut session.output;
         match self.format {
-            NodesFormat::Json => writeln!(output, "{:#}", Value::Array(sent))?,
+            NodesFormat::Json => writeln!(output, "{:#}", Value::Array(json))?,
             NodesFormat::Table => write_table(output, &nodes)?,
         }
         output.flush()?;
@@ -140,14 +141,14 @@ impl NodesCommand {
 }
 
 /// Returns a warning if a cluster of several members cannot afford to lose another voter.
-fn warning(nodes: &[Member]) -> Option<String> {
+fn quorum_warning(nodes: &[Member]) -> Option<String> {
     let voters = nodes.iter().filter(|node| node.voter == Some(true));
-    let all = voters.clone().count();
-    let (up, needed) = (voters.filter(|node| node.reachable == Some(true)).count(), all / 2 + 1);
+    let total = voters.clone().count();
+    let (up, needed) = (voters.filter(|node| node.reachable == Some(true)).count(), total / 2 + 1);
     let state = if up < needed { "has no majority" } else { "survives no failure" };
     (nodes.len() > 1 && up <= needed).then(|| {
         format!(
-            "warning: this cluster {state} (voters: {all}, reachable: {up}, needed: {needed}); see \
+            "warning: this cluster {state} (voters: {total}, reachable: {up}, needed: {needed}); see \
              quorlite help two-boxes"
         )
     })
@@ -155,9 +156,10 @@ fn warning(nodes: &[Member]) -> Option<String> {
 
 /// Returns a warning about unreachable read replicas, which the list omits without `--all`.
 fn unreachable_replicas(nodes: &[Member]) -> Option<String> {
-    let silent = nodes.iter().filter(|it| it.voter == Some(false) && it.reachable == Some(false));
+    let replicas =
+        nodes.iter().filter(|node| node.voter == Some(false) && node.reachable == Some(false));
     let ids =
-        silent.map(|node| or_dash(node.id.as_ref())).reduce(|all, more| all + ", " + &more)?;
+        replicas.map(|node| or_dash(node.id.as_ref())).reduce(|all, more| all + ", " + &more)?;
     let advice = "start them, or run quorlite remove ID";
     Some(format!("warning: read replicas that do not answer: {ids}; {advice}"))
 }
@@ -204,8 +206,9 @@ pub(in crate::client) fn write_aligned(
     rows: &[Vec<String>],
 ) -> Result<(), Failure> {
     let width = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
-    let padded =
-        |(at, cell): (usize, &String)| cell.clone() + &" ".repeat(width(at) - cell.width() + 2);
+    let padded = |(column, cell): (usize, &String)| {
+        cell.clone() + &" ".repeat(width(column) - cell.width() + 2)
+    };
     for row in rows {
         writeln!(output, "{}", row.iter().enumerate().map(padded).collect::<String>().trim_end())?;
     }
@@ -234,7 +237,10 @@ fn row(node: &Member) -> [String; 7] {
 
 /// Shows a missing or empty value as a dash, so that all lines have the same number of words.
 fn or_dash(value: Option<impl ToString>) -> String {
-    value.map(|it| it.to_string()).filter(|it| !it.is_empty()).unwrap_or_else(|| "-".to_owned())
+    value
+        .map(|value| value.to_string())
+        .filter(|text| !text.is_empty())
+        .unwrap_or_else(|| "-".to_owned())
 }
 
 #[derive(Debug, clap::Args)]
@@ -260,10 +266,10 @@ enum StatusFormat {
 impl StatusCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let status = session.client.fetch("status")?;
-        let asks_for_values = self.json || self.format.is_some() || !self.keys.is_empty();
+        let wants_values = self.json || self.format.is_some() || !self.keys.is_empty();
         if session.output.is_terminal()
-            && !asks_for_values
-            && let Some(status) = NodeStatus::of(&status)
+            && !wants_values
+            && let Some(status) = NodeStatus::from_json(&status)
         {
             let [doctor, all] = [advice!("quorlite doctor"), advice!("quorlite status --json")]
                 .map(|command| session.client.settings().aim(command));
@@ -345,19 +351,19 @@ impl ReadyCommand {
             session.client.pin_node();
         }
         let began = Instant::now();
-        let asked = loop {
+        let result = loop {
             let left = self.wait.map(|wait| wait.saturating_sub(began.elapsed()));
-            let asked = self.ask(session, left);
-            let may_change = asked.as_ref().is_err_and(|failure| {
+            let result = self.poll_once(session, left);
+            let may_change = result.as_ref().is_err_and(|failure| {
                 matches!(failure.status, failure::Status::NotReady | failure::Status::Unreachable)
             });
             let has_time = left.is_some_and(|left| left > POLL_EVERY);
             if !may_change || !has_time {
-                break asked;
+                break result;
             }
             sleep(POLL_EVERY);
         };
-        match &asked {
+        match &result {
             Ok(()) => writeln!(session.output, "ready")?,
             Err(failure) if failure.status == failure::Status::NotReady => {
                 writeln!(session.output, "not ready")?;
@@ -365,11 +371,11 @@ impl ReadyCommand {
             }
             Err(_) => {}
         }
-        asked
+        result
     }
 
     /// Polls once. The error message names the failed check.
-    fn ask(&self, session: &mut Session, left: Option<Duration>) -> Result<(), Failure> {
+    fn poll_once(&self, session: &mut Session, left: Option<Duration>) -> Result<(), Failure> {
         // Give the last poll enough time for a response.
         let left = left.map_or(Duration::MAX, |left| left.max(POLL_EVERY));
         let time = left.min(session.client.settings().timeout).min(TIME_MAX);
@@ -388,8 +394,9 @@ impl ReadyCommand {
                 return Err(Failure::not_of_this_api());
             }
             // An older server ignores the `leader` parameter, so fall back to its `/status`.
-            let is_settled = !self.leader || report.ends_with(LEADS.as_bytes());
-            let leads = |status| NodeStatus::of(&status).is_some_and(|it| it.is_leader());
+            let is_settled = !self.leader || report.ends_with(LEADER_LINE.as_bytes());
+            let leads =
+                |status| NodeStatus::from_json(&status).is_some_and(|parsed| parsed.is_leader());
             if is_settled || leads(session.client.fetch("status")?) {
                 return Ok(());
             }
@@ -399,11 +406,11 @@ impl ReadyCommand {
         let report = String::from_utf8_lossy(&report);
         let mut lines = report.trim_end().lines().rev().map(|line| line.trim_start_matches("[+]"));
         let last = lines.next().unwrap_or("the node is not ready");
-        let why = match lines.next() {
+        let reason = match lines.next() {
             Some(NO_LEADER) => format!("{NO_LEADER}; {last}"),
             _ => last.to_owned(),
         };
-        Err(Failure::not_ready(why))
+        Err(Failure::not_ready(reason))
     }
 }
 
@@ -422,7 +429,7 @@ mod tests {
                 reachable: Some(kind != 'x'),
                 ..Member::default()
             };
-            warning(&members.chars().map(node).collect::<Vec<_>>()).unwrap_or_default()
+            quorum_warning(&members.chars().map(node).collect::<Vec<_>>()).unwrap_or_default()
         };
         for members in ["v", "vvv", "vvvvx", "vvvr"] {
             assert_eq!(warned(members), "", "{members}");

@@ -47,18 +47,19 @@ pub(in crate::client) struct KillCommand {
 
 impl PsCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let WorkList { work: all, leader, unknown, .. } = ask(ClientCall::get("ps"), session)?;
+        let WorkList { work: operations, leader, unknown, .. } =
+            request(ClientCall::get("ps"), session)?;
         if self.json {
-            all.iter().try_for_each(|work| writeln!(session.output, "{}", json!(work)))?;
+            operations.iter().try_for_each(|work| writeln!(session.output, "{}", json!(work)))?;
         } else {
             let head = ["id", "node", "user", "age", "kind", "state", "sql"];
             let mut rows = vec![head.map(str::to_owned).to_vec()];
-            rows.extend(all.iter().map(cells));
+            rows.extend(operations.iter().map(cells));
             write_aligned(&mut session.output, &rows)?;
         }
         session.output.flush()?;
-        for (node, why) in &unknown {
-            terminal::print_error(format_args!("the work of node {node} is missing: {why}"));
+        for (node, reason) in &unknown {
+            terminal::print_error(format_args!("the work of node {node} is missing: {reason}"));
         }
         match leader {
             Some(leader) if unknown.contains_key(&leader) => {
@@ -73,7 +74,7 @@ impl KillCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let target = format!("kill?id={}", utf8_percent_encode(&self.id, NON_ALPHANUMERIC));
         let KilledWork { killed } =
-            ask(ClientCall::post(&target, CallBody::Empty, SideEffect::Some), session)?;
+            request(ClientCall::post(&target, CallBody::Empty, SideEffect::Some), session)?;
         let kind = killed.first().ok_or_else(Failure::not_of_this_api)?.kind.as_str();
         let outcome =
             if matches!(kind, "query" | "backup") { "" } else { "; nothing of it is written" };
@@ -82,7 +83,7 @@ impl KillCommand {
     }
 }
 
-fn ask<T: DeserializeOwned>(call: ClientCall<'_>, session: &mut Session) -> Result<T, Failure> {
+fn request<T: DeserializeOwned>(call: ClientCall<'_>, session: &mut Session) -> Result<T, Failure> {
     let response = session.client.send(call)?;
     if response.lacks_route() {
         return Err(Failure::refused(
@@ -96,9 +97,9 @@ fn cells(work: &WorkRow) -> Vec<String> {
     let tenths = u64::try_from(work.age_ms).unwrap_or(0) / 100;
     let age = duration::print(Duration::from_millis(tenths * 100));
     let state = work.state.clone() + if work.blocks_writes { ",blocking" } else { "" };
-    let what = if work.sql.is_empty() { &work.detail } else { &work.sql };
+    let description = if work.sql.is_empty() { &work.detail } else { &work.sql };
     let user = work.user.as_deref().unwrap_or("-");
-    let cells: [&str; 7] = [&work.id, &work.node, user, &age, &work.kind, &state, what];
+    let cells: [&str; 7] = [&work.id, &work.node, user, &age, &work.kind, &state, description];
     // Remove control characters, because other users choose the names in the SQL.
     cells.map(|cell| cell.replace(char::is_control, " ")).to_vec()
 }

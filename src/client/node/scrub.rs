@@ -23,7 +23,7 @@ use crate::backup;
 use crate::client::backups::read;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
-use crate::client::input::FilesBeside;
+use crate::client::input::CompanionCheck;
 use crate::client::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
@@ -74,7 +74,7 @@ impl ScrubCommand {
         }
         session.output.flush()?;
         warn_of_gaps(&skipped, &comparison, members.as_array().map_or(0, Vec::len));
-        damage(&state)?;
+        check_undamaged(&state)?;
         check_replicas_agree(&comparison)
     }
 }
@@ -97,12 +97,12 @@ impl RepairCommand {
                 break state;
             }
         };
-        if let Some(why) = state.last_repair_failure {
-            return Err(Failure::refused(why));
+        if let Some(reason) = state.last_repair_failure {
+            return Err(Failure::refused(reason));
         }
         writeln!(session.output, "repaired")?;
         session.output.flush()?;
-        damage(&state)
+        check_undamaged(&state)
     }
 }
 
@@ -113,7 +113,7 @@ fn fetch_state(session: &mut Session) -> Result<ScrubState, Failure> {
 /// Runs a scrub to its end, and returns the node's state after it.
 fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
     // Ignore an unparsable state: a server without scrubs returns its own error from `begin`.
-    let before = read(&session.client.fetch(STATE)?).ok().map(|it: ScrubState| it.finished);
+    let before = read(&session.client.fetch(STATE)?).ok().map(|state: ScrubState| state.finished);
     session.client.pin_node();
     begin(session, "scrub")?;
     loop {
@@ -122,9 +122,9 @@ fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
             return Ok(state);
         }
         if !state.running
-            && let Some(why) = state.last_failure
+            && let Some(reason) = state.last_failure
         {
-            return Err(Failure::refused(why));
+            return Err(Failure::refused(reason));
         }
         sleep(POLL_EVERY);
     }
@@ -133,24 +133,24 @@ fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
 /// Whether the node is damaged and has no peers, so that only its backup targets can supply pages.
 fn needs_archive(session: &mut Session) -> bool {
     let members = session.client.fetch("status?key=store.nodes").unwrap_or_default();
-    members.as_array().is_some_and(|all| all.len() == 1)
-        && fetch_state(session).is_ok_and(|state| damage(&state).is_err())
+    members.as_array().is_some_and(|nodes| nodes.len() == 1)
+        && fetch_state(session).is_ok_and(|state| check_undamaged(&state).is_err())
         && point_in_time::targets(None, session).is_ok()
 }
 
 /// Runs a scrub, and offers the node a replacement for each damaged page from a backup file or from
 /// the backup targets. The node verifies each page that it receives.
 fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> {
-    let (locations, copy) = match from {
+    let (locations, backup_file) = match from {
         Some(file) if url_in(file).is_none() && !is_configuration(file) => {
-            (Vec::new(), Some(LocalDatabase::unverified(file, FilesBeside::Ignore, session)?))
+            (Vec::new(), Some(LocalDatabase::unverified(file, CompanionCheck::Ignore, session)?))
         }
-        Some(_) | None => (ArchiveOptions::of_option(from).locations(session)?, None),
+        Some(_) | None => (ArchiveOptions::with_from(from).locations(session)?, None),
     };
     let state = scrub(session)?;
-    let old = "this node runs a release that cannot take single pages: upgrade it";
-    let mut wanted = state.pages_unhealed.ok_or_else(|| Failure::refused(old))?;
-    let (count, mut failure, mut is_unread) = (wanted.len(), None, false);
+    let too_old = "this node runs a release that cannot take single pages: upgrade it";
+    let mut wanted = state.pages_unhealed.ok_or_else(|| Failure::refused(too_old))?;
+    let (count, mut failure, mut has_unread_target) = (wanted.len(), None, false);
     let mut offer = |page: u32, bytes: &[u8]| {
         if failure.is_some() {
             return false;
@@ -160,43 +160,43 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
             .and_then(|response| read(&response.json()?))
         {
             Ok(PageOutcome { healed }) => healed,
-            Err(why) => {
-                failure = Some(why);
+            Err(error) => {
+                failure = Some(error);
                 false
             }
         }
     };
-    if let Some(copy) = &copy {
-        backup::offer_file(&copy.path, &mut wanted, &mut offer)
-            .map_err(|error| Failure::local(format!("cannot read {}", copy.name), &error))?;
+    if let Some(backup_file) = &backup_file {
+        backup::offer_file(&backup_file.path, &mut wanted, &mut offer)
+            .map_err(|error| Failure::local(format!("cannot read {}", backup_file.name), &error))?;
     } else {
-        let (scratch, _removed) = point_in_time::scratch_in(&inspect::scratch_folder())?;
-        let place = (scratch.as_path(), &Stop::default());
+        let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(&inspect::temp_file_dir())?;
+        let context = (temp_dir.as_path(), &Stop::default());
         let applied = state.applied.unwrap_or(u64::MAX);
-        let unread = backup::offer_targets((&locations, applied), place, &mut wanted, &mut offer);
-        is_unread = !unread.is_empty();
+        let unread = backup::offer_targets((&locations, applied), context, &mut wanted, &mut offer);
+        has_unread_target = !unread.is_empty();
         for error in unread {
-            terminal::warn(error.in_folder(&scratch, crate::os::SET_TMPDIR));
+            terminal::warn(error.with_dir_advice(&temp_dir, crate::os::SET_TMPDIR));
         }
     }
     failure.map_or(Ok(()), Err)?;
     let healed = format!("{} of {count} damaged pages are healed", count - wanted.len());
     if !wanted.is_empty() {
-        let why = if is_unread {
+        let reason = if has_unread_target {
             "a target could not be read: mend that, and try again"
         } else {
             "the others have changed since that backup, or it is a dump or was vacuumed: try another"
         };
-        return Err(Failure::not_ready(format!("{healed}; {why}")));
+        return Err(Failure::not_ready(format!("{healed}; {reason}")));
     }
     writeln!(session.output, "{healed}")?;
     session.output.flush()?;
     let (mut state, until) = (scrub(session)?, Instant::now() + RECOVERY_TIMEOUT);
-    while damage(&state).is_err() && Instant::now() < until {
+    while check_undamaged(&state).is_err() && Instant::now() < until {
         sleep(POLL_EVERY);
         state = fetch_state(session)?;
     }
-    damage(&state)
+    check_undamaged(&state)
 }
 
 /// Whether the file begins like JSON, and so is a list of targets instead of a backup.
@@ -219,20 +219,21 @@ fn post<'a>(
 }
 
 /// Fails if the database is damaged, so that scripts notice.
-fn damage(state: &ScrubState) -> Result<(), Failure> {
+fn check_undamaged(state: &ScrubState) -> Result<(), Failure> {
     let damage = state.damage.as_ref();
-    damage
-        .map_or(Ok(()), |what| Err(Failure::not_ready(format!("the database is damaged: {what}"))))
+    damage.map_or(Ok(()), |description| {
+        Err(Failure::not_ready(format!("the database is damaged: {description}")))
+    })
 }
 
 /// Warns about what the scrub skipped. That is not a failure, because another node may be down or
 /// being upgraded.
 fn warn_of_gaps(skipped: &[SkippedTable], comparison: &ScrubComparison, members: usize) {
-    for SkippedTable { table, why } in skipped {
-        terminal::warn(format_args!("table {table} was checked only by its checksums: {why}"));
+    for SkippedTable { table, why: reason } in skipped {
+        terminal::warn(format_args!("table {table} was checked only by its checksums: {reason}"));
     }
-    if let Some(why) = &comparison.why {
-        terminal::warn(format_args!("no other node was compared: {why}"));
+    if let Some(reason) = &comparison.why {
+        terminal::warn(format_args!("no other node was compared: {reason}"));
     } else if let Some(with) = comparison.with.as_ref().filter(|with| with.len() + 1 < members) {
         let with = with.join(", ");
         terminal::warn(format_args!("compared only with {with}: the node's log says why"));

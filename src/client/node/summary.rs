@@ -68,7 +68,7 @@ struct Store {
     nodes: Option<Vec<StoreMember>>,
     raft: Raft,
     sqlite3: Database,
-    local_past: LocalPast,
+    local_past: UndoStatus,
     quorlite: Health,
 }
 
@@ -102,7 +102,7 @@ struct Database {
 /// The status of the undo log, from which a node serves earlier states of the database.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct LocalPast {
+struct UndoStatus {
     oldest_time: Option<String>,
 }
 
@@ -151,8 +151,8 @@ struct Backups {
 
 impl NodeStatus {
     /// Returns `None` if `status` has unexpected types or no Raft state.
-    pub(in crate::client) fn of(status: &Value) -> Option<Self> {
-        Self::deserialize(status).ok().filter(|it| it.store.raft.state.is_some())
+    pub(in crate::client) fn from_json(status: &Value) -> Option<Self> {
+        Self::deserialize(status).ok().filter(|parsed| parsed.store.raft.state.is_some())
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -172,10 +172,11 @@ impl NodeStatus {
         let Self { build, store, .. } = self;
         let Raft { state, term, applied_index, commit_index } = &store.raft;
         let role = state.as_deref().unwrap_or_default().to_lowercase();
-        let ready = store.ready.map_or("", |is| if is { ", ready" } else { ", NOT READY" });
+        let ready =
+            store.ready.map_or("", |is_ready| if is_ready { ", ready" } else { ", NOT READY" });
         let leader = store.leader.node_id.as_deref().filter(|id| !id.is_empty());
         let version = build.quorlite_version.as_ref().or(build.version.as_ref());
-        let place = store.dir.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
+        let location = store.dir.as_ref().map(|dir| format!(" in {dir}")).unwrap_or_default();
         let log = term.zip(applied_index.zip(*commit_index)).map(|(term, (applied, committed))| {
             format!("term {term}, entry {applied} of {committed} applied")
         });
@@ -189,8 +190,14 @@ impl NodeStatus {
             ("api", self.api()),
             ("leader", Some(leader.unwrap_or("NONE").to_owned())),
             ("members", store.nodes.as_deref().map(members)),
-            ("database", store.sqlite3.size.map(|it| format!("{}{place}", DecimalBytes(it)))),
-            ("disk", store.quorlite.disk.free_bytes.map(|it| format!("{} free", DecimalBytes(it)))),
+            (
+                "database",
+                store.sqlite3.size.map(|bytes| format!("{}{location}", DecimalBytes(bytes))),
+            ),
+            (
+                "disk",
+                store.quorlite.disk.free_bytes.map(|bytes| format!("{} free", DecimalBytes(bytes))),
+            ),
             ("log", log),
             ("past", oldest.map(|when| format!("kept on this node since {when}"))),
         ]
@@ -208,10 +215,10 @@ impl NodeStatus {
 
     fn targets(&self) -> Vec<&Backups> {
         let all = self.auto_backups.iter();
-        all.flat_map(
-            |it| if it.targets.is_empty() { vec![it] } else { it.targets.values().collect() },
-        )
-        .filter(|it| it.last_upload_time.is_some())
+        all.flat_map(|target| {
+            if target.targets.is_empty() { vec![target] } else { target.targets.values().collect() }
+        })
+        .filter(|target| target.last_upload_time.is_some())
         .collect()
     }
 
@@ -226,7 +233,7 @@ impl NodeStatus {
         }
         let line = |target: &&Backups| {
             let label =
-                target.label.as_ref().map(|it| format!("target {it}: ")).unwrap_or_default();
+                target.label.as_ref().map(|label| format!("target {label}: ")).unwrap_or_default();
             let last = self.relative(target.last_upload_time.as_deref());
             let next = self.relative(target.next_due.as_deref());
             let next = next.map(|when| format!(", the next is due {when}")).unwrap_or_default();
@@ -242,8 +249,12 @@ impl NodeStatus {
         let Health { fault, lost_writes, clock, disk, scrub } = &self.store.quorlite;
         let full = disk.is_short.then(|| "the disk is too full for writes".to_owned());
         let mut all = vec![fault, &scrub.damage, lost_writes, &full, &clock.warning];
-        all.extend(self.auto_backups.iter().flat_map(|it| [&it.file_error, &it.alarm]));
-        all.extend(self.targets().iter().map(|it| &it.last_error).filter(|_| self.is_leader()));
+        all.extend(
+            self.auto_backups.iter().flat_map(|backups| [&backups.file_error, &backups.alarm]),
+        );
+        all.extend(
+            self.targets().iter().map(|target| &target.last_error).filter(|_| self.is_leader()),
+        );
         all.into_iter().flatten().cloned().collect()
     }
 
@@ -258,9 +269,9 @@ impl NodeStatus {
     }
 }
 
-fn members(all: &[StoreMember]) -> String {
-    let voters = all.iter().filter(|it| it.suffrage.eq_ignore_ascii_case("voter")).count();
-    match all.len() - voters {
+fn members(nodes: &[StoreMember]) -> String {
+    let voters = nodes.iter().filter(|node| node.suffrage.eq_ignore_ascii_case("voter")).count();
+    match nodes.len() - voters {
         0 => count(voters, "voter"),
         replicas => format!("{} and {}", count(voters, "voter"), count(replicas, "read replica")),
     }
@@ -288,9 +299,9 @@ mod tests {
     fn missing_keys_leave_their_lines_out() {
         let status = json!({ "store": { "raft": { "state": "Follower" }, "nodes": null } });
         let expected = "state     follower\nleader    NONE\nbackups   none scheduled\n";
-        assert_eq!(NodeStatus::of(&status).unwrap().summary(), expected);
-        assert!(NodeStatus::of(&json!({})).is_none());
-        assert!(NodeStatus::of(&json!({ "store": 1 })).is_none());
+        assert_eq!(NodeStatus::from_json(&status).unwrap().summary(), expected);
+        assert!(NodeStatus::from_json(&json!({})).is_none());
+        assert!(NodeStatus::from_json(&json!({ "store": 1 })).is_none());
     }
 
     #[test]
@@ -307,10 +318,10 @@ mod tests {
             "store": { "raft": { "state": "Leader" } },
             "auto_backups": { "targets": targets },
         });
-        let status = NodeStatus::of(&status).unwrap();
+        let status = NodeStatus::from_json(&status).unwrap();
         let text = status.summary();
         assert!(text.contains("nas: the last was 2 hours ago, the next is due in 30 days\n"));
-        let unknown = status.facts().iter().filter(|it| it.1.is_none()).count();
+        let unknown = status.facts().iter().filter(|fact| fact.1.is_none()).count();
         assert!(text.lines().count() + unknown <= 20, "{text}");
         assert!(text.lines().all(|line| line.len() <= WIDTH_MAX), "{text}");
     }

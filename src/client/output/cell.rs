@@ -31,7 +31,7 @@ pub(in crate::client) enum CellValue<'a> {
 }
 
 impl<'a> CellValue<'a> {
-    pub(in crate::client) fn of(raw: &'a RawValue) -> CellValue<'a> {
+    pub(in crate::client) fn from_json(raw: &'a RawValue) -> CellValue<'a> {
         let json = raw.get();
         let other = CellValue::Other(json);
         match json.as_bytes().first() {
@@ -42,13 +42,13 @@ impl<'a> CellValue<'a> {
                 .map_or(other, |text: String| CellValue::Text(text.into())),
             Some(b'"') => CellValue::Text(json[1..json.len() - 1].into()),
             Some(b'[') => serde_json::from_str(json).map_or(other, CellValue::Blob),
-            Some(b'{') => CellValue::of_object(json).unwrap_or(other),
+            Some(b'{') => CellValue::from_object(json).unwrap_or(other),
             None => other,
             Some(_) => CellValue::Number(json),
         }
     }
 
-    fn of_object(json: &str) -> Option<CellValue<'a>> {
+    fn from_object(json: &str) -> Option<CellValue<'a>> {
         let mut object: BTreeMap<&str, String> = serde_json::from_str(json).ok()?;
         if object.len() != 1 {
             return None;

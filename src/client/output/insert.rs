@@ -35,7 +35,7 @@ pub(super) fn write(output: &mut dyn Write, style: &RowStyle, rows: &Rows<'_>) -
             let cell = match raw.get() {
                 "\"Infinity\"" if has_text_infinity => CellValue::Number("9.0e+999"),
                 "\"-Infinity\"" if has_text_infinity => CellValue::Number("-9.0e+999"),
-                _ => CellValue::of(raw),
+                _ => CellValue::from_json(raw),
             };
             match lengthened(&cell) {
                 Some(digits) => statement.extend_from_slice(digits.as_bytes()),

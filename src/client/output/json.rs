@@ -40,7 +40,7 @@ fn write_object(output: &mut dyn Write, keys: &[String], row: &[&RawValue]) -> i
         output.write_all(if index == 0 { b"" } else { b"," })?;
         output.write_all(key.as_bytes())?;
         output.write_all(b":")?;
-        match CellValue::of(raw) {
+        match CellValue::from_json(raw) {
             CellValue::Text(text) => serde_json::to_writer(&mut *output, &text)?,
             CellValue::Blob(bytes) => {
                 write!(output, "{{\"{BLOB}\":\"{}\"}}", STANDARD.encode(bytes))?;
@@ -54,7 +54,7 @@ fn write_object(output: &mut dyn Write, keys: &[String], row: &[&RawValue]) -> i
 /// Returns the column names as unique JSON strings.
 fn keys(columns: &[String]) -> Vec<String> {
     let mut taken: BTreeSet<String> = BTreeSet::new();
-    let mut own = |name: &String| {
+    let mut unique_key = |name: &String| {
         let mut candidate = name.clone();
         let mut number = 0;
         while taken.contains(&candidate) || (number > 0 && columns.contains(&candidate)) {
@@ -64,19 +64,19 @@ fn keys(columns: &[String]) -> Vec<String> {
         taken.insert(candidate.clone());
         serde_json::Value::String(candidate).to_string()
     };
-    columns.iter().map(&mut own).collect()
+    columns.iter().map(&mut unique_key).collect()
 }
 
 /// Matches rqlite's shell, which uses Go's `json.MarshalIndent`: sorted keys, two-space indent, and
 /// `<`, `>` and `&` escaped.
 pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result<()> {
     // If several columns have the same name, the last one wins.
-    let mut places = BTreeMap::new();
-    places.extend(rows.columns.iter().zip(0_usize..));
+    let mut positions = BTreeMap::new();
+    positions.extend(rows.columns.iter().zip(0_usize..));
     output.write_all(if rows.is_continued { b"" } else { b"[" })?;
     for (number, row) in rows.values.iter().enumerate() {
         output.write_all(if number == 0 && !rows.is_continued { b"\n  {" } else { b",\n  {" })?;
-        for (number, (name, index)) in places.iter().enumerate() {
+        for (number, (name, index)) in positions.iter().enumerate() {
             output.write_all(if number == 0 { b"\n    " } else { b",\n    " })?;
             go_string(output, name)?;
             output.write_all(b": ")?;
@@ -91,7 +91,7 @@ pub(super) fn write_as_go(output: &mut dyn Write, rows: &Rows<'_>) -> io::Result
 }
 
 fn go_value(output: &mut dyn Write, raw: &RawValue) -> io::Result<()> {
-    match CellValue::of(raw) {
+    match CellValue::from_json(raw) {
         CellValue::Text(text) => go_string(output, &text),
         CellValue::Blob(bytes) if !bytes.is_empty() => {
             for (index, byte) in bytes.iter().enumerate() {
@@ -107,7 +107,7 @@ fn go_value(output: &mut dyn Write, raw: &RawValue) -> io::Result<()> {
 fn go_string(output: &mut dyn Write, text: &str) -> io::Result<()> {
     let mut json = serde_json::to_string(text)?;
     let special = ['<', '>', '&', '\u{2028}', '\u{2029}'];
-    for letter in special.into_iter().filter(|it| text.contains(*it)) {
+    for letter in special.into_iter().filter(|c| text.contains(*c)) {
         json = json.replace(letter, &format!("\\u{:04x}", u32::from(letter)));
     }
     output.write_all(json.as_bytes())

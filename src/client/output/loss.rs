@@ -41,7 +41,10 @@ pub(in crate::client) enum ExportLoss<'r> {
 }
 
 impl<'r> ExportLoss<'r> {
-    pub(in crate::client) fn of(style: &RowStyle, rows: &'r Rows<'_>) -> Option<ExportLoss<'r>> {
+    pub(in crate::client) fn detect(
+        style: &RowStyle,
+        rows: &'r Rows<'_>,
+    ) -> Option<ExportLoss<'r>> {
         if rows.values.is_empty() || matches!(style.format, RowFormat::Table | RowFormat::Line) {
             return None;
         }
@@ -53,8 +56,8 @@ impl<'r> ExportLoss<'r> {
             None if style.is_lossless() => (!rows.is_lossless).then_some(ExportLoss::OldServer),
             None if style.format == RowFormat::Jsonl => {
                 let mut columns = rows.columns.iter().zip(&rows.types);
-                let found = columns.find(|(_, kind)| REWRITTEN.contains(&kind.as_str()));
-                found.map(|(column, _)| ExportLoss::Rewritten(column))
+                let rewritten = columns.find(|(_, kind)| REWRITTEN.contains(&kind.as_str()));
+                rewritten.map(|(column, _)| ExportLoss::Rewritten(column))
             }
             None => None,
         }
@@ -63,7 +66,7 @@ impl<'r> ExportLoss<'r> {
     /// Fails if rows that were requested with `lossless` are missing the raw bytes of a text.
     pub(in crate::client) fn check_texts(rows: &Rows<'_>) -> Result<(), Failure> {
         let exact = RowStyle { format: RowFormat::Insert, ..RowStyle::default() };
-        match ExportLoss::of(&exact, rows) {
+        match ExportLoss::detect(&exact, rows) {
             Some(loss @ ExportLoss::Bytes(_)) => Err(Failure::refused(loss.to_string())),
             _ => Ok(()),
         }

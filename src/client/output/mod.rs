@@ -119,9 +119,9 @@ impl Printer {
         style: &RowStyle,
         rows: &'r Rows<'_>,
     ) -> Option<ExportLoss<'r>> {
-        let loss = ExportLoss::of(style, rows)?;
-        let told = self.loss.replace(loss.to_string());
-        (told != self.loss).then_some(loss)
+        let loss = ExportLoss::detect(style, rows)?;
+        let previous = self.loss.replace(loss.to_string());
+        (previous != self.loss).then_some(loss)
     }
 
     /// Writes the rows of a result, or of one part of it.

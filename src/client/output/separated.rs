@@ -93,7 +93,7 @@ fn write_rows(
         write_row(output, separator, rows.columns.iter().map(|column| name(column)))?;
     }
     for row in rows.values.iter() {
-        write_row(output, separator, row.iter().map(|raw| field(CellValue::of(raw))))?;
+        write_row(output, separator, row.iter().map(|raw| field(CellValue::from_json(raw))))?;
     }
     Ok(())
 }

@@ -34,14 +34,14 @@ pub(super) fn write(
             if style.has_colours { (screen::CYAN, screen::PLAIN) } else { ("", "") };
         for (name, width) in rows.columns.iter().zip(&*widths) {
             let name = shown(style, name.into());
-            write!(output, "| {before}{name}{after}{}", &blanks[..=width - cells(&name)])?;
+            write!(output, "| {before}{name}{after}{}", &blanks[..=width - display_width(&name)])?;
         }
         writeln!(output, "|\n{dashes}+")?;
     }
     for row in rows.values.iter() {
         for (raw, width) in row.iter().zip(&*widths) {
             let text = value(style, raw);
-            write!(output, "| {text}{}", &blanks[..=width - cells(&text)])?;
+            write!(output, "| {text}{}", &blanks[..=width - display_width(&text)])?;
         }
         writeln!(output, "|\n{dashes}+")?;
     }
@@ -49,20 +49,21 @@ pub(super) fn write(
 }
 
 fn widen(widths: &mut Vec<usize>, style: &RowStyle, rows: &Rows<'_>, has_header: bool) {
-    let name_width = |name: &String| if has_header { cells(&shown(style, name.into())) } else { 0 };
+    let name_width =
+        |name: &String| if has_header { display_width(&shown(style, name.into())) } else { 0 };
     if !rows.is_continued {
         *widths = rows.columns.iter().map(name_width).collect();
     }
     for row in rows.values.iter() {
         for (raw, width) in row.iter().zip(&mut *widths) {
-            *width = cells(&value(style, raw)).max(*width);
+            *width = display_width(&value(style, raw)).max(*width);
         }
     }
 }
 
 fn value<'t>(style: &'t RowStyle, raw: &'t RawValue) -> Cow<'t, str> {
     let null = style.null_or(if style.is_rqlite { "<nil>" } else { "NULL" });
-    shown(style, CellValue::of(raw).text(null))
+    shown(style, CellValue::from_json(raw).text(null))
 }
 
 /// Escapes a value as the style requires.
@@ -78,7 +79,7 @@ fn shown<'t>(style: &RowStyle, text: Cow<'t, str>) -> Cow<'t, str> {
 }
 
 /// Returns the display width. Control characters count as zero.
-fn cells(text: &str) -> usize {
+fn display_width(text: &str) -> usize {
     text.split(char::is_control).map(str::width).sum()
 }
 
@@ -93,7 +94,7 @@ pub(super) fn write_lines(
     for (number, row) in rows.values.iter().enumerate() {
         output.write_all(if number == 0 && !rows.is_continued { b"" } else { b"\n" })?;
         for (name, raw) in names.iter().zip(row) {
-            writeln!(output, "{name} = {}", CellValue::of(raw).text(style.null_or("NULL")))?;
+            writeln!(output, "{name} = {}", CellValue::from_json(raw).text(style.null_or("NULL")))?;
         }
     }
     Ok(())

@@ -38,7 +38,7 @@ fn written(style: &RowStyle, json: &str) -> String {
 }
 
 #[test]
-fn tables_are_aligned_by_what_is_seen() {
+fn tables_are_aligned_by_display_width() {
     let text = written(&style(RowFormat::Table), ODD);
     let expected = "\
 +---------------------+----------+---------------+---------+
@@ -61,7 +61,7 @@ fn tables_are_aligned_by_what_is_seen() {
 }
 
 #[test]
-fn csv_quotes_as_go_or_so_that_null_shows() {
+fn csv_quoting_matches_go_or_distinguishes_null() {
     let expected = "n,a,a,w>\n9223372036854775807,1,\"it's \"\"q\"\", x\",NULL\n\
                     -1,1e+30,\"two\nlines\t\\\",[0 255]\nNULL,Infinity,,AP8=\n\
                     0,-0,\" \u{4e16}\u{754c}<b>\",true\n";
@@ -81,7 +81,7 @@ fn csv_quotes_as_go_or_so_that_null_shows() {
 }
 
 #[test]
-fn formulas_can_be_kept_from_spreadsheets() {
+fn spreadsheet_formulas_can_be_escaped() {
     let json = r#"{"results":[{"columns":["@a","b"],"types":["",""],
         "values":[["=HYPERLINK(\"x\")",-5],["-5","a=b"],["\t=1",null]]}]}"#;
     let safe = RowStyle { has_no_formulas: true, ..style(RowFormat::Csv) };
@@ -117,7 +117,7 @@ fn objects_keep_every_column_and_digit() {
 }
 
 #[test]
-fn rqlites_json_is_gos() {
+fn rqlite_json_matches_go_formatting() {
     let text = written(&rqlite(RowFormat::Json), ODD);
     let first = "[\n  {\n    \"a\": \"it's \\\"q\\\", x\",\n    \"n\": 9223372036854775807,\n    \
                  \"w\\u003e\": null\n  },\n  {\n";
@@ -130,7 +130,7 @@ fn rqlites_json_is_gos() {
 }
 
 #[test]
-fn lines_are_aligned_at_the_sign() {
+fn lines_are_aligned_at_the_equals_sign() {
     let json = r#"{"results":[{"columns":["id","name"],"types":[],"values":[[1,"x"],[2,null]]}]}"#;
     let expected = "  id = 1\nname = x\n\n  id = 2\nname = NULL\n";
     assert_eq!(written(&rqlite(RowFormat::Line), json), expected);
@@ -138,7 +138,7 @@ fn lines_are_aligned_at_the_sign() {
 }
 
 #[test]
-fn inserts_are_sql_that_gives_the_values_back() {
+fn inserts_reproduce_the_values() {
     let expected = "\
 INSERT INTO \"my t\" VALUES(9223372036854775807,1,'it''s \"q\", x',NULL);
 INSERT INTO \"my t\" VALUES(-1,1e+30,'two

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FlockOperation::{self, NonBlockingLockExclusive, NonBlockingLockShared};
 use rustix::fs::flock;
 
-use super::files::FOLDER_MODE;
-use super::state::PastState;
+use super::files::DIR_MODE;
+use super::state::StateInArchive;
 use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
 use crate::client::{inspect, private_folder};
@@ -30,7 +30,7 @@ const CACHED_MAX: usize = 2;
 pub(in crate::client) enum StateGuard {
     Cached {
         lock: File,
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// The file is not in the cache, but in this temporary directory.
     Temporary {
@@ -40,44 +40,44 @@ pub(in crate::client) enum StateGuard {
 
 impl Drop for StateGuard {
     fn drop(&mut self) {
-        if let Self::Cached { lock, folder } = self {
+        if let Self::Cached { lock, dir } = self {
             flock(&*lock, FlockOperation::Unlock).ok();
             // The cache may have grown while its files were in use.
-            evict(folder, CACHED_MAX);
+            evict(dir, CACHED_MAX);
         }
     }
 }
 
-impl PastState {
+impl StateInArchive {
     /// Returns the path of this state in the cache, and builds it there first if needed. A state
     /// from an encrypted archive is not cached, because it would stay on disk unencrypted.
     pub(in crate::client) fn cached(&self) -> Result<(PathBuf, StateGuard), Failure> {
-        let Some(folder) = cache_folder().filter(|_| private_folder::entered().is_none()) else {
-            let (file, scratch) = self.build(&inspect::scratch_folder())?;
-            return Ok((file, StateGuard::Temporary { _directory: scratch }));
+        let Some(dir) = cache_dir().filter(|_| private_folder::entered().is_none()) else {
+            let (file, temp_dir) = self.build(&inspect::temp_file_dir())?;
+            return Ok((file, StateGuard::Temporary { _directory: temp_dir }));
         };
-        let file = folder.join(format!("{}-{}.db", self.archive.timeline(), self.point.entry));
+        let file = dir.join(format!("{}-{}.db", self.archive.timeline(), self.point.entry));
         if let Some(lock) = lock_for_use(&file) {
-            return Ok((file, StateGuard::Cached { lock, folder }));
+            return Ok((file, StateGuard::Cached { lock, dir }));
         }
-        evict(&folder, CACHED_MAX - 1);
-        let (built, scratch) = self.build(&folder)?;
+        evict(&dir, CACHED_MAX - 1);
+        let (built, temp_dir) = self.build(&dir)?;
         Ok(match lock_for_use(&built) {
             Some(lock) if copies::rename_new(&built, &file).is_ok() => {
-                (file, StateGuard::Cached { lock, folder })
+                (file, StateGuard::Cached { lock, dir })
             }
             // Another command has cached the same state first, or the file system has no locks.
-            Some(_) | None => (built, StateGuard::Temporary { _directory: scratch }),
+            Some(_) | None => (built, StateGuard::Temporary { _directory: temp_dir }),
         })
     }
 }
 
 /// Creates and returns the cache directory, if the user has a home or a cache directory.
-fn cache_folder() -> Option<PathBuf> {
-    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-    let all = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
-    let folder = all.join("quorlite/states");
-    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(&folder).ok().map(|()| folder)
+fn cache_dir() -> Option<PathBuf> {
+    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let cache_home = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
+    let dir = cache_home.join("quorlite/states");
+    DirBuilder::new().recursive(true).mode(DIR_MODE).create(&dir).ok().map(|()| dir)
 }
 
 /// Returns `None` if the file is missing, cannot be locked, or was evicted before it was locked.
@@ -85,7 +85,7 @@ fn try_lock(path: &Path, operation: FlockOperation) -> Option<File> {
     // On NFS, an exclusive lock needs a file that is open for writing.
     let is_exclusive = operation == NonBlockingLockExclusive;
     let file = File::options().read(true).write(is_exclusive).open(path).ok()?;
-    (flock(&file, operation).is_ok() && !file.has_left(path)).then_some(file)
+    (flock(&file, operation).is_ok() && !file.is_gone_from(path)).then_some(file)
 }
 
 /// Protects a file from eviction, and marks it as the most recently used one.
@@ -97,9 +97,9 @@ fn lock_for_use(path: &Path) -> Option<File> {
 
 /// Removes all but the `kept` most recently used states, except those that are in use. A failure
 /// only leaves a file for the next command to remove.
-fn evict(folder: &Path, kept: usize) {
+fn evict(dir: &Path, kept: usize) {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let metadata = fs::metadata(entry.path()).ok().filter(fs::Metadata::is_file);
         files.extend(metadata.map(|metadata| (metadata.modified().ok(), entry.path())));
     }

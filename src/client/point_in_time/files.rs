@@ -14,16 +14,20 @@ use crate::os::fs::{self, DirBuilder};
 use crate::storage::copies;
 
 /// Permissions of directories that hold databases, which are private.
-pub(super) const FOLDER_MODE: u32 = 0o700;
+pub(super) const DIR_MODE: u32 = 0o700;
 
 /// Checks that `file` is a valid and unused name for `-o`, and returns its directory.
-pub(super) fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
-    if file == "-" || file.extension().is_some_and(|it| it == "gz" || it == "zst") {
+pub(super) fn output_dir(file: &Path) -> Result<PathBuf, Failure> {
+    if file == "-"
+        || file.extension().is_some_and(|extension| extension == "gz" || extension == "zst")
+    {
         return Err(Failure::usage("-o writes a plain SQLite file: give a name like app.db"));
     }
-    let own = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
-    if let Some(found) = own.or(inspect::unmerged_journals(file).into_iter().flatten().next()) {
-        let text = format!("{} exists already: give a new name", found.display());
+    let existing = fs::symlink_metadata(file).is_ok().then(|| file.to_owned());
+    if let Some(conflict) =
+        existing.or(inspect::unmerged_journals(file).into_iter().flatten().next())
+    {
+        let text = format!("{} exists already: give a new name", conflict.display());
         return Err(Failure::local_file(text));
     }
     let failed = |error| Failure::local(format!("cannot write {}", file.display()), &error);
@@ -32,12 +36,12 @@ pub(super) fn folder_of_new(file: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// Creates a private temporary directory in `dir`. Returns its path and a guard that removes it.
-pub(in crate::client) fn scratch_in(folder: &Path) -> Result<(PathBuf, TempPath), Failure> {
-    let path = folder.join(format!(".quorlite-{}.tmp", os::random_name()));
-    let failed = |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
-    let make = || DirBuilder::new().mode(FOLDER_MODE).create(&path);
-    let (scratch, ()) = TempPath::create(&path, make).map_err(failed)?;
-    Ok((path, scratch))
+pub(in crate::client) fn temp_dir_in(dir: &Path) -> Result<(PathBuf, TempPath), Failure> {
+    let path = dir.join(format!(".quorlite-{}.tmp", os::random_name()));
+    let failed = |error| Failure::local(format!("cannot write in {}", dir.display()), &error);
+    let make = || DirBuilder::new().mode(DIR_MODE).create(&path);
+    let (temp_dir, ()) = TempPath::create(&path, make).map_err(failed)?;
+    Ok((path, temp_dir))
 }
 
 /// Writes a database to the new file `file`. `build` must create the database in a temporary
@@ -47,18 +51,18 @@ pub(in crate::client) fn write_new(
     file: &Path,
     build: impl FnOnce(&Path) -> Result<(PathBuf, TempPath), Failure>,
 ) -> Result<(), Failure> {
-    let folder = folder_of_new(file)?;
+    let dir = output_dir(file)?;
     let failed = |error| Failure::unwritable(file, &error);
-    let (built, _scratch) = if copies::only_streams(&folder) {
-        let (local, _scratch) = build(&inspect::scratch_folder())?;
-        let (path, scratch) = scratch_in(&folder)?;
+    let (built, _temp_dir) = if copies::only_streams(&dir) {
+        let (local, _temp_dir) = build(&inspect::temp_file_dir())?;
+        let (path, temp_dir) = temp_dir_in(&dir)?;
         let sent = path.join("state.db");
         fs::File::create_new(&sent)
-            .and_then(|it| fs::File::open(local)?.copy_to(&it))
+            .and_then(|output| fs::File::open(local)?.copy_to(&output))
             .map_err(failed)?;
-        (sent, scratch)
+        (sent, temp_dir)
     } else {
-        build(&folder)?
+        build(&dir)?
     };
     copies::rename_new(&built, &std::path::absolute(file).map_err(failed)?).map_err(failed)
 }

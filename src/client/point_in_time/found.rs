@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use super::on_node::NodeState;
 use super::predecessors::Predecessors;
 use super::search::ArchiveOptions;
-use super::state::PastState;
+use super::state::StateInArchive;
 use super::targets::ARCHIVE_VARIABLE;
 use crate::client::failure::{Failure, Status};
 use crate::client::history::warn_of_shared_entry;
@@ -28,7 +28,7 @@ use crate::restore::{ArchiveAnswer, Moment, Point};
 /// A historical state that has been located, by its source.
 pub(in crate::client) enum FoundState {
     Node(NodeState),
-    Archive(Box<PastState>),
+    Archive(Box<StateInArchive>),
 }
 
 impl FoundState {
@@ -55,7 +55,7 @@ impl FoundState {
         let archive = origin.open(moment, session).map_err(|mut failure| {
             let page = live_cluster::page("db/archive?index=1&no_archive", &mut session.client);
             let oldest = page.ok().and_then(|page: ArchiveAnswer| page.local_oldest);
-            if oldest.is_some_and(|it| it.reaches(moment)) {
+            if oldest.is_some_and(|oldest| oldest.reaches(moment)) {
                 failure.text += &format!(". To use the node's own past, unset {ARCHIVE_VARIABLE}");
             }
             failure
@@ -84,7 +84,7 @@ impl FoundState {
         if let Moment::At(time) = moment
             && let Some(predecessors) = Predecessors::find(session)
         {
-            if predecessors.reach(time) {
+            if predecessors.covers(time) {
                 return Self::in_archive(origin, moment, session);
             }
             refusal.text.extend(predecessors.request_for_archive().map(|text| format!("\n{text}")));
@@ -119,8 +119,8 @@ impl FoundState {
     /// Provides the state as a local file, which must only be read.
     pub(in crate::client) fn open(&self, session: &mut Session) -> Result<LocalDatabase, Failure> {
         match self {
-            Self::Node(state) => state.download(&inspect::scratch_folder(), session),
-            Self::Archive(state) => LocalDatabase::past(state),
+            Self::Node(state) => state.download(&inspect::temp_file_dir(), session),
+            Self::Archive(state) => LocalDatabase::historical(state),
         }
     }
 
@@ -128,13 +128,13 @@ impl FoundState {
     /// that temporary directory.
     pub(in crate::client) fn build(
         self,
-        folder: &Path,
+        dir: &Path,
         on_broken_index: OnBrokenIndex,
         session: &mut Session,
     ) -> Result<(PathBuf, TempPath), Failure> {
         match self {
-            Self::Node(state) => state.build(folder, on_broken_index, session),
-            Self::Archive(state) => state.on_broken_index(on_broken_index).build(folder),
+            Self::Node(state) => state.build(dir, on_broken_index, session),
+            Self::Archive(state) => state.on_broken_index(on_broken_index).build(dir),
         }
     }
 }

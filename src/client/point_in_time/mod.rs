@@ -33,12 +33,12 @@ mod state;
 mod targets;
 
 pub(super) use cache::StateGuard;
-pub(super) use files::{scratch_in, write_new};
+pub(super) use files::{temp_dir_in, write_new};
 pub(super) use found::FoundState;
-pub(super) use moment::PastStateOptions;
-pub(super) use of_cluster::unnamed;
+pub(super) use moment::PointInTimeOptions;
+pub(super) use of_cluster::targets_required;
 pub(super) use on_node::NodeState;
 pub(super) use predecessors::Predecessors;
-pub(super) use search::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
-pub(super) use state::PastState;
+pub(super) use search::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
+pub(super) use state::StateInArchive;
 pub(super) use targets::{FoundTargets, config_file, targets};

@@ -6,11 +6,11 @@
 
 use std::path::{Path, PathBuf};
 
-use super::files::{folder_of_new, scratch_in};
+use super::files::{output_dir, temp_dir_in};
 use super::found::FoundState;
 use super::on_node::NodeState;
 use super::search::ArchiveOptions;
-use super::state::PastState;
+use super::state::StateInArchive;
 use super::targets::config_file;
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
@@ -25,7 +25,7 @@ use crate::util::stop::Stop;
 
 /// The options that name a moment.
 #[derive(Debug, clap::Args)]
-pub(in crate::client) struct PastStateOptions {
+pub(in crate::client) struct PointInTimeOptions {
     #[command(flatten)]
     pub(in crate::client) origin: ArchiveOptions,
     /// The state at a time: '2026-12-18 10:42', '1 hour ago', or latest for the end of an archive
@@ -36,7 +36,7 @@ pub(in crate::client) struct PastStateOptions {
     before: Option<u64>,
 }
 
-impl PastStateOptions {
+impl PointInTimeOptions {
     /// Fetches the backup named `pin`, or else the newest valid backup of all targets, into a
     /// temporary directory. If `output` is given, the file is then renamed to it. Returns the
     /// temporary path, a description of the backup, and the temporary directory.
@@ -47,30 +47,29 @@ impl PastStateOptions {
         session: &mut Session,
     ) -> Result<(PathBuf, FetchedBackup, TempPath), Failure> {
         let locations = self.origin.locations(session)?;
-        let folder = output.map(folder_of_new).transpose()?.unwrap_or_else(inspect::scratch_folder);
-        let (path, scratch) = scratch_in(&folder)?;
+        let dir = output.map(output_dir).transpose()?.unwrap_or_else(inspect::temp_file_dir);
+        let (path, temp_dir) = temp_dir_in(&dir)?;
         let file = path.join("copy.db");
         show_logged_warnings();
         let (options, stop) = (self.origin.timeline_options(), Stop::default());
         let (kind, fetched) = if let Some(pin) = pin {
             ("pinned", restore::fetch_pin(&locations, pin, &file, &stop))
         } else {
-            let newest = BackupCandidates::of(&locations, options, &stop)?.fetch(&file);
+            let newest = BackupCandidates::from_locations(&locations, options, &stop)?.fetch(&file);
             ("newest undamaged", newest.map_err(ArchiveError::from))
         };
-        let way = if output.is_some() { "choose another disk with -o" } else { os::SET_TMPDIR };
-        let fetched = fetched.map_err(|error| error.in_folder(&folder, way))?;
+        let advice = if output.is_some() { "choose another disk with -o" } else { os::SET_TMPDIR };
+        let fetched = fetched.map_err(|error| error.with_dir_advice(&dir, advice))?;
         let time = fetched.taken_at.map(|time| format!(", taken {}", restore::local_time(time)));
-        let (place, time) = (&fetched.place, time.unwrap_or_default());
+        let (place, time) = (&fetched.location, time.unwrap_or_default());
         session.terminal.remark(format_args!("the {kind} backup is {place}{time}"));
-        let failed =
-            |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+        let failed = |error| Failure::local(format!("cannot write in {}", dir.display()), &error);
         copies::make_private(&file).map_err(failed)?;
         if let Some(output) = output {
             let output = std::path::absolute(output).map_err(failed)?;
             copies::rename_new(&file, &output).map_err(failed)?;
         }
-        Ok((file, fetched, scratch))
+        Ok((file, fetched, temp_dir))
     }
 
     /// Returns the lineage (the record of which states it descends from) of a database that is
@@ -99,8 +98,11 @@ impl PastStateOptions {
         }
         let Some(file) = config_file(self.origin.from.as_deref()) else { return failure };
         // Keep a one-line failure on one line, for the logs of cron.
-        let gap = if failure.text.contains('\n') { "\n" } else { ". " };
-        Failure::new(failure.status, format!("{failure}{gap}{}", restore::backups_hint(&file)))
+        let separator = if failure.text.contains('\n') { "\n" } else { ". " };
+        Failure::new(
+            failure.status,
+            format!("{failure}{separator}{}", restore::backups_hint(&file)),
+        )
     }
 
     /// Finds the same state in the cluster's archive, if this client can read the archive.
@@ -108,7 +110,7 @@ impl PastStateOptions {
         &self,
         state: &NodeState,
         session: &mut Session,
-    ) -> Option<PastState> {
+    ) -> Option<StateInArchive> {
         state.timeline.as_ref()?;
         self.origin.find(state.moment(), session).ok().map(|(state, _)| state)
     }
@@ -120,8 +122,8 @@ impl PastStateOptions {
         is_offline: bool,
         session: &mut Session,
     ) -> Result<Option<FoundState>, Failure> {
-        let usual = self.origin.from.as_ref().map(|_| Moment::Latest);
-        match self.at.or(self.before.map(Moment::Before)).or(usual) {
+        let default = self.origin.from.as_ref().map(|_| Moment::Latest);
+        match self.at.or(self.before.map(Moment::Before)).or(default) {
             Some(moment) if is_offline => {
                 FoundState::in_archive(&self.origin, moment, session).map(Some)
             }

@@ -26,71 +26,75 @@ enum UnreadTarget {
     #[error(transparent)]
     Url(#[from] ArchiveError),
     #[error("on this machine, its URL leads to another endpoint or key")]
-    OtherPlace,
+    OtherLocation,
     #[error("the leader shows no backup in that folder")]
     NoBackup,
     #[error("on this machine, that folder does not show the leader's newest backup")]
-    OtherFolder,
+    OtherDir,
 }
 
 /// The time and the cluster of a target's newest backup.
 fn newest(target: &ListedTarget) -> Option<(Timestamp, &Option<String>)> {
-    let all = target.timelines.iter().flat_map(|timeline| {
-        let times = timeline.backups.iter().filter_map(|it| it.taken_at.as_ref()?.parse().ok());
+    let backups = target.timelines.iter().flat_map(|timeline| {
+        let times =
+            timeline.backups.iter().filter_map(|backup| backup.taken_at.as_ref()?.parse().ok());
         times.map(|time| (time, &timeline.cluster))
     });
-    all.max()
+    backups.max()
 }
 
 /// Returns the cluster's targets. Fails unless this client can read at least one.
 pub(super) fn find(session: &mut Session) -> Result<FoundTargets, Failure> {
-    let why = match ask(session) {
-        Ok(found) if !found.specs.is_empty() => return Ok(found),
-        Ok(found) if found.unread.is_empty() => "the cluster has no backup target".to_owned(),
-        Ok(found) => found.unread.join("; "),
+    let reason = match fetch_targets(session) {
+        Ok(targets) if !targets.specs.is_empty() => return Ok(targets),
+        Ok(targets) if targets.unread.is_empty() => "the cluster has no backup target".to_owned(),
+        Ok(targets) => targets.unread.join("; "),
         Err(failure) => format!("the cluster does not tell its targets ({failure})"),
     };
-    Err(unnamed(&why))
+    Err(targets_required(&reason))
 }
 
 /// Returns a usage error that asks the user to specify the targets.
-pub(in crate::client) fn unnamed(why: &str) -> Failure {
+pub(in crate::client) fn targets_required(reason: &str) -> Failure {
     Failure::usage(format!(
-        "{why}: name a URL or the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"
+        "{reason}: name a URL or the file of -auto-backup with --from, or in {ARCHIVE_VARIABLE}"
     ))
 }
 
-fn ask(session: &mut Session) -> Result<FoundTargets, Failure> {
-    let all = settings_call::targets_in_effect(session)?;
-    let mut of_leader = BackupInventory::default();
-    if all.iter().filter_map(|it| it.url.as_ref()).any(|url| url.starts_with("file:")) {
-        of_leader = serde_json::from_value(settings_call::get("backups", session)?)
+fn fetch_targets(session: &mut Session) -> Result<FoundTargets, Failure> {
+    let summaries = settings_call::targets_in_effect(session)?;
+    let mut leader_inventory = BackupInventory::default();
+    if summaries.iter().filter_map(|target| target.url.as_ref()).any(|url| url.starts_with("file:"))
+    {
+        leader_inventory = serde_json::from_value(settings_call::get("backups", session)?)
             .map_err(|_| Failure::not_of_this_api())?;
     }
-    let mut found = FoundTargets::default();
-    for target in &all {
-        match readable(target, &of_leader) {
-            Ok(spec) => found.specs.push(spec),
-            Err(why) => {
+    let mut targets = FoundTargets::default();
+    for target in &summaries {
+        match readable(target, &leader_inventory) {
+            Ok(spec) => targets.specs.push(spec),
+            Err(reason) => {
                 let TargetSummary { label, place, .. } = target;
-                found.unread.push(format!("target {label} ({place}) is not read, because {why}"));
+                targets
+                    .unread
+                    .push(format!("target {label} ({place}) is not read, because {reason}"));
             }
         }
     }
-    Ok(found)
+    Ok(targets)
 }
 
 fn readable(
     target: &TargetSummary,
-    of_leader: &BackupInventory,
+    leader_inventory: &BackupInventory,
 ) -> Result<TargetSpec, UnreadTarget> {
     let is_safe = |url: &&str| TargetUrl::parse(url).is_ok_and(|url| url.is_safe_from_node());
     let url = target.url.as_deref().filter(is_safe).ok_or(UnreadTarget::NoUrl)?;
     let spec = target.complete(TargetSpec::read(Path::new(url))?.pop().ok_or(UnreadTarget::NoUrl)?);
     if spec.location.address.kind == "file" {
-        check_folder(&spec, of_leader)?;
+        check_same_dir(&spec, leader_inventory)?;
     } else if spec.id() != target.id {
-        return Err(UnreadTarget::OtherPlace);
+        return Err(UnreadTarget::OtherLocation);
     }
     Ok(spec)
 }
@@ -98,27 +102,36 @@ fn readable(
 /// Checks that a directory target is the same on this machine as on the leader, by comparing their
 /// newest backups. The same path may be another disk here, with old backups or those of another
 /// cluster.
-fn check_folder(spec: &TargetSpec, of_leader: &BackupInventory) -> Result<(), UnreadTarget> {
-    let here = inventory([(spec.location.clone(), None)].into_iter(), || None, &Stop::default());
-    let here = here.targets.first().ok_or(UnreadTarget::OtherFolder)?;
-    let there = of_leader.targets.iter().find(|it| Path::new(&it.place) == Path::new(&here.place));
+fn check_same_dir(
+    spec: &TargetSpec,
+    leader_inventory: &BackupInventory,
+) -> Result<(), UnreadTarget> {
+    let local = inventory([(spec.location.clone(), None)].into_iter(), || None, &Stop::default());
+    let local = local.targets.first().ok_or(UnreadTarget::OtherDir)?;
+    let remote = leader_inventory
+        .targets
+        .iter()
+        .find(|target| Path::new(&target.place) == Path::new(&local.place));
     // Both see the same error, such as an unmounted disk, so let the command report that error.
-    if here.error.is_some()
-        && newest(here).is_none()
-        && there.is_some_and(|it| it.error == here.error)
+    if local.error.is_some()
+        && newest(local).is_none()
+        && remote.is_some_and(|target| target.error == local.error)
     {
         return Ok(());
     }
     // Before the first scheduled backup, only a pin (a named backup) can identify the directory.
-    if let Some(there) = there
-        && newest(there).is_none()
-        && let Some(pin) = there.pins.first()
-        && here.pins.iter().any(|own| (&own.name, &own.taken_at) == (&pin.name, &pin.taken_at))
+    if let Some(remote) = remote
+        && newest(remote).is_none()
+        && let Some(pin) = remote.pins.first()
+        && local
+            .pins
+            .iter()
+            .any(|other| (&other.name, &other.taken_at) == (&pin.name, &pin.taken_at))
     {
         return Ok(());
     }
-    let (time, cluster) = there.and_then(newest).ok_or(UnreadTarget::NoBackup)?;
+    let (time, cluster) = remote.and_then(newest).ok_or(UnreadTarget::NoBackup)?;
     // The leader may have taken another backup since it responded.
-    let is_same = newest(here).is_some_and(|own| own.0 >= time && own.1 == cluster);
-    if is_same { Ok(()) } else { Err(UnreadTarget::OtherFolder) }
+    let is_same = newest(local).is_some_and(|latest| latest.0 >= time && latest.1 == cluster);
+    if is_same { Ok(()) } else { Err(UnreadTarget::OtherDir) }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
-use super::files::scratch_in;
+use super::files::temp_dir_in;
 use crate::client::connection::{Client, ClientCall, ServerResponse, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
@@ -49,7 +49,7 @@ impl NodeState {
         if response.status != 200 && !response.lacks_route() {
             response = client.send(transfer(&target))?;
         }
-        let (point, response) = named_state(response, client)?;
+        let (point, response) = check_response(response, client)?;
         let sources = Lineage::parse(response.header(lineage::HEADER).unwrap_or_default());
         Ok(Self { point, timeline: timeline.map(str::to_owned), sources })
     }
@@ -71,39 +71,39 @@ impl NodeState {
         call: ClientCall<'_>,
         client: &mut Client,
     ) -> Result<ServerResponse, Failure> {
-        let (point, response) = named_state(client.send(call)?, client)?;
+        let (point, response) = check_response(client.send(call)?, client)?;
         if point.entry == self.point.entry { Ok(response) } else { Err(Failure::not_of_this_api()) }
     }
 
     /// Downloads the state into a temporary file in `dir`.
     pub(super) fn download(
         &self,
-        folder: &Path,
+        dir: &Path,
         session: &mut Session,
     ) -> Result<LocalDatabase, Failure> {
         let target = format!("db/backup?{}", self.parameters());
         let response = self.send(transfer(&target), &mut session.client)?;
-        LocalDatabase::received(response, &self.point.to_string(), folder, session.terminal)
+        LocalDatabase::received(response, &self.point.to_string(), dir, session.terminal)
     }
 
     /// Downloads and verifies the state. Returns its file and the temporary directory that holds
     /// it.
     pub(super) fn build(
         &self,
-        folder: &Path,
+        dir: &Path,
         on_broken_index: OnBrokenIndex,
         session: &mut Session,
     ) -> Result<(PathBuf, TempPath), Failure> {
-        let (path, scratch) = scratch_in(folder)?;
+        let (path, temp_dir) = temp_dir_in(dir)?;
         let (copy, file) = (self.download(&path, session)?, path.join("state.db"));
-        let inspect::VerifiedFile { contents, scratch: _reindexed, .. } =
+        let inspect::VerifiedFile { contents, temp_files: _reindexed, .. } =
             local::check_reindexed(&copy.name, &copy.path, on_broken_index, session.terminal)?;
         // Fall back to copying, because a reindexed database may be on another disk.
         fs::rename(&contents, &file)
             .or_else(|_| fs::copy(&contents, &file).map(drop))
             .and_then(|()| crate::storage::durable::sync_file(&file))
             .map_err(|error| Failure::unwritable(&file, &error))?;
-        Ok((file, scratch))
+        Ok((file, temp_dir))
     }
 }
 
@@ -125,11 +125,11 @@ fn transfer(target: &str) -> ClientCall<'_> {
 }
 
 /// Checks a response, and returns it with the historical state that its header identifies.
-fn named_state(
+fn check_response(
     response: ServerResponse,
     client: &Client,
 ) -> Result<(Point, ServerResponse), Failure> {
-    let unable = || {
+    let unsupported = || {
         Failure::usage(format!(
             "{} cannot show the past: it or its leader is an older release, or no quorlited. \
              Upgrade all nodes, or name the file of -auto-backup with --from",
@@ -137,29 +137,30 @@ fn named_state(
         ))
     };
     if response.lacks_route() {
-        return Err(unable());
+        return Err(unsupported());
     }
     // Report a missing point in time as a usage error, as when the client reads an archive itself.
-    let lacks_moment = matches!(response.status, 400 | 409);
+    let is_missing = matches!(response.status, 400 | 409);
     let response = response.successful().map_err(|failure| {
-        let status = if lacks_moment { Status::Usage } else { failure.status };
-        let mut text = in_own_terms(&failure.text);
+        let status = if is_missing { Status::Usage } else { failure.status };
+        let mut text = translate_message(&failure.text);
         if status == Status::Unauthorised {
             text += ". The past needs the permission backup, and a query of it also query";
         }
         Failure::new(status, text)
     })?;
-    let point = response.header(MOMENT_HEADER).and_then(Point::from_header).ok_or_else(unable)?;
+    let point =
+        response.header(MOMENT_HEADER).and_then(Point::from_header).ok_or_else(unsupported)?;
     Ok((point, response))
 }
 
 /// Rewrites a node's message with the options and the time zone of this client.
-fn in_own_terms(text: &str) -> String {
-    let mut own = text.replace(" before=", " --before ").replace(" at=", " --at ");
+fn translate_message(text: &str) -> String {
+    let mut message = text.replace(" before=", " --before ").replace(" at=", " --at ");
     for part in (0..text.len()).filter_map(|at| text.get(at..at + TIME_SAMPLE.len())) {
         if let Ok(time) = part.parse::<Timestamp>() {
-            own = own.replace(part, &local_time(time.as_millisecond()));
+            message = message.replace(part, &local_time(time.as_millisecond()));
         }
     }
-    own
+    message
 }

@@ -53,7 +53,7 @@ impl Predecessors {
     }
 
     /// Whether the archive has states from before `time`, and all of them belong to other clusters.
-    pub(super) fn reach(&self, time: i64) -> bool {
+    pub(super) fn covers(&self, time: i64) -> bool {
         let begun = || self.timelines.iter().flatten().filter(|timeline| timeline.start <= time);
         begun().next().is_some() && begun().all(|timeline| !timeline.is_live_cluster)
     }

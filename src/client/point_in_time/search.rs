@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
 
-use super::of_cluster::unnamed;
-use super::state::PastState;
+use super::of_cluster::targets_required;
+use super::state::StateInArchive;
 use super::targets::{ARCHIVE_VARIABLE, config_file, targets};
 use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
@@ -32,7 +32,7 @@ use crate::util::target_url;
 pub(in crate::client) const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// How often the archive is polled during that wait. Each poll is a few requests to the target.
-pub(in crate::client) const ASK_EVERY: Duration = Duration::from_millis(250);
+pub(in crate::client) const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// The options that name an archive.
 #[derive(Debug, clap::Args)]
@@ -54,12 +54,13 @@ impl ArchiveOptions {
         std::env::var_os(ARCHIVE_VARIABLE).is_some()
     }
 
-    pub(in crate::client) fn of_option(from: Option<&Path>) -> Self {
+    pub(in crate::client) fn with_from(from: Option<&Path>) -> Self {
         Self { from: from.map(Path::to_owned), timeline: None }
     }
 
     pub(in crate::client) fn is_url(&self) -> bool {
-        config_file(self.from.as_deref()).is_some_and(|it| target_url::url_in(&it).is_some())
+        config_file(self.from.as_deref())
+            .is_some_and(|source| target_url::url_in(&source).is_some())
     }
 
     /// Whether the user has specified `--timeline`.
@@ -69,19 +70,22 @@ impl ArchiveOptions {
 
     /// Returns the options that make another command use the same targets, keys and cluster.
     pub(in crate::client) fn source_options(&self, session: &Session) -> Advice {
-        let from = config_file(self.from.as_deref()).map(|it| target_url::reader_part(&it));
-        let from = from.map(|it| advice!("--from {}", it)).unwrap_or_default();
+        let from = config_file(self.from.as_deref()).map(|source| target_url::reader_part(&source));
+        let from = from.map(|source| advice!("--from {}", source)).unwrap_or_default();
         let settings = session.client.settings();
-        let keys = settings.identity_files.iter().map(|it| advice!("--identity {}", it.display()));
+        let keys =
+            settings.identity_files.iter().map(|file| advice!("--identity {}", file.display()));
         settings.aim(from.and(keys))
     }
 
     /// Returns these options as the user gave them, plus those for the keys and the cluster.
     pub(in crate::client) fn to_repeat(&self, session: &Session) -> Advice {
         let settings = session.client.settings();
-        let from = self.from.iter().map(|it| advice!("--from {}", target_url::reader_part(it)));
+        let from =
+            self.from.iter().map(|source| advice!("--from {}", target_url::reader_part(source)));
         let timeline = self.timeline.iter().map(|name| advice!("--timeline {}", name));
-        let keys = settings.identity_files.iter().map(|it| advice!("--identity {}", it.display()));
+        let keys =
+            settings.identity_files.iter().map(|file| advice!("--identity {}", file.display()));
         settings.aim(Advice::default().and(from).and(timeline).and(keys))
     }
 
@@ -91,9 +95,9 @@ impl ArchiveOptions {
     ) -> Result<Vec<TargetLocation>, Failure> {
         // Warn only once, because a command may look up its targets several times.
         static WARNED: Once = Once::new();
-        let found = targets(self.from.as_deref(), session)?;
-        WARNED.call_once(|| found.unread.iter().for_each(warn));
-        let locations: Vec<_> = found.specs.into_iter().map(|spec| spec.location).collect();
+        let resolved = targets(self.from.as_deref(), session)?;
+        WARNED.call_once(|| resolved.unread.iter().for_each(warn));
+        let locations: Vec<_> = resolved.specs.into_iter().map(|spec| spec.location).collect();
         if locations.iter().any(TargetLocation::has_keys) {
             private_folder::enter()?;
         }
@@ -123,8 +127,9 @@ impl ArchiveOptions {
         session: &mut Session,
     ) -> Result<Option<Archive>, Failure> {
         let mut archives = self.open_all(session)?;
-        let is_there = live_cluster::prefer_own_timelines(&mut archives, &mut session.client);
-        Ok(is_there.then(|| archives.pick(Moment::Latest, &mut warn)).transpose()?)
+        let has_live_timeline =
+            live_cluster::prefer_own_timelines(&mut archives, &mut session.client);
+        Ok(has_live_timeline.then(|| archives.pick(Moment::Latest, &mut warn)).transpose()?)
     }
 
     /// Opens the cluster's archive if this client has a secret key, with which it may be able to
@@ -139,8 +144,8 @@ impl ArchiveOptions {
     /// Fails if the user has specified no targets, because `--offline` cannot get them from the
     /// cluster.
     pub(in crate::client) fn check_offline(&self) -> Result<(), Failure> {
-        let named = config_file(self.from.as_deref());
-        named.map(drop).ok_or_else(|| unnamed("--offline asks no node for its targets"))
+        let source = config_file(self.from.as_deref());
+        source.map(drop).ok_or_else(|| targets_required("--offline asks no node for its targets"))
     }
 
     /// Opens the timeline in which to look for `moment`.
@@ -172,7 +177,7 @@ impl ArchiveOptions {
         archive: Archive,
         moment: Moment,
         session: &mut Session,
-    ) -> Result<PastState, Failure> {
+    ) -> Result<StateInArchive, Failure> {
         let (mut state, is_end) = self.find_in(archive, moment, session)?;
         let before = if let Moment::Before(entry) = moment { Some(entry) } else { None };
         // After the entries that they share, an ancestor timeline has other statements than the
@@ -198,7 +203,7 @@ impl ArchiveOptions {
         &self,
         moment: Moment,
         session: &mut Session,
-    ) -> Result<(PastState, bool), Failure> {
+    ) -> Result<(StateInArchive, bool), Failure> {
         self.find_in(self.open(moment, session)?, moment, session)
     }
 
@@ -207,32 +212,32 @@ impl ArchiveOptions {
         mut archive: Archive,
         moment: Moment,
         session: &mut Session,
-    ) -> Result<(PastState, bool), Failure> {
+    ) -> Result<(StateInArchive, bool), Failure> {
         let terminal = session.terminal;
         let _waiting = terminal.spinner("searching the archive");
         let was_idle =
             |entry, time| live_cluster::was_idle(&archive, entry, time, &mut session.client);
-        let mut found = archive.locate_confirmed(moment, was_idle);
-        if moment == Moment::Latest && await_copy_of_load(&archive, session)? {
+        let mut located = archive.locate_confirmed(moment, was_idle);
+        if moment == Moment::Latest && await_backup_after_load(&archive, session)? {
             archive = self.open(moment, session)?;
-            found = archive.locate_confirmed(moment, |_, _| false);
+            located = archive.locate_confirmed(moment, |_, _| false);
         }
-        let (point, is_end) = found?;
+        let (point, is_end) = located?;
         let is_named = self.timeline.is_some();
-        Ok((PastState { archive, point, terminal, is_named, unarchived: None }, is_end))
+        Ok((StateInArchive { archive, point, terminal, is_named, unarchived: None }, is_end))
     }
 }
 
 /// Waits for the backup that the leader takes after a load (an upload that replaces the database),
 /// because the log cannot be replayed across a load. Returns whether the target now has such a
 /// backup that `archive` does not list.
-fn await_copy_of_load(archive: &Archive, session: &mut Session) -> Result<bool, Failure> {
+fn await_backup_after_load(archive: &Archive, session: &mut Session) -> Result<bool, Failure> {
     let (mut fresh, deadline) = (archive.clone(), os::now() + WAIT_MAX);
     // Ignore an error in rereading the index, because the search gives a better message.
-    if fresh.catch_up().is_err() || fresh.load_since(archive.last_copied() + 1).is_none() {
+    if fresh.catch_up().is_err() || fresh.load_since(archive.last_backup_entry() + 1).is_none() {
         return Ok(false);
     }
-    while let Some(load) = fresh.load_since(fresh.last_copied() + 1) {
+    while let Some(load) = fresh.load_since(fresh.last_backup_entry() + 1) {
         // If no live cluster writes this timeline, the backup will never come.
         let page = live_cluster::archive_page(1, &mut session.client);
         if !page.is_ok_and(|page| live_cluster::writes_timeline(&page, &fresh)) {
@@ -245,7 +250,7 @@ fn await_copy_of_load(archive: &Archive, session: &mut Session) -> Result<bool, 
                  {load} gives the state before it"
             )));
         }
-        std::thread::sleep(ASK_EVERY);
+        std::thread::sleep(POLL_EVERY);
         fresh.catch_up()?;
     }
     Ok(true)
@@ -255,11 +260,11 @@ fn await_copy_of_load(archive: &Archive, session: &mut Session) -> Result<bool, 
 fn changes_of(archive: &Archive, entry: u64) -> Result<Vec<LoggedStatement>, ArchiveError> {
     let mut changes = Vec::new();
     let read = archive.visit_statements(Some(entry), &mut |change| {
-        let own = change.ok().filter(|change| change.entry == entry);
-        own.map(|change| changes.push(change)).is_some()
+        let matching = change.ok().filter(|change| change.entry == entry);
+        matching.map(|change| changes.push(change)).is_some()
     });
     // The entry may be the first one encrypted with a newer key, which the state before it does not
     // need.
-    read.or_else(|why| if why.is_locked() { Ok(()) } else { Err(why) })?;
+    read.or_else(|error| if error.is_locked() { Ok(()) } else { Err(error) })?;
     Ok(changes)
 }

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::files::scratch_in;
+use super::files::temp_dir_in;
 use super::targets::ARCHIVE_VARIABLE;
 use crate::client::failure::{Failure, Status};
 use crate::client::history::warn_of_shared_entry;
@@ -20,7 +20,7 @@ use crate::restore::{Archive, ArchiveError, Point, Step};
 use crate::storage::copies;
 
 /// A historical state of the database that has been located in an archive.
-pub(in crate::client) struct PastState {
+pub(in crate::client) struct StateInArchive {
     pub(super) archive: Archive,
     pub(in crate::client) point: Point,
     pub(super) terminal: Terminal,
@@ -30,7 +30,7 @@ pub(in crate::client) struct PastState {
     pub(super) unarchived: Option<u64>,
 }
 
-impl PastState {
+impl StateInArchive {
     /// Refuses a state that is not from the timeline of the live cluster, unless that cluster is
     /// new or the user has named the timeline.
     pub(in crate::client) fn require_cluster(&self, session: &mut Session) -> Result<(), Failure> {
@@ -38,7 +38,7 @@ impl PastState {
             return Ok(());
         }
         let client = &mut session.client;
-        let why = match live_cluster::archive_page(self.unarchived.unwrap_or(1), client) {
+        let reason = match live_cluster::archive_page(self.unarchived.unwrap_or(1), client) {
             Ok(page) if live_cluster::writes_timeline(&page, &self.archive) => {
                 let mut left_out = page.changes;
                 left_out.retain(|change| Some(change.entry) == self.unarchived);
@@ -52,11 +52,11 @@ impl PastState {
         };
         let (node, timeline) = (client.node(), self.archive.timeline());
         let text = format!(
-            "this state is not known to be from the cluster of {node}: {why}. Nothing was changed. \
+            "this state is not known to be from the cluster of {node}: {reason}. Nothing was changed. \
              Check the host, and --from or {ARCHIVE_VARIABLE}. To use this archive on purpose, add \
              --timeline {timeline}"
         );
-        Err(Failure::new(why.status, text))
+        Err(Failure::new(reason.status, text))
     }
 
     /// Sets what happens if the state has a corrupt index. By default the state is refused.
@@ -67,30 +67,29 @@ impl PastState {
 
     /// Builds the database in a temporary directory inside `dir`. Returns the file and that
     /// temporary directory.
-    pub(in crate::client) fn build(&self, folder: &Path) -> Result<(PathBuf, TempPath), Failure> {
-        let (path, scratch) = scratch_in(folder)?;
-        let failed =
-            |error| Failure::local(format!("cannot write in {}", folder.display()), &error);
+    pub(in crate::client) fn build(&self, dir: &Path) -> Result<(PathBuf, TempPath), Failure> {
+        let (path, temp_dir) = temp_dir_in(dir)?;
+        let failed = |error| Failure::local(format!("cannot write in {}", dir.display()), &error);
         let (waiting, last) = (self.terminal.spinner("fetching the backup"), self.point.entry);
-        let tell = &mut |step| match step {
-            Step::Skipped(why) => warn(format_args!("{why}; an older one is tried")),
+        let on_progress = &mut |step| match step {
+            Step::Skipped(reason) => warn(format_args!("{reason}; an older one is tried")),
             Step::Reached(at) => waiting.set_message(format!("at {at}, {} to go", last - at.entry)),
         };
         let built = self
             .archive
-            .rebuild_with_fallbacks(self.point, &path, tell, &mut warn)
-            .map(|it| it.path);
+            .rebuild_with_fallbacks(self.point, &path, on_progress, &mut warn)
+            .map(|rebuilt| rebuilt.path);
         let built = built.map_err(|error| match error {
-            ArchiveError::Local(why) => ArchiveError::Local(format!(
-                "cannot build the state in {}: {why}. Nothing was changed. Make room there, or \
+            ArchiveError::Local(reason) => ArchiveError::Local(format!(
+                "cannot build the state in {}: {reason}. Nothing was changed. Make room there, or \
                  choose another disk with -o, TMPDIR or XDG_CACHE_HOME",
-                folder.display()
+                dir.display()
             )),
             error => error,
         })?;
         let file = path.join(format!("entry-{last}.db"));
         copies::make_private(&built).map_err(failed)?;
         fs::rename(&built, &file).map_err(failed)?;
-        Ok((file, scratch))
+        Ok((file, temp_dir))
     }
 }

@@ -34,13 +34,13 @@ pub(in crate::client) fn targets(
     from: Option<&Path>,
     session: &mut Session,
 ) -> Result<FoundTargets, Failure> {
-    let found = targets_without_waiting(from, session)?;
+    let targets = targets_without_waiting(from, session)?;
     // With several targets there is no need to wait, because another can replace an unavailable
     // one.
-    if let [only] = &found.specs[..] {
+    if let [only] = &targets.specs[..] {
         only.location.address.link.wait_always();
     }
-    Ok(found)
+    Ok(targets)
 }
 
 /// Like [`targets`], but never waits for an outage to end. For a command that can succeed without
@@ -50,27 +50,27 @@ pub(super) fn targets_without_waiting(
     session: &mut Session,
 ) -> Result<FoundTargets, Failure> {
     let file = config_file(from);
-    let mut found = match &file {
-        Some(file) => FoundTargets { specs: named(file)?, unread: Vec::new() },
+    let mut targets = match &file {
+        Some(file) => FoundTargets { specs: read_specs(file)?, unread: Vec::new() },
         None => of_cluster::find(session)?,
     };
     crate::client::terminal::show_logged_warnings();
-    for spec in &mut found.specs {
+    for spec in &mut targets.specs {
         spec.location.given_identities = session.identities()?.clone();
     }
     let scope = match file {
         Some(file) => file.to_string_lossy().into_owned(),
-        None => found.specs.iter().map(TargetSpec::id).collect(),
+        None => targets.specs.iter().map(TargetSpec::id).collect(),
     };
-    let cache = session.downloads.get_or_init(|| Downloads::new(&inspect::scratch_folder()));
+    let cache = session.downloads.get_or_init(|| Downloads::new(&inspect::temp_file_dir()));
     TargetLocation::cache_all(
-        found.specs.iter_mut().map(|it| &mut it.location),
+        targets.specs.iter_mut().map(|spec| &mut spec.location),
         &cache.scoped(&scope),
     );
-    Ok(found)
+    Ok(targets)
 }
 
-fn named(source: &Path) -> Result<Vec<TargetSpec>, Failure> {
+fn read_specs(source: &Path) -> Result<Vec<TargetSpec>, Failure> {
     match url_in(source).and_then(|url| TargetUrl::parse(url).ok()?.restore_parameter()) {
         Some(name) => Err(Failure::usage(format!(
             "{name} in a URL is only for -auto-restore: the client has --at, --before and --timeline"

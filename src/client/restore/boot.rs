@@ -43,8 +43,8 @@ impl BootCommand {
         let kind = self.common.confirm(&source, verified, session)?;
         let started = Instant::now();
         let SentUpload { response, bytes, .. } = upload::send(session, "boot", &source)?;
-        let said = response.bytes()?;
-        if !said.is_empty() && serde_json::from_slice::<Value>(&said).is_err() {
+        let body = response.bytes()?;
+        if !body.is_empty() && serde_json::from_slice::<Value>(&body).is_err() {
             return Err(Failure::not_of_this_api());
         }
         let done =

@@ -9,7 +9,7 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
-use super::upload::{SentUpload, accepted, explain, send, transfer};
+use super::upload::{SentUpload, check_accepted, explain, send, transfer};
 use crate::client::connection::{Client, ClientCall, TimeoutPolicy};
 use crate::client::failure::Failure;
 use crate::client::input::CheckedInput;
@@ -47,9 +47,9 @@ pub(super) fn send_delta(
     source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
     match patch(session, source) {
-        Ok(sent) => accepted(sent, source),
-        Err(DeltaUploadError::SendWholeFile(why)) => {
-            session.terminal.remark(format_args!("{why}, so the whole file is sent"));
+        Ok(sent) => check_accepted(sent, source),
+        Err(DeltaUploadError::SendWholeFile(reason)) => {
+            session.terminal.remark(format_args!("{reason}, so the whole file is sent"));
             send(session, "db/load", source)
         }
         Err(DeltaUploadError::Failed(failure)) => Err(failure),
@@ -61,16 +61,16 @@ fn patch(session: &mut Session, source: &CheckedInput) -> Result<SentUpload, Del
     if source.path().is_none() {
         return Err(DeltaUploadError::SendWholeFile(format!("{name} can be read only once")));
     }
-    let unmade =
+    let fall_back =
         |error| DeltaUploadError::SendWholeFile(format!("cannot make a delta of {name} ({error})"));
-    let start = source.start(START_BYTES).map_err(unmade)?;
+    let start = source.start(START_BYTES).map_err(fall_back)?;
     if !may_be_file(&start) || start.starts_with(&GZIP) {
         return Err(DeltaUploadError::SendWholeFile(format!("{name} is no plain SQLite file")));
     }
     for _ in 0..ATTEMPTS {
         let waiting = session.terminal.spinner("comparing");
         let live = checksums(&mut session.client, source)?;
-        let Some(spooled) = spool(live, source).map_err(unmade)? else {
+        let Some(spooled) = spool(live, source).map_err(fall_back)? else {
             return Err(DeltaUploadError::SendWholeFile(format!(
                 "{name} has nothing in common with the database"
             )));
@@ -104,8 +104,8 @@ fn checksums(client: &mut Client, source: &CheckedInput) -> Result<Checksums, De
         ));
     }
     // Fall back on any error, because a damaged database has no checksums but must be restorable.
-    let missing = |why| {
-        DeltaUploadError::SendWholeFile(format!("the server sent no list of checksums ({why})"))
+    let missing = |reason| {
+        DeltaUploadError::SendWholeFile(format!("the server sent no list of checksums ({reason})"))
     };
     let mut response = response.successful().map_err(|failure| missing(failure.text))?;
     Checksums::read(response.reader()).map_err(|error| missing(error.to_string()))
@@ -116,8 +116,8 @@ fn checksums(client: &mut Client, source: &CheckedInput) -> Result<Checksums, De
 /// The delta is not streamed, because computing it during the upload could make the transfer fall
 /// below the server's minimum rate.
 fn spool(live: Checksums, source: &CheckedInput) -> io::Result<Option<TempPath>> {
-    let made = inspect::make_scratch(&inspect::scratch_folder());
-    let (mut file, spooled) = made.map_err(|failure| io::Error::other(failure.text))?;
+    let created = inspect::make_temp_file(&inspect::temp_file_dir());
+    let (mut file, spooled) = created.map_err(|failure| io::Error::other(failure.text))?;
     let (new, length) = source.open()?;
     let length = length.expect("only a stream has no length");
     let bytes = io::copy(&mut delta::difference(live, new, length).take(length), &mut file)?;

@@ -65,7 +65,7 @@ impl DryRunReport<'_> {
         if is_database && let Some(version) = &form.sqlite_version {
             line("written by", &format_args!("SQLite {version}"))?;
         }
-        line("taken at", &self.taken())?;
+        line("taken at", &self.describe_origin())?;
         line("checks passed", &self.checks().join(", "))?;
         line("holds", &sizes(self.elements))?;
         if let Some(live) = self.live {
@@ -87,8 +87,9 @@ impl DryRunReport<'_> {
         if lines.len() == 1 {
             return Ok(());
         }
-        let width =
-            |at: usize| lines.iter().map(|line| line[at].chars().count()).max().unwrap_or(0);
+        let width = |column: usize| {
+            lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0)
+        };
         let widths = [width(0).max(LABEL_WIDTH - 2), width(1).max(8), width(2).max(8)];
         writeln!(output)?;
         for [name, file, live] in &lines {
@@ -119,9 +120,9 @@ impl DryRunReport<'_> {
             return writeln!(output, "no difference in schema, numbers of rows or versions");
         }
         for difference in differences {
-            let [kind, name, what] = ["kind", "name", "difference"]
+            let [kind, name, change] = ["kind", "name", "difference"]
                 .map(|key| difference[key].as_str().unwrap_or_default());
-            writeln!(output, "{kind} {name}: {what}")?;
+            writeln!(output, "{kind} {name}: {change}")?;
         }
         Ok(())
     }
@@ -131,25 +132,25 @@ impl DryRunReport<'_> {
         let form = &self.verified.form;
         let is_database = self.verified.kind == Kind::Database;
         let sidecar = self.sidecar;
-        let of_database = |value: Value| if is_database { value } else { Value::Null };
+        let if_database = |value: Value| if is_database { value } else { Value::Null };
         json!({
             "file": self.name,
             "kind": if is_database { "database" } else { "sql" },
             "compressed": self.verified.is_packed,
             "encrypted": self.is_encrypted,
             "bytes": self.verified.bytes,
-            "pages": of_database(json!(form.pages)),
-            "page_bytes": of_database(json!(form.page_bytes)),
-            "encoding": of_database(json!(form.encoding)),
-            "wal": of_database(json!(form.is_wal)),
+            "pages": if_database(json!(form.pages)),
+            "page_bytes": if_database(json!(form.page_bytes)),
+            "encoding": if_database(json!(form.encoding)),
+            "wal": if_database(json!(form.is_wal)),
             "user_version": form.user_version,
             "application_id": form.application_id,
-            "sqlite_version": of_database(json!(form.sqlite_version)),
+            "sqlite_version": if_database(json!(form.sqlite_version)),
             "sidecar": sidecar.map(|_| self.sidecar_name()),
-            "taken_at": sidecar.and_then(|it| it.facts.taken_at.as_deref()),
-            "raft_index": sidecar.and_then(|it| it.facts.raft_index),
-            "raft_term": sidecar.and_then(|it| it.facts.raft_term),
-            "node": sidecar.and_then(|it| it.facts.node.as_deref()),
+            "taken_at": sidecar.and_then(|sidecar| sidecar.facts.taken_at.as_deref()),
+            "raft_index": sidecar.and_then(|sidecar| sidecar.facts.raft_index),
+            "raft_term": sidecar.and_then(|sidecar| sidecar.facts.raft_term),
+            "node": sidecar.and_then(|sidecar| sidecar.facts.node.as_deref()),
             "modified": self.modified,
             "checks": self.checks(),
             "tables": tables(self.elements),
@@ -166,11 +167,11 @@ impl DryRunReport<'_> {
     }
 
     fn sidecar_name(&self) -> String {
-        let backup = input::described(Path::new(self.name));
+        let backup = input::described_path(Path::new(self.name));
         sidecar::path_of(&backup).file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    fn taken(&self) -> String {
+    fn describe_origin(&self) -> String {
         let Some(sidecar) = self.sidecar else {
             return match &self.modified {
                 Some(modified) => format!("{modified}, says the file's time; it has no sidecar"),
@@ -205,21 +206,21 @@ impl DryRunReport<'_> {
             return None;
         }
         let live = self.live?;
-        let lacks = |pair: &ElementPair<'_>| pair.kind == "table" && pair.live.is_none();
-        let is_all = !pairs(self.elements, &live.elements).iter().any(lacks);
+        let is_new_table = |pair: &ElementPair<'_>| pair.kind == "table" && pair.live.is_none();
+        let all_exist = !pairs(self.elements, &live.elements).iter().any(is_new_table);
         let first = self.elements.iter().find(|element| element.kind == "table")?;
-        is_all.then_some(first.name.as_str())
+        all_exist.then_some(first.name.as_str())
     }
 
     /// Returns one JSON object per difference.
     fn differences(&self) -> Vec<Value> {
         let Some(live) = self.live else { return Vec::new() };
-        let of = |pair: &ElementPair<'_>| {
+        let to_json = |pair: &ElementPair<'_>| {
             let change = pair.change()?;
             Some(json!({ "kind": pair.kind, "name": pair.name, "difference": change }))
         };
-        let mut found: Vec<Value> =
-            pairs(self.elements, &live.elements).iter().filter_map(of).collect();
+        let mut differences: Vec<Value> =
+            pairs(self.elements, &live.elements).iter().filter_map(to_json).collect();
         let form = &self.verified.form;
         for (name, file, live) in [
             ("user_version", form.user_version, live.user_version),
@@ -227,10 +228,10 @@ impl DryRunReport<'_> {
         ] {
             if i64::from(file) != live {
                 let text = format!("{file} in the file, {live} live");
-                found.push(json!({ "kind": "pragma", "name": name, "difference": text }));
+                differences.push(json!({ "kind": "pragma", "name": name, "difference": text }));
             }
         }
-        found
+        differences
     }
 }
 
@@ -258,18 +259,22 @@ pub(super) struct ElementPair<'a> {
 
 /// Pairs up the schema objects of both sides: tables first, then by kind and name.
 pub(super) fn pairs<'a>(file: &'a [Element], live: &'a [Element]) -> Vec<ElementPair<'a>> {
-    let mut found: BTreeMap<(&str, &str), ElementPair<'a>> = BTreeMap::new();
+    let mut by_key: BTreeMap<(&str, &str), ElementPair<'a>> = BTreeMap::new();
     let key = |element: &'a Element| (element.kind.as_str(), element.name.as_str());
-    let empty =
-        |it: &'a Element| ElementPair { kind: &it.kind, name: &it.name, file: None, live: None };
+    let empty = |element: &'a Element| ElementPair {
+        kind: &element.kind,
+        name: &element.name,
+        file: None,
+        live: None,
+    };
     for element in file {
-        found.entry(key(element)).or_insert_with(|| empty(element)).file = Some(element);
+        by_key.entry(key(element)).or_insert_with(|| empty(element)).file = Some(element);
     }
     for element in live {
-        found.entry(key(element)).or_insert_with(|| empty(element)).live = Some(element);
+        by_key.entry(key(element)).or_insert_with(|| empty(element)).live = Some(element);
     }
     let (mut tables, others): (Vec<_>, Vec<_>) =
-        found.into_values().partition(|pair| pair.kind == "table");
+        by_key.into_values().partition(|pair| pair.kind == "table");
     tables.extend(others);
     tables
 }
@@ -327,7 +332,7 @@ mod tests {
             element("table", "same", "x", Some(1)),
         ];
         let pairs = pairs(&file, &live);
-        let found: Vec<_> = pairs.iter().map(|pair| (pair.name, pair.change())).collect();
+        let changes: Vec<_> = pairs.iter().map(|pair| (pair.name, pair.change())).collect();
         let wanted = [
             ("new", Some("only live")),
             ("old", Some("only in the file")),
@@ -335,11 +340,11 @@ mod tests {
             ("same", None),
             ("a", Some("another schema")),
         ];
-        assert_eq!(found, wanted);
+        assert_eq!(changes, wanted);
     }
 
     #[test]
-    fn counts_that_cannot_be_are_no_overflow() {
+    fn huge_row_counts_do_not_overflow() {
         let table = Element {
             kind: "table".to_owned(),
             name: "t".to_owned(),

@@ -28,7 +28,7 @@ pub(super) fn as_database(
     verified: &mut VerifiedFile,
 ) -> Result<CheckedInput, Failure> {
     check_has_schema(&source.name, &verified.elements()?)?;
-    let mut database = source.with_content(verified.scratch.remove(0))?;
+    let mut database = source.with_content(verified.temp_files.remove(0))?;
     // Clear the lineage (the record of which writes a state contains), because a dump may hold only
     // some tables.
     database.origin = Lineage::default();
@@ -116,23 +116,27 @@ pub(in crate::client) fn replace_advice(file: &Path, session: &Session) -> Strin
 /// Runs a whole dump locally after the server has refused it. If the dump fails in an empty
 /// database too, returns that failure, which identifies the file as bad. Otherwise returns
 /// `failure`.
-pub(super) fn blame_file(failure: Failure, source: &CheckedInput, session: &Session) -> Failure {
+pub(super) fn diagnose_refusal(
+    failure: Failure,
+    source: &CheckedInput,
+    session: &Session,
+) -> Failure {
     let (Status::Refused, Some(path)) = (failure.status, source.path()) else { return failure };
-    match inspect::examine(&source.name, path, &inspect::scratch_folder(), session.terminal) {
-        Err(own) if own.status == Status::BadFile => hint(own, source),
+    match inspect::examine(&source.name, path, &inspect::temp_file_dir(), session.terminal) {
+        Err(local) if local.status == Status::BadFile => hint(local, source),
         _ => failure,
     }
 }
 
 /// Suggests `quorlite script` for SQL that may have failed only because the database was empty.
 pub(super) fn hint(mut failure: Failure, source: &CheckedInput) -> Failure {
-    let why = failure.text.strip_prefix(&format!("{}: ", source.name)).unwrap_or_default();
-    let is_of_statement = failure.status == Status::BadFile && why.contains(" (statement ");
+    let message = failure.text.strip_prefix(&format!("{}: ", source.name)).unwrap_or_default();
+    let is_statement_error = failure.status == Status::BadFile && message.contains(" (statement ");
     let fails_anywhere = matches!(
-        SqlCause::of(None, why),
+        SqlCause::classify(None, message),
         Some(SqlCause::Syntax | SqlCause::Incomplete | SqlCause::NoExtension)
     );
-    if is_of_statement && !fails_anywhere {
+    if is_statement_error && !fails_anywhere {
         failure.text += ", when it is run into an empty database; SQL that changes existing \
                          tables is for \"quorlite script\"";
     }

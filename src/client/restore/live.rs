@@ -29,11 +29,11 @@ pub(super) fn fetch_summary(client: &mut Client) -> Result<LiveSummary, Failure>
     let response = query(client, &statements)?;
     let parsed = Results::parse(&response)?;
     let mut results = parsed.results.iter();
-    let odd = Failure::not_of_this_api;
+    let bad_response = Failure::not_of_this_api;
     let elements: Option<Vec<_>> = rows_of(results.next())?.values.iter().map(element).collect();
-    let mut elements = elements.ok_or_else(odd)?;
-    let user_version = number(rows_of(results.next())?).ok_or_else(odd)?;
-    let application_id = number(rows_of(results.next())?).ok_or_else(odd)?;
+    let mut elements = elements.ok_or_else(bad_response)?;
+    let user_version = number(rows_of(results.next())?).ok_or_else(bad_response)?;
+    let application_id = number(rows_of(results.next())?).ok_or_else(bad_response)?;
     remove_shadows(&mut elements);
     count(client, &mut elements)?;
     let node = client.node().to_owned();
@@ -70,8 +70,8 @@ fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
     let counted = Results::parse(&response)?;
     for (table, outcome) in tables.into_iter().zip(&counted.results) {
         // An unreadable virtual table is listed without a count.
-        let found = rows_of(Some(outcome)).ok().and_then(number);
-        table.rows = found.and_then(|rows| u64::try_from(rows).ok());
+        let count = rows_of(Some(outcome)).ok().and_then(number);
+        table.rows = count.and_then(|rows| u64::try_from(rows).ok());
     }
     Ok(())
 }
@@ -79,13 +79,13 @@ fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
 fn rows_of<'r, 'a>(outcome: Option<&'r StatementReply<'a>>) -> Result<&'r Rows<'a>, Failure> {
     match outcome {
         Some(StatementReply::Rows(rows)) => Ok(rows),
-        Some(StatementReply::Failed(why)) => Err(Failure::refused(why)),
+        Some(StatementReply::Failed(error)) => Err(Failure::refused(error)),
         Some(StatementReply::WriteCounts(_)) | None => Err(Failure::not_of_this_api()),
     }
 }
 
 fn element(row: &[&serde_json::value::RawValue]) -> Option<Element> {
-    let text = |at: usize| serde_json::from_str::<String>(row.get(at)?.get()).ok();
+    let text = |column: usize| serde_json::from_str::<String>(row.get(column)?.get()).ok();
     Some(Element { kind: text(0)?, name: text(1)?, sql: text(3)?, rows: None })
 }
 

@@ -37,15 +37,15 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use self::describe::DryRunReport;
-use self::dump::{blame_file, hint};
+use self::dump::{diagnose_refusal, hint};
 use self::upload::SentUpload;
 use super::ancestry;
 use super::connection::SideEffect;
 use super::failure::{Failure, Status};
-use super::input::{CheckedInput, FilesBeside, RawInput};
+use super::input::{CheckedInput, CompanionCheck, RawInput};
 use super::inspect::{self, VerifiedFile};
 use super::local::{self, LocalDatabase, OnBrokenIndex};
-use super::point_in_time::{self, FoundState, PastStateOptions};
+use super::point_in_time::{self, FoundState, PointInTimeOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::stored_settings::SettingsPlan;
@@ -86,7 +86,7 @@ pub(super) struct RestoreCommand {
     #[arg(conflicts_with_all = ["from", "at", "before", "timeline"])]
     file: Option<PathBuf>,
     #[command(flatten)]
-    past: PastStateOptions,
+    past: PointInTimeOptions,
     /// The newest undamaged scheduled backup at the targets of --from, without any log
     #[arg(long, conflicts_with_all = ["file", "at", "before"])]
     newest_copy: bool,
@@ -152,7 +152,7 @@ struct FetchedState {
     ancestry: Lineage,
     moment: Option<Point>,
     /// Whether the cluster settings that are restored after the data turn foreign keys on.
-    brings_foreign_keys: bool,
+    enables_foreign_keys: bool,
 }
 
 /// A finished upload.
@@ -181,14 +181,15 @@ impl RestoreCommand {
         let with_hint = |failure| self.past.with_listing_hint(failure);
         if self.newest_copy || self.pin.is_some() {
             let (pin, output) = (self.pin.as_ref(), self.output.as_deref());
-            let copy = self.past.full_backup(pin, output, session).map_err(with_hint)?;
-            let (file, FetchedBackup { place, ancestry, .. }, _scratch) = copy;
+            let backup = self.past.full_backup(pin, output, session).map_err(with_hint)?;
+            let (file, FetchedBackup { location: place, ancestry, .. }, _temp_dir) = backup;
             if let Some(output) = &self.output {
-                return self.written(output, json!({ "copy": place }), &ancestry, session);
+                return self.finish_output(output, json!({ "copy": place }), &ancestry, session);
             }
             let settings = self.plan_settings(true, &ancestry, session)?;
-            let brings_foreign_keys = settings.brings_foreign_keys();
-            let fetched = FetchedState { name: place, ancestry, moment: None, brings_foreign_keys };
+            let enables_foreign_keys = settings.enables_foreign_keys();
+            let fetched =
+                FetchedState { name: place, ancestry, moment: None, enables_foreign_keys };
             self.restore(&file, Some(fetched), session)?;
             return settings.finish(self.dry_run, session);
         }
@@ -202,38 +203,38 @@ impl RestoreCommand {
             {
                 state.require_cluster(session).map_err(with_hint)?;
             }
-            let is_of_target = matches!(state, FoundState::Archive(_));
-            let (file, _scratch) = state
-                .build(&inspect::scratch_folder(), self.on_broken_index(), session)
+            let is_from_target = matches!(state, FoundState::Archive(_));
+            let (file, _temp_dir) = state
+                .build(&inspect::temp_file_dir(), self.on_broken_index(), session)
                 .map_err(with_hint)?;
-            let settings = self.plan_settings(is_of_target, &ancestry, session)?;
+            let settings = self.plan_settings(is_from_target, &ancestry, session)?;
             let name = format!("the state after entry {entry}");
-            let (moment, brings_foreign_keys) =
-                (Some(Point { entry, time }), settings.brings_foreign_keys());
-            let fetched = FetchedState { name, ancestry, moment, brings_foreign_keys };
+            let (moment, enables_foreign_keys) =
+                (Some(Point { entry, time }), settings.enables_foreign_keys());
+            let fetched = FetchedState { name, ancestry, moment, enables_foreign_keys };
             self.restore(&file, Some(fetched), session)?;
             return settings.finish(self.dry_run, session);
         };
-        let build = |folder: &Path| state.build(folder, self.on_broken_index(), session);
+        let build = |dir: &Path| state.build(dir, self.on_broken_index(), session);
         point_in_time::write_new(output, build).map_err(with_hint)?;
-        self.written(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
+        self.finish_output(output, json!({ "entry": entry, "unix_ms": time }), &ancestry, session)
     }
 
     /// Decides whether the users and settings stored at the target are restored too.
     fn plan_settings(
         &self,
-        is_of_target: bool,
+        is_from_target: bool,
         ancestry: &Lineage,
         session: &mut Session,
     ) -> Result<SettingsPlan, Failure> {
-        if !is_of_target || self.no_settings || self.offline || !self.tables.is_empty() {
+        if !is_from_target || self.no_settings || self.offline || !self.tables.is_empty() {
             return Ok(SettingsPlan::default());
         }
-        SettingsPlan::of_restore(&self.past.origin, ancestry, session)
+        SettingsPlan::for_restore(&self.past.origin, ancestry, session)
     }
 
     /// Records the lineage of the file that `-o` has written, and reports success.
-    fn written(
+    fn finish_output(
         &self,
         output: &Path,
         mut object: Value,
@@ -268,7 +269,7 @@ impl RestoreCommand {
         let mut source = self.common.open(file, session)?;
         if let Some(fetched) = fetched {
             (source.name, source.origin) = (fetched.name, fetched.ancestry);
-            source.brings_foreign_keys = fetched.brings_foreign_keys;
+            source.brings_foreign_keys = fetched.enables_foreign_keys;
         }
         if self.dry_run {
             return self.describe(file, &source.spooled()?, session);
@@ -288,7 +289,7 @@ impl RestoreCommand {
         }
         let lacks_rows = verified.as_ref().is_some_and(|verified| verified.lacks_rows);
         let reindexed = verified.as_mut().filter(|verified| verified.index_damage.is_some());
-        if let Some(copy) = reindexed.and_then(|verified| verified.scratch.pop()) {
+        if let Some(copy) = reindexed.and_then(|verified| verified.temp_files.pop()) {
             source = source.with_content(copy)?;
         }
         let kind = self.common.confirm(&source, verified, session)?;
@@ -299,9 +300,9 @@ impl RestoreCommand {
             upload::send(session, "db/load", &source)?
         };
         let (bytes, is_empty) = (sent.bytes, sent.is_empty);
-        let written = written(sent, &source, kind).map_err(|failure| {
+        let written = parse_upload_response(sent, &source, kind).map_err(|failure| {
             let mut failure =
-                if lacks_rows { blame_file(failure, &source, session) } else { failure };
+                if lacks_rows { diagnose_refusal(failure, &source, session) } else { failure };
             if failure.status == Status::Refused && dump::is_name_clash(&failure.text) {
                 failure.text += &format!("\n{}", dump::replace_advice(file, session));
             }
@@ -375,8 +376,9 @@ impl RestoreCommand {
 
 impl UploadOptions {
     fn open(&self, file: &Path, session: &Session) -> Result<CheckedInput, Failure> {
-        let beside = if self.no_verify { FilesBeside::Ignore } else { FilesBeside::Compare };
-        CheckedInput::new(RawInput::of(file)?, beside, session)
+        let companion_files =
+            if self.no_verify { CompanionCheck::Ignore } else { CompanionCheck::Compare };
+        CheckedInput::new(RawInput::from_argument(file)?, companion_files, session)
     }
 
     /// Verifies a file. A stream can be read only once, so only the server checks it.
@@ -427,7 +429,7 @@ impl UploadOptions {
             let object = json!({
                 "file": name,
                 "node": node,
-                "kind": is_database.map(|is| if is { "database" } else { "sql" }),
+                "kind": is_database.map(|is_database| if is_database { "database" } else { "sql" }),
                 "bytes": done.bytes,
                 "verified": done.kind.is_some(),
                 "result": done.written,
@@ -453,36 +455,40 @@ fn confirm_replacement(
     let live = live::fetch_summary(&mut session.client)
         .map(|live| sizes(&live.elements))
         .unwrap_or_default();
-    let held = match verified.filter(|verified| !verified.lacks_rows) {
+    let contents = match verified.filter(|verified| !verified.lacks_rows) {
         Some(verified) => sizes(&verified.elements()?),
         None => String::new(),
     };
     let (name, node) = (&source.name, session.client.node());
-    let what = match verified.map(|verified| verified.kind) {
+    let question = match verified.map(|verified| verified.kind) {
         Some(Kind::Script) => {
-            format!("This runs {name}{held} in the database of {node}{live}.")
+            format!("This runs {name}{contents} in the database of {node}{live}.")
         }
         Some(Kind::Database | Kind::Empty) => {
-            format!("This replaces the database of {node}{live} by {name}{held}.")
+            format!("This replaces the database of {node}{live} by {name}{contents}.")
         }
         // An unverified file may be SQL or a database.
         None => format!("This puts {name} into the database of {node}{live}, or replaces it."),
     };
-    super::session::confirm(&what)
+    super::session::confirm(&question)
 }
 
 /// Parses the response and returns the changes made by SQL text.
-fn written(sent: SentUpload, source: &CheckedInput, kind: Option<Kind>) -> Result<Value, Failure> {
-    let received = ResponseBody::of_success(sent.response, SideEffect::Some);
+fn parse_upload_response(
+    sent: SentUpload,
+    source: &CheckedInput,
+    kind: Option<Kind>,
+) -> Result<Value, Failure> {
+    let received = ResponseBody::from_success(sent.response, SideEffect::Some);
     let received = received.map_err(|failure| upload::explain(failure, source))?;
     let results = received.results().map_err(|failure| upload::explain(failure, source))?;
     let mut written = Value::Null;
     for outcome in &results.results {
         match outcome {
-            StatementReply::Failed(why) => {
+            StatementReply::Failed(error) => {
                 let is_database = kind == Some(Kind::Database);
                 let status = if is_database { Status::BadFile } else { Status::Refused };
-                let text = format!("{}: {why}; nothing of it was kept", source.name);
+                let text = format!("{}: {error}; nothing of it was kept", source.name);
                 return Err(Failure::new(status, text));
             }
             StatementReply::WriteCounts(done) if done.rows_affected.is_some() => {

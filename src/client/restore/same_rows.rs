@@ -14,7 +14,7 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy}
 use crate::client::live_cluster;
 use crate::client::session::Session;
 use crate::restore::Point;
-use crate::revert::{ReusedParents, SameRowsAnswer, SameRowsRequest};
+use crate::revert::{ReusedParents, SameRowsRequest, SameRowsResponse};
 
 /// The node's findings on key reuse in the restored tables and their foreign key parents, since the
 /// state `since`.
@@ -26,18 +26,22 @@ pub(super) struct SameRows<'s> {
     /// The reused keys of the other parent tables, where they are known.
     pub(super) reused: ReusedParents,
     /// Whether the node could answer from its undo log. If so, `--same-rows` adds no information.
-    pub(super) is_from_past: bool,
+    pub(super) is_from_undo_log: bool,
 }
 
 impl<'s> SameRows<'s> {
     /// Queries the node. The result lists no table if the node cannot determine it; the restore
     /// then requires the user's confirmation where it matters.
-    pub(super) fn ask(since: Option<Point>, restored: &'s [String], session: &mut Session) -> Self {
-        Self::ask_until(since, restored, 0, session)
+    pub(super) fn fetch(
+        since: Option<Point>,
+        restored: &'s [String],
+        session: &mut Session,
+    ) -> Self {
+        Self::fetch_until(since, restored, 0, session)
     }
 
     /// Like `fetch`, but considers only the entries before `end`, or all entries if `end` is 0.
-    fn ask_until(
+    fn fetch_until(
         since: Option<Point>,
         restored: &'s [String],
         end: u64,
@@ -50,36 +54,37 @@ impl<'s> SameRows<'s> {
             let body = CallBody::Json(body.as_bytes());
             let call = ClientCall::post(&route, body, SideEffect::None);
             let response = session.client.send(call.with_timeout(TimeoutPolicy::Idle)).ok()?;
-            let answer: SameRowsAnswer = serde_json::from_value(response.json().ok()?).ok()?;
+            let answer: SameRowsResponse = serde_json::from_value(response.json().ok()?).ok()?;
             // Compare the states, because `since` may come from the archive of another cluster.
             (answer.since == since).then_some((answer.same_rows, answer.reused))
         });
-        let (is_from_past, (tables, reused)) = (answer.is_some(), answer.unwrap_or_default());
-        Self { since, restored, tables, reused, is_from_past }
+        let (is_from_undo_log, (tables, reused)) = (answer.is_some(), answer.unwrap_or_default());
+        Self { since, restored, tables, reused, is_from_undo_log }
     }
 
     /// Returns a table whose findings in `self` no longer hold in `now`.
     fn differs_from(&self, now: &Self) -> Option<String> {
         let other = self.reused.iter().find(|(name, keys)| now.reused.get(*name) != Some(keys));
-        other.map(|it| it.0).or(self.tables.difference(&now.tables).next()).cloned()
+        other.map(|entry| entry.0).or(self.tables.difference(&now.tables).next()).cloned()
     }
 
     /// Queries the node again. Returns a table in which a key may have been reused in the meantime.
-    pub(super) fn outdated(&self, session: &mut Session) -> Option<String> {
+    pub(super) fn recheck(&self, session: &mut Session) -> Option<String> {
         self.tables.first().or(self.reused.keys().next())?;
-        let now = Self::ask(self.since, self.restored, session);
+        let now = Self::fetch(self.since, self.restored, session);
         self.differs_from(&now)
     }
 
     /// Like `recheck`, for the parent tables just after the restore. The restore's own entry is
     /// excluded, because its triggers may have written to those tables.
-    pub(super) fn overtaken(mut self, session: &mut Session) -> Option<String> {
-        self.tables.retain(|name| !self.restored.iter().any(|it| it.eq_ignore_ascii_case(name)));
+    pub(super) fn recheck_parents(mut self, session: &mut Session) -> Option<String> {
+        self.tables
+            .retain(|name| !self.restored.iter().any(|table| table.eq_ignore_ascii_case(name)));
         self.tables.first().or(self.reused.keys().next())?;
         let changes = live_cluster::history_page(0, &mut session.client).map(|page| page.changes);
-        let own = changes.iter().flatten().find(|change| change.own_comment().is_some());
-        let end = own.map_or(0, |it| it.entry);
-        let now = Self::ask_until(self.since, self.restored, end, session);
+        let restore = changes.iter().flatten().find(|change| change.script_comment().is_some());
+        let end = restore.map_or(0, |change| change.entry);
+        let now = Self::fetch_until(self.since, self.restored, end, session);
         self.differs_from(&now)
     }
 }

@@ -29,7 +29,7 @@ use crate::compare::{Change, Purpose};
 use crate::db::rehearse;
 use crate::restore::Point;
 use crate::revert::{
-    ATTEMPTS_MAX, DoubtCounts, RevertDoubts, RevertError, RevertOptions, RevertPlan,
+    ATTEMPTS_MAX, ConflictCounts, ConflictTracker, RevertError, RevertOptions, RevertPlan,
 };
 use crate::util::advice::{Advice, advice};
 
@@ -68,8 +68,8 @@ impl Confirmations {
 struct RehearsedRestore<'r> {
     /// `None` if nothing is to be changed.
     script: Option<TempPath>,
-    same: SameRows<'r>,
-    counts: DoubtCounts,
+    same_rows: SameRows<'r>,
+    counts: ConflictCounts,
 }
 
 /// The file that the tables come from and, if it is an earlier state of the cluster's database, its
@@ -83,13 +83,13 @@ impl RestoreCommand {
         moment: Option<Point>,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let asks = !self.dry_run && !self.common.yes && session::is_interactive()?;
+        let should_ask = !self.dry_run && !self.common.yes && session::is_interactive()?;
         let mut conflicts = match &self.conflicts {
             Some(name) if !self.dry_run => Some(ConflictsFile::reserve(name.as_deref())?),
             Some(_) | None => None,
         };
         let mut planned = self.plan((file, moment), true, conflicts.as_mut(), session)?;
-        if self.conflicts.is_some() && (asks || self.dry_run) {
+        if self.conflicts.is_some() && (should_ask || self.dry_run) {
             warn(planned.counts);
         }
         if planned.script.is_some() {
@@ -104,22 +104,24 @@ impl RestoreCommand {
         if self.dry_run {
             return Ok(());
         }
-        let what = format!("{} from {}", self.tables.join(", "), file.name);
+        let description = format!("{} from {}", self.tables.join(", "), file.name);
         let node = session.client.node().to_owned();
-        if asks && planned.script.is_some() {
-            session::confirm(&format!("This restores {what} on {node}, with the changes above."))?;
+        if should_ask && planned.script.is_some() {
+            session::confirm(&format!(
+                "This restores {description} on {node}, with the changes above."
+            ))?;
         }
         let mut attempts = if conflicts.is_some() { ATTEMPTS_MAX } else { 1 };
         let done = loop {
             let Some(script) = &planned.script else { break Ok(()) };
             attempts -= 1;
-            match apply(script, planned.same, session) {
+            match apply(script, planned.same_rows, session) {
                 Ok(Ok(())) => {
-                    session.terminal.remark(format_args!("restored {what} on {node}"));
+                    session.terminal.remark(format_args!("restored {description} on {node}"));
                     break Ok(());
                 }
-                Ok(Err(why)) if attempts == 0 || !why.may_be_outdated() => {
-                    return Err(refusal(&why.to_string()));
+                Ok(Err(error)) if attempts == 0 || !error.may_be_outdated() => {
+                    return Err(refusal(&error.to_string()));
                 }
                 Ok(Err(_)) => {
                     planned = self.plan((file, moment), false, conflicts.as_mut(), session)?;
@@ -144,9 +146,10 @@ impl RestoreCommand {
         let [_, companions @ ..] = rehearse::files(&live.path);
         let _companions = companions.map(|path| TempPath::new(&path));
         let (mut plan, same) = self.compare(&live, (file, moment), session)?;
-        let scratch = || inspect::make_scratch(&inspect::scratch_folder()).map(|(_, path)| path);
-        let (script, files) = (scratch()?, [scratch()?, scratch()?, scratch()?]);
-        let mut doubts = RevertDoubts::new(files.each_ref().map(|it| it.path().to_owned()));
+        let temp_file = || inspect::make_temp_file(&inspect::temp_file_dir()).map(|(_, path)| path);
+        let (script, files) = (temp_file()?, [temp_file()?, temp_file()?, temp_file()?]);
+        let mut resolver =
+            ConflictTracker::new(files.each_ref().map(|file| file.path().to_owned()));
         // Compute this now, because the rehearsal changes the copy that the plan reads.
         let cascaded = plan.cascaded()?;
         if self.conflicts.is_none() && plan.refusal().is_none() {
@@ -154,15 +157,15 @@ impl RestoreCommand {
         }
         let waiting = session.terminal.spinner("rehearsing");
         let rehearse = |plan: &mut RevertPlan| self.rehearse(plan, &live, &script);
-        if let Err(why) = rehearse(&mut plan) {
-            if !plan.can_settle(&why) {
-                return Err(failure(why));
+        if let Err(error) = rehearse(&mut plan) {
+            if !plan.can_exclude_rows(&error) {
+                return Err(failure(error));
             }
-            let settled =
-                doubts.settle(&mut plan, &why, |plan| Ok::<_, RevertError>(rehearse(plan)));
-            match (settled.and_then(|()| doubts.counts(&plan)), &self.conflicts) {
-                (Ok(DoubtCounts { in_doubt: 0, .. }), _) | (Err(_), None) => {
-                    return Err(failure(why));
+            let settled = resolver
+                .exclude_conflicts(&mut plan, &error, |plan| Ok::<_, RevertError>(rehearse(plan)));
+            match (settled.and_then(|()| resolver.counts(&plan)), &self.conflicts) {
+                (Ok(ConflictCounts { in_doubt: 0, .. }), _) | (Err(_), None) => {
+                    return Err(failure(error));
                 }
                 (Err(other), Some(_)) => return Err(failure(other)),
                 (Ok(_), Some(_)) => {}
@@ -173,7 +176,9 @@ impl RestoreCommand {
                     } else {
                         ConflictsFile::offer(command, &self.vouching.choices())
                     };
-                    return Err(refusal(&(why.beside(counts, !same.is_from_past) + &offer)));
+                    return Err(refusal(
+                        &(error.explain_with_counts(counts, !same.is_from_undo_log) + &offer),
+                    ));
                 }
             }
         }
@@ -181,16 +186,20 @@ impl RestoreCommand {
         if self.conflicts.is_some() && is_shown {
             self.show(&plan, &cascaded, session)?;
         }
-        let counts = doubts.counts(&plan).map_err(failure)?;
+        let counts = resolver.counts(&plan).map_err(failure)?;
         if let Some(conflicts) = conflicts {
-            let written = doubts.write_file(&plan, &live.path).map_err(failure)?;
+            let written = resolver.write_file(&plan, &live.path).map_err(failure)?;
             conflicts.fill(&mut written.reader(), written.length())?;
         }
         if plan.is_empty() {
-            let why = if counts.in_doubt == 0 { "no differences" } else { "no row is proved" };
-            session.terminal.remark(format_args!("{why}; nothing was changed"));
+            let reason = if counts.in_doubt == 0 { "no differences" } else { "no row is proved" };
+            session.terminal.remark(format_args!("{reason}; nothing was changed"));
         }
-        Ok(RehearsedRestore { script: (!plan.is_empty()).then_some(script), same, counts })
+        Ok(RehearsedRestore {
+            script: (!plan.is_empty()).then_some(script),
+            same_rows: same,
+            counts,
+        })
     }
 
     fn compare(
@@ -203,13 +212,13 @@ impl RestoreCommand {
         let _waiting = session.terminal.spinner("comparing");
         let mut choices = self.vouching.choices();
         let since = if choices.same_rows { None } else { moment };
-        let same = SameRows::ask(since, &self.tables, session);
+        let same = SameRows::fetch(since, &self.tables, session);
         choices.reused.clone_from(&same.reused);
         choices.trusted.extend(same.tables.iter().cloned());
         // The node reports a table as free of key reuse only if no column was renamed or dropped.
         choices.same_columns |=
             self.tables.iter().all(|name| same.tables.contains(&name.to_ascii_lowercase()));
-        let plan = RevertPlan::of_tables([&live.path, &file.path], &self.tables, purpose, choices);
+        let plan = RevertPlan::for_tables([&live.path, &file.path], &self.tables, purpose, choices);
         Ok((plan.map_err(|error| diff::failure(error, &file.name))?, same))
     }
 
@@ -261,14 +270,14 @@ impl RestoreCommand {
             return Ok(());
         }
         let is_tried_by_server = !self.dry_run
-            && plan.preview.differences.iter().all(|one| one.change() != Change::Redefined);
+            && plan.preview.differences.iter().all(|object| object.change() != Change::Redefined);
         match plan.dry_run(&copy.path, script.path()) {
-            Err(RevertError::Failed(why))
-                if RevertError::needs_extension(&why) && is_tried_by_server =>
+            Err(RevertError::Failed(error))
+                if RevertError::needs_extension(&error) && is_tried_by_server =>
             {
                 Ok(())
             }
-            tried => tried,
+            result => result,
         }
     }
 
@@ -295,17 +304,18 @@ fn apply(
     same: SameRows<'_>,
     session: &mut Session,
 ) -> Result<Result<(), RevertError>, Failure> {
-    if let Some(table) = same.outdated(session) {
-        let why = format!("a key of {table} may have been used again since the preview; try again");
-        return Ok(Err(RevertError::Refused(why)));
+    if let Some(table) = same.recheck(session) {
+        let reason =
+            format!("a key of {table} may have been used again since the preview; try again");
+        return Ok(Err(RevertError::Refused(reason)));
     }
-    let source = CheckedInput::of(script.path(), session)?;
+    let source = CheckedInput::from_argument(script.path(), session)?;
     let sent = upload::send(session, "db/load?keep_past", &source)?;
-    let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
-    if let Some((_, why)) = received.results()?.failure() {
-        return Ok(Err(RevertError::since_preview(why)));
+    let received = ResponseBody::from_success(sent.response, SideEffect::Some)?;
+    if let Some((_, error)) = received.results()?.failure() {
+        return Ok(Err(RevertError::since_preview(error)));
     }
-    let Some(table) = same.overtaken(session) else { return Ok(Ok(())) };
+    let Some(table) = same.recheck_parents(session) else { return Ok(Ok(())) };
     let text = format!(
         "the tables are restored, but a write at the same moment may have reused a key of their \
          parent {table}. Check the rows of the last writes in quorlite history"
@@ -315,15 +325,15 @@ fn apply(
 
 fn failure(error: RevertError) -> Failure {
     match error {
-        RevertError::File(error) => revert::unusable(error),
-        RevertError::Failed(why) if RevertError::needs_extension(&why) => refusal(&format!(
-            "{why}; the client has no extensions, so pipe quorlite diff live FILE --table NAME \
+        RevertError::File(error) => revert::file_failure(error),
+        RevertError::Failed(error) if RevertError::needs_extension(&error) => refusal(&format!(
+            "{error}; the client has no extensions, so pipe quorlite diff live FILE --table NAME \
              --sql into quorlite restore -"
         )),
         other => refusal(&other.to_string()),
     }
 }
 
-fn refusal(why: &str) -> Failure {
-    Failure::refused(format!("nothing was changed: {why}"))
+fn refusal(reason: &str) -> Failure {
+    Failure::refused(format!("nothing was changed: {reason}"))
 }

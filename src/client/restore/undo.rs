@@ -73,30 +73,30 @@ impl UndoCommand {
         };
         let node = session.client.node().to_owned();
         let again = session.client.settings().aim(advice!("quorlite undo"));
-        let way_back = format!("Until another file is loaded, `{again}` reverses this");
-        let what = format!(
+        let how_to_reverse = format!("Until another file is loaded, `{again}` reverses this");
+        let description = format!(
             "This replaces the database of {node} by the one from before the last load of a whole \
              file ({bytes} bytes, last written {last_written}). It takes back {later_writes}. \
-             {way_back}."
+             {how_to_reverse}."
         );
         if !self.dry_run {
             if !self.yes && session::is_interactive()? {
-                session::confirm(&what)?;
+                session::confirm(&description)?;
             }
             printed = serde_json::from_slice(&load(tag, session)?).unwrap_or(printed);
         }
         if self.json {
             writeln!(session.output, "{printed}")?;
         } else if self.dry_run {
-            writeln!(session.output, "{what}")?;
+            writeln!(session.output, "{description}")?;
         } else {
             let done = PreviousDatabase::deserialize(&printed);
-            let taken = done.map_or(later_writes, |done| done.later_writes);
+            let reverted = done.map_or(later_writes, |done| done.later_writes);
             let text = format!(
-                "{node} has the database of {last_written} again, which takes back {taken}. \
-                 {way_back}"
+                "{node} has the database of {last_written} again, which takes back {reverted}. \
+                 {how_to_reverse}"
             );
-            if taken.count > 0 { warn(text) } else { session.terminal.remark(text) }
+            if reverted.count > 0 { warn(text) } else { session.terminal.remark(text) }
         }
         Ok(())
     }

@@ -37,11 +37,14 @@ pub(in crate::client) fn send(
     route: &str,
     source: &CheckedInput,
 ) -> Result<SentUpload, Failure> {
-    accepted(transfer(session, route, source, b"")?, source)
+    check_accepted(transfer(session, route, source, b"")?, source)
 }
 
 /// Fails if the server refused the upload of `source`.
-pub(super) fn accepted(sent: SentUpload, source: &CheckedInput) -> Result<SentUpload, Failure> {
+pub(super) fn check_accepted(
+    sent: SentUpload,
+    source: &CheckedInput,
+) -> Result<SentUpload, Failure> {
     let response = check_status(sent.response).map_err(|failure| explain(failure, source))?;
     // The server accepts an empty body as empty SQL, but it suggests a broken pipeline.
     if sent.bytes == 0 {
@@ -62,9 +65,9 @@ pub(in crate::client) fn transfer(
     let mut open = || {
         let (reader, length) = source.open()?;
         let length = length.map(|length| length + tail.len() as u64);
-        let whole = Box::new(reader.chain(io::Cursor::new(tail.to_vec())));
+        let body = Box::new(reader.chain(io::Cursor::new(tail.to_vec())));
         tally.take();
-        Ok(with_progress((whole, length), Rc::clone(&tally), *terminal))
+        Ok(with_progress((body, length), Rc::clone(&tally), *terminal))
     };
     let origin = &source.origin;
     let target =
@@ -78,7 +81,7 @@ pub(in crate::client) fn transfer(
     }
     let response = sent.map_err(|failure| explain(failure, source))?;
     let mut is_empty = bytes == 0;
-    for warning in response.all_of(WARNING_HEADER) {
+    for warning in response.header_values(WARNING_HEADER) {
         if warning == NOTHING_LOADED {
             is_empty = true;
         } else if !source.brings_foreign_keys {

@@ -8,10 +8,10 @@ use crate::client::connection::ConnectionSettings;
 use crate::revert::RevertReport;
 
 pub(super) fn add_commands(report: &mut RevertReport, settings: &ConnectionSettings) {
-    let Some(doubt) = &mut report.doubt else { return };
-    let mut lines: Vec<_> = doubt.lines().map(str::to_owned).collect();
+    let Some(ambiguity) = &mut report.doubt else { return };
+    let mut lines: Vec<_> = ambiguity.lines().map(str::to_owned).collect();
     for (line, target) in lines.iter_mut().skip(1).zip(&report.candidates) {
-        line.extend(target.map(|it| format!("\n    {}", settings.aim(command_for(it)))));
+        line.extend(target.map(|target| format!("\n    {}", settings.aim(command_for(target)))));
     }
-    *doubt = lines.join("\n");
+    *ambiguity = lines.join("\n");
 }

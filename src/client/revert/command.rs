@@ -32,7 +32,7 @@ More: quorlite help revert";
 
 /// The argument of `revert`: `last`, or entry numbers.
 #[derive(Clone, Copy, Debug)]
-enum NamedWrite {
+enum RevertArg {
     Last,
     Entries(RevertTarget),
 }
@@ -41,8 +41,8 @@ enum NamedWrite {
 #[command(after_help = DETAILS)]
 pub(in crate::client) struct RevertCommand {
     /// The entry, as quorlite history lists it; FROM..TO for several; last for your last command
-    #[arg(value_parser = named_write)]
-    entry: NamedWrite,
+    #[arg(value_parser = parse_entry_arg)]
+    entry: RevertArg,
     /// Revert the proved rows, and write those in doubt to this new file [default: conflicts.db]
     #[arg(long, value_name = "FILE")]
     conflicts: Option<Option<PathBuf>>,
@@ -91,17 +91,18 @@ pub(in crate::client) struct RevertCommand {
 impl RevertCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let mut dialogue = self.dialogue(session);
-        let ran = self.prepare(&mut dialogue).and_then(|()| self.execute(&mut dialogue, session));
-        if ran.is_ok() && dialogue.has_several_parts() {
+        let result =
+            self.prepare(&mut dialogue).and_then(|()| self.execute(&mut dialogue, session));
+        if result.is_ok() && dialogue.has_several_parts() {
             return self.revert_parts(dialogue, session);
         }
-        dialogue.finish(ran, session)
+        dialogue.finish(result, session)
     }
 
     pub(super) fn dialogue(&self, session: &Session) -> RevertDialogue {
         RevertDialogue {
             options: self.choices(),
-            takes_all: self.whole_entry,
+            whole_entry: self.whole_entry,
             is_json: self.json,
             source: self.origin.to_repeat(session),
             ..RevertDialogue::default()
@@ -114,10 +115,10 @@ impl RevertCommand {
             dialogue.file = self
                 .conflicts
                 .as_ref()
-                .map(|it| ConflictsFile::reserve(it.as_deref()))
+                .map(|name| ConflictsFile::reserve(name.as_deref()))
                 .transpose()?;
-            let asks = !self.yes && session::is_interactive()?;
-            dialogue.next = if asks { AfterPreview::Ask } else { AfterPreview::Apply };
+            let should_ask = !self.yes && session::is_interactive()?;
+            dialogue.next = if should_ask { AfterPreview::Ask } else { AfterPreview::Apply };
         }
         Ok(())
     }
@@ -135,21 +136,21 @@ impl RevertCommand {
         let is_foreign = has_archive
             && !self.origin.is_given()
             && !matches!(self.origin.open_live(session), Ok(Some(_)));
-        let mut ran = Ok(());
+        let mut result = Ok(());
         if !self.origin.is_given() && !is_foreign {
-            ran = dialogue.run_on_node(session);
-            if !dialogue.may_use_archive(&ran)
+            result = dialogue.run_on_node(session);
+            if !dialogue.may_use_archive(&result)
                 || !has_archive && self.origin.open_with_own_key(session).is_none()
             {
-                return ran;
+                return result;
             }
         } else if dialogue.report.target.is_none() {
             // Only the node can resolve `last`, because it knows which writes came from this
             // caller.
-            dialogue.ask_node(SideEffect::None, session)?;
+            dialogue.request_report(SideEffect::None, session)?;
         }
         let Some(target) = dialogue.report.target.filter(|_| !dialogue.has_several_parts()) else {
-            return ran;
+            return result;
         };
         dialogue.run_from_archive(target, &self.origin, session).map_err(|mut failure| {
             if is_foreign && dialogue.printed.is_none() {
@@ -162,12 +163,12 @@ impl RevertCommand {
     /// Returns the entries to revert, or `None` for `last`.
     fn target(&self) -> Result<Option<RevertTarget>, Failure> {
         match (self.entry, self.request) {
-            (NamedWrite::Last, None) if self.whole_entry => {
+            (RevertArg::Last, None) if self.whole_entry => {
                 Err(Failure::usage("--whole-entry needs the entry's number in place of last"))
             }
-            (NamedWrite::Last, None) => Ok(None),
-            (NamedWrite::Entries(named), request) if request.is_none() || !named.is_range() => {
-                Ok(Some(RevertTarget { request, ..named }))
+            (RevertArg::Last, None) => Ok(None),
+            (RevertArg::Entries(entries), request) if request.is_none() || !entries.is_range() => {
+                Ok(Some(RevertTarget { request, ..entries }))
             }
             _ => Err(Failure::usage("--request needs the number of one entry")),
         }
@@ -184,16 +185,16 @@ impl RevertCommand {
             new_ids: self.new_ids,
             conflicts: self.conflicts.is_some(),
             drop_edits: self.drop_edits,
-            whole_command: matches!(self.entry, NamedWrite::Last),
+            whole_command: matches!(self.entry, RevertArg::Last),
             ..self.vouching.choices()
         }
     }
 }
 
-fn named_write(text: &str) -> Result<NamedWrite, &'static str> {
+fn parse_entry_arg(text: &str) -> Result<RevertArg, &'static str> {
     if text == "last" {
-        return Ok(NamedWrite::Last);
+        return Ok(RevertArg::Last);
     }
     let wanted = "give an entry's number, FROM..TO with the older entry first, or last";
-    RevertTarget::parse(text).map(NamedWrite::Entries).ok_or(wanted)
+    RevertTarget::parse(text).map(RevertArg::Entries).ok_or(wanted)
 }

@@ -13,7 +13,7 @@ use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal::warn;
 use crate::os::fs::{self, File};
-use crate::revert::{DoubtCounts, RevertOptions};
+use crate::revert::{ConflictCounts, RevertOptions};
 use crate::storage::{copies, durable};
 use crate::util::advice::{Advice, advice};
 
@@ -39,7 +39,7 @@ impl ConflictsFile {
             return Err(Failure::local_file(text));
         }
         let (_, temporary) =
-            inspect::make_scratch(&Path::new(".").join(name.parent().unwrap_or(&name)))?;
+            inspect::make_temp_file(&Path::new(".").join(name.parent().unwrap_or(&name)))?;
         Ok(Self { name, temporary, is_filled: false })
     }
 
@@ -63,14 +63,15 @@ impl ConflictsFile {
 
     /// Renames the file to its final name and tells the user what it holds. Returns `false`, and
     /// does neither, if the file was never filled.
-    pub(in crate::client) fn publish(self, counts: DoubtCounts) -> Result<bool, Failure> {
+    pub(in crate::client) fn publish(self, counts: ConflictCounts) -> Result<bool, Failure> {
         let Self { name, temporary, is_filled: true } = self else { return Ok(false) };
         let from = temporary.path().to_owned();
         // The database has been changed by now, so keep the file even if the rename fails.
         temporary.forget();
-        let what = format!("the rows in doubt are in {}, which cannot be renamed", from.display());
+        let message =
+            format!("the rows in doubt are in {}, which cannot be renamed", from.display());
         copies::rename_new(&from, &Path::new(".").join(&name))
-            .map_err(|error| Failure::local(what, &error))?;
+            .map_err(|error| Failure::local(message, &error))?;
         if counts.in_doubt + counts.statements > 0 {
             warn(format_args!(
                 "{counts}. The rows in doubt stay as they are. To see what is left to you:"

@@ -17,19 +17,19 @@ use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
 use crate::db::dump::literal::quote_name;
 use crate::revert::{
-    DoubtCounts, NewId, RefusalKind, Remedy, RevertFields, RevertOptions, RevertReport,
+    ConflictCounts, NewId, RefusalKind, Remedy, RevertFields, RevertOptions, RevertReport,
     RevertTarget, list_statements,
 };
 use crate::util::advice::{Advice, advice};
 
-const KEPT: &str = "these later statements set values of the entry again, and those values stay. \
+const KEPT_WARNING: &str = "these later statements set values of the entry again, and those values stay. \
     --reset-columns sets them back too. To use it after the revert, first revert the revert's own \
     entry, which quorlite history --grep revert lists";
 
-const DOUBTFUL: &str = "after the revert, repeat those of these statements that were meant for its \
+const REPEAT_WARNING: &str = "after the revert, repeat those of these statements that were meant for its \
     rows, and only on those rows: they have already run on the others";
 
-const NAME_CALLER: &str =
+const CALLER_ADVICE: &str =
     "A script can avoid this by setting QUORLITE_CALLER; see: quorlite help revert";
 
 /// What to do after showing the preview.
@@ -46,7 +46,7 @@ pub(super) enum AfterPreview {
 pub(super) struct RevertDialogue {
     pub(super) options: RevertOptions,
     /// Whether different requests may be reverted together (`--whole-entry`).
-    pub(super) takes_all: bool,
+    pub(super) whole_entry: bool,
     pub(super) next: AfterPreview,
     pub(super) is_json: bool,
     /// The options that select the cluster and the archive, for suggested commands.
@@ -71,49 +71,49 @@ struct PrintedRevert<'e> {
     request: Option<usize>,
     /// `None` if the outcome is not known.
     reverted: Option<bool>,
-    doubts: Option<DoubtCounts>,
+    doubts: Option<ConflictCounts>,
     conflicts_file: Option<String>,
     error: Option<&'e str>,
 }
 
 impl RevertDialogue {
     /// Shows the preview, and returns whether the revert is to be applied.
-    pub(super) fn agrees(&mut self, session: &mut Session) -> Result<bool, Failure> {
+    pub(super) fn confirm(&mut self, session: &mut Session) -> Result<bool, Failure> {
         self.print(session)?;
         let (Some(target), None) = (self.report.target, &self.report.refusal) else {
             return Ok(false);
         };
-        self.check_doubt(session)?;
+        self.check_ambiguity(session)?;
         if let Some(counts) = self.report.doubts
             && self.next != AfterPreview::Apply
         {
             warn(counts);
         }
         if self.next == AfterPreview::Ask {
-            let (what, node) = (name_of(target), session.client.node());
-            session::confirm(&format!("This reverts {what} on {node}, as shown above."))?;
+            let (name, node) = (name_of(target), session.client.node());
+            session::confirm(&format!("This reverts {name} on {node}, as shown above."))?;
         }
         Ok(self.next != AfterPreview::Stop)
     }
 
     /// Handles an ambiguous `last`, where the user may mean another write. Fails if the revert
     /// would be applied without confirmation, and otherwise warns.
-    pub(super) fn check_doubt(&mut self, session: &Session) -> Result<(), Failure> {
-        if let (Some(doubt), Some(target)) = (self.report.doubt.take(), self.report.target) {
+    pub(super) fn check_ambiguity(&mut self, session: &Session) -> Result<(), Failure> {
+        if let (Some(ambiguity), Some(target)) = (self.report.doubt.take(), self.report.target) {
             // The list of writes already contains commands, unless it comes from an older leader.
             if self.next == AfterPreview::Apply && !self.report.candidates.is_empty() {
                 return Err(Failure::refused(format!(
-                    "nothing was changed, because {doubt}\n{NAME_CALLER}"
+                    "nothing was changed, because {ambiguity}\n{CALLER_ADVICE}"
                 )));
             }
             if self.next == AfterPreview::Apply {
                 return Err(Failure::refused(format!(
-                    "nothing was changed, because {doubt}\nGive an entry in place of last. For the \
+                    "nothing was changed, because {ambiguity}\nGive an entry in place of last. For the \
                      one that is shown: {}",
                     session.client.settings().aim(command_for(target))
                 )));
             }
-            warn(doubt);
+            warn(ambiguity);
         }
         Ok(())
     }
@@ -126,48 +126,48 @@ impl RevertDialogue {
     /// command. `result` is the result of running the revert.
     pub(super) fn finish(
         mut self,
-        ran: Result<(), Failure>,
+        result: Result<(), Failure>,
         session: &mut Session,
     ) -> Result<(), Failure> {
         let target = self.report.target;
-        let ran = ran.map_err(|failure| match (failure.status, target) {
+        let result = result.map_err(|failure| match (failure.status, target) {
             (Status::Unknown, Some(target)) if self.options.conflicts => {
                 let again = with_file(self.command(target), &self.options);
-                let why = failure.text.split("; compare it with").next().unwrap_or_default();
+                let reason = failure.text.split("; compare it with").next().unwrap_or_default();
                 Failure::new(
                     Status::Unknown,
-                    format!("{why}. This reverts nothing twice, and gets the file: {again}"),
+                    format!("{reason}. This reverts nothing twice, and gets the file: {again}"),
                 )
             }
             (Status::Unknown, Some(target)) => {
                 let dry_run = command_for(target).and([advice!("--dry-run")]);
                 let check =
                     format!("compare it with \"{}\"", session.client.settings().aim(dry_run));
-                let why = failure.text.split("; compare it with").next().unwrap_or_default();
-                Failure::new(Status::Unknown, format!("{why}; {check}"))
+                let reason = failure.text.split("; compare it with").next().unwrap_or_default();
+                Failure::new(Status::Unknown, format!("{reason}; {check}"))
             }
             _ => failure,
         });
-        let done = ran.and_then(|()| {
+        let done = result.and_then(|()| {
             // Report the outcome even if standard output is closed.
             let printed = self.print(session);
             self.outcome(session).and(printed)
         });
         let mut written = None;
         let may_be_done = self.report.is_reverted
-            || done.as_ref().err().is_none_or(|it| it.status == Status::Unknown);
+            || done.as_ref().err().is_none_or(|failure| failure.status == Status::Unknown);
         let done = match self.file.take() {
             Some(file) if may_be_done => {
                 let name = file.name.display().to_string();
                 done.and(
                     file.publish(self.report.doubts.unwrap_or_default())
-                        .map(|is_there| written = is_there.then_some(name)),
+                        .map(|exists| written = exists.then_some(name)),
                 )
             }
             Some(_) | None => done,
         };
         let done = done.map_err(|mut failure| {
-            failure.text = self.report.after_doubt(&failure.text);
+            failure.text = self.report.with_ambiguity(&failure.text);
             failure
         });
         if self.is_json {
@@ -177,9 +177,9 @@ impl RevertDialogue {
             let is_unknown = done.as_ref().is_err_and(|failure| failure.status == Status::Unknown);
             let printed = PrintedRevert {
                 fields,
-                entry: target.map(|it| it.first),
-                last_entry: target.map(|it| it.last),
-                request: target.and_then(|it| it.request),
+                entry: target.map(|target| target.first),
+                last_entry: target.map(|target| target.last),
+                request: target.and_then(|target| target.request),
                 reverted: (is_reverted || !is_unknown).then_some(is_reverted),
                 doubts,
                 conflicts_file: written,
@@ -192,16 +192,16 @@ impl RevertDialogue {
     }
 
     fn outcome(&self, session: &Session) -> Result<(), Failure> {
-        let Some((kind, why)) = &self.report.refusal else {
-            let what = self.report.target.map(name_of).unwrap_or_default();
+        let Some((kind, reason)) = &self.report.refusal else {
+            let name = self.report.target.map(name_of).unwrap_or_default();
             session.terminal.remark(if self.report.is_reverted {
-                format!("reverted {what} on {}", session.client.node())
+                format!("reverted {name} on {}", session.client.node())
             } else if let Some(earlier) = self.report.reverted_by {
-                format!("entry {earlier} has reverted {what} already; nothing was changed")
+                format!("entry {earlier} has reverted {name} already; nothing was changed")
             } else if self.file.is_some() {
-                format!("no row of {what} is proved; nothing was changed")
+                format!("no row of {name} is proved; nothing was changed")
             } else {
-                format!("{what} can be reverted; nothing was changed")
+                format!("{name} can be reverted; nothing was changed")
             });
             if self.has_skipped && self.report.is_reverted {
                 let way_back = match self.report.revert_entry {
@@ -216,7 +216,7 @@ impl RevertDialogue {
             }
             return Ok(());
         };
-        let mut refused = self.report.nothing_changed(why);
+        let mut refused = self.report.nothing_changed(reason);
         if let Some(target) = self.report.target {
             if let Some(remedy) = &self.report.remedy {
                 refused += &self.offer(remedy, target);
@@ -225,13 +225,13 @@ impl RevertDialogue {
             }
         }
         Err(match kind {
-            RefusalKind::Usage => Failure::usage(why),
+            RefusalKind::Usage => Failure::usage(reason),
             RefusalKind::Behind => Failure::not_ready(format!(
-                "{why}; nothing was changed. See quorlite status auto_backups.log on the leader, \
+                "{reason}; nothing was changed. See quorlite status auto_backups.log on the leader, \
                  and try again"
             )),
             RefusalKind::Unavailable => Failure::not_ready(refused),
-            RefusalKind::Unchecked => Failure::new(Status::Unknown, why),
+            RefusalKind::Unchecked => Failure::new(Status::Unknown, reason),
             RefusalKind::OutOfReach | RefusalKind::Refused => Failure::refused(refused),
         })
     }
@@ -252,7 +252,7 @@ impl RevertDialogue {
 
     fn command(&self, target: RevertTarget) -> Advice {
         command_for(target)
-            .and(self.takes_all.then(|| advice!("--whole-entry")))
+            .and(self.whole_entry.then(|| advice!("--whole-entry")))
             .and([self.source.clone()])
     }
 
@@ -280,10 +280,13 @@ impl RevertDialogue {
             }
             session.output.flush()?;
         }
-        warn_of(KEPT, &if_changed(now.kept_statements, before.kept_statements));
+        warn_of(KEPT_WARNING, &if_changed(now.kept_statements, before.kept_statements));
         // With `--conflicts`, the file lists these statements instead.
         if self.file.is_none() {
-            warn_of(DOUBTFUL, &if_changed(now.doubtful_statements, before.doubtful_statements));
+            warn_of(
+                REPEAT_WARNING,
+                &if_changed(now.doubtful_statements, before.doubtful_statements),
+            );
         }
         Ok(())
     }

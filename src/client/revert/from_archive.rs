@@ -17,7 +17,7 @@ use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::live_cluster;
 use crate::client::local::LocalDatabase;
-use crate::client::point_in_time::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
+use crate::client::point_in_time::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
 use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
@@ -25,7 +25,7 @@ use crate::client::terminal::warn;
 use crate::compare::DiffError;
 use crate::db::history::HistoryPage;
 use crate::db::rehearse;
-use crate::db::virtual_file::ScratchCopy;
+use crate::db::virtual_file::TempCopy;
 use crate::os;
 use crate::restore::{Archive, Moment};
 use crate::revert::{
@@ -43,7 +43,7 @@ struct LocalRevertFiles<'s> {
     origin: &'s ArchiveOptions,
     session: &'s mut Session,
     files: Vec<LocalDatabase>,
-    scratch: Vec<TempPath>,
+    temp_files: Vec<TempPath>,
     conflicts: Option<ConflictsFile>,
 }
 
@@ -58,22 +58,22 @@ impl RevertDialogue {
             origin,
             session,
             files: Vec::new(),
-            scratch: Vec::new(),
+            temp_files: Vec::new(),
             conflicts: self.file.take(),
         };
         // Discard the node's report, except for its choice of the last write.
         let report = &mut self.report;
         (report.preview, report.fields, report.refusal, report.doubts) = Default::default();
         report.remedy = None;
-        let ran = host.run(target, self);
+        let result = host.run(target, self);
         self.file = host.conflicts.take();
-        match ran {
+        match result {
             Ok(()) => {}
             Err(RevertFailure::Host(failure)) => return Err(failure),
             Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
-                return Err(unusable(error));
+                return Err(file_failure(error));
             }
-            Err(RevertFailure::Refused(why)) => self.report.refuse(&why),
+            Err(RevertFailure::Refused(refusal)) => self.report.refuse(&refusal),
         }
         Ok(())
     }
@@ -88,14 +88,14 @@ impl LocalRevertFiles<'_> {
         self.await_archive(target, source)?;
         let (options, report) = (dialogue.options.clone(), &mut dialogue.report);
         let mut planned = PlannedRevert::new(target, options, source, self, report)?;
-        if !dialogue.takes_all {
+        if !dialogue.whole_entry {
             planned.check_unshared()?;
         }
         planned.rehearse(false, source, self, report)?;
         if !live_cluster::history_page(1, &mut self.session.client)?.lists_unchanged {
             warn(OLD_LEADER);
         }
-        if !dialogue.agrees(self.session)? {
+        if !dialogue.confirm(self.session)? {
             return Ok(());
         }
         // Check again, because the rehearsal and the confirmation may have taken a long time.
@@ -118,7 +118,7 @@ impl LocalRevertFiles<'_> {
             if !is_behind || os::now() >= deadline {
                 return checked;
             }
-            std::thread::sleep(ASK_EVERY);
+            std::thread::sleep(POLL_EVERY);
         }
     }
 
@@ -137,23 +137,24 @@ impl RevertHost for LocalRevertFiles<'_> {
     }
 
     /// Searches all targets again, because each state may come from a different target.
-    fn rebuild(&mut self, _: &Archive, entry: u64) -> Result<ScratchCopy, Failure> {
+    fn rebuild(&mut self, _: &Archive, entry: u64) -> Result<TempCopy, Failure> {
         let (state, _) = self.origin.find(Moment::Before(entry + 1), self.session)?;
         if self.files.is_empty() {
             state.require_cluster(self.session)?;
         }
-        Ok(ScratchCopy::File(self.keep(LocalDatabase::past(&state)?)))
+        Ok(TempCopy::File(self.keep(LocalDatabase::historical(&state)?)))
     }
 
     fn copy_live(&mut self) -> Result<PathBuf, Failure> {
         let live = LocalDatabase::live(self.session)?;
-        self.scratch.extend(rehearse::files(&live.path)[1..].iter().map(|it| TempPath::new(it)));
+        self.temp_files
+            .extend(rehearse::files(&live.path)[1..].iter().map(|path| TempPath::new(path)));
         Ok(self.keep(live))
     }
 
     fn scratch(&mut self) -> Result<PathBuf, Failure> {
-        let (_, file) = inspect::make_scratch(&inspect::scratch_folder())?;
-        Ok(self.scratch.push_mut(file).path().to_owned())
+        let (_, file) = inspect::make_temp_file(&inspect::temp_file_dir())?;
+        Ok(self.temp_files.push_mut(file).path().to_owned())
     }
 
     /// The downloads and the upload show their own progress.
@@ -170,15 +171,15 @@ impl RevertHost for LocalRevertFiles<'_> {
         Ok(self
             .conflicts
             .iter_mut()
-            .try_for_each(|own| own.fill(&mut file.reader(), file.length()))?)
+            .try_for_each(|output| output.fill(&mut file.reader(), file.length()))?)
     }
 
     fn apply(&mut self, script: &Path) -> HostResult<Option<u64>, Self> {
-        let script = CheckedInput::of(script, self.session)?;
+        let script = CheckedInput::from_argument(script, self.session)?;
         let sent = upload::send(self.session, "db/load?keep_past", &script)?;
-        let received = ResponseBody::of_success(sent.response, SideEffect::Some)?;
+        let received = ResponseBody::from_success(sent.response, SideEffect::Some)?;
         match received.results()?.failure() {
-            Some((_, why)) => Err(RevertError::since_preview(why).into()),
+            Some((_, reason)) => Err(RevertError::since_preview(reason).into()),
             None => Ok(None),
         }
     }
@@ -196,10 +197,10 @@ impl From<Failure> for RevertFailure<Failure> {
 
 /// Converts an error in reading the files from which a script is generated, or in writing the
 /// script.
-pub(in crate::client) fn unusable(error: DiffError) -> Failure {
-    let DiffError::Output(why) = error else { return error.into() };
-    let folder = inspect::scratch_folder();
+pub(in crate::client) fn file_failure(error: DiffError) -> Failure {
+    let DiffError::Output(reason) = error else { return error.into() };
+    let dir = inspect::temp_file_dir();
     let text =
-        format!("cannot write in {}: {why}; set TMPDIR to a folder with room", folder.display());
+        format!("cannot write in {}: {reason}; set TMPDIR to a folder with room", dir.display());
     Failure::local_file(text)
 }

@@ -25,4 +25,4 @@ mod parts;
 
 pub(super) use command::RevertCommand;
 pub(super) use conflicts_file::ConflictsFile;
-pub(super) use from_archive::unusable;
+pub(super) use from_archive::file_failure;

@@ -17,7 +17,7 @@ use crate::client::connection::{
     TimeoutPolicy,
 };
 use crate::client::failure::{Failure, Status};
-use crate::client::point_in_time::{ASK_EVERY, ArchiveOptions, WAIT_MAX};
+use crate::client::point_in_time::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
 use crate::client::restore::upload::LOAD_TIMEOUT;
 use crate::client::screen;
 use crate::client::session::Session;
@@ -36,23 +36,26 @@ const OLD_LEADER: &str = "the leader's release keeps no local past. Upgrade it, 
 
 impl RevertDialogue {
     pub(super) fn run_on_node(&mut self, session: &mut Session) -> Result<(), Failure> {
-        if self.options.conflicts && lacks_conflicts(session)? {
+        if self.options.conflicts && is_too_old_for_conflicts(session)? {
             return Err(Failure::refused(self.report.nothing_changed(NO_CONFLICTS)));
         }
         // Skip the preview request if no decision depends on it. The response to the revert shows
         // what was applied.
         if self.next != AfterPreview::Apply || self.report.target.is_none() {
-            self.ask_node(SideEffect::None, session)?;
-            if self.report.refusal.is_some() || self.has_several_parts() || !self.agrees(session)? {
+            self.request_report(SideEffect::None, session)?;
+            if self.report.refusal.is_some()
+                || self.has_several_parts()
+                || !self.confirm(session)?
+            {
                 return Ok(());
             }
         }
-        self.ask_node(SideEffect::Some, session)
+        self.request_report(SideEffect::Some, session)
     }
 
     /// Requests the preview or, with `SideEffect::Some`, the revert itself, and stores the report.
     /// Retries for a while if the leader's archive is behind.
-    pub(super) fn ask_node(
+    pub(super) fn request_report(
         &mut self,
         effect: SideEffect,
         session: &mut Session,
@@ -84,28 +87,29 @@ impl RevertDialogue {
             if !is_behind || os::now() >= deadline {
                 return Ok(());
             }
-            std::thread::sleep(ASK_EVERY);
+            std::thread::sleep(POLL_EVERY);
         }
     }
 
     /// Reads the report, and the conflicts file that may follow it.
     fn receive(&mut self, mut response: ServerResponse, effect: SideEffect) -> Result<(), Failure> {
         let (mut body, mut line) = (BufReader::new(response.reader()), Vec::new());
-        body.read_until(b'\n', &mut line).map_err(|why| connection::cut_short(effect, &why))?;
+        body.read_until(b'\n', &mut line).map_err(|error| connection::cut_short(effect, &error))?;
         self.report = read_report(&line, effect)?;
         self.has_skipped |= self.report.has_skipped;
         let (Some(file), bytes @ 1..) = (&mut self.file, self.report.conflicts_bytes) else {
             return Ok(());
         };
-        let lost =
-            |why: Failure| format!("the revert is done, but its file is missing: {}", why.text);
-        file.fill(&mut body, bytes).map_err(|why| Failure::new(Status::Unknown, lost(why)))
+        let lost = |failure: Failure| {
+            format!("the revert is done, but its file is missing: {}", failure.text)
+        };
+        file.fill(&mut body, bytes).map_err(|failure| Failure::new(Status::Unknown, lost(failure)))
     }
 
     /// Whether the node has done nothing, for a reason that may not apply if the client reads the
     /// archive itself.
-    pub(super) fn may_use_archive(&self, ran: &Result<(), Failure>) -> bool {
-        let is_unable = match (ran, &self.report.refusal) {
+    pub(super) fn may_use_archive(&self, result: &Result<(), Failure>) -> bool {
+        let is_unable = match (result, &self.report.refusal) {
             (Err(failure), _) => matches!(failure.status, Status::Refused | Status::NotReady),
             (Ok(()), Some((RefusalKind::OutOfReach | RefusalKind::Unavailable, _))) => true,
             (Ok(()), _) => false,
@@ -118,27 +122,29 @@ impl RevertDialogue {
         let flags = [
             ("report", true),
             ("no_archive", ArchiveOptions::is_in_environment()),
-            ("force", self.takes_all),
+            ("force", self.whole_entry),
             ("conflicts", options.conflicts),
             ("whole_command", options.whole_command),
         ];
-        let mut all = vec![match target {
+        let mut params = vec![match target {
             Some(target) => format!("entries={}", target.numbers()),
             None => "entries=last".to_owned(),
         }];
-        all.extend(flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (*name).to_owned()));
-        all.extend(options.flags().map(str::to_owned));
-        all.extend(target.and_then(|it| it.request).map(|number| format!("request={number}")));
-        all.extend((!shown.is_empty()).then(|| format!("shown={shown}")));
+        params.extend(flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (*name).to_owned()));
+        params.extend(options.flags().map(str::to_owned));
+        params.extend(
+            target.and_then(|target| target.request).map(|number| format!("request={number}")),
+        );
+        params.extend((!shown.is_empty()).then(|| format!("shown={shown}")));
         if !options.trusted.is_empty() {
             let names = options.trusted.join(",");
-            all.push(format!("trust_keys={}", utf8_percent_encode(&names, NON_ALPHANUMERIC)));
+            params.push(format!("trust_keys={}", utf8_percent_encode(&names, NON_ALPHANUMERIC)));
         }
-        all
+        params
     }
 }
 
-fn ask_for_step(client: &mut Client) -> Result<ServerResponse, Failure> {
+fn request_progress(client: &mut Client) -> Result<ServerResponse, Failure> {
     client.send(ClientCall::post(
         "db/archive/preview?progress",
         CallBody::Json(b""),
@@ -148,8 +154,8 @@ fn ask_for_step(client: &mut Client) -> Result<ServerResponse, Failure> {
 
 /// Whether the leader is too old for `--conflicts`. Such a leader would ignore that parameter, but
 /// it rejects `progress`.
-fn lacks_conflicts(session: &mut Session) -> Result<bool, Failure> {
-    Ok(ask_for_step(&mut session.client)?.status == 400)
+fn is_too_old_for_conflicts(session: &mut Session) -> Result<bool, Failure> {
+    Ok(request_progress(&mut session.client)?.status == 400)
 }
 
 /// Starts a thread that owns the spinner and shows the leader's current step next to it.
@@ -158,7 +164,7 @@ fn show_steps(spinner: Spinner, settings: ConnectionSettings) -> Option<Worker> 
     let worker = Worker::spawn("steps", Duration::MAX, move |sleeper| {
         while sleeper.sleep(PROGRESS_EVERY) {
             let answer =
-                ask_for_step(&mut client).and_then(ServerResponse::json).unwrap_or_default();
+                request_progress(&mut client).and_then(ServerResponse::json).unwrap_or_default();
             if let Ok(RevertStep { step }) = serde_json::from_value(answer)
                 && !step.is_empty()
             {

@@ -25,7 +25,8 @@ impl RevertCommand {
         session.terminal.remark(std::mem::take(&mut search.report.choice));
         (search.report.refusal, search.report.fields, search.file) = (None, None, None);
         search.report.preview.clear();
-        let rehearsed = search.check_doubt(session).and_then(|()| self.rehearse(&parts, session));
+        let rehearsed =
+            search.check_ambiguity(session).and_then(|()| self.rehearse(&parts, session));
         let rehearsed = match rehearsed {
             Ok(rehearsed) => rehearsed,
             Err(failure) => return search.finish(Err(failure), session),
@@ -35,15 +36,15 @@ impl RevertCommand {
             session::confirm(&format!("This reverts {count} parts on {node}, as shown above."))?;
         }
         for (done, mut dialogue) in rehearsed.into_iter().enumerate() {
-            let mut ran = Ok(());
+            let mut result = Ok(());
             if search.next != AfterPreview::Stop {
                 // Drop the checksum of the preview, because reverting a newer part is a later write
                 // that the preview did not include.
                 dialogue.report.shown.clear();
                 (dialogue.next, dialogue.has_skipped) = (AfterPreview::Apply, search.has_skipped);
-                ran = self.execute(&mut dialogue, session);
+                result = self.execute(&mut dialogue, session);
             }
-            dialogue.finish(ran, session).map_err(|mut failure| {
+            dialogue.finish(result, session).map_err(|mut failure| {
                 let steps = steps(&parts[done..], &search);
                 failure.text += &format!(
                     "\n{done} of {} parts are reverted. These remain:{steps}",
@@ -61,31 +62,31 @@ impl RevertCommand {
         parts: &[RevertTarget],
         session: &mut Session,
     ) -> Result<Vec<RevertDialogue>, Failure> {
-        let mut all = Vec::new();
+        let mut dialogues = Vec::new();
         for part in parts {
             let mut dialogue = self.dialogue(session);
             (dialogue.report.target, dialogue.options.conflicts) = (Some(*part), false);
             self.execute(&mut dialogue, session)?;
             let fields = dialogue.report.fields.as_ref();
             let kept = fields.and_then(|fields| fields.kept_statements.as_ref());
-            let why = match &dialogue.report.refusal {
-                Some((_, why)) => why.as_str(),
+            let reason = match &dialogue.report.refusal {
+                Some((_, reason)) => reason.as_str(),
                 // Refuse, because such a later statement may belong to the same command.
                 None if kept.is_some_and(|kept| !kept.is_empty()) => {
                     "later statements set its values"
                 }
                 None => {
-                    all.push(dialogue);
+                    dialogues.push(dialogue);
                     continue;
                 }
             };
             return Err(Failure::refused(format!(
-                "nothing was changed, because {part} cannot be reverted by itself: {why}\nRevert the \
+                "nothing was changed, because {part} cannot be reverted by itself: {reason}\nRevert the \
                  parts of your last command in this order:{}",
                 steps(parts, &dialogue)
             )));
         }
-        Ok(all)
+        Ok(dialogues)
     }
 }
 

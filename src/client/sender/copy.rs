@@ -15,17 +15,20 @@ pub(super) struct TransactionCopy {
     /// The SQL for `/db/load`, or the error that prevented storing it.
     text: io::Result<Spool>,
     /// Whether the session has rolled the transaction back, so that it exists only in this copy.
-    pub(super) is_held: bool,
+    pub(super) is_detached: bool,
 }
 
 impl TransactionCopy {
     pub(super) fn new() -> Self {
-        Self { text: Ok(Spool::of(b"PRAGMA foreign_keys=OFF;\nBEGIN;".to_vec())), is_held: false }
+        Self {
+            text: Ok(Spool::from_bytes(b"PRAGMA foreign_keys=OFF;\nBEGIN;".to_vec())),
+            is_detached: false,
+        }
     }
 
     /// Whether a statement may be added: it must print nothing, and behave the same in `/db/load`
     /// as in a session.
-    pub(super) fn takes(statement: &InputStatement) -> bool {
+    pub(super) fn accepts(statement: &InputStatement) -> bool {
         let is_plain = match statement.class {
             StatementClass::Blank => true,
             StatementClass::ForeignKeys(is_on) => !is_on,
@@ -40,10 +43,10 @@ impl TransactionCopy {
     /// [`Self::finish`].
     pub(super) fn extend(&mut self, statements: &[InputStatement]) {
         let Ok(text) = &mut self.text else { return };
-        let written = statements.iter().try_for_each(|it| {
-            let end = if it.stored.is_some() { "\n;" } else { terminator(&it.sql) };
-            write!(text, "{}{end}", it.text()?)?;
-            text.check_room()
+        let written = statements.iter().try_for_each(|stmt| {
+            let end = if stmt.stored.is_some() { "\n;" } else { terminator(&stmt.sql) };
+            write!(text, "{}{end}", stmt.text()?)?;
+            text.check_space()
         });
         if let Err(error) = written {
             self.text = Err(error);

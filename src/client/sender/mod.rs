@@ -37,7 +37,7 @@ mod statement;
 mod stored;
 mod stream;
 
-use self::plan::Way;
+use self::plan::SendMethod;
 use self::statement::ForeignKeysScope;
 use self::stream::{HranaOutcome, HranaStream};
 use super::failure::Failure;
@@ -114,13 +114,13 @@ impl StatementSender {
 
     /// Records the next statement of the input, and returns whether it should be sent.
     pub(super) fn admit(&mut self, statement: &InputStatement) -> bool {
-        self.scope.follow(statement);
+        self.scope.update(statement);
         !self.pragmas.skips(statement)
     }
 
     /// Records that the input contains a dot-command, so that its `PRAGMA foreign_keys` applies
     /// only to this input.
-    pub(super) fn note_command(&mut self) {
+    pub(super) fn record_command(&mut self) {
         self.scope = ForeignKeysScope::ForInput;
     }
 
@@ -142,29 +142,31 @@ impl StatementSender {
         options: SendOptions<'_>,
     ) -> SentRequest {
         (self.stream.has_lost_transaction, self.stream.stored_rows_done) = (false, 0);
-        let most = if options.errors == ErrorRule::Stop { self.window } else { usize::MAX };
-        let unsent = &unsent[..unsent.len().min(most)];
+        let max_count = if options.errors == ErrorRule::Stop { self.window } else { usize::MAX };
+        let unsent = &unsent[..unsent.len().min(max_count)];
         if let Some(sent) = self.send_as_dump(session, unsent, options) {
             return sent;
         }
         let (way, count) = plan::next_request(&self.stream, unsent, self.pragmas, options);
         let statements = &unsent[..count];
         let replies = match way {
-            Way::Session => return self.send_in_session(session, statements, options),
-            Way::Request if statements.iter().any(|it| it.stored.is_some()) => {
+            SendMethod::Session => return self.send_in_session(session, statements, options),
+            SendMethod::Request if statements.iter().any(|stmt| stmt.stored.is_some()) => {
                 Err(SendError::Folded)
             }
-            Way::Request => self.send_as_request(session, statements, options),
-            Way::Text => self.send_as_text(session, statements, options),
-            Way::Cluster => self.set_cluster_and_session(session, statements, options),
-            Way::NoSession => Err(SendError::NoSessions),
-            Way::LatePragma(line) => {
+            SendMethod::Request => self.send_as_request(session, statements, options),
+            SendMethod::Text => self.send_as_text(session, statements, options),
+            SendMethod::Cluster => self.set_cluster_and_session(session, statements, options),
+            SendMethod::NoSession => Err(SendError::NoSessions),
+            SendMethod::LatePragma(line) => {
                 let text = "with --transaction, a file with dot-commands or this large must set \
                             PRAGMA foreign_keys before BEGIN and all other statements; nothing of \
                             it was done";
                 Err(SendError::Unsendable(line, Failure::refused(text)))
             }
-            Way::Unfinished => Err(SendError::Unsendable(unsent[count - 1].line, self.too_long())),
+            SendMethod::Unfinished => {
+                Err(SendError::Unsendable(unsent[count - 1].line, self.too_long()))
+            }
         };
         SentRequest { count, replies }
     }
@@ -177,7 +179,7 @@ impl StatementSender {
 
     /// Rolls back the session's transaction, if one is open.
     pub(super) fn roll_back(&mut self, session: &mut Session) -> Result<(), SendError> {
-        if self.stream.copy.take().is_some_and(|copy| copy.is_held) {
+        if self.stream.copy.take().is_some_and(|copy| copy.is_detached) {
             self.stream.is_open = false;
         } else if self.stream.is_open {
             let rollback = [InputStatement::new("ROLLBACK".to_owned(), 1)];
@@ -211,7 +213,10 @@ impl StatementSender {
                         *limit = (2 * count).min(TRANSACTION_STATEMENTS_MAX);
                     }
                     let count = steps.len();
-                    return SentRequest { count, replies: Ok(SqlReplies::of_steps(steps, errors)) };
+                    return SentRequest {
+                        count,
+                        replies: Ok(SqlReplies::from_steps(steps, errors)),
+                    };
                 }
             }
         }
@@ -232,13 +237,13 @@ impl StatementSender {
     }
 
     fn too_long(&self) -> Failure {
-        let why = if self.once.is_on() {
+        let reason = if self.once.is_on() {
             "--once needs a single request"
         } else {
             "this server has no sessions"
         };
         Failure::refused(format!(
-            "{why}, and a transaction with dot-commands or of more than {} MiB does not fit one \
+            "{reason}, and a transaction with dot-commands or of more than {} MiB does not fit one \
              request, so nothing of it was sent: `quorlite restore FILE` runs a file of any size, \
              all of it or nothing",
             TRANSACTION_BYTES_MAX >> 20

@@ -99,7 +99,7 @@ impl OnceOptions {
         session: &mut Session,
         target: &str,
         body: &Spool,
-        look: &dyn Fn(&Session, &ServerResponse),
+        on_ok: &dyn Fn(&Session, &ServerResponse),
     ) -> Result<ResponseParts, Failure> {
         let key = self.once.clone().flatten().unwrap_or_else(os::random_name);
         let advice = format!("to settle it, repeat the command with --once={}", shell_word(&key));
@@ -108,7 +108,7 @@ impl OnceOptions {
         // instead of ignoring the header.
         let target = target.replacen("db/", "db/once/", 1);
         let headers = [("Idempotency-Key", format!("\"{key}\""))];
-        let (began, mut is_in_doubt, mut failures) = (Instant::now(), false, 0);
+        let (began, mut is_unknown, mut failures) = (Instant::now(), false, 0);
         loop {
             let left = self.once_for.saturating_sub(began.elapsed()).max(ATTEMPT_MIN);
             let is_hurried = left < session.client.settings().timeout;
@@ -118,14 +118,14 @@ impl OnceOptions {
             let (failure, is_settled) = match attempt(
                 session,
                 call.with_headers(&headers).with_timeout(timeout_policy),
-                look,
+                on_ok,
             ) {
                 Ok(parts) => return Ok(parts),
                 Err(failed) => failed,
             };
-            is_in_doubt = !is_settled && (is_in_doubt || failure.status == Status::Unknown);
+            is_unknown = !is_settled && (is_unknown || failure.status == Status::Unknown);
             let left = self.once_for.saturating_sub(began.elapsed());
-            if !is_in_doubt && (left.is_zero() || !failure.is_retryable()) {
+            if !is_unknown && (left.is_zero() || !failure.is_retryable()) {
                 return Err(failure);
             } else if failure.is_killed() {
                 let text =
@@ -148,7 +148,7 @@ impl OnceOptions {
 fn attempt(
     session: &mut Session,
     call: ClientCall<'_>,
-    look: &dyn Fn(&Session, &ServerResponse),
+    on_ok: &dyn Fn(&Session, &ServerResponse),
 ) -> Result<ResponseParts, (Failure, bool)> {
     let effect = call.effect;
     let response = session.client.send(call).map_err(|failure| (failure, false))?;
@@ -158,9 +158,9 @@ fn attempt(
     let is_settled = response.status == KEY_TAKEN;
     let is_repeat = response.header("idempotent-replayed").is_some();
     let whole = response.successful().and_then(|response| {
-        look(session, &response);
+        on_ok(session, &response);
         let bytes = response.bytes()?;
-        ResponseBody::of_part(bytes.clone(), effect, PartPosition::default()).results()?;
+        ResponseBody::from_part(bytes.clone(), effect, PartPosition::default()).results()?;
         Ok(bytes)
     });
     let mut bytes = Cursor::new(whole.map_err(|failure| (failure, is_settled))?);

@@ -11,7 +11,7 @@ use super::statement::InputStatement;
 use super::stored::StoredRows;
 use super::stream::SHARED_BYTES_MAX;
 use crate::client::failure::Failure;
-use crate::client::spool::{Spool, not_kept};
+use crate::client::spool::{Spool, spool_failure};
 use crate::db::class::StatementClass;
 
 /// The memory that statements may use before INSERTs move to disk. Requests outside a transaction
@@ -58,19 +58,20 @@ impl PendingStatements {
     }
 
     /// Whether further rows would stay in memory, because the temporary file cannot grow.
-    pub(in crate::client) fn lacks_room(&self) -> bool {
-        self.spool.as_ref().is_some_and(|spool| spool.borrow().check_room().is_err())
+    pub(in crate::client) fn is_disk_full(&self) -> bool {
+        self.spool.as_ref().is_some_and(|spool| spool.borrow().check_space().is_err())
     }
 
     fn store_run(&mut self) -> Result<(), Failure> {
         let run = self.list.split_off(self.list.len() - self.run_count);
         (self.run_count, self.run_bytes) = (0, 0);
-        let rows: Vec<_> = run.iter().map(|it| (it.sql.as_str(), it.line, it.is_joined)).collect();
+        let rows: Vec<_> =
+            run.iter().map(|row| (row.sql.as_str(), row.line, row.is_joined)).collect();
         let spool = self.spool.get_or_insert_with(|| Rc::new(RefCell::new(Spool::on_disk())));
         self.list.push(InputStatement {
             class: StatementClass::Insert,
             is_joined: run[0].is_joined,
-            stored: Some(Box::new(StoredRows::write(spool, &rows).map_err(not_kept)?)),
+            stored: Some(Box::new(StoredRows::write(spool, &rows).map_err(spool_failure)?)),
             ..InputStatement::new(String::new(), run[0].line)
         });
         Ok(())
@@ -91,7 +92,7 @@ pub(in crate::client) fn unfold(
             let row = InputStatement::new(sql.to_owned(), line);
             all.push(InputStatement { is_joined, may_share_step: true, ..row });
         });
-        read.map_err(not_kept)?;
+        read.map_err(spool_failure)?;
     }
     Ok(all)
 }

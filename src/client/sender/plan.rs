@@ -10,7 +10,7 @@ use super::stream::HranaStream;
 use crate::db::class::StatementClass;
 
 /// How the next request is sent, or why it cannot be.
-pub(super) enum Way {
+pub(super) enum SendMethod {
     Session,
     /// A plain request that has the same effect as the session would.
     Request,
@@ -33,52 +33,62 @@ pub(super) fn next_request(
     unsent: &[InputStatement],
     pragmas: PragmaRule,
     options: SendOptions<'_>,
-) -> (Way, usize) {
+) -> (SendMethod, usize) {
     let first = &unsent[0];
     match options.errors {
-        ErrorRule::EndLine => (way_of_line(stream, unsent, pragmas), unsent.len()),
+        ErrorRule::EndLine => (method_for_line(stream, unsent, pragmas), unsent.len()),
         ErrorRule::FailTransaction { is_complete } => {
-            (way_of_transaction(stream, unsent, is_complete), unsent.len())
+            (method_for_transaction(stream, unsent, is_complete), unsent.len())
         }
-        _ if stream.can_run_outside(first) => (Way::Request, 1),
+        _ if stream.can_run_outside(first) => (SendMethod::Request, 1),
         _ if !stream.is_unsupported => {
-            let shares = |it: &&InputStatement| first.class.begins() || !stream.can_run_outside(it);
-            (Way::Session, unsent.iter().take_while(shares).count())
+            let shares =
+                |stmt: &&InputStatement| first.class.begins() || !stream.can_run_outside(stmt);
+            (SendMethod::Session, unsent.iter().take_while(shares).count())
         }
-        _ if options.needs_sessions => (Way::NoSession, 1),
-        ErrorRule::Continue if stream.foreign_keys.is_none() => {
-            (Way::Request, unsent.iter().take_while(|it| !it.class.is_pragma()).count().max(1))
-        }
-        ErrorRule::Continue | ErrorRule::Stop => (Way::Request, 1),
+        _ if options.needs_sessions => (SendMethod::NoSession, 1),
+        ErrorRule::Continue if stream.foreign_keys.is_none() => (
+            SendMethod::Request,
+            unsent.iter().take_while(|stmt| !stmt.class.is_pragma()).count().max(1),
+        ),
+        ErrorRule::Continue | ErrorRule::Stop => (SendMethod::Request, 1),
     }
 }
 
-fn way_of_line(stream: &HranaStream, line: &[InputStatement], pragmas: PragmaRule) -> Way {
+fn method_for_line(
+    stream: &HranaStream,
+    line: &[InputStatement],
+    pragmas: PragmaRule,
+) -> SendMethod {
     match line {
         [InputStatement { class: StatementClass::ForeignKeys(_), .. }]
             if pragmas == PragmaRule::Typed && !stream.is_open =>
         {
-            Way::Cluster
+            SendMethod::Cluster
         }
-        [InputStatement { class: StatementClass::Blank, .. }] => Way::Text,
-        _ if line.iter().all(|it| stream.can_run_outside(it)) => Way::Text,
-        _ if stream.is_unsupported => Way::NoSession,
-        _ => Way::Session,
+        [InputStatement { class: StatementClass::Blank, .. }] => SendMethod::Text,
+        _ if line.iter().all(|stmt| stream.can_run_outside(stmt)) => SendMethod::Text,
+        _ if stream.is_unsupported => SendMethod::NoSession,
+        _ => SendMethod::Session,
     }
 }
 
-fn way_of_transaction(stream: &HranaStream, unsent: &[InputStatement], is_complete: bool) -> Way {
+fn method_for_transaction(
+    stream: &HranaStream,
+    unsent: &[InputStatement],
+    is_complete: bool,
+) -> SendMethod {
     if stream.is_unsupported {
-        return if is_complete { Way::Request } else { Way::Unfinished };
+        return if is_complete { SendMethod::Request } else { SendMethod::Unfinished };
     }
-    let commits = unsent.last().is_some_and(|it| it.class == StatementClass::Commit);
+    let commits = unsent.last().is_some_and(|stmt| stmt.class == StatementClass::Commit);
     let fits_request = is_complete && commits && !stream.is_open;
-    let only_reads = |it: &InputStatement| it.is_begin_or_end() || stream.can_run_outside(it);
+    let only_reads = |stmt: &InputStatement| stmt.is_begin_or_end() || stream.can_run_outside(stmt);
     match late_pragma_line(stream, unsent, is_complete) {
-        Some(_) if fits_request => Way::Request,
-        Some(line) => Way::LatePragma(line),
-        None if fits_request && unsent.iter().all(only_reads) => Way::Request,
-        None => Way::Session,
+        Some(_) if fits_request => SendMethod::Request,
+        Some(line) => SendMethod::LatePragma(line),
+        None if fits_request && unsent.iter().all(only_reads) => SendMethod::Request,
+        None => SendMethod::Session,
     }
 }
 
@@ -93,15 +103,15 @@ pub(super) fn late_pragma_line(
     if !stream.is_wrapped {
         return None;
     }
-    let is_switch = |it: &&InputStatement| match it.class {
+    let is_switch = |stmt: &&InputStatement| match stmt.class {
         StatementClass::ForeignKeys(is_on) => stream.foreign_keys != Some(is_on),
         _ => false,
     };
     // A pragma at the end of the file is harmless, because no statement follows it.
     let end = if is_complete {
-        unsent.iter().rposition(|it| !it.class.is_control())?
+        unsent.iter().rposition(|stmt| !stmt.class.is_control())?
     } else {
         unsent.len()
     };
-    unsent[..end].iter().find(is_switch).map(|it| it.line)
+    unsent[..end].iter().find(is_switch).map(|stmt| stmt.line)
 }

@@ -60,11 +60,11 @@ type ReplyReader<'r> = dyn FnMut(usize, &StatementReply<'_>) -> Result<(), Failu
 type PartCheck<'c> = dyn FnMut(&Results<'_>) -> Result<(), Failure> + 'c;
 
 impl SqlReplies {
-    pub(super) fn of_steps(steps: Vec<HranaOutcome>, errors: ErrorRule) -> Self {
+    pub(super) fn from_steps(steps: Vec<HranaOutcome>, errors: ErrorRule) -> Self {
         Self { source: ReplySource::Steps(steps), errors, positions: Vec::new() }
     }
 
-    pub(in crate::client) fn of_parts(
+    pub(in crate::client) fn from_parts(
         parts: ResponseParts,
         count: usize,
         errors: ErrorRule,
@@ -72,7 +72,7 @@ impl SqlReplies {
         Self { source: ReplySource::Parts(parts, count), errors, positions: Vec::new() }
     }
 
-    pub(super) fn at(self, positions: Vec<Option<usize>>) -> Self {
+    pub(super) fn with_positions(self, positions: Vec<Option<usize>>) -> Self {
         Self { positions, ..self }
     }
 

@@ -37,7 +37,7 @@ impl StatementSender {
         options: SendOptions<'_>,
     ) -> Result<SqlReplies, Failure> {
         let count = batch.len();
-        self.send_body(session, (&Spool::of(batch.into_body()), count), statements, options)
+        self.send_body(session, (&Spool::from_bytes(batch.into_body()), count), statements, options)
     }
 
     /// Sends the body of a batch with `count` statements. For [`SqlRoute::Execute`], `statements`
@@ -49,20 +49,20 @@ impl StatementSender {
         statements: &[InputStatement],
         SendOptions { errors, route, url_parameters, .. }: SendOptions<'_>,
     ) -> Result<SqlReplies, Failure> {
-        let mut inner = statements.iter().filter(|it| !it.is_begin_or_end());
+        let mut inner = statements.iter().filter(|stmt| !stmt.is_begin_or_end());
         let is_read = match route {
             SqlRoute::Query => true,
-            SqlRoute::Request => inner.clone().all(|it| it.class.is_read()),
+            SqlRoute::Request => inner.clone().all(|stmt| stmt.class.is_read()),
             SqlRoute::Execute => false,
         };
-        let fits_query =
-            route == SqlRoute::Request && inner.all(|it| it.class.is_read() || it.shows_setting());
+        let fits_query = route == SqlRoute::Request
+            && inner.all(|stmt| stmt.class.is_read() || stmt.shows_setting());
         let may_turn_keys_off = !is_read
             && !errors.is_transaction()
-            && statements.iter().any(|it| it.class == StatementClass::ForeignKeys(false));
+            && statements.iter().any(|stmt| stmt.class == StatementClass::ForeignKeys(false));
         let keeps_keys = may_turn_keys_off
             && self.pragmas != PragmaRule::Typed
-            && ForeignKeysScope::of(statements) == ForeignKeysScope::ForInput;
+            && ForeignKeysScope::for_input(statements) == ForeignKeysScope::ForInput;
         let mut parameters = url_parameters.to_vec();
         parameters.extend(errors.is_transaction().then(|| "transaction".to_owned()));
         parameters.extend(keeps_keys.then(|| "keep_foreign_keys".to_owned()));
@@ -79,7 +79,7 @@ impl StatementSender {
         if self.once.is_on() && !is_read {
             let target = with_query(route.path(), &parameters);
             let parts = self.once.send(session, &target, body, &warn)?;
-            return Ok(SqlReplies::of_parts(parts, count, errors));
+            return Ok(SqlReplies::from_parts(parts, count, errors));
         }
         let effect = if is_read { SideEffect::None } else { SideEffect::Some };
         let mut post = |route: SqlRoute| {
@@ -97,7 +97,7 @@ impl StatementSender {
         }
         let response = self.stream.successful(response)?;
         warn(session, &response);
-        Ok(SqlReplies::of_parts(ResponseParts::of_success(response, effect), count, errors))
+        Ok(SqlReplies::from_parts(ResponseParts::from_success(response, effect), count, errors))
     }
 
     /// Sends a line of the shell after [`SendError::NoSessions`].
@@ -124,7 +124,7 @@ impl StatementSender {
         let mut batch = SqlBatch::default();
         match line {
             [only] => batch.push(&only.sql, "", 1),
-            _ => batch.push(&line.iter().map(|it| it.sql.as_str()).collect::<String>(), "", 1),
+            _ => batch.push(&line.iter().map(|stmt| stmt.sql.as_str()).collect::<String>(), "", 1),
         }
         self.send_batch(session, batch, line, options).map_err(SendError::RequestFailed)
     }
@@ -137,7 +137,7 @@ impl StatementSender {
         statements: &[InputStatement],
         mut options: SendOptions<'_>,
     ) -> Result<SqlReplies, SendError> {
-        let nothing = SqlReplies::of_steps(Vec::new(), options.errors);
+        let nothing = SqlReplies::from_steps(Vec::new(), options.errors);
         match statements.last().map(|last| last.class) {
             Some(StatementClass::Rollback) => return Ok(nothing),
             // Only remember the pragma, because sending it alone would affect all clients.
@@ -156,16 +156,17 @@ impl StatementSender {
             batch.push(&keys_pragma(is_on).sql, "", 1);
             positions.push(None);
         }
-        for (position, it) in statements.iter().enumerate().filter(|(_, it)| !it.is_begin_or_end())
+        for (position, stmt) in
+            statements.iter().enumerate().filter(|(_, stmt)| !stmt.is_begin_or_end())
         {
-            batch.push(&it.sql, "", it.line);
+            batch.push(&stmt.sql, "", stmt.line);
             positions.push(Some(position));
         }
         if batch.is_empty() {
             return Ok(nothing);
         }
         let replies = self.send_batch(session, batch, statements, options);
-        replies.map(|replies| replies.at(positions)).map_err(SendError::RequestFailed)
+        replies.map(|replies| replies.with_positions(positions)).map_err(SendError::RequestFailed)
     }
 }
 
@@ -196,7 +197,7 @@ fn needs_foreign_keys(statement: &InputStatement) -> bool {
 /// Prints the server's warnings. For foreign keys, it also prints how to undo the change.
 fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_off: bool) {
     let mut has_turned_keys_off = false;
-    for warning in response.all_of(WARNING_HEADER) {
+    for warning in response.header_values(WARNING_HEADER) {
         if warning.starts_with(KEYS_TURNED_OFF) {
             has_turned_keys_off = true;
         } else if warning.starts_with(KEYS_TURNED_ON) {

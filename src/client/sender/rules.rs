@@ -26,7 +26,7 @@ pub(in crate::client) enum PragmaRule {
     Typed,
     /// A file or a pipe. `PRAGMA foreign_keys=OFF` lasts until the end of the input, unless the
     /// input contains nothing else. Pragmas that tune a local database file are skipped.
-    OfFile,
+    FromFile,
     /// A script for `sqlite3`. Such a script relies on foreign keys being off initially, for
     /// example when it drops a table to rebuild it. No pragma affects the cluster.
     AsSqlite3,
@@ -60,7 +60,7 @@ impl ErrorRule {
 
 impl PragmaRule {
     pub(in crate::client) fn skips(self, statement: &InputStatement) -> bool {
-        self == Self::OfFile && statement.tunes_file()
+        self == Self::FromFile && statement.tunes_file()
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) enum ForeignKeysScope {
 
 impl InputStatement {
     pub(in crate::client) fn new(sql: String, line: u64) -> InputStatement {
-        let class = StatementClass::of(&sql);
+        let class = StatementClass::from_sql(&sql);
         let is_row = class == StatementClass::Insert && !may_have_empty_call(&sql);
         let need = if is_row { None } else { need(&sql) };
         InputStatement {
@@ -94,7 +94,7 @@ impl InputStatement {
 
     /// Returns the new value if the statement sets `PRAGMA writable_schema`.
     pub(in crate::client) fn writable_schema(&self) -> Option<bool> {
-        match self.class.is_pragma().then(|| Pragma::of(&self.sql))?? {
+        match self.class.is_pragma().then(|| Pragma::parse(&self.sql))?? {
             Pragma { name: "writable_schema", value, is_exact: true, .. } => {
                 value.map(pragmas::is_on)
             }
@@ -118,7 +118,7 @@ impl InputStatement {
     /// files.
     pub(super) fn tunes_file(&self) -> bool {
         self.class == StatementClass::Pragma
-            && Pragma::of(&self.sql).is_some_and(Pragma::tunes_file)
+            && Pragma::parse(&self.sql).is_some_and(Pragma::tunes_file)
     }
 
     /// Whether this is BEGIN, COMMIT or ROLLBACK.
@@ -132,7 +132,7 @@ impl InputStatement {
         match self.class {
             StatementClass::Pragma => !self.sql.contains('='),
             StatementClass::Query => {
-                tokens(&self.sql).any(|token| names(token, &["pragma_foreign_keys"]))
+                tokens(&self.sql).any(|token| is_one_of(token, &["pragma_foreign_keys"]))
             }
             _ => false,
         }
@@ -145,14 +145,14 @@ impl InputStatement {
 }
 
 impl ForeignKeysScope {
-    pub(super) fn of(input: &[InputStatement]) -> Self {
+    pub(super) fn for_input(input: &[InputStatement]) -> Self {
         let mut scope = Self::default();
-        input.iter().for_each(|statement| scope.follow(statement));
+        input.iter().for_each(|statement| scope.update(statement));
         scope
     }
 
-    pub(super) fn follow(&mut self, statement: &InputStatement) {
-        let shows = || Pragma::of(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
+    pub(super) fn update(&mut self, statement: &InputStatement) {
+        let shows = || Pragma::parse(&statement.sql).is_some_and(Pragma::shows_foreign_keys);
         *self = match (*self, statement.class) {
             (ForeignKeysScope::ForInput, _) => ForeignKeysScope::ForInput,
             // Turning them off and on again is the usual frame around a migration.
@@ -169,7 +169,7 @@ impl ForeignKeysScope {
 }
 
 impl SessionNeed {
-    pub(in crate::client) fn in_words(self) -> &'static str {
+    pub(in crate::client) fn description(self) -> &'static str {
         match self {
             SessionNeed::Counter => "last_insert_rowid(), changes() or total_changes()",
             SessionNeed::State => "a temporary object or a lasting pragma",
@@ -178,8 +178,8 @@ impl SessionNeed {
 }
 
 /// Whether a token is one of `names`, with or without quotes.
-fn names(token: Token<'_>, names: &[&str]) -> bool {
-    token.name().is_some_and(|name| names.iter().any(|it| name.eq_ignore_ascii_case(it)))
+fn is_one_of(token: Token<'_>, names: &[&str]) -> bool {
+    token.name().is_some_and(|name| names.iter().any(|other| name.eq_ignore_ascii_case(other)))
 }
 
 /// A quick test for a call such as `changes()`. Returns false if a value follows every opening
@@ -192,15 +192,15 @@ fn may_have_empty_call(sql: &str) -> bool {
 
 fn need(sql: &str) -> Option<SessionNeed> {
     let sets =
-        Pragma::of(sql).is_some_and(|pragma| pragma.policy.lasts() && pragma.value.is_some());
+        Pragma::parse(sql).is_some_and(|pragma| pragma.policy.lasts() && pragma.value.is_some());
     if sets || class::creates_temporary(sql) {
         return Some(SessionNeed::State);
     }
-    let mut all = non_blank(sql).filter(|token| !token.is_sign(";"));
-    let (mut earlier, mut before) = (all.next()?, all.next()?);
+    let mut tokens_left = non_blank(sql).filter(|token| !token.is_sign(";"));
+    let (mut earlier, mut before) = (tokens_left.next()?, tokens_left.next()?);
     let (is_trigger, is_view) = (before.is_word("TRIGGER"), before.is_word("VIEW"));
-    let counts = all.any(|token| {
-        let counts = token.is_sign(")") && before.is_sign("(") && names(earlier, &COUNTERS);
+    let counts = tokens_left.any(|token| {
+        let counts = token.is_sign(")") && before.is_sign("(") && is_one_of(earlier, &COUNTERS);
         (earlier, before) = (before, token);
         counts
     });

@@ -24,7 +24,7 @@ use crate::client::connection::{
 };
 use crate::client::failure::{Failure, Status};
 use crate::client::results::{PartPosition, ResponseBody, StatementError, WriteCounts};
-use crate::client::spool::{Spool, not_kept};
+use crate::client::spool::{Spool, spool_failure};
 use crate::db::class::StatementClass;
 use crate::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STEP};
 use crate::util::sql_cause::SqlCause;
@@ -118,7 +118,7 @@ impl HranaStream {
     /// Turns an error response into a failure.
     pub(super) fn successful(&self, response: ServerResponse) -> Result<ServerResponse, Failure> {
         match self.format_error {
-            Some(word) => response.successful_with(word),
+            Some(format) => response.successful_with(format),
             None => response.successful(),
         }
     }
@@ -128,10 +128,10 @@ impl HranaStream {
     pub(in crate::client) fn can_run_outside(&self, statement: &InputStatement) -> bool {
         let is_free = !self.is_open && !self.has_state && statement.need.is_none();
         match statement {
-            it if it.arguments.is_some() => false,
-            it if it.is_forbidden() => !self.is_open,
-            it if it.shows_setting() => is_free && !self.has_begun(),
-            it => is_free && it.class.is_read(),
+            stmt if stmt.arguments.is_some() => false,
+            stmt if stmt.is_forbidden() => !self.is_open,
+            stmt if stmt.shows_setting() => is_free && !self.has_begun(),
+            stmt => is_free && stmt.class.is_read(),
         }
     }
 
@@ -149,10 +149,10 @@ impl HranaStream {
         url_parameters: &[String],
     ) -> Result<Vec<HranaOutcome>, SendError> {
         let may_begin = !self.is_open && !self.has_state && self.foreign_keys != Some(true);
-        let ran = self.exchange(client, statements, errors, url_parameters);
-        let has_succeeded = match &ran {
-            Ok(steps) => !steps.iter().any(|it| matches!(it, HranaOutcome::Failed(_))),
-            Err(SendError::TooLarge(_) | SendError::Folded) => return ran,
+        let result = self.exchange(client, statements, errors, url_parameters);
+        let has_succeeded = match &result {
+            Ok(steps) => !steps.iter().any(|step| matches!(step, HranaOutcome::Failed(_))),
+            Err(SendError::TooLarge(_) | SendError::Folded) => return result,
             Err(_) => false,
         };
         let (copy, inner) = match statements[0].class {
@@ -164,12 +164,12 @@ impl HranaStream {
         if let Some(mut copy) = copy
             && has_succeeded
             && self.is_open
-            && inner.iter().all(TransactionCopy::takes)
+            && inner.iter().all(TransactionCopy::accepts)
         {
             copy.extend(inner);
             self.copy = Some(copy);
         }
-        ran
+        result
     }
 
     fn exchange(
@@ -188,30 +188,32 @@ impl HranaStream {
             return Ok(vec![HranaOutcome::Done(WriteCounts::default())]);
         }
         self.last_error = None;
-        let is_read = !self.is_open && statements.iter().all(|it| it.class.is_read());
+        let is_read = !self.is_open && statements.iter().all(|stmt| stmt.class.is_read());
         let effect = if is_read { SideEffect::None } else { SideEffect::Some };
         let may_share = errors != ErrorRule::Continue
             && !self.needs_single_steps
-            && !url_parameters.iter().any(|it| it == "timings");
-        let has_stored = statements.iter().any(|it| it.count() > 1);
+            && !url_parameters.iter().any(|param| param == "timings");
+        let has_stored = statements.iter().any(|stmt| stmt.count() > 1);
         if has_stored && !may_share {
             return Err(SendError::Folded);
         }
         let groups = group_into_steps(statements, may_share);
-        let body = self.body(&groups, errors).map_err(not_kept);
+        let body = self.body(&groups, errors).map_err(spool_failure);
         let response = body.and_then(|body| post(client, &body, effect, self.keys_setting()));
         let response = response.map_err(SendError::SessionFailed)?;
         let may_be_older =
             response.status == 400 && (has_stored || groups.len() < statements.len());
         let bytes = match self.accept(response) {
             // An older server cannot parse steps with several INSERTs, so nothing has run.
-            Err(SendError::SessionFailed(why)) if may_be_older && why.status == Status::Refused => {
+            Err(SendError::SessionFailed(error))
+                if may_be_older && error.status == Status::Refused =>
+            {
                 self.needs_single_steps = true;
                 return self.exchange(client, statements, errors, url_parameters);
             }
             accepted => accepted?,
         };
-        let odd = || {
+        let malformed = || {
             let failure = Failure::not_of_this_api();
             SendError::SessionFailed(if is_read {
                 failure
@@ -219,11 +221,11 @@ impl HranaStream {
                 connection::unknown(&failure.text)
             })
         };
-        let reply: PipelineReply<'_> = serde_json::from_slice(&bytes).map_err(|_| odd())?;
+        let reply: PipelineReply<'_> = serde_json::from_slice(&bytes).map_err(|_| malformed())?;
         let (PipelineItem { response: batch }, PipelineItem { response: autocommit }) =
             reply.results;
         // A null baton would make the next statement silently begin a new session.
-        self.baton = Some(reply.baton.ok_or_else(odd)?);
+        self.baton = Some(reply.baton.ok_or_else(malformed)?);
         if !self.is_open
             && autocommit.is_autocommit
             && let [.., InputStatement { class: StatementClass::ForeignKeys(is_on), .. }] =
@@ -232,12 +234,12 @@ impl HranaStream {
             self.foreign_keys = Some(*is_on);
         }
         self.is_open = !autocommit.is_autocommit;
-        cancel::note_transaction(self.is_open);
-        self.has_state |= statements.iter().any(|it| it.need == Some(SessionNeed::State));
-        let steps = self.steps(batch.result, &groups, url_parameters).ok_or_else(odd)?;
+        cancel::set_transaction_open(self.is_open);
+        self.has_state |= statements.iter().any(|stmt| stmt.need == Some(SessionNeed::State));
+        let steps = self.steps(batch.result, &groups, url_parameters).ok_or_else(malformed)?;
         let is_stopped =
             errors != ErrorRule::Continue && matches!(steps.last(), Some(HranaOutcome::Failed(_)));
-        if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(odd()) }
+        if steps.len() == statements.len() || is_stopped { Ok(steps) } else { Err(malformed()) }
     }
 
     /// Ends the session, which rolls its transaction back. The next request begins a new one.
@@ -261,7 +263,7 @@ impl HranaStream {
             // If this fails, the server ends the session when it has been idle for too long.
             post(
                 client,
-                &Spool::of(body.to_string().into_bytes()),
+                &Spool::from_bytes(body.to_string().into_bytes()),
                 SideEffect::None,
                 self.keys_setting(),
             )
@@ -282,7 +284,8 @@ impl HranaStream {
 
     fn body(&self, groups: &[&[InputStatement]], errors: ErrorRule) -> io::Result<Spool> {
         let head = r#""requests":[{"type":"batch","batch":{"steps":["#;
-        let mut body = Spool::of(format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes());
+        let mut body =
+            Spool::from_bytes(format!(r#"{{"baton":{},{head}"#, json!(self.baton)).into_bytes());
         for (index, group) in groups.iter().enumerate() {
             body.write_all(if index == 0 { b"{" } else { b",{" })?;
             if errors != ErrorRule::Continue
@@ -343,7 +346,7 @@ impl HranaStream {
         let query = url_parameters.join("&");
         let mut steps = Vec::with_capacity(all.step_results.len());
         for (pair, group) in all.step_results.into_iter().zip(all.step_errors).zip(groups) {
-            let silent = match &pair {
+            let implied = match &pair {
                 (_, Some(error)) if group[0].stored.is_some() => {
                     self.stored_rows_done = error.inserts_done;
                     (error.inserts_done < group[0].count()).then_some(0)?
@@ -352,7 +355,7 @@ impl HranaStream {
                 (Some(_), None) => group.len() - 1,
                 (None, None) => 0,
             };
-            steps.resize_with(steps.len() + silent, || HranaOutcome::Done(WriteCounts::default()));
+            steps.resize_with(steps.len() + implied, || HranaOutcome::Done(WriteCounts::default()));
             steps.push(match pair {
                 (_, Some(StepErrorReply { message, code, .. })) => {
                     self.has_lost_transaction |=
@@ -360,7 +363,7 @@ impl HranaStream {
                     if code == KILLED_STEP {
                         cancel::renew_tag();
                     }
-                    let cause = SqlCause::of(Some(&code), &message);
+                    let cause = SqlCause::classify(Some(&code), &message);
                     HranaOutcome::Failed(StatementError { message, cause })
                 }
                 (Some(result), None) => self.step(result, &query)?,
@@ -373,21 +376,21 @@ impl HranaStream {
     /// Converts the result of one step. Rows get the form of `/db/query`, so that a statement
     /// prints the same inside and outside a session.
     fn step(&mut self, result: &RawValue, query: &str) -> Option<HranaOutcome> {
-        let found: HranaResult = serde_json::from_str(result.get()).ok()?;
-        if let Some(id) = &found.last_insert_rowid {
+        let parsed: HranaResult = serde_json::from_str(result.get()).ok()?;
+        if let Some(id) = &parsed.last_insert_rowid {
             self.last_insert_id = Some(id.parse().ok()?);
         }
-        if found.has_columns() {
-            let body = found.into_response(query)?;
-            return Some(HranaOutcome::Rows(ResponseBody::of_part(
+        if parsed.has_columns() {
+            let body = parsed.into_response(query)?;
+            return Some(HranaOutcome::Rows(ResponseBody::from_part(
                 body,
                 SideEffect::None,
                 PartPosition::default(),
             )));
         }
-        let wants_timings = query.split('&').any(|it| it == "timings");
-        let seconds = if wants_timings { found.seconds() } else { None };
-        let rows_affected = Some(found.affected_row_count);
+        let wants_timings = query.split('&').any(|param| param == "timings");
+        let seconds = if wants_timings { parsed.seconds() } else { None };
+        let rows_affected = Some(parsed.affected_row_count);
         Some(HranaOutcome::Done(WriteCounts {
             last_insert_id: self.last_insert_id,
             rows_affected,
@@ -402,14 +405,14 @@ fn group_into_steps(mut rest: &[InputStatement], may_share: bool) -> Vec<&[Input
     let mut groups = Vec::new();
     while !rest.is_empty() {
         let mut bytes = 0;
-        let shares = |it: &&InputStatement| {
-            bytes += it.sql.len();
-            may_share && it.may_share_step && bytes <= SHARED_BYTES_MAX
+        let shares = |stmt: &&InputStatement| {
+            bytes += stmt.sql.len();
+            may_share && stmt.may_share_step && bytes <= SHARED_BYTES_MAX
         };
         let count = rest.iter().take_while(shares).count();
-        let (group, behind) = rest.split_at(if count < SHARED_STATEMENTS_MIN { 1 } else { count });
+        let (group, tail) = rest.split_at(if count < SHARED_STATEMENTS_MIN { 1 } else { count });
         groups.push(group);
-        rest = behind;
+        rest = tail;
     }
     groups
 }

@@ -58,8 +58,8 @@ pub(super) fn find(line: &str) -> Option<(&'static DotCommand, &str)> {
     let (name, argument) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let is_bare = ["quit", "exit"].iter().any(|word| line.eq_ignore_ascii_case(word));
     let name = if is_bare { ".quit" } else { name };
-    let found = COMMANDS.iter().find(|command| command.name.eq_ignore_ascii_case(name))?;
-    Some((found, argument.trim()))
+    let matching = COMMANDS.iter().find(|command| command.name.eq_ignore_ascii_case(name))?;
+    Some((matching, argument.trim()))
 }
 
 fn help(shell: &mut Shell<'_>, _: &str) -> ShellResult {

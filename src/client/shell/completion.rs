@@ -126,16 +126,16 @@ fn begins(word: &str, prefix: &str) -> bool {
 }
 
 /// Lists the names in a directory. The name of a subdirectory ends in a slash.
-fn files(folder: &str) -> impl Iterator<Item = String> {
-    let folder = if folder.is_empty() { "." } else { folder };
+fn files(dir: &str) -> impl Iterator<Item = String> {
+    let dir = if dir.is_empty() { "." } else { dir };
     // An unreadable directory yields no candidates.
-    let found = fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
-    let named = found.filter_map(|entry| {
-        let is_folder = entry.path().is_dir();
+    let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
+    let names = entries.filter_map(|entry| {
+        let is_dir = entry.path().is_dir();
         let name = entry.file_name().into_string().ok()?;
-        Some(if is_folder { name + "/" } else { name })
+        Some(if is_dir { name + "/" } else { name })
     });
-    named.collect::<BTreeSet<String>>().into_iter()
+    names.collect::<BTreeSet<String>>().into_iter()
 }
 
 /// Returns the number of bytes to replace before the cursor, and the candidates. `typed` is the
@@ -147,22 +147,22 @@ fn complete_sql(typed: &str, sql: &str, columns: &ColumnsByTable) -> (usize, Vec
         Some((last, _)) if is_inside(last) => return (0, Vec::new()),
         _ => (tokens.as_slice(), ""),
     };
-    let solid = |token: &&Token<'_>| token.kind != Kind::Blank;
-    let mut back = before.iter().rev().filter(solid);
+    let is_not_blank = |token: &&Token<'_>| token.kind != Kind::Blank;
+    let mut back = before.iter().rev().filter(is_not_blank);
     let previous = back.next();
     let mut words = BTreeSet::new();
     if previous.is_some_and(|token| token.is_sign(".")) {
         let qualifier = back.next().and_then(Token::name).unwrap_or_default();
-        let of = of_table(columns, qualifier);
-        let named = of.map_or_else(|| all(columns), <[String]>::to_vec);
-        words.extend(named.iter().map(|name| quoted(name)));
+        let qualified = table_columns(columns, qualifier);
+        let names = qualified.map_or_else(|| all_columns(columns), <[String]>::to_vec);
+        words.extend(names.iter().map(|name| quoted(name)));
     } else {
         let wants_table = |token: &Token<'_>| BEFORE_TABLES.iter().any(|word| token.is_word(word));
         words.extend(columns.keys().map(|name| quoted(name)));
         if !previous.is_some_and(wants_table) {
-            let named = Tokens::of(sql).filter_map(|token| of_table(columns, token.name()?));
-            let named: Vec<String> = named.flatten().cloned().collect();
-            let all = if named.is_empty() { all(columns) } else { named };
+            let names = Tokens::of(sql).filter_map(|token| table_columns(columns, token.name()?));
+            let names: Vec<String> = names.flatten().cloned().collect();
+            let all = if names.is_empty() { all_columns(columns) } else { names };
             words.extend(all.iter().map(|name| quoted(name)));
             words.extend(keywords(prefix));
         }
@@ -181,12 +181,12 @@ fn is_inside(last: &Token<'_>) -> bool {
     }
 }
 
-fn of_table<'c>(columns: &'c ColumnsByTable, table: &str) -> Option<&'c [String]> {
-    let found = columns.iter().find(|(name, _)| name.eq_ignore_ascii_case(table));
-    found.map(|(_, columns)| columns.as_slice())
+fn table_columns<'c>(columns: &'c ColumnsByTable, table: &str) -> Option<&'c [String]> {
+    let entry = columns.iter().find(|(name, _)| name.eq_ignore_ascii_case(table));
+    entry.map(|(_, columns)| columns.as_slice())
 }
 
-fn all(columns: &ColumnsByTable) -> Vec<String> {
+fn all_columns(columns: &ColumnsByTable) -> Vec<String> {
     columns.values().flatten().cloned().collect()
 }
 
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_offered_fits_its_place() {
+    fn candidates_depend_on_the_context() {
         assert_eq!(offered("sel", ""), ["select"]);
         assert_eq!(offered("SELECT * FR", ""), ["FROM"]);
         assert_eq!(offered("SELECT * FROM e", ""), ["Events", "employees"]);

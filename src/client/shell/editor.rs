@@ -31,24 +31,24 @@ type LineEditor = Editor<CompletionHelper, MemHistory>;
 /// Reads and runs input until the session ends.
 pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
     interrupt::restore_terminal_at_end();
-    let history = LineHistory::of_environment();
-    let mut lines = open(shell, &history).map_err(|error| broken(&error))?;
+    let history = LineHistory::from_environment();
+    let mut lines = open(shell, &history).map_err(|error| terminal_failure(&error))?;
     while !shell.is_over {
         shell.session.output.flush()?;
         if let Some(helper) = lines.helper_mut() {
             let is_stale = std::mem::take(&mut shell.is_schema_changed);
-            helper.names.get_mut().follow(shell.session.client.node(), is_stale);
+            helper.names.get_mut().set_node(shell.session.client.node(), is_stale);
         }
         let Some(text) = read(&mut lines, &shell.prompt())? else { break };
         let text = text.trim();
         if text.is_empty() {
             continue;
         }
-        lines.add_history_entry(text).map_err(|error| broken(&error))?;
+        lines.add_history_entry(text).map_err(|error| terminal_failure(&error))?;
         // Saving history is best effort.
         history.add(text).ok();
         connection::begin_command();
-        let answered = cancel::in_line(|| {
+        let result = cancel::run_shell_line(|| {
             if text.contains('\n') {
                 let input =
                     script::by_semicolon("the input", Box::new(Cursor::new(text.to_owned())));
@@ -57,7 +57,7 @@ pub(super) fn run(shell: &mut Shell<'_>) -> Result<(), Failure> {
                 shell.run_line(text)
             }
         });
-        if let Err(shell_error) = answered {
+        if let Err(shell_error) = result {
             shell.report_error(shell_error)?;
         }
     }
@@ -83,7 +83,7 @@ fn open(shell: &Shell<'_>, history: &LineHistory) -> rustyline::Result<LineEdito
     Ok(lines)
 }
 
-fn broken(error: &ReadlineError) -> Failure {
+fn terminal_failure(error: &ReadlineError) -> Failure {
     Failure::local_file(format!("cannot read from the terminal: {error}"))
 }
 
@@ -106,14 +106,14 @@ fn read(lines: &mut LineEditor, prompt: &str) -> Result<Option<String>, Failure>
                 text.push('\n');
             }
             Err(ReadlineError::Interrupted) => {
-                let is_typing = lines.helper().is_some_and(|all| !all.is_line_empty.get());
+                let is_typing = lines.helper().is_some_and(|helper| !helper.is_line_empty.get());
                 if text.is_empty() && !is_typing {
                     return Ok(None);
                 }
                 text.clear();
             }
             Err(ReadlineError::Eof) => return Ok(None),
-            Err(error) => return Err(broken(&error)),
+            Err(error) => return Err(terminal_failure(&error)),
         }
     }
 }
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_where_may_follow_only_what_changes_all_rows() {
+    fn only_an_unfiltered_delete_or_update_waits_for_where() {
         for open in [
             "DELETE FROM t",
             "delete from t -- WHERE a;",

@@ -10,7 +10,7 @@ use super::{Shell, ShellError, ShellResult, script, usage};
 use crate::client::backup;
 use crate::client::connection::SideEffect;
 use crate::client::failure::{Failure, Status};
-use crate::client::input::{self, CheckedInput, FilesBeside, RawInput, SQLITE_MAGIC};
+use crate::client::input::{self, CheckedInput, CompanionCheck, RawInput, SQLITE_MAGIC};
 use crate::client::interpreter;
 use crate::client::restore::dump::{is_name_clash, replace_advice};
 use crate::client::restore::upload::{transfer, warn_of_empty};
@@ -23,7 +23,7 @@ use crate::os::fs::File;
 pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an output file for the backup")?;
     copy(shell, &path, None)?;
-    shell.say("backup file written successfully")
+    shell.print_line("backup file written successfully")
 }
 
 pub(super) fn dump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
@@ -32,7 +32,7 @@ pub(super) fn dump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(name, missing)?;
     let tables = tables.split(',').map(str::trim).filter(|table| !table.is_empty());
     copy(shell, &path, Some(tables.map(str::to_owned).collect()))?;
-    shell.say("SQL text file written successfully")
+    shell.print_line("SQL text file written successfully")
 }
 
 pub(super) fn restore(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
@@ -55,7 +55,7 @@ pub(super) fn boot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
         text => format!("boot failed, status code: {line}, {text}"),
     })?;
     response.bytes()?;
-    shell.say("Node booted successfully.")
+    shell.print_line("Node booted successfully.")
 }
 
 pub(super) fn read(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
@@ -85,8 +85,8 @@ fn file(argument: &str, missing: &str) -> Result<PathBuf, ShellError> {
 
 /// Writes a verified backup, or an SQL dump if `dump_tables` is set. An empty list means all
 /// tables.
-fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> ShellResult {
-    let copied = backup::to_file(path, sql_of, shell.session);
+fn copy(shell: &mut Shell<'_>, path: &Path, dump_tables: Option<Vec<String>>) -> ShellResult {
+    let copied = backup::to_file(path, dump_tables, shell.session);
     crate::client::interrupt::forget_published();
     let copied = copied.map_err(|failure| {
         let is_refused = failure.status == Status::Unauthorised;
@@ -98,13 +98,14 @@ fn copy(shell: &mut Shell<'_>, path: &Path, sql_of: Option<Vec<String>>) -> Shel
 /// Opens and checks a file to load. Here `-` is an ordinary file name, because standard input
 /// carries the shell's commands.
 fn source(path: &Path, session: &Session) -> Result<CheckedInput, Failure> {
-    let raw = RawInput::at(path).map_err(|error| Failure::local(path.display(), &error))?;
-    CheckedInput::new(raw, FilesBeside::AllowEdits, session)
+    let raw = RawInput::from_path(path).map_err(|error| Failure::local(path.display(), &error))?;
+    CheckedInput::new(raw, CompanionCheck::AllowEdits, session)
 }
 
 fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     let source = source(path, shell.session)?;
-    let start = source.start(SQLITE_MAGIC.len() as u64).map_err(|it| source.unreadable(&it))?;
+    let start =
+        source.start(SQLITE_MAGIC.len() as u64).map_err(|error| source.unreadable(&error))?;
     let is_text = !start.is_empty() && !upload::may_be_file(&start);
     let tail = if is_text { foreign_keys(shell)? } else { Vec::new() };
     let sent = transfer(shell.session, "db/load", &source, &tail)?;
@@ -115,7 +116,7 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
     if sent.is_empty {
         warn_of_empty(&source);
     }
-    let received = ResponseBody::of_success(response, SideEffect::Some)?;
+    let received = ResponseBody::from_success(response, SideEffect::Some)?;
     let results = received.results().map_err(ShellError::Sql)?;
     for outcome in &results.results {
         match outcome {
@@ -129,16 +130,16 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
             }
             results::StatementReply::WriteCounts(done) => {
                 if let Some(id) = done.last_insert_id {
-                    shell.say(&format!("last inserted ID: {id}"))?;
+                    shell.print_line(&format!("last inserted ID: {id}"))?;
                 }
                 if let Some(count) = done.rows_affected {
-                    shell.say(&format!("rows affected: {count}"))?;
+                    shell.print_line(&format!("rows affected: {count}"))?;
                 }
             }
             results::StatementReply::Rows(_) => {}
         }
     }
-    shell.say("Database restored successfully.")
+    shell.print_line("Database restored successfully.")
 }
 
 /// Returns SQL that restores the server's `foreign_keys` setting, which dumps turn off. It starts
@@ -146,9 +147,9 @@ fn load(shell: &mut Shell<'_>, path: &Path) -> ShellResult {
 fn foreign_keys(shell: &mut Shell<'_>) -> Result<Vec<u8>, Failure> {
     let bytes = shell.get("status?key=store")?.bytes()?;
     let store: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let places = ["/sqlite3/fk_constraints", "/db_conf/fk_constraints"];
-    let setting = places.iter().find_map(|place| store.pointer(place));
-    let is_on = setting.is_some_and(|it| it == true || it == "enabled");
+    let pointers = ["/sqlite3/fk_constraints", "/db_conf/fk_constraints"];
+    let setting = pointers.iter().find_map(|pointer| store.pointer(pointer));
+    let is_on = setting.is_some_and(|flag| flag == true || flag == "enabled");
     let value = if is_on { "ON" } else { "OFF" };
     Ok(format!("\n;\nPRAGMA foreign_keys={value};\n").into_bytes())
 }

@@ -31,7 +31,7 @@ pub(super) struct LineHistory {
 
 impl LineHistory {
     /// Returns the user's history. A size of zero removes the file.
-    pub(super) fn of_environment() -> LineHistory {
+    pub(super) fn from_environment() -> LineHistory {
         let given = ENTRIES_VARIABLES.iter().find_map(|name| std::env::var(name).ok());
         let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
         let path = home.map(|home| PathBuf::from(home).join(FILE_NAME));
@@ -62,7 +62,7 @@ impl LineHistory {
         let Some(path) = &self.path else { return Ok(()) };
         // Users link the file to `/dev/null` to disable the history, and that device must not be
         // replaced.
-        if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
+        if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
             return Err(io::Error::other("the history is not a regular file"));
         }
         let mut entries = self.entries();
@@ -71,15 +71,15 @@ impl LineHistory {
         let surplus = entries.len().saturating_sub(self.entries_max);
         // Replace the target of a symlink, not the link.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.clone());
-        let mut aside = path.clone().into_os_string();
-        aside.push(format!(".{}", std::process::id()));
+        let mut temp_path = path.clone().into_os_string();
+        temp_path.push(format!(".{}", std::process::id()));
         let mut options = OpenOptions::new();
-        let opened = options.write(true).create(true).truncate(true).mode(MODE).open(&aside);
+        let opened = options.write(true).create(true).truncate(true).mode(MODE).open(&temp_path);
         let lines = entries[surplus..].iter().map(|entry| escape(entry) + "\n");
         let mut file = opened?;
-        let aside = TemporaryPath::new(aside.into());
+        let temp_path = TemporaryPath::new(temp_path.into());
         file.write_all(lines.collect::<String>().as_bytes())?;
-        fs::rename(&*aside, &path).map(|()| aside.keep())
+        fs::rename(&*temp_path, &path).map(|()| temp_path.keep())
     }
 }
 
@@ -104,40 +104,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_are_kept_once_each() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("history");
+    fn the_newest_entries_are_kept_without_duplicates() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("history");
         let history = LineHistory::new(Some(path.clone()), 3);
         for line in ["a", "b", "SELECT '\\n',\n 1", "a", "c"] {
             history.add(line).unwrap();
         }
         assert_eq!(history.entries(), ["SELECT '\\n',\n 1", "a", "c"]);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, MODE);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         let none = LineHistory::new(Some(path.clone()), 0);
         none.add("d").unwrap();
         assert!(none.entries().is_empty() && !path.exists());
     }
 
     #[test]
-    fn what_fails_leaves_nothing_behind() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("history");
+    fn a_failed_save_leaves_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("history");
         fs::create_dir(&path).unwrap();
         assert!(LineHistory::new(Some(path), 3).add("a").is_err());
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn the_variable_says_how_many() {
-        let found = [None, Some("7"), Some("0"), Some("-1"), Some("x")].map(entries_max);
-        assert_eq!(found, [ENTRIES, 7, 0, 0, ENTRIES]);
+    fn the_variable_sets_the_history_size() {
+        let sizes = [None, Some("7"), Some("0"), Some("-1"), Some("x")].map(entries_max);
+        assert_eq!(sizes, [ENTRIES, 7, 0, 0, ENTRIES]);
     }
 
     #[test]
     fn only_a_regular_file_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, pipe) = (folder.path().join("history"), folder.path().join("pipe"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, pipe) = (dir.path().join("history"), dir.path().join("pipe"));
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
         std::os::unix::fs::symlink(&pipe, &path).unwrap();
         let history = LineHistory::new(Some(path), 3);

@@ -92,7 +92,7 @@ type ShellResult = Result<(), ShellError>;
 impl<'s> Shell<'s> {
     fn new(session: &'s mut Session, error_mode: ErrorMode) -> Shell<'s> {
         let mut sender = StatementSender::new(PragmaRule::Typed);
-        sender.stream.format_error = Some(explain);
+        sender.stream.format_error = Some(format_http_error);
         Shell {
             session,
             sender,
@@ -150,7 +150,7 @@ impl<'s> Shell<'s> {
             return statement::run(self, line);
         };
         if !matches!(command.name, ".read" | ".quit") {
-            self.sender.note_command();
+            self.sender.record_command();
         }
         (command.run)(self, argument)
     }
@@ -162,7 +162,7 @@ impl<'s> Shell<'s> {
         }
         let has_colours = self.session.terminal.has_colours();
         let (before, after) = if has_colours { (screen::RED, screen::PLAIN) } else { ("", "") };
-        let mark = format!("{before}ERR!{after}");
+        let prefix = format!("{before}ERR!{after}");
         let explanation = match &shell_error {
             ShellError::Sql(failure) | ShellError::Other(failure) => {
                 self.session.client.explain_no_leader(failure)
@@ -174,9 +174,9 @@ impl<'s> Shell<'s> {
             ShellError::Other(failure) if failure.status == Status::Unreachable => {
                 self.session.output.flush()?;
                 self.session.terminal.remark(failure);
-                format!("{mark} no host available to perform the request")
+                format!("{prefix} no host available to perform the request")
             }
-            other => format!("{mark} {other}"),
+            other => format!("{prefix} {other}"),
         };
         writeln!(self.session.output, "{}", screen::message(text))?;
         if let Some(explanation) = explanation {
@@ -193,7 +193,7 @@ impl<'s> Shell<'s> {
             answer.warn_of_denial();
             return Err(Failure::new(Status::Unauthorised, "unauthorized"));
         }
-        answer.successful_with(explain)
+        answer.successful_with(format_http_error)
     }
 
     /// Sends a state-changing request with an optional JSON body.
@@ -210,7 +210,7 @@ impl<'s> Shell<'s> {
     }
 
     /// Prints a line on standard output.
-    fn say(&mut self, text: &str) -> ShellResult {
+    fn print_line(&mut self, text: &str) -> ShellResult {
         Ok(writeln!(self.session.output, "{text}")?)
     }
 }
@@ -223,20 +223,21 @@ impl Drop for Shell<'_> {
 }
 
 /// Formats an HTTP error as rqlite's shell does.
-fn explain(line: &str, text: &str) -> String {
+fn format_http_error(line: &str, text: &str) -> String {
     format!("server responded with {line}: {text}")
 }
 
 impl ShellError {
     /// Prefixes the message with a location.
-    fn at(self, place: &str) -> ShellError {
-        let placed = |Failure { status, text }| Failure::new(status, format!("{place}: {text}"));
+    fn at(self, location: &str) -> ShellError {
+        let located =
+            |Failure { status, text }| Failure::new(status, format!("{location}: {text}"));
         match self {
-            ShellError::Sql(failure) => ShellError::Sql(placed(failure)),
+            ShellError::Sql(failure) => ShellError::Sql(located(failure)),
             ShellError::Unchecked => self,
             // A silent failure stays silent.
             ShellError::Other(failure) if failure.text.is_empty() => ShellError::Other(failure),
-            ShellError::Other(failure) => ShellError::Other(placed(failure)),
+            ShellError::Other(failure) => ShellError::Other(located(failure)),
         }
     }
 }
@@ -294,7 +295,7 @@ fn piped(session: &mut Session) -> Result<(), Failure> {
     if let Err(failure) = shell.welcome() {
         return shell.report_error(ShellError::Other(failure));
     }
-    let (mut lines, mut has_failed) = (script::LineJoiner::of_stdin(), false);
+    let (mut lines, mut has_failed) = (script::LineJoiner::from_stdin(), false);
     while !shell.is_over {
         let prompt = shell.prompt();
         shell.session.output.write_all(prompt.as_bytes())?;

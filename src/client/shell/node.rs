@@ -8,7 +8,7 @@ use std::io::{self, BufWriter, Write};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::{Shell, ShellError, ShellResult, explain, usage};
+use super::{Shell, ShellError, ShellResult, format_http_error, usage};
 use crate::client::connection::{
     BadAddress, Client, ConnectionSettings, PasswordScope, Scheme, read_url,
 };
@@ -26,8 +26,8 @@ pub(super) fn status(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if !shell.session.output.is_terminal() || argument.eq_ignore_ascii_case("all") {
         return print(shell, "status");
     }
-    match NodeStatus::of(&shell.get("status")?.json()?) {
-        Some(status) => shell.say(&format!("{}\nAll values: .status all", status.summary())),
+    match NodeStatus::from_json(&shell.get("status")?.json()?) {
+        Some(status) => shell.print_line(&format!("{}\nAll values: .status all", status.summary())),
         None => print(shell, "status"),
     }
 }
@@ -62,9 +62,9 @@ pub(super) fn leader(shell: &mut Shell<'_>, _: &str) -> ShellResult {
 pub(super) fn ready(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let response = shell.session.client.get("readyz")?;
     match response.status {
-        200 => shell.say("ready"),
+        200 => shell.print_line("ready"),
         401 => Err(Failure::new(Status::Unauthorised, "unauthorized").into()),
-        _ => shell.say("not ready"),
+        _ => shell.print_line("not ready"),
     }
 }
 
@@ -74,7 +74,7 @@ pub(super) fn extensions(shell: &mut Shell<'_>, _: &str) -> ShellResult {
     let Some(names) = members.get("names") else { return Ok(()) };
     // A server without extensions may return null.
     let names: Option<Vec<String>> = serde_json::from_str(names.get()).map_err(malformed)?;
-    names.iter().flatten().try_for_each(|name| shell.say(name))
+    names.iter().flatten().try_for_each(|name| shell.print_line(name))
 }
 
 pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
@@ -82,7 +82,10 @@ pub(super) fn remove(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
         return Err(usage("please specify the ID of the node to remove"));
     }
     let json = json!({ "id": argument }).to_string();
-    shell.send_change("DELETE", "remove", json.as_bytes())?.successful_with(explain)?.bytes()?;
+    shell
+        .send_change("DELETE", "remove", json.as_bytes())?
+        .successful_with(format_http_error)?
+        .bytes()?;
     Ok(())
 }
 
@@ -92,17 +95,18 @@ pub(super) fn snapshot(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
         "" => "snapshot".to_owned(),
         count => format!("snapshot?trailing_logs={}", count.parse::<u64>().map_err(invalid)?),
     };
-    shell.send_change("POST", &target, b"")?.successful_with(explain)?.bytes()?;
+    shell.send_change("POST", &target, b"")?.successful_with(format_http_error)?.bytes()?;
     Ok(())
 }
 
 pub(super) fn reap(shell: &mut Shell<'_>, _: &str) -> ShellResult {
-    let bytes = shell.send_change("POST", "reap", b"")?.successful_with(explain)?.bytes()?;
+    let bytes =
+        shell.send_change("POST", "reap", b"")?.successful_with(format_http_error)?.bytes()?;
     let reaped: JsonMembers<'_> = serde_json::from_slice(&bytes).map_err(malformed)?;
     let count = |name| reaped.get(name).map_or("0", |count| count.get());
     let (snapshots, wals) = (count("snapshots_reaped"), count("wals_checkpointed"));
     let text = format!("snapshots reaped: {snapshots}, WALs checkpointed: {wals}");
-    shell.say(&text)
+    shell.print_line(&text)
 }
 
 pub(super) fn stepdown(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
@@ -126,10 +130,10 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
         // An unreachable node has no API address.
         let Some(url) = members.get("api_addr") else { continue };
         let url: String = serde_json::from_str(url.get()).map_err(malformed)?;
-        let settings = match settings_of(&shell.session.client, &url) {
+        let settings = match settings_for_node(&shell.session.client, &url) {
             Ok(settings) => settings,
-            Err(why) => {
-                writeln!(file, "\n{SYSDUMP_RULE}\nURL: {url}\nStatus: not asked: {why}\n")
+            Err(error) => {
+                writeln!(file, "\n{SYSDUMP_RULE}\nURL: {url}\nStatus: not asked: {error}\n")
                     .map_err(failed)?;
                 continue;
             }
@@ -143,7 +147,7 @@ pub(super) fn sysdump(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 }
 
 /// Returns the current settings for the node at `url`, or the reason to skip it.
-fn settings_of(client: &Client, url: &str) -> Result<ConnectionSettings, BadAddress> {
+fn settings_for_node(client: &Client, url: &str) -> Result<ConnectionSettings, BadAddress> {
     let used = client.settings();
     let (scheme, node) = parse_node_url(used.scheme, url)?;
     // As with a redirect, a node that is trusted with the password may refer us to other nodes,
@@ -230,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_asked_by_https_is_asked_in_clear() {
+    fn https_is_never_downgraded_to_http() {
         let (http, https) = (Scheme::Http, Scheme::Https);
         for (used, url, scheme) in [
             (http, "http://a:1/", http),
@@ -252,10 +256,10 @@ mod tests {
     fn members_are_in_order_and_arrays_on_one_line() {
         let json = r#"{"b": {"d": 1.50, "c": "x y", "e": {}}, "a": [], "n": null,
             "f": [{"k": [1, null, true], "j": "v"}, "w"], "g": 9007199254740993}"#;
-        let mut found = Vec::new();
-        write_tree(&mut found, &serde_json::from_str(json).unwrap(), 0).unwrap();
+        let mut output = Vec::new();
+        write_tree(&mut output, &serde_json::from_str(json).unwrap(), 0).unwrap();
         let wanted = "a: []\nb:\n  c: x y\n  d: 1.50\n  e:\nf: [map[j:v k:[1 <nil> true]] w]\n\
                       g: 9007199254740993\n";
-        assert_eq!(String::from_utf8(found).unwrap(), wanted);
+        assert_eq!(String::from_utf8(output).unwrap(), wanted);
     }
 }

@@ -80,9 +80,9 @@ fn on_off(is_on: bool) -> &'static str {
 fn toggle(
     shell: &mut Shell<'_>,
     argument: &str,
-    of: fn(&mut ShellOptions) -> &mut bool,
+    field: fn(&mut ShellOptions) -> &mut bool,
 ) -> ShellResult {
-    let option = of(&mut shell.options);
+    let option = field(&mut shell.options);
     match argument {
         "" => writeln!(shell.session.output, "{}", on_off(*option))?,
         "on" | "off" => *option = argument == "on",
@@ -111,7 +111,7 @@ pub(super) fn timer(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
 
 pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
-        return shell.say(&name_of(&shell.options.consistency));
+        return shell.print_line(&name_of(&shell.options.consistency));
     }
     shell.options.consistency = LevelOption::from_str(argument, false).map_err(|_| {
         usage(format!(
@@ -123,7 +123,7 @@ pub(super) fn consistency(shell: &mut Shell<'_>, argument: &str) -> ShellResult 
 
 pub(super) fn mode(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     if argument.is_empty() {
-        return shell.say(shell.options.mode_name());
+        return shell.print_line(shell.options.mode_name());
     }
     (_, shell.options.mode) =
         *MODES.iter().find(|(name, _)| *name == argument).ok_or_else(|| {

@@ -34,7 +34,7 @@ pub(super) struct SchemaNameCache {
     settings: ConnectionSettings,
     columns: ColumnsByTable,
     /// The time of the last fetch, successful or not.
-    asked: Option<Instant>,
+    fetched_at: Option<Instant>,
 }
 
 impl SchemaNameCache {
@@ -43,21 +43,21 @@ impl SchemaNameCache {
         // Messages would disturb the line being edited.
         let terminal = Terminal { is_quiet: true };
         let settings = ConnectionSettings { nodes, timeout, terminal, ..settings.clone() };
-        SchemaNameCache { settings, columns: ColumnsByTable::new(), asked: None }
+        SchemaNameCache { settings, columns: ColumnsByTable::new(), fetched_at: None }
     }
 
     /// Switches to `node`. Invalidates the cache if the node has changed, or if `is_stale` is set.
-    pub(super) fn follow(&mut self, node: &str, is_stale: bool) {
+    pub(super) fn set_node(&mut self, node: &str, is_stale: bool) {
         if is_stale || self.settings.nodes != [node] {
-            (self.settings.nodes, self.asked) = (vec![node.to_owned()], None);
+            (self.settings.nodes, self.fetched_at) = (vec![node.to_owned()], None);
         }
     }
 
     /// Returns the names, fetching them if the cache has expired.
     pub(super) fn columns(&mut self) -> &ColumnsByTable {
-        if self.asked.is_none_or(|asked| asked.elapsed() > CACHE_LIFETIME) {
+        if self.fetched_at.is_none_or(|time| time.elapsed() > CACHE_LIFETIME) {
             self.columns = fetch(self.settings.clone()).unwrap_or_default();
-            self.asked = Some(Instant::now());
+            self.fetched_at = Some(Instant::now());
         }
         &self.columns
     }
@@ -70,7 +70,7 @@ fn fetch(settings: ConnectionSettings) -> Result<ColumnsByTable, Failure> {
     let bytes = response.bytes()?;
     let mut columns = ColumnsByTable::new();
     for row in Results::parse(&bytes)?.rows().flat_map(|rows| rows.values.iter()) {
-        let mut cells = row.iter().map(|it| serde_json::from_str::<Option<String>>(it.get()));
+        let mut cells = row.iter().map(|raw| serde_json::from_str::<Option<String>>(raw.get()));
         if let (Some(Ok(Some(table))), Some(Ok(column))) = (cells.next(), cells.next()) {
             columns.entry(table).or_default().extend(column);
         }

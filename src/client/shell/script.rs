@@ -80,12 +80,12 @@ impl Dialect for Shell<'_> {
 }
 
 fn check_needs_no_session(name: &str, statement: &InputStatement) -> Result<(), Failure> {
-    let what = match statement.need {
-        Some(need) => need.in_words(),
+    let feature = match statement.need {
+        Some(need) => need.description(),
         None if statement.class.begins() => "a transaction",
         None => return Ok(()),
     };
-    Err(Failure::refused(format!("{name}, line {}: {what} {NO_SESSIONS}", statement.line)))
+    Err(Failure::refused(format!("{name}, line {}: {feature} {NO_SESSIONS}", statement.line)))
 }
 
 /// Returns an input whose statements end with semicolons. It yields no pauses, because the shell
@@ -96,15 +96,15 @@ pub(super) fn by_semicolon(name: &str, source: Box<dyn Read>) -> Input {
 
 /// Returns an input without semicolons, in which each statement ends where the next one begins.
 pub(super) fn by_line(name: &str, source: Box<dyn Read>) -> Input {
-    let (mut lines, place) = (LineJoiner::of(source), name.to_owned());
+    let (mut lines, label) = (LineJoiner::from_reader(source), name.to_owned());
     let item = |(number, text): (usize, String)| {
         let kind = commands::find(text.trim()).map_or(ItemKind::Statement, |_| ItemKind::Command);
         InputItem { kind, text, line: number as u64 }
     };
     let next = move || {
-        Some(lines.next().transpose()?.map(item).map_err(|error| unreadable(&place, &error)))
+        Some(lines.next().transpose()?.map(item).map_err(|error| unreadable(&label, &error)))
     };
-    Input::of_items(name, Box::new(std::iter::from_fn(next)))
+    Input::from_items(name, Box::new(std::iter::from_fn(next)))
 }
 
 /// Joins the lines of an input into statements, with or without semicolons.
@@ -122,17 +122,17 @@ pub(super) struct LineJoiner<'r> {
 
 impl<'r> LineJoiner<'r> {
     /// Reads from a source that does not block, such as a file.
-    pub(super) fn of(source: impl Read + 'r) -> LineJoiner<'r> {
+    pub(super) fn from_reader(source: impl Read + 'r) -> LineJoiner<'r> {
         let source: Box<dyn Read + 'r> = Box::new(source);
         let source = BufReader::with_capacity(BUFFER_BYTES, SqlText::new(source));
         LineJoiner { source, is_coming: None, ahead: VecDeque::new(), count: 0, first_line: 1 }
     }
 
     /// Reads from standard input, whose writer may be waiting for results.
-    pub(super) fn of_stdin() -> LineJoiner<'r> {
+    pub(super) fn from_stdin() -> LineJoiner<'r> {
         LineJoiner {
             is_coming: Some(|| is_stdin_ready(&GRACE)),
-            ..LineJoiner::of(io::stdin().lock())
+            ..LineJoiner::from_reader(io::stdin().lock())
         }
     }
 
@@ -143,7 +143,7 @@ impl<'r> LineJoiner<'r> {
         self.first_line = at;
         let Some(mut text) = self.line(0)? else { return Ok(None) };
         let mut splitter = Splitter::new();
-        take(&mut splitter, &text);
+        feed(&mut splitter, &text);
         if !splitter.is_inside() {
             // A carriage return is kept only inside quotes.
             text.truncate(text.trim_end_matches('\r').len());
@@ -157,7 +157,8 @@ impl<'r> LineJoiner<'r> {
                 parsed += text.len();
                 is_incomplete(&text)
             };
-            let Some(more) = (if is_open { self.line(text.len())? } else { self.rest_of(&text)? })
+            let Some(more) =
+                (if is_open { self.line(text.len())? } else { self.continuation(&text)? })
             else {
                 break;
             };
@@ -165,7 +166,7 @@ impl<'r> LineJoiner<'r> {
                 .map_err(|error| self.located(&error))?;
             text.push('\n');
             text.push_str(&more);
-            take(&mut splitter, &more);
+            feed(&mut splitter, &more);
         }
         text.truncate(text.trim_end_matches('\r').len());
         Ok(Some((at, statement_limit::finish(text).map_err(|error| self.located(&error))?)))
@@ -177,12 +178,12 @@ impl<'r> LineJoiner<'r> {
 
     /// Reads up to the next line that is not blank or a comment. Returns these lines if they
     /// continue `text`. Otherwise pushes them back and returns `None`.
-    fn rest_of(&mut self, text: &str) -> io::Result<Option<String>> {
-        let mut found: Vec<String> = Vec::new();
+    fn continuation(&mut self, text: &str) -> io::Result<Option<String>> {
+        let mut lookahead: Vec<String> = Vec::new();
         let mut held = text.len();
-        let goes_on = loop {
-            let is_there = !self.ahead.is_empty() || !self.source.buffer().is_empty();
-            if !is_there
+        let continues = loop {
+            let is_buffered = !self.ahead.is_empty() || !self.source.buffer().is_empty();
+            if !is_buffered
                 && !chooses_rows(text)
                 && self.is_coming.is_some_and(|is_coming| !is_coming())
             {
@@ -190,18 +191,18 @@ impl<'r> LineJoiner<'r> {
             }
             let Some(line) = self.line(held)? else { break false };
             held += line.len() + 2 * size_of::<String>();
-            let begins = may_be_command(&line) || first(&line).is_some_and(is_beginning);
-            let says_nothing = first(&line).is_none() && !line.contains("/*");
-            found.push(line);
-            if !says_nothing {
+            let begins = may_be_command(&line) || first_token(&line).is_some_and(is_beginning);
+            let is_blank = first_token(&line).is_none() && !line.contains("/*");
+            lookahead.push(line);
+            if !is_blank {
                 break !begins;
             }
         };
-        if goes_on {
-            return Ok(Some(found.join("\n")));
+        if continues {
+            return Ok(Some(lookahead.join("\n")));
         }
-        self.count -= found.len();
-        for line in found.into_iter().rev() {
+        self.count -= lookahead.len();
+        for line in lookahead.into_iter().rev() {
             self.ahead.push_front(line);
         }
         Ok(None)
@@ -234,13 +235,13 @@ impl<'r> LineJoiner<'r> {
 }
 
 /// Feeds a line and its newline to the splitter.
-fn take(splitter: &mut Splitter, line: &str) {
+fn feed(splitter: &mut Splitter, line: &str) {
     for byte in line.bytes().chain([b'\n']) {
         splitter.ends_at(byte);
     }
 }
 
-fn first(text: &str) -> Option<Token<'_>> {
+fn first_token(text: &str) -> Option<Token<'_>> {
     non_blank(text).next()
 }
 
@@ -257,10 +258,11 @@ pub(super) fn may_be_command(line: &str) -> bool {
 /// Whether a further clause could narrow the rows that this statement changes or stores.
 fn chooses_rows(text: &str) -> bool {
     let reads = ["SELECT", "VALUES", "EXPLAIN", "PRAGMA"];
-    if first(text).is_some_and(|token| reads.iter().any(|word| token.is_word(word))) {
+    if first_token(text).is_some_and(|token| reads.iter().any(|word| token.is_word(word))) {
         return false;
     }
-    outermost(text).any(|it| ["DELETE", "SELECT", "UPDATE"].iter().any(|word| it.is_word(word)))
+    outermost(text)
+        .any(|token| ["DELETE", "SELECT", "UPDATE"].iter().any(|word| token.is_word(word)))
 }
 
 /// The tokens that are not inside parentheses.
@@ -285,10 +287,12 @@ mod tests {
     }
 
     #[test]
-    fn the_line_ends_of_a_text_are_its_own() {
-        let found = statements(LineJoiner::of(&b"SELECT 'a\r\nb';\r\n\r\nSELECT 1\r\n"[..]));
-        let found: Vec<(usize, &str)> = found.iter().map(|(at, sql)| (*at, sql.as_str())).collect();
-        assert_eq!(found, [(1, "SELECT 'a\r\nb';"), (3, ""), (4, "SELECT 1")]);
+    fn line_endings_inside_strings_are_kept() {
+        let actual =
+            statements(LineJoiner::from_reader(&b"SELECT 'a\r\nb';\r\n\r\nSELECT 1\r\n"[..]));
+        let actual: Vec<(usize, &str)> =
+            actual.iter().map(|(at, sql)| (*at, sql.as_str())).collect();
+        assert_eq!(actual, [(1, "SELECT 'a\r\nb';"), (3, ""), (4, "SELECT 1")]);
     }
 
     #[test]
@@ -309,17 +313,17 @@ mod tests {
             "SELECT 1 -- a,",
         ] {
             let both = format!("{text}\nSELECT 2\n.tables\n\nDROP TABLE x");
-            let found = statements(LineJoiner::of(both.as_bytes()));
+            let actual = statements(LineJoiner::from_reader(both.as_bytes()));
             let rest = text.lines().count();
             let wanted = [(1, text), (rest + 1, "SELECT 2"), (rest + 2, ".tables")];
             let wanted = wanted.map(|(at, text)| (at, text.to_owned()));
-            assert_eq!(found[..3], wanted);
-            assert_eq!(found[3..], [(rest + 3, String::new()), (rest + 4, "DROP TABLE x".into())]);
+            assert_eq!(actual[..3], wanted);
+            assert_eq!(actual[3..], [(rest + 3, String::new()), (rest + 4, "DROP TABLE x".into())]);
         }
     }
 
     #[test]
-    fn who_waits_for_an_answer_gets_it_unless_rows_are_at_stake() {
+    fn only_statements_that_select_rows_to_change_wait_for_more() {
         for sql in ["SELECT 1", "INSERT INTO t VALUES(1)", "DROP TABLE t", "nonsense"] {
             assert!(!chooses_rows(sql), "{sql}");
         }
@@ -331,25 +335,27 @@ mod tests {
         ] {
             assert!(chooses_rows(sql), "{sql}");
         }
-        let silent =
-            LineJoiner { is_coming: Some(|| false), ..LineJoiner::of("SELECT 1".as_bytes()) };
+        let silent = LineJoiner {
+            is_coming: Some(|| false),
+            ..LineJoiner::from_reader("SELECT 1".as_bytes())
+        };
         assert_eq!(statements(silent), [(1, "SELECT 1".to_owned())]);
     }
 
     #[test]
     fn text_of_an_unknown_encoding_is_refused() {
-        let mut lines = LineJoiner::of(&b"SELECT 1;\nSELECT 'K\xfcche';"[..]);
+        let mut lines = LineJoiner::from_reader(&b"SELECT 1;\nSELECT 'K\xfcche';"[..]);
         assert!(lines.next().is_ok());
         assert_eq!(lines.next().unwrap_err().to_string(), "line 2 is not UTF-8");
     }
 
     #[test]
-    fn text_of_windows_is_read_alike() {
+    fn windows_encodings_and_line_endings_are_accepted() {
         let text = "\u{feff}SELECT 'K\u{fc}che'\r\nFROM t;\r\n";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes(), &utf16] {
             let wanted = [(1, "SELECT 'K\u{fc}che'\nFROM t;".to_owned())];
-            assert_eq!(statements(LineJoiner::of(bytes)), wanted);
+            assert_eq!(statements(LineJoiner::from_reader(bytes)), wanted);
         }
     }
 }

@@ -56,20 +56,20 @@ fn send(shell: &mut Shell<'_>, route: SqlRoute, sql: &str) -> ShellResult {
     // A lone semicolon has a result too.
     pieces.extend(pieces.is_empty().then_some(sql));
     let mut line: Vec<_> =
-        pieces.into_iter().map(|it| InputStatement::new(it.to_owned(), 1)).collect();
+        pieces.into_iter().map(|piece| InputStatement::new(piece.to_owned(), 1)).collect();
     if shell.sender.stream.is_open {
-        line.retain_mut(|statement| shell.sender.follow_schema(statement));
+        line.retain_mut(|statement| shell.sender.track_schema(statement));
     }
     line.retain(|statement| shell.sender.admit(statement));
     let Some(last) = line.last() else { return Ok(()) };
     // Show a row count only for statements that change rows. For others, the server repeats the
     // count of the previous write.
-    let counts = last.class.changes_rows();
+    let shows_count = last.class.changes_rows();
     // Set even on error, because the write may have been applied.
-    shell.is_schema_changed |= !line.iter().all(|it| it.class.is_read());
+    shell.is_schema_changed |= !line.iter().all(|stmt| stmt.class.is_read());
     if shell.has_failed_transaction {
         shell.refuse(&line)?;
-        return Ok(print_done(shell, WriteCounts::default(), counts)?);
+        return Ok(print_done(shell, WriteCounts::default(), shows_count)?);
     }
     let (url_parameters, was_open) = (parameters(shell), shell.sender.stream.is_open);
     let options = SendOptions::new(ErrorRule::EndLine, route, &url_parameters);
@@ -81,7 +81,7 @@ fn send(shell: &mut Shell<'_>, route: SqlRoute, sql: &str) -> ShellResult {
             replies = shell.sender.send_without_session(shell.session, &line, options);
         }
     }
-    let failure = match replies.map(|replies| print(shell, replies, counts)) {
+    let failure = match replies.map(|replies| print(shell, replies, shows_count)) {
         Ok(Err(ShellError::Sql(failure))) => failure,
         Ok(printed) => return printed,
         Err(SendError::NoSessions) => Failure::refused(format!("a transaction {NO_SESSIONS}")),
@@ -109,14 +109,14 @@ fn parameters(shell: &Shell<'_>) -> Vec<String> {
     parameters
 }
 
-fn print(shell: &mut Shell<'_>, replies: SqlReplies, counts: bool) -> ShellResult {
+fn print(shell: &mut Shell<'_>, replies: SqlReplies, shows_count: bool) -> ShellResult {
     let (mut printer, mut is_amid_rows, mut ended) = (Printer::default(), false, Ok(()));
     let answered = replies.read(&mut |_, reply| match reply {
         StatementReply::Rows(rows) => {
             is_amid_rows = rows.has_more;
             print_rows(shell, &mut printer, rows)
         }
-        StatementReply::WriteCounts(done) => print_done(shell, *done, counts),
+        StatementReply::WriteCounts(done) => print_done(shell, *done, shows_count),
         StatementReply::Failed(error) => {
             ended = Err(ShellError::Sql(error.failure()));
             Ok(())
@@ -148,8 +148,8 @@ fn print_rows(
     Ok(())
 }
 
-fn print_done(shell: &mut Shell<'_>, done: WriteCounts, counts: bool) -> Result<(), Failure> {
-    let count = if counts { done.rows_affected.unwrap_or_default() } else { 0 };
+fn print_done(shell: &mut Shell<'_>, done: WriteCounts, shows_count: bool) -> Result<(), Failure> {
+    let count = if shows_count { done.rows_affected.unwrap_or_default() } else { 0 };
     let rows = if count > 1 { "rows" } else { "row" };
     let output = &mut shell.session.output;
     write!(output, "{count} {rows} affected")?;
@@ -174,25 +174,25 @@ impl Shell<'_> {
     /// transaction as failed if later lines expect one and none is open.
     fn guard_transaction(&mut self, line: &[InputStatement], was_open: bool) -> ShellResult {
         let stays_open = stays_open(line);
-        let is_whole = !was_open && !stays_open && line.iter().any(|it| it.class.begins());
+        let is_whole = !was_open && !stays_open && line.iter().any(|stmt| stmt.class.begins());
         if is_whole && let Err(error) = self.sender.roll_back(self.session) {
             let rollback = [InputStatement::new("ROLLBACK".to_owned(), 1)];
             return Err(self.recover(&rollback, error.into()));
         }
-        let (ends, stream) = (line.iter().any(|it| it.class.is_end()), &self.sender.stream);
+        let (ends, stream) = (line.iter().any(|stmt| stmt.class.is_end()), &self.sender.stream);
         // The lines after a failed COMMIT may rely on what it should have written.
-        let is_due = stays_open || (was_open && (!ends || stream.has_lost_transaction));
-        self.has_failed_transaction = is_due && !stream.is_open;
+        let expects_open = stays_open || (was_open && (!ends || stream.has_lost_transaction));
+        self.has_failed_transaction = expects_open && !stream.is_open;
         Ok(())
     }
 
     /// Runs a whole file or batch, with the files that it reads.
     pub(super) fn run_input(&mut self, input: Input) -> ShellResult {
         self.sender.begin_input();
-        self.sender.pragmas = PragmaRule::OfFile;
-        let ran = interpreter::run(self, input);
+        self.sender.pragmas = PragmaRule::FromFile;
+        let result = interpreter::run(self, input);
         self.sender.pragmas = PragmaRule::Typed;
-        ran?;
+        result?;
         if self.is_in_transaction() { Ok(()) } else { Ok(self.sender.end_input(self.session)?) }
     }
 
@@ -202,7 +202,7 @@ impl Shell<'_> {
         let is_unknown = failure.status == Status::Unknown;
         let code = self.sender.stream.last_error;
         let is_gone = matches!(code, Some(ErrorCode::SessionLost | ErrorCode::TemporaryTablesLost));
-        let is_over = match statements.last().map(|it| it.class) {
+        let is_over = match statements.last().map(|stmt| stmt.class) {
             _ if !self.sender.stream.is_open => is_gone,
             Some(StatementClass::Rollback) => true,
             Some(StatementClass::Commit) => is_unknown,
@@ -224,7 +224,7 @@ impl Shell<'_> {
     /// Refuses statements that the user meant for a transaction that has failed. COMMIT and
     /// ROLLBACK clear the failed state, and only ROLLBACK succeeds.
     fn refuse(&mut self, statements: &[InputStatement]) -> ShellResult {
-        let class = statements.last().map(|it| it.class);
+        let class = statements.last().map(|stmt| stmt.class);
         self.has_failed_transaction =
             !matches!(class, Some(StatementClass::Commit | StatementClass::Rollback));
         let text = match class {
@@ -256,6 +256,6 @@ impl Shell<'_> {
 /// Whether the statements begin a transaction and do not end it.
 fn stays_open(statements: &[InputStatement]) -> bool {
     let mut nesting = TransactionNesting::default();
-    statements.iter().for_each(|it| nesting.follow(it.class, &it.sql));
+    statements.iter().for_each(|stmt| nesting.follow(stmt.class, &stmt.sql));
     nesting.is_open()
 }

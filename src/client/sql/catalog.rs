@@ -45,11 +45,11 @@ pub(in crate::client) struct TablesCommand {
 
 impl SchemaCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let rows = ask(session, SCHEMA, &self.levels)?;
+        let rows = query_as_text(session, SCHEMA, &self.levels)?;
         let wanted: Vec<String> = self.names.iter().map(|name| name.to_ascii_lowercase()).collect();
         let belongs = |row: &[String], name: &String| row[1..3].contains(name);
         // A virtual table creates its shadow tables, which must not be created twice.
-        let shadows = ShadowTables::of(rows.iter().map(|row| (&row[1], &row[0])));
+        let shadows = ShadowTables::from_schema(rows.iter().map(|row| (&row[1], &row[0])));
         for (name, given) in wanted.iter().zip(&self.names) {
             if !rows.iter().any(|row| belongs(row, name)) {
                 return Err(Failure::refused(format!(
@@ -58,8 +58,8 @@ impl SchemaCommand {
             }
         }
         for row in &rows {
-            let is_asked = wanted.iter().any(|name| belongs(row, name));
-            if is_asked || (wanted.is_empty() && !shadows.has(&row[2])) {
+            let is_requested = wanted.iter().any(|name| belongs(row, name));
+            if is_requested || (wanted.is_empty() && !shadows.has(&row[2])) {
                 writeln!(session.output, "{};", row[0])?;
             }
         }
@@ -69,7 +69,7 @@ impl SchemaCommand {
 
 impl TablesCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        for row in ask(session, TABLES, &self.levels)? {
+        for row in query_as_text(session, TABLES, &self.levels)? {
             writeln!(session.output, "{}", row[0])?;
         }
         Ok(())
@@ -84,11 +84,14 @@ pub(super) fn columns(
 ) -> Result<Vec<(String, String)>, Failure> {
     let sql = format!("SELECT name, type FROM pragma_table_info({})", literal::literal_of(table));
     let pair = |row: Vec<String>| <[String; 2]>::try_from(row).ok().map(<(String, String)>::from);
-    Ok(ask(session, &sql, &ReadLevelOptions::default())?.into_iter().filter_map(pair).collect())
+    Ok(query_as_text(session, &sql, &ReadLevelOptions::default())?
+        .into_iter()
+        .filter_map(pair)
+        .collect())
 }
 
 /// Returns the rows of a query, with all values as text.
-fn ask(
+fn query_as_text(
     session: &mut Session,
     sql: &str,
     levels: &ReadLevelOptions,
@@ -96,7 +99,7 @@ fn ask(
     let mut batch = SqlBatch::default();
     batch.push(sql, "", 1);
     let response = batch.post(session, "db/query", &levels.parameters()?, SideEffect::None)?;
-    let received = ResponseBody::of(response, SideEffect::None)?;
+    let received = ResponseBody::from_response(response, SideEffect::None)?;
     let results = received.results_of(1)?;
     match results.results.first() {
         Some(StatementReply::Rows(rows)) => {
@@ -105,7 +108,7 @@ fn ask(
             };
             Ok(rows.values.iter().map(|row| row.iter().map(text).collect()).collect())
         }
-        Some(StatementReply::Failed(why)) => Err(Failure::refused(why)),
+        Some(StatementReply::Failed(error)) => Err(Failure::refused(error)),
         Some(StatementReply::WriteCounts(_)) | None => Ok(Vec::new()),
     }
 }

@@ -20,7 +20,7 @@ use crate::client::sender::{
     StatementSender, TRANSACTION_STATEMENTS_MAX,
 };
 use crate::client::session::Session;
-use crate::client::spool::{Spool, SpoolReader, not_kept};
+use crate::client::spool::{Spool, SpoolReader, spool_failure};
 use crate::client::values::read_duration;
 use crate::db::class::{StatementClass, statement as tokens};
 use crate::db::scan::contains;
@@ -90,7 +90,8 @@ impl ExecuteRequest {
     /// Whether the SQL is a dump that the server does not accept as one request, because it has too
     /// many statements or writes to `sqlite_schema` in a transaction.
     fn needs_script(&self) -> bool {
-        let writes_schema = self.outline.iter().any(|it| it.writable_schema() == Some(true));
+        let writes_schema =
+            self.outline.iter().any(|statement| statement.writable_schema() == Some(true));
         self.classes.len() > TRANSACTION_STATEMENTS_MAX
             || (writes_schema && self.classes.iter().any(|class| class.is_begin()))
     }
@@ -139,13 +140,14 @@ impl ExecuteCommand {
     /// JSON.
     fn request(&self, text: &Spool, values: &str) -> Result<ExecuteRequest, Failure> {
         let (mut body, mut classes, mut outline) = (Spool::new(), Vec::new(), Vec::new());
-        let (mut fits, mut has_other, mut copies_rows) = (Ok(()), false, false);
+        let (mut parameter_check, mut has_other, mut copies_rows) = (Ok(()), false, false);
         source::split(&mut SpoolReader::new(text), self.pragmas(), &mut |statement| {
             query::check_single(classes.len() + 1, &self.parameters)?;
-            if fits.is_ok() {
-                fits = self.parameters.check(&statement.sql);
+            if parameter_check.is_ok() {
+                parameter_check = self.parameters.check(&statement.sql);
             }
-            SqlBatch::write(&mut body, classes.len(), &statement.sql, values).map_err(not_kept)?;
+            SqlBatch::write(&mut body, classes.len(), &statement.sql, values)
+                .map_err(spool_failure)?;
             classes.push(statement.class);
             copies_rows = copies_rows || fills_table_from_query(&statement);
             if statement.class.is_pragma() || !std::mem::replace(&mut has_other, true) {
@@ -153,8 +155,8 @@ impl ExecuteCommand {
             }
             Ok(())
         })?;
-        body.write_all(b"]").map_err(not_kept)?;
-        fits.map(|()| ExecuteRequest { body, classes, outline, copies_rows })
+        body.write_all(b"]").map_err(spool_failure)?;
+        parameter_check.map(|()| ExecuteRequest { body, classes, outline, copies_rows })
     }
 
     fn send(
@@ -184,25 +186,30 @@ impl ExecuteCommand {
         let check = |results: &Results<'_>| {
             sequence_number = results.sequence_number;
             if self.transaction
-                && let Some((index, why)) = results.failure()
+                && let Some((index, error)) = results.failure()
             {
-                let text = format!("statement {}: {why} (nothing was done)", index + 1);
+                let text = format!("statement {}: {error} (nothing was done)", index + 1);
                 return Err(Failure::refused(text));
             }
             Ok(())
         };
-        printing::print_all(session, style, replies, check, |session, index, done| {
+        printing::print_all(session, style, replies, check, |session, index, counts| {
             let class = classes[index];
-            say(session, style.format, &sentence(class, done), &object(class, done))?;
+            print_summary(
+                session,
+                style.format,
+                &summary_text(class, counts),
+                &summary_json(class, counts),
+            )?;
             if class == StatementClass::Query {
                 session.terminal.remark("its rows are printed by \"quorlite query\"");
             }
-            printing::print_seconds(session, done.seconds);
+            printing::print_seconds(session, counts.seconds);
             Ok(())
         })?;
         let Some(number) = sequence_number else { return Ok(()) };
         let object = format!("{{\"sequence_number\":{number}}}");
-        say(session, style.format, &format!("sequence number {number}"), &object)
+        print_summary(session, style.format, &format!("sequence number {number}"), &object)
     }
 }
 
@@ -220,7 +227,7 @@ fn fills_table_from_query(statement: &InputStatement) -> bool {
 }
 
 /// Prints the change summary, on stderr if it would corrupt the output format.
-fn say(
+fn print_summary(
     session: &mut Session,
     format: RowFormat,
     sentence: &str,
@@ -239,21 +246,21 @@ fn say(
 
 /// Returns the affected rows and the last insert id. `None` unless the statement changes rows,
 /// because the server then repeats the counts of the previous write.
-fn changes(class: StatementClass, done: WriteCounts) -> Option<(i64, Option<i64>)> {
-    let rows = done.rows_affected.unwrap_or(0);
-    let id = if class == StatementClass::Insert && rows > 0 { done.last_insert_id } else { None };
+fn changes(class: StatementClass, counts: WriteCounts) -> Option<(i64, Option<i64>)> {
+    let rows = counts.rows_affected.unwrap_or(0);
+    let id = if class == StatementClass::Insert && rows > 0 { counts.last_insert_id } else { None };
     class.changes_rows().then_some((rows, id))
 }
 
-fn sentence(class: StatementClass, done: WriteCounts) -> String {
-    let Some((rows, id)) = changes(class, done) else { return "done".to_owned() };
+fn summary_text(class: StatementClass, counts: WriteCounts) -> String {
+    let Some((rows, id)) = changes(class, counts) else { return "done".to_owned() };
     let plural = if rows == 1 { "" } else { "s" };
     let id = id.map_or_else(String::new, |id| format!(", last insert ID {id}"));
     format!("{rows} row{plural} affected{id}")
 }
 
-fn object(class: StatementClass, done: WriteCounts) -> String {
-    let Some((rows, id)) = changes(class, done) else { return "{}".to_owned() };
+fn summary_json(class: StatementClass, counts: WriteCounts) -> String {
+    let Some((rows, id)) = changes(class, counts) else { return "{}".to_owned() };
     let id = id.map_or_else(String::new, |id| format!("\"last_insert_id\":{id},"));
     format!("{{{id}\"rows_affected\":{rows}}}")
 }
@@ -263,19 +270,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_changed_is_a_sentence() {
-        let done =
+    fn summarises_changes_as_text_and_json() {
+        let counts =
             |id, rows| WriteCounts { last_insert_id: id, rows_affected: rows, seconds: None };
-        let sentence = |sql, done| sentence(StatementClass::of(sql), done);
-        let object = |sql, done| object(StatementClass::of(sql), done);
-        let both = done(Some(4), Some(1));
+        let sentence = |sql, done| summary_text(StatementClass::from_sql(sql), done);
+        let object = |sql, done| summary_json(StatementClass::from_sql(sql), done);
+        let both = counts(Some(4), Some(1));
         assert_eq!(sentence("/* */ insert into t", both), "1 row affected, last insert ID 4");
         assert_eq!(sentence("UPDATE t", both), "1 row affected");
-        assert_eq!(sentence("DELETE FROM t", done(Some(4), None)), "0 rows affected");
-        assert_eq!(sentence("INSERT OR IGNORE INTO t", done(Some(4), None)), "0 rows affected");
+        assert_eq!(sentence("DELETE FROM t", counts(Some(4), None)), "0 rows affected");
+        assert_eq!(sentence("INSERT OR IGNORE INTO t", counts(Some(4), None)), "0 rows affected");
         assert_eq!(sentence("CREATE TABLE t(a)", both), "done");
         assert_eq!(object("REPLACE INTO t", both), r#"{"last_insert_id":4,"rows_affected":1}"#);
-        assert_eq!(object("DELETE FROM t", done(Some(4), None)), r#"{"rows_affected":0}"#);
+        assert_eq!(object("DELETE FROM t", counts(Some(4), None)), r#"{"rows_affected":0}"#);
         assert_eq!(object("DROP TABLE t", both), "{}");
     }
 }

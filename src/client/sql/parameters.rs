@@ -52,13 +52,16 @@ impl ParameterOptions {
 
     /// Checks that each parameter of `sql` has a value, and that there are no extra values.
     pub(super) fn check(&self, sql: &str) -> Result<(), Failure> {
-        let placeholders = Placeholders::by(sql);
-        let fault =
-            if self.named { self.misnamed(&placeholders) } else { self.miscounted(&placeholders) };
+        let placeholders = Placeholders::scan(sql);
+        let fault = if self.named {
+            self.name_mismatch(&placeholders)
+        } else {
+            self.count_mismatch(&placeholders)
+        };
         fault.map(Failure::usage).map_or(Ok(()), Err)
     }
 
-    fn misnamed(&self, placeholders: &Placeholders<'_>) -> Option<String> {
+    fn name_mismatch(&self, placeholders: &Placeholders<'_>) -> Option<String> {
         let given: Vec<&str> = self.given.iter().map(|given| name(given)).collect();
         let wanted: BTreeSet<&str> = placeholders.names.iter().copied().collect();
         if let Some(name) = given.iter().find(|name| !wanted.contains(*name)) {
@@ -72,7 +75,7 @@ impl ParameterOptions {
         Some(format!("there is no value for the parameter {missing:?}"))
     }
 
-    fn miscounted(&self, placeholders: &Placeholders<'_>) -> Option<String> {
+    fn count_mismatch(&self, placeholders: &Placeholders<'_>) -> Option<String> {
         let (given, positions) = (self.given.len(), placeholders.positions);
         if given > positions {
             let surplus = &self.given[positions];
@@ -88,7 +91,7 @@ impl ParameterOptions {
         let Some((name, value)) = given.split_once('=') else {
             return Err(Failure::usage(format!("the parameter {given:?} is not NAME=VALUE")));
         };
-        let name = bare(name);
+        let name = without_prefix(name);
         if !name.starts_with(|first: char| first.is_alphabetic()) {
             return Err(Failure::usage(format!("the parameter {given:?} has no name")));
         }
@@ -131,7 +134,7 @@ struct Placeholders<'a> {
 }
 
 impl<'a> Placeholders<'a> {
-    fn by(sql: &'a str) -> Placeholders<'a> {
+    fn scan(sql: &'a str) -> Placeholders<'a> {
         let mut placeholders = Placeholders::default();
         let (mut seen, mut seen_bare) = (BTreeSet::new(), BTreeSet::new());
         for token in Tokens::of(sql).filter(|token| token.kind == Kind::Value) {
@@ -144,8 +147,8 @@ impl<'a> Placeholders<'a> {
             } else if text.starts_with([':', '@', '$']) && seen.insert(text) {
                 // `:a` and `@a` have separate positions but share a named value.
                 placeholders.positions += 1;
-                if seen_bare.insert(bare(text)) {
-                    placeholders.names.push(bare(text));
+                if seen_bare.insert(without_prefix(text)) {
+                    placeholders.names.push(without_prefix(text));
                 }
             }
         }
@@ -155,15 +158,15 @@ impl<'a> Placeholders<'a> {
 
 /// How many positional values the SQL expects.
 pub(in crate::client) fn parameter_count(sql: &str) -> usize {
-    Placeholders::by(sql).positions
+    Placeholders::scan(sql).positions
 }
 
 /// Returns the name in `NAME=VALUE`, without a leading `:`, `@` or `$`.
 fn name(given: &str) -> &str {
-    bare(given.split_once('=').map_or(given, |(name, _)| name))
+    without_prefix(given.split_once('=').map_or(given, |(name, _)| name))
 }
 
-fn bare(name: &str) -> &str {
+fn without_prefix(name: &str) -> &str {
     name.trim_start_matches([':', '@', '$'])
 }
 
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_plainly_a_number_is_one() {
+    fn only_numbers_that_round_trip_are_sent_as_numbers() {
         for given in ["3", "-1.5", "0", "0.0001", "3.0", "-9223372036854775808", "12345678901234.5"]
         {
             assert_eq!(json(&[given], false, false).unwrap(), format!(",{given}"));
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_sent_is_refused() {
+    fn refuses_invalid_parameters() {
         for (given, json_params, named) in [
             ("x", true, false),
             ("{\"a\":1}", true, false),
@@ -275,7 +278,7 @@ mod tests {
 
     #[test]
     fn every_parameter_has_one_value() {
-        for (sql, given, named, says) in [
+        for (sql, given, named, expected) in [
             ("SELECT ?", &["1", "2"][..], false, Some("\"2\" is a PARAM too many")),
             ("SELECT 1", &["1"], false, Some("too many")),
             ("SELECT ?, ?", &["1"], false, Some("parameters: 2, given: 1")),
@@ -290,11 +293,14 @@ mod tests {
             ("SELECT :a, @a, :b", &["a=1", "b=2"], true, None),
         ] {
             let given = given.iter().map(|&text| text.to_owned()).collect();
-            let found = ParameterOptions { given, named, ..ParameterOptions::default() }.check(sql);
-            let found = found.map_err(|failure| failure.text);
-            match says {
-                None => assert_eq!(found, Ok(()), "{sql}"),
-                Some(says) => assert!(found.clone().unwrap_err().contains(says), "{found:?}"),
+            let result =
+                ParameterOptions { given, named, ..ParameterOptions::default() }.check(sql);
+            let result = result.map_err(|failure| failure.text);
+            match expected {
+                None => assert_eq!(result, Ok(()), "{sql}"),
+                Some(expected) => {
+                    assert!(result.clone().unwrap_err().contains(expected), "{result:?}")
+                }
             }
         }
     }

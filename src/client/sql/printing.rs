@@ -133,13 +133,13 @@ pub(super) fn print_all(
     style: &RowStyle,
     (replies, count): (SqlReplies, usize),
     mut check: impl FnMut(&Results<'_>) -> Result<(), Failure>,
-    mut print_done: impl FnMut(&mut Session, usize, WriteCounts) -> Result<(), Failure>,
+    mut print_counts: impl FnMut(&mut Session, usize, WriteCounts) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut has_failed = false;
     let mut printer = Printer::default();
     replies.read_checked(&mut check, &mut |index, reply| match reply {
         StatementReply::Rows(rows) => print_rows(session, &mut printer, style, rows),
-        StatementReply::WriteCounts(done) => print_done(session, index, *done),
+        StatementReply::WriteCounts(counts) => print_counts(session, index, *counts),
         StatementReply::Failed(error) if count == 1 => Err(Failure::refused(hinted(error))),
         StatementReply::Failed(error) => {
             session.output.flush()?;

@@ -17,11 +17,11 @@ use super::source;
 use crate::api::query_file;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy, with_query};
 use crate::client::failure::Failure;
-use crate::client::input::FilesBeside;
+use crate::client::input::CompanionCheck;
 use crate::client::local::LocalDatabase;
 use crate::client::output::{ExportLoss, RowStyle};
 use crate::client::parts::ResponseParts;
-use crate::client::point_in_time::{FoundState, NodeState, PastStateOptions};
+use crate::client::point_in_time::{FoundState, NodeState, PointInTimeOptions};
 use crate::client::results::Results;
 use crate::client::sender::{
     CODES, ErrorRule, InputStatement, SendOptions, SqlBatch, SqlReplies, SqlRoute, StatementSender,
@@ -57,7 +57,7 @@ pub(in crate::client) struct QueryCommand {
     #[arg(long = "in", value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
-    past: PastStateOptions,
+    past: PointInTimeOptions,
     #[command(flatten)]
     parameters: ParameterOptions,
     #[command(flatten)]
@@ -73,25 +73,28 @@ impl QueryCommand {
         self.printing.add_to(&style, &mut url_parameters);
         let (batch, statements) = batch(self.sql.as_deref(), &self.parameters)?;
         let (count, errors) = (batch.len(), ErrorRule::Continue);
-        let of_parts = |parts| SqlReplies::of_parts(parts, count, errors);
+        let to_replies = |parts| SqlReplies::from_parts(parts, count, errors);
         let local = match (&self.file, self.past.locate(false, session)?) {
             (_, Some(FoundState::Node(state))) => {
-                let failure = match of_past(session, batch.clone(), &state, &url_parameters) {
-                    Ok(parts) => return print(session, &style, (of_parts(parts), count)),
-                    Err(failure) => failure,
-                };
+                let failure =
+                    match query_historical_state(session, batch.clone(), &state, &url_parameters) {
+                        Ok(parts) => return print(session, &style, (to_replies(parts), count)),
+                        Err(failure) => failure,
+                    };
                 // If the node's query failed, fall back to the archive. A user who can read the
                 // archive needs no permission to query it.
-                Some(LocalDatabase::past(&self.past.archived(&state, session).ok_or(failure)?)?)
+                Some(LocalDatabase::historical(
+                    &self.past.archived(&state, session).ok_or(failure)?,
+                )?)
             }
             (_, Some(state)) => Some(state.open(session)?),
             (Some(file), None) => {
-                Some(LocalDatabase::unverified(file, FilesBeside::Warn, session)?)
+                Some(LocalDatabase::unverified(file, CompanionCheck::Warn, session)?)
             }
             (None, None) => None,
         };
         let replies = if let Some(file) = &local {
-            of_parts(of_file(batch, file, &url_parameters)?)
+            to_replies(query_local_file(batch, file, &url_parameters)?)
         } else {
             let mut sender = StatementSender::new(source::pragma_rule(self.sql.as_deref()));
             let options = SendOptions::new(errors, SqlRoute::Query, &url_parameters);
@@ -102,7 +105,7 @@ impl QueryCommand {
 }
 
 /// Sends the query to a node, to run on a historical state.
-fn of_past(
+fn query_historical_state(
     session: &mut Session,
     batch: SqlBatch,
     state: &NodeState,
@@ -112,12 +115,12 @@ fn of_past(
     let (target, body) = (with_query("db/query", &parameters), batch.into_body());
     let call = ClientCall::post(&target, CallBody::Json(&body), SideEffect::None)
         .with_timeout(TimeoutPolicy::Idle);
-    Ok(ResponseParts::of_success(state.send(call, &mut session.client)?, SideEffect::None))
+    Ok(ResponseParts::from_success(state.send(call, &mut session.client)?, SideEffect::None))
 }
 
 /// Runs the query on a local file in a new thread, and returns the response as it streams through a
 /// pipe.
-fn of_file(
+fn query_local_file(
     batch: SqlBatch,
     file: &LocalDatabase,
     parameters: &[String],
@@ -135,7 +138,7 @@ fn of_file(
         }
         let Some(ended) = thread.take() else { return Ok(0) };
         let ran = ended.join().unwrap_or_else(|panic| resume_unwind(panic));
-        ran.map(|()| 0).map_err(|why| Failure::bad_file(format!("{name}: {why}")))
+        ran.map(|()| 0).map_err(|error| Failure::bad_file(format!("{name}: {error}")))
     };
     Ok(ResponseParts::new(Box::new(source), SideEffect::None))
 }
@@ -146,8 +149,8 @@ fn print(
     replies: (SqlReplies, usize),
 ) -> Result<(), Failure> {
     let check = |results: &Results<'_>| check_exact(style, results);
-    printing::print_all(session, style, replies, check, |session, _, done| {
-        printing::print_seconds(session, done.seconds);
+    printing::print_all(session, style, replies, check, |session, _, counts| {
+        printing::print_seconds(session, counts.seconds);
         Ok(())
     })
 }
@@ -155,7 +158,7 @@ fn print(
 /// Fails if the output style promises exact values, but the server did not return the stored bytes
 /// of some text.
 pub(super) fn check_exact(style: &RowStyle, results: &Results<'_>) -> Result<(), Failure> {
-    let mut losses = results.rows().filter_map(|rows| ExportLoss::of(style, rows));
+    let mut losses = results.rows().filter_map(|rows| ExportLoss::detect(style, rows));
     let Some(loss) = losses.find(|loss| matches!(loss, ExportLoss::Bytes(_))) else {
         return Ok(());
     };

@@ -32,7 +32,7 @@ const NO_OP: &str = "PRAGMA skipped";
 /// Returns how to treat the pragmas in the SQL argument `sql`: standard input counts as a file, and
 /// an argument as typed SQL.
 pub(super) fn pragma_rule(sql: Option<&str>) -> PragmaRule {
-    if matches!(sql, None | Some("-")) { PragmaRule::OfFile } else { PragmaRule::Typed }
+    if matches!(sql, None | Some("-")) { PragmaRule::FromFile } else { PragmaRule::Typed }
 }
 
 /// Opens the given SQL, or standard input.
@@ -48,12 +48,12 @@ pub(super) fn open_sql(sql: Option<&str>) -> Result<Box<dyn Read>, Failure> {
 
 /// Splits the given SQL into at least one statement.
 pub(super) fn statements(sql: Option<&str>) -> Result<Vec<InputStatement>, Failure> {
-    let mut found = Vec::new();
+    let mut statements = Vec::new();
     split(&mut open_sql(sql)?, pragma_rule(sql), &mut |statement| {
-        found.push(statement);
+        statements.push(statement);
         Ok(())
     })?;
-    Ok(found)
+    Ok(statements)
 }
 
 /// Splits the SQL of one request into statements, and calls `each` for every one. Fails if there is
@@ -80,8 +80,8 @@ pub(super) fn split(
         let text = text.and_then(statement_limit::finish).map_err(|error| bad_sql(&error))?;
         is_empty = false;
         each(match InputStatement::new(text, 1) {
-            it if pragmas.skips(&it) => InputStatement::new(NO_OP.to_owned(), 1),
-            it => it,
+            statement if pragmas.skips(&statement) => InputStatement::new(NO_OP.to_owned(), 1),
+            statement => statement,
         })?;
     }
     if is_empty { Err(Failure::usage("there is no statement in the SQL")) } else { Ok(()) }
@@ -137,7 +137,8 @@ impl InputFile {
         let name = path.to_owned();
         let file = File::open(path)
             .map_err(|error| Failure::local(format!("cannot open {name}"), &error))?;
-        let bytes = file.metadata().ok().filter(fs::Metadata::is_file).map(|found| found.len());
+        let bytes =
+            file.metadata().ok().filter(fs::Metadata::is_file).map(|metadata| metadata.len());
         let may_wait = if bytes.is_some() { || false } else { || true };
         Ok(InputFile {
             name,

@@ -30,7 +30,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The minimum time between the start of a request that returned nothing new and the next request.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The minimum time between two results.
 const RESULT_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -93,13 +93,13 @@ impl WatchCommand {
         let began = Instant::now();
         let left =
             || self.timeout.map_or(Duration::MAX, |time| time.saturating_sub(began.elapsed()));
-        let (mut shown, mut is_away) = (None, false);
+        let (mut shown, mut is_failing) = (None, false);
         loop {
-            let (asked, is_first) = (Instant::now(), request.tag.is_none());
-            let answered = request.poll_rows(session, left());
-            let was_away = std::mem::replace(&mut is_away, answered.is_err());
-            let is_news = matches!(answered, Ok(Some(_)));
-            match answered {
+            let (sent_at, is_first) = (Instant::now(), request.tag.is_none());
+            let response = request.poll_rows(session, left());
+            let was_failing = std::mem::replace(&mut is_failing, response.is_err());
+            let is_new = matches!(response, Ok(Some(_)));
+            match response {
                 Ok(None) => {}
                 Ok(Some(received)) => {
                     let results = received.results_of(count)?;
@@ -108,10 +108,10 @@ impl WatchCommand {
                     }
                 }
                 Err(failure) => {
-                    if is_first || !failure.is_retryable() || left() <= ASK_EVERY {
+                    if is_first || !failure.is_retryable() || left() <= POLL_INTERVAL_MIN {
                         return Err(failure);
                     }
-                    if !was_away {
+                    if !was_failing {
                         session.terminal.remark(format_args!("quorlite: {failure}; still trying"));
                     }
                     session.client.next_node();
@@ -119,8 +119,8 @@ impl WatchCommand {
             }
             // Pause even after a new result, because a query such as `SELECT random()` has a new
             // result every time.
-            let pause = if is_news { RESULT_INTERVAL_MIN } else { ASK_EVERY };
-            sleep(pause.saturating_sub(asked.elapsed()).min(left()));
+            let pause = if is_new { RESULT_INTERVAL_MIN } else { POLL_INTERVAL_MIN };
+            sleep(pause.saturating_sub(sent_at.elapsed()).min(left()));
             if left().is_zero() {
                 return self.time_out();
             }
@@ -130,9 +130,9 @@ impl WatchCommand {
     /// Returns the request, and the number of its statements. The condition of `--until`, if any,
     /// is the last statement.
     fn request(&self, style: &RowStyle) -> Result<(WatchRequest, usize), Failure> {
-        let mut asked = vec!["transaction".to_owned()];
-        asked.extend(self.levels.parameters()?);
-        self.printing.add_to(style, &mut asked);
+        let mut url_parameters = vec!["transaction".to_owned()];
+        url_parameters.extend(self.levels.parameters()?);
+        self.printing.add_to(style, &mut url_parameters);
         let mut batch = match &self.sql {
             Some(sql) => query::batch(Some(sql), &self.parameters)?.0,
             None => SqlBatch::default(),
@@ -147,7 +147,7 @@ impl WatchCommand {
             let condition = condition.trim_end().trim_end_matches(';');
             batch.push(&format!("SELECT ({condition}\n) IS TRUE AS met"), "", 1);
         }
-        let (target, count) = (format!("db/query?{}", asked.join("&")), batch.len());
+        let (target, count) = (format!("db/query?{}", url_parameters.join("&")), batch.len());
         Ok((WatchRequest::new(target, batch.into_body()), count))
     }
 
@@ -234,14 +234,15 @@ impl WatchRequest {
         let call = ClientCall::post(&target, CallBody::Json(&self.body), SideEffect::None);
         let response =
             session.client.send(call.with_headers(&headers).with_timeout(timeout_policy))?;
-        let is_proxy_alone = matches!(response.status, 502 | 504);
+        let is_gateway_error = matches!(response.status, 502 | 504);
         let response = match response.successful() {
             Ok(response) => response,
-            Err(failure) if is_proxy_alone => return Err(Failure::unreachable(failure.text)),
+            Err(failure) if is_gateway_error => return Err(Failure::unreachable(failure.text)),
             // A statement's error arrives with an HTTP error status, but is returned as a result.
             Err(failure) => {
                 let bytes = failure.text.clone().into_bytes();
-                let body = ResponseBody::of_part(bytes, SideEffect::None, PartPosition::default());
+                let body =
+                    ResponseBody::from_part(bytes, SideEffect::None, PartPosition::default());
                 let has_error = body.results().is_ok_and(|results| results.error().is_some());
                 return if has_error { Ok(Some(body)) } else { Err(failure) };
             }
@@ -255,7 +256,7 @@ impl WatchRequest {
                  repeat \"quorlite query\" instead",
             ));
         };
-        let received = ResponseBody::of_success(response, SideEffect::None)?;
+        let received = ResponseBody::from_success(response, SideEffect::None)?;
         let is_new = self.tag.replace(tag) != self.tag;
         Ok(is_new.then_some(received))
     }

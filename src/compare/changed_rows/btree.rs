@@ -72,7 +72,10 @@ impl<'s> BtreeReader<'s> {
         let header = first.first_chunk().and_then(|head| DatabaseHeader::parse(head).ok());
         Ok(Self {
             state,
-            encoding: header.filter(|it| it.page_bytes == page_bytes).ok_or(Unusual)?.encoding,
+            encoding: header
+                .filter(|header| header.page_bytes == page_bytes)
+                .ok_or(Unusual)?
+                .encoding,
             pages: state.pages(),
             page_bytes,
             usable: page_bytes - u32::from(first[RESERVED_AT]),
@@ -98,16 +101,16 @@ impl<'s> BtreeReader<'s> {
     /// Whether both states have the same page size, usable size and text encoding, so that equal
     /// bytes mean the same in both.
     pub(super) fn has_layout_of(&self, other: &Self) -> bool {
-        let layout = |it: &Self| (it.page_bytes, it.usable, it.encoding);
+        let layout = |reader: &Self| (reader.page_bytes, reader.usable, reader.encoding);
         layout(self) == layout(other)
     }
 
     /// Whether the page exists and is neither the lock-byte page nor a pointer map page.
     pub(super) fn may_hold_rows(&self, page: u32) -> bool {
-        let unused = LOCK_BYTE / self.page_bytes + 1;
+        let lock_page = LOCK_BYTE / self.page_bytes + 1;
         let is_map = |page: u32| self.has_pointer_maps && page % (self.usable / 5 + 1) == 2;
-        let is_moved_map = page == unused + 1 && is_map(unused);
-        (1..=self.pages).contains(&page) && page != unused && !is_map(page) && !is_moved_map
+        let is_moved_map = page == lock_page + 1 && is_map(lock_page);
+        (1..=self.pages).contains(&page) && page != lock_page && !is_map(page) && !is_moved_map
     }
 
     /// Removes the pages of the free list from `pages`.
@@ -162,13 +165,13 @@ impl<'s> BtreeReader<'s> {
         levels: usize,
         visit: PageVisitor<'_>,
     ) -> Result<(), BtreeError> {
-        let mut open = Vec::from_iter((levels > 0).then_some((root, 1)));
+        let mut stack = Vec::from_iter((levels > 0).then_some((root, 1)));
         for _ in 0..=self.pages {
-            let Some((number, level)) = open.pop() else { return Ok(()) };
+            let Some((number, level)) = stack.pop() else { return Ok(()) };
             let page = self.page(number)?;
             visit(&page)?;
             if level < levels {
-                open.extend(page.children()?.iter().rev().map(|child| (*child, level + 1)));
+                stack.extend(page.children()?.iter().rev().map(|child| (*child, level + 1)));
             }
         }
         Err(Unusual)

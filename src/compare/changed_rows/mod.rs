@@ -83,7 +83,7 @@ impl RowFinder {
         wants: &dyn Fn(&str) -> bool,
     ) -> io::Result<ChangedRows> {
         match self.find(states, changed, wants) {
-            Ok(found) => Ok(found),
+            Ok(rows) => Ok(rows),
             Err(BtreeError::Read(error)) => Err(error),
             Err(BtreeError::Unusual) => {
                 let (tables, trees) = (BTreeMap::new(), Arc::default());
@@ -106,22 +106,22 @@ impl RowFinder {
         let second = SchemaTrees::read(readers[1], &self.hashes, &first)?;
         self.trees = Arc::clone(&second);
         let searches = self.parents.prepare(states[0].pages().max(states[1].pages()))?;
-        let (mut tables, mut unmet) = (BTreeMap::new(), BTreeSet::new());
+        let (mut tables, mut unvisited) = (BTreeMap::new(), BTreeSet::new());
         for search in searches {
-            self.parents.search(*search, readers[0], &first.roots(), &unmet)?;
-            unmet.clone_from(changed);
-            unmet.retain(|page| readers.iter().all(|reader| reader.may_hold_rows(*page)));
+            self.parents.search(*search, readers[0], &first.roots(), &unvisited)?;
+            unvisited.clone_from(changed);
+            unvisited.retain(|page| readers.iter().all(|reader| reader.may_hold_rows(*page)));
             let mut walk = PairWalk {
                 readers,
                 suspects: self.parents.with_ancestors(changed),
-                unmet: &mut unmet,
+                unvisited: &mut unvisited,
                 parents: &mut self.parents,
                 hashes: &self.hashes,
             };
             tables = walk_all(&mut walk, [&first, &second], wants)?;
-            readers.iter().try_for_each(|reader| reader.remove_free(&mut unmet))?;
+            readers.iter().try_for_each(|reader| reader.remove_free(&mut unvisited))?;
             // After a full search the hints are exact, so any remaining pages belong to no b-tree.
-            if unmet.is_empty() || *search == ParentSearch::Whole {
+            if unvisited.is_empty() || *search == ParentSearch::Full {
                 break;
             }
         }
@@ -137,14 +137,14 @@ fn walk_all(
     wants: &dyn Fn(&str) -> bool,
 ) -> Result<BTreeMap<String, TableRows>, BtreeError> {
     let mut tables = BTreeMap::new();
-    let mut room = memory::scaled(KEYS_BYTES_MAX).max(KEYS_BYTES_MIN);
+    let mut bytes_left = memory::scaled(KEYS_BYTES_MAX).max(KEYS_BYTES_MIN);
     for (root, table) in &first.by_root {
         let other = second.by_root.get(root);
-        let table = table.as_ref().filter(|it| other == Some(table) && wants(&it.name));
-        let mut rows = table.map(|table| RowCollector::new(table.key.len(), room));
+        let table = table.as_ref().filter(|tree| other == Some(table) && wants(&tree.name));
+        let mut rows = table.map(|table| RowCollector::new(table.key.len(), bytes_left));
         walk.run(*root, if other.is_some() { Presence::Both } else { Presence::First }, &mut rows)?;
         if let (Some(table), Some(rows)) = (table, rows) {
-            room = rows.room;
+            bytes_left = rows.bytes_left;
             tables.insert(table.name.clone(), rows.finish());
         }
     }
@@ -155,15 +155,19 @@ fn walk_all(
 }
 
 impl ChangedRows {
-    pub(crate) fn of(&self, table: &str) -> &TableRows {
+    pub(crate) fn for_table(&self, table: &str) -> &TableRows {
         self.tables.get(&table.to_ascii_lowercase()).unwrap_or(&TableRows::Any)
     }
 
     /// Returns the lower-case name and a row filter for each table whose changed rows are known.
     pub(crate) fn filters(&self) -> impl Iterator<Item = (&str, RowFilter)> {
-        self.trees.by_root.values().flatten().filter_map(|table| match self.of(&table.name) {
-            TableRows::Only(rows) => Some((&*table.name, RowFilter::of_rows(&table.key, rows))),
-            TableRows::Any => None,
+        self.trees.by_root.values().flatten().filter_map(|table| {
+            match self.for_table(&table.name) {
+                TableRows::Only(rows) => {
+                    Some((&*table.name, RowFilter::from_rows(&table.key, rows)))
+                }
+                TableRows::Any => None,
+            }
         })
     }
 }

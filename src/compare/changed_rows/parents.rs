@@ -28,7 +28,7 @@ pub(super) enum ParentSearch {
     /// The interior pages of all b-trees.
     Interior,
     /// All b-tree and overflow pages, which makes the hints exact.
-    Whole,
+    Full,
 }
 
 /// The parent of each page, indexed by page number; 0 if unknown.
@@ -39,13 +39,13 @@ impl PageParents {
     /// Grows the hints to cover `pages` pages, or fails if they would exceed the memory limit.
     /// Returns the searches to try in order, the last of which is always the full search.
     pub(super) fn prepare(&mut self, pages: u32) -> Result<&'static [ParentSearch], BtreeError> {
-        use ParentSearch::{Interior, Nearby, None, Whole};
+        use ParentSearch::{Full, Interior, Nearby, None};
         let (pages, is_new) = (pages as usize, self.0.is_empty());
         if pages >= memory::scaled(HINTS_BYTES_MAX) / size_of::<u32>() {
             return Err(BtreeError::Unusual);
         }
         self.0.resize(self.0.len().max(pages + 1), 0);
-        Ok(if is_new { &[Interior, Nearby, Whole] } else { &[None, Nearby, Interior, Whole] })
+        Ok(if is_new { &[Interior, Nearby, Full] } else { &[None, Nearby, Interior, Full] })
     }
 
     pub(super) fn set(&mut self, children: &[u32], parent: u32) {
@@ -56,7 +56,7 @@ impl PageParents {
         }
     }
 
-    fn of(&self, page: u32) -> u32 {
+    fn parent_of(&self, page: u32) -> u32 {
         self.0.get(page as usize).copied().unwrap_or(0)
     }
 
@@ -64,7 +64,7 @@ impl PageParents {
         let mut all = BTreeSet::new();
         for mut page in pages.iter().copied() {
             while page != 0 && all.insert(page) {
-                page = self.of(page);
+                page = self.parent_of(page);
             }
         }
         all
@@ -75,20 +75,20 @@ impl PageParents {
         search: ParentSearch,
         reader: &BtreeReader<'_>,
         roots: &[u32],
-        unmet: &BTreeSet<u32>,
+        unvisited: &BTreeSet<u32>,
     ) -> Result<(), BtreeError> {
         match search {
             ParentSearch::None => Ok(()),
-            ParentSearch::Nearby => self.search_nearby(reader, unmet),
+            ParentSearch::Nearby => self.search_nearby(reader, unvisited),
             ParentSearch::Interior => roots.iter().try_for_each(|root| {
                 reader.descend(*root, reader.height(*root)?, &mut |page| {
                     page.children().map(|children| self.set(&children, page.number))
                 })
             }),
-            ParentSearch::Whole => roots.iter().try_for_each(|root| {
+            ParentSearch::Full => roots.iter().try_for_each(|root| {
                 reader.descend(*root, reader.height(*root)? + 1, &mut |page| {
                     self.set(&page.children()?, page.number);
-                    self.note_overflow(reader, page)
+                    self.record_overflow(reader, page)
                 })
             }),
         }
@@ -97,17 +97,17 @@ impl PageParents {
     fn search_nearby(
         &mut self,
         reader: &BtreeReader<'_>,
-        unmet: &BTreeSet<u32>,
+        unvisited: &BTreeSet<u32>,
     ) -> Result<(), BtreeError> {
         let mut next = 0;
-        for page in unmet {
+        for page in unvisited {
             let first = page.saturating_sub(NEARBY_PAGES).max(next);
             next = page.saturating_add(NEARBY_PAGES);
             for number in first..next {
-                if self.of(number) == 0 {
+                if self.parent_of(number) == 0 {
                     continue;
                 }
-                match reader.page(number).and_then(|page| self.note_overflow(reader, &page)) {
+                match reader.page(number).and_then(|page| self.record_overflow(reader, &page)) {
                     // The page may not be a b-tree page at all, so a parse error is ignored.
                     Ok(()) | Err(BtreeError::Unusual) => {}
                     Err(error) => return Err(error),
@@ -117,7 +117,7 @@ impl PageParents {
         Ok(())
     }
 
-    fn note_overflow(
+    fn record_overflow(
         &mut self,
         reader: &BtreeReader<'_>,
         page: &BtreePage,

@@ -67,7 +67,7 @@ pub(crate) struct RowFilter {
 pub(super) struct RowCollector {
     key_columns: usize,
     /// The remaining memory budget for keys.
-    pub(super) room: usize,
+    pub(super) bytes_left: usize,
     /// For each key, the states that contain the row and the hash of the first record seen.
     rows: BTreeMap<RowKey, (Presence, u64)>,
 }
@@ -102,11 +102,11 @@ impl RowFilter {
 
     /// Selects the rows whose `key` is among the results of `query`. If the query has several
     /// columns, the first must be named `column1`.
-    pub(crate) fn of_query(key: &[FilterColumn], query: String) -> Self {
+    pub(crate) fn from_query(key: &[FilterColumn], query: String) -> Self {
         Self { key: key.to_vec(), query: Some(query) }
     }
 
-    pub(super) fn of_rows(key: &[FilterColumn], rows: &[ChangedRow]) -> Self {
+    pub(super) fn from_rows(key: &[FilterColumn], rows: &[ChangedRow]) -> Self {
         let keys: Vec<String> = rows.iter().map(|row| row.key.literals()).collect();
         let Some(ChangedRow { key: RowKey::Rowid(_), .. }) = rows.first() else {
             return Self::new(key, &keys);
@@ -114,7 +114,7 @@ impl RowFilter {
         // A single JSON string compiles to a much smaller statement than a list of literals. The
         // function is qualified with `temp` because a table in `main` may shadow it.
         let query = format!("SELECT value FROM temp.json_each('[{}]')", keys.join(","));
-        Self::of_query(key, query)
+        Self::from_query(key, query)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -122,7 +122,7 @@ impl RowFilter {
     }
 
     /// Returns the SQL condition. `prefix` is a table alias followed by a dot, or empty.
-    pub(crate) fn on(&self, prefix: &str) -> String {
+    pub(crate) fn condition(&self, prefix: &str) -> String {
         let Some(query) = &self.query else { return "0".to_owned() };
         let columns: Vec<_> =
             self.key.iter().map(|(name, collate)| format!("{prefix}{name}{collate}")).collect();
@@ -138,8 +138,8 @@ impl RowFilter {
 }
 
 impl RowCollector {
-    pub(super) fn new(key_columns: usize, room: usize) -> Self {
-        Self { key_columns, room, rows: BTreeMap::new() }
+    pub(super) fn new(key_columns: usize, bytes_left: usize) -> Self {
+        Self { key_columns, bytes_left, rows: BTreeMap::new() }
     }
 
     /// Returns the key of a row. `record` may be only a prefix of the row's record. Returns `None`
@@ -157,24 +157,24 @@ impl RowCollector {
             ValueRef::Text(_) if encoding != TextEncoding::Utf8 => None,
             value => Some(literal_of(value)),
         };
-        let key = IndexRecord::beginning(record, self.key_columns)?;
+        let key = IndexRecord::from_prefix(record, self.key_columns)?;
         key.values().map(literal).collect::<Option<_>>().map(RowKey::Primary)
     }
 
     /// Records that the state `side` contains a row. Returns false if the key does not fit into the
     /// memory budget.
-    pub(super) fn note(&mut self, key: RowKey, hash: u64, side: Presence) -> bool {
+    pub(super) fn record(&mut self, key: RowKey, hash: u64, side: Presence) -> bool {
         let bytes = key.bytes();
         match self.rows.get_mut(&key) {
             Some((seen, known)) if !seen.includes(side) && *known == hash => {
                 self.rows.remove(&key);
-                self.room += bytes;
+                self.bytes_left += bytes;
             }
             Some((seen, _)) => *seen = Presence::Both,
-            None if bytes > self.room => return false,
+            None if bytes > self.bytes_left => return false,
             None => {
                 self.rows.insert(key, (side, hash));
-                self.room -= bytes;
+                self.bytes_left -= bytes;
             }
         }
         true

@@ -52,8 +52,9 @@ fn statement(dice: &mut Dice) -> String {
         2 => format!("UPDATE {table} SET n = n + 1 WHERE {rows}"),
         3 => format!("UPDATE {table} SET v = {value} WHERE {rows}"),
         _ => {
-            let anew = "DROP TABLE spare; CREATE TABLE spare AS SELECT * FROM @";
-            let rare = ["DELETE FROM @", "VACUUM", "PRAGMA incremental_vacuum", "REINDEX", anew];
+            let recreate = "DROP TABLE spare; CREATE TABLE spare AS SELECT * FROM @";
+            let rare =
+                ["DELETE FROM @", "VACUUM", "PRAGMA incremental_vacuum", "REINDEX", recreate];
             dice.pick(&rare).replace('@', table)
         }
     }
@@ -74,7 +75,7 @@ fn differing(first: &StoredRows, second: &StoredRows) -> Vec<ChangedRow> {
     let all: BTreeMap<_, _> = first.iter().chain(second).collect();
     let row = |key: &RowKey| {
         let presence = match (first.get(key), second.get(key)) {
-            (one, other) if one == other => return None,
+            (old, new) if old == new => return None,
             (_, None) => Presence::First,
             (None, _) => Presence::Second,
             _ => Presence::Both,
@@ -100,11 +101,11 @@ fn create(file: &Path, settings: &str) -> Connection {
 }
 
 #[test]
-fn the_changed_pages_give_exactly_the_changed_rows() {
+fn changed_pages_yield_exactly_the_changed_rows() {
     let seeds = std::env::var("SEEDS").map_or(6, |count| count.parse().unwrap());
     for seed in 0..seeds {
-        let (folder, mut dice) = (tempfile::tempdir().unwrap(), Dice(seed));
-        let (file, mut finder) = (folder.path().join("file"), RowFinder::default());
+        let (dir, mut dice) = (tempfile::tempdir().unwrap(), Dice(seed));
+        let (file, mut finder) = (dir.path().join("file"), RowFinder::default());
         let settings =
             format!("PRAGMA auto_vacuum={}; PRAGMA secure_delete={}", seed % 3, seed % 2);
         let connection = create(&file, &settings);
@@ -113,43 +114,44 @@ fn the_changed_pages_give_exactly_the_changed_rows() {
             let sql = statement(&mut dice);
             connection.execute_batch(&sql).unwrap();
             let rows = TABLES[..4].iter().map(|table| stored(&connection, table)).collect();
-            history.push((MemoryState::of(&file), rows));
+            history.push((MemoryState::from_file(&file), rows));
             // Comparing distant states, and in both directions, leaves the finder with wrong hints.
             let earlier = step.saturating_sub(dice.pick(&[1, 1, 1, 3, 20]));
-            let [(one, first), (other, second)] =
+            let [(a, first), (b, second)] =
                 dice.pick(&[[earlier, step], [step, earlier]]).map(|at| &history[at]);
-            let pages = one.changed(other).collect();
-            let found =
-                finder.compare([&one.shared(), &other.shared()], &pages, &|_| true).unwrap();
-            let place = format!("seed {seed}, steps {earlier} and {step}: {sql}");
-            assert!(!found.trees.by_root.is_empty(), "{place}");
+            let pages = a.changed(b).collect();
+            let changed = finder.compare([&a.shared(), &b.shared()], &pages, &|_| true).unwrap();
+            let context = format!("seed {seed}, steps {earlier} and {step}: {sql}");
+            assert!(!changed.trees.by_root.is_empty(), "{context}");
             for (table, (first, second)) in TABLES.iter().zip(first.iter().zip(second)) {
-                match found.of(table) {
-                    TableRows::Only(rows) => assert_eq!(*rows, differing(first, second), "{place}"),
-                    TableRows::Any => assert!(found.is_schema_changed, "{place}"),
+                match changed.for_table(table) {
+                    TableRows::Only(rows) => {
+                        assert_eq!(*rows, differing(first, second), "{context}")
+                    }
+                    TableRows::Any => assert!(changed.is_schema_changed, "{context}"),
                 }
             }
             if step % 4 == 3 {
-                let whole = [one, other].map(|state| VirtualDatabase::read_only(state.shared()));
-                assert_eq!(script(&MemoryState::related([one, other])), script(&whole), "{place}");
+                let whole = [a, b].map(|state| VirtualDatabase::read_only(state.shared()));
+                assert_eq!(script(&MemoryState::related([a, b])), script(&whole), "{context}");
             }
         }
     }
 }
 
 #[test]
-fn an_overflow_page_is_traced_to_its_row_however_far_that_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
+fn an_overflow_page_is_traced_to_its_row_at_any_distance() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file");
     let connection = create(&file, "");
     let fill = "WITH s(k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM s WHERE k < 5000)
         INSERT INTO numbered SELECT k, zeroblob(iif(k = 1, 1, 1400)), 2 FROM s;
         UPDATE numbered SET v = zeroblob(900000) WHERE k = 1";
     connection.execute_batch(fill).unwrap();
     for key in [2000, 1] {
-        let before = MemoryState::of(&file);
+        let before = MemoryState::from_file(&file);
         connection.execute("UPDATE numbered SET n = 3 WHERE k = ?", [key]).unwrap();
-        let lines = script(&MemoryState::related([&before, &MemoryState::of(&file)]));
+        let lines = script(&MemoryState::related([&before, &MemoryState::from_file(&file)]));
         assert!(lines.contains(&format!("UPDATE \"numbered\" SET \"n\"=3 WHERE \"k\"={key};")));
         assert!(key == 1 || before.reads.load(Ordering::Relaxed) < before.pages() / 10);
     }

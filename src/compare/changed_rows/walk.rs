@@ -28,7 +28,7 @@ pub(super) struct PairWalk<'w> {
     /// The changed pages and their presumed ancestors. These pages are never skipped.
     pub(super) suspects: BTreeSet<u32>,
     /// The changed pages that no walk has read yet.
-    pub(super) unmet: &'w mut BTreeSet<u32>,
+    pub(super) unvisited: &'w mut BTreeSet<u32>,
     pub(super) parents: &'w mut PageParents,
     pub(super) hashes: &'w RandomState,
 }
@@ -72,7 +72,7 @@ impl PairWalk<'_> {
     }
 
     fn add_children(&self, level: &mut TreeLevel, [first, second]: &[Vec<u32>; 2]) {
-        let shared = first.iter().zip(second).take_while(|(one, other)| one == other).count();
+        let shared = first.iter().zip(second).take_while(|(a, b)| a == b).count();
         for page in first[..shared].iter().filter(|page| self.suspects.contains(page)) {
             level.insert(*page, Presence::Both);
         }
@@ -87,7 +87,7 @@ impl PairWalk<'_> {
         presence: Presence,
         rows: &mut Option<RowCollector>,
     ) -> Result<[Vec<u32>; 2], BtreeError> {
-        self.unmet.remove(&number);
+        self.unvisited.remove(&number);
         let mut children = [Vec::new(), Vec::new()];
         for (at, side) in SIDES.into_iter().enumerate() {
             if presence.includes(side) {
@@ -120,13 +120,13 @@ impl PairWalk<'_> {
             };
             take(cell.local);
             reader.overflow(&cell, &mut |number, part| {
-                self.unmet.remove(&number);
+                self.unvisited.remove(&number);
                 self.parents.set(&[number], page.number);
                 take(part);
             })?;
             if let (Some(collector), Some(hasher)) = (rows.as_mut(), hasher) {
                 let key = collector.key_of(cell.rowid, &record, reader.encoding);
-                if !key.is_some_and(|key| collector.note(key, hasher.finish(), side)) {
+                if !key.is_some_and(|key| collector.record(key, hasher.finish(), side)) {
                     *rows = None;
                 }
             }

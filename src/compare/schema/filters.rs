@@ -20,6 +20,6 @@ impl TableFilters {
     /// Returns an SQL condition that selects the rows of `table` that may differ. `prefix` is a
     /// table alias followed by a dot, or empty.
     pub(crate) fn condition(&self, table: &str, prefix: &str) -> String {
-        self.get(table).map_or_else(|| "1".to_owned(), |filter| filter.on(prefix))
+        self.get(table).map_or_else(|| "1".to_owned(), |filter| filter.condition(prefix))
     }
 }

@@ -49,8 +49,8 @@ impl<'s> TableMigration<'s> {
 
     /// Whether a column may have been renamed: one name has disappeared and another is new.
     pub(crate) fn may_rename(&self) -> bool {
-        self.old.iter().any(|it| !self.now.has(&it.0))
-            && self.new.iter().any(|it| !self.then.has(&it.0))
+        self.old.iter().any(|col| !self.now.has(&col.0))
+            && self.new.iter().any(|col| !self.then.has(&col.0))
     }
 
     /// Whether the columns common to both versions are too few to distinguish two different rows
@@ -64,7 +64,7 @@ impl<'s> TableMigration<'s> {
 
     /// Returns the first column whose name may now belong to a different column.
     pub(crate) fn moved(&self) -> Result<Option<String>> {
-        let kept = self.old.iter().filter(|it| self.now.has(&it.0));
+        let kept = self.old.iter().filter(|col| self.now.has(&col.0));
         if let Some((old, _)) = kept.clone().zip(&self.new).find(|(old, new)| old != new) {
             return Ok(Some(old.0.clone()));
         }
@@ -72,13 +72,13 @@ impl<'s> TableMigration<'s> {
         for (at, (name, kind)) in kept.enumerate() {
             // Given the number of dropped columns, only these can have shifted to this position.
             let candidates = self.old[at..=at + dropped].iter();
-            for (candidate, _) in candidates.filter(|it| it.1 == *kind && !self.now.has(&it.0)) {
-                let (mut own, mut other) = (0_u64, 0_u64);
-                self.compare_values(name, candidate, |is_own, is_other| {
-                    own += u64::from(is_own && !is_other);
-                    other += u64::from(is_other && !is_own);
+            for (candidate, _) in candidates.filter(|col| col.1 == *kind && !self.now.has(&col.0)) {
+                let (mut same, mut other) = (0_u64, 0_u64);
+                self.compare_values(name, candidate, |is_same, is_other| {
+                    same += u64::from(is_same && !is_other);
+                    other += u64::from(is_other && !is_same);
                 })?;
-                if own <= other {
+                if same <= other {
                     return Ok(Some(name.clone()));
                 }
             }
@@ -92,12 +92,12 @@ impl<'s> TableMigration<'s> {
         if self.then.key.is_empty() {
             return Ok(None);
         }
-        let last = self.old.iter().rfind(|it| self.now.has(&it.0));
+        let last = self.old.iter().rfind(|col| self.now.has(&col.0));
         let Some((name, _)) = last else { return Ok(None) };
         let (mut kept, mut changed) = (false, 0);
-        self.compare_values(name, "NULL", |is_own, is_null| {
-            kept |= is_own && !is_null;
-            changed += u64::from(!is_own);
+        self.compare_values(name, "NULL", |is_same, is_null| {
+            kept |= is_same && !is_null;
+            changed += u64::from(!is_same);
         })?;
         let sql = format!("SELECT 1 FROM {} WHERE {name} NOTNULL", self.then.name);
         let has_values = self.then.connection.prepare(&sql)?.exists([])?;
@@ -118,11 +118,12 @@ impl<'s> TableMigration<'s> {
             return Ok(());
         }
         let list: Vec<_> = key.iter().map(|part| part.column.as_str()).collect();
-        let tests: Vec<_> = key.iter().map(|it| format!("{}=?{}", it.column, it.collate)).collect();
+        let tests: Vec<_> =
+            key.iter().map(|key| format!("{}=?{}", key.column, key.collate)).collect();
         let sql = format!("SELECT {column},{candidate},{} FROM {}", list.join(","), self.then.name);
-        let mut all = self.then.connection.prepare(&sql)?;
+        let mut scan = self.then.connection.prepare(&sql)?;
         let sql = format!("SELECT {column} FROM {} WHERE {}", self.now.name, tests.join(" AND "));
-        let (mut lookup, mut rows) = (self.now.connection.prepare(&sql)?, all.query([])?);
+        let (mut lookup, mut rows) = (self.now.connection.prepare(&sql)?, scan.query([])?);
         while let Some(row) = rows.next()? {
             for at in 0..key.len() {
                 lookup.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(row.get_ref(at + 2)?))?;

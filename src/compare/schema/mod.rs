@@ -79,9 +79,12 @@ impl FileSchema {
         connection.execute_batch("BEGIN")?;
         let sql = "SELECT lower(type), name, lower(tbl_name), sql FROM sqlite_schema
                    WHERE sql <> '' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY rowid";
-        let mut objects: Vec<SchemaObject> =
-            connection.prepare(sql)?.query_map([], SchemaObject::of)?.collect::<Result<_>>()?;
-        let shadows = ShadowTables::of(objects.iter().map(|object| (&object.name, &object.sql)));
+        let mut objects: Vec<SchemaObject> = connection
+            .prepare(sql)?
+            .query_map([], SchemaObject::from_row)?
+            .collect::<Result<_>>()?;
+        let shadows =
+            ShadowTables::from_schema(objects.iter().map(|object| (&object.name, &object.sql)));
         objects.retain(|object| !shadows.has(&object.owner));
         let key_tables = crate::db::keys::tables(&connection)?;
         objects.retain(|object| !key_tables.contains(&object.owner.as_str()));
@@ -89,9 +92,9 @@ impl FileSchema {
             objects.retain(|object| object.owner != crate::db::locks::NAME);
         }
         let mut positions = BTreeMap::new();
-        for (place, object) in objects.iter_mut().enumerate() {
-            positions.insert((object.kind.clone(), object.name.to_ascii_lowercase()), place);
-            if object.is_of_module("fts5") && !object.is_of_module("fts5vocab") {
+        for (index, object) in objects.iter_mut().enumerate() {
+            positions.insert((object.kind.clone(), object.name.to_ascii_lowercase()), index);
+            if object.uses_module("fts5") && !object.uses_module("fts5vocab") {
                 object.sql += &fts5_settings(&connection, &object.name)?;
             }
         }
@@ -99,8 +102,8 @@ impl FileSchema {
     }
 
     pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&SchemaObject> {
-        let place = self.positions.get(&(kind.to_owned(), name.to_ascii_lowercase()))?;
-        self.objects.get(*place)
+        let index = self.positions.get(&(kind.to_owned(), name.to_ascii_lowercase()))?;
+        self.objects.get(*index)
     }
 
     /// Whether the file has this table and all of these quoted columns.
@@ -121,8 +124,8 @@ impl FileSchema {
     /// Whether these lower-case columns include the row id, the primary key or a unique key.
     pub(crate) fn identifies_row(&self, table: &str, columns: &[String]) -> bool {
         let has_all = |key: &[String]| {
-            let is_given = |own: &String| {
-                columns.iter().any(|column| quote_name(column).eq_ignore_ascii_case(own))
+            let is_given = |part: &String| {
+                columns.iter().any(|column| quote_name(column).eq_ignore_ascii_case(part))
             };
             !key.is_empty() && key.iter().all(is_given)
         };
@@ -144,8 +147,8 @@ impl FileSchema {
                    FROM pragma_foreign_key_list(?1, 'main') ORDER BY id, seq";
         let mut links: Vec<ForeignKey> = Vec::new();
         for part in self.connection.prepare(sql)?.query_map([child], |row| row.try_into())? {
-            let (place, parent, from, to): (i64, String, String, Option<String>) = part?;
-            if place == 0 {
+            let (seq, parent, from, to): (i64, String, String, Option<String>) = part?;
+            if seq == 0 {
                 links.push(ForeignKey { from: Vec::new(), parent, to: Vec::new() });
             }
             if let Some(foreign_key) = links.last_mut() {
@@ -193,7 +196,8 @@ impl FileSchema {
     /// Reads the columns and key of a table. Returns `None` if the table does not exist or does not
     /// store its own rows.
     pub(crate) fn table(&self, name: &str) -> Result<Option<TableInfo<'_>>> {
-        let object = self.find("table", name).filter(|object| object.storage() == RowStorage::Own);
+        let object =
+            self.find("table", name).filter(|object| object.storage() == RowStorage::Internal);
         object.map(|object| TableInfo::read(self, object)).transpose()
     }
 
@@ -204,7 +208,7 @@ impl FileSchema {
 }
 
 impl SchemaObject {
-    fn of(row: &rusqlite::Row<'_>) -> Result<Self> {
+    fn from_row(row: &rusqlite::Row<'_>) -> Result<Self> {
         let sql = trimmed(&row.get::<_, String>(3)?);
         let module = scan::is_virtual_table(&sql).then(|| VirtualModule::parse(&sql)).flatten();
         Ok(Self { kind: row.get(0)?, name: row.get(1)?, owner: row.get(2)?, sql, module })
@@ -212,7 +216,7 @@ impl SchemaObject {
 
     /// Where the object's rows are stored.
     pub(crate) fn storage(&self) -> RowStorage {
-        let plain = if self.kind == "table" { RowStorage::Own } else { RowStorage::None };
+        let plain = if self.kind == "table" { RowStorage::Internal } else { RowStorage::None };
         self.module.as_ref().map_or(plain, VirtualModule::storage)
     }
 
@@ -228,7 +232,7 @@ impl SchemaObject {
     }
 
     /// Whether this is a virtual table whose module name begins with `prefix`.
-    pub(crate) fn is_of_module(&self, prefix: &str) -> bool {
+    pub(crate) fn uses_module(&self, prefix: &str) -> bool {
         self.module.as_ref().is_some_and(|module| module.name.starts_with(prefix))
     }
 
@@ -238,8 +242,8 @@ impl SchemaObject {
 }
 
 /// Runs a query with `table` as its parameter, and returns the names in its first column, quoted.
-pub(crate) fn quoted_names(on: &Connection, sql: &str, table: &str) -> Result<Vec<String>> {
-    on.prepare(sql)?.query_map([table], |row| Ok(quote_name(&row.get::<_, String>(0)?)))?.collect()
+pub(crate) fn quoted_names(db: &Connection, sql: &str, table: &str) -> Result<Vec<String>> {
+    db.prepare(sql)?.query_map([table], |row| Ok(quote_name(&row.get::<_, String>(0)?)))?.collect()
 }
 
 /// Removes trailing comments, blanks and semicolons. A trailing comment would swallow the semicolon

@@ -53,18 +53,18 @@ pub(crate) struct RowPairs(Connection);
 
 impl RowPairs {
     /// Pairs the rows of two tables, which must both have a row id and share at least one column.
-    pub(crate) fn of(tables: [&TableInfo<'_>; 2]) -> Result<Self> {
-        let scratch = Connection::open("")?;
-        scratch.execute_batch(
+    pub(crate) fn new(tables: [&TableInfo<'_>; 2]) -> Result<Self> {
+        let temp_db = Connection::open("")?;
+        temp_db.execute_batch(
             "PRAGMA journal_mode=OFF; BEGIN; CREATE TABLE seen(side, id INTEGER, digest)",
         )?;
         let columns = tables[1].shared_with(tables[0]);
         for (side, table) in (0_u8..).zip(tables) {
-            let mut insert = scratch.prepare("INSERT INTO seen VALUES(?, ?, ?)")?;
+            let mut insert = temp_db.prepare("INSERT INTO seen VALUES(?, ?, ?)")?;
             let (id, list) = (table.rowid.unwrap_or("NULL"), columns.join(","));
-            let mut all =
+            let mut scan =
                 table.connection.prepare(&format!("SELECT {id},{list} FROM {}", table.name))?;
-            let mut rows = all.query([])?;
+            let mut rows = scan.query([])?;
             while let Some(row) = rows.next()? {
                 let mut digest = Sha256::new();
                 for at in 1..=columns.len() {
@@ -79,8 +79,8 @@ impl RowPairs {
                 insert.execute((side, row.get::<_, i64>(0)?, &digest.finalize()[..]))?;
             }
         }
-        scratch.execute_batch(PAIRING)?;
-        Ok(Self(scratch))
+        temp_db.execute_batch(PAIRING)?;
+        Ok(Self(temp_db))
     }
 
     /// Whether an unpaired row may be an updated version of a row in the other file.

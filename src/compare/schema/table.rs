@@ -72,7 +72,7 @@ impl<'s> TableInfo<'s> {
         } else {
             table.read_indexes(object)?;
         }
-        let declared = names(if object.is_of_module("rtree") { "cid=0" } else { "pk" })?;
+        let declared = names(if object.uses_module("rtree") { "cid=0" } else { "pk" })?;
         if let ([], [id]) = (&table.key[..], &declared[..]) {
             table.key = vec![KeyPart::plain(id)];
             table.rowid = None;
@@ -140,7 +140,7 @@ impl<'s> TableInfo<'s> {
     }
 
     pub(crate) fn has(&self, column: &str) -> bool {
-        self.columns.iter().any(|own| own.eq_ignore_ascii_case(column))
+        self.columns.iter().any(|name| name.eq_ignore_ascii_case(column))
     }
 }
 

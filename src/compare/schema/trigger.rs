@@ -33,7 +33,7 @@ pub(crate) struct Trigger<'e> {
 
 impl<'e> Trigger<'e> {
     /// Returns `None` if `object` is not a trigger, or cannot be parsed.
-    pub(crate) fn of(object: &'e SchemaObject) -> Option<Self> {
+    pub(crate) fn parse(object: &'e SchemaObject) -> Option<Self> {
         if object.kind != "trigger" {
             return None;
         }
@@ -45,9 +45,10 @@ impl<'e> Trigger<'e> {
                 && words(&head[..at]).any(|token| token.is_word("ON"))
         })?;
         let body = head.split_off(begin + 1);
-        let event = words(&head).find_map(|token| WriteVerb::of(&token))?;
+        let event = words(&head).find_map(|token| WriteVerb::from_token(&token))?;
         let condition = words(&head).skip_while(|token| !token.is_word("WHEN")).collect();
-        let steps = body.split(|token| token.is_sign(";")).filter_map(WriteStatement::of).collect();
+        let steps =
+            body.split(|token| token.is_sign(";")).filter_map(WriteStatement::parse).collect();
         Some(Self { object, event, head, body, condition, steps })
     }
 
@@ -81,7 +82,7 @@ impl<'e> Trigger<'e> {
     fn when(&self) -> String {
         let start = self.head.iter().position(|token| token.is_word("WHEN"));
         let tokens = start.and_then(|at| self.head.get(at + 1..self.head.len() - 1));
-        tokens.map_or_else(|| "1".to_owned(), |it| format!("({})", text_of(it)))
+        tokens.map_or_else(|| "1".to_owned(), |when| format!("({})", text_of(when)))
     }
 
     /// The words before `ON table`, which include the trigger's timing and event.
@@ -96,7 +97,8 @@ impl<'e> Trigger<'e> {
     /// Returns the quoted columns after UPDATE OF, or `None` if there is no such clause.
     pub(crate) fn watched_columns(&self) -> Option<Vec<String>> {
         let list = self.timing().skip_while(|token| !token.is_word("OF")).skip(1);
-        let names: Vec<_> = list.filter_map(|it| name_of(&it)).map(|it| quote_name(&it)).collect();
+        let names: Vec<_> =
+            list.filter_map(|token| name_of(&token)).map(|id| quote_name(&id)).collect();
         (!names.is_empty()).then_some(names)
     }
 
@@ -104,7 +106,7 @@ impl<'e> Trigger<'e> {
     /// statements would raise an error. Returns `None` if none of them can.
     pub(crate) fn raises(&self) -> Option<String> {
         let queries = self.body.split(|token| token.is_sign(";"));
-        let queries = queries.filter(|it| WriteStatement::of(it).is_none()).map(without_raise);
+        let queries = queries.filter(|sql| WriteStatement::parse(sql).is_none()).map(without_raise);
         let tests: Vec<_> = queries
             .filter(|query| query.contains(RAISED))
             .map(|query| format!("{RAISED} IN ({query})"))
@@ -134,7 +136,7 @@ fn without_raise(mut tokens: &[Token<'_>]) -> String {
 
 impl FileSchema {
     pub(crate) fn triggers(&self) -> impl Iterator<Item = Trigger<'_>> {
-        self.objects.iter().filter_map(Trigger::of)
+        self.objects.iter().filter_map(Trigger::parse)
     }
 
     pub(crate) fn triggers_writing_to(&self, target: &str) -> impl Iterator<Item = Trigger<'_>> {
@@ -143,15 +145,15 @@ impl FileSchema {
 
     /// The tables whose triggers write to `target`, directly or through views.
     pub(crate) fn sources_of(&self, target: &str) -> BTreeSet<String> {
-        let (mut found, mut open) = (BTreeSet::new(), vec![target.to_owned()]);
-        while let Some(target) = open.pop() {
+        let (mut sources, mut pending) = (BTreeSet::new(), vec![target.to_owned()]);
+        while let Some(target) = pending.pop() {
             for owner in self.triggers_writing_to(&target).map(|trigger| &trigger.object.owner) {
-                if found.insert(owner.clone()) && self.find("view", owner).is_some() {
-                    open.push(owner.clone());
+                if sources.insert(owner.clone()) && self.find("view", owner).is_some() {
+                    pending.push(owner.clone());
                 }
             }
         }
-        found.retain(|owner| self.find("view", owner).is_none());
-        found
+        sources.retain(|owner| self.find("view", owner).is_none());
+        sources
     }
 }

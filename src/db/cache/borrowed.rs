@@ -116,7 +116,7 @@ impl BorrowedPages {
     /// lost data on the next read.
     pub(super) fn write_out(&self) {
         if !self.is_in_memory() {
-            drop(pacing::write_in_pieces(&self.file));
+            drop(pacing::write_in_chunks(&self.file));
         }
     }
 
@@ -199,15 +199,14 @@ mod tests {
         }
     }
 
-    fn temporary_file(folder: &tempfile::TempDir) -> File {
-        crate::storage::durable::unnamed(&folder.path().join("cache")).unwrap()
+    fn temporary_file(dir: &tempfile::TempDir) -> File {
+        crate::storage::durable::unnamed(&dir.path().join("cache")).unwrap()
     }
 
     #[test]
-    fn reads_get_the_same_pages_while_a_client_takes_the_memory() {
-        let (folder, spare) =
-            (tempfile::tempdir().unwrap(), SpareMemory::new(8 * CHUNK_BYTES as u64));
-        let (pages, stored) = filled(&spare, temporary_file(&folder));
+    fn pages_stay_readable_while_a_client_reclaims_the_memory() {
+        let (dir, spare) = (tempfile::tempdir().unwrap(), SpareMemory::new(8 * CHUNK_BYTES as u64));
+        let (pages, stored) = filled(&spare, temporary_file(&dir));
         std::thread::scope(|scope| {
             scope.spawn(|| (0..20).for_each(|_| assert_intact(&pages, &stored)));
             spare.claim(2 * CHUNK_BYTES as u64).unwrap();

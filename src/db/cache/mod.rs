@@ -119,7 +119,8 @@ impl CacheVersion {
     /// Returns the address of a page if it is in memory. The address is valid as long as this
     /// version and `arena` (the shared read cache) are alive.
     fn fetch(&self, number: u32, arena: Option<&PageArena>) -> Option<*const u8> {
-        self.changed(number).map_or_else(|| self.stored.fetch(number, arena?), |it| it.address())
+        self.changed(number)
+            .map_or_else(|| self.stored.fetch(number, arena?), |page| page.address())
     }
 
     /// Whether the page is read from the main file. If so, no checkpoint overwrites the page while
@@ -150,7 +151,7 @@ impl CacheVersion {
     /// intact copy of it.
     pub(in crate::db) fn find(&self, id: PageId) -> Option<Vec<u8>> {
         let mut bytes = vec![0; self.page_bytes()];
-        let mut cached = [&self.newer, &self.older].into_iter().filter_map(|it| it.get(id.page));
+        let mut cached = [&self.newer, &self.older].into_iter().filter_map(|map| map.get(id.page));
         let is_found = cached
             .any(|page| page.read(&mut bytes).is_ok() && checksum::sum(&bytes) == id.sum)
             || self.stored.find(id, &mut bytes);
@@ -168,7 +169,7 @@ impl WriteBackCache {
         let (pages, newer, older) =
             (stored.pages(), CachedPages::default(), CachedPages::default());
         let stored = Arc::new(stored);
-        Self::of(CacheVersion {
+        Self::from_version(CacheVersion {
             number: 1,
             last_change: 0,
             steps: 0,
@@ -180,7 +181,7 @@ impl WriteBackCache {
         })
     }
 
-    fn of(version: CacheVersion) -> Self {
+    fn from_version(version: CacheVersion) -> Self {
         Self(Arc::new(Mutex::new(version)))
     }
 

@@ -40,11 +40,11 @@ const fn child_index(number: u32, shift: u8) -> usize {
 impl<T> TrieSlot<T> {
     /// Moves this slot, whose key is `existing`, into a new node that also has a free child for the
     /// different key `number`.
-    fn split(&mut self, own: u32, number: u32) {
-        let shift = (own ^ number).ilog2() / BITS * BITS;
+    fn split(&mut self, existing: u32, number: u32) {
+        let shift = (existing ^ number).ilog2() / BITS * BITS;
         let shift = u8::try_from(shift).expect("it is below 32");
         let mut children = [const { Self::Empty }; WIDTH];
-        std::mem::swap(&mut children[child_index(own, shift)], self);
+        std::mem::swap(&mut children[child_index(existing, shift)], self);
         *self = Self::Node { number, shift, children: Arc::new(children) };
     }
 }
@@ -65,7 +65,7 @@ impl<T: Clone> PageMap<T> {
         loop {
             match slot {
                 TrieSlot::Empty => return None,
-                TrieSlot::Entry(found, value) => return (*found == number).then_some(value),
+                TrieSlot::Entry(key, value) => return (*key == number).then_some(value),
                 TrieSlot::Node { shift, children, .. } => {
                     slot = &children[child_index(number, *shift)];
                 }
@@ -77,15 +77,15 @@ impl<T: Clone> PageMap<T> {
         let mut slot = &mut self.root;
         loop {
             match *slot {
-                TrieSlot::Node { number: own, shift, .. }
-                    if (own ^ number) >> shift >> BITS != 0 =>
+                TrieSlot::Node { number: existing, shift, .. }
+                    if (existing ^ number) >> shift >> BITS != 0 =>
                 {
-                    slot.split(own, number);
+                    slot.split(existing, number);
                 }
                 TrieSlot::Node { shift, ref mut children, .. } => {
                     slot = &mut Arc::make_mut(children)[child_index(number, shift)];
                 }
-                TrieSlot::Entry(own, _) if own != number => slot.split(own, number),
+                TrieSlot::Entry(existing, _) if existing != number => slot.split(existing, number),
                 TrieSlot::Empty | TrieSlot::Entry(..) => {
                     self.size += usize::from(matches!(slot, TrieSlot::Empty));
                     *slot = TrieSlot::Entry(number, value);
@@ -97,12 +97,12 @@ impl<T: Clone> PageMap<T> {
 
     /// Visits all entries in an unspecified order.
     pub(in crate::db) fn for_each(&self, mut visit: impl FnMut(u32, &T)) {
-        let mut left = vec![&self.root];
-        while let Some(slot) = left.pop() {
+        let mut pending = vec![&self.root];
+        while let Some(slot) = pending.pop() {
             match slot {
                 TrieSlot::Empty => {}
                 TrieSlot::Entry(number, value) => visit(*number, value),
-                TrieSlot::Node { children, .. } => left.extend(children.iter()),
+                TrieSlot::Node { children, .. } => pending.extend(children.iter()),
             }
         }
     }
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_clone_keeps_what_a_plain_map_had_at_its_time() {
+    fn clones_are_unaffected_by_later_inserts() {
         // Dense numbers, and numbers that differ only in their highest bits.
         let numbers = (0..3000_u32).map(|step| (step * 7919 % 613).rotate_right(step % 3 * 4));
         let (mut map, mut plain, mut clones) = (PageMap::default(), BTreeMap::new(), Vec::new());

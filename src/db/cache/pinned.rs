@@ -30,7 +30,7 @@ impl UnflushedPins {
     pub(in crate::db) fn pin(&mut self, version: CacheVersion) -> Arc<PinnedVersion> {
         let is_unflushed = version.cached() > 0;
         let pinned = Arc::new(PinnedVersion {
-            cache: WriteBackCache::of(version),
+            cache: WriteBackCache::from_version(version),
             resets_counters: is_unflushed,
         });
         self.0.retain(|pinned| pinned.strong_count() > 0);

@@ -51,7 +51,7 @@ static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The storage for the pages of one database.
 pub(in crate::db) struct PageSlots {
-    folder: PathBuf,
+    dir: PathBuf,
     page_bytes: usize,
     memory_bytes_max: usize,
     memory: Mutex<SlotPool<Mapping>>,
@@ -85,10 +85,11 @@ impl<T> SlotPool<T> {
     fn next_in_run(&mut self) -> Option<u32> {
         if self.run.is_empty() || self.run.start > self.count {
             let ends = self.free.iter().skip(RUN_SLOTS as usize - 1);
-            let found = self.free.iter().zip(ends).find(|(first, last)| *last - *first < RUN_SLOTS);
+            let free_run =
+                self.free.iter().zip(ends).find(|(first, last)| *last - *first < RUN_SLOTS);
             let used = self.count as usize - self.free.len();
             let may_grow = self.free.len() < FREE_PER_USED_MAX * used;
-            let start = found.map_or(if may_grow { self.count } else { 0 }, |(first, _)| *first);
+            let start = free_run.map_or(if may_grow { self.count } else { 0 }, |(first, _)| *first);
             self.run = start..start + RUN_SLOTS;
         }
         self.run.next().filter(|slot| *slot == self.count || self.free.contains(slot))
@@ -148,11 +149,11 @@ enum PageStorage {
 }
 
 impl PageSlots {
-    pub(in crate::db) fn new(folder: &Path, page_bytes: usize, memory_bytes_max: usize) -> Self {
+    pub(in crate::db) fn new(dir: &Path, page_bytes: usize, memory_bytes_max: usize) -> Self {
         let (memory, spill) = (Mutex::new(SlotPool::EMPTY), Mutex::new(SlotPool::EMPTY));
         let (spare, borrowed) = (Arc::clone(memory::spare()), Mutex::default());
         Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             page_bytes,
             memory_bytes_max,
             memory,
@@ -189,7 +190,7 @@ impl PageSlots {
     /// detect any lost data on the next read.
     pub(in crate::db) fn write_out(&self) {
         let file = os::lock(&self.spill).store.clone();
-        drop(file.map(|file| pacing::write_in_pieces(&file)));
+        drop(file.map(|file| pacing::write_in_chunks(&file)));
         self.borrowed().inspect(|borrowed| borrowed.write_out());
     }
 
@@ -260,7 +261,7 @@ impl PageSlots {
     }
 
     fn create_file(&self) -> Option<File> {
-        durable::unnamed(&self.folder.join("cache")).ok()
+        durable::unnamed(&self.dir.join("cache")).ok()
     }
 
     fn page(self: &Arc<Self>, content: PageStorage) -> CachedPage {
@@ -273,7 +274,7 @@ impl PageSlots {
         let (length, bytes) = (memory.length, self.memory_bytes_max - self.entries_bytes());
         let (mapping, slot) = memory.take(None, || Mapping::new(bytes, 0))?;
         if slot == length {
-            mapping.note_grown(slot as usize * self.slot_bytes(), self.slot_bytes());
+            mapping.on_grown(slot as usize * self.slot_bytes(), self.slot_bytes());
         }
         Some((mapping, slot))
     }
@@ -379,9 +380,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_keep_their_bytes_while_slots_are_reused_and_memory_is_given_back() {
-        let (folder, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
-        let slots = Arc::new(PageSlots::new(folder.path(), page_bytes, 100 << 20));
+    fn pages_stay_intact_while_slots_are_reused_and_memory_is_released() {
+        let (dir, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
+        let slots = Arc::new(PageSlots::new(dir.path(), page_bytes, 100 << 20));
         let content = |number: u32| number.to_le_bytes().repeat(page_bytes / 4);
         let keep = |number| (number, slots.store(&content(number)).unwrap());
         let mut pages: Vec<_> = (1..1600).map(keep).collect();
@@ -415,8 +416,8 @@ mod tests {
 
     #[test]
     fn the_file_shrinks_while_a_page_is_still_in_it() {
-        let (folder, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
-        let slots = Arc::new(PageSlots::new(folder.path(), page_bytes, 0));
+        let (dir, page_bytes) = (tempfile::tempdir().unwrap(), 1 << 16);
+        let slots = Arc::new(PageSlots::new(dir.path(), page_bytes, 0));
         let spill = |_| {
             let (file, slot) = slots.take_in_file().unwrap();
             file.set_len(slots.offset(os::lock(&slots.spill).length)).unwrap();

@@ -95,10 +95,15 @@ impl StoredPages {
         // that descriptor drops SQLite's own lock. Before Linux 3.15 this call fails, and SQLite's
         // lock is the only protection.
         os::lock_shared(&files.main, SHARED_LOCK).ok();
-        Self::of(Arc::new(files), pages, WalPosition::default(), Vec::new()).after(pages)
+        Self::new(Arc::new(files), pages, WalPosition::default(), Vec::new()).after(pages)
     }
 
-    fn of(files: Arc<DatabaseFiles>, pages: u32, at: WalPosition, frames: Vec<(u32, u32)>) -> Self {
+    fn new(
+        files: Arc<DatabaseFiles>,
+        pages: u32,
+        at: WalPosition,
+        frames: Vec<(u32, u32)>,
+    ) -> Self {
         Self { files, pages, at, frames, is_copied: AtomicBool::new(false) }
     }
 
@@ -116,7 +121,7 @@ impl StoredPages {
         frames.sort_by_key(|(page, _)| *page);
         frames.dedup_by_key(|(page, _)| *page);
         frames.shrink_to_fit();
-        Ok(Self::of(Arc::clone(&self.files), pages, at, frames))
+        Ok(Self::new(Arc::clone(&self.files), pages, at, frames))
     }
 
     /// Reads the current position of the WAL from the WAL index.
@@ -164,9 +169,9 @@ impl StoredPages {
         let (mut left, mut last) = (&pages[..], 0);
         while !left.is_empty() {
             let (burst, start) = (costs.burst(last, left), last);
-            let now;
-            (now, left) = left.split_at(burst.changed as usize);
-            for &page in now {
+            let batch;
+            (batch, left) = left.split_at(burst.changed as usize);
+            for &page in batch {
                 let is_left = |frame: &u32| *frame >= copied && !slices.is_done(*frame);
                 if let Some(frame) = self.frame_of(page).filter(is_left) {
                     let Some(()) = self.copy_frame(page, frame, &mut bytes) else { return Ok(()) };
@@ -189,7 +194,7 @@ impl StoredPages {
         if sums.in_wal(self.at.salts, frame)? != (PageId { page, sum: checksum::sum(bytes) }) {
             return None;
         }
-        sums.note_page(page, bytes).ok()?;
+        sums.record_page(page, bytes).ok()?;
         stats::add(Stat::WrittenCheckpoint, bytes.len() as u64);
         self.main().write_all_at(bytes, self.sums().offset(PageLocation::Main(page))).ok()
     }
@@ -276,7 +281,7 @@ impl StoredPages {
         sums.read(main, location, into)?;
         sums.check_as(location, id, into)?;
         if matches!(purpose, ReadPurpose::Lookup) {
-            sums.resident().note_read(id, into);
+            sums.resident().record_read(id, into);
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ const BURST: Duration = Duration::from_millis(32);
 
 /// The initial estimate of a seek. It is also the lowest cap on a measurement, so that an estimate
 /// that has fallen to zero can grow again.
-const SEEK_AT_FIRST: Duration = Duration::from_millis(1);
+const INITIAL_SEEK: Duration = Duration::from_millis(1);
 
 /// A measurement has the weight `1 / SMOOTHING` in the next estimate. It is also capped at this
 /// multiple of the previous estimate, so that one stall has little effect.
@@ -47,7 +47,7 @@ pub(super) struct Burst {
 impl Default for WriteCosts {
     /// Assumes a good SD card until the device has been measured.
     fn default() -> Self {
-        Self { page: Duration::from_micros(200), seek: SEEK_AT_FIRST }
+        Self { page: Duration::from_micros(200), seek: INITIAL_SEEK }
     }
 }
 
@@ -94,7 +94,7 @@ impl WriteCosts {
 }
 
 fn smoothed(old: Duration, measured: Duration) -> Duration {
-    (old * (SMOOTHING - 1) + measured.min(SEEK_AT_FIRST.max(old * SMOOTHING))) / SMOOTHING
+    (old * (SMOOTHING - 1) + measured.min(INITIAL_SEEK.max(old * SMOOTHING))) / SMOOTHING
 }
 
 #[cfg(test)]
@@ -104,7 +104,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn bursts_soon_take_their_time_on_any_device() {
+    fn bursts_converge_to_the_target_duration_on_any_device() {
         let pages: Vec<u32> = (1..=5000).map(|page| page * 10).collect();
         for seek in [MS / 10, 2 * MS, 10 * MS] {
             let mut costs = WriteCosts::default();

@@ -29,7 +29,7 @@ const TOO_MANY: &str = concat!(
 
 /// A stream of events. All positions are byte offsets in it.
 pub(super) struct EventBuffer {
-    folder: PathBuf,
+    dir: PathBuf,
     bytes_max: u64,
     /// The size limit of this entry, once it is large enough to need one.
     limit: Option<u64>,
@@ -51,13 +51,13 @@ pub(super) struct EventBuffer {
 }
 
 impl EventBuffer {
-    pub(super) fn new(folder: &Path, bytes_max: u64) -> Self {
+    pub(super) fn new(dir: &Path, bytes_max: u64) -> Self {
         Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             bytes_max,
             limit: None,
             notice: None,
-            stored: SpooledFile::new(folder),
+            stored: SpooledFile::new(dir),
             stored_bytes: 0,
             tail: Vec::new(),
             kept: 0,
@@ -78,8 +78,8 @@ impl EventBuffer {
     }
 
     fn limit(&mut self) -> u64 {
-        let free = || os::free_bytes(&self.folder).unwrap_or(u64::MAX);
-        let share = || free().saturating_add(os::past_bytes(&self.folder)) / SHARE_OF_DISK;
+        let free = || os::free_bytes(&self.dir).unwrap_or(u64::MAX);
+        let share = || free().saturating_add(os::undo_log_bytes(&self.dir)) / SHARE_OF_DISK;
         *self.limit.get_or_insert_with(|| share().min(self.bytes_max))
     }
 

@@ -35,17 +35,17 @@ pub(super) struct TableSummaries(BTreeMap<String, TableSummary>);
 
 /// Whether the statement can change rows or their ids without the hook.
 pub(super) fn may_change(sql: &str) -> bool {
-    let is_of_table =
-        || scan::words(sql, 2).pop().is_some_and(|it| it.eq_ignore_ascii_case("TABLE"));
+    let targets_table =
+        || scan::words(sql, 2).pop().is_some_and(|word| word.eq_ignore_ascii_case("TABLE"));
     is_vacuum(sql)
         || (matches!(
-            StatementClass::of(sql),
+            StatementClass::from_sql(sql),
             StatementClass::Drop | StatementClass::Alter | StatementClass::Create
-        ) && is_of_table())
+        ) && targets_table())
 }
 
 fn is_vacuum(sql: &str) -> bool {
-    StatementClass::of(sql) == StatementClass::Vacuum
+    StatementClass::from_sql(sql) == StatementClass::Vacuum
 }
 
 impl TableSummaries {
@@ -57,7 +57,7 @@ impl TableSummaries {
         describe: impl Fn(&str) -> Result<Option<CapturedTable>>,
     ) -> Result<Self> {
         let (words, is_vacuum) = (scan::words(sql, WORDS_MAX), is_vacuum(sql));
-        let is_meant = |name: &str| {
+        let may_be_affected = |name: &str| {
             // Quotes inside a name are doubled in SQL, so such a name would match no word.
             is_vacuum
                 || name.contains(['"', '\'', '`'])
@@ -67,7 +67,7 @@ impl TableSummaries {
         let mut all = connection.prepare(all)?;
         let names = all.query_map([], |row| {
             let name = String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?);
-            Ok(is_meant(&name).then(|| name.into_owned()))
+            Ok(may_be_affected(&name).then(|| name.into_owned()))
         })?;
         let mut summaries = Self::default();
         for name in names.filter_map(Result::transpose).collect::<Result<Vec<_>>>()? {
@@ -83,15 +83,15 @@ impl TableSummaries {
     /// The tables whose rows `sql` has changed between these summaries and `after`.
     pub(super) fn changed<'s>(&'s self, after: &'s Self, sql: &str) -> Vec<&'s str> {
         // Redefining a column's type may convert the stored values.
-        let redefined = Redefinition::of(sql).map(|redefinition| redefinition.table);
+        let redefined = Redefinition::parse(sql).map(|redefinition| redefinition.table);
         let is_same = |name: &str| {
             !redefined.as_ref().is_some_and(|table| table.eq_ignore_ascii_case(name))
                 && self.0.get(name).zip(after.0.get(name)).is_some_and(|(old, new)| {
                     // A column that is added without a default has no values.
-                    let only_gains = new.columns.starts_with(&old.columns);
+                    let only_adds_columns = new.columns.starts_with(&old.columns);
                     old.rowid_bounds == new.rowid_bounds
                         && (old.columns == new.columns
-                            || (only_gains && !scan::has_word(sql, "DEFAULT")))
+                            || (only_adds_columns && !scan::has_word(sql, "DEFAULT")))
                 })
         };
         let names: BTreeSet<_> = self.0.keys().chain(after.0.keys()).map(String::as_str).collect();

@@ -52,9 +52,9 @@ pub(super) fn encode_event(
     let pushed = table.map_err(EventValuesError::CapturedTable).and_then(|table| {
         sides.iter().try_for_each(|side| push_row(&mut event, change, table, *side))
     });
-    if let Err(why) = pushed {
+    if let Err(error) = pushed {
         event.truncate(head);
-        event += &format!(r#","error":{}"#, Value::from(why.to_string()));
+        event += &format!(r#","error":{}"#, Value::from(error.to_string()));
     }
     event + "}"
 }
@@ -63,8 +63,8 @@ pub(super) fn encode_event(
 /// means that any table may have changed.
 pub(super) fn notice(table: Option<&str>) -> String {
     let table = table.map(|name| format!(r#","table":{}"#, Value::from(name))).unwrap_or_default();
-    let why = "DROP, ALTER, CREATE or VACUUM has changed rows or their ids: read them again";
-    format!(r#"{{"op":"UNKNOWN"{table},"error":"{why}"}}"#)
+    let message = "DROP, ALTER, CREATE or VACUUM has changed rows or their ids: read them again";
+    format!(r#"{{"op":"UNKNOWN"{table},"error":"{message}"}}"#)
 }
 
 fn push_row<'t>(

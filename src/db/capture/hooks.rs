@@ -167,8 +167,8 @@ unsafe extern "C" fn before_change(
     };
     // SQLite reports a write into a blob as a DELETE. Only virtual tables write that way.
     // SAFETY: the hook is running.
-    let is_of_blob = unsafe { ffi::sqlite3_preupdate_blobwrite(handle) } >= 0;
-    if database == c"main" && !is_of_blob {
+    let is_blob_write = unsafe { ffi::sqlite3_preupdate_blobwrite(handle) } >= 0;
+    if database == c"main" && !is_blob_write {
         let table = &table.to_string_lossy();
         observer.row(&RowChange { handle, operation, table, old_row_id, new_row_id });
     }

@@ -48,8 +48,8 @@ pub(in crate::db) struct ChangeRecorder {
 
 impl ChangeRecorder {
     /// The events of a large transaction spill to a temporary file in `dir`.
-    pub(in crate::db) fn new(wanted: Wanted, folder: &Path) -> Arc<Self> {
-        let buffer = Mutex::new(EventBuffer::new(folder, wanted.bytes_max));
+    pub(in crate::db) fn new(wanted: Wanted, dir: &Path) -> Arc<Self> {
+        let buffer = Mutex::new(EventBuffer::new(dir, wanted.bytes_max));
         Arc::new(Self { wanted, is_on: AtomicBool::new(false), tables: Mutex::default(), buffer })
     }
 
@@ -65,13 +65,13 @@ impl ChangeRecorder {
         sql: &str,
         step: impl FnOnce() -> Result<T, E>,
     ) -> Result<Result<T, E>> {
-        let class = StatementClass::of(sql);
-        let (is_autocommit, is_of_rows) = (connection.is_autocommit(), class.changes_rows());
+        let class = StatementClass::from_sql(sql);
+        let (is_autocommit, changes_rows) = (connection.is_autocommit(), class.changes_rows());
         // Dropping a table runs the actions of foreign keys that refer to it.
-        let is_on = is_of_rows || class == StatementClass::Drop;
+        let is_on = changes_rows || class == StatementClass::Drop;
         let summarize =
             || TableSummaries::take(connection, sql, |name| self.describe(connection, name));
-        let before = (!is_of_rows && may_change(sql)).then(summarize);
+        let before = (!changes_rows && may_change(sql)).then(summarize);
         if is_autocommit {
             lock(&self.buffer).on_transaction_event(TransactionEvent::Begin);
         } else if (is_on || before.is_some()) && !lock(&self.buffer).is_in_transaction() {
@@ -97,7 +97,7 @@ impl ChangeRecorder {
         if is_autocommit {
             lock(&self.buffer).on_transaction_event(TransactionEvent::Commit);
         }
-        if !is_of_rows {
+        if !changes_rows {
             lock(&self.tables).clear();
         }
         Ok(result)
@@ -119,8 +119,8 @@ impl ChangeRecorder {
     }
 
     fn table(&self, change: &RowChange<'_>) -> Result<Option<Arc<CapturedTable>>> {
-        if let Some(known) = lock(&self.tables).get(change.table) {
-            return Ok(known.clone());
+        if let Some(cached) = lock(&self.tables).get(change.table) {
+            return Ok(cached.clone());
         }
         let table = change.with_connection(|connection| self.describe(connection, change.table))?;
         let table = table.map(Arc::new);

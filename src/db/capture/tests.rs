@@ -19,23 +19,22 @@ use crate::raft::EntryId;
 
 struct Leader {
     machine: StateMachine,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Leader {
     fn with(schema: &str, row_ids_only: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-        let options =
-            Options { directory: folder.path().join("db"), readers_max: 0, backup_limits };
+        let options = Options { directory: dir.path().join("db"), readers_max: 0, backup_limits };
         let mut machine = StateMachine::open(&options).unwrap();
         machine.capture(Wanted {
             table: Arc::new(|name| name != "secret"),
             row_ids_only,
             bytes_max: 8 << 20,
         });
-        let mut leader = Self { machine, folder };
+        let mut leader = Self { machine, dir };
         assert_eq!(leader.run(schema), json!([]));
         leader
     }
@@ -99,16 +98,16 @@ fn events_have_all_stored_values() {
 }
 
 #[test]
-fn only_wanted_rows_of_the_user_are_events() {
+fn only_selected_user_tables_produce_events() {
     let schema = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE secret(a);
         CREATE TABLE w(v, k PRIMARY KEY) WITHOUT ROWID; CREATE VIRTUAL TABLE f USING fts5(a)";
     let mut leader = Leader::with(schema, true);
     let sql = "INSERT INTO t VALUES(3); INSERT INTO secret VALUES(1); INSERT INTO f VALUES('a');
         INSERT INTO w VALUES(1, 2); CREATE TEMP TABLE p(a); INSERT INTO p VALUES(1);
         ANALYZE; VACUUM; DROP TABLE f";
-    let wanted = json!([{"op": "INSERT", "table": "t", "new_row_id": 3},
+    let expected = json!([{"op": "INSERT", "table": "t", "new_row_id": 3},
         {"op": "INSERT", "table": "w", "after": {"k": 2}}]);
-    assert_eq!(leader.run(sql), wanted);
+    assert_eq!(leader.run(sql), expected);
     assert_eq!(leader.run("DELETE FROM t")[0]["old_row_id"], 3, "on the replaced connection");
 }
 
@@ -117,7 +116,7 @@ fn a_script_has_all_its_events_or_none() {
     let mut leader = Leader::with("CREATE TABLE t(a)", false);
     let fill = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000)
         INSERT INTO t SELECT hex(zeroblob(500)) FROM n;";
-    let path = leader.folder.path().join("script");
+    let path = leader.dir.path().join("script");
     for (end, count) in [("nonsense;", 0), ("SAVEPOINT a; DELETE FROM t; ROLLBACK TO a;", 5000)] {
         std::fs::write(&path, format!("{fill}{end}")).unwrap();
         let drafted = leader.machine.draft_script(Stamp::default(), &path).unwrap();
@@ -136,7 +135,7 @@ fn a_notice_replaces_the_events_beyond_the_limit() {
 }
 
 #[test]
-fn capture_does_not_show_in_changes() {
+fn capture_does_not_affect_the_changes_function() {
     let mut leader = Leader::with("CREATE TABLE t(a)", false);
     leader.run(
         "INSERT INTO t VALUES(7), (8); BEGIN; INSERT INTO t VALUES(changes());
@@ -228,7 +227,7 @@ fn the_events_of_random_requests_rebuild_the_tables() {
 }
 
 #[test]
-fn a_table_of_the_user_has_events_although_it_is_named_like_a_shadow_table() {
+fn a_user_table_named_like_a_shadow_table_is_captured() {
     let schema = "CREATE VIRTUAL TABLE docs USING fts5(t, content=docs_content);
                   CREATE TABLE docs_content(t)";
     let mut leader = Leader::with(schema, true);
@@ -240,7 +239,7 @@ fn a_table_of_the_user_has_events_although_it_is_named_like_a_shadow_table() {
 }
 
 #[test]
-fn the_events_of_a_sweeping_request_go_into_its_own_entry() {
+fn the_events_of_a_bulk_change_go_into_its_own_entry() {
     let mut leader = Leader::with("CREATE TABLE t(a)", false);
     for bytes in [1, 100_000] {
         let insert = format!("INSERT INTO t VALUES(zeroblob({bytes}))");
@@ -249,12 +248,13 @@ fn the_events_of_a_sweeping_request_go_into_its_own_entry() {
         let requests = batches
             .each_ref()
             .map(task)
-            .map(|it| crate::db::apply::DraftRequest::Batch(it, None, &None));
+            .map(|task| crate::db::apply::DraftRequest::Batch(task, None, &None));
         let (parts, _) = leader.machine.draft_entries(&requests, true, &mut |_| ()).unwrap();
         assert_eq!(parts.len(), 2);
         for (drafted, operation) in parts.into_iter().zip(["INSERT", "DELETE"]) {
-            let found: Vec<Value> = events(&drafted).iter().map(|it| it["op"].clone()).collect();
-            assert_eq!(found, [operation; 6]);
+            let operations: Vec<Value> =
+                events(&drafted).iter().map(|event| event["op"].clone()).collect();
+            assert_eq!(operations, [operation; 6]);
         }
     }
 }
@@ -283,12 +283,12 @@ fn a_notice_names_each_table_that_changes_without_events() {
         ("BEGIN; ALTER TABLE t DROP b; ROLLBACK", &[]),
         ("SAVEPOINT s; ALTER TABLE t DROP b; ROLLBACK TO s; DROP TABLE k; RELEASE s", &["k"]),
     ];
-    for (sql, wanted) in cases {
+    for (sql, expected) in cases {
         let mut leader = Leader::with(schema, false);
         leader.run(fill);
         let events = leader.run(sql);
         let notices = events.as_array().unwrap().iter().filter(|event| event["op"] == "UNKNOWN");
         let tables: Vec<_> = notices.map(|event| event["table"].as_str().unwrap()).collect();
-        assert_eq!(tables, *wanted, "{sql}");
+        assert_eq!(tables, *expected, "{sql}");
     }
 }

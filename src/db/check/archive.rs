@@ -14,7 +14,7 @@ pub(super) const HEAD_BYTES: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Archive {
     /// Offset of the magic bytes.
-    at: usize,
+    offset: usize,
     magic: &'static [u8],
     /// Completes the phrase "the file is ...".
     name: &'static str,
@@ -23,25 +23,25 @@ pub struct Archive {
 }
 
 const ARCHIVES: &[Archive] = &[
-    Archive { at: 0, magic: b"PK\x03\x04", name: "a zip archive", command: "unzip FILE" },
-    Archive { at: 257, magic: b"ustar", name: "a tar archive", command: "tar xf FILE" },
-    Archive { at: 0, magic: b"7z\xbc\xaf\x27\x1c", name: "a 7z archive", command: "7z x FILE" },
-    Archive { at: 0, magic: b"Rar!\x1a\x07", name: "a rar archive", command: "unrar x FILE" },
-    Archive { at: 0, magic: b"\xfd7zXZ\0", name: "packed by xz", command: "xz -d FILE" },
-    Archive { at: 0, magic: b"BZh", name: "packed by bzip2", command: "bzip2 -d FILE" },
+    Archive { offset: 0, magic: b"PK\x03\x04", name: "a zip archive", command: "unzip FILE" },
+    Archive { offset: 257, magic: b"ustar", name: "a tar archive", command: "tar xf FILE" },
+    Archive { offset: 0, magic: b"7z\xbc\xaf\x27\x1c", name: "a 7z archive", command: "7z x FILE" },
+    Archive { offset: 0, magic: b"Rar!\x1a\x07", name: "a rar archive", command: "unrar x FILE" },
+    Archive { offset: 0, magic: b"\xfd7zXZ\0", name: "packed by xz", command: "xz -d FILE" },
+    Archive { offset: 0, magic: b"BZh", name: "packed by bzip2", command: "bzip2 -d FILE" },
 ];
 
 /// An age-encrypted file. It has no magic bytes here because [`is_encrypted`] detects it.
 const ENCRYPTED: Archive =
-    Archive { at: 0, magic: b"", name: "encrypted", command: "age -d -i KEY FILE" };
+    Archive { offset: 0, magic: b"", name: "encrypted", command: "age -d -i KEY FILE" };
 
 impl Archive {
     /// Detects the format from a file's first bytes.
-    pub(super) fn of(head: &[u8]) -> Option<Archive> {
-        let has = |archive: &&Archive| {
-            head.get(archive.at..).is_some_and(|rest| rest.starts_with(archive.magic))
+    pub(super) fn detect(head: &[u8]) -> Option<Archive> {
+        let has_magic = |archive: &&Archive| {
+            head.get(archive.offset..).is_some_and(|rest| rest.starts_with(archive.magic))
         };
-        ARCHIVES.iter().find(has).copied().or(is_encrypted(head).then_some(ENCRYPTED))
+        ARCHIVES.iter().find(has_magic).copied().or(is_encrypted(head).then_some(ENCRYPTED))
     }
 }
 

@@ -14,7 +14,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ErrorCode, Params, Row, Statement};
 
 use super::error::LoadError;
-use super::index_scan::{self, UnprovenTables};
+use super::index_scan::{self, UnverifiedTables};
 use super::ownership;
 use super::untrusted::CheckCancellation;
 use crate::db::export::dump::literal::quote_name;
@@ -22,19 +22,19 @@ use crate::db::export::dump::{RowStorage, VirtualModule, lossy, quote};
 use crate::db::run::raw;
 
 /// Maximum number of errors, and of warnings, to report.
-const FINDINGS_MAX: usize = 3;
+const REPORTED_MAX: usize = 3;
 
 /// SQLite ends the check of one table after this many messages.
 const TABLE_MESSAGES_MAX: usize = 100;
 
 /// Prefixes of SQLite's messages about row content (SQLite: pragma.html, integrity_check).
-const OF_ROWS: &[&str] = &[
+const ROW_MESSAGES: &[&str] = &[
     "CHECK constraint failed in ",
-    OF_R_TREE,
+    R_TREE_MESSAGE,
     "NULL value in ",
     "NUMERIC value in ",
     "TEXT value in ",
-    OF_FULL_TEXT,
+    FTS_MESSAGE,
     "non-ANY value in ",
     "non-BLOB value in ",
     "non-INT value in ",
@@ -45,16 +45,16 @@ const OF_ROWS: &[&str] = &[
 ];
 
 /// Prefix of the message about an R-Tree whose nodes disagree with each other or with its rows.
-const OF_R_TREE: &str = "In RTree ";
+const R_TREE_MESSAGE: &str = "In RTree ";
 
 /// Prefix of the message about a broken full-text index. The version and the table follow.
-const OF_FULL_TEXT: &str = "malformed inverted index for FTS";
+const FTS_MESSAGE: &str = "malformed inverted index for FTS";
 
 /// Part of the message for a valid index whose float differs in the last digit.
 const IMPRECISE: &str = " stores an imprecise floating-point value for row ";
 
 /// Parts of the messages about an index that disagrees with its table.
-const OF_INDEXES: &[&str] = &[
+const INDEX_MESSAGES: &[&str] = &[
     " missing from index ",
     " values differ from index ",
     "non-unique entry in index ",
@@ -63,10 +63,10 @@ const OF_INDEXES: &[&str] = &[
 ];
 
 /// The pragma that checks every page.
-pub(super) const PAGES: &str = "quick_check";
+pub(super) const QUICK_CHECK: &str = "quick_check";
 
 /// The pragma that also looks up each row in each index.
-const INDEXES: &str = "integrity_check";
+const INTEGRITY_CHECK: &str = "integrity_check";
 
 /// The highest message limit that SQLite accepts.
 const NO_LIMIT: usize = i32::MAX as usize;
@@ -94,7 +94,7 @@ pub(crate) struct IntegrityReport {
 struct IntegrityMessages {
     /// Damage that rebuilding the indexes would not repair.
     faults: Vec<String>,
-    of_indexes: Vec<String>,
+    index_faults: Vec<String>,
     warnings: Vec<String>,
     /// FTS4 tables that do not store their own content. The application maintains their index, so a
     /// stale index is not corruption.
@@ -104,7 +104,9 @@ struct IntegrityMessages {
 impl IntegrityMessages {
     fn new(connection: &Connection) -> rusqlite::Result<Self> {
         let mut tables = virtual_tables(connection)?;
-        tables.retain(|(_, module)| module.name == "fts4" && module.storage() != RowStorage::Own);
+        tables.retain(|(_, module)| {
+            module.name == "fts4" && module.storage() != RowStorage::Internal
+        });
         Ok(Self { may_lag: tables.into_iter().map(|(name, _)| name).collect(), ..Self::default() })
     }
 
@@ -114,40 +116,40 @@ impl IntegrityMessages {
             self.faults.push(format!("{message}; {advice}"));
             return true;
         }
-        let list = if is_of_rows(message) {
+        let list = if is_about_rows(message) {
             &mut self.warnings
-        } else if OF_INDEXES.iter().any(|part| message.contains(part)) {
-            &mut self.of_indexes
+        } else if INDEX_MESSAGES.iter().any(|part| message.contains(part)) {
+            &mut self.index_faults
         } else {
             &mut self.faults
         };
         // SQLite repeats a column's message for every affected row.
-        if list.len() < FINDINGS_MAX && !list.iter().any(|said| said == message) {
+        if list.len() < REPORTED_MAX && !list.iter().any(|known| known == message) {
             list.push(message.to_owned());
         }
-        !is_of_rows(message)
+        !is_about_rows(message)
     }
 
     /// Returns repair advice if the message is about damage inside a virtual table.
     fn virtual_table_advice(&self, message: &str) -> Option<&'static str> {
-        if message.starts_with(OF_R_TREE) {
+        if message.starts_with(R_TREE_MESSAGE) {
             return Some("drop that table, and create and fill it again");
         }
-        let lags = |table: &String| message == format!("{OF_FULL_TEXT}4 table main.{table}");
-        let is_broken = message.starts_with(OF_FULL_TEXT) || message.starts_with("fts5: ");
+        let lags = |table: &String| message == format!("{FTS_MESSAGE}4 table main.{table}");
+        let is_broken = message.starts_with(FTS_MESSAGE) || message.starts_with("fts5: ");
         (is_broken && !self.may_lag.iter().any(lags))
             .then_some("INSERT INTO t(t) VALUES('rebuild') builds the index of a table t anew")
     }
 
     /// Warns, once per table, that `table` needs an extension that is not available here.
-    fn needs_application(&mut self, table: &[u8], error: &rusqlite::Error) {
+    fn warn_missing_extension(&mut self, table: &[u8], error: &rusqlite::Error) {
         let start = format!("table {} needs its application", String::from_utf8_lossy(table));
-        if !self.warnings.iter().any(|said| said.starts_with(&start)) {
+        if !self.warnings.iter().any(|known| known.starts_with(&start)) {
             self.warnings.push(format!("{start}: {error}"));
         }
     }
 
-    fn refuse_faults(&self) -> Result<(), LoadError> {
+    fn fail_on_faults(&self) -> Result<(), LoadError> {
         if self.faults.is_empty() {
             Ok(())
         } else {
@@ -158,64 +160,70 @@ impl IntegrityMessages {
 
 /// Whether a message of the integrity check is about rows, and not about pages or indexes. The
 /// rows may be those in which a virtual table keeps its data.
-pub(super) fn is_of_rows(message: &str) -> bool {
-    OF_ROWS.iter().any(|start| message.starts_with(start))
+pub(super) fn is_about_rows(message: &str) -> bool {
+    ROW_MESSAGES.iter().any(|start| message.starts_with(start))
         || (message.starts_with("index ") && message.contains(IMPRECISE))
 }
 
 /// Checks the whole database. Damage other than broken indexes yields [`LoadError::Damaged`].
 pub(super) fn check(path: &Path, cancel: &CheckCancellation) -> Result<IntegrityReport, LoadError> {
-    let (mut found, unproven) = index_scan::scan_during(path, cancel, check_pages)?;
-    if !matches!(&unproven, UnprovenTables::Tables(tables) if tables.is_empty()) {
+    let (mut messages, unverified) = index_scan::scan_during(path, cancel, check_pages)?;
+    if !matches!(&unverified, UnverifiedTables::Tables(tables) if tables.is_empty()) {
         let connection = cancel.open(path)?;
-        let checked = check_indexes(&connection, &unproven, &mut found);
-        match checked.and_then(|()| count_partial(&connection, &unproven, &mut found)) {
+        let checked = check_indexes(&connection, &unverified, &mut messages);
+        match checked.and_then(|()| check_partial_indexes(&connection, &unverified, &mut messages))
+        {
             Ok(()) => {}
             // The pages and the rows were readable, so the corruption is in an index entry.
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => {
-                found.of_indexes.push("an entry of an index is malformed".to_owned());
+                messages.index_faults.push("an entry of an index is malformed".to_owned());
             }
             Err(error) => return Err(error.into()),
         }
     }
-    found.refuse_faults()?;
-    let index_damage = (!found.of_indexes.is_empty()).then(|| found.of_indexes.join("; "));
-    Ok(IntegrityReport { warnings: found.warnings, index_damage })
+    messages.fail_on_faults()?;
+    let index_damage =
+        (!messages.index_faults.is_empty()).then(|| messages.index_faults.join("; "));
+    Ok(IntegrityReport { warnings: messages.warnings, index_damage })
 }
 
 fn check_pages(connection: &Connection) -> Result<IntegrityMessages, LoadError> {
-    let mut found = IntegrityMessages::new(connection)?;
-    let mut is_whole = true;
-    let mut asked = run_check(connection, PAGES, CheckScope::All(FINDINGS_MAX), &mut found);
-    if found.faults.is_empty() && matches!(asked, Ok(FINDINGS_MAX..)) {
+    let mut messages = IntegrityMessages::new(connection)?;
+    let mut is_complete = true;
+    let mut result =
+        run_check(connection, QUICK_CHECK, CheckScope::All(REPORTED_MAX), &mut messages);
+    if messages.faults.is_empty() && matches!(result, Ok(REPORTED_MAX..)) {
         // Warnings have used up the message limit. The b-trees were checked before those warnings.
-        asked = run_check(connection, PAGES, CheckScope::All(NO_LIMIT), &mut found);
+        result = run_check(connection, QUICK_CHECK, CheckScope::All(NO_LIMIT), &mut messages);
     }
-    match asked {
+    match result {
         Ok(_) => {}
-        Err(error) if needs_an_application(&error) => {
-            is_whole = false;
-            check_each(connection, &mut found)?;
+        Err(error) if needs_extension(&error) => {
+            is_complete = false;
+            check_each_table(connection, &mut messages)?;
         }
         Err(error) => return Err(error.into()),
     }
-    found.refuse_faults()?;
+    messages.fail_on_faults()?;
     // SQLite skips the free list if it visits a view first. Checking `sqlite_schema` covers the
     // free list. See `ownership`.
-    run_check(connection, PAGES, CheckScope::Table(b"sqlite_schema"), &mut found)?;
-    found.refuse_faults()?;
-    ownership::check(connection, is_whole)?;
-    Ok(found)
+    run_check(connection, QUICK_CHECK, CheckScope::Table(b"sqlite_schema"), &mut messages)?;
+    messages.fail_on_faults()?;
+    ownership::check(connection, is_complete)?;
+    Ok(messages)
 }
 
 /// Checks the pages of the tables one by one, for a schema that needs an unavailable extension.
-fn check_each(connection: &Connection, found: &mut IntegrityMessages) -> rusqlite::Result<()> {
+fn check_each_table(
+    connection: &Connection,
+    messages: &mut IntegrityMessages,
+) -> rusqlite::Result<()> {
     let mut unknown = Vec::new();
     for (table, has_pages) in tables(connection)? {
-        match run_check(connection, PAGES, CheckScope::Table(&table), found) {
+        match run_check(connection, QUICK_CHECK, CheckScope::Table(&table), messages) {
             Ok(_) => {}
-            Err(error) if needs_an_application(&error) => {
-                found.needs_application(&table, &error);
+            Err(error) if needs_extension(&error) => {
+                messages.warn_missing_extension(&table, &error);
                 unknown.extend(has_pages.then_some(table));
             }
             Err(error) => return Err(error),
@@ -224,8 +232,8 @@ fn check_each(connection: &Connection, found: &mut IntegrityMessages) -> rusqlit
     // The page check ignores index order, so any collation will do.
     raw::stub_collations(connection);
     for table in unknown {
-        match run_check(connection, PAGES, CheckScope::Table(&table), found) {
-            Err(error) if !needs_an_application(&error) => return Err(error),
+        match run_check(connection, QUICK_CHECK, CheckScope::Table(&table), messages) {
+            Err(error) if !needs_extension(&error) => return Err(error),
             _ => {}
         }
     }
@@ -235,56 +243,60 @@ fn check_each(connection: &Connection, found: &mut IntegrityMessages) -> rusqlit
 /// Runs `integrity_check` on the tables that the scans could not verify.
 fn check_indexes(
     connection: &Connection,
-    unproven: &UnprovenTables,
-    found: &mut IntegrityMessages,
+    unverified: &UnverifiedTables,
+    messages: &mut IntegrityMessages,
 ) -> rusqlite::Result<()> {
-    let check_all = |found: &mut IntegrityMessages| match run_check(
+    let check_all = |messages: &mut IntegrityMessages| match run_check(
         connection,
-        INDEXES,
+        INTEGRITY_CHECK,
         CheckScope::All(NO_LIMIT),
-        found,
+        messages,
     ) {
-        Err(error) if needs_an_application(&error) => Ok(false),
-        asked => asked.map(|_| true),
+        Err(error) if needs_extension(&error) => Ok(false),
+        result => result.map(|_| true),
     };
-    let doubted: Vec<_> = match unproven {
-        UnprovenTables::Tables(tables) => tables.iter().cloned().map(String::into_bytes).collect(),
-        UnprovenTables::Everything if check_all(found)? => return Ok(()),
-        UnprovenTables::Everything => {
+    let to_check: Vec<_> = match unverified {
+        UnverifiedTables::Tables(tables) => {
+            tables.iter().cloned().map(String::into_bytes).collect()
+        }
+        UnverifiedTables::Everything if check_all(messages)? => return Ok(()),
+        UnverifiedTables::Everything => {
             tables(connection)?.into_iter().map(|(table, _)| table).collect()
         }
     };
-    let mut is_cut = false;
-    for table in doubted {
-        match run_check(connection, INDEXES, CheckScope::Table(&table), found) {
-            Ok(messages) => is_cut |= messages >= TABLE_MESSAGES_MAX,
-            Err(error) if needs_an_application(&error) => found.needs_application(&table, &error),
+    let mut hit_limit = false;
+    for table in to_check {
+        match run_check(connection, INTEGRITY_CHECK, CheckScope::Table(&table), messages) {
+            Ok(count) => hit_limit |= count >= TABLE_MESSAGES_MAX,
+            Err(error) if needs_extension(&error) => {
+                messages.warn_missing_extension(&table, &error)
+            }
             Err(error) => return Err(error),
         }
     }
-    if is_cut && found.faults.is_empty() && found.of_indexes.is_empty() {
+    if hit_limit && messages.faults.is_empty() && messages.index_faults.is_empty() {
         // Warnings have used up the limit, which only a check of all tables can raise.
-        check_all(found)?;
+        check_all(messages)?;
     }
     Ok(())
 }
 
 /// Finds surplus entries in the partial indexes of unverified tables. SQLite only looks for missing
 /// entries.
-fn count_partial(
+fn check_partial_indexes(
     connection: &Connection,
-    unproven: &UnprovenTables,
-    found: &mut IntegrityMessages,
+    unverified: &UnverifiedTables,
+    messages: &mut IntegrityMessages,
 ) -> rusqlite::Result<()> {
-    let is_unproven = |table: &String| match unproven {
-        UnprovenTables::Tables(tables) => tables.contains(table),
-        UnprovenTables::Everything => true,
+    let is_unverified = |table: &String| match unverified {
+        UnverifiedTables::Tables(tables) => tables.contains(table),
+        UnverifiedTables::Everything => true,
     };
     let tables = definitions(connection, "type = 'table'", [])?;
-    for table in tables.into_iter().map(|(table, _)| table).filter(is_unproven) {
-        let of_table = "type = 'index' AND tbl_name = ?1 COLLATE NOCASE";
-        for (index, sql) in definitions(connection, of_table, [&table])? {
-            let Some(filter) = index_scan::filter_of(&sql) else { continue };
+    for table in tables.into_iter().map(|(table, _)| table).filter(is_unverified) {
+        let condition = "type = 'index' AND tbl_name = ?1 COLLATE NOCASE";
+        for (index, sql) in definitions(connection, condition, [&table])? {
+            let Some(filter) = index_scan::partial_index_filter(&sql) else { continue };
             // Each cell of an index is an entry, including the cells of interior pages.
             let sql = format!(
                 "SELECT (SELECT sum(ncell) FROM temp.dbstat('main') WHERE name = ?1) IS count(*)
@@ -293,9 +305,9 @@ fn count_partial(
             );
             match connection.query_row(&sql, [&index], |row| row.get(0)) {
                 Ok(true) => {}
-                Ok(false) => drop(found.add(&format!("wrong # of entries in index {index}"))),
-                Err(error) if needs_an_application(&error) => {
-                    found.needs_application(table.as_bytes(), &error);
+                Ok(false) => drop(messages.add(&format!("wrong # of entries in index {index}"))),
+                Err(error) if needs_extension(&error) => {
+                    messages.warn_missing_extension(table.as_bytes(), &error);
                 }
                 Err(error) => return Err(error),
             }
@@ -336,7 +348,7 @@ pub(super) fn reindex(connection: &Connection) -> rusqlite::Result<()> {
     let all = names.clone().any(|name| name.is_err()).then(|| "REINDEX".to_owned());
     for sql in names.flatten().map(|name| format!("REINDEX main.{}", quote_name(name))).chain(all) {
         match connection.execute_batch(&sql) {
-            Err(error) if !needs_an_application(&error) => return Err(error),
+            Err(error) if !needs_extension(&error) => return Err(error),
             _ => {}
         }
     }
@@ -376,28 +388,30 @@ fn run_check(
     connection: &Connection,
     pragma: &str,
     scope: CheckScope<'_>,
-    found: &mut IntegrityMessages,
+    messages: &mut IntegrityMessages,
 ) -> rusqlite::Result<usize> {
     let mut statement = prepare(connection, pragma, scope)?;
     let mut rows = statement.raw_query();
-    let (mut messages, mut of_damage) = (0, 0);
+    let (mut count, mut damage_count) = (0, 0);
     while let Some(row) = rows.next()? {
         let message = lossy(row, 0)?;
         if message != "ok" {
-            messages += 1;
-            of_damage += usize::from(found.add(&message.replace('\n', ", ")));
+            count += 1;
+            damage_count += usize::from(messages.add(&message.replace('\n', ", ")));
         }
         // A broken index can produce a message for each row, so the index check is cut short. The
         // page check must run to the end unless it has found a fault.
-        if !found.faults.is_empty() || (pragma == INDEXES && of_damage == TABLE_MESSAGES_MAX) {
+        if !messages.faults.is_empty()
+            || (pragma == INTEGRITY_CHECK && damage_count == TABLE_MESSAGES_MAX)
+        {
             break;
         }
     }
-    Ok(messages)
+    Ok(count)
 }
 
 /// Whether the error indicates a missing function, collation or tokenizer.
-fn needs_an_application(error: &rusqlite::Error) -> bool {
+fn needs_extension(error: &rusqlite::Error) -> bool {
     match error {
         rusqlite::Error::SqlInputError { .. } => true,
         error => error.sqlite_error_code() == Some(ErrorCode::Unknown),

@@ -91,12 +91,12 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
     let connection = load::open_untrusted(path)?;
     let damaged = |error: rusqlite::Error| LoadError::Damaged(error.to_string());
     let mut statement = connection.prepare(SCHEMA_SQL).map_err(damaged)?;
-    let found = statement.query_map([], |row| {
+    let rows = statement.query_map([], |row| {
         let text = |at| lossy(row, at);
         Ok(Element { kind: text(0)?, name: text(1)?, sql: text(3)?, rows: None })
     });
     let mut elements: Vec<Element> =
-        found.and_then(Iterator::collect::<rusqlite::Result<_>>).map_err(damaged)?;
+        rows.and_then(Iterator::collect::<rusqlite::Result<_>>).map_err(damaged)?;
     remove_shadows(&mut elements);
     for element in elements.iter_mut().filter(|element| element.kind == "table") {
         let count = connection.query_row(&count_sql(&element.name), [], |row| row.get::<_, i64>(0));
@@ -116,10 +116,11 @@ pub fn elements(path: &Path) -> Result<Vec<Element>, LoadError> {
 /// Removes internal tables from the result of [`SCHEMA_SQL`]: the shadow tables of virtual tables,
 /// and the tables for idempotency keys and locks.
 pub(crate) fn remove_shadows(elements: &mut Vec<Element>) {
-    let shadows = ShadowTables::of(elements.iter().map(|element| (&element.name, &element.sql)));
+    let shadows =
+        ShadowTables::from_schema(elements.iter().map(|element| (&element.name, &element.sql)));
     elements.retain(|element| element.kind != "table" || !shadows.has(&element.name));
-    let of_locks = locks::definition();
-    elements.retain(|element| !keys::is_definition(&element.sql) && element.sql != of_locks);
+    let locks_sql = locks::definition();
+    elements.retain(|element| !keys::is_definition(&element.sql) && element.sql != locks_sql);
 }
 
 #[cfg(test)]
@@ -127,9 +128,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_tells_what_it_holds() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a file.db");
+    fn lists_header_schema_and_row_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a file.db");
         let connection = rusqlite::Connection::open(&path).unwrap();
         connection
             .execute_batch(
@@ -149,7 +150,7 @@ mod tests {
         assert_eq!((form.user_version, form.application_id), (-7, 9));
         assert_eq!(form.sqlite_version.as_deref(), Some(rusqlite::version()));
         let elements = elements(&path).unwrap();
-        let found: Vec<_> =
+        let actual: Vec<_> =
             elements.iter().map(|e| (e.kind.as_str(), e.name.as_str(), e.rows)).collect();
         let wanted = [
             ("table", "f", Some(1)),
@@ -159,6 +160,6 @@ mod tests {
             ("table", "unknown", None),
             ("view", "v", None),
         ];
-        assert_eq!(found, wanted);
+        assert_eq!(actual, wanted);
     }
 }

@@ -28,22 +28,22 @@ impl IntegrityReport {
     /// Returns the warnings if the file can be loaded. A broken index prevents a load, because
     /// deleting a row that is missing from an index fails with a corruption error.
     pub(crate) fn loadable(self) -> Result<Vec<String>, LoadError> {
-        let refuse = |how: String| Err(LoadError::Damaged(broken_index(&how)));
+        let refuse = |damage: String| Err(LoadError::Damaged(broken_index_message(&damage)));
         self.index_damage.map_or(Ok(self.warnings), refuse)
     }
 }
 
 /// Describes [`IntegrityReport::index_damage`] and how to repair it.
-pub(crate) fn broken_index(how: &str) -> String {
+pub(crate) fn broken_index_message(damage: &str) -> String {
     format!(
-        "an index is broken ({how}); `quorlite restore --reindex FILE` builds it anew from its \
+        "an index is broken ({damage}); `quorlite restore --reindex FILE` builds it anew from its \
          table"
     )
 }
 
 /// Like [`broken_index_message`], for a backup of the live database.
-pub(crate) fn broken_live(how: &str) -> String {
-    format!("{}, and the statement REINDEX mends the live database", broken_index(how))
+pub(crate) fn broken_live_index_message(damage: &str) -> String {
+    format!("{}, and the statement REINDEX mends the live database", broken_index_message(damage))
 }
 
 /// Checks every page of a database, every entry of its indexes and every row of its schema, on two
@@ -54,34 +54,34 @@ pub(crate) fn broken_live(how: &str) -> String {
 /// callback is polled every few milliseconds.
 pub fn check(
     path: &Path,
-    goes_on: impl FnMut() -> bool + Send + 'static,
+    should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> Result<Vec<String>, LoadError> {
-    examine(path, goes_on)?.loadable()
+    examine(path, should_continue)?.loadable()
 }
 
 /// Like [`check`], but reports broken indexes in the result instead of failing.
 pub(crate) fn examine(
     path: &Path,
-    goes_on: impl FnMut() -> bool + Send + 'static,
+    should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> Result<IntegrityReport, LoadError> {
-    verify(path, &CheckCancellation::new(goes_on))
+    verify(path, &CheckCancellation::new(should_continue))
 }
 
 fn verify(path: &Path, cancel: &CheckCancellation) -> Result<IntegrityReport, LoadError> {
     let mut report = integrity::check(path, cancel)?;
     let connection = cancel.open(path)?;
     report.warnings.extend(schema::check(&connection)?);
-    let foreign = find_table_of_pages(&connection)?;
-    foreign.map_or(Ok(report), |table| Err(LoadError::OfPages(table)))
+    let page_table = find_raw_page_table(&connection)?;
+    page_table.map_or(Ok(report), |table| Err(LoadError::OfPages(table)))
 }
 
 /// Rebuilds the indexes of a temporary file that has passed [`examine`], and checks the file again.
 /// After an error the file is unusable.
 pub(crate) fn reindex(
     path: &Path,
-    goes_on: impl FnMut() -> bool + Send + 'static,
+    should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> Result<(), LoadError> {
-    let cancel = CheckCancellation::new(goes_on);
+    let cancel = CheckCancellation::new(should_continue);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = cancel.attach(harden(Connection::open_with_flags(path, flags)?)?)?;
     connection.execute_batch(
@@ -96,8 +96,9 @@ pub(crate) fn reindex(
         _ => error.into(),
     })?;
     drop(connection);
-    let remains = |how| Err(LoadError::Damaged(format!("with new indexes still: {how}")));
-    verify(path, &cancel)?.index_damage.map_or(Ok(()), remains)
+    let still_broken =
+        |damage| Err(LoadError::Damaged(format!("with new indexes still: {damage}")));
+    verify(path, &cancel)?.index_damage.map_or(Ok(()), still_broken)
 }
 
 /// Moves the committed content of a temporary file's WAL into the file, and removes the WAL.
@@ -119,12 +120,12 @@ pub fn check_opens(path: &Path) -> Result<(), LoadError> {
 
 /// Returns `Some` if the schema of a valid file is too large for this node's read connections.
 pub(crate) fn large_schema(path: &Path) -> Result<Option<LargeSchema>, LoadError> {
-    let size = SchemaSize::of(&open_untrusted(path)?)?;
+    let size = SchemaSize::measure(&open_untrusted(path)?)?;
     Ok(size.admit(SchemaSize::default(), memory::shares().loaded_schema_bytes_max()).err())
 }
 
 /// Finds a virtual table that gives access to the raw pages.
-fn find_table_of_pages(connection: &Connection) -> rusqlite::Result<Option<String>> {
+fn find_raw_page_table(connection: &Connection) -> rusqlite::Result<Option<String>> {
     let mut tables = integrity::virtual_tables(connection)?.into_iter();
-    Ok(tables.find(|(_, module)| authorizer::shows_pages(&module.name)).map(|(name, _)| name))
+    Ok(tables.find(|(_, module)| authorizer::exposes_pages(&module.name)).map(|(name, _)| name))
 }

@@ -36,7 +36,7 @@ pub(super) fn check(connection: &Connection, was_whole: bool) -> Result<(), Load
         return Ok(());
     }
     let head = RawPage::read(connection, 1)?;
-    let layout = ReservedPages::of(&head);
+    let layout = ReservedPages::from_header(&head);
     let mut pages = PageBitmap::new(connection)?;
     // Without `temp`, a user's table named `dbstat` would shadow SQLite's.
     let mut statement = connection.prepare("SELECT pageno FROM temp.dbstat('main')")?;
@@ -118,7 +118,7 @@ struct ReservedPages {
 }
 
 impl ReservedPages {
-    fn of(head: &RawPage) -> Self {
+    fn from_header(head: &RawPage) -> Self {
         let page_bytes = u32::try_from(head.0.len()).unwrap_or(u32::MAX);
         let usable = page_bytes - u32::from(head.0[RESERVED_AT]);
         Self {
@@ -181,6 +181,6 @@ impl PageBitmap {
     }
 }
 
-fn damaged(how: String) -> Result<(), LoadError> {
-    Err(LoadError::Damaged(how))
+fn damaged(damage: String) -> Result<(), LoadError> {
+    Err(LoadError::Damaged(damage))
 }

@@ -37,7 +37,7 @@ impl RehearsalError {
     /// valid.
     pub(crate) fn is_full(&self) -> bool {
         match self {
-            Self::Failed(message) => SqlCause::of(None, message) == Some(SqlCause::Full),
+            Self::Failed(message) => SqlCause::classify(None, message) == Some(SqlCause::Full),
             Self::Fault(fault) => fault.kind == FaultKind::DiskFull,
         }
     }
@@ -78,7 +78,7 @@ pub(crate) fn rehearse_limited(
     foreign_keys: bool,
     limit: LengthCheck,
 ) -> Result<(), RehearsalError> {
-    run(open_scratch(path, foreign_keys)?, Statements::new(source).with_limit(limit), None)
+    run(open_temp_database(path, foreign_keys)?, Statements::new(source).with_limit(limit), None)
 }
 
 /// Returns the first table that `sql` fails to find in an empty database. The name may be qualified
@@ -118,7 +118,7 @@ pub(crate) fn with_few_rows(source: &mut dyn Read, limit: LengthCheck) -> impl R
 }
 
 /// Opens a temporary database without a WAL, so that it is a single file after each commit.
-pub(crate) fn open_scratch(path: &Path, foreign_keys: bool) -> Result<Applier, Fault> {
+pub(crate) fn open_temp_database(path: &Path, foreign_keys: bool) -> Result<Applier, Fault> {
     open_with(path, WriterSettings { foreign_keys }, Interrupter::default())
 }
 
@@ -131,7 +131,7 @@ fn open_with(
     // Few existing pages change, so the journal stays small. A WAL would write everything twice.
     applier
         .as_trusted(|connection| connection.query_row("PRAGMA journal_mode=MEMORY", [], |_| Ok(())))
-        .map_err(|error| Fault::of(&error))?;
+        .map_err(|error| Fault::from_sqlite(&error))?;
     Ok(applier)
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn rehearse_prepared(
     prepare: &dyn Fn(&rusqlite::Connection) -> rusqlite::Result<()>,
 ) -> Result<(), RehearsalError> {
     let mut applier = Applier::open(path, WriterSettings::default(), Interrupter::default())?;
-    applier.as_trusted(prepare).map_err(|error| Fault::of(&error))?;
+    applier.as_trusted(prepare).map_err(|error| Fault::from_sqlite(&error))?;
     run(applier, Statements::new(source), None)
 }
 
@@ -168,7 +168,7 @@ fn run(
         // message. Add a prefix so that a trigger's message is not mistaken for one of SQLite's.
         StatementResult::Failed(message)
             if applier.writer.authorizer.cause(&message).is_none()
-                && SqlCause::of(None, &message).is_some() =>
+                && SqlCause::classify(None, &message).is_some() =>
         {
             Err(RehearsalError::Failed(format!("a trigger says: {message}")))
         }

@@ -23,7 +23,7 @@ use crate::db::sql::lexer;
 use crate::db::sql::scan;
 
 /// The name of a constraint's index is this prefix, the table name, an underscore and a number.
-const AUTOMATIC: &str = "sqlite_autoindex_";
+const AUTOINDEX_PREFIX: &str = "sqlite_autoindex_";
 
 /// The prefix of every statement that SQLite stores in the schema.
 const CREATE: &str = "CREATE ";
@@ -40,7 +40,7 @@ const ROWID_MAX: i64 = i64::MAX / 2;
 
 /// Looks up a row as DROP does. In a UTF-16 file, not every name survives conversion to UTF-8 and
 /// back.
-const FINDS_SQL: &str =
+const LOOKUP_SQL: &str =
     "SELECT 1 FROM main.sqlite_schema WHERE rowid = ?1 AND name = ?2 AND tbl_name = ?3";
 
 /// A row of `sqlite_schema`.
@@ -72,15 +72,15 @@ pub(in crate::db) fn check(connection: &Connection) -> Result<Option<String>, Lo
     let mut entries = SchemaRows::new();
     let mut warning = None;
     for entry in &list {
-        warning = warning.or(entry.check_alone()?);
+        warning = warning.or(entry.check_against_sql()?);
         if let Some(first) = entries.insert(key(&entry.kind, &entry.name), entry) {
             return entry.refuse(&format!("repeats the name of row {}", first.rowid));
         }
     }
-    let mut finds = connection.prepare(FINDS_SQL)?;
+    let mut lookup = connection.prepare(LOOKUP_SQL)?;
     let text = |bytes| ToSqlOutput::Borrowed(ValueRef::Text(bytes));
     for entry in &list {
-        if !finds.exists((entry.rowid, text(&entry.name), text(&entry.table)))? {
+        if !lookup.exists((entry.rowid, text(&entry.name), text(&entry.table)))? {
             return entry.refuse("has a name or tbl_name that is not valid UTF-16");
         }
         warning = warning.or(entry.check_table(&entries)?);
@@ -109,7 +109,7 @@ impl SchemaRow {
     }
 
     /// Checks the row's columns against its SQL. Returns a warning if a name differs only in case.
-    fn check_alone(&self) -> Result<Option<String>, LoadError> {
+    fn check_against_sql(&self) -> Result<Option<String>, LoadError> {
         if self.rowid > ROWID_MAX {
             return self.refuse("has a rowid that leaves no room for later rows");
         }
@@ -120,12 +120,12 @@ impl SchemaRow {
         if !self.sql.get(..CREATE.len()).is_some_and(|start| start.eq_ignore_ascii_case(CREATE)) {
             return self.refuse("has SQL that does not begin with CREATE and a space");
         }
-        let Some((kind, name)) = declared(&self.sql) else {
+        let Some((kind, name)) = declared_object(&self.sql) else {
             return self.refuse("has SQL that creates nothing permanent");
         };
         self.expect("type", &self.kind, kind)?;
         let warning = self.compare_name("name", &lossy(&self.name), &name)?;
-        if name.to_ascii_lowercase().starts_with(AUTOMATIC) {
+        if name.to_ascii_lowercase().starts_with(AUTOINDEX_PREFIX) {
             return self.refuse("has a name that is reserved for the index of a constraint");
         }
         let has_pages = matches!(kind, "table" | "index") && !scan::is_virtual_table(&self.sql);
@@ -138,8 +138,9 @@ impl SchemaRow {
 
     /// Checks `tbl_name`. Returns a warning if it differs from the table's name only in case.
     fn check_table(&self, entries: &SchemaRows<'_>) -> Result<Option<String>, LoadError> {
-        let named = if self.sql.is_empty() { table_of_automatic(&self.name) } else { &self.table };
-        let Some(table) = entries.get(&key("table", named)) else {
+        let table_name =
+            if self.sql.is_empty() { autoindex_table(&self.name) } else { &self.table };
+        let Some(table) = entries.get(&key("table", table_name)) else {
             return self.refuse("belongs to no table");
         };
         // A trigger's row stores the table name as the statement spelled it. That is harmless,
@@ -147,26 +148,26 @@ impl SchemaRow {
         if self.table == table.name || self.kind == "trigger" {
             return Ok(None);
         }
-        let (found, wanted) = (lossy(&self.table), lossy(&table.name));
+        let (actual, expected) = (lossy(&self.table), lossy(&table.name));
         if !self.table.eq_ignore_ascii_case(&table.name) {
-            return self.refuse(&instead("tbl_name", &found, &wanted));
+            return self.refuse(&mismatch("tbl_name", &actual, &expected));
         }
-        self.compare_name("tbl_name", &found, &wanted)
+        self.compare_name("tbl_name", &actual, &expected)
     }
 
     /// Returns a warning if the names differ only in case.
     fn compare_name(
         &self,
         column: &str,
-        found: &str,
-        wanted: &str,
+        actual: &str,
+        expected: &str,
     ) -> Result<Option<String>, LoadError> {
-        if !found.eq_ignore_ascii_case(wanted) {
-            return self.refuse(&instead(column, found, wanted));
+        if !actual.eq_ignore_ascii_case(expected) {
+            return self.refuse(&mismatch(column, actual, expected));
         }
-        Ok((found != wanted).then(|| {
-            let (rowid, how) = (self.rowid, instead(column, found, wanted));
-            format!("row {rowid} of sqlite_schema {how}, so DROP and ALTER need a VACUUM first")
+        Ok((actual != expected).then(|| {
+            let (rowid, problem) = (self.rowid, mismatch(column, actual, expected));
+            format!("row {rowid} of sqlite_schema {problem}, so DROP and ALTER need a VACUUM first")
         }))
     }
 
@@ -202,11 +203,11 @@ impl SchemaRow {
     ) -> Result<(), LoadError> {
         let is_this = |name: &&str| self.table.eq_ignore_ascii_case(name.as_bytes());
         let Some(name) = INTERNAL.into_iter().find(is_this) else {
-            let lacks_counter = self.kind == "table"
+            let has_no_counter = self.kind == "table"
                 && self.root > 0
                 && !entries.contains_key(&key("table", COUNTERS.as_bytes()))
                 && scan::has_word(&self.sql, "AUTOINCREMENT");
-            if lacks_counter {
+            if has_no_counter {
                 return self.refuse("has AUTOINCREMENT, but the table sqlite_sequence is missing");
             }
             return Ok(());
@@ -223,18 +224,18 @@ impl SchemaRow {
         Ok(())
     }
 
-    fn expect(&self, column: &str, found: &str, wanted: &str) -> Result<(), LoadError> {
-        if found == wanted { Ok(()) } else { self.refuse(&instead(column, found, wanted)) }
+    fn expect(&self, column: &str, actual: &str, expected: &str) -> Result<(), LoadError> {
+        if actual == expected { Ok(()) } else { self.refuse(&mismatch(column, actual, expected)) }
     }
 
-    fn refuse<T>(&self, how: &str) -> Result<T, LoadError> {
-        Err(refusal(self.rowid, &format!("({}) {how}", lossy(&self.name).escape_debug())))
+    fn refuse<T>(&self, problem: &str) -> Result<T, LoadError> {
+        Err(refusal(self.rowid, &format!("({}) {problem}", lossy(&self.name).escape_debug())))
     }
 }
 
 /// Returns the type and name of the object that a CREATE statement creates. `None` if the object is
 /// temporary.
-fn declared(sql: &str) -> Option<(&'static str, String)> {
+fn declared_object(sql: &str) -> Option<(&'static str, String)> {
     let mut tokens = lexer::non_blank(sql).skip(1);
     let word = tokens.find(|token| !token.is_word("UNIQUE") && !token.is_word("VIRTUAL"))?;
     let kind = ["table", "index", "view", "trigger"].into_iter().find(|kind| word.is_word(kind))?;
@@ -245,22 +246,22 @@ fn declared(sql: &str) -> Option<(&'static str, String)> {
 }
 
 /// Extracts the table name from the name of a constraint's index. Falls back to the whole name.
-fn table_of_automatic(name: &[u8]) -> &[u8] {
+fn autoindex_table(name: &[u8]) -> &[u8] {
     let end = name.iter().rposition(|byte| *byte == b'_');
-    end.and_then(|end| name.get(AUTOMATIC.len()..end)).unwrap_or(name)
+    end.and_then(|end| name.get(AUTOINDEX_PREFIX.len()..end)).unwrap_or(name)
 }
 
 fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn instead(column: &str, found: &str, wanted: &str) -> String {
-    format!("has the {column} {found:?} instead of {wanted:?}")
+fn mismatch(column: &str, actual: &str, expected: &str) -> String {
+    format!("has the {column} {actual:?} instead of {expected:?}")
 }
 
-fn refusal(rowid: i64, how: &str) -> LoadError {
+fn refusal(rowid: i64, problem: &str) -> LoadError {
     LoadError::Damaged(format!(
-        "row {rowid} of sqlite_schema {how}, so later statements could corrupt the database; if \
+        "row {rowid} of sqlite_schema {problem}, so later statements could corrupt the database; if \
          VACUUM does not mend it, correct that row in the sqlite3 shell after `.dbconfig defensive off` \
          and `PRAGMA writable_schema=ON`"
     ))

@@ -11,7 +11,7 @@ use std::{fmt, io};
 
 use rusqlite::{Connection, ErrorCode};
 
-use super::integrity::{self, CheckScope, PAGES};
+use super::integrity::{self, CheckScope, QUICK_CHECK};
 use crate::db::export::dump::lossy;
 use crate::db::export::snapshot::{Snapshot, read_page};
 use crate::db::files::page_sums::PageSums;
@@ -106,11 +106,11 @@ impl Slice {
         let page_bytes = self.snapshot.page_bytes();
         let last = self.snapshot.pages();
         let count = u32::try_from(bytes_max / u64::from(page_bytes)).unwrap_or(u32::MAX).max(1);
-        let behind = first.saturating_add(count).min(last.saturating_add(1));
+        let end = first.saturating_add(count).min(last.saturating_add(1));
         let findings = self.snapshot.read(|connection| {
             let mut findings = Vec::new();
-            for page in first..behind {
-                let what = match read_page(connection, page, |_| ()) {
+            for page in first..end {
+                let message = match read_page(connection, page, |_| ()) {
                     Ok(()) => continue,
                     Err(error) if is_corrupt(&error) => CHANGED.to_owned(),
                     Err(error) if is_unrelated_to_file(&error) => {
@@ -118,13 +118,13 @@ impl Slice {
                     }
                     Err(error) => format!("it cannot be read: {error}"),
                 };
-                findings.push(Finding { page: Some(page), table: None, what });
+                findings.push(Finding { page: Some(page), table: None, what: message });
             }
             Ok(findings)
         })?;
-        let pages = behind.saturating_sub(first);
+        let pages = end.saturating_sub(first);
         let bytes = u64::from(pages) * u64::from(page_bytes);
-        Ok(Read { pages, bytes, findings, next: (behind <= last).then_some(behind) })
+        Ok(Read { pages, bytes, findings, next: (end <= last).then_some(end) })
     }
 
     /// Returns the checksum that the page should have, if `finding` reports a checksum mismatch.
@@ -143,7 +143,7 @@ impl Slice {
         }
         self.snapshot.read(|connection| match read_page(connection, page, checksum::sum) {
             Err(error) if is_corrupt(&error) => Ok(false),
-            found => Ok(found.map_err(io::Error::other)? == sum),
+            actual => Ok(actual.map_err(io::Error::other)? == sum),
         })
     }
 
@@ -154,14 +154,14 @@ impl Slice {
                 let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
                 connection.prepare(sql)?.query_map([], |row| lossy(row, 0))?.collect()
             };
-            let whole = |error: rusqlite::Error| Finding {
+            let to_finding = |error: rusqlite::Error| Finding {
                 page: None,
                 table: Some("sqlite_schema".to_owned()),
                 what: error.to_string(),
             };
             match read() {
                 Err(error) if is_unrelated_to_file(&error) => Err(io::Error::other(error)),
-                tables => Ok(tables.map_err(whole)),
+                tables => Ok(tables.map_err(to_finding)),
             }
         })
     }
@@ -171,19 +171,19 @@ impl Slice {
     pub fn check(
         &self,
         table: &str,
-        goes_on: impl Fn() -> bool + Send + 'static,
+        should_continue: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<Structure> {
         let wal = wal::path_of(self.sums.database());
         let length = move || fs::metadata(&wal).map_or(0, |metadata| metadata.len());
         let limit = length().saturating_add(WAL_GROWTH_MAX);
         let mut since = Instant::now();
-        let rest = move || {
+        let pause = move || {
             std::thread::sleep((since.elapsed() * PAUSE_PER_WORK).min(PAUSE_MAX));
             since = Instant::now();
-            !goes_on() || length() > limit
+            !should_continue() || length() > limit
         };
-        self.snapshot.read_watched(|connection| {
-            let set = connection.progress_handler(STEPS_PER_PAUSE, Some(rest));
+        self.snapshot.read_mut(|connection| {
+            let set = connection.progress_handler(STEPS_PER_PAUSE, Some(pause));
             set.map_err(io::Error::other)?;
             let checked = quick_check(connection, table);
             connection.progress_handler(0, None::<fn() -> bool>).map_err(io::Error::other)?;
@@ -205,16 +205,16 @@ fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Fin
     let mut findings = Vec::new();
     for name in names {
         // SQLite reads an all-digit name as an error limit, and then checks the whole database.
-        let mut statement = integrity::prepare(connection, PAGES, CheckScope::Table(&name))?;
+        let mut statement = integrity::prepare(connection, QUICK_CHECK, CheckScope::Table(&name))?;
         let mut rows = statement.raw_query();
         while let Some(row) = rows.next()? {
-            let what = lossy(row, 0)?;
-            if integrity::is_of_rows(&what) {
+            let message = lossy(row, 0)?;
+            if integrity::is_about_rows(&message) {
                 continue;
             }
-            let faults = what.lines().filter(|line| *line != "ok" && !line.starts_with("***"));
+            let faults = message.lines().filter(|line| *line != "ok" && !line.starts_with("***"));
             for line in faults.take(FAULTS_MAX) {
-                let (page, table) = (page_named(line), Some(table.to_owned()));
+                let (page, table) = (page_in_message(line), Some(table.to_owned()));
                 findings.push(Finding { page, table, what: line.to_owned() });
             }
         }
@@ -223,10 +223,10 @@ fn quick_check(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Fin
 }
 
 /// Extracts the page number from a SQLite message such as "Tree 2 page 7: ...".
-fn page_named(line: &str) -> Option<u32> {
+fn page_in_message(line: &str) -> Option<u32> {
     let words: Vec<&str> = line.split([' ', ':']).collect();
-    let named = words.windows(2).find(|pair| pair[0] == "page").map(|pair| pair[1]);
-    named.and_then(|number| number.parse().ok())
+    let number_text = words.windows(2).find(|pair| pair[0] == "page").map(|pair| pair[1]);
+    number_text.and_then(|number| number.parse().ok())
 }
 
 fn is_corrupt(error: &rusqlite::Error) -> bool {
@@ -245,15 +245,19 @@ fn is_unrelated_to_file(error: &rusqlite::Error) -> bool {
 
 /// Classifies a check's error as damage or as a reason to skip the table.
 fn classify_error(table: &str, error: &rusqlite::Error) -> Structure {
-    let what = error.to_string();
+    let message = error.to_string();
     match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::SystemIoFailure) => {
-            Structure::Checked(vec![Finding { page: None, table: Some(table.to_owned()), what }])
+            Structure::Checked(vec![Finding {
+                page: None,
+                table: Some(table.to_owned()),
+                what: message,
+            }])
         }
         Some(ErrorCode::OperationInterrupted) => {
             Structure::Skipped("too much was written meanwhile, or the node is stopping".to_owned())
         }
-        _ => Structure::Skipped(what),
+        _ => Structure::Skipped(message),
     }
 }
 
@@ -275,10 +279,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_read_from_sqlites_words() {
-        assert_eq!(page_named("Tree 2 page 7: btreeInitPage() returns error code 11"), Some(7));
-        assert_eq!(page_named("Tree 2 page 7 cell 3: Offset 9 out of range"), Some(7));
-        assert_eq!(page_named("row 3 missing from index i"), None);
+    fn page_numbers_are_parsed_from_messages() {
+        assert_eq!(
+            page_in_message("Tree 2 page 7: btreeInitPage() returns error code 11"),
+            Some(7)
+        );
+        assert_eq!(page_in_message("Tree 2 page 7 cell 3: Offset 9 out of range"), Some(7));
+        assert_eq!(page_in_message("row 3 missing from index i"), None);
     }
 
     #[test]
@@ -302,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_sqlite_lacks_is_no_damage() {
+    fn missing_features_are_not_damage() {
         let connection = Connection::open_in_memory().unwrap();
         for sql in ["SELECT * FROM absent", "SELECT absent()"] {
             let error = connection.prepare(sql).unwrap_err();

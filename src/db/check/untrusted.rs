@@ -58,15 +58,15 @@ type ShouldContinue = Box<dyn FnMut() -> bool + Send>;
 pub(super) struct CheckCancellation(Arc<Mutex<Option<ShouldContinue>>>);
 
 impl CheckCancellation {
-    pub(super) fn new(goes_on: impl FnMut() -> bool + Send + 'static) -> Self {
-        Self(Arc::new(Mutex::new(Some(Box::new(goes_on)))))
+    pub(super) fn new(should_continue: impl FnMut() -> bool + Send + 'static) -> Self {
+        Self(Arc::new(Mutex::new(Some(Box::new(should_continue)))))
     }
 
     /// Polls the callback. After returning false once, this always returns false.
     pub(super) fn should_continue(&self) -> bool {
-        let mut asked = os::lock(&self.0);
-        asked.take_if(|goes_on| !goes_on());
-        asked.is_some()
+        let mut callback = os::lock(&self.0);
+        callback.take_if(|should_continue| !should_continue());
+        callback.is_some()
     }
 
     pub(super) fn stop(&self) {

@@ -68,23 +68,25 @@ pub struct Upload<'a> {
     is_wal: bool,
     head: Cursor<Vec<u8>>,
     bytes_read: u64,
-    room: Room,
+    space: Room,
     space_check_at: u64,
     text: Utf8Validator,
 }
 
 impl<'a> Upload<'a> {
     /// Reads the start of `source`, detects its format, and validates a database's header.
-    pub fn new(mut source: impl Read + 'a, room: Room) -> Result<Self, LoadError> {
+    pub fn new(mut source: impl Read + 'a, space: Room) -> Result<Self, LoadError> {
         let source_error = Arc::new(Mutex::new(None));
-        let noted = Arc::clone(&source_error);
+        let saved_error = Arc::clone(&source_error);
         let mut source = streams::from_fn(move |buffer| {
-            source.read(buffer).map_err(|error| streams::save_error(error, &mut os::lock(&noted)))
+            source
+                .read(buffer)
+                .map_err(|error| streams::save_error(error, &mut os::lock(&saved_error)))
         });
-        let packed_head = streams::start(&mut source, ZSTD.len() as u64)
+        let magic = streams::read_prefix(&mut source, ZSTD.len() as u64)
             .map_err(|error| LoadError::Read(os::lock(&source_error).take().unwrap_or(error)))?;
-        let pack = pack_of(&packed_head);
-        let source = Cursor::new(packed_head).chain(source);
+        let pack = detect_compression(&magic);
+        let source = Cursor::new(magic).chain(source);
         let source: Box<dyn Read + 'a> = match pack {
             Some(Pack::Gzip) => {
                 Box::new(MultiGzDecoder::new(BufReader::with_capacity(READ_BYTES, source)))
@@ -107,12 +109,12 @@ impl<'a> Upload<'a> {
             is_wal: false,
             head: Cursor::new(Vec::new()),
             bytes_read: 0,
-            room,
+            space,
             space_check_at: 0,
             text: Utf8Validator::default(),
         };
-        let head = streams::start(&mut upload.source, archive::HEAD_BYTES as u64);
-        let head = head.map_err(|error| upload.explain(error))?;
+        let head = streams::read_prefix(&mut upload.source, archive::HEAD_BYTES as u64);
+        let head = head.map_err(|error| upload.classify_error(error))?;
         upload.recognise(head)?;
         Ok(upload)
     }
@@ -144,7 +146,7 @@ impl<'a> Upload<'a> {
             let at = JOURNAL_BYTES_AT;
             self.is_wal = bytes[at..].starts_with(&WAL_BYTES);
             bytes[at..at + WAL_BYTES.len()].copy_from_slice(&WAL_BYTES);
-        } else if let Some(archive) = Archive::of(&head) {
+        } else if let Some(archive) = Archive::detect(&head) {
             return Err(LoadError::Archive(archive));
         } else if text::is_utf16(&head) {
             let rest = std::mem::replace(&mut self.source, Box::new(io::empty()));
@@ -157,8 +159,8 @@ impl<'a> Upload<'a> {
 
     fn check_disk_space(&mut self) -> Result<(), LoadError> {
         let needed = self.header.and_then(|header| header.bytes()).unwrap_or(0);
-        let needed = needed.saturating_sub(self.bytes_read).saturating_add(self.room.reserve);
-        let free = os::make_room(&self.room.folder, needed).map_err(LoadError::Read)?;
+        let needed = needed.saturating_sub(self.bytes_read).saturating_add(self.space.reserve);
+        let free = os::reclaim_space(&self.space.folder, needed).map_err(LoadError::Read)?;
         if free < needed {
             return Err(LoadError::NoSpace { free, needed });
         }
@@ -166,42 +168,42 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    fn next(&mut self, buffer: &mut [u8]) -> Result<usize, LoadError> {
+    fn read_checked(&mut self, buffer: &mut [u8]) -> Result<usize, LoadError> {
         if self.bytes_read >= self.space_check_at {
             self.check_disk_space()?;
         }
         // Bytes after the last page are preallocated space. Read and discard them.
-        let promised = self.header.and_then(|header| header.bytes()).unwrap_or(u64::MAX);
-        let wanted = promised - self.bytes_read;
+        let declared = self.header.and_then(|header| header.bytes()).unwrap_or(u64::MAX);
+        let wanted = declared - self.bytes_read;
         if wanted == 0 {
             let rest = self.head.by_ref().chain(&mut self.source);
-            io::copy(&mut { rest }, &mut io::sink()).map_err(|error| self.explain(error))?;
+            io::copy(&mut { rest }, &mut io::sink()).map_err(|error| self.classify_error(error))?;
             return Ok(0);
         }
         let length = buffer.len().min(usize::try_from(wanted).unwrap_or(usize::MAX));
         let buffer = &mut buffer[..length];
         let mut count = self.head.read(buffer).map_err(LoadError::Read)?;
         if count == 0 {
-            count = self.source.read(buffer).map_err(|error| self.explain(error))?;
+            count = self.source.read(buffer).map_err(|error| self.classify_error(error))?;
         }
         self.bytes_read += count as u64;
         match (self.kind, self.header) {
             (Kind::Database, Some(header)) if count == 0 => header.check_length(self.bytes_read)?,
             (Kind::Database, _) => {}
             _ if count == 0 => self.text.finish()?,
-            _ => self.text.take(&buffer[..count])?,
+            _ => self.text.feed(&buffer[..count])?,
         }
         Ok(count)
     }
 
     /// Distinguishes a failed transfer from a corrupt file.
-    fn explain(&self, error: io::Error) -> LoadError {
-        let noted = os::lock(&self.source_error).take();
+    fn classify_error(&self, error: io::Error) -> LoadError {
+        let saved_error = os::lock(&self.source_error).take();
         if let Some(malformed) = error.get_ref().and_then(|inner| inner.downcast_ref::<Malformed>())
         {
             return LoadError::Text(malformed.to_string());
         }
-        match (noted, self.pack) {
+        match (saved_error, self.pack) {
             (Some(source), _) => LoadError::Read(source),
             (None, None) => LoadError::Read(error),
             (None, Some(pack)) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -217,7 +219,7 @@ impl Read for Upload<'_> {
         if buffer.is_empty() {
             return Ok(0);
         }
-        self.next(buffer).map_err(|error| match error {
+        self.read_checked(buffer).map_err(|error| match error {
             LoadError::Read(error) => error,
             other => io::Error::new(io::ErrorKind::InvalidData, other),
         })
@@ -239,7 +241,7 @@ struct Utf8Validator {
 }
 
 impl Utf8Validator {
-    fn take(&mut self, mut bytes: &[u8]) -> Result<(), LoadError> {
+    fn feed(&mut self, mut bytes: &[u8]) -> Result<(), LoadError> {
         while !self.partial.is_empty() && !bytes.is_empty() {
             self.partial.extend(bytes.split_off_first());
             match std::str::from_utf8(&self.partial) {
@@ -249,16 +251,16 @@ impl Utf8Validator {
             }
         }
         let nul = memchr::memchr(0, bytes);
-        let good = match std::str::from_utf8(&bytes[..nul.unwrap_or(bytes.len())]) {
+        let valid = match std::str::from_utf8(&bytes[..nul.unwrap_or(bytes.len())]) {
             Ok(text) => text.len(),
             Err(error) if error.error_len().is_some() => return self.refuse(error.valid_up_to()),
             Err(error) => error.valid_up_to(),
         };
         if nul.is_some() {
-            return self.refuse(good);
+            return self.refuse(valid);
         }
-        self.checked += good as u64;
-        self.partial.extend_from_slice(&bytes[good..]);
+        self.checked += valid as u64;
+        self.partial.extend_from_slice(&bytes[valid..]);
         Ok(())
     }
 
@@ -273,10 +275,10 @@ impl Utf8Validator {
 
 /// Whether `start` begins a SQLite or compressed file rather than plain SQL.
 pub fn may_be_file(start: &[u8]) -> bool {
-    start.starts_with(MAGIC_PREFIX) || pack_of(start).is_some()
+    start.starts_with(MAGIC_PREFIX) || detect_compression(start).is_some()
 }
 
-fn pack_of(start: &[u8]) -> Option<Pack> {
+fn detect_compression(start: &[u8]) -> Option<Pack> {
     if start.starts_with(&GZIP) {
         Some(Pack::Gzip)
     } else if start.starts_with(&ZSTD) {
@@ -297,19 +299,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_judged_alike_however_it_is_cut() {
+    fn utf8_validation_does_not_depend_on_chunking() {
         let text = "a\u{e9}\u{20ac}\u{1f600}z".as_bytes();
         for at in 0..text.len() {
             let mut check = Utf8Validator::default();
-            check.take(&text[..at]).unwrap();
-            check.take(&text[at..]).unwrap();
+            check.feed(&text[..at]).unwrap();
+            check.feed(&text[at..]).unwrap();
             check.finish().unwrap();
         }
         let mut broken = Utf8Validator::default();
-        broken.take(b"ok \xe2").unwrap();
+        broken.feed(b"ok \xe2").unwrap();
         assert!(matches!(broken.finish(), Err(LoadError::Unknown { at: 3 })));
-        assert!(matches!(broken.take(b"x"), Err(LoadError::Unknown { at: 3 })));
+        assert!(matches!(broken.feed(b"x"), Err(LoadError::Unknown { at: 3 })));
         let mut with_nul = Utf8Validator::default();
-        assert!(matches!(with_nul.take(b"ab\0"), Err(LoadError::Unknown { at: 2 })));
+        assert!(matches!(with_nul.feed(b"ab\0"), Err(LoadError::Unknown { at: 2 })));
     }
 }

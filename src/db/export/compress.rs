@@ -62,23 +62,23 @@ pub fn compress(source: impl Read + Send + 'static) -> io::Result<Pipe> {
 fn feed(mut source: impl Read, jobs: &Sender<GzipJob>, sink: &mut PipeSink) -> io::Result<()> {
     let mut pending = std::collections::VecDeque::new();
     let block_bytes = BLOCK_BYTES.min(chunk_bytes());
-    let mut is_over = false;
+    let mut is_at_end = false;
     let mut is_first = true;
     loop {
-        while !is_over && pending.len() <= COMPRESSORS {
+        while !is_at_end && pending.len() <= COMPRESSORS {
             let mut block = Vec::with_capacity(block_bytes);
             source.by_ref().take(block_bytes as u64).read_to_end(&mut block)?;
-            is_over = block.len() < block_bytes;
+            is_at_end = block.len() < block_bytes;
             if block.is_empty() && !is_first {
                 break;
             }
             is_first = false;
             let (compressed, result) = bounded(1);
-            jobs.send(GzipJob { block, compressed }).map_err(|_| gone())?;
+            jobs.send(GzipJob { block, compressed }).map_err(|_| threads_died())?;
             pending.push_back(result);
         }
         let Some(result) = pending.pop_front() else { return Ok(()) };
-        sink.write_all(&result.recv().map_err(|_| gone())??)?;
+        sink.write_all(&result.recv().map_err(|_| threads_died())??)?;
     }
 }
 
@@ -93,10 +93,10 @@ fn compress_jobs(queue: &Receiver<GzipJob>) {
 /// Builds a gzip member. Incompressible data, such as photos or ciphertext, is stored as it is,
 /// because compressing it is slow and adds 5%.
 fn compress_block(block: &[u8]) -> io::Result<Vec<u8>> {
-    let pieces = block.chunks(SAMPLE_EVERY).map(|part| part.get(..SAMPLE_BYTES).unwrap_or(part));
-    let sample = pieces.collect::<Vec<_>>().concat();
-    if member(&sample)?.len() < sample.len() {
-        let compressed = member(block)?;
+    let runs = block.chunks(SAMPLE_EVERY).map(|part| part.get(..SAMPLE_BYTES).unwrap_or(part));
+    let sample = runs.collect::<Vec<_>>().concat();
+    if compressed_member(&sample)?.len() < sample.len() {
+        let compressed = compressed_member(block)?;
         if compressed.len() < block.len() {
             return Ok(compressed);
         }
@@ -123,13 +123,13 @@ fn stored_member(bytes: &[u8]) -> Vec<u8> {
     member
 }
 
-fn member(bytes: &[u8]) -> io::Result<Vec<u8>> {
+fn compressed_member(bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(bytes.len() / 2), Compression::fast());
     encoder.write_all(bytes)?;
     encoder.finish()
 }
 
-fn gone() -> io::Error {
+fn threads_died() -> io::Error {
     io::Error::other("the threads that compress have died")
 }
 
@@ -137,7 +137,7 @@ fn gone() -> io::Error {
 mod tests {
     use super::*;
 
-    fn packed_bytes(source: &[u8]) -> usize {
+    fn compressed_len(source: &[u8]) -> usize {
         let (mut compressed, mut unpacked) = (Vec::new(), Vec::new());
         compress(io::Cursor::new(source.to_vec())).unwrap().read_to_end(&mut compressed).unwrap();
         flate2::read::MultiGzDecoder::new(&compressed[..]).read_to_end(&mut unpacked).unwrap();
@@ -146,11 +146,11 @@ mod tests {
     }
 
     #[test]
-    fn random_bytes_do_not_grow_and_compression_resumes_behind_them() {
+    fn random_bytes_do_not_grow_and_compression_resumes_after_them() {
         let mut source = vec![0; 12 * BLOCK_BYTES + 5];
         source.chunks_mut(256).for_each(os::fill_random);
-        assert!(packed_bytes(&source) < source.len() + source.len() / 1000);
+        assert!(compressed_len(&source) < source.len() + source.len() / 1000);
         source.resize(20 * BLOCK_BYTES, 0);
-        assert!(packed_bytes(&source) < 13 * BLOCK_BYTES);
+        assert!(compressed_len(&source) < 13 * BLOCK_BYTES);
     }
 }

@@ -22,7 +22,7 @@ use crate::storage::checked_file::CheckedFile;
 const READ_BYTES: usize = 256 << 10;
 
 /// Pages between cancellation checks: a few milliseconds of work.
-const PIECE_PAGES: i32 = 1024;
+const STEP_PAGES: i32 = 1024;
 
 /// SQLite instructions between cancellation checks during VACUUM.
 const VACUUM_INSTRUCTIONS: i32 = 100_000;
@@ -33,8 +33,12 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Copies `snapshot` into a new, private file. Polls `should_continue` every few milliseconds and
 /// cancels if it returns false. On error, the caller removes the partial file.
-pub fn copy(snapshot: &Snapshot, path: &Path, goes_on: impl FnMut() -> bool) -> io::Result<()> {
-    copy_checked(snapshot, path, goes_on).map(drop)
+pub fn copy(
+    snapshot: &Snapshot,
+    path: &Path,
+    should_continue: impl FnMut() -> bool,
+) -> io::Result<()> {
+    copy_checked(snapshot, path, should_continue).map(drop)
 }
 
 /// Like [`copy`], but later reads of the file are also verified by checksum for as long as the
@@ -42,7 +46,7 @@ pub fn copy(snapshot: &Snapshot, path: &Path, goes_on: impl FnMut() -> bool) -> 
 pub(crate) fn copy_checked(
     snapshot: &Snapshot,
     path: &Path,
-    mut goes_on: impl FnMut() -> bool,
+    mut should_continue: impl FnMut() -> bool,
 ) -> io::Result<CheckedFile> {
     let file = temporary_vfs::create(path)?;
     snapshot.read(|from| {
@@ -50,17 +54,17 @@ pub(crate) fn copy_checked(
         let backup = Backup::new(from, &mut to).map_err(io::Error::other)?;
         loop {
             snapshot.check()?;
-            if !goes_on() {
+            if !should_continue() {
                 return Err(cancelled());
             }
-            match backup.step(PIECE_PAGES).map_err(|error| of_step(path, &error))? {
+            match backup.step(STEP_PAGES).map_err(|error| to_io_error(path, &error))? {
                 StepResult::Done => break,
                 StepResult::More => {}
                 _ => std::thread::sleep(PAUSE),
             }
         }
         drop(backup);
-        compare(snapshot, &file, &mut goes_on)
+        compare(snapshot, &file, &mut should_continue)
     })?;
     file.write_at(&ROLLBACK_BYTES, JOURNAL_BYTES_AT as u64).map(|()| file)
 }
@@ -69,13 +73,13 @@ pub(crate) fn copy_checked(
 fn compare(
     snapshot: &Snapshot,
     file: &CheckedFile,
-    goes_on: &mut impl FnMut() -> bool,
+    should_continue: &mut impl FnMut() -> bool,
 ) -> io::Result<()> {
     let mut copy = BufReader::with_capacity(READ_BYTES, file.reader());
     let mut bytes = vec![0; snapshot.page_bytes() as usize];
     copy.read_exact(&mut bytes)?;
     for page in 2..=snapshot.pages() {
-        if page % PIECE_PAGES.unsigned_abs() == 0 && !goes_on() {
+        if page % STEP_PAGES.unsigned_abs() == 0 && !should_continue() {
             return Err(cancelled());
         }
         copy.read_exact(&mut bytes)?;
@@ -96,18 +100,18 @@ pub(in crate::db) fn open(path: &Path) -> rusqlite::Result<Connection> {
 pub fn vacuum_into(
     from: &Path,
     to: &Path,
-    mut goes_on: impl FnMut() -> bool + Send + 'static,
+    mut should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> io::Result<()> {
     let mut connection = load::open_untrusted(from).map_err(io::Error::other)?;
     connection
-        .progress_handler(VACUUM_INSTRUCTIONS, Some(move || !goes_on()))
+        .progress_handler(VACUUM_INSTRUCTIONS, Some(move || !should_continue()))
         .and_then(|()| connection.execute_batch("PRAGMA query_only=OFF; PRAGMA synchronous=OFF"))
         .and_then(|()| connection.execute("VACUUM main INTO ?1", [to.to_string_lossy()]))
-        .map_err(|error| of_step(to, &error))?;
+        .map_err(|error| to_io_error(to, &error))?;
     Ok(())
 }
 
-fn of_step(path: &Path, error: &rusqlite::Error) -> io::Error {
+fn to_io_error(path: &Path, error: &rusqlite::Error) -> io::Error {
     let kind = match error.sqlite_error_code() {
         Some(rusqlite::ErrorCode::DiskFull) => io::ErrorKind::StorageFull,
         Some(rusqlite::ErrorCode::OperationInterrupted) => return cancelled(),
@@ -127,9 +131,9 @@ mod tests {
     use crate::raft::EntryId;
 
     #[test]
-    fn a_copy_is_one_file_of_the_moment_it_was_pinned() {
-        let folder = tempfile::tempdir().unwrap();
-        let (live, copied) = (folder.path().join("live"), folder.path().join("a copy"));
+    fn a_copy_is_one_file_with_the_pinned_state() {
+        let dir = tempfile::tempdir().unwrap();
+        let (live, copied) = (dir.path().join("live"), dir.path().join("a copy"));
         let writer = Connection::open(&live).unwrap();
         writer
             .execute_batch("PRAGMA journal_mode=WAL; CREATE TABLE t(a); INSERT INTO t VALUES(1)")
@@ -149,15 +153,15 @@ mod tests {
         assert_eq!(header[JOURNAL_BYTES_AT..JOURNAL_BYTES_AT + 2], ROLLBACK_BYTES);
         assert_eq!(header.len() as u64, snapshot.bytes());
         load::check(&copied, || true).unwrap();
-        let small = folder.path().join("vacuumed");
+        let small = dir.path().join("vacuumed");
         vacuum_into(&copied, &small, || true).unwrap();
         assert_eq!(count(&small), 1);
 
-        let other = folder.path().join("other");
+        let other = dir.path().join("other");
         let error = copy(&snapshot, &other, || false).unwrap_err();
         assert_eq!(error.to_string(), "the copy was given up");
         assert!(pins.enforce(1, 0).is_some(), "a limit ends the snapshot");
-        let ended = folder.path().join("ended");
+        let ended = dir.path().join("ended");
         let error = copy(&snapshot, &ended, || true).unwrap_err().to_string();
         assert!(error.contains("ended") || error.contains("closed"), "{error}");
     }

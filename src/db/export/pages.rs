@@ -98,13 +98,13 @@ impl Pages {
         let buffer = &mut buffer[..pages as usize * page_bytes];
         self.snapshot.read_pages(self.next_page, buffer)?;
         if self.next_page == 1 {
-            self.adapt(buffer);
+            self.adjust_header(buffer);
         }
         self.next_page += pages;
         Ok(buffer.len())
     }
 
-    fn adapt(&self, header: &mut [u8]) {
+    fn adjust_header(&self, header: &mut [u8]) {
         let mut put = |at: usize, bytes: &[u8]| header[at..at + bytes.len()].copy_from_slice(bytes);
         match self.journal {
             Journal::Wal => put(JOURNAL_BYTES_AT, &WAL_BYTES),

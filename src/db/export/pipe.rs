@@ -40,17 +40,17 @@ enum PipeMessage {
 /// The reading end.
 #[derive(Debug)]
 pub struct Pipe {
-    pieces: Receiver<PipeMessage>,
-    empties: Sender<Vec<u8>>,
+    messages: Receiver<PipeMessage>,
+    recycled: Sender<Vec<u8>>,
     chunk: Cursor<Vec<u8>>,
-    is_over: bool,
+    is_at_end: bool,
 }
 
 /// The writing end.
 #[derive(Debug)]
 pub(crate) struct PipeSink {
-    pieces: Sender<PipeMessage>,
-    empties: Receiver<Vec<u8>>,
+    messages: Sender<PipeMessage>,
+    recycled: Receiver<Vec<u8>>,
     chunk: Vec<u8>,
 }
 
@@ -60,32 +60,36 @@ impl Pipe {
         name: &str,
         work: impl FnOnce(&mut PipeSink) -> io::Result<()> + Send + 'static,
     ) -> io::Result<Self> {
-        let (pieces, receiver) = bounded(CHUNKS_WAITING);
-        let (sender, empties) = bounded(CHUNKS_WAITING + 2);
-        let mut sink = PipeSink { pieces, empties, chunk: Vec::with_capacity(chunk_bytes()) };
+        let (messages, receiver) = bounded(CHUNKS_WAITING);
+        let (sender, recycled) = bounded(CHUNKS_WAITING + 2);
+        let mut sink = PipeSink { messages, recycled, chunk: Vec::with_capacity(chunk_bytes()) };
         os::spawn(name, move || {
             let result = work(&mut sink).and_then(|()| sink.send_chunk(|| Ok(())));
             let last = result.map_or_else(PipeMessage::Failed, |()| PipeMessage::End);
             // The send fails only if the reader is gone.
-            drop(sink.pieces.send(last));
+            drop(sink.messages.send(last));
         })?;
-        let mut pipe =
-            Self { pieces: receiver, empties: sender, chunk: Cursor::default(), is_over: false };
+        let mut pipe = Self {
+            messages: receiver,
+            recycled: sender,
+            chunk: Cursor::default(),
+            is_at_end: false,
+        };
         pipe.receive()?;
         Ok(pipe)
     }
 
     fn receive(&mut self) -> io::Result<()> {
         let broken = |_| io::Error::other("the thread that makes the copy has died");
-        match self.pieces.recv().map_err(broken)? {
+        match self.messages.recv().map_err(broken)? {
             PipeMessage::Chunk(chunk) => {
                 let empty = std::mem::replace(&mut self.chunk, Cursor::new(chunk)).into_inner();
                 // Recycle the buffer, unless a large value has grown it or enough are queued.
                 if empty.capacity() <= 2 * chunk_bytes() {
-                    drop(self.empties.try_send(empty));
+                    drop(self.recycled.try_send(empty));
                 }
             }
-            PipeMessage::End => self.is_over = true,
+            PipeMessage::End => self.is_at_end = true,
             PipeMessage::Failed(error) => return Err(error),
         }
         Ok(())
@@ -94,7 +98,7 @@ impl Pipe {
 
 impl Read for Pipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.fill_buf()?.is_empty() && !self.is_over {
+        while self.chunk.fill_buf()?.is_empty() && !self.is_at_end {
             self.receive()?;
         }
         self.chunk.read(buffer)
@@ -111,31 +115,31 @@ impl PipeSink {
     /// `check_aborted` fails or the reader has been dropped.
     pub(super) fn send_if_full(
         &mut self,
-        may_go_on: impl Fn() -> io::Result<()>,
+        check_aborted: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         if self.chunk.len() < chunk_bytes() {
             return Ok(());
         }
-        self.send_chunk(may_go_on)
+        self.send_chunk(check_aborted)
     }
 
     /// Sends the chunk even if it is not full.
-    fn send_chunk(&mut self, may_go_on: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    fn send_chunk(&mut self, check_aborted: impl Fn() -> io::Result<()>) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());
         }
-        let empty = self.empties.try_recv().unwrap_or_default();
-        let mut piece = PipeMessage::Chunk(std::mem::replace(&mut self.chunk, empty));
+        let empty = self.recycled.try_recv().unwrap_or_default();
+        let mut message = PipeMessage::Chunk(std::mem::replace(&mut self.chunk, empty));
         self.chunk.clear();
         loop {
-            match self.pieces.send_timeout(piece, POLL_EVERY) {
-                Ok(()) => return may_go_on(),
-                Err(SendTimeoutError::Timeout(back)) => piece = back,
+            match self.messages.send_timeout(message, POLL_EVERY) {
+                Ok(()) => return check_aborted(),
+                Err(SendTimeoutError::Timeout(unsent)) => message = unsent,
                 Err(SendTimeoutError::Disconnected(_)) => {
                     return Err(io::Error::from(io::ErrorKind::BrokenPipe));
                 }
             }
-            may_go_on()?;
+            check_aborted()?;
         }
     }
 }

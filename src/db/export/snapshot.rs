@@ -31,7 +31,8 @@ use crate::{memory, os};
 /// Page cache size of a snapshot. It is small because each page is read once.
 const CACHE_KIBIBYTES: i32 = 512;
 
-const TO_READ: OpenFlags = OpenFlags::SQLITE_OPEN_READ_ONLY.union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
+const READ_FLAGS: OpenFlags =
+    OpenFlags::SQLITE_OPEN_READ_ONLY.union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
 
 /// The page at this offset is never used, and SQLite reads it as zeros (fileformat2.html, 1.4).
 pub(crate) const LOCK_BYTE: u32 = 1 << 30;
@@ -140,8 +141,8 @@ enum SnapshotSource {
 
 /// Opens a connection for a snapshot. Fails if the schema cannot be read.
 pub fn connect(database: &Path) -> Result<Unpinned, Fault> {
-    let opened = Connection::open_with_flags_and_vfs(database, TO_READ, checksum_vfs::name());
-    let connection = opened.and_then(configure).map_err(|error| Fault::of(&error))?;
+    let opened = Connection::open_with_flags_and_vfs(database, READ_FLAGS, checksum_vfs::name());
+    let connection = opened.and_then(configure).map_err(|error| Fault::from_sqlite(&error))?;
     Ok(Unpinned { connection, purpose: SnapshotPurpose::Backup })
 }
 
@@ -166,15 +167,15 @@ impl Unpinned {
         standing: Standing,
         pins: &Pins,
     ) -> Snapshot {
-        let (now, version) = (pinned.version(), Arc::downgrade(&pinned));
-        let (pages, page_bytes) = (now.pages, now.stored.sums().page_bytes());
+        let (current, version) = (pinned.version(), Arc::downgrade(&pinned));
+        let (pages, page_bytes) = (current.pages, current.stored.sums().page_bytes());
         let pin = pins.add(self.purpose, standing.applied, SnapshotSource::Version(pinned, None));
         Snapshot { pin, pins: pins.clone(), standing, page_bytes, pages, version }
     }
 
     /// Pins the committed state of the file, which must be that of `at`.
     pub fn pin(self, at: EntryId, pins: &Pins) -> Result<Snapshot, Fault> {
-        Snapshot::begin(self, at, pins).map_err(|error| Fault::of(&error))
+        Snapshot::begin(self, at, pins).map_err(|error| Fault::from_sqlite(&error))
     }
 }
 
@@ -185,7 +186,7 @@ impl SnapshotSource {
             Self::Version(pinned, unopened) => {
                 // Do not charge the connection to the current memory job, because it outlives that
                 // job.
-                let open = || cache::open_pinned(pinned, TO_READ).and_then(configure);
+                let open = || cache::open_pinned(pinned, READ_FLAGS).and_then(configure);
                 let connection = memory::uncharged(open)?;
                 connection.execute_batch("BEGIN; PRAGMA main.page_count")?;
                 Ok(unopened.insert(connection))
@@ -217,7 +218,7 @@ pub(crate) fn read_page<T>(
 
 impl Snapshot {
     /// Opens a database that nothing else changes. `index` is the Raft index of its last entry.
-    pub(crate) fn of_closed(path: &Path, index: u64) -> io::Result<Self> {
+    pub(crate) fn open_immutable(path: &Path, index: u64) -> io::Result<Self> {
         connect(Path::new(&immutable_uri(path)))
             .and_then(|unpinned| unpinned.pin(EntryId { term: 0, index }, &Pins::new(NO_LIMITS)))
             .map_err(|fault| io::Error::other(fault.to_string()))
@@ -235,19 +236,21 @@ impl Snapshot {
 
     /// Sets the applied state of a simulated node's snapshot.
     #[cfg(test)]
-    pub(crate) fn standing_at(mut self, standing: Standing) -> Self {
+    pub(crate) fn with_standing(mut self, standing: Standing) -> Self {
         self.standing = standing;
         self
     }
 
-    fn unused_page(&self) -> u32 {
+    fn lock_byte_page(&self) -> u32 {
         LOCK_BYTE / self.page_bytes + 1
     }
 
     /// Verifies a page of a backup against the main file's checksum for that page.
     pub(super) fn check_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
-        let Some(version) = self.version.upgrade().map(|it| it.version()) else { return Ok(()) };
-        if page == self.unused_page() || !version.is_in_main(page) {
+        let Some(version) = self.version.upgrade().map(|pinned| pinned.version()) else {
+            return Ok(());
+        };
+        if page == self.lock_byte_page() || !version.is_in_main(page) {
             return Ok(());
         }
         let expected = version.stored.sums().at(PageLocation::Main(page))?;
@@ -261,15 +264,15 @@ impl Snapshot {
     pub(in crate::db) fn read_pages(&self, first: u32, bytes: &mut [u8]) -> io::Result<()> {
         self.with_source(|source| match source {
             SnapshotSource::Version(pinned, _) => {
-                pinned.read_pages(first, bytes, self.unused_page())
+                pinned.read_pages(first, bytes, self.lock_byte_page())
             }
             SnapshotSource::File(connection) => {
                 let mut pages = bytes.chunks_mut(self.page_bytes as usize).zip(first..);
                 pages.try_for_each(|(bytes, page)| {
                     read_page(connection, page, |data| bytes.copy_from_slice(data)).map_err(
                         |error| {
-                            let why = fault::message(&error);
-                            io::Error::other(format!("page {page} cannot be read: {why}"))
+                            let reason = fault::message(&error);
+                            io::Error::other(format!("page {page} cannot be read: {reason}"))
                         },
                     )
                 })
@@ -304,11 +307,11 @@ impl Snapshot {
 
     /// Runs `work` on the snapshot. Fails if the snapshot was aborted meanwhile.
     pub(crate) fn read<T>(&self, work: impl FnOnce(&Connection) -> io::Result<T>) -> io::Result<T> {
-        self.read_watched(|connection| work(connection))
+        self.read_mut(|connection| work(connection))
     }
 
     /// Like `read`, but with mutable access for installing a progress handler.
-    pub(in crate::db) fn read_watched<T>(
+    pub(in crate::db) fn read_mut<T>(
         &self,
         work: impl FnOnce(&mut Connection) -> io::Result<T>,
     ) -> io::Result<T> {
@@ -370,7 +373,7 @@ impl Pins {
     pub fn enforce(&self, wal_bytes: u64, free_bytes: u64) -> Option<Breach> {
         let open = self.lock();
         for pin in open.iter() {
-            pin.release_if_ended();
+            pin.release_if_aborted();
         }
         let mut live = open.iter().filter(|pin| pin.breach.get().is_none());
         let oldest = live.next()?;
@@ -395,7 +398,7 @@ impl Pins {
         if let Some(handle) = pin.interrupt.get() {
             handle.interrupt();
         }
-        pin.release_if_ended();
+        pin.release_if_aborted();
         Some(breach)
     }
 
@@ -435,7 +438,7 @@ impl Pins {
 impl SnapshotPin {
     /// Closes an aborted snapshot that is not being read, for example because its thread is blocked
     /// on a slow client. A thread that is reading closes the snapshot itself.
-    fn release_if_ended(&self) {
+    fn release_if_aborted(&self) {
         if self.breach.get().is_none() {
             return;
         }

@@ -18,7 +18,7 @@ use crate::db::write::changes::without_counters;
 use crate::os::fs::OpenOptions;
 
 /// Pages that are hashed at a time: 4 MiB at the largest page size.
-const PAGES_AT_ONCE: u32 = 64;
+const PAGES_PER_READ: u32 = 64;
 
 /// The state of the database when a backup was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,13 +42,13 @@ struct StoredStart {
 
 impl Start {
     /// Reads the whole snapshot. Cancels if `should_continue` returns false.
-    pub fn of(snapshot: &Snapshot, goes_on: &dyn Fn() -> bool) -> io::Result<Self> {
+    pub fn of(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Result<Self> {
         let mut page = vec![0; snapshot.page_bytes() as usize];
         snapshot.read_pages(1, &mut page)?;
         Ok(Self {
             standing: Standing { membership: String::new(), ..snapshot.standing().clone() },
             header: *page.first_chunk().expect("a page is longer than the header"),
-            digest: digest(snapshot, goes_on)?,
+            digest: digest(snapshot, should_continue)?,
         })
     }
 
@@ -76,13 +76,13 @@ impl Start {
 }
 
 /// Returns the SHA-256 of all pages in base64, without the counters that differ between nodes.
-pub fn digest(snapshot: &Snapshot, goes_on: &dyn Fn() -> bool) -> io::Result<String> {
+pub fn digest(snapshot: &Snapshot, should_continue: &dyn Fn() -> bool) -> io::Result<String> {
     let (mut digest, mut bytes) = (Sha256::new(), Vec::new());
-    for first in (1..=snapshot.pages()).step_by(PAGES_AT_ONCE as usize) {
-        if !goes_on() {
+    for first in (1..=snapshot.pages()).step_by(PAGES_PER_READ as usize) {
+        if !should_continue() {
             return Err(io::Error::other("the node is stopping"));
         }
-        let pages = PAGES_AT_ONCE.min(snapshot.pages() - first + 1);
+        let pages = PAGES_PER_READ.min(snapshot.pages() - first + 1);
         bytes.resize((pages * snapshot.page_bytes()) as usize, 0);
         snapshot.read_pages(first, &mut bytes)?;
         without_counters(first, &mut bytes);

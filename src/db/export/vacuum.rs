@@ -33,25 +33,26 @@ pub struct Vacuumed {
 /// `StorageFull` up front if both copies plus `reserve` do not fit. Errors leave no files.
 pub fn vacuum(
     snapshot: Snapshot,
-    folder: &Path,
+    dir: &Path,
     name: &str,
     reserve: u64,
-    mut goes_on: impl FnMut() -> bool + Send + 'static,
+    mut should_continue: impl FnMut() -> bool + Send + 'static,
 ) -> io::Result<Vacuumed> {
     let needed = snapshot.bytes().saturating_mul(2).saturating_add(reserve);
-    let free = os::make_room(folder, needed).map_err(|error| durable::at(folder, &error))?;
+    let free = os::reclaim_space(dir, needed).map_err(|error| durable::at(dir, &error))?;
     if free < needed {
-        let way = os::room_advice(folder, "take the backup without vacuum");
-        let sentence = format!("no room to vacuum: {needed} bytes must be free, {free} are. {way}");
-        return Err(io::Error::new(io::ErrorKind::StorageFull, sentence));
+        let advice = os::space_advice(dir, "take the backup without vacuum");
+        let message =
+            format!("no room to vacuum: {needed} bytes must be free, {free} are. {advice}");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     let [copy, vacuumed] = ["copy", "vacuumed"].map(|step| {
-        let path = folder.join(format!("{name}-{step}.{}", durable::TEMPORARY));
+        let path = dir.join(format!("{name}-{step}.{}", durable::TEMPORARY));
         TemporaryPath::with_warning(path, "a temporary file stays until the next start")
     });
-    let copied = write_pages(Pages::new(snapshot, Journal::Delete)?, &copy, &mut goes_on)?;
+    let copied = write_pages(Pages::new(snapshot, Journal::Delete)?, &copy, &mut should_continue)?;
     let file = temporary_vfs::create(&vacuumed)?;
-    copy::vacuum_into(&copy, &vacuumed, goes_on)?;
+    copy::vacuum_into(&copy, &vacuumed, should_continue)?;
     drop((copy, copied));
     let bytes = file.length();
     stats::add(Stat::WrittenBackups, bytes);
@@ -74,12 +75,12 @@ impl Read for Vacuumed {
 fn write_pages(
     mut pages: Pages,
     path: &Path,
-    goes_on: &mut impl FnMut() -> bool,
+    should_continue: &mut impl FnMut() -> bool,
 ) -> io::Result<CheckedFile> {
     let mut file = temporary_vfs::create(path)?;
     let mut buffer = vec![0; COPY_BYTES];
     while let count @ 1.. = pages.read(&mut buffer)? {
-        if !goes_on() {
+        if !should_continue() {
             return Err(copy::cancelled());
         }
         let written = file.write_all(&buffer[..count]);

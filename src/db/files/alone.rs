@@ -15,25 +15,25 @@ const PREFIX: &str = "alone-";
 
 /// Creates the marker, or advances it to `since`. A failure is only logged, because a node must
 /// keep running on a full disk.
-pub(crate) fn write(folder: &Path, since: EntryId) {
-    let new = path(folder, since);
-    let written = match read(folder) {
+pub(crate) fn write(dir: &Path, since: EntryId) {
+    let new = path(dir, since);
+    let written = match read(dir) {
         Some(old) if old >= since => return,
-        Some(old) => durable::rename(&path(folder, old), &new),
-        None => File::create(&new).and_then(|_| durable::sync_folder(folder)),
+        Some(old) => durable::rename(&path(dir, old), &new),
+        None => File::create(&new).and_then(|_| durable::sync_folder(dir)),
     };
     written.unwrap_or_else(|error| log::warn!("{} cannot be created: {error}", new.display()));
 }
 
-pub(crate) fn read(folder: &Path) -> Option<EntryId> {
+pub(crate) fn read(dir: &Path) -> Option<EntryId> {
     let parse = |file: fs::DirEntry| {
         let name = file.file_name();
         let (term, index) = name.to_str()?.strip_prefix(PREFIX)?.split_once('-')?;
         Some(EntryId { term: term.parse().ok()?, index: index.parse().ok()? })
     };
-    fs::read_dir(folder).ok()?.flatten().filter_map(parse).max()
+    fs::read_dir(dir).ok()?.flatten().filter_map(parse).max()
 }
 
-fn path(folder: &Path, since: EntryId) -> PathBuf {
-    folder.join(format!("{PREFIX}{}-{}", since.term, since.index))
+fn path(dir: &Path, since: EntryId) -> PathBuf {
+    dir.join(format!("{PREFIX}{}-{}", since.term, since.index))
 }

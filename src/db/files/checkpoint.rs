@@ -38,11 +38,11 @@ use crate::storage::durable;
 /// thread owns this value.
 #[derive(Debug)]
 pub struct Marked {
-    folder: PathBuf,
+    dir: PathBuf,
     mark: Mark,
     verified: VerifiedSums,
     /// Whether the directory has been synced since the WAL was created.
-    has_synced_name: bool,
+    is_dir_synced: bool,
 }
 
 /// A checkpoint after step 3: the record covers its frames, so they may be copied.
@@ -87,27 +87,26 @@ pub enum CheckpointError {
 
 impl Marked {
     /// Wraps the checkpoint record that recovery found, and loads the page checksums.
-    pub fn new(folder: PathBuf, mark: Mark) -> Self {
-        let checksum = Mark::read_with_checksum(&folder).ok().and_then(|(_, checksum)| checksum);
-        Self::with_checksum(folder, mark, checksum)
+    pub fn new(dir: PathBuf, mark: Mark) -> Self {
+        let checksum = Mark::read_with_checksum(&dir).ok().and_then(|(_, checksum)| checksum);
+        Self::with_checksum(dir, mark, checksum)
     }
 
     /// Like `new`, for a record that may not be on disk yet.
     pub(super) fn with_checksum(
-        folder: PathBuf,
+        dir: PathBuf,
         mark: Mark,
         checksum: Option<DatabaseChecksum>,
     ) -> Self {
-        let verified = verify::load_sums(&folder, &mark, checksum, Healer::default());
-        Self { folder, mark, verified, has_synced_name: false }
+        let verified = verify::load_sums(&dir, &mark, checksum, Healer::default());
+        Self { dir, mark, verified, is_dir_synced: false }
     }
 
     /// Returns a copy for a thread that writes the next record. The copy must replace `self`
     /// afterwards.
     pub(in crate::db) fn duplicate(&self) -> Self {
-        let (folder, mark, verified) =
-            (self.folder.clone(), self.mark.clone(), self.verified.clone());
-        Self { folder, mark, verified, ..*self }
+        let (dir, mark, verified) = (self.dir.clone(), self.mark.clone(), self.verified.clone());
+        Self { dir, mark, verified, ..*self }
     }
 
     pub(super) const fn verified(&self) -> &VerifiedSums {
@@ -116,7 +115,7 @@ impl Marked {
 
     /// Whether the pages contradict the record's database checksum, with no page checksum to show
     /// which page is damaged.
-    pub(crate) fn is_unproven(&self) -> bool {
+    pub(crate) fn is_unverified(&self) -> bool {
         self.sums().is_unverified()
     }
 
@@ -136,7 +135,7 @@ impl Marked {
     /// replaced it.
     pub(super) fn save_undo_checksum(&self) -> io::Result<()> {
         let page_bytes = self.sums().page_bytes();
-        undo_checksum::write(&self.folder, &self.mark.database, page_bytes, self.verified.checksum)
+        undo_checksum::write(&self.dir, &self.mark.database, page_bytes, self.verified.checksum)
     }
 
     /// The checkpoint record as stored on disk.
@@ -146,12 +145,12 @@ impl Marked {
 
     /// The directory of the checkpoint record and the database.
     pub fn folder(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
     /// The path of the database file.
     pub fn database(&self) -> PathBuf {
-        self.mark.path(&self.folder)
+        self.mark.path(&self.dir)
     }
 
     /// Replaces the checkpoint record on disk. On error, the record in memory is unchanged. If
@@ -162,17 +161,17 @@ impl Marked {
         }
         // If writing the record fails, the old file's page checksums are lost, and the next start
         // recomputes them.
-        let verified = verify::load_sums(&self.folder, &mark, None, self.sums().healer().clone());
+        let verified = verify::load_sums(&self.dir, &mark, None, self.sums().healer().clone());
         if verified.sums.is_unverified() {
             return Err(io::Error::other(format!("{} cannot be read", mark.database)));
         }
         self.replace_with_checksum(mark, verified.checksum)?;
-        (self.verified, self.has_synced_name) = (verified, false);
+        (self.verified, self.is_dir_synced) = (verified, false);
         Ok(())
     }
 
     fn replace_with_checksum(&mut self, mark: Mark, checksum: DatabaseChecksum) -> io::Result<()> {
-        mark.write_with_checksum(&self.folder, Some(checksum))?;
+        mark.write_with_checksum(&self.dir, Some(checksum))?;
         (self.mark, self.verified.checksum) = (mark, checksum);
         Ok(())
     }
@@ -223,21 +222,21 @@ impl Marked {
         let invalid = || io::Error::other(format!("{}: missing or invalid WAL", path.display()));
         let header = header.ok_or_else(invalid).map_err(CheckpointError::Files)?;
         durable::sync_file(&path).map_err(CheckpointError::Sync)?;
-        if !self.has_synced_name {
+        if !self.is_dir_synced {
             // Otherwise a power cut could keep the checkpoint record but lose the WAL that it
             // refers to.
             durable::sync_folder_of(&path).map_err(CheckpointError::Sync)?;
-            self.has_synced_name = true;
+            self.is_dir_synced = true;
         }
         // Verify the frames before the record covers them, while a restart can still rebuild them
         // from the log.
         let sums = self.sums();
         // Compare with the checksums taken at write time too, because SQLite may have recomputed
         // its own from the data on disk.
-        let is_as_noted = |frame, id, _: &[u8]| {
-            sums.in_wal(header.salt_bytes(), frame).is_none_or(|noted| noted == id)
+        let is_as_written = |frame, id, _: &[u8]| {
+            sums.in_wal(header.salt_bytes(), frame).is_none_or(|expected| expected == id)
         };
-        let written = wal::read_frames(&path, &header, copied..frames, is_as_noted);
+        let written = wal::read_frames(&path, &header, copied..frames, is_as_written);
         let written = written.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => CheckpointError::Damaged(error),
             _ => CheckpointError::Files(error),
@@ -277,7 +276,7 @@ impl Marked {
 
     /// Records in `mark.spare` that the WAL's last commit left the database at `standing`. `pages`
     /// lists the pages in the WAL, sorted, each with its checksum.
-    pub(in crate::db) fn note_commit(
+    pub(in crate::db) fn record_commit(
         &self,
         standing: &Standing,
         (pages, database_pages): (Vec<(u32, u32)>, u32),
@@ -286,7 +285,7 @@ impl Marked {
             let mut mark = Mark { standing: standing.clone(), ..self.mark.clone() };
             mark.standing.shorten_cluster_state(&self.mark.standing);
             mark.standing.shorten_history(&self.mark.standing);
-            spare_mark::append(&self.folder, &mark.to_text(Some(checksum)));
+            spare_mark::append(&self.dir, &mark.to_text(Some(checksum)));
         }
     }
 
@@ -306,7 +305,7 @@ impl Marked {
 
     fn write_whole(&mut self, standing: &Standing) -> io::Result<()> {
         if let State::Draining { .. } = self.mark.state {
-            self.verified.sums.note_checkpointed(&self.verified.marked)?;
+            self.verified.sums.record_checkpointed(&self.verified.marked)?;
             self.verified.marked.pages = Vec::new();
             self.save_sums();
         }
@@ -373,7 +372,7 @@ impl CheckpointError {
     pub(in crate::db) fn fault(&self) -> Fault {
         match self {
             Self::Sync(_) | Self::Damaged(_) => Fault::fatal(self.to_string()),
-            Self::Database(cause) => Fault::of(cause),
+            Self::Database(cause) => Fault::from_sqlite(cause),
             Self::Unmarked(cause) | Self::Files(cause) => {
                 Fault { message: self.to_string(), ..Fault::unwritable(cause) }
             }

@@ -90,7 +90,10 @@ pub(super) fn read_pages(
 impl DatabaseChecksum {
     /// Computes the checksum of a whole file, and calls `visit` with the number and checksum of
     /// each page. Returns `None` if the file is not a database.
-    pub(super) fn of(path: &Path, mut visit: impl FnMut(u32, u32)) -> io::Result<Option<Self>> {
+    pub(super) fn compute(
+        path: &Path,
+        mut visit: impl FnMut(u32, u32),
+    ) -> io::Result<Option<Self>> {
         let mut state = None;
         read_pages(path, |number, page| {
             let (checksum, empty) =

@@ -95,7 +95,7 @@ mod tests {
     use crate::command::Stamp;
     use crate::raft::EntryId;
 
-    fn with(records: &Value, version: u64) -> Standing {
+    fn standing_with(records: &Value, version: u64) -> Standing {
         let mut standing = Standing::default();
         standing.set_membership(&json!({ "cluster": KEY }).to_string());
         let change = json!({ "version": version, "settings_version": 1, "records": records });
@@ -104,8 +104,8 @@ mod tests {
     }
 
     #[test]
-    fn the_state_outlives_members_and_loads_and_no_older_release_takes_it() {
-        let mut standing = with(&json!({ "a/b": { "a": KEY, "cluster_state": 1 } }), 1);
+    fn the_state_survives_membership_changes_and_loads_and_old_releases_reject_it() {
+        let mut standing = standing_with(&json!({ "a/b": { "a": KEY, "cluster_state": 1 } }), 1);
         let state = standing.cluster_state();
         standing = standing.after_load(EntryId { term: 2, index: 5 }, Stamp::default(), "");
         standing.set_membership(r#"{"cluster":"d"}"#);
@@ -119,8 +119,8 @@ mod tests {
 
     #[test]
     fn a_later_mark_holds_only_what_has_changed() {
-        let base = with(&json!({ "a/same": 1, "a/gone": 1 }), 1);
-        let later = with(&json!({ "a/same": 1, "a/new": 1 }), 9);
+        let base = standing_with(&json!({ "a/same": 1, "a/gone": 1 }), 1);
+        let later = standing_with(&json!({ "a/same": 1, "a/new": 1 }), 9);
         let mut short = later.clone();
         short.shorten_cluster_state(&base);
         assert!(!short.membership.contains("same") && short.is_cluster_state_readable());

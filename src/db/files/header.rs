@@ -49,7 +49,7 @@ pub(crate) struct DatabaseHeader {
 impl DatabaseHeader {
     /// Parses the header. An invalid field yields [`LoadError::Header`].
     pub(crate) fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Self, LoadError> {
-        let wrong = |what: String| Err(LoadError::Header(what));
+        let wrong = |problem: String| Err(LoadError::Header(problem));
         if &bytes[..16] != MAGIC {
             return wrong("its first 16 bytes are not those of SQLite 3".to_owned());
         }
@@ -105,7 +105,7 @@ impl DatabaseHeader {
     pub(in crate::db) fn check_length(&self, found: u64) -> Result<(), LoadError> {
         let page_bytes = self.page_bytes;
         match (self.pages, self.bytes()) {
-            (Some(pages), Some(promised)) if found < promised => {
+            (Some(pages), Some(declared)) if found < declared => {
                 Err(LoadError::Short { pages, page_bytes, found })
             }
             (None, _) if found == 0 || !found.is_multiple_of(u64::from(page_bytes)) => {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_fields_that_cannot_be() {
+    fn rejects_invalid_fields() {
         for (at, value) in
             [(4, b'X'), (17, 9), (16, 0), (18, 3), (19, 0), (22, 1), (47, 5), (59, 4)]
         {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn judges_lengths() {
+    fn checks_the_file_length() {
         let good = header(|_| ()).unwrap();
         assert!(good.check_length(9 * 4096).is_ok());
         assert!(matches!(good.check_length(8 * 4096), Err(LoadError::Short { .. })));

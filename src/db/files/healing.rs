@@ -112,9 +112,9 @@ impl PageSums {
             self.put(location, id, &good, &origin);
             return Ok(());
         }
-        let open = &mut os::lock(&self.0.corrupt_pages).unhealed;
-        if open.len() < UNHEALED_MAX || tried.is_some() {
-            open.insert(location, (id, os::now()));
+        let unhealed = &mut os::lock(&self.0.corrupt_pages).unhealed;
+        if unhealed.len() < UNHEALED_MAX || tried.is_some() {
+            unhealed.insert(location, (id, os::now()));
             if tried.is_none() {
                 log::error!("{damage}");
                 self.healer().0.has_new_damage.store(true, Ordering::Relaxed);
@@ -125,19 +125,19 @@ impl PageSums {
 
     /// The pages that could not be repaired and are still damaged on disk.
     pub(in crate::db) fn unhealed(&self) -> Vec<PageId> {
-        let mut open = os::lock(&self.0.corrupt_pages).unhealed.clone();
+        let mut unhealed = os::lock(&self.0.corrupt_pages).unhealed.clone();
         let mut bytes = vec![0; self.page_bytes() as usize];
-        open.retain(|&location, &mut (id, _)| {
+        unhealed.retain(|&location, &mut (id, _)| {
             let read =
                 self.file_of(location).and_then(|(file, _)| self.read(&file, location, &mut bytes));
-            let is_over = (read.is_ok() && checksum::sum(&bytes) == id.sum)
-                || self.at(location).is_ok_and(|now| now != Some(id));
-            if is_over {
+            let is_resolved = (read.is_ok() && checksum::sum(&bytes) == id.sum)
+                || self.at(location).is_ok_and(|current| current != Some(id));
+            if is_resolved {
                 os::lock(&self.0.corrupt_pages).unhealed.remove(&location);
             }
-            !is_over
+            !is_resolved
         });
-        open.into_values().map(|(id, _)| id).collect()
+        unhealed.into_values().map(|(id, _)| id).collect()
     }
 
     /// Whether a page that could not be repaired is in the WAL.
@@ -153,7 +153,7 @@ impl PageSums {
     pub(in crate::db) fn offer(&self, page: u32, bytes: &[u8], origin: &str) -> bool {
         let id = PageId { page, sum: checksum::sum(bytes) };
         let is_unhealed =
-            os::lock(&self.0.corrupt_pages).unhealed.values().any(|(open, _)| *open == id);
+            os::lock(&self.0.corrupt_pages).unhealed.values().any(|(damaged, _)| *damaged == id);
         let is_wanted = is_unhealed && bytes.len() == self.page_bytes() as usize;
         if is_wanted {
             for location in self.locations_of(id) {
@@ -165,29 +165,29 @@ impl PageSums {
 
     /// Looks for an intact copy of a page, and returns it with a description of its origin.
     fn find(&self, id: PageId) -> Option<(Vec<u8>, String)> {
-        let is_it = |bytes: &[u8]| {
+        let is_match = |bytes: &[u8]| {
             bytes.len() == self.page_bytes() as usize && checksum::sum(bytes) == id.sum
         };
         if id.page == 1 {
             let known = self.known();
-            if let Some(own) =
-                [known.main.first(), &known.wal.first].into_iter().find(|it| is_it(it))
+            if let Some(local) =
+                [known.main.page_one(), &known.wal.page_one].into_iter().find(|page| is_match(page))
             {
-                return Some((own.to_vec(), "its spare copy".to_owned()));
+                return Some((local.to_vec(), "its spare copy".to_owned()));
             }
         }
-        let mut own = vec![0; self.page_bytes() as usize];
-        if self.resident().read(id.page, &mut own) && is_it(&own) {
-            return Some((own, "its copy in memory".to_owned()));
+        let mut local = vec![0; self.page_bytes() as usize];
+        if self.resident().read(id.page, &mut local) && is_match(&local) {
+            return Some((local, "its copy in memory".to_owned()));
         }
         let source = os::lock(&self.healer().0.source).clone()?;
-        let mut found = None;
+        let mut accepted = None;
         source(id, &mut |bytes, origin| {
-            let is_taken = is_it(&bytes) || planted(InjectedBug::RepairsUnchecked);
-            found = is_taken.then(|| (bytes, origin.to_owned()));
-            is_taken
+            let is_accepted = is_match(&bytes) || planted(InjectedBug::RepairsUnchecked);
+            accepted = is_accepted.then(|| (bytes, origin.to_owned()));
+            is_accepted
         });
-        found
+        accepted
     }
 
     /// Overwrites a damaged page with an intact copy. If the write fails, the next read repairs the

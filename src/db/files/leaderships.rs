@@ -79,7 +79,7 @@ mod tests {
         standing.advance(noop, None, false);
     }
 
-    fn founded() -> Standing {
+    fn new_cluster() -> Standing {
         let mut standing = Standing::default();
         standing.set_membership(&json!({ "cluster": KEY }).to_string());
         standing.advance(EntryId { term: 1, index: 1 }, None, false);
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn the_history_outlives_changes_of_members_settings_and_data() {
-        let mut standing = founded();
+        let mut standing = new_cluster();
         let records = json!({ "a/b": { "a": 1, "leaderships": "x" } });
         let change = json!({ "version": 1, "settings_version": 1, "records": records });
         standing.change_cluster_state(serde_json::from_value(change).unwrap());
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_history_that_an_older_release_has_not_updated_is_dropped() {
-        let mut standing = founded();
+        let mut standing = new_cluster();
         standing.advance(EntryId { term: 4, index: 9 }, None, false);
         elect(&mut standing, 0xbb);
         assert_eq!(standing.history().to_string(), "4::9,5:bb:10");
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_later_mark_holds_the_history_only_if_it_has_changed() {
-        let (base, mut later) = (founded(), founded());
+        let (base, mut later) = (new_cluster(), new_cluster());
         for is_stored in [false, true] {
             let mut short = later.clone();
             short.shorten_history(&base);

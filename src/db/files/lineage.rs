@@ -146,11 +146,11 @@ impl Ancestor {
     /// Whether `self` implies `other`, so that `other` need not be stored.
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::TermRange(cluster, own), Self::TermRange(name, other)) => {
-                cluster == name && own.id == other.id && own.has(other)
+            (Self::TermRange(cluster, range), Self::TermRange(name, other)) => {
+                cluster == name && range.id == other.id && range.has(other)
             }
-            (Self::Alive(cluster, own), Self::Alive(name, other)) => {
-                cluster == name && own >= other
+            (Self::Alive(cluster, time), Self::Alive(name, other)) => {
+                cluster == name && time >= other
             }
             _ => self == other,
         }
@@ -173,9 +173,8 @@ impl Lineage {
                     Some(cluster) => {
                         last.parse().ok().map(|at| Ancestor::Alive(cluster.into(), at))
                     }
-                    None => {
-                        term_range(term, id, last).map(|it| Ancestor::TermRange(name.into(), it))
-                    }
+                    None => term_range(term, id, last)
+                        .map(|range| Ancestor::TermRange(name.into(), range)),
                 },
                 [term, id, last] => {
                     lineage.term_ranges.extend(term_range(term, id, last));
@@ -222,8 +221,8 @@ impl Lineage {
     /// Splits a [`Standing::membership`] into its lineage and the remaining JSON, without the
     /// opening brace.
     pub(crate) fn split(membership: &str) -> (Self, &str) {
-        let own = membership.strip_prefix(KEY).and_then(|rest| rest.split_once("\","));
-        let (text, rest) = own.unwrap_or(("", membership.strip_prefix('{').unwrap_or_default()));
+        let parts = membership.strip_prefix(KEY).and_then(|rest| rest.split_once("\","));
+        let (text, rest) = parts.unwrap_or(("", membership.strip_prefix('{').unwrap_or_default()));
         (Self::parse(text), rest)
     }
 
@@ -246,13 +245,12 @@ impl Lineage {
 
     /// Prepends `ancestors` to the existing ones, without duplicates.
     pub(crate) fn add_ancestors(&mut self, ancestors: Vec<Ancestor>) {
-        let is_own = |it: &TermRange| self.term_ranges.iter().any(|own| own.has(it));
+        let has_range = |other: &TermRange| self.term_ranges.iter().any(|range| range.has(other));
         let mut all: Vec<Ancestor> = Vec::new();
         for ancestor in ancestors.into_iter().chain(std::mem::take(&mut self.ancestors)) {
-            let is_own =
-                matches!(&ancestor, Ancestor::TermRange(_, it) if it.id != 0 && is_own(it));
+            let is_local = matches!(&ancestor, Ancestor::TermRange(_, range) if range.id != 0 && has_range(range));
             let is_known = all.iter().any(|known| known.covers(&ancestor));
-            if !is_own && !is_known && all.len() < ANCESTORS_MAX {
+            if !is_local && !is_known && all.len() < ANCESTORS_MAX {
                 all.push(ancestor);
             }
         }
@@ -267,13 +265,13 @@ impl Lineage {
     }
 
     pub(crate) fn sources(&self) -> impl Iterator<Item = Ancestor> {
-        self.ancestors.iter().filter(|it| it.as_source().is_some()).cloned()
+        self.ancestors.iter().filter(|ancestor| ancestor.as_source().is_some()).cloned()
     }
 
     /// Removes all sources. A source permits the deletion of backups, so it must not outlive the
     /// rows that it represents.
     pub(crate) fn drop_sources(&mut self) {
-        self.ancestors.retain(|it| it.as_source().is_none());
+        self.ancestors.retain(|ancestor| ancestor.as_source().is_none());
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -317,7 +315,7 @@ impl Standing {
     }
 
     /// Makes `id` the last entry that changed data.
-    pub(crate) fn note_change(&mut self, id: EntryId, seed: u64) {
+    pub(crate) fn record_change(&mut self, id: EntryId, seed: u64) {
         let before = self.changed;
         if id.term != before.term {
             self.edit_lineage(None, |lineage| lineage.change(before, id, seed));
@@ -327,7 +325,7 @@ impl Standing {
 
     /// The applied state after an entry that changes data.
     pub(crate) fn after_change(mut self, id: EntryId, stamp: Stamp) -> Self {
-        self.note_change(id, stamp.seed);
+        self.record_change(id, stamp.seed);
         Self { applied: id, clock: stamp.unix_milliseconds, ..self }
     }
 
@@ -335,7 +333,7 @@ impl Standing {
     pub(crate) fn after_load(self, id: EntryId, stamp: Stamp, origin: &str) -> Self {
         let has_written = self.changed.index > 0 && self.lineage().only_loaded.is_none();
         let mut after = self.after_change(id, stamp);
-        after.note_load(origin);
+        after.record_load(origin);
         let loaded = Lineage::parse(origin).ancestors.into_iter().next();
         after.edit_lineage(None, |lineage| {
             if !has_written && loaded.is_some() && lineage.ancestors.first() == loaded.as_ref() {
@@ -345,10 +343,10 @@ impl Standing {
         after
     }
 
-    fn note_load(&mut self, origin: &str) {
+    fn record_load(&mut self, origin: &str) {
         let (given, changed) = (Lineage::parse(origin).ancestors, self.changed);
         let (files, term_ranges): (Vec<_>, _) =
-            given.into_iter().partition(|it| matches!(it, Ancestor::File(..)));
+            given.into_iter().partition(|ancestor| matches!(ancestor, Ancestor::File(..)));
         self.edit_lineage(None, |lineage| {
             *lineage = std::mem::take(lineage).up_to(changed);
             lineage.drop_sources();
@@ -401,7 +399,7 @@ mod tests {
         let mut standing = Standing::default();
         standing.set_membership(r#"{"cluster":"c"}"#);
         for (term, index) in changes {
-            standing.note_change(EntryId { term: *term, index: *index }, (index + 160) << 40);
+            standing.record_change(EntryId { term: *term, index: *index }, (index + 160) << 40);
         }
         standing
     }
@@ -418,11 +416,11 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_release_has_applied_ends_the_term_ranges() {
+    fn entries_applied_by_an_older_release_reset_the_term_ranges() {
         let mut standing = changed(&[(2, 3)]);
         standing.changed = EntryId { term: 3, index: 7 };
         assert_eq!(standing.lineage().term_ranges, []);
-        standing.note_change(EntryId { term: 5, index: 9 }, 1 << 40);
+        standing.record_change(EntryId { term: 5, index: 9 }, 1 << 40);
         assert_eq!(standing.lineage().to_string(), "born,3:0:7,5:1:9");
     }
 
@@ -441,8 +439,8 @@ mod tests {
     #[test]
     fn a_load_adds_only_what_is_new_and_harmless() {
         let mut standing = changed(&[(2, 3), (2, 4)]);
-        standing.note_load("born,9:9:9,c:2:a3:3,old:2:bb:70,\"x:1,old:2:bb:70");
-        (0..100).for_each(|time| standing.note_load(&format!("0123456789abcdef:{time}")));
+        standing.record_load("born,9:9:9,c:2:a3:3,old:2:bb:70,\"x:1,old:2:bb:70");
+        (0..100).for_each(|time| standing.record_load(&format!("0123456789abcdef:{time}")));
         let text = standing.lineage().to_string();
         assert!(text.starts_with("born,0:0:0,2:a3:4,old:2:bb:70,0123456789abcdef:0,"), "{text}");
         assert_eq!(Lineage::parse(&text), standing.lineage());

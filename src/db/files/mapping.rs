@@ -23,21 +23,21 @@ const HUGE_BYTES: usize = 2 << 20;
 
 /// Prefaulting starts once this much of a mapping is in use, so that a small cache uses no extra
 /// memory.
-const PREPARED_FROM_BYTES: usize = 16 << 20;
+const PREFAULT_FROM_BYTES: usize = 16 << 20;
 
 /// How many huge pages ahead to prefault. Under heavy writes, one is filled in about 20 ms.
-const PREPARED_AHEAD: usize = 2;
+const PREFAULT_AHEAD: usize = 2;
 
 /// The prefaulting thread only makes a system call, so it needs little stack.
 const STACK_BYTES: usize = 128 << 10;
 
 /// The queue of the thread that prefaults huge pages, by making the kernel allocate and clear them.
 /// A page that the thread misses is faulted in at its first use.
-static PREPARER: LazyLock<Sender<(Arc<Mapping>, usize)>> = LazyLock::new(|| {
-    let (queue, queued) = bounded::<(Arc<Mapping>, usize)>(PREPARED_AHEAD);
+static PREFAULT_QUEUE: LazyLock<Sender<(Arc<Mapping>, usize)>> = LazyLock::new(|| {
+    let (queue, queued) = bounded::<(Arc<Mapping>, usize)>(PREFAULT_AHEAD);
     let work = move || {
         for (mapping, from) in queued {
-            mapping.prepare(from);
+            mapping.prefault(from);
         }
     };
     os::spawn_with_stack("memory", STACK_BYTES, work).ok();
@@ -95,14 +95,14 @@ impl Mapping {
 
     /// Reports the first use of a slot, in a mapping that is filled from its start. Clearing a huge
     /// page can take the kernel milliseconds, so another thread prefaults the next ones.
-    pub(in crate::db) fn note_grown(self: &Arc<Self>, offset: usize, slot_bytes: usize) {
-        if offset >= PREPARED_FROM_BYTES && offset % HUGE_BYTES < slot_bytes {
-            let ahead = (offset / HUGE_BYTES + PREPARED_AHEAD) * HUGE_BYTES;
-            PREPARER.try_send((Arc::clone(self), ahead)).ok();
+    pub(in crate::db) fn on_grown(self: &Arc<Self>, offset: usize, slot_bytes: usize) {
+        if offset >= PREFAULT_FROM_BYTES && offset % HUGE_BYTES < slot_bytes {
+            let ahead = (offset / HUGE_BYTES + PREFAULT_AHEAD) * HUGE_BYTES;
+            PREFAULT_QUEUE.try_send((Arc::clone(self), ahead)).ok();
         }
     }
 
-    fn prepare(&self, from: usize) {
+    fn prefault(&self, from: usize) {
         // SAFETY: this advice changes no byte.
         unsafe { self.advise(from, HUGE_BYTES, Advice::LinuxPopulateWrite) };
     }
@@ -140,13 +140,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn preparing_changes_no_byte_and_stays_within_the_mapping() {
+    fn prefaulting_changes_no_byte_and_stays_within_the_mapping() {
         let bytes = HUGE_BYTES + 100;
         let mapping = Mapping::new(bytes, 0).unwrap();
         let last = mapping.at(bytes - 1, 1);
         // SAFETY: only this thread uses the byte.
         unsafe { last.write(7) };
-        (0..3).for_each(|page| mapping.prepare(page * HUGE_BYTES));
+        (0..3).for_each(|page| mapping.prefault(page * HUGE_BYTES));
         // SAFETY: as above.
         assert_eq!(unsafe { last.read() }, 7);
     }

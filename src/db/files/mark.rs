@@ -31,8 +31,8 @@ use crate::storage::durable;
 pub const NAME: &str = "mark";
 
 /// Prefix and suffix of a database file name. An increasing number goes between them.
-const NAME_BEFORE: &str = "database-";
-pub(super) const NAME_AFTER: &str = ".sqlite";
+const NAME_PREFIX: &str = "database-";
+pub(super) const NAME_SUFFIX: &str = ".sqlite";
 
 /// Version of the file format.
 const VERSION: u64 = 1;
@@ -174,14 +174,14 @@ impl Stamp {
 
 impl Mark {
     /// Reads the checkpoint record in `dir`, falling back to its spare copy.
-    pub fn read(folder: &Path) -> Result<Self, MarkError> {
-        Self::read_with_checksum(folder).map(|(mark, _)| mark)
+    pub fn read(dir: &Path) -> Result<Self, MarkError> {
+        Self::read_with_checksum(dir).map(|(mark, _)| mark)
     }
 
     pub(super) fn read_with_checksum(
-        folder: &Path,
+        dir: &Path,
     ) -> Result<(Self, Option<DatabaseChecksum>), MarkError> {
-        let error = match Self::read_text(folder).map(|text| Self::from_text(&text)) {
+        let error = match Self::read_text(dir).map(|text| Self::from_text(&text)) {
             Ok(Ok(read)) => return Ok(read),
             Ok(Err(newer @ BadMark::Newer(_))) => {
                 return Err(MarkError::Damaged(newer.to_string()));
@@ -189,15 +189,15 @@ impl Mark {
             Ok(Err(bad)) => MarkError::Damaged(bad.to_string()),
             Err(error) => error,
         };
-        let copy = spare_mark::texts(folder).next().and_then(|text| Self::from_text(&text).ok());
+        let copy = spare_mark::texts(dir).next().and_then(|text| Self::from_text(&text).ok());
         // If a load crashed between writing the record and its spare copy, the copy still names the
         // database from before the load, and must not be used.
-        let has_successor = |mark: &Self| fs::is_present(&folder.join(next_name(&mark.database)));
+        let has_successor = |mark: &Self| fs::is_present(&dir.join(next_name(&mark.database)));
         copy.filter(|(mark, _)| !has_successor(mark)).ok_or(error)
     }
 
-    pub(super) fn read_text(folder: &Path) -> Result<Vec<u8>, MarkError> {
-        let path = folder.join(NAME);
+    pub(super) fn read_text(dir: &Path) -> Result<Vec<u8>, MarkError> {
+        let path = dir.join(NAME);
         let length = match fs::metadata(&path) {
             Ok(metadata) => metadata.len(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -213,24 +213,24 @@ impl Mark {
 
     /// Atomically replaces the checkpoint record in `dir`. A crash or error leaves either the old
     /// or the new record.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
-        self.write_with_checksum(folder, None)
+    pub fn write(&self, dir: &Path) -> io::Result<()> {
+        self.write_with_checksum(dir, None)
     }
 
     /// Like `write`, with the checksum of the database.
     pub(super) fn write_with_checksum(
         &self,
-        folder: &Path,
+        dir: &Path,
         checksum: Option<DatabaseChecksum>,
     ) -> io::Result<()> {
         let text = self.to_text(checksum);
-        durable::replace(&folder.join(NAME), text.as_bytes())?;
-        spare_mark::renew(folder, &text)
+        durable::replace(&dir.join(NAME), text.as_bytes())?;
+        spare_mark::reset(dir, &text)
     }
 
     /// The path of the database file.
-    pub fn path(&self, folder: &Path) -> PathBuf {
-        folder.join(&self.database)
+    pub fn path(&self, dir: &Path) -> PathBuf {
+        dir.join(&self.database)
     }
 
     pub(in crate::db) fn to_text(&self, checksum: Option<DatabaseChecksum>) -> String {
@@ -310,11 +310,11 @@ fn read_digits<'de, D: Deserializer<'de>>(from: D) -> Result<i128, D::Error> {
 /// The name of the database file that comes after `current`.
 pub(super) fn next_name(current: &str) -> String {
     let number = number_in(current).unwrap_or(0);
-    format!("{NAME_BEFORE}{}{NAME_AFTER}", number + 1)
+    format!("{NAME_PREFIX}{}{NAME_SUFFIX}", number + 1)
 }
 
 pub(super) fn number_in(name: &str) -> Option<u64> {
-    name.strip_prefix(NAME_BEFORE)?.strip_suffix(NAME_AFTER)?.parse().ok()
+    name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?.parse().ok()
 }
 
 /// Accepts only a plain file name, so that the record cannot point outside its directory.
@@ -364,12 +364,12 @@ mod tests {
         }
     }
 
-    fn summed(line: &str) -> String {
+    fn with_checksum_line(line: &str) -> String {
         format!("{line}\ncrc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
     }
 
     #[test]
-    fn the_bytes_stay() {
+    fn the_format_is_stable() {
         let standing = r#""chain":18446744073709551615,"changed":{"index":7,"term":3},"changed_seed":18446744073709551615,"clock":1795000000000"#;
         let applied = r#""applied":{"index":1152921504606846976,"term":4}"#;
         let membership = r#""membership":"{\"a\":\"line\\nbreak\"}""#;
@@ -391,7 +391,7 @@ mod tests {
             let line = format!(
                 r#"{{{applied},"begins_log":true,{standing},"database":"database-3.sqlite",{membership},"seal":{sealed},{settings},"state":{written},"undo":"database-2.sqlite","version":1}}"#
             );
-            assert_eq!(mark(state).to_text(checksum), summed(&line));
+            assert_eq!(mark(state).to_text(checksum), with_checksum_line(&line));
             let sent = format!("{{{applied},{standing},{membership},{settings}}}").into_bytes();
             assert_eq!(mark(state).standing.encode(), sent);
             let received = Standing { begins_log: false, ..mark(state).standing };
@@ -400,13 +400,16 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_may_lack_the_newer_fields_but_not_leave_its_folder() {
+    fn newer_fields_are_optional_but_paths_must_stay_in_the_directory() {
         let line = r#"{"applied":{"index":6,"term":2},"changed":{"index":4,"term":2},"clock":1,"database":"d","membership":"","settings":{"foreign_keys":false},"state":{"whole":{"bytes":8192,"modified":"1"}},"undo":null,"version":1}"#;
         let Standing { changed_seed, chain, begins_log, .. } =
-            Mark::from_text(summed(line).as_bytes()).unwrap().0.standing;
+            Mark::from_text(with_checksum_line(line).as_bytes()).unwrap().0.standing;
         assert_eq!((changed_seed, chain, begins_log), (0, None, false));
         for (good, bad) in [(r#""d""#, r#""../d""#), ("null", r#""..""#), (r#""clock":1,"#, "")] {
-            assert!(Mark::from_text(summed(&line.replace(good, bad)).as_bytes()).is_err(), "{bad}");
+            assert!(
+                Mark::from_text(with_checksum_line(&line.replace(good, bad)).as_bytes()).is_err(),
+                "{bad}"
+            );
         }
     }
 }

@@ -14,13 +14,13 @@ const PREFIX: &str = "member-";
 
 /// Creates the marker, or renames an existing one. A failure is only logged, because a node must
 /// keep running on a full disk.
-pub(crate) fn write(folder: &Path, incarnation: &str) {
-    let path = |incarnation: &str| folder.join(format!("{PREFIX}{incarnation}"));
-    let (new, found) = (path(incarnation), incarnations(folder));
-    let written = if found.is_empty() {
-        File::create(&new).and_then(|_| durable::sync_folder(folder))
+pub(crate) fn write(dir: &Path, incarnation: &str) {
+    let path = |incarnation: &str| dir.join(format!("{PREFIX}{incarnation}"));
+    let (new, existing) = (path(incarnation), incarnations(dir));
+    let written = if existing.is_empty() {
+        File::create(&new).and_then(|_| durable::sync_folder(dir))
     } else {
-        let mut others = found.iter().filter(|old| *old != incarnation);
+        let mut others = existing.iter().filter(|old| *old != incarnation);
         others.try_for_each(|old| durable::rename(&path(old), &new))
     };
     written.unwrap_or_else(|error| log::warn!("{} cannot be created: {error}", new.display()));
@@ -28,11 +28,11 @@ pub(crate) fn write(folder: &Path, incarnation: &str) {
 
 /// Returns the incarnation. `None` if there is no marker, or if there are several, for example
 /// after another member's files were copied here.
-pub(crate) fn read(folder: &Path) -> Option<String> {
-    <[String; 1]>::try_from(incarnations(folder)).ok().map(|[only]| only)
+pub(crate) fn read(dir: &Path) -> Option<String> {
+    <[String; 1]>::try_from(incarnations(dir)).ok().map(|[only]| only)
 }
 
-fn incarnations(folder: &Path) -> Vec<String> {
+fn incarnations(dir: &Path) -> Vec<String> {
     let parse = |file: fs::DirEntry| Some(file.file_name().to_str()?.strip_prefix(PREFIX)?.into());
-    fs::read_dir(folder).into_iter().flatten().flatten().filter_map(parse).collect()
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(parse).collect()
 }

@@ -57,7 +57,7 @@ pub(super) struct WalSums {
     pub(super) salts: [u8; 8],
     pub(super) frames: Vec<PageId>,
     /// The content of the newest version of page 1 in these frames.
-    pub(super) first: Vec<u8>,
+    pub(super) page_one: Vec<u8>,
 }
 
 impl PageSums {
@@ -121,7 +121,8 @@ impl PageSums {
         let known = self.known();
         let frames = (0..).zip(&known.wal.frames).filter(|(_, other)| **other == id);
         let main = (id.page > 0).then_some(PageLocation::Main(id.page));
-        let main = main.filter(|location| known.at(*location).is_ok_and(|found| found == Some(id)));
+        let main =
+            main.filter(|location| known.at(*location).is_ok_and(|expected| expected == Some(id)));
         main.into_iter().chain(frames.map(|(frame, _)| PageLocation::Frame(frame))).collect()
     }
 
@@ -165,19 +166,19 @@ impl PageSums {
     }
 
     /// Records that SQLite is about to write a page of the main file.
-    pub(in crate::db) fn note_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
+    pub(in crate::db) fn record_page(&self, page: u32, bytes: &[u8]) -> io::Result<()> {
         debug_assert_eq!(bytes.len(), self.page_bytes() as usize, "a checksum covers a whole page");
         let sum = checksum::sum(bytes);
-        self.resident().note_written(PageId { page, sum }, Some(bytes));
+        self.resident().record_write(PageId { page, sum }, Some(bytes));
         let main = &mut self.known_mut().main;
         if page == 1 {
-            main.set_first(bytes);
+            main.set_page_one(bytes);
         }
         main.set(page, sum)
     }
 
     /// Records that SQLite is about to write the header of a frame.
-    pub(in crate::db) fn note_frame(&self, frame: u32, page: u32) {
+    pub(in crate::db) fn record_frame(&self, frame: u32, page: u32) {
         let frames = &mut self.known_mut().wal.frames;
         if frames.len() <= frame as usize {
             frames.resize(frame as usize + 1, PageId::default());
@@ -186,27 +187,27 @@ impl PageSums {
     }
 
     /// Records that SQLite is about to write the page of a frame.
-    pub(in crate::db) fn note_frame_page(&self, frame: u32, bytes: &[u8]) {
+    pub(in crate::db) fn record_frame_page(&self, frame: u32, bytes: &[u8]) {
         debug_assert_eq!(bytes.len(), self.page_bytes() as usize, "a frame holds a whole page");
         let sum = checksum::sum(bytes);
         let wal = &mut self.known_mut().wal;
         if let Some(id) = wal.frames.get_mut(frame as usize) {
             id.sum = sum;
             if id.page == 1 {
-                bytes.clone_into(&mut wal.first);
+                bytes.clone_into(&mut wal.page_one);
             }
         }
     }
 
     /// Records that the WAL is about to be restarted.
-    pub(in crate::db) fn note_new_wal(&self, salts: [u8; 8]) {
+    pub(in crate::db) fn record_wal_restart(&self, salts: [u8; 8]) {
         self.known_mut().wal = WalSums { salts, ..WalSums::default() };
     }
 
     /// Records that the main file now holds all pages in `copied`, regardless of who wrote them.
-    pub(super) fn note_checkpointed(&self, copied: &FrameSummary) -> io::Result<()> {
+    pub(super) fn record_checkpointed(&self, copied: &FrameSummary) -> io::Result<()> {
         for &(page, sum) in &copied.pages {
-            self.resident().note_written(PageId { page, sum }, None);
+            self.resident().record_write(PageId { page, sum }, None);
         }
         self.resident().truncate(copied.database_pages);
         let main = &mut self.known_mut().main;
@@ -220,7 +221,7 @@ impl PageSums {
             return Ok(());
         }
         let file = self.known_mut().main.save()?;
-        let synced = file.map_or(Ok(()), |file| durable::sync_in_pieces(&file));
+        let synced = file.map_or(Ok(()), |file| durable::sync_in_chunks(&file));
         synced.map_err(|error| durable::at(Path::new(sums_table::NAME), &error))
     }
 

@@ -19,7 +19,7 @@ use crate::os::fs::{self, File};
 use crate::storage::durable;
 
 /// The subdirectory of the data directory to which an unusable database is moved.
-pub(crate) const ASIDE: &str = "damaged-database";
+pub(crate) const QUARANTINE_DIR: &str = "damaged-database";
 
 const NAME: &str = "partial";
 
@@ -28,32 +28,32 @@ const BLOCK_BYTES: usize = 4096;
 
 /// The database files of a data directory, in whatever state.
 pub(crate) struct OldDatabase {
-    folder: PathBuf,
+    dir: PathBuf,
     aside: PathBuf,
 }
 
 impl OldDatabase {
-    pub(crate) fn of(directory: &Path) -> Self {
-        Self { folder: directory.join("db"), aside: directory.join(ASIDE) }
+    pub(crate) fn new(directory: &Path) -> Self {
+        Self { dir: directory.join("db"), aside: directory.join(QUARANTINE_DIR) }
     }
 
     /// Whether both the checkpoint record and its spare copy are lost. A record that a newer
     /// release wrote does not count as lost.
     pub(crate) fn has_lost_mark(&self) -> bool {
         let is_newer = |text: &[u8]| matches!(Mark::from_text(text), Err(BadMark::Newer(_)));
-        let is_lost = || match durable::read(&self.folder.join(mark::NAME)) {
+        let is_lost = || match durable::read(&self.dir.join(mark::NAME)) {
             Ok(Some(text)) => !is_newer(&text),
-            Ok(None) => self.current().is_some() || self.is_given_up(),
+            Ok(None) => self.current().is_some() || self.is_being_overwritten(),
             Err(error) => durable::is_bad_block(&error),
         };
-        Mark::read(&self.folder).is_err()
+        Mark::read(&self.dir).is_err()
             && is_lost()
-            && !spare_mark::texts(&self.folder).any(|text| is_newer(&text))
+            && !spare_mark::texts(&self.dir).any(|text| is_newer(&text))
     }
 
     /// Whether an earlier attempt has begun to overwrite the database.
-    pub(crate) fn is_given_up(&self) -> bool {
-        fs::is_folder(&self.folder) && self.base() == Some(self.aside.join(NAME))
+    pub(crate) fn is_being_overwritten(&self) -> bool {
+        fs::is_dir(&self.dir) && self.base() == Some(self.aside.join(NAME))
     }
 
     /// The disk space that [`Self::give_up`] would reuse.
@@ -62,19 +62,19 @@ impl OldDatabase {
     }
 
     /// Moves the database aside and opens it to be overwritten. This cannot be undone.
-    pub(crate) fn give_up(self) -> io::Result<PartialDatabase> {
-        let (path, has_mark) = (self.aside.join(NAME), Mark::read(&self.folder).is_ok());
+    pub(crate) fn begin_overwrite(self) -> io::Result<PartialDatabase> {
+        let (path, has_mark) = (self.aside.join(NAME), Mark::read(&self.dir).is_ok());
         let mut base = self.base();
         durable::create_folder(&self.aside)?;
         if has_mark && let Some(current) = self.current() {
-            if !recovery::quarantine(&self.folder, &self.aside).map_err(io::Error::other)? {
+            if !recovery::quarantine(&self.dir, &self.aside).map_err(io::Error::other)? {
                 return Err(io::Error::other("an older release has written the mark"));
             }
             base = current.file_name().map(|name| self.aside.join(name));
         } else if !has_mark {
             // An outdated spare copy of the record would become valid again once the database has
             // moved.
-            durable::remove(&self.folder.join(spare_mark::NAME))?;
+            durable::remove(&self.dir.join(spare_mark::NAME))?;
         }
         if let Some(base) = base {
             durable::remove(&wal::path_of(&base))?;
@@ -103,8 +103,8 @@ impl OldDatabase {
 
     /// The database in use, unless it is empty.
     fn current(&self) -> Option<PathBuf> {
-        let marked = Mark::read(&self.folder).ok().map(|mark| mark.database);
-        let path = self.folder.join(marked.or_else(|| newest_in(&self.folder))?);
+        let marked = Mark::read(&self.dir).ok().map(|mark| mark.database);
+        let path = self.dir.join(marked.or_else(|| newest_in(&self.dir))?);
         (length_of(&path) > EMPTY_BYTES).then_some(path)
     }
 }
@@ -164,23 +164,23 @@ impl PartialDatabase {
     /// Installs the patched part of the file as the database. The next recovery removes the other
     /// files.
     pub(crate) fn finish(self, standing: Standing) -> io::Result<()> {
-        let OldDatabase { folder, aside } = &self.old_database;
+        let OldDatabase { dir, aside } = &self.old_database;
         self.file.set_len(self.offset)?;
         durable::sync(&self.file, &aside.join(NAME))?;
-        let database = mark::next_name(&newest_in(folder).unwrap_or_default());
-        let path = folder.join(&database);
+        let database = mark::next_name(&newest_in(dir).unwrap_or_default());
+        let path = dir.join(&database);
         durable::rename(&aside.join(NAME), &path)?;
         durable::sync_folder(aside)?;
         let standing = Standing { begins_log: true, ..standing };
         Mark { database, undo: None, standing, state: State::Whole(Stamp::of(&path)?) }
-            .write_with_checksum(folder, Some(self.checksum))
+            .write_with_checksum(dir, Some(self.checksum))
     }
 }
 
 /// The name of the database file with the highest number.
-fn newest_in(folder: &Path) -> Option<String> {
+fn newest_in(dir: &Path) -> Option<String> {
     let names =
-        fs::read_dir(folder).ok()?.filter_map(|file| file.ok()?.file_name().into_string().ok());
+        fs::read_dir(dir).ok()?.filter_map(|file| file.ok()?.file_name().into_string().ok());
     names.filter_map(|name| Some((mark::number_in(&name)?, name))).max().map(|(_, name)| name)
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     fn patch(directory: &Path, new: &[u8], steps: usize) -> PartialDatabase {
-        let mut partial = OldDatabase::of(directory).give_up().unwrap();
+        let mut partial = OldDatabase::new(directory).begin_overwrite().unwrap();
         for window in new.chunks(64 << 10).take(steps) {
             partial.patch_next(window.len(), |_| Ok(window.to_vec())).unwrap();
         }
@@ -211,26 +211,29 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_patch_never_passes_for_a_database_and_is_resumed() {
+    fn an_interrupted_patch_is_resumed_and_never_used_as_a_database() {
         let home = tempfile::tempdir().unwrap();
-        let (directory, folder) = (home.path(), home.path().join("db"));
+        let (directory, dir) = (home.path(), home.path().join("db"));
         let all = [database(4096, 150_000), database(512, 70_000), database(65536, 200_000)];
-        recovery::recover(&folder).unwrap();
+        recovery::recover(&dir).unwrap();
         patch(directory, &all[2], usize::MAX).finish(Standing::default()).unwrap();
         for (round, new) in all.iter().cycle().take(12).enumerate() {
             let loses_mark = round % 2 == 0;
             if loses_mark {
-                fs::write(folder.join(mark::NAME), [0xff; 512]).unwrap();
-                fs::write(folder.join(spare_mark::NAME), [0; 512]).unwrap();
+                fs::write(dir.join(mark::NAME), [0xff; 512]).unwrap();
+                fs::write(dir.join(spare_mark::NAME), [0; 512]).unwrap();
             }
             drop(patch(directory, new, round / 2));
-            assert!(OldDatabase::of(directory).is_given_up(), "round {round}");
-            assert_eq!(OldDatabase::of(directory).has_lost_mark(), loses_mark);
-            assert!(!recovery::recover(&folder).is_ok_and(|it| !it.sums().is_unverified()));
+            assert!(OldDatabase::new(directory).is_being_overwritten(), "round {round}");
+            assert_eq!(OldDatabase::new(directory).has_lost_mark(), loses_mark);
+            assert!(!recovery::recover(&dir).is_ok_and(|marked| !marked.sums().is_unverified()));
 
             patch(directory, new, usize::MAX).finish(Standing::default()).unwrap();
-            let marked = recovery::recover(&folder).unwrap();
-            assert!(!marked.sums().is_unverified() && !OldDatabase::of(directory).is_given_up());
+            let marked = recovery::recover(&dir).unwrap();
+            assert!(
+                !marked.sums().is_unverified()
+                    && !OldDatabase::new(directory).is_being_overwritten()
+            );
             assert!(fs::read(marked.database()).unwrap() == *new, "round {round}");
         }
     }

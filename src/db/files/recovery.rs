@@ -13,7 +13,7 @@ use rusqlite::Connection;
 
 use super::checkpoint::Marked;
 use super::checksum::DatabaseChecksum;
-use super::mark::{self, Mark, MarkError, NAME_AFTER, Stamp, Standing, State, number_in};
+use super::mark::{self, Mark, MarkError, NAME_SUFFIX, Stamp, Standing, State, number_in};
 use super::{spare_mark, sums_table, verify, wal, wal_index};
 use crate::os::fs;
 use crate::storage::durable;
@@ -23,8 +23,8 @@ use crate::util::advice::advice;
 pub(super) const EMPTY_BYTES: u64 = 4096;
 
 /// Advice for the operator when no node can start from the database in `dir`.
-pub(crate) fn remedy(folder: &Path) -> String {
-    let directory = folder.parent().unwrap_or(folder).display();
+pub(crate) fn remedy(dir: &Path) -> String {
+    let directory = dir.parent().unwrap_or(dir).display();
     format!(
         "to save the rows that are left, run `{}`. Then run `{}`, which sets the data aside. In a \
          cluster, start the node with -join. Otherwise start it, and run `quorlite restore \
@@ -74,22 +74,22 @@ pub enum RecoveryError {
 ///
 /// # Errors
 /// All but [`RecoveryError::Files`] and [`RecoveryError::Create`] need an operator.
-pub fn recover(folder: &Path) -> Result<Marked, RecoveryError> {
-    finish(examine(folder)?)
+pub fn recover(dir: &Path) -> Result<Marked, RecoveryError> {
+    finish(examine(dir)?)
 }
 
 /// Finds the state of the files, or creates an empty database on first start.
-pub(crate) fn examine(folder: &Path) -> Result<Marked, RecoveryError> {
-    durable::create_folder(folder).map_err(RecoveryError::Files)?;
-    let (mut mark, mut checksum) = match Mark::read_with_checksum(folder) {
+pub(crate) fn examine(dir: &Path) -> Result<Marked, RecoveryError> {
+    durable::create_folder(dir).map_err(RecoveryError::Files)?;
+    let (mut mark, mut checksum) = match Mark::read_with_checksum(dir) {
         Ok(read) => read,
-        Err(MarkError::Missing) if is_before_first_mark(folder)? => create(folder)?,
+        Err(MarkError::Missing) if is_before_first_mark(dir)? => create(dir)?,
         Err(MarkError::Read(error)) => return Err(RecoveryError::Files(error)),
-        Err(error) => return Err(RecoveryError::Mark { folder: folder.to_owned(), error }),
+        Err(error) => return Err(RecoveryError::Mark { folder: dir.to_owned(), error }),
     };
-    let database = mark.path(folder);
+    let database = mark.path(dir);
     let stamp = Stamp::of(&database).map_err(|error| missing(&database, error))?;
-    let as_left = match mark.state {
+    let checked = match mark.state {
         // SQLite would delete the WAL of such a file (pager.c, `pagerOpenWalIfPresent`).
         State::Draining { .. } if stamp.bytes <= 1 => {
             Err(RecoveryError::Changed { database: database.clone(), how: "it is empty".into() })
@@ -106,15 +106,15 @@ pub(crate) fn examine(folder: &Path) -> Result<Marked, RecoveryError> {
             Err(RecoveryError::Changed { database: database.clone(), how })
         }
     };
-    if let Err(changed @ RecoveryError::Changed { .. }) = as_left {
-        (mark, checksum) = recognize(folder, mark, checksum)?.ok_or(changed)?;
+    if let Err(changed @ RecoveryError::Changed { .. }) = checked {
+        (mark, checksum) = identify_state(dir, mark, checksum)?.ok_or(changed)?;
         mark.state = State::Whole(stamp);
         durable::sync_file(&database).map_err(RecoveryError::Files)?;
     } else {
-        as_left?;
+        checked?;
     }
-    let is_older = verify::is_of_older_release(folder);
-    let mut marked = Marked::with_checksum(folder.to_owned(), mark, checksum);
+    let is_older = verify::is_from_older_release(dir);
+    let mut marked = Marked::with_checksum(dir.to_owned(), mark, checksum);
     if is_older {
         // The page checksums have just been converted to the current format, so the next start will
         // expect a checkpoint record that matches them.
@@ -125,28 +125,28 @@ pub(crate) fn examine(folder: &Path) -> Result<Marked, RecoveryError> {
 
 /// Makes the files hold exactly the state of `marked`. Any other data in them is discarded.
 pub(crate) fn finish(mut marked: Marked) -> Result<Marked, RecoveryError> {
-    store_mark(&mut marked).and_then(|()| cut_wal(&marked)).map_err(RecoveryError::Files)?;
+    store_mark(&mut marked).and_then(|()| truncate_wal(&marked)).map_err(RecoveryError::Files)?;
     sweep(marked.folder(), marked.mark())?;
     Ok(marked)
 }
 
 fn store_mark(marked: &mut Marked) -> io::Result<()> {
-    let (folder, mark) = (marked.folder(), marked.mark().clone());
-    let stored = Mark::read_with_checksum(folder).ok().filter(|(stored, _)| *stored == mark);
+    let (dir, mark) = (marked.folder(), marked.mark().clone());
+    let stored = Mark::read_with_checksum(dir).ok().filter(|(stored, _)| *stored == mark);
     let Some((_, checksum)) = stored else {
         if let State::Draining { .. } = mark.state {
             durable::sync_file(&wal::path_of(&marked.database()))?;
-            durable::sync_folder(folder)?;
+            durable::sync_folder(dir)?;
         }
         return marked.replace(mark);
     };
     let text = mark.to_text(checksum).into_bytes();
-    let is_marked = Mark::read_text(folder).is_ok_and(|stored| stored == text);
+    let is_marked = Mark::read_text(dir).is_ok_and(|stored| stored == text);
     if !is_marked && checksum.is_some() {
-        log::warn!("the mark in {} is damaged or missing: its copy is used", folder.display());
+        log::warn!("the mark in {} is damaged or missing: its copy is used", dir.display());
     }
-    let is_settled = is_marked && checksum.is_some() && spare_mark::texts(folder).eq([text]);
-    if !is_settled && (checksum.is_some() || !marked.is_unproven()) {
+    let is_settled = is_marked && checksum.is_some() && spare_mark::texts(dir).eq([text]);
+    if !is_settled && (checksum.is_some() || !marked.is_unverified()) {
         // Ignore a failure: a node must start on a full disk, and the record that was read is still
         // correct.
         marked.replace(mark).ok();
@@ -156,7 +156,7 @@ fn store_mark(marked: &mut Marked) -> io::Result<()> {
 
 /// Removes the WAL frames that the record does not cover. No sync is needed, because the start
 /// after a crash repeats this.
-fn cut_wal(marked: &Marked) -> io::Result<()> {
+fn truncate_wal(marked: &Marked) -> io::Result<()> {
     let database = marked.database();
     let path = wal::path_of(&database);
     match marked.mark().state {
@@ -173,9 +173,9 @@ fn cut_wal(marked: &Marked) -> io::Result<()> {
 }
 
 /// Whether [`quarantine`] is possible. It is not in a directory that an older release wrote.
-pub(crate) fn can_quarantine(folder: &Path) -> bool {
-    matches!(Mark::read_with_checksum(folder), Ok((_, Some(_))))
-        && fs::is_present(&folder.join(spare_mark::NAME))
+pub(crate) fn can_quarantine(dir: &Path) -> bool {
+    matches!(Mark::read_with_checksum(dir), Ok((_, Some(_))))
+        && fs::is_present(&dir.join(spare_mark::NAME))
 }
 
 /// Moves a database that cannot be opened to the directory `aside`, and leaves an empty database
@@ -184,22 +184,21 @@ pub(crate) fn can_quarantine(folder: &Path) -> bool {
 /// the leader's database.
 ///
 /// Returns false, and changes nothing, for a directory that an older release wrote.
-pub(crate) fn quarantine(folder: &Path, aside: &Path) -> Result<bool, RecoveryError> {
-    let (true, Ok((old, checksum))) = (can_quarantine(folder), Mark::read_with_checksum(folder))
-    else {
+pub(crate) fn quarantine(dir: &Path, aside: &Path) -> Result<bool, RecoveryError> {
+    let (true, Ok((old, checksum))) = (can_quarantine(dir), Mark::read_with_checksum(dir)) else {
         return Ok(false);
     };
-    let (database, name) = (old.path(folder), next_name(&old.database));
-    let stamp = install_empty(&folder.join(&name))?;
+    let (database, name) = (old.path(dir), next_name(&old.database));
+    let stamp = install_empty(&dir.join(&name))?;
     let move_aside = || -> io::Result<()> {
         durable::create_folder(aside)?;
-        for file in [folder.join(sums_table::NAME), wal::path_of(&database), database.clone()] {
+        for file in [dir.join(sums_table::NAME), wal::path_of(&database), database.clone()] {
             if fs::is_present(&file) {
                 durable::rename(&file, &aside.join(file.file_name().unwrap_or_default()))?;
             }
         }
         Mark { database: name, state: State::Whole(stamp), ..old }
-            .write_with_checksum(folder, checksum)
+            .write_with_checksum(dir, checksum)
     };
     move_aside().map(|()| true).map_err(RecoveryError::Files)
 }
@@ -210,30 +209,30 @@ pub fn next_name(current: &str) -> String {
 }
 
 /// Removes temporary files, and database files that the checkpoint record does not name.
-pub fn sweep(folder: &Path, mark: &Mark) -> Result<(), RecoveryError> {
-    for name in names_in(folder)? {
+pub fn sweep(dir: &Path, mark: &Mark) -> Result<(), RecoveryError> {
+    for name in names_in(dir)? {
         let keeps = |database: &str, endings: &[&str]| {
             name.strip_prefix(database).is_some_and(|ending| endings.contains(&ending))
         };
         let is_kept = keeps(&mark.database, &["", "-wal", "-shm"])
             || mark.undo.as_ref().is_some_and(|undo| keeps(undo, &["", "-wal"]));
-        if is_ours(&name) && !is_kept {
-            remove(&folder.join(&name))?;
+        if is_managed_file(&name) && !is_kept {
+            remove(&dir.join(&name))?;
         }
     }
     Ok(())
 }
 
-fn create(folder: &Path) -> Result<(Mark, Option<DatabaseChecksum>), RecoveryError> {
-    for name in names_in(folder)? {
-        remove(&folder.join(name))?;
+fn create(dir: &Path) -> Result<(Mark, Option<DatabaseChecksum>), RecoveryError> {
+    for name in names_in(dir)? {
+        remove(&dir.join(name))?;
     }
     let name = next_name("");
-    let path = folder.join(&name);
+    let path = dir.join(&name);
     let state = State::Whole(install_empty(&path)?);
     let mark = Mark { database: name, undo: None, standing: Standing::default(), state };
-    let checksum = DatabaseChecksum::of(&path, |_, _| ()).map_err(RecoveryError::Files)?;
-    mark.write_with_checksum(folder, checksum).map_err(RecoveryError::Files)?;
+    let checksum = DatabaseChecksum::compute(&path, |_, _| ()).map_err(RecoveryError::Files)?;
+    mark.write_with_checksum(dir, checksum).map_err(RecoveryError::Files)?;
     Ok((mark, checksum))
 }
 
@@ -257,11 +256,11 @@ fn make_empty(path: &Path) -> rusqlite::Result<()> {
 
 /// Whether the directory holds at most the leftovers of an interrupted first start, and therefore
 /// no acknowledged data.
-fn is_before_first_mark(folder: &Path) -> Result<bool, RecoveryError> {
+fn is_before_first_mark(dir: &Path) -> Result<bool, RecoveryError> {
     let first = next_name("");
-    for name in names_in(folder)? {
+    for name in names_in(dir)? {
         let untouched = name == first
-            && Stamp::of(&folder.join(&name)).map_err(RecoveryError::Files)?.bytes == EMPTY_BYTES;
+            && Stamp::of(&dir.join(&name)).map_err(RecoveryError::Files)?.bytes == EMPTY_BYTES;
         let unfinished = name == format!("{}.{}", mark::NAME, durable::TEMPORARY)
             || name == sums_table::NAME
             || name.strip_prefix(&first).is_some_and(|ending| ending.starts_with(".tmp"));
@@ -306,40 +305,41 @@ fn lengthen(database: &Path, bytes: u64) -> io::Result<()> {
 ///
 /// This is the record's own state if the directory was merely copied, or a later state if another
 /// program has checkpointed the WAL into the file. Returns `None` if that program has also written.
-fn recognize(
-    folder: &Path,
+fn identify_state(
+    dir: &Path,
     mark: Mark,
     expected_checksum: Option<DatabaseChecksum>,
 ) -> Result<Option<(Mark, Option<DatabaseChecksum>)>, RecoveryError> {
-    let database = mark.path(folder);
+    let database = mark.path(dir);
     // In a directory from an older release, only the page checksums can verify the file.
-    let mut sums = sums_table::of_version_1(folder).unwrap_or_default().into_iter();
-    let mut is_as_summed = true;
-    let checksum =
-        DatabaseChecksum::of(&database, |_, sum| is_as_summed &= sums.next() == Some(Some(sum)))
-            .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
+    let mut sums = sums_table::read_version_1(dir).unwrap_or_default().into_iter();
+    let mut matches_sums = true;
+    let checksum = DatabaseChecksum::compute(&database, |_, sum| {
+        matches_sums &= sums.next() == Some(Some(sum))
+    })
+    .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
     if checksum.is_none() {
         return Ok(None);
     }
-    if checksum == expected_checksum || (is_as_summed && sums.next().is_none()) {
+    if checksum == expected_checksum || (matches_sums && sums.next().is_none()) {
         return Ok(Some((mark, checksum)));
     }
-    let later = spare_mark::last_after(folder, &mark, |other| Some(other) == checksum);
-    Ok(later.map(|(found, _)| {
+    let later = spare_mark::last_after(dir, &mark, |other| Some(other) == checksum);
+    Ok(later.map(|(later, _)| {
         log::warn!(
             "another program has opened {} after a crash, and changed no data; it is as of entry {}",
             database.display(),
-            found.standing.applied.index
+            later.standing.applied.index
         );
-        (found, checksum)
+        (later, checksum)
     }))
 }
 
-fn describe_change(database: &Path, expected: Stamp, found: Stamp, has_checksum: bool) -> String {
-    if expected.bytes != found.bytes {
+fn describe_change(database: &Path, expected: Stamp, actual: Stamp, has_checksum: bool) -> String {
+    if expected.bytes != actual.bytes {
         return format!(
             "it has {} bytes, not {}: another program wrote to it while the node was stopped",
-            found.bytes, expected.bytes
+            actual.bytes, expected.bytes
         );
     }
     let time = jiff::Timestamp::from_nanosecond(expected.modified).unwrap_or_default();
@@ -365,18 +365,18 @@ fn missing(database: &Path, error: io::Error) -> RecoveryError {
     RecoveryError::Changed { database: database.to_owned(), how: "it is missing".to_owned() }
 }
 
-fn names_in(folder: &Path) -> Result<Vec<String>, RecoveryError> {
+fn names_in(dir: &Path) -> Result<Vec<String>, RecoveryError> {
     let read = || -> io::Result<Vec<String>> {
-        fs::read_dir(folder)?
+        fs::read_dir(dir)?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect()
     };
-    read().map_err(|error| RecoveryError::Files(durable::at(folder, &error)))
+    read().map_err(|error| RecoveryError::Files(durable::at(dir, &error)))
 }
 
-fn is_ours(name: &str) -> bool {
+fn is_managed_file(name: &str) -> bool {
     let unfinished = Path::new(name).extension().is_some_and(|ending| ending == durable::TEMPORARY);
-    let main = name.split_once(NAME_AFTER).map(|(stem, _)| format!("{stem}{NAME_AFTER}"));
+    let main = name.split_once(NAME_SUFFIX).map(|(stem, _)| format!("{stem}{NAME_SUFFIX}"));
     unfinished || main.is_some_and(|main| number_in(&main).is_some())
 }
 

@@ -28,25 +28,25 @@ use crate::storage::checked_file::CheckedFile;
 
 /// How far a page can be trusted, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum PageProof {
+pub(crate) enum PageStatus {
     /// The page matches its checksum.
-    Proved,
+    Verified,
     /// The page's checksum is lost or unreliable.
-    Unproved,
+    Unverified,
     Lost,
 }
 
-impl PageProof {
-    fn of(page: &[u8], expected: u32, is_sealed: bool) -> Self {
+impl PageStatus {
+    fn classify(page: &[u8], expected: u32, is_sealed: bool) -> Self {
         // An erased checksum matches an erased page, so that match means nothing unless the
         // checksums are sealed.
         let is_erased = !is_sealed && page.iter().all(|byte| *byte == page[0]);
         if !is_erased && checksum::sum(page) == expected {
-            Self::Proved
+            Self::Verified
         } else if is_erased || is_sealed {
             Self::Lost
         } else {
-            Self::Unproved
+            Self::Unverified
         }
     }
 }
@@ -64,31 +64,32 @@ pub(crate) struct DatabaseRemains {
     file: CheckedFile,
     page_bytes: u32,
     /// The status of each page.
-    proofs: Vec<PageProof>,
+    statuses: Vec<PageStatus>,
     /// The applied state. `None` if the checkpoint record is lost.
     pub(crate) standing: Option<Standing>,
     /// Whether all pages are known to belong to that single state.
-    pub(crate) is_of_one_state: bool,
+    pub(crate) is_consistent: bool,
 }
 
 impl DatabaseRemains {
     /// Reads a temporary copy of a database directory.
-    pub(crate) fn of_folder(folder: &Path) -> io::Result<Self> {
+    pub(crate) fn from_dir(dir: &Path) -> io::Result<Self> {
         if let Ok(Err(newer @ BadMark::Newer(_))) =
-            Mark::read_text(folder).map(|text| Mark::from_text(&text))
+            Mark::read_text(dir).map(|text| Mark::from_text(&text))
         {
             return Err(io::Error::other(newer));
         }
-        let (mark, seal) = Mark::read_with_checksum(folder).ok().unzip();
-        let path = mark.as_ref().map_or_else(|| newest_in(folder), |mark| Ok(mark.path(folder)))?;
-        let mut file = CheckedFile::unnamed(folder)?;
+        let (mark, seal) = Mark::read_with_checksum(dir).ok().unzip();
+        let path = mark.as_ref().map_or_else(|| newest_in(dir), |mark| Ok(mark.path(dir)))?;
+        let mut file = CheckedFile::unnamed(dir)?;
         if fs::is_present(&path) {
             io::copy(&mut File::open(&path)?, &mut file)?;
         }
-        let (sums_path, wal_path) = (folder.join(sums_table::NAME), wal::path_of(&path));
-        let of_sums = SumsTable::open(&sums_path).map(|sums| sums.page_bytes());
-        let of_wal = wal::header(&wal_path)?.map(|header| header.page_bytes);
-        let page_bytes = of_sums.or(of_wal).or(page_bytes_of(&file)?).unwrap_or(PAGE_BYTES);
+        let (sums_path, wal_path) = (dir.join(sums_table::NAME), wal::path_of(&path));
+        let size_in_sums = SumsTable::open(&sums_path).map(|sums| sums.page_bytes());
+        let size_in_wal = wal::header(&wal_path)?.map(|header| header.page_bytes);
+        let page_bytes =
+            size_in_sums.or(size_in_wal).or(page_bytes_of(&file)?).unwrap_or(PAGE_BYTES);
         let sums = SumsTable::open_as(&sums_path, page_bytes);
         let sums = sums.unwrap_or_else(|| SumsTable::new(None, page_bytes));
         let (standing, state) = mark.map(|mark| (mark.standing, mark.state)).unzip();
@@ -97,28 +98,28 @@ impl DatabaseRemains {
             Some(State::Whole(stamp)) => (FrameSummary::default(), stamp.bytes),
             _ => (remains.copy_frames(&wal_path, state)?, remains.file.length()),
         };
-        if frames.database_pages == 0 || !remains.is_of_one_state {
+        if frames.database_pages == 0 || !remains.is_consistent {
             frames.database_pages = remains.pages_in(bytes)?;
         }
         let is_sealed = seal.flatten() == Some(sums.checksum(&frames)?);
-        let found = remains.check_pages(&sums, &frames, is_sealed)?;
+        let actual = remains.check_pages(&sums, &frames, is_sealed)?;
         if let Ok(wal) = File::open(&wal_path) {
             remains.heal_from(&wal, &sums)?;
         }
         if let Some(seal) = seal.flatten() {
-            remains.apply_seal(seal == found);
+            remains.apply_seal(seal == actual);
         }
         Ok(remains)
     }
 
     /// Copies the pages of `state` into a file in `dir`. A page whose read fails with `InvalidData`
     /// counts as lost.
-    pub(crate) fn of_state(
+    pub(crate) fn from_state(
         state: &dyn StatePages,
         standing: Standing,
-        folder: &Path,
+        dir: &Path,
     ) -> io::Result<Self> {
-        let file = CheckedFile::unnamed(folder)?;
+        let file = CheckedFile::unnamed(dir)?;
         let page_bytes = state.page_bytes();
         let mut remains = Self::new(file, page_bytes, Some(standing));
         remains.resize(state.pages())?;
@@ -126,7 +127,7 @@ impl DatabaseRemains {
         for number in 1..=state.pages() {
             match state.read(number, &mut page) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    remains.proofs[number as usize - 1] = PageProof::Lost;
+                    remains.statuses[number as usize - 1] = PageStatus::Lost;
                 }
                 read => read.and_then(|()| remains.write(number, &page))?,
             }
@@ -135,7 +136,7 @@ impl DatabaseRemains {
     }
 
     fn new(file: CheckedFile, page_bytes: u32, standing: Option<Standing>) -> Self {
-        Self { file, page_bytes, proofs: Vec::new(), is_of_one_state: standing.is_some(), standing }
+        Self { file, page_bytes, statuses: Vec::new(), is_consistent: standing.is_some(), standing }
     }
 
     /// Copies the intact WAL frames that the checkpoint record covers, or the committed frames if
@@ -144,12 +145,12 @@ impl DatabaseRemains {
         let mut copied = FrameSummary::default();
         let header = wal::header(path)?.filter(|header| header.page_bytes == self.page_bytes);
         let (header, count) = match (header, state) {
-            (Some(it), Some(State::Draining { frames, salts })) if it.salts == salts => {
-                (it, frames)
+            (Some(header), Some(State::Draining { frames, salts })) if header.salts == salts => {
+                (header, frames)
             }
-            (Some(it), None) => (it, wal::count_good_frames(path, &it, u32::MAX)?),
+            (Some(header), None) => (header, wal::count_good_frames(path, &header, u32::MAX)?),
             _ => {
-                self.is_of_one_state = false;
+                self.is_consistent = false;
                 return Ok(copied);
             }
         };
@@ -166,7 +167,7 @@ impl DatabaseRemains {
             if let Ok(read) = read {
                 copied.database_pages = read.database_pages;
             } else {
-                (next, self.is_of_one_state) = (next + 1, false);
+                (next, self.is_consistent) = (next + 1, false);
             }
         }
         copied.pages.extend(sums);
@@ -183,36 +184,40 @@ impl DatabaseRemains {
     ) -> io::Result<DatabaseChecksum> {
         self.resize(frames.database_pages)?;
         let mut page = vec![0; self.page_bytes as usize];
-        let (empty, mut found) = (checksum::sum(&page), DatabaseChecksum(0));
+        let (empty, mut actual) = (checksum::sum(&page), DatabaseChecksum(0));
         for number in 1..=frames.database_pages {
             let expected = frames.sum_of(number).map_or_else(|| sums.get(number), Ok)?;
             self.read_back(number, &mut page)?;
-            let mut proof = PageProof::of(&page, expected, is_sealed);
-            if number == 1 && PageProof::of(sums.first(), expected, is_sealed) < proof {
-                page.copy_from_slice(sums.first());
-                proof = PageProof::of(&page, expected, is_sealed);
+            let mut status = PageStatus::classify(&page, expected, is_sealed);
+            if number == 1 && PageStatus::classify(sums.page_one(), expected, is_sealed) < status {
+                page.copy_from_slice(sums.page_one());
+                status = PageStatus::classify(&page, expected, is_sealed);
                 self.write(1, &page)?;
             }
-            self.proofs[number as usize - 1] = proof;
-            let sum = if proof == PageProof::Unproved { checksum::sum(&page) } else { expected };
-            found.change(number, empty, sum);
+            self.statuses[number as usize - 1] = status;
+            let sum =
+                if status == PageStatus::Unverified { checksum::sum(&page) } else { expected };
+            actual.change(number, empty, sum);
         }
-        Ok(found)
+        Ok(actual)
     }
 
     /// Updates the statuses after comparing the database checksum with the seal. A match verifies
     /// all remaining pages together. If nothing else explains a mismatch, any page may be outdated
     /// together with its checksum.
-    fn apply_seal(&mut self, is_met: bool) {
-        self.is_of_one_state |= is_met;
-        let proof = if is_met {
-            PageProof::Proved
-        } else if self.is_of_one_state && !self.proofs.contains(&PageProof::Unproved) {
-            PageProof::Unproved
+    fn apply_seal(&mut self, is_match: bool) {
+        self.is_consistent |= is_match;
+        let status = if is_match {
+            PageStatus::Verified
+        } else if self.is_consistent && !self.statuses.contains(&PageStatus::Unverified) {
+            PageStatus::Unverified
         } else {
             return;
         };
-        self.proofs.iter_mut().filter(|it| **it != PageProof::Lost).for_each(|it| *it = proof);
+        self.statuses
+            .iter_mut()
+            .filter(|page| **page != PageStatus::Lost)
+            .for_each(|page| *page = status);
     }
 
     /// Recovers lost pages from old frames, which the WAL keeps until it overwrites them. The
@@ -222,14 +227,14 @@ impl DatabaseRemains {
         let mut at = wal::frame_offset(self.page_bytes, 0);
         while checksum::read_up_to(wal, at, &mut frame)? == frame.len() {
             let (number, page) = (word(&frame, 0), &frame[wal::FRAME_HEADER_BYTES..]);
-            let place = (number as usize).wrapping_sub(1);
+            let index = (number as usize).wrapping_sub(1);
             // An erased checksum would match an erased page.
-            if self.proofs.get(place) == Some(&PageProof::Lost)
+            if self.statuses.get(index) == Some(&PageStatus::Lost)
                 && page.iter().any(|byte| *byte != 0)
                 && checksum::sum(page) == sums.get(number)?
             {
                 self.write(number, page)?;
-                self.proofs[place] = PageProof::Proved;
+                self.statuses[index] = PageStatus::Verified;
             }
             at += frame.len() as u64;
         }
@@ -243,7 +248,7 @@ impl DatabaseRemains {
         let bytes = io::copy(&mut File::open(path)?, &mut self.file)?;
         self.page_bytes = page_bytes_of(&self.file)?.ok_or(io::ErrorKind::InvalidData)?;
         self.resize(self.pages_in(bytes)?)?;
-        self.is_of_one_state = true;
+        self.is_consistent = true;
         Ok(ChainChecksum::begun_by(id).0)
     }
 
@@ -253,7 +258,11 @@ impl DatabaseRemains {
         let (mut page, mut otherwise) = (vec![0; changes.page_bytes], EntryFit::Differs);
         while let Some(number) = changes.next_page()? {
             self.read_patched(number, &mut changes, &mut page)?;
-            if self.proofs.get(number as usize - 1).is_some_and(|it| *it != PageProof::Proved) {
+            if self
+                .statuses
+                .get(number as usize - 1)
+                .is_some_and(|page_status| *page_status != PageStatus::Verified)
+            {
                 otherwise = EntryFit::Unknown;
             }
         }
@@ -275,7 +284,7 @@ impl DatabaseRemains {
             self.read_patched(number, &mut changes, &mut page)?;
             self.write(number, &page)?;
             if fit == EntryFit::Fits {
-                self.proofs[number as usize - 1] = PageProof::Proved;
+                self.statuses[number as usize - 1] = PageStatus::Verified;
             }
         }
         Ok(())
@@ -297,13 +306,16 @@ impl DatabaseRemains {
     }
 
     /// The numbers of the pages with this status.
-    pub(crate) fn pages_with(&self, proof: PageProof) -> impl Iterator<Item = u32> {
-        (1..).zip(&self.proofs).filter(move |(_, it)| **it == proof).map(|(number, _)| number)
+    pub(crate) fn pages_with(&self, status: PageStatus) -> impl Iterator<Item = u32> {
+        (1..)
+            .zip(&self.statuses)
+            .filter(move |(_, page_status)| **page_status == status)
+            .map(|(number, _)| number)
     }
 
     /// Changes the page count. New pages are zeros, as log entries expect.
     fn resize(&mut self, pages: u32) -> io::Result<()> {
-        self.proofs.resize(pages as usize, PageProof::Proved);
+        self.statuses.resize(pages as usize, PageStatus::Verified);
         self.file.set_length(u64::from(pages) * u64::from(self.page_bytes))
     }
 
@@ -334,11 +346,15 @@ impl StatePages for DatabaseRemains {
     }
 
     fn pages(&self) -> u32 {
-        u32::try_from(self.proofs.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.statuses.len()).unwrap_or(u32::MAX)
     }
 
     fn read(&self, number: u32, into: &mut [u8]) -> io::Result<()> {
-        if self.proofs.get(number as usize - 1).is_none_or(|it| *it == PageProof::Lost) {
+        if self
+            .statuses
+            .get(number as usize - 1)
+            .is_none_or(|page_status| *page_status == PageStatus::Lost)
+        {
             return Err(io::ErrorKind::InvalidData.into());
         }
         self.read_back(number, into)
@@ -351,10 +367,10 @@ fn page_bytes_of(file: &CheckedFile) -> io::Result<Option<u32>> {
     Ok(DatabaseHeader::parse(&head).ok().map(|header| header.page_bytes))
 }
 
-fn newest_in(folder: &Path) -> io::Result<PathBuf> {
-    let numbered = fs::read_dir(folder)?
+fn newest_in(dir: &Path) -> io::Result<PathBuf> {
+    let numbered = fs::read_dir(dir)?
         .flatten()
-        .filter_map(|found| Some((mark::number_in(found.file_name().to_str()?)?, found.path())));
-    let missing = || io::Error::other(format!("{} holds no database", folder.display()));
+        .filter_map(|entry| Some((mark::number_in(entry.file_name().to_str()?)?, entry.path())));
+    let missing = || io::Error::other(format!("{} holds no database", dir.display()));
     numbered.max().map(|(_, path)| path).ok_or_else(missing)
 }

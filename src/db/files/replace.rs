@@ -160,13 +160,13 @@ fn journal_bytes(path: &Path) -> io::Result<[u8; 2]> {
 impl ReplaceError {
     /// Converts the error into a fault for the writer.
     pub(in crate::db) fn fault(&self) -> Fault {
-        let of_files = |cause| Fault { message: self.to_string(), ..Fault::unwritable(cause) };
+        let file_fault = |cause| Fault { message: self.to_string(), ..Fault::unwritable(cause) };
         match self {
             // The old and the new record are both valid until another entry is applied, so a retry
             // is safe.
-            Self::Mark(cause) if of_files(cause).kind == FaultKind::DiskFull => of_files(cause),
+            Self::Mark(cause) if file_fault(cause).kind == FaultKind::DiskFull => file_fault(cause),
             Self::Mark(_) => Fault::fatal(self.to_string()),
-            Self::Files(cause) => of_files(cause),
+            Self::Files(cause) => file_fault(cause),
             Self::Unusable(cause) => Fault::new(FaultKind::Damaged, cause.to_string()),
         }
     }

@@ -97,8 +97,8 @@ impl PageArena {
     }
 
     fn entry_of(&self, page: u32) -> &AtomicU64 {
-        let (index, place) = (self.index(), page as usize);
-        index.get(place).unwrap_or_else(|| &index[place % index.len()])
+        let (index, position) = (self.index(), page as usize);
+        index.get(position).unwrap_or_else(|| &index[position % index.len()])
     }
 
     fn address(&self, slot: usize) -> *mut u8 {
@@ -109,9 +109,9 @@ impl PageArena {
 
     /// The slot of a page, if it is cached.
     fn find(&self, page: u32) -> Option<usize> {
-        let found = self.entry_of(page).load(Ordering::SeqCst);
-        let is_kept = found >> 32 == u64::from(page) && slot_in(found) > 0;
-        (is_kept && !self.is_closed.load(Ordering::Acquire)).then(|| slot_in(found))
+        let current = self.entry_of(page).load(Ordering::SeqCst);
+        let is_kept = current >> 32 == u64::from(page) && slot_in(current) > 0;
+        (is_kept && !self.is_closed.load(Ordering::Acquire)).then(|| slot_in(current))
     }
 
     /// Pins a cached page and returns the address of the page and its padding. The address is valid
@@ -174,15 +174,15 @@ impl PageArena {
 
     /// Records a read, and caches the page on its second read. Returns true if the arena should be
     /// replaced.
-    fn note_read(&self, id: PageId, bytes: &[u8]) -> bool {
-        let (place, seen) = (self.entry_of(id.page), entry(id.page, 0));
-        let found = place.load(Ordering::Relaxed);
+    fn record_read(&self, id: PageId, bytes: &[u8]) -> bool {
+        let (cell, seen) = (self.entry_of(id.page), entry(id.page, 0));
+        let current = cell.load(Ordering::Relaxed);
         let replace =
-            |new| place.compare_exchange(found, new, Ordering::Release, Ordering::Relaxed);
+            |new| cell.compare_exchange(current, new, Ordering::Release, Ordering::Relaxed);
         let next = |taken| (taken < self.slots).then_some(taken + 1);
-        if slot_in(found) == 0 && found != seen {
+        if slot_in(current) == 0 && current != seen {
             replace(seen).ok();
-        } else if found == seen
+        } else if current == seen
             && let Ok(taken) = self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, next)
         {
             // SAFETY: this thread has just claimed the slot, and no index entry refers to it yet.
@@ -229,10 +229,10 @@ impl ResidentPages {
     }
 
     /// Records a read of the file that has passed its checksum.
-    pub(in crate::db) fn note_read(&self, id: PageId, bytes: &[u8]) {
+    pub(in crate::db) fn record_read(&self, id: PageId, bytes: &[u8]) {
         let arenas = self.arenas();
         if let Some(arena) = &arenas.open {
-            let should_close = arena.note_read(id, bytes);
+            let should_close = arena.record_read(id, bytes);
             drop(arenas);
             if should_close {
                 self.close();
@@ -250,14 +250,14 @@ impl ResidentPages {
             && arenas.closed.strong_count() == 0
             && let Some(arena) = PageArena::new(self.page_bytes, self.slots)
         {
-            arena.note_read(id, bytes);
+            arena.record_read(id, bytes);
             arenas.open = Some(Arc::new(arena));
         }
     }
 
     /// Records that the file now has this version of a page. Without `bytes`, a cached version that
     /// differs is evicted.
-    pub(super) fn note_written(&self, id: PageId, bytes: Option<&[u8]>) {
+    pub(super) fn record_write(&self, id: PageId, bytes: Option<&[u8]>) {
         let arenas = self.arenas_mut();
         let Some(arena) = &arenas.open else { return };
         debug_assert!(!arena.is_closed.load(Ordering::Relaxed), "writes reach the open arena");
@@ -312,7 +312,7 @@ mod tests {
         let resident = ResidentPages::new(1000, 512);
         for _ in 0..2 {
             assert_eq!(first_byte(&resident, 1), None);
-            resident.note_read(PageId { page: 1, sum: 7 }, &[7; 512]);
+            resident.record_read(PageId { page: 1, sum: 7 }, &[7; 512]);
         }
         assert_eq!(first_byte(&resident, 1), Some(7));
         resident
@@ -326,10 +326,10 @@ mod tests {
     #[test]
     fn a_page_follows_the_file_even_if_its_checksum_stays() {
         let resident = with_first_page();
-        resident.note_written(PageId { page: 1, sum: 7 }, Some(&[8; 512]));
-        resident.note_written(PageId { page: 1, sum: 7 }, None);
+        resident.record_write(PageId { page: 1, sum: 7 }, Some(&[8; 512]));
+        resident.record_write(PageId { page: 1, sum: 7 }, None);
         assert_eq!(first_byte(&resident, 1), Some(8));
-        resident.note_written(PageId { page: 1, sum: 9 }, None);
+        resident.record_write(PageId { page: 1, sum: 9 }, None);
         assert_eq!(first_byte(&resident, 1), None);
         let resident = with_first_page();
         resident.truncate(0);
@@ -343,7 +343,7 @@ mod tests {
         let resident = with_first_page();
         let arena = resident.arena().unwrap();
         arena.pin(1).unwrap();
-        resident.note_written(PageId { page: 1, sum: 8 }, Some(&[8; 512]));
+        resident.record_write(PageId { page: 1, sum: 8 }, Some(&[8; 512]));
     }
 
     #[test]
@@ -366,11 +366,11 @@ mod tests {
         for page in [5, 2] {
             let (resident, other) = (with_first_page(), PageId { page, sum: 1 });
             for _ in 0..REFUSALS_PER_SLOT {
-                resident.note_read(other, &[1; 512]);
+                resident.record_read(other, &[1; 512]);
                 resident.release_if_unused();
                 assert_eq!([1, page].map(|page| first_byte(&resident, page)), [Some(7), None]);
             }
-            (0..4).for_each(|_| resident.note_read(other, &[1; 512]));
+            (0..4).for_each(|_| resident.record_read(other, &[1; 512]));
             assert_eq!([1, page].map(|page| first_byte(&resident, page)), [None, Some(1)]);
             (0..2).for_each(|_| resident.release_if_unused());
             assert_eq!(first_byte(&resident, page), None);
@@ -383,10 +383,10 @@ mod tests {
         let held = resident.arena().unwrap();
         assert!(held.find(1).is_some());
         resident.close();
-        (0..2).for_each(|_| resident.note_read(id, &[8; 512]));
+        (0..2).for_each(|_| resident.record_read(id, &[8; 512]));
         assert_eq!((held.find(1), first_byte(&resident, 1)), (None, None));
         drop(held);
-        (0..2).for_each(|_| resident.note_read(id, &[8; 512]));
+        (0..2).for_each(|_| resident.record_read(id, &[8; 512]));
         assert_eq!(first_byte(&resident, 1), Some(8));
     }
 }

@@ -15,18 +15,18 @@ use crate::storage::durable;
 const PREFIX: &str = "stopped-";
 
 /// Creates the marker. Nothing may be appended to the log afterwards.
-pub(crate) fn write(folder: &Path, last: EntryId) -> io::Result<()> {
-    File::create(path(folder, last))?;
-    durable::sync_folder(folder)
+pub(crate) fn write(dir: &Path, last: EntryId) -> io::Result<()> {
+    File::create(path(dir, last))?;
+    durable::sync_folder(dir)
 }
 
-pub(crate) fn is_at(folder: &Path, last: EntryId) -> bool {
-    fs::is_present(&path(folder, last))
+pub(crate) fn is_at(dir: &Path, last: EntryId) -> bool {
+    fs::is_present(&path(dir, last))
 }
 
 /// Removes the marker. This must succeed before anything is appended to the log.
-pub(crate) fn clear(folder: &Path) -> io::Result<()> {
-    for file in fs::read_dir(folder)? {
+pub(crate) fn clear(dir: &Path) -> io::Result<()> {
+    for file in fs::read_dir(dir)? {
         let file = file?;
         if file.file_name().to_string_lossy().starts_with(PREFIX) {
             durable::remove(&file.path())?;
@@ -35,6 +35,6 @@ pub(crate) fn clear(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn path(folder: &Path, last: EntryId) -> PathBuf {
-    folder.join(format!("{PREFIX}{}-{}", last.term, last.index))
+fn path(dir: &Path, last: EntryId) -> PathBuf {
+    dir.join(format!("{PREFIX}{}-{}", last.term, last.index))
 }

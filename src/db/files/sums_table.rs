@@ -73,24 +73,24 @@ pub(super) struct SumsTable {
     cached_max: usize,
     /// The blocks of `cached` that have not been written to the file yet.
     unsaved: BTreeSet<usize>,
-    first: Vec<u8>,
-    is_first_saved: bool,
+    page_one: Vec<u8>,
+    is_page_one_saved: bool,
 }
 
 impl SumsTable {
     /// A table for a database without pages. `file` must be empty.
     pub(super) fn new(file: Option<File>, page_bytes: u32) -> Self {
-        let held_bytes = memory::scaled(CACHED_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
-        let first = vec![0; page_bytes as usize];
+        let cached_bytes = memory::scaled(CACHED_BYTES_MAX).next_multiple_of(BLOCK_BYTES);
+        let page_one = vec![0; page_bytes as usize];
         Self {
-            cached_max: if file.is_some() { held_bytes / size_of::<u32>() } else { usize::MAX },
+            cached_max: if file.is_some() { cached_bytes / size_of::<u32>() } else { usize::MAX },
             file: file.map(Arc::new),
             page_bytes,
-            empty: checksum::sum(&first),
+            empty: checksum::sum(&page_one),
             cached: Vec::new(),
             unsaved: BTreeSet::new(),
-            first,
-            is_first_saved: false,
+            page_one,
+            is_page_one_saved: false,
         }
     }
 
@@ -114,9 +114,9 @@ impl SumsTable {
         let length = file.metadata().ok()?.len();
         let mut table = Self::new(Some(file), page_bytes);
         let count = usize::try_from(length.checked_sub(table.offset(0))? / 4).ok()?;
-        table.file.as_ref()?.read_exact_at(&mut table.first, BLOCK_BYTES as u64).ok()?;
+        table.file.as_ref()?.read_exact_at(&mut table.page_one, BLOCK_BYTES as u64).ok()?;
         table.cached = table.entries(0, count.min(table.cached_max)).ok()?;
-        table.is_first_saved = true;
+        table.is_page_one_saved = true;
         Some(table)
     }
 
@@ -125,13 +125,13 @@ impl SumsTable {
     }
 
     /// Page 1 as it was last written.
-    pub(super) fn first(&self) -> &[u8] {
-        &self.first
+    pub(super) fn page_one(&self) -> &[u8] {
+        &self.page_one
     }
 
-    pub(super) fn set_first(&mut self, page: &[u8]) {
-        self.is_first_saved &= self.first == page;
-        self.first.copy_from_slice(page);
+    pub(super) fn set_page_one(&mut self, page: &[u8]) {
+        self.is_page_one_saved &= self.page_one == page;
+        self.page_one.copy_from_slice(page);
     }
 
     pub(super) fn get(&self, page: u32) -> io::Result<u32> {
@@ -205,15 +205,15 @@ impl SumsTable {
         if self.file.is_none() {
             return Ok(None);
         }
-        if !self.is_first_saved {
+        if !self.is_page_one_saved {
             let page_bytes = Some(self.page_bytes);
             let line = json!(SumsHeader { version: VERSION, page_bytes, ..SumsHeader::default() });
             let mut head = format!("{line}\n").into_bytes();
             head.resize(BLOCK_BYTES, 0);
-            head.extend(&self.first);
+            head.extend(&self.page_one);
             self.write(&head, 0)?;
             stats::add_blocks(Stat::WrittenOther, 0, head.len() as u64);
-            self.is_first_saved = true;
+            self.is_page_one_saved = true;
         }
         while let Some(&block) = self.unsaved.first() {
             let entries = self.cached.iter().skip(block * BLOCK_SUMS).take(BLOCK_SUMS);
@@ -253,17 +253,17 @@ impl SumsTable {
 
 /// Reads the checksums from a version 1 file, if it is intact and belongs to the checkpoint record
 /// in `dir`. An unknown checksum is `None`.
-pub(super) fn of_version_1(folder: &Path) -> Option<Vec<Option<u32>>> {
+pub(super) fn read_version_1(dir: &Path) -> Option<Vec<Option<u32>>> {
     let mut head = [0; BLOCK_BYTES];
-    read_or_zero(&File::open(folder.join(NAME)).ok()?, 0, &mut head).ok()?;
+    read_or_zero(&File::open(dir.join(NAME)).ok()?, 0, &mut head).ok()?;
     let (line, start) = first_line(&head).filter(|(line, _)| line.version == 1)?;
-    let bytes = fs::read(folder.join(NAME)).ok()?;
+    let bytes = fs::read(dir.join(NAME)).ok()?;
     let (content, check) = bytes.split_last_chunk::<4>()?;
     let (sums, rest) = content.get(start..)?.as_chunks::<4>();
     let is_valid = crc32c::crc32c(content) == u32::from_le_bytes(*check)
         && line.pages == Some(sums.len())
         && rest.is_empty()
-        && line.mark == Some(crc32c::crc32c(&fs::read(folder.join(mark::NAME)).ok()?));
+        && line.mark == Some(crc32c::crc32c(&fs::read(dir.join(mark::NAME)).ok()?));
     let known = |sum: &[u8; 4]| Some(u32::from_le_bytes(*sum)).filter(|sum| *sum != 0);
     is_valid.then(|| sums.iter().map(known).collect())
 }
@@ -279,9 +279,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_beyond_the_memory_lives_in_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(NAME);
+    fn checksums_beyond_the_memory_limit_are_kept_in_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(NAME);
         let file = File::options().read(true).write(true).create_new(true).open(&path).unwrap();
         let (mut small, mut large) = (SumsTable::new(Some(file), 512), SumsTable::new(None, 512));
         small.cached_max = BLOCK_SUMS;
@@ -289,7 +289,7 @@ mod tests {
             (1..5000).for_each(|page| table.set(page, page * 7).unwrap());
             table.truncate(3000).unwrap();
             table.set(3002, 5).unwrap();
-            table.set_first(&[9; 512]);
+            table.set_page_one(&[9; 512]);
             table.save().unwrap();
         }
         assert_eq!(small.cached.len(), BLOCK_SUMS);
@@ -299,16 +299,16 @@ mod tests {
             let sums = [1, 3000, 3001, 3002, 4000].map(|page| table.get(page).unwrap());
             assert_eq!(sums, [7, 21_000, table.empty, 5, table.empty]);
             assert_eq!(
-                (table.first(), table.checksum(&marked).unwrap()),
+                (table.page_one(), table.checksum(&marked).unwrap()),
                 (&[9; 512][..], checksum)
             );
         }
     }
 
     #[test]
-    fn version_1_counts_only_intact_and_beside_its_mark() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, mark) = (folder.path().join(NAME), folder.path().join(mark::NAME));
+    fn version_1_is_used_only_if_intact_and_matching_the_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mark) = (dir.path().join(NAME), dir.path().join(mark::NAME));
         fs::write(&mark, "one").unwrap();
         let line = json!({"version": 1, "mark": crc32c::crc32c(b"one"), "pages": 2});
         let mut bytes = format!("{line}\n").into_bytes();
@@ -318,11 +318,11 @@ mod tests {
             let mut flipped = bytes.clone();
             flipped[at] ^= 1;
             fs::write(&path, flipped).unwrap();
-            assert_eq!(of_version_1(folder.path()), None, "byte {at}");
+            assert_eq!(read_version_1(dir.path()), None, "byte {at}");
         }
         fs::write(&path, &bytes).unwrap();
-        assert_eq!(of_version_1(folder.path()), Some(vec![Some(10), None]));
+        assert_eq!(read_version_1(dir.path()), Some(vec![Some(10), None]));
         fs::write(&mark, "two").unwrap();
-        assert_eq!(of_version_1(folder.path()), None);
+        assert_eq!(read_version_1(dir.path()), None);
     }
 }

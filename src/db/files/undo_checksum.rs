@@ -29,13 +29,13 @@ struct VerifyingReader {
 
 /// Records the checksum of the file `database`.
 pub(super) fn write(
-    folder: &Path,
+    dir: &Path,
     database: &str,
     page_bytes: u32,
     checksum: DatabaseChecksum,
 ) -> io::Result<()> {
     durable::replace(
-        &folder.join(NAME),
+        &dir.join(NAME),
         format!("{database} {page_bytes} {}\n", checksum.0).as_bytes(),
     )
 }

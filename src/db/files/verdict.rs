@@ -29,8 +29,8 @@ impl CopyVerdict {
     /// Evaluates a copy by its last term range, against the `known` ranges of the same cluster. If
     /// ids are missing, compatible terms and indexes yield `Ancestor`, or `Unknown` if `needs_ids`
     /// is set.
-    pub(crate) fn of(copy: TermRange, known: &[TermRange], is_doubted: bool) -> Self {
-        let by_numbers = if is_doubted { Self::Unknown } else { Self::Ancestor };
+    pub(crate) fn evaluate(copy: TermRange, known: &[TermRange], needs_ids: bool) -> Self {
+        let by_numbers = if needs_ids { Self::Unknown } else { Self::Ancestor };
         let mut fitting = known.iter().filter(|range| range.has(&copy));
         if known.is_empty() {
             Self::Unknown
@@ -62,7 +62,7 @@ pub(crate) struct DataVersion {
 
 impl DataVersion {
     /// Parses a tag, which is `CLUSTER-TERM-INDEX.SEED`.
-    pub(crate) fn of(tag: &str, lineage: &Lineage) -> Option<Self> {
+    pub(crate) fn from_tag(tag: &str, lineage: &Lineage) -> Option<Self> {
         let mut parts = tag.rsplitn(3, '-');
         let mut entry = parts.next()?.split('.');
         let index = entry.next()?.parse().ok()?;
@@ -73,12 +73,12 @@ impl DataVersion {
 
     /// Parses the `ETag` of a backup, which is a tag followed by the format. Any other `ETag`
     /// yields a version without a cluster.
-    pub(crate) fn of_etag(etag: &str, lineage: &Lineage) -> Self {
+    pub(crate) fn from_etag(etag: &str, lineage: &Lineage) -> Self {
         let quoted = etag.strip_prefix("W/").unwrap_or(etag).strip_prefix('"');
         let bare = quoted.and_then(|rest| rest.strip_suffix('"')).unwrap_or_default();
         let mut starts = std::iter::successors(Some(bare), |tag| Some(tag.rsplit_once('-')?.0));
-        let found = starts.find_map(|tag| Self::of(tag, lineage));
-        found.filter(|version| !version.cluster.is_empty()).unwrap_or_default()
+        let parsed = starts.find_map(|tag| Self::from_tag(tag, lineage));
+        parsed.filter(|version| !version.cluster.is_empty()).unwrap_or_default()
     }
 
     pub(crate) fn at(cluster: &str, changed: EntryId, lineage: &Lineage) -> Self {
@@ -119,9 +119,9 @@ impl DataVersion {
     /// state: the last term range, this state's sources, and then the earlier term ranges. Ranges
     /// without an id are omitted, because they identify nothing.
     pub(crate) fn as_sources(&self) -> impl Iterator<Item = Ancestor> {
-        let named = self.term_ranges().filter(|range| range.id != 0);
-        let mut own = named.map(|range| Ancestor::source(&self.cluster, range));
-        own.next().into_iter().chain(self.lineage.sources()).chain(own)
+        let with_ids = self.term_ranges().filter(|range| range.id != 0);
+        let mut ranges = with_ids.map(|range| Ancestor::source(&self.cluster, range));
+        ranges.next().into_iter().chain(self.lineage.sources()).chain(ranges)
     }
 
     /// The relation of `copy` to this state.
@@ -130,8 +130,8 @@ impl DataVersion {
             return CopyVerdict::Ancestor;
         }
         if self.cluster != copy.cluster {
-            let are_named = !self.cluster.is_empty() && !copy.cluster.is_empty();
-            return if are_named { CopyVerdict::Foreign } else { CopyVerdict::Unknown };
+            let have_clusters = !self.cluster.is_empty() && !copy.cluster.is_empty();
+            return if have_clusters { CopyVerdict::Foreign } else { CopyVerdict::Unknown };
         }
         if self.changed == copy.changed && self.seed.zip(copy.seed).is_some_and(|(a, b)| a != b) {
             return CopyVerdict::Ahead;
@@ -139,17 +139,17 @@ impl DataVersion {
         // If neither side has ids, nothing can be verified. Trust the indexes then, so that the
         // copies from such a server do not accumulate forever.
         let has_ids = self.term_range().id != 0 || copy.term_range().id != 0;
-        CopyVerdict::of(copy.term_range(), &Vec::from_iter(self.term_ranges()), has_ids)
+        CopyVerdict::evaluate(copy.term_range(), &Vec::from_iter(self.term_ranges()), has_ids)
     }
 
     /// Whether `old` is an ancestor on the same timeline. See [`CopyVerdict::of`] for `needs_ids`.
-    pub(crate) fn continues(&self, old: &Self, is_doubted: bool) -> bool {
-        self.cluster == old.cluster && self.includes(old.term_range(), is_doubted)
+    pub(crate) fn continues(&self, old: &Self, needs_ids: bool) -> bool {
+        self.cluster == old.cluster && self.includes(old.term_range(), needs_ids)
     }
 
-    pub(crate) fn includes(&self, term_range: TermRange, is_doubted: bool) -> bool {
+    pub(crate) fn includes(&self, term_range: TermRange, needs_ids: bool) -> bool {
         let known = Vec::from_iter(self.term_ranges());
-        CopyVerdict::of(term_range, &known, is_doubted) == CopyVerdict::Ancestor
+        CopyVerdict::evaluate(term_range, &known, needs_ids) == CopyVerdict::Ancestor
     }
 
     /// Whether a restore has loaded all writes of `cluster` up to `end` into this state.
@@ -166,13 +166,13 @@ mod tests {
 
     fn version(text: &str) -> DataVersion {
         let (tag, lineage) = text.split_once(' ').unwrap_or((text, ""));
-        DataVersion::of(tag, &Lineage::parse(lineage)).unwrap_or_default()
+        DataVersion::from_tag(tag, &Lineage::parse(lineage)).unwrap_or_default()
     }
 
     #[test]
     fn a_copy_is_an_ancestor_only_if_the_state_has_its_writes() {
         let copy = "c-3-20 2:a:9,3:b:20";
-        for (why, copy, state, expected) in [
+        for (case, copy, state, expected) in [
             ("unchanged", copy, copy, Ancestor),
             ("a failover", copy, "c-4-50 2:a:9,3:b:30,4:c:50", Ancestor),
             ("an idle image", copy, "c-2-9 2:a:9", Ahead),
@@ -191,12 +191,12 @@ mod tests {
             ("no ids, earlier", "c-3-20", "c-4-12", Ahead),
             ("no tags", "", "", Ancestor),
         ] {
-            assert_eq!(version(state).verdict_on(&version(copy)), expected, "{why}");
+            assert_eq!(version(state).verdict_on(&version(copy)), expected, "{case}");
         }
     }
 
     fn cluster_in(etag: &str) -> String {
-        DataVersion::of_etag(etag, &Lineage::default()).cluster
+        DataVersion::from_etag(etag, &Lineage::default()).cluster
     }
 
     #[test]
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_of_others_name_no_cluster() {
+    fn foreign_tags_yield_no_cluster() {
         for tag in ["", "\"", "\"\"", "\"5f3a\"", "\"2-17\"", "\"-2-17\"", "c-2-17", "\"c-2-x\""] {
             assert_eq!(cluster_in(tag), "", "{tag}");
         }

@@ -33,29 +33,29 @@ pub(super) struct VerifiedSums {
 /// Returns the checksums for `mark`. Without a database checksum, as for a new file or a record
 /// from an older release, the data on disk has to be trusted.
 pub(super) fn load_sums(
-    folder: &Path,
+    dir: &Path,
     mark: &Mark,
     expected_checksum: Option<DatabaseChecksum>,
     healer: Healer,
 ) -> VerifiedSums {
-    let database = mark.path(folder);
+    let database = mark.path(dir);
     let expected_checksum =
         if planted(InjectedBug::SumsFromDisk) { None } else { expected_checksum };
-    let is_older = is_of_older_release(folder);
+    let is_older = is_from_older_release(dir);
     let (wal, frames) = match mark.state {
         // Recovery has read these frames. If that fails now, the database checksum will not match.
         State::Draining { frames, .. } => read_wal(&database, frames).unwrap_or_default(),
         State::Whole(_) => Default::default(),
     };
-    let verifier = SumsVerifier { folder, mark, frames, expected: expected_checksum, is_older };
+    let verifier = SumsVerifier { dir, mark, frames, expected: expected_checksum, is_older };
     let loaded = verifier.load();
     let is_unreadable = loaded.is_err();
     let mut main = loaded.unwrap_or_else(|error| {
         log::error!("{}", durable::at(&database, &error));
         SumsTable::new(None, PAGE_BYTES)
     });
-    let (marked, found) = (verifier.marked_frames(&main), verifier.checksum_of(&main));
-    let differs = expected_checksum.is_some() && found != expected_checksum;
+    let (marked, actual) = (verifier.marked_frames(&main), verifier.checksum_of(&main));
+    let differs = expected_checksum.is_some() && actual != expected_checksum;
     if differs && is_older {
         log::warn!(
             "{} lacks the checksum that an older release has left for it, and is taken as it is: \
@@ -69,19 +69,19 @@ pub(super) fn load_sums(
     let sums = PageSums::new(&database, ExpectedSums { main, wal }, is_unverified, healer);
     // Keep the expected checksum after a mismatch, so that every later start detects the damage
     // too.
-    let checksum = if is_corrupt { expected_checksum } else { found };
+    let checksum = if is_corrupt { expected_checksum } else { actual };
     VerifiedSums { sums, checksum: checksum.unwrap_or(DatabaseChecksum(0)), marked }
 }
 
 /// Whether release 0.3.0 or earlier wrote the directory. In those releases, a checkpoint by another
 /// program left a wrong database checksum for intact pages.
-pub(super) fn is_of_older_release(folder: &Path) -> bool {
-    !fs::is_present(&folder.join(spare_mark::NAME)) && SumsTable::open(&folder.join(NAME)).is_none()
+pub(super) fn is_from_older_release(dir: &Path) -> bool {
+    !fs::is_present(&dir.join(spare_mark::NAME)) && SumsTable::open(&dir.join(NAME)).is_none()
 }
 
 /// Compares page checksums with the database checksum in a checkpoint record.
 struct SumsVerifier<'a> {
-    folder: &'a Path,
+    dir: &'a Path,
     mark: &'a Mark,
     /// The WAL frames that the record covers.
     frames: FrameSummary,
@@ -94,7 +94,7 @@ impl SumsVerifier<'_> {
     /// Returns the saved checksums if they match the record, and otherwise computes them from the
     /// main file.
     fn load(&self) -> io::Result<SumsTable> {
-        let path = self.folder.join(NAME);
+        let path = self.dir.join(NAME);
         if self.expected.is_some()
             && let Some(saved) = SumsTable::open(&path)
             && self.matches(&saved)
@@ -114,16 +114,15 @@ impl SumsVerifier<'_> {
         if self.expected.is_none() || self.is_older || self.matches(&table) {
             table.save()?;
             durable::sync_file(temporary)?;
-            durable::rename(temporary, &self.folder.join(NAME))?;
+            durable::rename(temporary, &self.dir.join(NAME))?;
         }
         Ok(table)
     }
 
     fn compute(&self, file: Option<File>) -> io::Result<SumsTable> {
-        let mut table = read_main(&self.mark.path(self.folder), file)?;
-        if !self.matches(&table) && Mark::read(self.folder).is_ok_and(|stored| stored == *self.mark)
-        {
-            add_version_1(&mut table, self.folder)?;
+        let mut table = read_main(&self.mark.path(self.dir), file)?;
+        if !self.matches(&table) && Mark::read(self.dir).is_ok_and(|stored| stored == *self.mark) {
+            add_version_1(&mut table, self.dir)?;
         }
         Ok(table)
     }
@@ -156,7 +155,7 @@ fn read_main(database: &Path, mut file: Option<File>) -> io::Result<SumsTable> {
         let page_bytes = u32::try_from(page.len()).expect("a page has 65,536 bytes at most");
         let table = table.get_or_insert_with(|| SumsTable::new(file.take(), page_bytes));
         if number == 1 {
-            table.set_first(page);
+            table.set_page_one(page);
         }
         table.set(number, checksum::sum(page))
     })?;
@@ -165,8 +164,8 @@ fn read_main(database: &Path, mut file: Option<File>) -> io::Result<SumsTable> {
 
 /// Overrides computed checksums with those from a version 1 `sums` file, which an older release
 /// computed before any damage that the database has now.
-fn add_version_1(table: &mut SumsTable, folder: &Path) -> io::Result<()> {
-    let mut known = (1..).zip(sums_table::of_version_1(folder).unwrap_or_default());
+fn add_version_1(table: &mut SumsTable, dir: &Path) -> io::Result<()> {
+    let mut known = (1..).zip(sums_table::read_version_1(dir).unwrap_or_default());
     known.try_for_each(|(page, sum)| sum.map_or(Ok(()), |sum| table.set(page, sum)))
 }
 
@@ -177,7 +176,7 @@ fn read_wal(database: &Path, frames: u32) -> io::Result<(WalSums, FrameSummary)>
     let frames = wal::read_frames(&path, &header, 0..frames, |_, id: PageId, bytes| {
         written.frames.push(id);
         if id.page == 1 {
-            bytes.clone_into(&mut written.first);
+            bytes.clone_into(&mut written.page_one);
         }
         true
     })?;
@@ -190,7 +189,7 @@ mod tests {
 
     impl PageSums {
         /// The checksums of a file without a WAL, which need not exist.
-        pub(in crate::db) fn of_file(database: &Path) -> Self {
+        pub(in crate::db) fn from_file(database: &Path) -> Self {
             let main =
                 read_main(database, None).unwrap_or_else(|_| SumsTable::new(None, PAGE_BYTES));
             Self::new(

@@ -57,12 +57,12 @@ pub struct Header {
 
 /// Where SQLite keeps the WAL of a database.
 pub fn path_of(database: &Path) -> PathBuf {
-    beside(database, "-wal")
+    with_suffix(database, "-wal")
 }
 
 /// The path of a database's WAL index.
 pub fn shared_memory_of(database: &Path) -> PathBuf {
-    beside(database, "-shm")
+    with_suffix(database, "-shm")
 }
 
 /// Reads the header. Returns `None` if the file is missing or the header is invalid.
@@ -83,7 +83,7 @@ pub fn header(path: &Path) -> io::Result<Option<Header>> {
 /// Truncates the WAL after `frame_bytes` bytes of frames. No transaction may be writing.
 pub(in crate::db) fn trim(path: &Path, frame_bytes: u64) -> io::Result<()> {
     let length = HEADER_BYTES as u64 + frame_bytes;
-    if !fs::metadata(path).is_ok_and(|found| found.len() > length) {
+    if !fs::metadata(path).is_ok_and(|metadata| metadata.len() > length) {
         return Ok(());
     }
     set_length(path, length)
@@ -97,10 +97,10 @@ pub(super) fn set_length(path: &Path, length: u64) -> io::Result<()> {
 /// Counts the leading valid frames up to the last commit within `frames_max`.
 pub fn count_good_frames(path: &Path, header: &Header, frames_max: u32) -> io::Result<u32> {
     let count = || -> io::Result<u32> {
-        let mut walk = FrameReader::from(path, header, 0)?;
+        let mut walk = FrameReader::open_at(path, header, 0)?;
         let mut committed = 0;
         for number in 1..=frames_max {
-            match walk.next() {
+            match walk.advance() {
                 Ok(true) if walk.database_pages() != 0 => committed = number,
                 Ok(true) => {}
                 Ok(false) => break,
@@ -123,20 +123,20 @@ pub(super) fn each_good_frame(
     visit: &mut dyn FnMut(u32, PageId, u32) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut walk_all = || {
-        let (mut walk, mut count) = (FrameReader::from(path, header, first)?, first);
-        while walk.next()? && walk.page() != 0 {
+        let (mut walk, mut count) = (FrameReader::open_at(path, header, first)?, first);
+        while walk.advance()? && walk.page() != 0 {
             count += 1;
             let id = PageId { page: walk.page(), sum: checksum::sum(walk.content()) };
             visit(count, id, walk.database_pages())?;
         }
         Ok(())
     };
-    readable(walk_all()).map_err(|error| durable::at(path, &error))
+    ignore_unreadable(walk_all()).map_err(|error| durable::at(path, &error))
 }
 
 /// Treats the end of the file or a bad block as the end of the data, and returns the default value
 /// for them.
-pub(super) fn readable<T: Default>(read: io::Result<T>) -> io::Result<T> {
+pub(super) fn ignore_unreadable<T: Default>(read: io::Result<T>) -> io::Result<T> {
     read.or_else(|error| {
         let is_end = error.kind() == io::ErrorKind::UnexpectedEof || durable::is_bad_block(&error);
         if is_end { Ok(T::default()) } else { Err(error) }
@@ -153,7 +153,7 @@ struct FrameReader<'h> {
 
 impl<'h> FrameReader<'h> {
     /// Starts at the zero-based frame `number`, trusting the previous frame's checksum.
-    fn from(path: &Path, header: &'h Header, number: u32) -> io::Result<Self> {
+    fn open_at(path: &Path, header: &'h Header, number: u32) -> io::Result<Self> {
         let file = File::open(path)?;
         let mut sum = header.sum;
         if let Some(before) = number.checked_sub(1) {
@@ -168,7 +168,7 @@ impl<'h> FrameReader<'h> {
     }
 
     /// Reads the next frame and returns whether its checksum and salts are valid.
-    fn next(&mut self) -> io::Result<bool> {
+    fn advance(&mut self) -> io::Result<bool> {
         self.reader.read_exact(&mut self.frame)?;
         let (frame, header) = (&self.frame, self.header);
         self.sum = checksum(header.big_endian, &frame[..8], self.sum);
@@ -228,15 +228,15 @@ pub(super) fn read_frames(
     mut accepts: impl FnMut(u32, PageId, &[u8]) -> bool,
 ) -> io::Result<FrameSummary> {
     let read = || -> io::Result<FrameSummary> {
-        let mut walk = FrameReader::from(path, header, frames.start)?;
+        let mut walk = FrameReader::open_at(path, header, frames.start)?;
         let mut pages = BTreeMap::new();
         let mut database_pages = 0;
         for number in frames {
-            let is_intact = walk.next()?;
+            let is_intact = walk.advance()?;
             let id = PageId { page: walk.page(), sum: checksum::sum(walk.content()) };
             if !is_intact || !accepts(number, id, walk.content()) {
-                let what = format!("frame {number} is not what was written");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+                let message = format!("frame {number} is not what was written");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             pages.insert(id.page, id.sum);
             if walk.database_pages() != 0 {
@@ -296,18 +296,18 @@ pub(super) fn checksum(big_endian: bool, bytes: &[u8], start: [u32; 2]) -> [u32;
     debug_assert!(bytes.len().is_multiple_of(8), "the checksum takes words in pairs");
     let [mut first, mut second] = start;
     for pair in bytes.chunks_exact(8) {
-        let (one, other) = if big_endian {
+        let (left, right) = if big_endian {
             (word(pair, 0), word(pair, 4))
         } else {
             (word(pair, 0).swap_bytes(), word(pair, 4).swap_bytes())
         };
-        first = first.wrapping_add(one).wrapping_add(second);
-        second = second.wrapping_add(other).wrapping_add(first);
+        first = first.wrapping_add(left).wrapping_add(second);
+        second = second.wrapping_add(right).wrapping_add(first);
     }
     [first, second]
 }
 
 /// Appends `ending`, such as `-wal`, to a path.
-pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, ending: &str) -> PathBuf {
     PathBuf::from([path.as_os_str(), ending.as_ref()].join("".as_ref()))
 }

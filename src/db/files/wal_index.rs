@@ -40,7 +40,8 @@ const OPEN_LOCK_AT: i32 = 128;
 
 /// Whether another program has the index of this database open. This process must not have it open.
 pub(super) fn is_shared(database: &Path) -> bool {
-    File::open(wal::shared_memory_of(database)).is_ok_and(|it| os::is_locked(&it, OPEN_LOCK_AT))
+    File::open(wal::shared_memory_of(database))
+        .is_ok_and(|index| os::is_locked(&index, OPEN_LOCK_AT))
 }
 
 /// Makes the next connection rebuild the index. If another program has the file open, its headers
@@ -94,10 +95,10 @@ pub(in crate::db) fn pages(index: &File, frames: Range<u32>) -> io::Result<Vec<u
     let mut pages = Vec::with_capacity(frames.len());
     while pages.len() < frames.len() {
         let word = u64::from(frames.start) + pages.len() as u64 + LEADING_WORDS;
-        let (block, place) = (word / BLOCK_WORDS, word % BLOCK_WORDS);
-        let in_block = usize::try_from(BLOCK_WORDS - place).expect("a block is small");
+        let (block, position) = (word / BLOCK_WORDS, word % BLOCK_WORDS);
+        let in_block = usize::try_from(BLOCK_WORDS - position).expect("a block is small");
         let mut bytes = vec![0; 4 * in_block.min(frames.len() - pages.len())];
-        index.read_exact_at(&mut bytes, block * BLOCK_BYTES as u64 + 4 * place)?;
+        index.read_exact_at(&mut bytes, block * BLOCK_BYTES as u64 + 4 * position)?;
         pages.extend(bytes.as_chunks().0.iter().copied().map(u32::from_ne_bytes));
     }
     Ok(pages)

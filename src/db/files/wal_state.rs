@@ -22,9 +22,9 @@ use crate::os::fs::File;
 #[derive(Default)]
 pub(crate) struct UnmarkedFrames {
     /// The newest state that could be verified.
-    pub(crate) proved: Option<WalState>,
+    pub(crate) verified: Option<WalState>,
     /// Whether the last commit matches no known entry. It may be older or newer than the record.
-    pub(crate) has_unproved: bool,
+    pub(crate) has_unverified: bool,
 }
 
 /// A state that is newer than the checkpoint record. Its entries were applied, so they are
@@ -43,8 +43,8 @@ impl WalState {
     }
 
     /// Returns the database in this state. `recovery::finish` writes its checkpoint record.
-    pub(crate) fn into_marked(self, folder: &Path) -> Marked {
-        Marked::with_checksum(folder.to_owned(), self.mark, Some(self.checksum))
+    pub(crate) fn into_marked(self, dir: &Path) -> Marked {
+        Marked::with_checksum(dir.to_owned(), self.mark, Some(self.checksum))
     }
 }
 
@@ -52,8 +52,9 @@ impl UnmarkedFrames {
     /// SQLite must not have the database open.
     pub(crate) fn read(marked: &Marked) -> io::Result<Self> {
         let (mark, path) = (marked.mark(), wal::path_of(&marked.database()));
-        let header = wal::readable(wal::header(&path))?;
-        let Some(header) = header.filter(|it| it.page_bytes == marked.sums().page_bytes()) else {
+        let header = wal::ignore_unreadable(wal::header(&path))?;
+        let Some(header) = header.filter(|header| header.page_bytes == marked.sums().page_bytes())
+        else {
             return Ok(Self::default());
         };
         let first = match mark.state {
@@ -72,30 +73,31 @@ impl UnmarkedFrames {
             }
             Ok(())
         })?;
-        let found = spare_mark::last_after(marked.folder(), mark, |it| commits.contains_key(&it.0));
-        let Some((later, checksum)) = found else {
-            return Ok(Self { proved: None, has_unproved: last != marked.verified().checksum });
+        let matched =
+            spare_mark::last_after(marked.folder(), mark, |sum| commits.contains_key(&sum.0));
+        let Some((later, checksum)) = matched else {
+            return Ok(Self { verified: None, has_unverified: last != marked.verified().checksum });
         };
         let state = State::Draining { frames: commits[&checksum.0], salts: header.salts };
         let (mark, covers_damage) = (Mark { state, ..later }, running.covers_damage());
-        let proved = Some(WalState { mark, checksum, covers_damage });
-        Ok(Self { proved, has_unproved: last != checksum })
+        let verified = Some(WalState { mark, checksum, covers_damage });
+        Ok(Self { verified, has_unverified: last != checksum })
     }
 
     /// Advances the checkpoint record in a temporary copy of a database directory to the newest
     /// verified state.
-    pub(crate) fn mark_in_copy(folder: &Path) -> io::Result<Self> {
-        let Ok((mark, checksum @ Some(_))) = Mark::read_with_checksum(folder) else {
+    pub(crate) fn mark_in_copy(dir: &Path) -> io::Result<Self> {
+        let Ok((mark, checksum @ Some(_))) = Mark::read_with_checksum(dir) else {
             return Ok(Self::default());
         };
-        if verify::is_of_older_release(folder) {
+        if verify::is_from_older_release(dir) {
             return Ok(Self::default());
         }
-        let found = Self::read(&Marked::with_checksum(folder.to_owned(), mark, checksum))?;
-        if let Some(WalState { mark, checksum, .. }) = &found.proved {
-            mark.write_with_checksum(folder, Some(*checksum))?;
+        let frames = Self::read(&Marked::with_checksum(dir.to_owned(), mark, checksum))?;
+        if let Some(WalState { mark, checksum, .. }) = &frames.verified {
+            mark.write_with_checksum(dir, Some(*checksum))?;
         }
-        Ok(found)
+        Ok(frames)
     }
 }
 

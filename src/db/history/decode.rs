@@ -93,7 +93,7 @@ fn load(common: LoggedStatement, sender: WriteSender) -> LoggedStatement {
         outcomes: vec![StatementRecord { outcome: StatementOutcome::Changed, rows: None }],
         is_by_client: sender.name.as_deref() == Some(""),
         user: sender.name.filter(|name| !name.is_empty()),
-        sender: sender.marks,
+        sender: sender.caller_ids,
         ..common
     }
 }
@@ -109,13 +109,13 @@ fn decode_request(
         Some(text) => RequestRecord::parse(text),
         None => Some(RequestRecord::default()),
     };
-    let (payload, marks, user) = split_sender(payload);
+    let (payload, caller_ids, user) = split_sender(payload);
     let (json, summary) = split_json(payload);
     let RequestTexts { texts, mut boundaries, is_cut } = split_texts(json);
     if record.as_ref().is_some_and(|record| record.origin != WriteOrigin::Queue) {
         boundaries.clear();
     }
-    let marks = marks_of(marks, boundaries.len() + 1);
+    let caller_ids = split_caller_ids(caller_ids, boundaries.len() + 1);
     let succeeded: Vec<bool> = counts.iter().map(Option::is_some).collect();
     let undone =
         if record.is_some() { Vec::new() } else { inference::rolled_back(&texts, &succeeded) };
@@ -124,17 +124,17 @@ fn decode_request(
     let mut requests = Vec::new();
     let mut request = requests.push_mut(Vec::new());
     // A transaction ends at its first failure.
-    let run = if counts.is_empty() { usize::MAX } else { counts.len() };
-    for (position, (sql, parameters)) in texts.into_iter().take(run).enumerate() {
+    let executed = if counts.is_empty() { usize::MAX } else { counts.len() };
+    for (position, (sql, parameters)) in texts.into_iter().take(executed).enumerate() {
         let (count, is_cut) = (counts.get(position).copied(), cut_position == Some(position));
         // A failure in the omitted part may have rolled back the earlier statements.
         let has_rest = is_cut && !succeeded.contains(&false);
-        let mark = marks.get(boundaries.partition_point(|first| *first <= position));
-        let class = StatementClass::of(&sql);
+        let caller_id = caller_ids.get(boundaries.partition_point(|first| *first <= position));
+        let class = StatementClass::from_sql(&sql);
         let mut text = LoggedStatement {
             user: name.as_deref().map(str::to_owned),
             is_by_client: user.is_some_and(<[u8]>::is_empty),
-            sender: mark.filter(|mark| !mark.is_empty()).map(|mark| (*mark).to_owned()),
+            sender: caller_id.filter(|id| !id.is_empty()).map(|id| (*id).to_owned()),
             lacks_values: parameters.last().is_some_and(|last| last[0] == LEFT_OUT),
             rest: if has_rest { summarized(summary, position) } else { None },
             // For statements that change no rows, SQLite repeats the count of an earlier statement.
@@ -165,7 +165,7 @@ fn apply_record(
     record: &mut RequestRecord,
 ) {
     text.origin = Some(record.origin);
-    text.is_cut |= record.is_script_cut;
+    text.is_cut |= record.is_script_truncated;
     if text.is_cut {
         text.is_rolled_back = record.undone_from.is_some_and(|first| first <= position);
     } else if record.origin != WriteOrigin::Script {
@@ -187,15 +187,15 @@ fn apply_record(
 /// Whether a request has a write that was committed.
 fn has_write(request: &[LoggedStatement]) -> bool {
     let is_write = |text: &LoggedStatement| text.has_outcome(StatementOutcome::is_write);
-    request.iter().any(|text| is_write(text) && !inference::fell_with_request(text, request))
+    request.iter().any(|text| is_write(text) && !inference::failed_with_request(text, request))
 }
 
 /// Splits the list into one caller id per request, or returns none if the counts differ. They can
 /// differ in an entry without a record, where a client's own whitespace may look like a
 /// [`REQUEST_SEPARATOR`].
-fn marks_of(marks: Option<&str>, requests: usize) -> Vec<&str> {
-    let marks: Vec<_> = marks.iter().flat_map(|marks| marks.split(',')).collect();
-    if marks.len() == requests { marks } else { Vec::new() }
+fn split_caller_ids(list: Option<&str>, requests: usize) -> Vec<&str> {
+    let ids: Vec<_> = list.iter().flat_map(|ids| ids.split(',')).collect();
+    if ids.len() == requests { ids } else { Vec::new() }
 }
 
 /// Returns the distinct statements of a request from the text at `position` onwards, without their
@@ -223,10 +223,10 @@ fn split_texts(payload: &[u8]) -> RequestTexts {
         {
             texts.push((sql.clone(), parameters.to_vec()));
         }
-        let behind = &element[values.byte_offset()..];
-        rest = behind.trim_ascii_start();
-        if behind
-            .get(..=behind.len() - rest.len())
+        let after = &element[values.byte_offset()..];
+        rest = after.trim_ascii_start();
+        if after
+            .get(..=after.len() - rest.len())
             .is_some_and(|gap| gap.ends_with(REQUEST_SEPARATOR))
         {
             boundaries.push(texts.len());
@@ -249,14 +249,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queued_requests_are_told_apart() {
+    fn queued_requests_are_separated() {
         let payload =
             [&b"[\"a\",\r\n\"b\" "[..], b"[\"c\"]", b"\"d\",\"e\"]"].join(REQUEST_SEPARATOR);
         assert_eq!(split_texts(&payload).boundaries, [2, 3]);
     }
 
     #[test]
-    fn a_request_that_is_cut_anywhere_says_so() {
+    fn truncation_is_detected_at_every_length() {
         let payload = br#" ["a", "", ["b ?", 1], "c"]"#;
         let expected = json!([["a", []], ["b ?", [1]], ["c", []]]);
         assert_eq!(json!(split_texts(payload).texts), expected);

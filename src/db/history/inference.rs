@@ -20,16 +20,16 @@ use crate::db::sql::splitter::Splitter;
 
 /// An entry stores the first 4 KiB of a script. Without a record, only that length reveals the
 /// truncation. A truncated UTF-8 character becomes U+FFFD, which adds up to two bytes.
-const SCRIPT_CUT_LENGTHS: RangeInclusive<usize> = 4096..=4098;
+const TRUNCATED_SCRIPT_LENGTHS: RangeInclusive<usize> = 4096..=4098;
 
 pub(super) fn is_partial(sql: &str) -> bool {
-    sql.ends_with(TRUNCATED) || sql == SCRIPT || SCRIPT_CUT_LENGTHS.contains(&sql.len())
+    sql.ends_with(TRUNCATED) || sql == SCRIPT || TRUNCATED_SCRIPT_LENGTHS.contains(&sql.len())
 }
 
 /// Whether no part of a text was committed. That includes a failed script, because a script runs in
 /// one transaction.
 pub(super) fn is_undone_as_a_whole(text: &LoggedStatement) -> bool {
-    let is_script = text.origin == Some(WriteOrigin::Script) || text.own_comment().is_some();
+    let is_script = text.origin == Some(WriteOrigin::Script) || text.script_comment().is_some();
     text.is_rolled_back || text.has_failed && is_script
 }
 
@@ -41,12 +41,15 @@ pub(super) fn statements<'t>(
     let is_partial = text.is_partial();
     let is_single = pieces.len() == 1 && !is_partial;
     let rolls_back = |sql: &&str| {
-        matches!(StatementClass::of(sql), StatementClass::Rollback | StatementClass::RollbackTo)
+        matches!(
+            StatementClass::from_sql(sql),
+            StatementClass::Rollback | StatementClass::RollbackTo
+        )
     };
     // The entry does not show which statement failed, or how far a rollback reached.
     let is_uncertain = is_partial || text.has_failed || pieces.iter().any(rolls_back);
     let (is_undone, rows) = (is_undone_as_a_whole(text), text.rows.filter(|_| is_single));
-    let outcome = |sql: &str| match outcome_of_write(sql, StatementClass::of(sql)) {
+    let outcome = |sql: &str| match outcome_of_write(sql, StatementClass::from_sql(sql)) {
         _ if text.is_rolled_back => StatementOutcome::RolledBack,
         _ if is_undone => StatementOutcome::Failed,
         StatementOutcome::Changed if is_single && text.has_failed && !fail_clause::is_in(sql) => {
@@ -62,7 +65,7 @@ pub(super) fn statements<'t>(
 /// Whether a text without a record was rolled back because its request failed. This applies to
 /// entries that changed nothing, and relies on the writer omitting the values of a statement that
 /// it has rolled back.
-pub(super) fn fell_with_request(text: &LoggedStatement, request: &[LoggedStatement]) -> bool {
+pub(super) fn failed_with_request(text: &LoggedStatement, request: &[LoggedStatement]) -> bool {
     let request_failed = request.last().is_some_and(|last| last.has_failed);
     !text.is_recorded()
         && request_failed
@@ -79,23 +82,23 @@ pub(super) fn rolled_back(texts: &[(String, Vec<Value>)], succeeded: &[bool]) ->
     for (position, ((sql, _), is_done)) in texts.iter().zip(succeeded).enumerate() {
         let pieces = Splitter::pieces(sql);
         let ends = |sql: &&str| {
-            let class = StatementClass::of(sql);
+            let class = StatementClass::from_sql(sql);
             class.is_control() && !class.begins()
         };
         let find = || {
             let name = Some(class::savepoint(sql));
-            open.iter().rposition(|(own, _)| *own == name)
+            open.iter().rposition(|(open_name, _)| *open_name == name)
         };
-        match StatementClass::of(sql) {
+        match StatementClass::from_sql(sql) {
             _ if pieces.len() > 1 && pieces.iter().any(ends) => open.clear(),
             _ if !is_done => {}
             class if class.is_begin() => open = vec![(None, position + 1)],
             StatementClass::Savepoint => open.push((Some(class::savepoint(sql)), position + 1)),
             StatementClass::Release => open.truncate(find().unwrap_or(0)),
             StatementClass::RollbackTo => {
-                let found = find();
-                undone[found.map_or(position, |at| open[at].1)..position].fill(true);
-                open.truncate(found.map_or(0, |at| at + 1));
+                let savepoint = find();
+                undone[savepoint.map_or(position, |at| open[at].1)..position].fill(true);
+                open.truncate(savepoint.map_or(0, |at| at + 1));
             }
             StatementClass::Rollback => {
                 undone[open.first().map_or(position, |first| first.1)..position].fill(true);
@@ -154,7 +157,8 @@ mod tests {
         ];
         for (fields, expected) in cases {
             let text: LoggedStatement = serde_json::from_value(fields).unwrap();
-            let outcomes: Vec<_> = text.statements().iter().map(|one| one.outcome).collect();
+            let outcomes: Vec<_> =
+                text.statements().iter().map(|statement| statement.outcome).collect();
             assert_eq!(outcomes, expected, "{}", text.sql);
         }
     }

@@ -25,8 +25,8 @@ impl LaterWrites {
     pub(crate) fn add(&mut self, changes: &[LoggedStatement]) {
         let load = changes.iter().position(LoggedStatement::is_load);
         let requests =
-            changes[..load.unwrap_or(changes.len())].chunk_by(LoggedStatement::is_of_same_request);
-        self.count += requests.filter(|request| request.iter().any(has_lasted)).count() as u64;
+            changes[..load.unwrap_or(changes.len())].chunk_by(LoggedStatement::is_in_same_request);
+        self.count += requests.filter(|request| request.iter().any(may_have_effect)).count() as u64;
         self.is_exact = load.is_some();
     }
 
@@ -39,7 +39,7 @@ impl LaterWrites {
     }
 }
 
-fn has_lasted(change: &LoggedStatement) -> bool {
+fn may_have_effect(change: &LoggedStatement) -> bool {
     // If the request is the entry's only one, it made the entry's changes. Without the writer's
     // record, this is the only evidence that a trigger on a view wrote rows.
     !change.is_unchanged && (change.request.is_none() || change.may_have_changed())

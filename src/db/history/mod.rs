@@ -125,7 +125,7 @@ impl LoggedStatement {
         self.entry == 0
     }
 
-    pub(crate) fn is_of_same_request(&self, other: &Self) -> bool {
+    pub(crate) fn is_in_same_request(&self, other: &Self) -> bool {
         (self.entry, self.request, self.attempt) == (other.entry, other.request, other.attempt)
     }
 
@@ -152,9 +152,9 @@ impl LoggedStatement {
 
     /// The comment that identifies the script of a revert, or of a restore of tables. Returns
     /// `None` for an ordinary request, even if it contains the same comment.
-    pub(crate) fn own_comment(&self) -> Option<&str> {
+    pub(crate) fn script_comment(&self) -> Option<&str> {
         let may_be_script = self.origin.is_none_or(|origin| origin == WriteOrigin::Script);
-        part::own_comment(&self.sql).filter(|_| may_be_script)
+        part::script_comment(&self.sql).filter(|_| may_be_script)
     }
 
     /// The SQL statements of the text in order, each with its outcome.
@@ -181,9 +181,9 @@ impl LoggedStatement {
     /// tables.
     pub(crate) fn has_outcome(&self, is_wanted: impl Fn(StatementOutcome) -> bool) -> bool {
         if self.outcomes.is_empty() {
-            let lacks_part = (self.is_partial() || self.own_comment().is_some())
+            let has_unknown_part = (self.is_partial() || self.script_comment().is_some())
                 && !inference::is_undone_as_a_whole(self);
-            lacks_part && is_wanted(StatementOutcome::Unknown)
+            has_unknown_part && is_wanted(StatementOutcome::Unknown)
                 || self.statements().iter().any(|statement| is_wanted(statement.outcome))
         } else {
             self.outcomes.iter().any(|record| is_wanted(record.outcome))
@@ -198,15 +198,15 @@ impl LoggedStatement {
     /// Whether this is one of the statements with which `import --follow` records its progress.
     pub(crate) fn is_bookkeeping(&self) -> bool {
         let sql = self.sql.as_str();
-        let is_of_keys = BOOKKEEPING.iter().any(|start| sql.starts_with(start));
-        sql == IMPORT_START || is_of_keys && !self.is_partial() && Splitter::pieces(sql).len() == 1
+        let writes_keys = BOOKKEEPING.iter().any(|start| sql.starts_with(start));
+        sql == IMPORT_START || writes_keys && !self.is_partial() && Splitter::pieces(sql).len() == 1
     }
 }
 
 /// Deserialises a list that is either a JSON array or, as `/db/archive` returns it, a string
 /// containing one.
-fn list_or_text<'de, D: de::Deserializer<'de>>(from: D) -> Result<Vec<Value>, D::Error> {
-    let list = match Value::deserialize(from)? {
+fn list_or_text<'de, D: de::Deserializer<'de>>(deserializer: D) -> Result<Vec<Value>, D::Error> {
+    let list = match Value::deserialize(deserializer)? {
         Value::String(text) => serde_json::from_str(&text),
         list => serde_json::from_value(list),
     };
@@ -251,16 +251,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_statement_is_passed_on_as_it_came() {
+    fn a_statement_survives_a_json_round_trip() {
         // Release 0.5.0 wrote all keys but the last.
         let sent = json!({
             "by_client": true, "entry": 7, "failed": false, "left_out": true,
             "parameters": [u64::MAX, 1.0, ["left out"]], "request": 2, "rest": [], "rolled_back": true,
             "rows": null, "sql": "a", "unchanged": true, "unix_ms": 9, "user": null, "newer": [1],
         });
-        let mut of_archive = sent.clone();
-        of_archive["parameters"] = sent["parameters"].to_string().into();
-        for form in [&sent, &of_archive] {
+        let mut archived = sent.clone();
+        archived["parameters"] = sent["parameters"].to_string().into();
+        for form in [&sent, &archived] {
             let read = LoggedStatement::deserialize(form).unwrap();
             assert_eq!((json!(read), read.unknown.len()), (sent.clone(), 1));
         }

@@ -72,7 +72,7 @@ fn merge_and_rename(connection: &Connection, wanted: &'static str) -> Result<&'s
     // A view or an index may have the name, and a second row with it would corrupt the schema.
     let sql = match tables.first() {
         Some(name) if !is_taken(connection, wanted)? => {
-            renaming(name, wanted, schema::next_version(connection)?)
+            rename_sql(name, wanted, schema::next_version(connection)?)
         }
         _ => definition(wanted) + ";",
     };
@@ -103,7 +103,7 @@ fn merge(connection: &Connection, from: &str, to: &str) -> Result<()> {
 
 /// Returns SQL that renames a table by editing the schema. ALTER TABLE is not used, because it
 /// refuses the hidden name and fails if any of the user's views is broken.
-fn renaming(from: &str, to: &str, version: i32) -> String {
+fn rename_sql(from: &str, to: &str, version: i32) -> String {
     format!(
         "UPDATE main.sqlite_schema SET name = replace(name, '{from}', '{to}'), tbl_name = '{to}', \
          sql = replace(sql, '{from}', '{to}') WHERE tbl_name = '{from}'; \

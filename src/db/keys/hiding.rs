@@ -46,7 +46,9 @@ pub(in crate::db) fn may_have_plain_name(sql: &str) -> bool {
 /// and the table now has the hidden name.
 fn with_hidden_name(connection: &Connection, sql: &str) -> Result<Option<String>> {
     use StatementClass::{Change, Insert, Query};
-    if !may_have_plain_name(sql) || !matches!(StatementClass::of(sql), Query | Insert | Change) {
+    if !may_have_plain_name(sql)
+        || !matches!(StatementClass::from_sql(sql), Query | Insert | Change)
+    {
         return Ok(None);
     }
     // Running a query also makes SQLite notice that another connection has renamed the table.
@@ -66,7 +68,7 @@ fn with_hidden_name(connection: &Connection, sql: &str) -> Result<Option<String>
 fn without_keys(sql: &str) -> Option<String> {
     let may_read = || contains(sql, "qlite_master") || contains(sql, "qlite_schema");
     // After a restore, the client of 0.4.0 compares the result of `SCHEMA_SQL` with its file.
-    if StatementClass::of(sql) != StatementClass::Query || !may_read() || sql == SCHEMA_SQL {
+    if StatementClass::from_sql(sql) != StatementClass::Query || !may_read() || sql == SCHEMA_SQL {
         return None;
     }
     let tokens = non_blank(sql).skip_while(|token| token.is_sign(";"));
@@ -76,19 +78,20 @@ fn without_keys(sql: &str) -> Option<String> {
     let mut pairs = tokens.clone().zip(tokens.clone().skip(1));
     // The filter exposes row ids as ordinary columns, which `*` would return and a natural join
     // would compare.
-    let takes_all_columns = |(before, it): (Token<'_>, Token<'_>)| {
-        it.is_word("NATURAL") || (it.is_sign("*") && !before.is_sign("("))
+    let uses_all_columns = |(before, token): (Token<'_>, Token<'_>)| {
+        token.is_word("NATURAL") || (token.is_sign("*") && !before.is_sign("("))
     };
-    if !ids.is_empty() && pairs.any(takes_all_columns) {
+    if !ids.is_empty() && pairs.any(uses_all_columns) {
         return None;
     }
     let has_with = tokens.clone().next()?.is_word("WITH");
     // SQLite does not need the word RECURSIVE.
-    let first = tokens.clone().find(|it| !it.is_word("WITH") && !it.is_word("RECURSIVE"))?;
+    let first =
+        tokens.clone().find(|token| !token.is_word("WITH") && !token.is_word("RECURSIVE"))?;
     let rest = &sql[first.text.as_ptr().addr() - sql.as_ptr().addr()..];
     let rows = format!(
         "NOT MATERIALIZED (SELECT *{ids} FROM main.sqlite_schema WHERE {})",
-        super::is_of_user_sql()
+        super::user_objects_sql()
     );
     let comma = if has_with { "," } else { "" };
     Some(format!("WITH sqlite_master AS {rows}, sqlite_schema AS {rows}{comma} {rest}"))

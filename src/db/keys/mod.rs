@@ -67,18 +67,18 @@ fn names_sql() -> String {
 
 /// An SQL condition that selects the user's rows of `sqlite_schema`, by excluding the tables of
 /// keys and locks.
-pub(crate) fn is_of_user_sql() -> String {
+pub(crate) fn user_objects_sql() -> String {
     format!("tbl_name NOT IN ({} UNION ALL {})", names_sql(), super::locks::stored_sql())
 }
 
 /// The tables of keys that a database has, in the order of [`NAMES`].
 pub(crate) fn tables(connection: &Connection) -> Result<Vec<&'static str>> {
-    let mut found = Vec::new();
+    let mut names = Vec::new();
     for name in NAMES {
         let is_ours = || connection.prepare(&(names_sql() + " AND name = ?1"))?.exists([name]);
         if connection.table_exists(Some("main"), name)? && is_ours()? {
-            found.push(name);
+            names.push(name);
         }
     }
-    Ok(found)
+    Ok(names)
 }

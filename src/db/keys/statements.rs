@@ -23,7 +23,7 @@ impl Executor<'_> {
     /// Renames the table of keys if `sql` requires it. Must be called before each statement of a
     /// write.
     pub(in crate::db) fn arrange_keys(&self, sql: &str) -> Result<()> {
-        if StatementClass::of(sql) != StatementClass::Create {
+        if StatementClass::from_sql(sql) != StatementClass::Create {
             return Ok(());
         }
         let Self { connection, authorizer, .. } = *self;
@@ -57,7 +57,7 @@ impl Executor<'_> {
 
 fn needs_plain_name(sql: &str) -> bool {
     contains(sql, PLAIN)
-        && match NameUse::of(sql, PLAIN) {
+        && match NameUse::classify(sql, PLAIN) {
             Some(used) => used == NameUse::Indexes,
             None => renamed(sql, PLAIN, HIDDEN) != sql,
         }

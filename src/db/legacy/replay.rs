@@ -32,8 +32,8 @@ impl StateMachine {
     /// # Panics
     /// If the entries do not directly follow the last applied one, because a gap would lose data.
     pub fn apply(&mut self, tasks: &[Task<'_>]) -> Result<Vec<Applied>, Fault> {
-        for (task, place) in tasks.iter().zip(1..) {
-            self.assert_follows(task.id, place);
+        for (task, offset) in tasks.iter().zip(1..) {
+            self.assert_follows(task.id, offset);
         }
         let applied = unless_files_fail(|| self.drafting_for_replay()?.applier.apply(tasks));
         // Dropping the draft discards a partly executed request.
@@ -46,8 +46,8 @@ impl StateMachine {
         self.write_draft(tasks.last().map(|task| task.id.index))?;
         // Update the applied state now, because a checkpoint or backup may come next.
         if let (Some(task), Some(last)) = (tasks.last(), applied.last()) {
-            self.standing.settings.foreign_keys = last.foreign_keys;
-            self.standing.chain = None;
+            self.state.settings.foreign_keys = last.foreign_keys;
+            self.state.chain = None;
             self.readers.set_foreign_keys(last.foreign_keys);
             self.advance(task.id, Some(task.stamp), true);
         }
@@ -68,7 +68,7 @@ impl StateMachine {
         });
         let outcome = outcome.inspect_err(|_| self.drop_draft())?;
         self.write_draft(Some(id.index))?;
-        self.standing.chain = None;
+        self.state.chain = None;
         self.advance(id, Some(stamp), true);
         Ok(outcome)
     }
@@ -76,7 +76,7 @@ impl StateMachine {
     /// Computes the checksum of all pages, which nodes compare before page replication starts.
     pub fn sum_pages(&mut self) -> Result<u64, Fault> {
         self.flush()?;
-        self.base.sum().map(|chain| chain.0).map_err(|error| Fault::of(&error))
+        self.base.sum().map(|chain| chain.0).map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Starts page replication if the database matches the leader's. `changed` is the index of the
@@ -92,10 +92,10 @@ impl StateMachine {
         (changed, sum): (u64, u64),
     ) -> Result<Written, Fault> {
         self.assert_follows(id, 1);
-        let written = if self.standing.changed.index != changed || !self.standing.is_legacy() {
+        let written = if self.state.changed.index != changed || !self.state.is_legacy() {
             Written::Void
         } else if self.sum_pages()? == sum {
-            self.standing.chain = Some(ChainChecksum::begun_by(id).0);
+            self.state.chain = Some(ChainChecksum::begun_by(id).0);
             Written::Done
         } else {
             return Ok(Written::Differs);
@@ -119,7 +119,7 @@ impl StateMachine {
         let written = self.write_steps(&mut [changed]);
         // If the write failed, the draft is dropped.
         let drafting = self.drafting.take();
-        written.map_err(|unwritten| match unwritten {
+        written.map_err(|error| match error {
             PageWriteError::Fault(fault) => fault,
             PageWriteError::Differs => Fault::damaged("a page changed unexpectedly during a write"),
         })?;

@@ -89,7 +89,7 @@ pub(in crate::db) fn refuse_total_changes(connection: &Connection) -> Result<()>
 }
 
 /// Classifies a statement of a script as release 0.1.0 did.
-pub(in crate::db) fn part_of(sql: &str) -> ScriptStatement {
+pub(in crate::db) fn classify(sql: &str) -> ScriptStatement {
     let words: Vec<_> = scan::words(sql, 2).into_iter().map(str::to_ascii_lowercase).collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["begin", ..] => ScriptStatement::Begin,

@@ -85,13 +85,14 @@ pub(crate) fn is_stored(connection: &Connection) -> rusqlite::Result<bool> {
 
 /// Whether each statement of the request writes to the table of locks.
 pub(crate) fn is_lock_request(batch: &Batch) -> bool {
-    !batch.statements.is_empty() && batch.statements.iter().all(|it| is_lock_sql(&it.sql))
+    !batch.statements.is_empty()
+        && batch.statements.iter().all(|statement| is_lock_sql(&statement.sql))
 }
 
 pub(crate) fn is_lock_sql(sql: &str) -> bool {
     let writes_locks = |piece: &&str| {
         let tokens: Vec<_> = non_blank(piece).take(TOKENS_TO_TARGET).collect();
-        WriteStatement::of(&tokens).is_some_and(|write| write.target == NAME)
+        WriteStatement::parse(&tokens).is_some_and(|write| write.target == NAME)
     };
     contains(sql, NAME) && (sql == CREATE || Splitter::pieces(sql).iter().all(writes_locks))
 }

@@ -98,7 +98,7 @@ pub(super) struct LockSet {
 }
 
 impl LockSet {
-    pub(super) fn of(state: &ClusterState) -> Self {
+    pub(super) fn from_state(state: &ClusterState) -> Self {
         let floor = state.get::<LockSummary>("").map_or(0, |summary| summary.floor);
         Self { rows: state.all(), floor }
     }
@@ -110,9 +110,13 @@ impl LockSet {
         before: &ClusterState,
         now: i64,
     ) -> Result<ClusterState, TooManyLocks> {
-        let (mut after, old) = (before.clone(), Self::of(before));
-        let fences: Vec<(String, i64)> =
-            old.rows.iter().chain(&self.rows).map(|(name, it)| (name.clone(), it.fence)).collect();
+        let (mut after, old) = (before.clone(), Self::from_state(before));
+        let fences: Vec<(String, i64)> = old
+            .rows
+            .iter()
+            .chain(&self.rows)
+            .map(|(name, lock)| (name.clone(), lock.fence))
+            .collect();
         self.prune(now);
         for (name, fence) in fences.iter().filter(|(name, _)| !self.rows.contains_key(name)) {
             self.floor = self.floor.max(*fence);

@@ -43,13 +43,15 @@ impl StateMachine {
         batch: &Batch,
         stamp: Stamp,
     ) -> Result<Option<(Vec<Outcome>, ClusterState)>, Fault> {
-        self.within_budget(MemoryJob::of_writer(writer_bytes(), 1), |machine| {
+        self.within_budget(MemoryJob::for_writer(writer_bytes(), 1), |machine| {
             let now = stamp.unix_milliseconds;
             let Some(state) = machine.with_locks_moved(state, now)? else { return Ok(None) };
             let (settings, interrupter) = (WriterSettings::default(), machine.interrupter());
             let mut applier = Applier::at(WriteDestination::Memory, settings, interrupter)?;
-            let before = LockSet::of(&state);
-            applier.as_trusted(|it| fill(it, &before)).map_err(|error| Fault::of(&error))?;
+            let before = LockSet::from_state(&state);
+            applier
+                .as_trusted(|db| fill(db, &before))
+                .map_err(|error| Fault::from_sqlite(&error))?;
             let instructions_max = match batch.instructions_max {
                 0 => INSTRUCTIONS_MAX,
                 given => given.min(INSTRUCTIONS_MAX),
@@ -60,7 +62,9 @@ impl StateMachine {
                 batch: &Batch { instructions_max, ..batch.clone() },
             };
             let outcomes = applier.apply(&[task])?.remove(0).outcomes;
-            let mut after = applier.as_trusted(|it| read(it, now)).map_err(|it| Fault::of(&it))?;
+            let mut after = applier
+                .as_trusted(|db| read(db, now))
+                .map_err(|error| Fault::from_sqlite(&error))?;
             after.floor = after.floor.max(before.floor);
             Ok(Some((outcomes, after.put_into(&state, now)?)))
         })
@@ -83,13 +87,13 @@ impl StateMachine {
                 Some(false) => Ok(None),
             }
         });
-        let stored = stored.map_err(|error| Fault::of(&error))?;
+        let stored = stored.map_err(|error| Fault::from_sqlite(&error))?;
         Ok(stored.and_then(|locks| locks.put_into(state, now).ok()))
     }
 
     /// Whether the database has a stored table that Quorlite owns. No entry may be in flight.
     fn has_stored_locks(&mut self) -> Result<bool, Fault> {
-        self.drafting()?.applier.as_trusted(is_stored).map_err(|error| Fault::of(&error))
+        self.drafting()?.applier.as_trusted(is_stored).map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Makes the current locks visible in the draft (the overlay in which the leader runs SQL), and
@@ -102,11 +106,11 @@ impl StateMachine {
             return Ok(());
         }
         let connection = &drafting.applier.writer.connection;
-        connection.locks.show(connection, state).map_err(|error| Fault::of(&error))?;
+        connection.locks.show(connection, state).map_err(|error| Fault::from_sqlite(&error))?;
         if !connection.locks.has_moved() || !connection.is_autocommit() {
             return Ok(());
         }
-        if drafting.applier.as_trusted(drop_stored).map_err(|error| Fault::of(&error))? {
+        if drafting.applier.as_trusted(drop_stored).map_err(|error| Fault::from_sqlite(&error))? {
             drafting.applier.writer.authorizer.schema_changed.set(true);
             drafting.applier.clean_up()?;
             drafting.keep();
@@ -144,8 +148,8 @@ fn drop_stored(connection: &Connection) -> rusqlite::Result<bool> {
     if !connection.table_exists(Some("main"), NAME)? || !is_stored(connection)? {
         return Ok(false);
     }
-    let drop_it = || connection.execute_batch("DROP TABLE main.quorlite_locks");
-    without_foreign_keys(connection, drop_it)?.map(|()| true)
+    let drop_table = || connection.execute_batch("DROP TABLE main.quorlite_locks");
+    without_foreign_keys(connection, drop_table)?.map(|()| true)
 }
 
 /// Creates the in-memory table and inserts the locks.
@@ -177,7 +181,7 @@ fn read(connection: &Connection, now: i64) -> rusqlite::Result<LockSet> {
          ORDER BY holder ISNULL AND kept_until <= ?1, max(renewed + lease, kept_until) DESC",
     )?;
     let mut locks = LockSet::default();
-    for row in select.query_map([now], lock_of)? {
+    for row in select.query_map([now], lock_from_row)? {
         let (name, lock) = row?;
         if locks.rows.len() < ROWS_MAX {
             locks.rows.insert(name, lock);
@@ -190,10 +194,12 @@ fn read(connection: &Connection, now: i64) -> rusqlite::Result<LockSet> {
 
 /// Converts a row leniently, because a row that was edited by hand may have values of other types
 /// and must not break all locks.
-fn lock_of(row: &Row<'_>) -> rusqlite::Result<(String, Lock)> {
+fn lock_from_row(row: &Row<'_>) -> rusqlite::Result<(String, Lock)> {
     let text = |at: usize| {
         let value = row.get_ref(at)?;
-        Ok::<_, rusqlite::Error>(value.as_bytes().ok().map(|it| String::from_utf8_lossy(it).into()))
+        Ok::<_, rusqlite::Error>(
+            value.as_bytes().ok().map(|raw| String::from_utf8_lossy(raw).into()),
+        )
     };
     let [fence, lease, renewed, kept_until] = [3_usize, 4, 5, 6].map(|at| row.get(at).unwrap_or(0));
     let (holder, token): (Option<String>, _) = (text(1)?, text(2)?.unwrap_or_default());

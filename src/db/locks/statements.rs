@@ -19,7 +19,7 @@ use crate::db::sql::queries::count_sql;
 use crate::db::sql::scan::contains;
 use crate::db::sql::table_names::{NameUse, renamed};
 
-const NOT_ALONE: &str = "quorlite_locks shows the cluster's locks, which are not in the database: \
+const NOT_LOCK_REQUEST: &str = "quorlite_locks shows the cluster's locks, which are not in the database: \
     change them with `quorlite lock`, or with a request to /db/execute that has no key and only \
     writes rows of this table";
 
@@ -32,7 +32,7 @@ const NAME_RESERVED: &str = "table quorlite_locks already exists, and shows the 
 impl Executor<'_> {
     /// Redirects a query from an outdated stored table to the virtual table. Returns the statement
     /// to run instead, or `None` if there is no need.
-    pub(in crate::db) fn past_stored_locks(
+    pub(in crate::db) fn redirect_lock_query(
         &self,
         Statement { sql, parameters }: &Statement,
     ) -> Result<Option<Statement>, ExecError> {
@@ -55,15 +55,15 @@ impl Executor<'_> {
         // After a restore, the client of 0.4.0 compares the result of `count_sql` with its file.
         let is_outdated = is_stored && *sql != count_sql(NAME);
         self.authorizer.outdated_locks.set(is_outdated);
-        let led_past =
+        let redirected =
             || Statement { sql: renamed(sql, NAME, SECOND_NAME), parameters: parameters.clone() };
-        Ok(is_outdated.then(led_past))
+        Ok(is_outdated.then(redirected))
     }
 
     /// Checks how a statement uses the name of the lock table. Returns false if the statement must
     /// be skipped as a no-op. Must be called before each statement of a write.
     pub(in crate::db) fn protect_locks(&self, sql: &str) -> Result<bool, ExecError> {
-        let used = if contains(sql, NAME) { NameUse::of(sql, NAME) } else { None };
+        let used = if contains(sql, NAME) { NameUse::classify(sql, NAME) } else { None };
         let is_absent = || self.connection.table_exists(None, NAME) == Ok(false);
         // A schema tool may have put the table into a migration while it was stored.
         if used == Some(NameUse::DropsIfPresent) && is_absent() {
@@ -73,17 +73,18 @@ impl Executor<'_> {
             return Ok(true);
         }
         let is_outdated = self.has_outdated_locks()?;
-        let may_read =
-            || used == Some(NameUse::Indexes) || StatementClass::of(sql) == StatementClass::Drop;
+        let may_read = || {
+            used == Some(NameUse::Indexes) || StatementClass::from_sql(sql) == StatementClass::Drop
+        };
         self.authorizer.outdated_locks.set(is_outdated && !may_read());
-        let is_of_dump =
+        let is_from_dump =
             || self.may_write_shadows || sql.trim().trim_end_matches(';') == definition();
         Err(ExecError::Failed(match used {
             _ if sql == CREATE => {
-                if is_absent() || is_outdated { NOT_ALONE } else { NAME_TAKEN }.into()
+                if is_absent() || is_outdated { NOT_LOCK_REQUEST } else { NAME_TAKEN }.into()
             }
             Some(NameUse::CreatesIfAbsent) => return Ok(false),
-            Some(NameUse::Takes) if !is_of_dump() => NAME_RESERVED.into(),
+            Some(NameUse::Claims) if !is_from_dump() => NAME_RESERVED.into(),
             // The triggers and views that check fences would follow the table to a new name.
             Some(NameUse::Alters) if is_outdated => AuthorizerDenial::OutdatedLocks.to_string(),
             _ => return Ok(true),
@@ -91,18 +92,18 @@ impl Executor<'_> {
     }
 
     fn has_outdated_locks(&self) -> Result<bool, ExecError> {
-        let found = has_fences(self.connection).map_err(|error| self.exec_error(&error))?;
-        if self.connection.locks.is_stored.replace(Some(found)) != Some(found) {
+        let is_outdated = has_fences(self.connection).map_err(|error| self.exec_error(&error))?;
+        if self.connection.locks.is_stored.replace(Some(is_outdated)) != Some(is_outdated) {
             self.connection.forget_compiled();
         }
-        Ok(found)
+        Ok(is_outdated)
     }
 
     /// Returns a better message if `error` is SQLite's refusal to modify the virtual table.
     pub(in crate::db) fn explain_locks(&self, error: &Error) -> Option<&'static str> {
         // A lock holder recognises by this message that a restore has removed the stored table.
         const MISSING: &str = "no such table: quorlite_locks";
-        let why = if self.connection.locks.has_moved() { NOT_ALONE } else { MISSING };
-        error.to_string().starts_with("table quorlite_locks may not be").then_some(why)
+        let message = if self.connection.locks.has_moved() { NOT_LOCK_REQUEST } else { MISSING };
+        error.to_string().starts_with("table quorlite_locks may not be").then_some(message)
     }
 }

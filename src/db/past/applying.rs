@@ -10,8 +10,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::format::{PastKind, PastPosition};
-use super::retention::PastLimits;
+use super::format::{UndoKind, UndoPosition};
+use super::retention::UndoLimits;
 use super::undo_log::UndoLog;
 use crate::command::sender::WriteSender;
 use crate::command::{Command, Stamp, Work, clock_step};
@@ -29,58 +29,58 @@ const READ_BYTES: usize = 256 << 10;
 
 impl StateMachine {
     /// Opens the undo log in `dir`. Call `set_undo_limits` before applying the next entry.
-    pub(crate) fn open_past(&mut self, folder: PathBuf) -> Arc<UndoLog> {
-        self.past.head = self.past_position();
-        self.past.log = UndoLog::open(folder, self.past.head);
-        Arc::clone(&self.past.log)
+    pub(crate) fn open_undo_log(&mut self, dir: PathBuf) -> Arc<UndoLog> {
+        self.undo.head = self.undo_position();
+        self.undo.log = UndoLog::open(dir, self.undo.head);
+        Arc::clone(&self.undo.log)
     }
 
     pub(crate) fn undo_log(&self) -> &UndoLog {
-        &self.past.log
+        &self.undo.log
     }
 
-    pub(crate) fn limit_past(&mut self, limits: PastLimits) {
-        self.past.set_limits(limits);
-        self.settle_past();
+    pub(crate) fn set_undo_limits(&mut self, limits: UndoLimits) {
+        self.undo.set_limits(limits);
+        self.align_undo_log();
     }
 
-    pub(crate) fn expire_past(&mut self) {
-        self.past.expire();
+    pub(crate) fn expire_undo_log(&mut self) {
+        self.undo.expire();
     }
 
     /// Deletes the whole undo log to free its disk space. The next entry is not recorded, because
     /// it may need that space.
-    pub(crate) fn give_up_past(&mut self) {
-        self.past.stop();
+    pub(crate) fn discard_undo_log(&mut self) {
+        self.undo.stop();
     }
 
-    fn past_position(&self) -> Option<PastPosition> {
+    fn undo_position(&self) -> Option<UndoPosition> {
         let page_bytes = u32::try_from(self.base.page_bytes()).ok()?;
-        PastPosition::of(&self.standing, page_bytes, self.base.cache.version().pages)
+        UndoPosition::new(&self.state, page_bytes, self.base.cache.version().pages)
     }
 
     /// Aligns the undo log with the applied state. Call this after every attempt to change that
     /// state, whether or not it succeeded.
-    pub(in crate::db) fn settle_past(&mut self) {
-        if self.past.limits.is_on() {
-            self.past.end_entries();
-            self.past.continue_at(self.past_position());
+    pub(in crate::db) fn align_undo_log(&mut self) {
+        if self.undo.limits.is_on() {
+            self.undo.end_entries();
+            self.undo.continue_at(self.undo_position());
         }
     }
 
     /// Writes out the buffered records. Call this before writing a checkpoint record (`Mark`) for
     /// the last recorded entry, because no replay will write those records again.
-    pub(in crate::db) fn save_past(&mut self) {
-        self.past.end_block();
-        self.past.log.write_out();
+    pub(in crate::db) fn flush_undo_log(&mut self) {
+        self.undo.end_block();
+        self.undo.log.write_out();
     }
 
     /// Applies a read entry, which changes no data. The undo log keeps the entry's body only if the
     /// body records a clock step.
-    pub(crate) fn pass_read(&mut self, id: EntryId, stamp: Stamp, body: &[u8]) {
-        self.past.clock_step = clock_step::in_entry(body).map(|_| body.to_vec());
+    pub(crate) fn apply_read(&mut self, id: EntryId, stamp: Stamp, body: &[u8]) {
+        self.undo.clock_step = clock_step::in_entry(body).map(|_| body.to_vec());
         self.skip(id, Some(stamp));
-        self.past.clock_step = None;
+        self.undo.clock_step = None;
     }
 
     /// Records the load of `file`. Call this before `file` replaces the database.
@@ -95,29 +95,29 @@ impl StateMachine {
         let work = Work::Load { sha256: "0".repeat(64), only_if_empty: false };
         let mut body = Command { stamp, work }.encode(b"");
         Command::set_load_sender(&mut body, sender);
-        self.record_file(file, after, PastKind::Load, &[&body]);
+        self.record_file(file, after, UndoKind::Load, &[&body]);
     }
 
     /// Records a change of the page size before it happens.
     pub(in crate::db) fn record_resize(&mut self, file: &Path, after: &Standing, body: &[&[u8]]) {
-        self.record_file(file, after, PastKind::Resized, body);
+        self.record_file(file, after, UndoKind::Resized, body);
     }
 
-    fn record_file(&mut self, file: &Path, after: &Standing, kind: PastKind, body: &[&[u8]]) {
-        if !self.past.is_on() || after.applied.index != self.standing.applied.index + 1 {
+    fn record_file(&mut self, file: &Path, after: &Standing, kind: UndoKind, body: &[&[u8]]) {
+        if !self.undo.is_on() || after.applied.index != self.state.applied.index + 1 {
             return;
         }
-        self.past.begin_entries(after.clock);
+        self.undo.begin_entries(after.clock);
         // Limit the record, because a restore must not wait for a second copy of the old database,
         // which the `undo` command keeps anyway.
-        let bytes_max = if kind == PastKind::Load { self.past.limits.bytes_max } else { u64::MAX };
+        let bytes_max = if kind == UndoKind::Load { self.undo.limits.bytes_max } else { u64::MAX };
         match self.record_differences(file, bytes_max) {
-            Ok(page_bytes) => self.past.note(after, kind, page_bytes, Some(body)),
+            Ok(page_bytes) => self.undo.note(after, kind, page_bytes, Some(body)),
             // If the file is then rejected as well, the undo log stays intact.
             Err(error) => log::warn!("the local past ends when the database is replaced: {error}"),
         }
-        self.past.end_entries();
-        self.save_past();
+        self.undo.end_entries();
+        self.flush_undo_log();
     }
 
     /// Records the pages in which the database differs from the file at `path`, and returns the
@@ -135,7 +135,7 @@ impl StateMachine {
         let shared = if old.len() == new.len() { pages } else { 0 };
         let lost_bytes = u64::from(version.pages.saturating_sub(shared)) * old.len() as u64;
         for number in 1..=version.pages {
-            if self.past.step_bytes().max(lost_bytes) > bytes_max {
+            if self.undo.step_bytes().max(lost_bytes) > bytes_max {
                 return Err(io::Error::other(format!("more than {bytes_max} bytes differ")));
             }
             if number <= shared {
@@ -147,16 +147,16 @@ impl StateMachine {
             } else {
                 version.read_for(ReadPurpose::Change, number, &mut old)?;
             }
-            if !self.past.is_on() {
+            if !self.undo.is_on() {
                 break;
             } else if number <= shared {
-                self.past.replace(number, &mut old, &mut new);
+                self.undo.replace(number, &mut old, &mut new);
             } else {
-                self.past.lose(number, &mut old);
+                self.undo.record_lost_page(number, &mut old);
             }
             meanwhile::run();
         }
-        self.past.end_step(0, pages);
+        self.undo.end_step(0, pages);
         Ok(page_bytes)
     }
 }

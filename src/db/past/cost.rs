@@ -64,7 +64,7 @@ impl StateMachine {
     /// Computes the size of the undo record for `changes`. This packs each page, so it takes as
     /// long as making the record.
     pub(crate) fn record_bytes(&self, changes: impl BufRead) -> io::Result<u64> {
-        if !self.past.is_on() {
+        if !self.undo.is_on() {
             return Ok(0);
         }
         let mut changes = ChangeDecoder::new(changes, ChainChecksum::default())?;
@@ -83,7 +83,9 @@ impl StateMachine {
             version.read_for(ReadPurpose::Change, last + 1, &mut old)?;
             bytes += size(&old, &new);
         }
-        while let Some(number) = changes.next_page()?.filter(|it| *it <= version.pages.min(kept)) {
+        while let Some(number) =
+            changes.next_page()?.filter(|number| *number <= version.pages.min(kept))
+        {
             version.read_for(ReadPurpose::Change, number, &mut old)?;
             new.copy_from_slice(&old);
             changes.patch(&mut new)?;

@@ -6,29 +6,29 @@ use crate::util::utc;
 
 /// Identifies the state after an entry, with the leader's time at that entry in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PastPoint {
+pub(crate) struct UndoPoint {
     pub(crate) entry: u64,
     pub(crate) time: i64,
 }
 
-impl fmt::Display for PastPoint {
+impl fmt::Display for UndoPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "entry {} ({})", self.entry, shown(self.time))
+        write!(f, "entry {} ({})", self.entry, format_time(self.time))
     }
 }
 
-pub(super) fn shown(time: i64) -> String {
+pub(super) fn format_time(time: i64) -> String {
     utc::rfc3339(i128::from(time) * 1_000_000).unwrap_or_default()
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum PastError {
+pub(crate) enum UndoError {
     #[error("the local past is off: see past-keep in quorlite settings")]
     Off,
     #[error("the local past begins after {oldest}")]
-    TooOld { oldest: PastPoint },
+    TooOld { oldest: UndoPoint },
     #[error("that entry does not exist yet: the newest is {newest}")]
-    NotYet { newest: PastPoint },
+    NotYet { newest: UndoPoint },
     /// The undo log has been truncated, and now begins after the damage.
     #[error("the local past is damaged: {0}")]
     Damaged(String),
@@ -40,8 +40,8 @@ pub(crate) enum PastError {
     UnclearTime(String),
 }
 
-impl PastError {
-    pub(crate) fn unavailable(why: impl fmt::Display) -> Self {
-        Self::Unavailable(why.to_string())
+impl UndoError {
+    pub(crate) fn unavailable(reason: impl fmt::Display) -> Self {
+        Self::Unavailable(reason.to_string())
     }
 }

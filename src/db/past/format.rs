@@ -14,7 +14,7 @@
 use std::io;
 use std::ops::Range;
 
-use super::error::PastPoint;
+use super::error::UndoPoint;
 use crate::db::files::mark::Standing;
 use crate::db::files::replace::{JOURNAL_BYTES_AT, WAL_BYTES};
 use crate::db::write::changes::{PAGE_BYTES_MAX, PAGE_COUNT, without_counters};
@@ -64,7 +64,7 @@ fn is_page_size(bytes: u32) -> bool {
 
 /// Identifies a database state. It is equal on all members, and differs on any diverged timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PastPosition {
+pub(super) struct UndoPosition {
     pub(super) id: EntryId,
     pub(super) chain: u64,
     pub(super) time: i64,
@@ -74,16 +74,16 @@ pub(super) struct PastPosition {
     pub(super) is_unwritten: bool,
 }
 
-impl PastPosition {
+impl UndoPosition {
     /// Returns `None` if there is no chain yet, because the Raft log still holds SQL and not pages.
-    pub(super) fn of(standing: &Standing, page_bytes: u32, pages: u32) -> Option<Self> {
-        let (id, time) = (standing.applied, standing.clock);
-        let is_unwritten = standing.changed.index == 0;
-        Some(Self { id, chain: standing.chain?, time, page_bytes, pages, is_unwritten })
+    pub(super) fn new(applied: &Standing, page_bytes: u32, pages: u32) -> Option<Self> {
+        let (id, time) = (applied.applied, applied.clock);
+        let is_unwritten = applied.changed.index == 0;
+        Some(Self { id, chain: applied.chain?, time, page_bytes, pages, is_unwritten })
     }
 
-    pub(super) const fn point(&self) -> PastPoint {
-        PastPoint { entry: self.id.index, time: self.time }
+    pub(super) const fn point(&self) -> UndoPoint {
+        UndoPoint { entry: self.id.index, time: self.time }
     }
 
     fn put(&self, into: &mut Vec<u8>) {
@@ -104,20 +104,20 @@ impl PastPosition {
 
 /// The range of states and times that the records of consecutive entries cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PastSpan {
+pub(super) struct UndoSpan {
     /// The oldest state that the records can restore. Damage moves it forward.
-    pub(super) start: PastPosition,
-    pub(super) end: PastPosition,
+    pub(super) start: UndoPosition,
+    pub(super) end: UndoPosition,
     /// The first entry that was recorded.
-    pub(super) first: PastPoint,
+    pub(super) first: UndoPoint,
     /// The minimum and maximum time of all states in the span. `earliest` is `i64::MIN` if the
     /// clock stepped within the span, so that every search for a time reads its records.
     pub(super) earliest: i64,
     pub(super) latest: i64,
 }
 
-impl PastSpan {
-    pub(super) fn of_entry(start: PastPosition, end: PastPosition) -> Self {
+impl UndoSpan {
+    pub(super) fn for_entry(start: UndoPosition, end: UndoPosition) -> Self {
         let (earliest, latest) = (start.time.min(end.time), start.time.max(end.time));
         Self { start, end, first: end.point(), earliest, latest }
     }
@@ -139,7 +139,7 @@ impl PastSpan {
 #[derive(Clone, Debug)]
 pub(super) struct BlockTrailer {
     /// The span of the whole segment up to here, so that a start reads only the last trailer.
-    pub(super) span: PastSpan,
+    pub(super) span: UndoSpan,
     /// The block's first entry.
     pub(super) first: Index,
     /// The file offsets of the block's pages. The entries follow the pages.
@@ -151,7 +151,7 @@ impl BlockTrailer {
     pub(super) fn encode(&self, entries: &[u8]) -> io::Result<Vec<u8>> {
         let mut bytes = zstd::bulk::compress(entries, LEVEL)?;
         let (length, sum) = (bytes.len(), crc32c::crc32c(&bytes));
-        let PastSpan { start, end, first, earliest, latest } = self.span;
+        let UndoSpan { start, end, first, earliest, latest } = self.span;
         bytes.extend_from_slice(&MAGIC);
         start.put(&mut bytes);
         end.put(&mut bytes);
@@ -165,10 +165,10 @@ impl BlockTrailer {
     /// Decodes the trailer at `offset` of its file. Also returns the checksum of the entries.
     pub(super) fn decode(bytes: &[u8; TRAILER_BYTES], offset: u64) -> Option<(Self, u64)> {
         let rest = &mut bytes.strip_prefix(&MAGIC)?;
-        let (start, end) = (PastPosition::take(rest)?, PastPosition::take(rest)?);
+        let (start, end) = (UndoPosition::take(rest)?, UndoPosition::take(rest)?);
         let [time, earliest, latest] = take(rest)?.map(u64::cast_signed);
         let [entry, first, from, to, length, entries_sum, sum] = take(rest)?;
-        let span = PastSpan { start, end, first: PastPoint { entry, time }, earliest, latest };
+        let span = UndoSpan { start, end, first: UndoPoint { entry, time }, earliest, latest };
         let is_intact = sum == u64::from(crc32c::crc32c(&bytes[..TRAILER_BYTES - 8]))
             && from <= to
             && to.checked_add(length) == Some(offset);
@@ -178,7 +178,7 @@ impl BlockTrailer {
 
 /// What an entry has done to the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PastKind {
+pub(crate) enum UndoKind {
     Unchanged,
     Changed,
     Load,
@@ -186,7 +186,7 @@ pub(crate) enum PastKind {
     Resized,
 }
 
-impl PastKind {
+impl UndoKind {
     /// Whether another file has replaced the database.
     pub(super) const fn replaces(self) -> bool {
         matches!(self, Self::Load | Self::Resized)
@@ -205,9 +205,9 @@ pub(super) struct PagesSummary {
 /// The undo record of one Raft entry.
 #[derive(Clone, Debug)]
 pub(super) struct UndoRecord {
-    pub(super) before: PastPosition,
-    pub(super) after: PastPosition,
-    pub(super) kind: PastKind,
+    pub(super) before: UndoPosition,
+    pub(super) after: UndoPosition,
+    pub(super) kind: UndoKind,
     /// The file offset of the entry's pages.
     pub(super) offset: u64,
     pub(super) pages: PagesSummary,
@@ -216,8 +216,8 @@ pub(super) struct UndoRecord {
 }
 
 pub(super) fn put_entry(
-    before: &PastPosition,
-    kind: PastKind,
+    before: &UndoPosition,
+    kind: UndoKind,
     pages: PagesSummary,
     body: &[&[u8]],
     into: &mut Vec<u8>,
@@ -233,14 +233,16 @@ pub(super) fn put_entry(
 /// Decodes the entries of a block. Returns `None` unless they are consecutive and account for all
 /// of the block's pages.
 pub(super) fn take_entries(mut rest: &[u8], trailer: &BlockTrailer) -> Option<Vec<UndoRecord>> {
-    use PastKind::{Changed, Load, Resized, Unchanged};
+    use UndoKind::{Changed, Load, Resized, Unchanged};
     let (mut records, mut offset) = (Vec::new(), trailer.pages.start);
     while !rest.is_empty() {
-        let before = PastPosition::take(&mut rest)?;
+        let before = UndoPosition::take(&mut rest)?;
         let [kind, nonce, bytes, sum, length] = take(&mut rest)?;
-        let kind = [Unchanged, Changed, Load, Resized].into_iter().find(|it| *it as u64 == kind)?;
+        let kind = [Unchanged, Changed, Load, Resized]
+            .into_iter()
+            .find(|candidate| *candidate as u64 == kind)?;
         let body = rest.split_off(..usize::try_from(length).ok()?)?.to_vec();
-        let after = PastPosition::take(&mut &*rest).unwrap_or(trailer.span.end);
+        let after = UndoPosition::take(&mut &*rest).unwrap_or(trailer.span.end);
         if before.id.index.checked_add(1)? != after.id.index {
             return None;
         }

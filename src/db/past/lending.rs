@@ -8,7 +8,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use super::error::{PastError, PastPoint};
+use super::error::{UndoError, UndoPoint};
 use super::records::UndoView;
 use super::segment::{self, SegmentCut, UndoSegment};
 use super::undo_log::UndoLog;
@@ -24,7 +24,7 @@ impl UndoLog {
         up_to: Index,
         offset: u64,
         bytes_max: usize,
-    ) -> Result<Vec<u8>, PastError> {
+    ) -> Result<Vec<u8>, UndoError> {
         let view = self.view();
         let segment = view.segment_of(up_to)?;
         if offset == 0 {
@@ -40,7 +40,7 @@ impl UndoLog {
             let sent = usize::try_from(sent).unwrap_or(usize::MAX);
             Ok(tail.into_iter().skip(sent).take(bytes_max).collect())
         });
-        slice.map_err(PastError::unavailable)
+        slice.map_err(UndoError::unavailable)
     }
 
     /// Whether the record of `entry` has left the writer's buffer.
@@ -50,29 +50,32 @@ impl UndoLog {
 
     /// Prepends a segment from another member, if it ends at this log's oldest state and the limits
     /// allow it. Returns the oldest state afterwards.
-    pub(crate) fn adopt(self: &Arc<Self>, from: &mut dyn Read) -> Result<PastPoint, PastError> {
-        let oldest = self.oldest().ok_or(PastError::Off)?;
-        let room = self.free_bytes().saturating_sub(self.limits().free_bytes_min);
-        let path = segment::new_path(&self.folder, 0);
+    pub(crate) fn adopt(self: &Arc<Self>, from: &mut dyn Read) -> Result<UndoPoint, UndoError> {
+        let oldest = self.oldest().ok_or(UndoError::Off)?;
+        let usable_bytes = self.free_bytes().saturating_sub(self.limits().free_bytes_min);
+        let path = segment::new_path(&self.dir, 0);
         let unlisted = TemporaryPath::new(path.to_path_buf());
-        let copied =
-            self.create(&path).and_then(|mut file| io::copy(&mut from.take(room), &mut file));
-        let copied = copied.map_err(PastError::unavailable)?;
-        stats::add_written_past(copied);
-        if copied == room || copied == 0 {
-            return Err(PastError::TooOld { oldest });
+        let copied = self
+            .create(&path)
+            .and_then(|mut file| io::copy(&mut from.take(usable_bytes), &mut file));
+        let copied = copied.map_err(UndoError::unavailable)?;
+        stats::add_written_undo_log(copied);
+        if copied == usable_bytes || copied == 0 {
+            return Err(UndoError::TooOld { oldest });
         }
-        let bad = || PastError::Damaged("what a member has sent does not continue it".to_owned());
+        let bad = || UndoError::Damaged("what a member has sent does not continue it".to_owned());
         let segment = UndoSegment::find(&path).map_err(|_| bad())?;
         let (start, end) = (segment.span.start, segment.span.end);
-        let view = UndoView::of(self, vec![segment.clone()]);
+        let view = UndoView::from_segments(self, vec![segment.clone()]);
         check(&view, start.id.index, end.id.index).map_err(|_| bad())?;
         let mut list = self.lock();
         match list.start() {
-            Some(own) if own == end && segment.holds(end.id.index) => {}
+            Some(oldest_held) if oldest_held == end && segment.holds(end.id.index) => {}
             // Another request has fetched the segment meanwhile.
-            Some(own) if own.id.index < end.id.index => return Ok(own.point()),
-            Some(own) if own.point() == oldest => return Err(bad()),
+            Some(oldest_held) if oldest_held.id.index < end.id.index => {
+                return Ok(oldest_held.point());
+            }
+            Some(oldest_held) if oldest_held.point() == oldest => return Err(bad()),
             _ => return Err(list.too_old()),
         }
         list.segments.insert(0, segment);
@@ -88,6 +91,6 @@ impl UndoLog {
 }
 
 /// Verifies the records of the entries `after + 1..=up_to`.
-fn check(view: &Arc<UndoView>, after: Index, up_to: Index) -> Result<(), PastError> {
+fn check(view: &Arc<UndoView>, after: Index, up_to: Index) -> Result<(), UndoError> {
     view.records(after, up_to).try_for_each(|record| view.visit_pages(&record?, &mut |_, _| ()))
 }

@@ -53,11 +53,11 @@ mod times;
 mod undo_log;
 
 pub(crate) use cost::{DiskCost, StepSizes};
-pub(crate) use error::{PastError, PastPoint};
-pub(crate) use format::PastKind;
-pub(crate) use local_past::{LocalPast, PastStep};
-pub(crate) use retention::PastLimits;
+pub(crate) use error::{UndoError, UndoPoint};
+pub(crate) use format::UndoKind;
+pub(crate) use local_past::{UndoReader, UndoStep};
+pub(crate) use retention::UndoLimits;
 pub(crate) use undo_log::UndoLog;
 
 /// The name of the undo log's directory, inside the data directory.
-pub(crate) const FOLDER: &str = "past";
+pub(crate) const DIR_NAME: &str = "past";

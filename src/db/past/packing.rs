@@ -42,17 +42,22 @@ pub(in crate::db) fn pack(old: &[u8], new: &[u8], into: &mut Vec<u8>) {
         let is_zeros = *word == [0; WORD] && source != Some(at);
         if source.is_none() && !is_zeros && at - done >= search_after {
             source = memmem::find(new, word);
-            if source.is_none_or(|from| common(&old[at..], &new[from..]) < WORTH_A_SEARCH) {
+            if source.is_none_or(|from| common_prefix(&old[at..], &new[from..]) < WORTH_A_SEARCH) {
                 search_after *= 4;
             }
         }
-        let waiting = old[done..at].iter().rev();
+        let unmatched = old[done..at].iter().rev();
         let (kind, from, back, ahead) = if is_zeros {
-            let back = waiting.take_while(|byte| **byte == 0).count();
-            (ZEROS, at, back, 1 + common(&old[at..], &old[at + 1..]))
+            let back = unmatched.take_while(|byte| **byte == 0).count();
+            (ZEROS, at, back, 1 + common_prefix(&old[at..], &old[at + 1..]))
         } else if let Some(from) = source {
-            let back = waiting.zip(new[..from].iter().rev()).take_while(|(a, b)| a == b).count();
-            (if from == at { SAME } else { MOVED }, from, back, common(&old[at..], &new[from..]))
+            let back = unmatched.zip(new[..from].iter().rev()).take_while(|(a, b)| a == b).count();
+            (
+                if from == at { SAME } else { MOVED },
+                from,
+                back,
+                common_prefix(&old[at..], &new[from..]),
+            )
         } else {
             // The stride can grow without losing bytes, because a match is later extended
             // backwards.
@@ -70,7 +75,7 @@ pub(in crate::db) fn pack(old: &[u8], new: &[u8], into: &mut Vec<u8>) {
 }
 
 /// Returns the length of the common prefix.
-fn common(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     fn equal<const N: usize>(a: &[u8], b: &[u8]) -> usize {
         let pairs = a.as_chunks::<N>().0.iter().zip(b.as_chunks::<N>().0);
         N * pairs.take_while(|(a, b)| a == b).count()

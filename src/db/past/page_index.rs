@@ -36,8 +36,8 @@ fn least_item(page: u32, age: u32) -> u128 {
 
 #[expect(clippy::cast_possible_truncation, reason = "each cast takes one field")]
 const fn page_ref(item: u128) -> PageRef {
-    let (age, place) = ((item >> 64) as u32, item as u64);
-    PageRef { age, address: place >> LENGTH_BITS, length: place % (1 << LENGTH_BITS) }
+    let (age, location) = ((item >> 64) as u32, item as u64);
+    PageRef { age, address: location >> LENGTH_BITS, length: location % (1 << LENGTH_BITS) }
 }
 
 pub(super) struct PageIndex {
@@ -46,7 +46,7 @@ pub(super) struct PageIndex {
     is_sorted: bool,
     /// The runs in the file, newest entries first.
     runs: Vec<IndexRun>,
-    folder: PathBuf,
+    dir: PathBuf,
     file: Option<CheckedFile>,
 }
 
@@ -60,10 +60,10 @@ struct IndexRun {
 }
 
 impl PageIndex {
-    pub(super) fn new(folder: PathBuf, bytes_max: usize) -> Self {
+    pub(super) fn new(dir: PathBuf, bytes_max: usize) -> Self {
         // Round down to a power of two, because a `Vec` doubles as it grows.
         let items_max = 1 << (bytes_max / ITEM_BYTES).max(CHUNK_ITEMS).ilog2();
-        Self { items: Vec::new(), items_max, is_sorted: true, runs: Vec::new(), folder, file: None }
+        Self { items: Vec::new(), items_max, is_sorted: true, runs: Vec::new(), dir, file: None }
     }
 
     /// Adds a record. Ages must not decrease from one call to the next.
@@ -71,8 +71,8 @@ impl PageIndex {
         if self.items.len() == self.items_max {
             self.write_run(at.age)?;
         }
-        let place = at.address << LENGTH_BITS | at.length;
-        self.items.push(least_item(page, at.age) | u128::from(place));
+        let location = at.address << LENGTH_BITS | at.length;
+        self.items.push(least_item(page, at.age) | u128::from(location));
         self.is_sorted = false;
         Ok(())
     }
@@ -85,7 +85,7 @@ impl PageIndex {
 
     fn write_run(&mut self, age_max: u32) -> io::Result<()> {
         self.sort();
-        let file = self.file.take().map_or_else(|| CheckedFile::unnamed(&self.folder), Ok)?;
+        let file = self.file.take().map_or_else(|| CheckedFile::unnamed(&self.dir), Ok)?;
         let (file, mut lasts) = (self.file.insert(file), Vec::new());
         for chunk in self.items.as_chunks::<CHUNK_ITEMS>().0 {
             let offset = offset_of(self.runs.len(), self.items_max, lasts.len());
@@ -107,11 +107,11 @@ impl PageIndex {
     ) -> io::Result<()> {
         self.sort();
         let (from, to) = (least_item(page, ages.start), least_item(page, ages.end));
-        let mut show = |items: &[u128]| {
-            let found = items[items.partition_point(|item| *item < from)..].iter();
-            found.take_while(|item| **item < to).try_for_each(|item| visit(page_ref(*item)))
+        let mut visit_items = |items: &[u128]| {
+            let candidates = items[items.partition_point(|item| *item < from)..].iter();
+            candidates.take_while(|item| **item < to).try_for_each(|item| visit(page_ref(*item)))
         };
-        let Some(file) = &self.file else { return show(&self.items) };
+        let Some(file) = &self.file else { return visit_items(&self.items) };
         let runs = self.runs.iter_mut().enumerate();
         for (number, run) in runs.skip_while(|(_, run)| run.age_max < ages.start) {
             for at in run.lasts.partition_point(|last| *last < from)..run.lasts.len() {
@@ -121,7 +121,7 @@ impl PageIndex {
                     file.read_at(bytes.as_flattened_mut(), offset)?;
                     run.chunk = bytes.map(u128::from_le_bytes).to_vec();
                 }
-                show(&run.chunk)?;
+                visit_items(&run.chunk)?;
                 if run.lasts[at] >= to {
                     break;
                 }
@@ -130,7 +130,7 @@ impl PageIndex {
                 return Ok(());
             }
         }
-        show(&self.items)
+        visit_items(&self.items)
     }
 }
 

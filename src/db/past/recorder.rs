@@ -23,11 +23,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::format::{
-    self, BlockTrailer, PAGE_HEAD_BYTES, PageHead, PageRole, PagesSummary, PastKind, PastPosition,
-    PastSpan,
+    self, BlockTrailer, PAGE_HEAD_BYTES, PageHead, PageRole, PagesSummary, UndoKind, UndoPosition,
+    UndoSpan,
 };
 use super::packing;
-use super::retention::PastLimits;
+use super::retention::UndoLimits;
 use super::segment::{self, UndoSegment};
 use super::undo_log::{self, OpenReads, UndoLog};
 use crate::db::files::mark::Standing;
@@ -53,9 +53,9 @@ const MARGIN_BYTES: u64 = 32 << 10;
 #[derive(Default)]
 pub(in crate::db) struct UndoRecorder {
     pub(in crate::db) log: Arc<UndoLog>,
-    pub(super) limits: PastLimits,
+    pub(super) limits: UndoLimits,
     /// The state after the last noted entry. `None` while nothing is recorded.
-    pub(super) head: Option<PastPosition>,
+    pub(super) head: Option<UndoPosition>,
     block: OpenBlock,
     /// The old form of the page that is being changed.
     old: Vec<u8>,
@@ -72,7 +72,7 @@ pub(in crate::db) struct UndoRecorder {
 #[derive(Default)]
 struct OpenBlock {
     /// The span of the entries that have been noted.
-    span: Option<PastSpan>,
+    span: Option<UndoSpan>,
     entries: Vec<u8>,
     /// The time of the entry that is being applied.
     time: i64,
@@ -109,18 +109,18 @@ impl OpenBlock {
     /// Appends to the last segment if that is small and recent enough, and otherwise begins a new
     /// one.
     fn open_file(&self, log: &UndoLog) -> io::Result<BlockFile> {
-        let free = os::free_bytes(&log.folder).unwrap_or(u64::MAX);
-        let (list, time) = (log.lock(), self.span.map_or(self.time, |it| it.end.time));
+        let free = os::free_bytes(&log.dir).unwrap_or(u64::MAX);
+        let (list, time) = (log.lock(), self.span.map_or(self.time, |span| span.end.time));
         // Space is freed in whole segments, so a nearly full disk needs smaller segments.
         let bytes_max = list.limits.bytes_max.min(free.saturating_add(list.bytes()));
         let (path, offset) = match list.segments.last() {
             Some(last)
-                if last.bytes < (PastLimits { bytes_max, ..list.limits }).segment_bytes()
+                if last.bytes < (UndoLimits { bytes_max, ..list.limits }).segment_bytes()
                     && list.limits.are_close(last.span.first.time, time) =>
             {
                 (Arc::clone(&last.path), last.bytes)
             }
-            _ => (segment::new_path(&log.folder, list.end.map_or(0, |it| it.id.index + 1)), 0),
+            _ => (segment::new_path(&log.dir, list.end.map_or(0, |end| end.id.index + 1)), 0),
         };
         Ok(BlockFile { file: log.create(&path)?, path, offset })
     }
@@ -128,14 +128,14 @@ impl OpenBlock {
     /// Returns whether to write the buffer now, or to wait for free space. A block that is too
     /// large to wait deletes the oldest segments, because losing the block would leave a gap and so
     /// lose all of them.
-    fn find_room(&self, log: &UndoLog) -> bool {
+    fn ensure_space(&self, log: &UndoLog) -> bool {
         let buffered = self.pages.len() + self.entries.len();
-        let lacking = (buffered as u64 + MARGIN_BYTES).saturating_sub(log.free_bytes());
-        if lacking > 0 && buffered > WAITING_BYTES_MAX {
-            log.give_up(lacking);
+        let shortfall = (buffered as u64 + MARGIN_BYTES).saturating_sub(log.free_bytes());
+        if shortfall > 0 && buffered > WAITING_BYTES_MAX {
+            log.free_space(shortfall);
             return true;
         }
-        lacking == 0
+        shortfall == 0
     }
 
     fn write_pages(&mut self, log: &UndoLog) -> io::Result<&BlockFile> {
@@ -144,14 +144,14 @@ impl OpenBlock {
         let open = self.file.take().map_or_else(|| self.open_file(log), Ok)?;
         let open = self.file.insert(open);
         open.file.write_all_at(&self.pages, open.offset + at)?;
-        stats::add_written_past(length);
+        stats::add_written_undo_log(length);
         self.written += length;
         self.pages.clear();
         Ok(open)
     }
 
     /// Completes the block, and makes it visible to readers.
-    fn write(&mut self, own: PastSpan, log: &UndoLog) -> io::Result<()> {
+    fn write(&mut self, block_span: UndoSpan, log: &UndoLog) -> io::Result<()> {
         let (noted, entries) = (self.noted, std::mem::take(&mut self.entries));
         let BlockFile { file, path, offset } = self.write_pages(log)?;
         let mut list = log.lock();
@@ -160,10 +160,11 @@ impl OpenBlock {
             // Another thread has removed the segment meanwhile.
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let (span, pages) = (own.after(older.map(|it| it.span)), *offset..offset + noted);
-        let tail = BlockTrailer { span, first: own.first.entry, pages }.encode(&entries)?;
+        let (span, pages) =
+            (block_span.after(older.map(|segment| segment.span)), *offset..offset + noted);
+        let tail = BlockTrailer { span, first: block_span.first.entry, pages }.encode(&entries)?;
         file.write_all_at(&tail, offset + noted)?;
-        stats::add_written_past(tail.len() as u64);
+        stats::add_written_undo_log(tail.len() as u64);
         let bytes = offset + noted + tail.len() as u64;
         list.segments.push(UndoSegment { path: Arc::clone(path), bytes, span });
         list.end = Some(span.end);
@@ -185,7 +186,7 @@ impl UndoRecorder {
     /// Call this before applying entries with the timestamp `time`. A block expires as a whole, so
     /// the open block is ended if it is much older.
     pub(in crate::db) fn begin_entries(&mut self, time: i64) {
-        if self.block.span.is_some_and(|it| !self.limits.are_close(it.first.time, time)) {
+        if self.block.span.is_some_and(|span| !self.limits.are_close(span.first.time, time)) {
             self.end_block();
         }
         self.block.time = time;
@@ -201,7 +202,7 @@ impl UndoRecorder {
         {
             block.written = block.finished;
             let cut = open.file.set_len(open.offset + block.written);
-            self.check(cut);
+            self.stop_on_error(cut);
         }
     }
 
@@ -256,7 +257,7 @@ impl UndoRecorder {
     }
 
     /// Records a page that the database loses because it shrinks.
-    pub(in crate::db) fn lose(&mut self, number: u32, old: &mut [u8]) {
+    pub(in crate::db) fn record_lost_page(&mut self, number: u32, old: &mut [u8]) {
         let Some(head) = self.head else { return };
         if number == 1 {
             format::normalize_header(old);
@@ -289,9 +290,9 @@ impl UndoRecorder {
         pack(pages);
         let head = PageHead { number, sums, role, length: pages.len() - packed_at };
         pages[at..packed_at].copy_from_slice(&head.encode());
-        if pages.len() >= BUFFER_BYTES && self.block.find_room(&self.log) {
+        if pages.len() >= BUFFER_BYTES && self.block.ensure_space(&self.log) {
             let written = self.block.write_pages(&self.log).map(drop);
-            self.check(written);
+            self.stop_on_error(written);
         }
     }
 
@@ -311,24 +312,24 @@ impl UndoRecorder {
 
     /// Confirms the entry that has produced the state `applied`. If `body` is given, the oldest
     /// finished step belongs to this entry.
-    pub(in crate::db) fn note_entry(&mut self, standing: &Standing, body: Option<&[&[u8]]>) {
+    pub(in crate::db) fn note_entry(&mut self, applied: &Standing, body: Option<&[&[u8]]>) {
         let Some(head) = self.head else { return };
-        let has_changed = standing.changed == standing.applied;
-        let kind = if has_changed { PastKind::Changed } else { PastKind::Unchanged };
-        self.note(standing, kind, head.page_bytes, body);
+        let has_changed = applied.changed == applied.applied;
+        let kind = if has_changed { UndoKind::Changed } else { UndoKind::Unchanged };
+        self.note(applied, kind, head.page_bytes, body);
     }
 
     pub(super) fn note(
         &mut self,
-        standing: &Standing,
-        kind: PastKind,
+        applied: &Standing,
+        kind: UndoKind,
         page_bytes: u32,
         body: Option<&[&[u8]]>,
     ) {
         let (Some(before), block) = (self.head, &mut self.block) else { return };
         let step = if body.is_some() { block.steps.pop_front() } else { None };
         let (summary, pages) = step.unwrap_or((PagesSummary::default(), before.pages));
-        let Some(after) = PastPosition::of(standing, page_bytes, pages) else { return self.stop() };
+        let Some(after) = UndoPosition::new(applied, page_bytes, pages) else { return self.stop() };
         let clock_step = self.clock_step.as_deref();
         format::put_entry(
             &before,
@@ -338,7 +339,7 @@ impl UndoRecorder {
             &mut block.entries,
         );
         block.noted += summary.bytes;
-        let mut span = PastSpan::of_entry(before, after);
+        let mut span = UndoSpan::for_entry(before, after);
         if clock_step.is_some() || span.has_clock_step() {
             span.earliest = i64::MIN;
         }
@@ -363,13 +364,13 @@ impl UndoRecorder {
     /// be in progress.
     pub(in crate::db) fn end_block(&mut self) {
         if let Some(span) = self.block.span {
-            if !self.block.find_room(&self.log) {
+            if !self.block.ensure_space(&self.log) {
                 return;
             }
             let written = self.block.write(span, &self.log);
             self.has_failed &= written.is_err();
             let head = self.head;
-            self.check(written);
+            self.stop_on_error(written);
             self.continue_at(head);
         } else if let Some(BlockFile { path, offset: 0, .. }) = self.block.file.take() {
             undo_log::discard(&path, OpenReads::Finish);
@@ -377,10 +378,10 @@ impl UndoRecorder {
     }
 
     /// If `result` is an error, logs it and discards the undo log.
-    pub(in crate::db) fn check(&mut self, result: io::Result<()>) {
+    pub(in crate::db) fn stop_on_error(&mut self, result: io::Result<()>) {
         let Err(error) = result else { return };
         if !std::mem::replace(&mut self.has_failed, true) {
-            log::warn!("the local past in {} begins anew: {error}", self.log.folder.display());
+            log::warn!("the local past in {} begins anew: {error}", self.log.dir.display());
         }
         self.stop();
     }
@@ -395,15 +396,15 @@ impl UndoRecorder {
     }
 
     /// Continues recording at `position`, keeping only the written records that lead there.
-    pub(super) fn continue_at(&mut self, position: Option<PastPosition>) {
+    pub(super) fn continue_at(&mut self, position: Option<UndoPosition>) {
         if self.head != position {
             (self.block, self.head) = (OpenBlock::default(), position);
             self.log.lock().end_at(position);
         }
     }
 
-    pub(super) fn set_limits(&mut self, limits: PastLimits) {
-        let is_forgotten = self.block.span.is_some_and(|it| it.first.entry <= limits.forgotten);
+    pub(super) fn set_limits(&mut self, limits: UndoLimits) {
+        let is_forgotten = self.block.span.is_some_and(|span| span.first.entry <= limits.forgotten);
         if is_forgotten || !limits.is_on() {
             self.stop();
         }
@@ -422,12 +423,13 @@ impl UndoRecorder {
         }
         let last = self.head.map_or(0, |head| head.id.index);
         let (since, last) = *self.steady_since.get_or_insert((at, last));
-        let earlier = list.segments.iter().map(|it| it.span.end).filter(|it| it.id.index <= last);
-        let times: Vec<i64> = earlier.map(|it| it.time).collect();
-        let sure = limits.surely_expired(&times, os::since(since));
-        let count = limits.expired(&list.segments, now).min(sure);
+        let earlier =
+            list.segments.iter().map(|segment| segment.span.end).filter(|end| end.id.index <= last);
+        let times: Vec<i64> = earlier.map(|end| end.time).collect();
+        let certain = limits.surely_expired(&times, os::since(since));
+        let count = limits.expired(&list.segments, now).min(certain);
         list.remove_oldest(count, OpenReads::Finish);
-        let is_old = |span: PastSpan| sure > count && limits.is_expired(span.end.time, now);
+        let is_old = |span: UndoSpan| certain > count && limits.is_expired(span.end.time, now);
         if list.segments.is_empty() && self.block.span.is_some_and(is_old) {
             (self.block, list.end) = (OpenBlock::default(), self.head);
         }

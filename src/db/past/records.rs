@@ -7,8 +7,8 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use super::error::PastError;
-use super::format::{PageHead, PastPosition, UndoRecord, damaged};
+use super::error::UndoError;
+use super::format::{PageHead, UndoPosition, UndoRecord, damaged};
 use super::segment::{self, UndoSegment};
 use super::undo_log::UndoLog;
 use crate::db::history;
@@ -43,7 +43,7 @@ impl ViewedSegment {
 }
 
 impl UndoView {
-    pub(super) fn of(log: &Arc<UndoLog>, segments: Vec<UndoSegment>) -> Arc<Self> {
+    pub(super) fn from_segments(log: &Arc<UndoLog>, segments: Vec<UndoSegment>) -> Arc<Self> {
         let mut end = 0;
         let view = |listed: UndoSegment| {
             end += listed.bytes;
@@ -52,10 +52,10 @@ impl UndoView {
         Arc::new(Self { log: Arc::clone(log), segments: segments.into_iter().map(view).collect() })
     }
 
-    pub(super) fn segment_of(&self, entry: Index) -> Result<&ViewedSegment, PastError> {
-        let at = self.segments.partition_point(|it| it.listed.span.end.id.index < entry);
-        let found = self.segments.get(at).filter(|it| it.listed.holds(entry));
-        found.ok_or_else(|| self.log.lock().too_old())
+    pub(super) fn segment_of(&self, entry: Index) -> Result<&ViewedSegment, UndoError> {
+        let at = self.segments.partition_point(|segment| segment.listed.span.end.id.index < entry);
+        let segment = self.segments.get(at).filter(|segment| segment.listed.holds(entry));
+        segment.ok_or_else(|| self.log.lock().too_old())
     }
 
     /// Iterates over the records of the entries from `up_to` down to `after + 1`.
@@ -69,19 +69,21 @@ impl UndoView {
         &self,
         record: &UndoRecord,
         visit: &mut dyn FnMut(PageHead, u64),
-    ) -> Result<(), PastError> {
+    ) -> Result<(), UndoError> {
         let segment = self.segment_of(record.after.id.index)?;
         let mut visit = |head, offset| visit(head, segment.address + offset);
-        let visited = segment.file().and_then(|it| segment::visit_pages(it, record, &mut visit));
-        visited.map_err(|why| self.log.failure(&segment.listed.path, record.after, &why))
+        let visited =
+            segment.file().and_then(|file| segment::visit_pages(file, record, &mut visit));
+        visited.map_err(|error| self.log.failure(&segment.listed.path, record.after, &error))
     }
 
     /// Reads the bytes at an address that `visit_pages` has reported.
-    pub(super) fn read(&self, address: u64, length: u64) -> Result<Vec<u8>, PastError> {
-        let segment = &self.segments[self.segments.partition_point(|it| it.address <= address) - 1];
+    pub(super) fn read(&self, address: u64, length: u64) -> Result<Vec<u8>, UndoError> {
+        let segment =
+            &self.segments[self.segments.partition_point(|segment| segment.address <= address) - 1];
         let (offset, UndoSegment { path, span, .. }) = (address - segment.address, &segment.listed);
         let read = segment.file().and_then(|file| segment::read(file, offset..offset + length));
-        read.map_err(|why| self.log.failure(path, span.end, &why))
+        read.map_err(|error| self.log.failure(path, span.end, &error))
     }
 }
 
@@ -91,13 +93,13 @@ pub(super) struct UndoRecords {
     after: Index,
     next: Index,
     /// The state and the file offset at the start of the most recently read block.
-    reached: Option<(PastPosition, u64)>,
+    reached: Option<(UndoPosition, u64)>,
     /// The records of that block that have not been returned yet.
     block: Vec<UndoRecord>,
 }
 
 impl UndoRecords {
-    fn read_block(&mut self) -> Result<(), PastError> {
+    fn read_block(&mut self) -> Result<(), UndoError> {
         let segment = self.view.segment_of(self.next)?;
         let UndoSegment { path, bytes, span } = &segment.listed;
         let (mut intact, mut end) = match self.reached {
@@ -118,16 +120,18 @@ impl UndoRecords {
         if block.is_err() && self.next < intact.id.index {
             // Blocks were skipped. Read them all to locate the damage, so that everything after it
             // is kept.
-            self.view.records(self.next - 1, intact.id.index).try_for_each(|it| it.map(drop))?;
+            self.view
+                .records(self.next - 1, intact.id.index)
+                .try_for_each(|record| record.map(drop))?;
         }
-        self.block = block.map_err(|why| self.view.log.failure(path, intact, &why))?;
+        self.block = block.map_err(|error| self.view.log.failure(path, intact, &error))?;
         self.reached = Some((intact, end));
         Ok(())
     }
 }
 
 impl Iterator for UndoRecords {
-    type Item = Result<UndoRecord, PastError>;
+    type Item = Result<UndoRecord, UndoError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.next <= self.after {
@@ -146,7 +150,7 @@ impl Iterator for UndoRecords {
 
 impl UndoLog {
     pub(super) fn view(self: &Arc<Self>) -> Arc<UndoView> {
-        UndoView::of(self, self.lock().segments.clone())
+        UndoView::from_segments(self, self.lock().segments.clone())
     }
 
     /// Yields the statements of each entry from `last` backwards. An error explains why no older
@@ -155,7 +159,7 @@ impl UndoLog {
         self: &Arc<Self>,
         last: Index,
         listing: history::Listing,
-    ) -> impl Iterator<Item = Result<Vec<history::LoggedStatement>, PastError>> + use<> {
+    ) -> impl Iterator<Item = Result<Vec<history::LoggedStatement>, UndoError>> + use<> {
         let changes =
             move |record: UndoRecord| history::list(record.after.id.index, &record.body, listing);
         self.view().records(0, last).map(move |record| record.map(changes))

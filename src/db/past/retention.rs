@@ -42,7 +42,7 @@ const FREED_SHARE: u64 = 3;
 
 /// The retention limits of the undo log. The default keeps nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PastLimits {
+pub(crate) struct UndoLimits {
     pub(crate) keep: Duration,
     pub(crate) bytes_max: u64,
     /// The free disk space below which the node refuses writes.
@@ -51,7 +51,7 @@ pub(crate) struct PastLimits {
     pub(crate) forgotten: Index,
 }
 
-impl PastLimits {
+impl UndoLimits {
     pub(crate) const fn is_on(&self) -> bool {
         !self.keep.is_zero() && self.bytes_max > 0
     }
@@ -61,8 +61,8 @@ impl PastLimits {
     }
 
     /// Whether entries with these two timestamps are close enough in time to expire together.
-    pub(crate) fn are_close(&self, one: i64, other: i64) -> bool {
-        !self.is_on() || Duration::from_millis(one.abs_diff(other)) <= self.keep / SEGMENTS
+    pub(crate) fn are_close(&self, time: i64, other: i64) -> bool {
+        !self.is_on() || Duration::from_millis(time.abs_diff(other)) <= self.keep / SEGMENTS
     }
 
     pub(super) fn is_expired(&self, time: i64, now: i64) -> bool {
@@ -72,8 +72,8 @@ impl PastLimits {
     /// The size that each segment counts towards the limit. The newest large changes count as 0,
     /// because a large change is the most likely mistake to need reverting.
     pub(super) fn ordinary_sizes(&self, segments: &[UndoSegment]) -> Vec<u64> {
-        let mut counted: Vec<u64> = segments.iter().map(|it| it.bytes).collect();
-        let large = counted.iter_mut().rev().filter(|it| **it > self.bytes_max / LARGE_SHARE);
+        let mut counted: Vec<u64> = segments.iter().map(|segment| segment.bytes).collect();
+        let large = counted.iter_mut().rev().filter(|bytes| **bytes > self.bytes_max / LARGE_SHARE);
         large.take(LARGE_KEPT).for_each(|bytes| *bytes = 0);
         counted
     }
@@ -81,7 +81,8 @@ impl PastLimits {
     /// Suggests a size limit that frees a substantial part of the undo log. Returns the limit and
     /// the number of segments that it would delete.
     pub(super) fn smaller_size(&self, segments: &[UndoSegment]) -> Option<(u64, usize)> {
-        let bytes = |count: usize| segments[..count].iter().map(|it| it.bytes).sum::<u64>();
+        let bytes =
+            |count: usize| segments[..count].iter().map(|segment| segment.bytes).sum::<u64>();
         let all = bytes(segments.len());
         let sizes = (OFFERED_BYTES_MIN.ilog2()..=all.min(self.bytes_max).checked_ilog2()?).rev();
         sizes
@@ -92,8 +93,9 @@ impl PastLimits {
     /// The number of oldest segments to delete because of the size limit or `forgotten`.
     pub(super) fn surplus(&self, segments: &[UndoSegment]) -> usize {
         let counted = self.ordinary_sizes(segments);
-        let forgotten = segments.iter().rposition(|it| it.span.first.entry <= self.forgotten);
-        beyond(counted.into_iter(), self.bytes_max).max(forgotten.map_or(0, |at| at + 1))
+        let forgotten =
+            segments.iter().rposition(|segment| segment.span.first.entry <= self.forgotten);
+        count_over_limit(counted.into_iter(), self.bytes_max).max(forgotten.map_or(0, |at| at + 1))
     }
 
     /// The number of oldest segments that are too old regardless of what the clock shows. The clock
@@ -114,9 +116,11 @@ impl PastLimits {
     /// The number of oldest segments that are too old by the clock. A segment that is dated in the
     /// future expires together with the next one.
     pub(super) fn expired(&self, segments: &[UndoSegment], now: i64) -> usize {
-        let is_old = |it: &UndoSegment| self.is_expired(it.span.end.time, now);
-        let is_misdated = |it: &UndoSegment| it.span.end.time > now.saturating_add(SKEW_MAX_MS);
-        let count = segments.iter().take_while(|it| is_old(it) || is_misdated(it)).count();
+        let is_old = |segment: &UndoSegment| self.is_expired(segment.span.end.time, now);
+        let is_misdated =
+            |segment: &UndoSegment| segment.span.end.time > now.saturating_add(SKEW_MAX_MS);
+        let count =
+            segments.iter().take_while(|segment| is_old(segment) || is_misdated(segment)).count();
         segments[..count].iter().rposition(is_old).map_or(0, |at| at + 1)
     }
 }
@@ -124,12 +128,15 @@ impl PastLimits {
 /// The bytes of the oldest segments that can be deleted while more than `kept` ordinary bytes
 /// remain. The undo log has no gaps, so a large change protects all later segments.
 pub(super) fn replaceable(ordinary_sizes: &[u64], kept: u64) -> u64 {
-    let count = beyond(ordinary_sizes.iter().copied(), kept).saturating_sub(1);
+    let count = count_over_limit(ordinary_sizes.iter().copied(), kept).saturating_sub(1);
     ordinary_sizes[..count].iter().take_while(|bytes| **bytes > 0).sum()
 }
 
 /// The number of leading `sizes` to drop so that the rest add up to at most `bytes_max`.
-pub(super) fn beyond(sizes: impl DoubleEndedIterator<Item = u64>, bytes_max: u64) -> usize {
+pub(super) fn count_over_limit(
+    sizes: impl DoubleEndedIterator<Item = u64>,
+    bytes_max: u64,
+) -> usize {
     let mut bytes = 0;
     let fits = |size: &u64| {
         bytes += size;

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::format::{
-    self, BlockTrailer, MAGIC, PAGE_HEAD_BYTES, PageHead, PageRole, PastSpan, TRAILER_BYTES,
-    UndoRecord, damaged,
+    self, BlockTrailer, MAGIC, PAGE_HEAD_BYTES, PageHead, PageRole, TRAILER_BYTES, UndoRecord,
+    UndoSpan, damaged,
 };
 use crate::db::write::changes::ChainChecksum;
 use crate::os;
@@ -28,20 +28,20 @@ const READ_BYTES: usize = 64 << 10;
 pub(super) struct UndoSegment {
     pub(super) path: Arc<Path>,
     pub(super) bytes: u64,
-    pub(super) span: PastSpan,
+    pub(super) span: UndoSpan,
 }
 
 /// A segment cut off at an earlier entry: the first `kept` bytes of its file, followed by `tail`.
 pub(super) struct SegmentCut {
     pub(super) kept: u64,
     pub(super) tail: Vec<u8>,
-    pub(super) span: PastSpan,
+    pub(super) span: UndoSpan,
 }
 
 /// Returns a path for a new segment. No name is used twice, because a reader may still try to open
 /// a file that was deleted.
-pub(super) fn new_path(folder: &Path, first: Index) -> Arc<Path> {
-    folder.join(format!("{first:020}-{:016x}.{EXTENSION}", os::random_u64())).into()
+pub(super) fn new_path(dir: &Path, first: Index) -> Arc<Path> {
+    dir.join(format!("{first:020}-{:016x}.{EXTENSION}", os::random_u64())).into()
 }
 
 /// Opens a file for writing, and creates it if needed. Only the owner may read the file, because it
@@ -62,16 +62,16 @@ impl UndoSegment {
             })
         };
         let mut end = file.metadata()?.len();
-        let mut found = ending_at(end);
-        while found.is_err() && end > MAGIC.len() as u64 {
+        let mut segment = ending_at(end);
+        while segment.is_err() && end > MAGIC.len() as u64 {
             let start = end.saturating_sub(READ_BYTES as u64);
             let bytes = read(&file, start..end)?;
             let ends = memchr::memmem::rfind_iter(&bytes, &MAGIC).map(|at| at + TRAILER_BYTES);
-            found =
-                ends.map(|at| ending_at(start + at as u64)).find(Result::is_ok).unwrap_or(found);
+            segment =
+                ends.map(|at| ending_at(start + at as u64)).find(Result::is_ok).unwrap_or(segment);
             end = start + MAGIC.len() as u64;
         }
-        found
+        segment
     }
 
     pub(super) fn holds(&self, entry: Index) -> bool {
@@ -120,20 +120,20 @@ pub(super) fn block_up_to(
     mut end: u64,
     last: Index,
 ) -> io::Result<(BlockTrailer, Vec<UndoRecord>)> {
-    let (mut found, mut sum) = trailer(file, end)?;
-    while found.first > last {
-        end = found.pages.start;
-        (found, sum) = trailer(file, end)?;
+    let (mut block, mut sum) = trailer(file, end)?;
+    while block.first > last {
+        end = block.pages.start;
+        (block, sum) = trailer(file, end)?;
     }
     let bad = || damaged("the entries of a block are not those that were written");
-    let packed = read(file, found.pages.end..end - TRAILER_BYTES as u64)?;
-    if u64::from(crc32c::crc32c(&packed)) != sum || found.span.end.id.index < last {
+    let packed = read(file, block.pages.end..end - TRAILER_BYTES as u64)?;
+    if u64::from(crc32c::crc32c(&packed)) != sum || block.span.end.id.index < last {
         return Err(bad());
     }
     let entries = zstd::decode_all(packed.as_slice()).map_err(|_| bad())?;
-    let mut records = format::take_entries(&entries, &found).ok_or_else(bad)?;
+    let mut records = format::take_entries(&entries, &block).ok_or_else(bad)?;
     records.retain(|record| record.after.id.index <= last);
-    Ok((found, records))
+    Ok((block, records))
 }
 
 /// Reads a range of a file and computes its checksum. Reads are positional, because other threads

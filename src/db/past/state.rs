@@ -10,8 +10,8 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use super::error::PastError;
-use super::format::{self, PAGE_HEAD_BYTES, PageHead, PageRole, PastPosition};
+use super::error::UndoError;
+use super::format::{self, PAGE_HEAD_BYTES, PageHead, PageRole, UndoPosition};
 use super::packing;
 use super::page_index::{PageIndex, PageRef};
 use super::records::UndoView;
@@ -33,9 +33,9 @@ const MEMORY_BYTES_MIN: usize = 256 << 10;
 static READERS: AtomicUsize = AtomicUsize::new(0);
 
 /// A snapshot, and the undo records that lead up to it.
-pub(super) struct PinnedPast {
+pub(super) struct PinnedUndoLog {
     pub(super) snapshot: Snapshot,
-    pub(super) newest: PastPosition,
+    pub(super) newest: UndoPosition,
     pub(super) view: Arc<UndoView>,
     known: Mutex<KnownPages>,
 }
@@ -43,9 +43,9 @@ pub(super) struct PinnedPast {
 struct KnownPages {
     index: PageIndex,
     /// The oldest state that the index covers.
-    reached: PastPosition,
+    reached: UndoPosition,
     /// The error that prevents indexing older entries. The index may hold part of the failed entry.
-    failure: Option<PastError>,
+    failure: Option<UndoError>,
     kept: KeptPages,
 }
 
@@ -61,9 +61,10 @@ impl KeptPages {
     /// Removes and returns the cached form of `page` with the greatest depth up to `depth`,
     /// together with that depth.
     fn take(&mut self, page: u32, depth: u32) -> Option<(u32, Vec<u8>)> {
-        let nearest = self.generations.iter().map(|it| it.range((page, 0)..=(page, depth)));
+        let nearest =
+            self.generations.iter().map(|generation| generation.range((page, 0)..=(page, depth)));
         let key = nearest.filter_map(|mut forms| Some(*forms.next_back()?.0)).max()?;
-        Some((key.1, self.generations.iter_mut().find_map(|it| it.remove(&key))?))
+        Some((key.1, self.generations.iter_mut().find_map(|generation| generation.remove(&key))?))
     }
 
     fn put(&mut self, page: u32, depth: u32, bytes: Vec<u8>) {
@@ -75,23 +76,23 @@ impl KeptPages {
     }
 }
 
-impl PinnedPast {
-    pub(super) fn new(snapshot: Snapshot, newest: PastPosition, view: Arc<UndoView>) -> Self {
+impl PinnedUndoLog {
+    pub(super) fn new(snapshot: Snapshot, newest: UndoPosition, view: Arc<UndoView>) -> Self {
         let readers = READERS.fetch_add(1, Ordering::Relaxed) + 1;
         let bytes_max = (memory::scaled(MEMORY_BYTES) / readers).max(MEMORY_BYTES_MIN);
-        let folder = view.log.folder.with_file_name("");
+        let dir = view.log.dir.with_file_name("");
         let (index, kept) =
-            (PageIndex::new(folder, bytes_max), KeptPages { bytes_max, ..KeptPages::default() });
+            (PageIndex::new(dir, bytes_max), KeptPages { bytes_max, ..KeptPages::default() });
         let known = Mutex::new(KnownPages { index, reached: newest, failure: None, kept });
         Self { snapshot, newest, view, known }
     }
 
-    fn depth(&self, entry: Index) -> Result<u32, PastError> {
-        u32::try_from(self.newest.id.index - entry).map_err(PastError::unavailable)
+    fn depth(&self, entry: Index) -> Result<u32, UndoError> {
+        u32::try_from(self.newest.id.index - entry).map_err(UndoError::unavailable)
     }
 
     /// Verifies and indexes the records of all entries after `entry`.
-    pub(super) fn reach(&self, entry: Index) -> Result<(), PastError> {
+    pub(super) fn reach(&self, entry: Index) -> Result<(), UndoError> {
         let known = &mut *os::lock(&self.known);
         if known.failure.is_none() {
             known.failure = self.extend(known, entry).err();
@@ -102,11 +103,11 @@ impl PinnedPast {
         }
     }
 
-    fn extend(&self, known: &mut KnownPages, entry: Index) -> Result<(), PastError> {
+    fn extend(&self, known: &mut KnownPages, entry: Index) -> Result<(), UndoError> {
         for record in self.view.records(entry, known.reached.id.index) {
             let record = record?;
             if record.after != known.reached {
-                return Err(PastError::unavailable("the database has just been replaced"));
+                return Err(UndoError::unavailable("the database has just been replaced"));
             }
             let (age, mut added) = (self.depth(record.after.id.index)?, Ok(()));
             self.view.visit_pages(&record, &mut |head, address| {
@@ -115,7 +116,7 @@ impl PinnedPast {
                     added = known.index.add(head.number, PageRef { age, address, length });
                 }
             })?;
-            added.map_err(PastError::unavailable)?;
+            added.map_err(UndoError::unavailable)?;
             known.reached = record.before;
         }
         Ok(())
@@ -139,19 +140,19 @@ impl PinnedPast {
         let wanted = self.depth(entry).map_err(io::Error::other)?;
         let KnownPages { index, kept, .. } = &mut *os::lock(&self.known);
         let (mut depth, mut page) = match kept.take(number, wanted) {
-            Some(found) => found,
+            Some(cached) => cached,
             None => (0, self.newest_page(number)?),
         };
         let bad = || {
-            let what = format!("page {number} cannot be taken back to entry {entry}");
-            io::Error::other(PastError::Damaged(what))
+            let message = format!("page {number} cannot be taken back to entry {entry}");
+            io::Error::other(UndoError::Damaged(message))
         };
         let (mut newer_depth, mut newer) = (0, Vec::new());
         index.visit(number, depth..wanted, &mut |PageRef { age, address, length }| {
             let record = self.view.read(address, PAGE_HEAD_BYTES as u64 + length);
             std::mem::swap(&mut page, &mut newer);
             (newer_depth, depth) = (depth, age + 1);
-            take_back(&record.map_err(io::Error::other)?, &newer, &mut page).ok_or_else(bad)
+            undo_page(&record.map_err(io::Error::other)?, &newer, &mut page).ok_or_else(bad)
         })?;
         if page.len() != into.len() {
             return Err(bad());
@@ -168,7 +169,7 @@ impl PinnedPast {
     }
 }
 
-impl Drop for PinnedPast {
+impl Drop for PinnedUndoLog {
     fn drop(&mut self) {
         READERS.fetch_sub(1, Ordering::Relaxed);
     }
@@ -176,7 +177,7 @@ impl Drop for PinnedPast {
 
 /// Applies a page record to `new` to rebuild `old`. Returns `None` unless both forms match the
 /// record's checksums.
-pub(super) fn take_back(record: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<()> {
+pub(super) fn undo_page(record: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<()> {
     let (head, packed) = record.split_first_chunk()?;
     let head = PageHead::decode(head)?;
     let new = if let PageRole::Lost(bytes) = head.role { &vec![0; bytes as usize] } else { new };
@@ -185,9 +186,9 @@ pub(super) fn take_back(record: &[u8], new: &[u8], old: &mut Vec<u8>) -> Option<
 }
 
 /// The pages of the database at a position for which `reach` has succeeded.
-pub(super) struct PastPages(pub(super) Arc<PinnedPast>, pub(super) PastPosition);
+pub(super) struct HistoricalPages(pub(super) Arc<PinnedUndoLog>, pub(super) UndoPosition);
 
-impl StatePages for PastPages {
+impl StatePages for HistoricalPages {
     fn page_bytes(&self) -> u32 {
         self.1.page_bytes
     }

@@ -7,13 +7,13 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::error::{PastError, PastPoint};
-use super::local_past::LocalPast;
+use super::error::{UndoError, UndoPoint};
+use super::local_past::UndoReader;
 use super::page_index::{PageIndex, PageRef};
-use super::retention::PastLimits;
+use super::retention::UndoLimits;
 use super::times::TimeSearch;
 use super::{format, packing, segment, state};
-use crate::chance::{Random, place};
+use crate::chance::{Random, to_usize};
 use crate::command::{Batch, Changes, Pages, Stamp, Statement};
 use crate::db::export::{pages, snapshot};
 use crate::db::state_machine::{Options, StateMachine};
@@ -22,8 +22,8 @@ use crate::db::write::apply::Task;
 use crate::db::write::drafting::{PagesTask, Written};
 use crate::raft::EntryId;
 
-const LIMITS: PastLimits =
-    PastLimits { keep: Duration::MAX, bytes_max: 8 << 20, free_bytes_min: 0, forgotten: 0 };
+const LIMITS: UndoLimits =
+    UndoLimits { keep: Duration::MAX, bytes_max: 8 << 20, free_bytes_min: 0, forgotten: 0 };
 
 /// Statement templates, in which `?` becomes a random number.
 const STATEMENTS: &[&str] = &[
@@ -37,22 +37,22 @@ const STATEMENTS: &[&str] = &[
     "VACUUM",
 ];
 
-struct PastWorld {
+struct UndoFixture {
     machine: StateMachine,
     /// The entries since the last load.
     log: BTreeMap<u64, (Pages, Vec<u8>)>,
     states: BTreeMap<u64, Vec<u8>>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
-fn open(folder: &Path) -> StateMachine {
+fn open(dir: &Path) -> StateMachine {
     let backup_limits =
         snapshot::Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-    let options = Options { directory: folder.join("db"), readers_max: 0, backup_limits };
+    let options = Options { directory: dir.join("db"), readers_max: 0, backup_limits };
     let mut machine = StateMachine::open(&options).unwrap();
     machine.allow_cache(8 << 20);
-    machine.open_past(folder.join("past"));
-    machine.limit_past(LIMITS);
+    machine.open_undo_log(dir.join("past"));
+    machine.set_undo_limits(LIMITS);
     machine
 }
 
@@ -62,16 +62,16 @@ fn bytes_of(state: &dyn StatePages) -> std::io::Result<Vec<u8>> {
     pages.try_for_each(|(page, number)| state.read(number, page)).map(|()| bytes)
 }
 
-impl PastWorld {
-    fn new(folder: &Path) -> Self {
+impl UndoFixture {
+    fn new(dir: &Path) -> Self {
         let (log, states) = Default::default();
-        let mut world = Self { machine: open(folder), log, states, folder: folder.to_owned() };
-        let sum = world.machine.sum_pages().unwrap();
-        world.machine.begin_pages(world.next(), Stamp::default(), (0, sum)).unwrap();
-        world.machine.checkpoint(Duration::ZERO).unwrap();
-        world.remember();
-        world.run("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX ta ON t(a)");
-        world
+        let mut fixture = Self { machine: open(dir), log, states, dir: dir.to_owned() };
+        let sum = fixture.machine.sum_pages().unwrap();
+        fixture.machine.begin_pages(fixture.next(), Stamp::default(), (0, sum)).unwrap();
+        fixture.machine.checkpoint(Duration::ZERO).unwrap();
+        fixture.remember();
+        fixture.run("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b); CREATE INDEX ta ON t(a)");
+        fixture
     }
 
     fn next(&self) -> EntryId {
@@ -82,8 +82,8 @@ impl PastWorld {
         self.machine.pin(snapshot::connect(&self.machine.readers().path()).unwrap()).unwrap()
     }
 
-    fn past(&mut self) -> LocalPast {
-        LocalPast::new(self.pin(), &self.machine.past.log).unwrap()
+    fn undo_reader(&mut self) -> UndoReader {
+        UndoReader::new(self.pin(), &self.machine.undo.log).unwrap()
     }
 
     fn remember(&mut self) {
@@ -112,7 +112,8 @@ impl PastWorld {
     fn apply_log(&mut self) {
         while self.log.contains_key(&self.next().index) {
             let left = self.log.range(self.next().index..);
-            let mut left: Vec<_> = left.map(|(at, it)| (*at, &it.0, it.1.as_slice())).collect();
+            let mut left: Vec<_> =
+                left.map(|(at, entry)| (*at, &entry.0, entry.1.as_slice())).collect();
             let mut tasks = Vec::new();
             for (index, pages, changes) in &mut left {
                 let id = EntryId { term: 1, index: *index };
@@ -124,24 +125,24 @@ impl PastWorld {
 
     /// Simulates a crash: drops everything in memory, reopens the database and replays the log.
     fn restart(self) -> Self {
-        let Self { machine, log, states, folder } = self;
+        let Self { machine, log, states, dir } = self;
         drop(machine);
-        let mut world = Self { machine: open(&folder), log, states, folder };
-        world.apply_log();
-        world
+        let mut fixture = Self { machine: open(&dir), log, states, dir };
+        fixture.apply_log();
+        fixture
     }
 
     /// Counts the states that the undo log provides, and asserts that they are exact and are the
     /// newest ones.
     fn exact_states(&mut self) -> usize {
-        let past = self.past();
-        let is_given = |(entry, expected): &(&u64, &Vec<u8>)| {
-            let Ok(state) = past.state(**entry) else { return false };
+        let reader = self.undo_reader();
+        let is_available = |(entry, expected): &(&u64, &Vec<u8>)| {
+            let Ok(state) = reader.state(**entry) else { return false };
             assert!(bytes_of(&*state).unwrap() == **expected, "entry {entry}");
             true
         };
-        let count = self.states.iter().filter(is_given).count();
-        assert_eq!(self.past().oldest().entry + count as u64, self.next().index);
+        let count = self.states.iter().filter(is_available).count();
+        assert_eq!(self.undo_reader().oldest().entry + count as u64, self.next().index);
         count
     }
 }
@@ -149,28 +150,33 @@ impl PastWorld {
 #[test]
 fn each_state_is_exact_through_crashes_loads_and_new_page_sizes() {
     for seed in 0..2 {
-        let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
-        let mut world = PastWorld::new(folder.path());
+        let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
+        let mut fixture = UndoFixture::new(dir.path());
         for _ in 0..70 {
             match random.below(20) {
-                0 | 1 => world = world.restart(),
-                2 => drop(world.machine.checkpoint(Duration::ZERO).unwrap()),
-                3 => world.run(&format!("PRAGMA page_size={}; VACUUM", 512 << random.below(6))),
+                0 | 1 => fixture = fixture.restart(),
+                2 => drop(fixture.machine.checkpoint(Duration::ZERO).unwrap()),
+                3 => fixture.run(&format!("PRAGMA page_size={}; VACUUM", 512 << random.below(6))),
                 4 => {
-                    let (file, id) = (folder.path().join("load"), world.next());
-                    fs::write(&file, &world.states[&(2 + random.below(id.index - 2))]).unwrap();
-                    world.machine.replace(id, Stamp::default(), &file).unwrap().unwrap();
+                    let (file, id) = (dir.path().join("load"), fixture.next());
+                    fs::write(&file, &fixture.states[&(2 + random.below(id.index - 2))]).unwrap();
+                    fixture.machine.replace(id, Stamp::default(), &file).unwrap().unwrap();
                     fs::remove_file(file).unwrap();
-                    world.remember();
+                    fixture.remember();
                 }
-                _ => world.run_any(&mut random, STATEMENTS),
+                _ => fixture.run_any(&mut random, STATEMENTS),
             }
         }
-        assert_eq!(world.exact_states(), world.states.len(), "seed {seed}");
-        for step in world.past().walk(1, world.next().index - 1).unwrap().map(Result::unwrap) {
-            let [old, new] = [&step.before, &step.after].map(|it| bytes_of(&**it).unwrap());
+        assert_eq!(fixture.exact_states(), fixture.states.len(), "seed {seed}");
+        for step in
+            fixture.undo_reader().walk(1, fixture.next().index - 1).unwrap().map(Result::unwrap)
+        {
+            let [old, new] = [&step.before, &step.after].map(|state| bytes_of(&**state).unwrap());
             let (entry, size) = (step.entry.id.index, step.after.page_bytes() as usize);
-            assert!(old == world.states[&(entry - 1)] && new == world.states[&entry], "{entry}");
+            assert!(
+                old == fixture.states[&(entry - 1)] && new == fixture.states[&entry],
+                "{entry}"
+            );
             let Some(pages) = step.pages else { continue };
             for (at, number) in (0..old.len().max(new.len()) / size).zip(1..) {
                 let is_same = old.chunks(size).nth(at) == new.chunks(size).nth(at);
@@ -181,20 +187,20 @@ fn each_state_is_exact_through_crashes_loads_and_new_page_sizes() {
 }
 
 #[test]
-fn damage_costs_only_older_states_and_a_lent_segment_brings_them_back() {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(7));
-    let mut world = PastWorld::new(folder.path());
-    let small = PastLimits { bytes_max: 128 << 10, ..LIMITS };
-    world.machine.limit_past(small);
-    (0..25).for_each(|_| world.run_any(&mut random, &STATEMENTS[..5]));
-    world.machine.checkpoint(Duration::ZERO).unwrap();
-    let lender = folder.path().join("lender");
-    fs::rename(folder.path().join("past"), &lender).unwrap();
-    let lender = super::undo_log::UndoLog::open(lender, world.machine.past.head);
-    assert_eq!(world.exact_states(), 1);
+fn damage_loses_only_older_states_and_a_copied_segment_restores_them() {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(7));
+    let mut fixture = UndoFixture::new(dir.path());
+    let small = UndoLimits { bytes_max: 128 << 10, ..LIMITS };
+    fixture.machine.set_undo_limits(small);
+    (0..25).for_each(|_| fixture.run_any(&mut random, &STATEMENTS[..5]));
+    fixture.machine.checkpoint(Duration::ZERO).unwrap();
+    let lender = dir.path().join("lender");
+    fs::rename(dir.path().join("past"), &lender).unwrap();
+    let lender = super::undo_log::UndoLog::open(lender, fixture.machine.undo.head);
+    assert_eq!(fixture.exact_states(), 1);
     for round in 0..60 {
-        let log = std::sync::Arc::clone(&world.machine.past.log);
-        while let Some(PastPoint { entry: up_to @ 2.., .. }) = log.oldest() {
+        let log = std::sync::Arc::clone(&fixture.machine.undo.log);
+        while let Some(UndoPoint { entry: up_to @ 2.., .. }) = log.oldest() {
             let mut lent = Vec::new();
             while let slice @ [_, ..] = &*lender.lend(up_to, lent.len() as u64, 3000).unwrap() {
                 lent.extend(slice);
@@ -204,7 +210,8 @@ fn damage_costs_only_older_states_and_a_lent_segment_brings_them_back() {
         }
         let segments = log.lock().segments.clone();
         let (victim, other) = (random.pick(&segments).unwrap(), random.pick(&segments).unwrap());
-        let (mut bytes, at) = (fs::read(&victim.path).unwrap(), place(random.below(victim.bytes)));
+        let (mut bytes, at) =
+            (fs::read(&victim.path).unwrap(), to_usize(random.below(victim.bytes)));
         match round % 5 {
             0 => bytes.truncate(at),
             1 => bytes = fs::read(&other.path).unwrap(),
@@ -212,37 +219,39 @@ fn damage_costs_only_older_states_and_a_lent_segment_brings_them_back() {
         }
         fs::write(&victim.path, bytes).unwrap();
         if round % 2 == 0 {
-            world = world.restart();
+            fixture = fixture.restart();
         }
-        let later = world.next().index - victim.span.end.id.index;
-        assert!(world.exact_states() as u64 >= later, "round {round}");
+        let later = fixture.next().index - victim.span.end.id.index;
+        assert!(fixture.exact_states() as u64 >= later, "round {round}");
     }
 }
 
 #[test]
-fn a_read_outlasts_expiry_but_not_forgetting_and_four_large_changes_stay() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = PastWorld::new(folder.path());
-    let small = PastLimits { bytes_max: 64 << 10, ..LIMITS };
-    world.machine.limit_past(small);
+fn a_read_survives_expiry_but_not_forget_and_four_large_changes_are_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = UndoFixture::new(dir.path());
+    let small = UndoLimits { bytes_max: 64 << 10, ..LIMITS };
+    fixture.machine.set_undo_limits(small);
     let overwrite = "REPLACE INTO t VALUES(0, 0, randomblob(300000))";
-    [overwrite, overwrite, "INSERT INTO t(a) VALUES(1)"].into_iter().for_each(|it| world.run(it));
-    assert_eq!(world.exact_states(), 5);
-    let expiring = world.past().state(3).unwrap();
-    (0..3).for_each(|_| world.run(overwrite));
-    assert_eq!(world.exact_states(), 8);
-    world.run(overwrite);
-    assert!(matches!(world.past().state(3), Err(PastError::TooOld { .. })));
-    assert!(bytes_of(&*expiring).unwrap() == world.states[&3]);
-    let forgotten = world.past().state(5).unwrap();
-    world.machine.limit_past(PastLimits { forgotten: 9, ..small });
+    [overwrite, overwrite, "INSERT INTO t(a) VALUES(1)"]
+        .into_iter()
+        .for_each(|sql| fixture.run(sql));
+    assert_eq!(fixture.exact_states(), 5);
+    let expiring = fixture.undo_reader().state(3).unwrap();
+    (0..3).for_each(|_| fixture.run(overwrite));
+    assert_eq!(fixture.exact_states(), 8);
+    fixture.run(overwrite);
+    assert!(matches!(fixture.undo_reader().state(3), Err(UndoError::TooOld { .. })));
+    assert!(bytes_of(&*expiring).unwrap() == fixture.states[&3]);
+    let forgotten = fixture.undo_reader().state(5).unwrap();
+    fixture.machine.set_undo_limits(UndoLimits { forgotten: 9, ..small });
     assert!(bytes_of(&*forgotten).is_err());
-    assert_eq!(crate::os::folder_bytes(&folder.path().join("past")), 0);
+    assert_eq!(crate::os::folder_bytes(&dir.path().join("past")), 0);
 }
 
 #[test]
-fn only_running_time_and_short_pauses_make_a_segment_surely_old() {
-    let limits = PastLimits { keep: Duration::from_millis(80), ..LIMITS };
+fn only_uptime_and_short_pauses_count_towards_certain_expiry() {
+    let limits = UndoLimits { keep: Duration::from_millis(80), ..LIMITS };
     let count = |times: &[i64], steady| limits.surely_expired(times, Duration::from_millis(steady));
     let daily: Vec<i64> = (0..10).map(|day| day * 10).collect();
     assert_eq!([0, 15, 81].map(|steady| count(&daily, steady)), [1, 3, usize::MAX]);
@@ -251,34 +260,34 @@ fn only_running_time_and_short_pauses_make_a_segment_surely_old() {
 
 /// Calls the decoders directly, because checksums would reject nearly all of this input first.
 #[test]
-fn no_bytes_make_a_decoder_panic() {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(3));
-    let mut world = PastWorld::new(folder.path());
-    (0..8).for_each(|_| world.run_any(&mut random, &STATEMENTS[..5]));
-    let mut world = world.restart();
-    drop(world.pin());
-    let view = world.machine.past.log.view();
+fn decoders_do_not_panic_on_corrupt_input() {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(3));
+    let mut fixture = UndoFixture::new(dir.path());
+    (0..8).for_each(|_| fixture.run_any(&mut random, &STATEMENTS[..5]));
+    let mut fixture = fixture.restart();
+    drop(fixture.pin());
+    let view = fixture.machine.undo.log.view();
     let (file, listed) = (view.segments[0].file().unwrap(), &view.segments[0].listed);
     let (trailer, _) = segment::trailer(file, listed.bytes).unwrap();
     let end = listed.bytes - format::TRAILER_BYTES as u64;
     let entries = zstd::decode_all(&*segment::read(file, trailer.pages.end..end).unwrap()).unwrap();
     for _ in 0..2000 {
-        let new = world.states[&10].chunks(4096).nth(place(random.below(3))).unwrap();
+        let new = fixture.states[&10].chunks(4096).nth(to_usize(random.below(3))).unwrap();
         let mut mutate = |bytes: &[u8]| {
             let mut bytes = bytes.to_vec();
-            let [a, b, c] = [(); 3].map(|()| place(random.below(bytes.len() as u64)));
+            let [a, b, c] = [(); 3].map(|()| to_usize(random.below(bytes.len() as u64)));
             bytes.copy_within(
-                a..a + place(random.below((c.max(a).max(b) - a.max(b)) as u64 + 1)),
+                a..a + to_usize(random.below((c.max(a).max(b) - a.max(b)) as u64 + 1)),
                 b,
             );
             bytes[c] = random.next().to_le_bytes()[0];
             bytes
         };
-        let (old, mut packed, mut found) = (mutate(new), vec![0; 16], Vec::new());
+        let (old, mut packed, mut unpacked) = (mutate(new), vec![0; 16], Vec::new());
         packing::pack(&old, new, &mut packed);
-        packing::unpack(&packed[16..], new, &mut found).unwrap();
-        assert!(found == old);
-        assert_eq!(state::take_back(&mutate(&packed), new, &mut found), None);
+        packing::unpack(&packed[16..], new, &mut unpacked).unwrap();
+        assert!(unpacked == old);
+        assert_eq!(state::undo_page(&mutate(&packed), new, &mut unpacked), None);
         for record in format::take_entries(&mutate(&entries), &trailer).unwrap_or_default() {
             drop(segment::visit_pages(file, &record, &mut |_, _| ()));
         }
@@ -286,33 +295,33 @@ fn no_bytes_make_a_decoder_panic() {
 }
 
 #[test]
-fn the_index_finds_what_a_plain_list_has_also_beyond_its_memory() {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
-    let (mut index, mut plain) = (PageIndex::new(folder.path().to_owned(), 8 << 10), Vec::new());
+fn the_index_matches_a_plain_list_even_after_spilling_to_disk() {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
+    let (mut index, mut plain) = (PageIndex::new(dir.path().to_owned(), 8 << 10), Vec::new());
     let mut below = |limit: u32| u32::try_from(random.below(limit.into())).unwrap();
     for age in 0..1500 {
         for page in [0, 1 + below(3), 4 + below(9)] {
             index.add(page, PageRef { age, address: plain.len() as u64, length: 9 }).unwrap();
             plain.push((page, age));
         }
-        let (page, ages, mut found) = (below(14), below(age + 1)..below(age + 2), Vec::new());
+        let (page, ages, mut visited) = (below(14), below(age + 1)..below(age + 2), Vec::new());
         let mut take = |at: PageRef| {
-            found.push(plain[place(at.address)]);
+            visited.push(plain[to_usize(at.address)]);
             Ok(())
         };
         index.visit(page, ages.clone(), &mut take).unwrap();
-        assert!(plain.iter().filter(|it| it.0 == page && ages.contains(&it.1)).eq(&found));
+        assert!(plain.iter().filter(|item| item.0 == page && ages.contains(&item.1)).eq(&visited));
     }
 }
 
 #[test]
-fn a_time_names_one_state_or_is_refused() {
+fn a_time_resolves_to_one_state_or_is_refused() {
     let locate = |minutes: &[i64], wanted: i64| {
-        let point = |(minute, entry)| PastPoint { entry, time: minute * 60_000 };
+        let point = |(minute, entry)| UndoPoint { entry, time: minute * 60_000 };
         let points: Vec<_> = minutes.iter().copied().zip(0..).map(point).collect();
         let mut search = TimeSearch::new(wanted * 60_000, 6_000_000, points[points.len() - 1]);
-        points.windows(2).rev().for_each(|it| search.take(it[0], it[1], None));
-        search.finish(points[0]).map_or_else(|it| it.to_string(), |it| it.to_string())
+        points.windows(2).rev().for_each(|pair| search.take(pair[0], pair[1], None));
+        search.finish(points[0]).map_or_else(|error| error.to_string(), |point| point.to_string())
     };
     for (minutes, wanted, expected) in [
         (&[10, 20, 20, 30], 20, "entry 2"),
@@ -329,20 +338,20 @@ fn a_time_names_one_state_or_is_refused() {
         (&[10, 9000, 20, 50], 30, "entry 2 ("),
         (&[10, 9000, 20, 50], 15, "in the future"),
     ] {
-        let found = locate(minutes, wanted);
-        assert!(found.contains(expected), "{wanted} in {minutes:?}: {found}");
+        let output = locate(minutes, wanted);
+        assert!(output.contains(expected), "{wanted} in {minutes:?}: {output}");
     }
 }
 
 #[test]
-fn a_leader_with_prepared_pages_has_the_states_and_the_past_of_a_follower() {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(7));
-    let mut world = PastWorld::new(folder.path());
+fn prepared_pages_give_the_same_undo_log_as_decoded_entries() {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(7));
+    let mut fixture = UndoFixture::new(dir.path());
     for _ in 0..20 {
-        world.run_any(&mut random, STATEMENTS);
+        fixture.run_any(&mut random, STATEMENTS);
     }
-    assert_eq!(world.exact_states(), world.states.len(), "as drafted");
+    assert_eq!(fixture.exact_states(), fixture.states.len(), "as drafted");
     // After a restart there is no draft with prepared pages, so each entry is decoded.
-    let mut world = world.restart();
-    assert_eq!(world.exact_states(), world.states.len(), "as decoded");
+    let mut fixture = fixture.restart();
+    assert_eq!(fixture.exact_states(), fixture.states.len(), "as decoded");
 }

@@ -4,7 +4,7 @@
 //! collects every entry at which the timestamps cross the wanted time, and `util::clock_record`
 //! chooses among them.
 
-use super::error::{PastError, PastPoint, shown};
+use super::error::{UndoError, UndoPoint, format_time};
 use crate::util::clock_record::{ClockRecord, ClockStep, DatedEntry, TimeCrossing, WantedTime};
 
 /// A search that is fed entries from the newest backwards. The caller may skip an entry whose
@@ -17,37 +17,37 @@ pub(super) struct TimeSearch {
     crossings: Vec<TimeCrossing>,
 }
 
-const fn dated(PastPoint { entry, time }: PastPoint) -> DatedEntry {
+const fn dated(UndoPoint { entry, time }: UndoPoint) -> DatedEntry {
     DatedEntry { entry, time }
 }
 
 impl TimeSearch {
-    pub(super) fn new(time: i64, now: i64, newest: PastPoint) -> Self {
+    pub(super) fn new(time: i64, now: i64, newest: UndoPoint) -> Self {
         let end = TimeCrossing { last: Some(dated(newest)), next: None };
         let crossings = Vec::from_iter((newest.time <= time).then_some(end));
         Self { time, now, record: ClockRecord::default(), crossings }
     }
 
-    pub(super) fn take(&mut self, before: PastPoint, after: PastPoint, step: Option<ClockStep>) {
-        self.record.note(before.time, dated(after), step);
+    pub(super) fn take(&mut self, before: UndoPoint, after: UndoPoint, step: Option<ClockStep>) {
+        self.record.record(before.time, dated(after), step);
         if (before.time..after.time).contains(&self.time) {
             let (last, next) = (Some(dated(before)), Some(dated(after)));
             self.crossings.push(TimeCrossing { last, next });
         }
     }
 
-    pub(super) fn finish(mut self, oldest: PastPoint) -> Result<PastPoint, PastError> {
+    pub(super) fn finish(mut self, oldest: UndoPoint) -> Result<UndoPoint, UndoError> {
         if self.time < oldest.time || self.crossings.is_empty() {
             self.crossings.push(TimeCrossing { last: None, next: Some(dated(oldest)) });
         }
         self.crossings.reverse();
         let wanted = WantedTime { record: &self.record, time: self.time, now: self.now };
-        match wanted.choose(&self.crossings).map(|found| found.last) {
-            Ok(Some(DatedEntry { entry, time })) => Ok(PastPoint { entry, time }),
-            Err(why) if !wanted.is_before_corrected(dated(oldest)) => {
-                Err(PastError::UnclearTime(why.describe(oldest.entry, shown)))
+        match wanted.choose(&self.crossings).map(|crossing| crossing.last) {
+            Ok(Some(DatedEntry { entry, time })) => Ok(UndoPoint { entry, time }),
+            Err(error) if !wanted.is_before_corrected(dated(oldest)) => {
+                Err(UndoError::UnclearTime(error.describe(oldest.entry, format_time)))
             }
-            Ok(None) | Err(_) => Err(PastError::TooOld { oldest }),
+            Ok(None) | Err(_) => Err(UndoError::TooOld { oldest }),
         }
     }
 }

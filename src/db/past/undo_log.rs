@@ -10,9 +10,9 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::error::{PastError, PastPoint};
-use super::format::{PastPosition, damaged};
-use super::retention::{self, PastLimits};
+use super::error::{UndoError, UndoPoint};
+use super::format::{UndoPosition, damaged};
+use super::retention::{self, UndoLimits};
 use super::segment::{self, SegmentCut, UndoSegment};
 use crate::os;
 use crate::os::fs::{self, DirBuilder, File};
@@ -24,17 +24,17 @@ use crate::util::sort;
 /// The shared handle of the undo log. The default value is disabled.
 #[derive(Debug, Default)]
 pub(crate) struct UndoLog {
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     list: Mutex<SegmentList>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct SegmentList {
-    pub(super) limits: PastLimits,
+    pub(super) limits: UndoLimits,
     /// Oldest first. Each segment begins where the previous one ends.
     pub(super) segments: Vec<UndoSegment>,
     /// Where the next block begins. `None` while nothing is recorded.
-    pub(super) end: Option<PastPosition>,
+    pub(super) end: Option<UndoPosition>,
     /// The records up to this entry have been sent to the device.
     written_out: Index,
 }
@@ -59,19 +59,19 @@ pub(super) fn discard(path: &Path, reads: OpenReads) {
 
 impl SegmentList {
     pub(super) fn bytes(&self) -> u64 {
-        self.segments.iter().map(|it| it.bytes).sum()
+        self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    pub(super) fn start(&self) -> Option<PastPosition> {
-        self.segments.first().map(|it| it.span.start).or(self.end)
+    pub(super) fn start(&self) -> Option<UndoPosition> {
+        self.segments.first().map(|segment| segment.span.start).or(self.end)
     }
 
-    pub(super) fn too_old(&self) -> PastError {
-        self.start().map_or(PastError::Off, |it| PastError::TooOld { oldest: it.point() })
+    pub(super) fn too_old(&self) -> UndoError {
+        self.start().map_or(UndoError::Off, |start| UndoError::TooOld { oldest: start.point() })
     }
 
     pub(super) fn remove_oldest(&mut self, count: usize, reads: OpenReads) {
-        self.segments.drain(..count).for_each(|it| discard(&it.path, reads));
+        self.segments.drain(..count).for_each(|segment| discard(&segment.path, reads));
     }
 
     pub(super) fn remove_surplus(&mut self, reads: OpenReads) {
@@ -79,7 +79,7 @@ impl SegmentList {
     }
 
     /// Keeps only the records that lead to `end` without a gap.
-    pub(super) fn end_at(&mut self, end: Option<PastPosition>) {
+    pub(super) fn end_at(&mut self, end: Option<UndoPosition>) {
         let mut wanted = end;
         for mut segment in std::mem::take(&mut self.segments).into_iter().rev() {
             if wanted.is_some_and(|wanted| shorten(&mut segment, wanted).is_ok()) {
@@ -94,7 +94,7 @@ impl SegmentList {
 }
 
 /// Truncates a segment and its file at `end`. Fails if the segment does not contain that state.
-fn shorten(segment: &mut UndoSegment, end: PastPosition) -> io::Result<()> {
+fn shorten(segment: &mut UndoSegment, end: UndoPosition) -> io::Result<()> {
     let elsewhere = || damaged("it leads to another state");
     if !segment.holds(end.id.index) {
         return Err(elsewhere());
@@ -113,26 +113,28 @@ fn shorten(segment: &mut UndoSegment, end: PastPosition) -> io::Result<()> {
 
 impl UndoLog {
     /// Finds the records in `dir` that lead to `end`, and deletes all others.
-    pub(super) fn open(folder: PathBuf, end: Option<PastPosition>) -> Arc<Self> {
+    pub(super) fn open(dir: PathBuf, end: Option<UndoPosition>) -> Arc<Self> {
         let mut list = SegmentList::default();
-        for path in fs::read_dir(&folder).into_iter().flatten().flatten().map(|it| it.path()) {
-            if fs::is_file(&path) && path.extension().is_some_and(|it| it == segment::EXTENSION) {
+        for path in fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
+            if fs::is_file(&path)
+                && path.extension().is_some_and(|extension| extension == segment::EXTENSION)
+            {
                 match UndoSegment::find(&path) {
                     Ok(segment) => list.segments.push(segment),
                     Err(_) => discard(&path, OpenReads::Finish),
                 }
             }
         }
-        sort::by_key(&mut list.segments, |it| it.span.end.id.index);
-        let found = list.start();
+        sort::by_key(&mut list.segments, |segment| segment.span.end.id.index);
+        let oldest = list.start();
         list.end_at(end);
-        if let (Some(found), Some(start)) = (found, list.start())
-            && found.id.index < start.id.index
+        if let (Some(oldest), Some(start)) = (oldest, list.start())
+            && oldest.id.index < start.id.index
         {
-            let (folder, start) = (folder.display(), start.point());
-            log::warn!("the files in {folder} have a gap: the local past begins after {start}");
+            let (dir, start) = (dir.display(), start.point());
+            log::warn!("the files in {dir} have a gap: the local past begins after {start}");
         }
-        Arc::new(Self { folder, list: Mutex::new(list) })
+        Arc::new(Self { dir, list: Mutex::new(list) })
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, SegmentList> {
@@ -140,8 +142,8 @@ impl UndoLog {
     }
 
     /// The oldest state. `None` while nothing is recorded.
-    pub(crate) fn oldest(&self) -> Option<PastPoint> {
-        self.lock().start().map(|it| it.point())
+    pub(crate) fn oldest(&self) -> Option<UndoPoint> {
+        self.lock().start().map(|start| start.point())
     }
 
     /// Whether it is known that no entry up to this one has changed the database.
@@ -153,7 +155,7 @@ impl UndoLog {
         self.lock().bytes()
     }
 
-    pub(crate) fn limits(&self) -> PastLimits {
+    pub(crate) fn limits(&self) -> UndoLimits {
         self.lock().limits
     }
 
@@ -161,13 +163,13 @@ impl UndoLog {
     /// it at any time.
     pub(super) fn create(&self, path: &Path) -> io::Result<File> {
         segment::create(path).or_else(|_| {
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             segment::create(path)
         })
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
-        os::free_bytes(self.folder.parent().unwrap_or(&self.folder)).unwrap_or(u64::MAX)
+        os::free_bytes(self.dir.parent().unwrap_or(&self.dir)).unwrap_or(u64::MAX)
     }
 
     /// The size of the undo log without its newest large changes, which are exempt from the limit.
@@ -186,8 +188,8 @@ impl UndoLog {
     pub(crate) fn bytes_before_large(&self, age: std::time::Duration) -> u64 {
         let (list, since) = (self.lock(), os::unix_milliseconds() - os::milliseconds(age));
         let all = list.segments.iter().zip(list.limits.ordinary_sizes(&list.segments));
-        all.take_while(|(it, ordinary)| *ordinary > 0 || it.span.end.time < since)
-            .map(|(it, _)| it.bytes)
+        all.take_while(|(segment, ordinary)| *ordinary > 0 || segment.span.end.time < since)
+            .map(|(segment, _)| segment.bytes)
             .sum()
     }
 
@@ -210,10 +212,10 @@ impl UndoLog {
     }
 
     /// Deletes the oldest segments until at least `bytes` are freed, or none is left.
-    pub(crate) fn give_up(&self, bytes: u64) {
+    pub(crate) fn free_space(&self, bytes: u64) {
         let mut list = self.lock();
-        let sizes = list.segments.iter().map(|it| it.bytes);
-        let count = retention::beyond(sizes, list.bytes().saturating_sub(bytes));
+        let sizes = list.segments.iter().map(|segment| segment.bytes);
+        let count = retention::count_over_limit(sizes, list.bytes().saturating_sub(bytes));
         list.remove_oldest(count, OpenReads::Fail);
         if count > 0
             && let Some(start) = list.start()
@@ -229,23 +231,29 @@ impl UndoLog {
         let (segments, done) = (list.segments.clone(), list.written_out);
         list.written_out = list.end.map_or(0, |end| end.id.index);
         drop(list);
-        for segment in segments.iter().filter(|it| it.span.end.id.index > done) {
+        for segment in segments.iter().filter(|segment| segment.span.end.id.index > done) {
             // Errors are ignored, because a reader detects lost data by its checksums.
-            drop(File::open(&segment.path).and_then(|it| pacing::write_in_pieces(&it)));
+            drop(File::open(&segment.path).and_then(|file| pacing::write_in_chunks(&file)));
         }
     }
 
     /// Converts a failed read of a segment into an `UndoError`. If the cause is damage, also
     /// shortens the undo log so that it begins at `intact`.
-    pub(super) fn failure(&self, path: &Path, intact: PastPosition, why: &io::Error) -> PastError {
+    pub(super) fn failure(
+        &self,
+        path: &Path,
+        intact: UndoPosition,
+        cause: &io::Error,
+    ) -> UndoError {
         use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
         let mut list = self.lock();
-        let is_listed = |it: &UndoSegment| *it.path == *path && it.holds(intact.id.index);
+        let is_listed =
+            |segment: &UndoSegment| *segment.path == *path && segment.holds(intact.id.index);
         let Some(at) = list.segments.iter().position(is_listed) else { return list.too_old() };
-        if !matches!(why.kind(), InvalidData | NotFound | UnexpectedEof)
-            && !durable::is_bad_block(why)
+        if !matches!(cause.kind(), InvalidData | NotFound | UnexpectedEof)
+            && !durable::is_bad_block(cause)
         {
-            return PastError::unavailable(durable::at(path, why));
+            return UndoError::unavailable(durable::at(path, cause));
         }
         list.segments[at].span.start = intact;
         // If this fails, a read after the next start finds the damage again.
@@ -253,7 +261,7 @@ impl UndoLog {
         let count = at + usize::from(list.segments[at].span.end == intact);
         list.remove_oldest(count, OpenReads::Finish);
         let (path, start) = (path.display(), intact.point());
-        let error = PastError::Damaged(format!("{path}: {why}; it now begins after {start}"));
+        let error = UndoError::Damaged(format!("{path}: {cause}; it now begins after {start}"));
         log::warn!("{error}");
         error
     }

@@ -16,7 +16,7 @@ use crate::memory;
 use crate::os::{self, lock};
 
 /// Interval between checks for a client disconnect. Each check is a system call.
-const GONE_INTERVAL: Duration = Duration::from_millis(50);
+const DISCONNECT_POLL: Duration = Duration::from_millis(50);
 
 const TIMED_OUT_MESSAGE: &str = "query timeout";
 
@@ -32,7 +32,7 @@ pub(super) struct QueryCancellation {
     busy_since: AtomicU64,
     deadline: AtomicU64,
     /// When to check next whether the client has disconnected.
-    gone_next: AtomicU64,
+    next_poll: AtomicU64,
     /// When the current send to the client began.
     sending_since: AtomicU64,
     aborted: AtomicBool,
@@ -48,7 +48,7 @@ impl QueryCancellation {
             epoch,
             busy_since: AtomicU64::new(0),
             deadline: AtomicU64::new(0),
-            gone_next: AtomicU64::new(0),
+            next_poll: AtomicU64::new(0),
             sending_since: AtomicU64::new(0),
             aborted: AtomicBool::new(false),
             ended: AtomicU8::new(NOT_ENDED),
@@ -64,7 +64,7 @@ impl QueryCancellation {
         self.aborted.store(false, Ordering::Relaxed);
         self.ended.store(NOT_ENDED, Ordering::Relaxed);
         self.busy_since.store(now, Ordering::Relaxed);
-        self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
+        self.next_poll.store(now + nanoseconds(DISCONNECT_POLL), Ordering::Relaxed);
     }
 
     /// Sets the disconnect check for a transaction that spans requests. Between two requests there
@@ -139,10 +139,10 @@ impl QueryCancellation {
             self.ended.store(TIMED_OUT, Ordering::Relaxed);
             return true;
         }
-        if now < self.gone_next.load(Ordering::Relaxed) {
+        if now < self.next_poll.load(Ordering::Relaxed) {
             return false;
         }
-        self.gone_next.store(now + nanoseconds(GONE_INTERVAL), Ordering::Relaxed);
+        self.next_poll.store(now + nanoseconds(DISCONNECT_POLL), Ordering::Relaxed);
         let gone = lock(&self.gone).as_ref().is_some_and(|gone| gone());
         if gone {
             self.ended.store(CLIENT_GONE, Ordering::Relaxed);
@@ -162,8 +162,8 @@ impl QueryCancellation {
         }
     }
 
-    fn since(&self, moment: &AtomicU64) -> Option<Duration> {
-        let since = moment.load(Ordering::Relaxed);
+    fn since(&self, timestamp: &AtomicU64) -> Option<Duration> {
+        let since = timestamp.load(Ordering::Relaxed);
         (since != 0).then(|| Duration::from_nanos(self.now().saturating_sub(since)))
     }
 

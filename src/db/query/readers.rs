@@ -39,7 +39,7 @@ pub use super::reading::Reading;
 const IDLE_MAX: usize = 16;
 
 /// Instructions between cancellation checks: about 20 microseconds of work.
-const PERIOD: i32 = 2_000;
+const PROGRESS_PERIOD: i32 = 2_000;
 
 /// Maximum wait for a free connection. Absorbs bursts, while sustained overload gets `Busy`.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -156,8 +156,8 @@ impl Readers {
         options: &QueryOptions,
         gone: &Gone,
     ) -> Result<Vec<Outcome>, ReadError> {
-        let lent = self.acquire(INTERNAL_MAX)?;
-        let reader = lent.reader();
+        let pooled = self.acquire(INTERNAL_MAX)?;
+        let reader = pooled.reader();
         let outcome = |statement| reader.outcome(options, |run| run.execute(statement));
         reader.run_queries(gone, options, || statements.iter().map(outcome).collect())
     }
@@ -165,8 +165,8 @@ impl Readers {
     /// Whether SQLite considers the text read-only. Returns false if it does not compile, because
     /// it may compile after earlier writes.
     pub fn is_read_only(&self, statement: &Statement) -> Result<bool, ReadError> {
-        let lent = self.acquire(0)?;
-        let reader = lent.reader();
+        let pooled = self.acquire(0)?;
+        let reader = pooled.reader();
         reader.authorizer.pragma_affects_writes.take();
         for piece in crate::db::sql::splitter::Splitter::pieces(&statement.sql) {
             let reads = if compile::is_cacheable(piece) {
@@ -179,7 +179,8 @@ impl Readers {
                 reads.unwrap_or(false)
             } else {
                 let compiled = compile::one(&reader.connection, piece);
-                compiled.is_ok_and(|one| one.is_none_or(|compiled| reads_only(&compiled, piece)))
+                compiled
+                    .is_ok_and(|first| first.is_none_or(|compiled| reads_only(&compiled, piece)))
             };
             reader.authorizer.take_denial();
             if !reads || reader.authorizer.pragma_affects_writes.take() {
@@ -286,7 +287,7 @@ impl Readers {
     }
 
     /// Whether startup detected damage, but had no page checksums with which to locate it.
-    pub(crate) fn is_unproven(&self) -> bool {
+    pub(crate) fn has_unlocated_damage(&self) -> bool {
         self.version().is_some_and(|version| version.stored.sums().is_unverified())
     }
 
@@ -296,8 +297,8 @@ impl Readers {
 
     /// Returns the error of the first statement in `sql` that does not compile, if any.
     pub fn syntax_error(&self, sql: &str) -> Result<Option<String>, ReadError> {
-        let lent = self.acquire(0)?;
-        let reader = lent.reader();
+        let pooled = self.acquire(0)?;
+        let reader = pooled.reader();
         let mut pieces = crate::db::sql::splitter::Splitter::pieces(sql).into_iter();
         let failed = pieces.find_map(|piece| compile::one(&reader.connection, piece).err());
         reader.authorizer.take_denial();
@@ -312,14 +313,14 @@ impl Readers {
 
     /// Borrows a connection, waiting if necessary. `extra` allows that many connections above the
     /// pool's limit.
-    pub(super) fn acquire(&self, beyond: usize) -> Result<PooledReader, ReadError> {
+    pub(super) fn acquire(&self, extra: usize) -> Result<PooledReader, ReadError> {
         let shared = &self.shared;
-        let mut pool = shared.wait_for_turn(beyond)?;
+        let mut pool = shared.wait_for_turn(extra)?;
         pool.in_use += 1;
         let (reader, used_before) = (pool.idle.pop(), memory::used());
-        let mut lent =
+        let mut pooled =
             PooledReader { shared: Arc::clone(shared), reader, used_before, is_counted: true };
-        if let Some(reader) = &mut lent.reader {
+        if let Some(reader) = &mut pooled.reader {
             drop(pool);
             let bytes = usize::try_from(reader.bytes).unwrap_or(usize::MAX);
             memory::charge(bytes).map_err(Fault::short_of)?;
@@ -331,25 +332,28 @@ impl Readers {
             let mut pool = lock(&shared.pool);
             pool.cancellations.retain(|cancel| cancel.strong_count() > 0);
             pool.cancellations.push(Arc::downgrade(&reader.cancel));
-            lent.reader = Some(reader);
+            pooled.reader = Some(reader);
         }
-        lent.reader_mut().set_foreign_keys(shared.foreign_keys.load(Ordering::Relaxed))?;
-        let connection = &lent.reader_mut().connection;
-        connection.locks.show(connection, self.cluster_state()).map_err(|it| Fault::of(&it))?;
-        Ok(lent)
+        pooled.reader_mut().set_foreign_keys(shared.foreign_keys.load(Ordering::Relaxed))?;
+        let connection = &pooled.reader_mut().connection;
+        connection
+            .locks
+            .show(connection, self.cluster_state())
+            .map_err(|error| Fault::from_sqlite(&error))?;
+        Ok(pooled)
     }
 }
 
 impl ReadersInner {
     /// Waits until one more connection may be borrowed.
-    fn wait_for_turn(&self, beyond: usize) -> Result<MutexGuard<'_, ReaderPool>, ReadError> {
+    fn wait_for_turn(&self, extra: usize) -> Result<MutexGuard<'_, ReaderPool>, ReadError> {
         let mut pool = lock(&self.pool);
         let mut waited = Duration::ZERO;
         loop {
             if self.stopped.load(Ordering::Relaxed) {
                 return Err(ReadError::Stopped);
             }
-            if self.connections_max == 0 || pool.in_use < self.connections_max + beyond {
+            if self.connections_max == 0 || pool.in_use < self.connections_max + extra {
                 return Ok(pool);
             }
             if waited >= WAIT_MAX {
@@ -378,7 +382,7 @@ impl ReadersInner {
                 let watched = Arc::clone(&cancel);
                 connection
                     .exclusively()
-                    .progress_handler(PERIOD, Some(move || watched.must_end()))?;
+                    .progress_handler(PROGRESS_PERIOD, Some(move || watched.must_end()))?;
                 let (counters, foreign_keys) = (ChangeCounters::install(&connection)?, false);
                 Ok(ReadConnection {
                     connection,
@@ -390,8 +394,9 @@ impl ReadersInner {
                     bytes: 0,
                 })
             });
-        opened
-            .map_err(|error| memory::shortage().map_or_else(|| Fault::of(&error), Fault::short_of))
+        opened.map_err(|error| {
+            memory::shortage().map_or_else(|| Fault::from_sqlite(&error), Fault::short_of)
+        })
     }
 
     fn release(&self, reader: Option<ReadConnection>, is_counted: bool) {
@@ -400,8 +405,8 @@ impl ReadersInner {
         pool.in_use -= usize::from(is_counted);
         let is_kept = |reader: &mut ReadConnection| {
             let bytes = pool.idle.iter().fold(reader.bytes, |sum, idle| sum + idle.bytes);
-            let has_room = pool.idle.len() < IDLE_MAX && bytes <= memory::shares().idle_readers;
-            reader.generation == pool.generation && has_room
+            let fits = pool.idle.len() < IDLE_MAX && bytes <= memory::shares().idle_readers;
+            reader.generation == pool.generation && fits
         };
         if let Some(reader) = reader.take_if(is_kept) {
             memory::refund(usize::try_from(reader.bytes).unwrap_or(0));

@@ -19,7 +19,7 @@ use super::readers::{Gone, PooledReader, QueryOptions, ReadError};
 use crate::command::Statement;
 use crate::db::run::authorizer::{Authorizer, ConnectionMode};
 use crate::db::run::counters::{ChangeCounters, CounterOrigin, CounterOrigins};
-use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
+use crate::db::run::execute::{ExecError, Executor, ReturnedRows, RowCounts};
 use crate::db::run::fault::Fault;
 use crate::db::run::outcome::{Columns, Outcome, Receiver, StatementResult};
 use crate::db::run::query_log::StatementTimer;
@@ -100,7 +100,7 @@ impl ReadConnection {
         if self.foreign_keys != foreign_keys {
             let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
             let set = self.connection.set_db_config(config, foreign_keys);
-            set.map_err(|error| Fault::of(&error))?;
+            set.map_err(|error| Fault::from_sqlite(&error))?;
             self.foreign_keys = foreign_keys;
         }
         Ok(())
@@ -123,13 +123,13 @@ impl ReadConnection {
             os::release_unused_stack();
         }
         if ran.is_ok() && started.elapsed() > LONG_QUERY {
-            self.connection.release_memory().map_err(|error| Fault::of(&error))?;
+            self.connection.release_memory().map_err(|error| Fault::from_sqlite(&error))?;
         }
         ran
     }
 
     /// Returns an executor for this connection, with the default settings for queries.
-    pub(super) fn run<'r>(&'r self, counts: &'r Cell<RowCounts>) -> Executor<'r> {
+    pub(super) fn executor<'r>(&'r self, counts: &'r Cell<RowCounts>) -> Executor<'r> {
         Executor {
             recorder: None,
             effects: None,
@@ -139,7 +139,7 @@ impl ReadConnection {
             authorizer: &self.authorizer,
             counters: &self.counters,
             access: ConnectionMode::Read,
-            rows: RowsOf::All,
+            rows: ReturnedRows::All,
             is_enclosed: false,
             qualify_columns: false,
             is_exact: false,
@@ -154,15 +154,15 @@ impl ReadConnection {
     pub(super) fn outcome<R>(
         &self,
         options: &QueryOptions,
-        text: impl FnOnce(&Executor<'_>) -> Result<StatementResult<R>, ExecError>,
+        execute: impl FnOnce(&Executor<'_>) -> Result<StatementResult<R>, ExecError>,
     ) -> Result<Outcome<R>, ReadError> {
         let (started, counts) = (Instant::now(), Cell::default());
-        let run = Executor {
+        let executor = Executor {
             qualify_columns: options.qualify_columns,
             before_each: &|| self.cancel.start_timeout(options.timeout),
-            ..self.run(&counts)
+            ..self.executor(&counts)
         };
-        let result = match text(&run) {
+        let result = match execute(&executor) {
             Ok(result) => result,
             Err(ExecError::Failed(message)) => StatementResult::Failed(message),
             Err(ExecError::Interrupted) => StatementResult::Failed(self.cancel.interrupted()?),
@@ -175,7 +175,7 @@ impl ReadConnection {
     /// bypass the authorizer.
     fn run_internal(&self, sql: &str) -> Result<(), Fault> {
         let done = self.authorizer.as_trusted(|| self.connection.execute(sql, []));
-        done.map(drop).map_err(|error| Fault::of(&error))
+        done.map(drop).map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Resets the connection for reuse. Returns false if it must be closed.
@@ -232,12 +232,12 @@ impl RowSink for StreamingSink<'_> {
             }
         }
         let (receiver, cancel) = (&mut *self.receiver, self.cancel);
-        let is_taken = if row.payload_bytes > ROW_BYTES_BUFFERED {
+        let is_sent = if row.payload_bytes > ROW_BYTES_BUFFERED {
             cancel.while_sending(|| receiver.large_row(row, &|| cancel.is_wanted()))
         } else {
             !receiver.row(row) || send_buffered(receiver, cancel)
         };
-        if is_taken { Ok(()) } else { Err(SinkError::Cancelled) }
+        if is_sent { Ok(()) } else { Err(SinkError::Cancelled) }
     }
 }
 

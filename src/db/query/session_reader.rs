@@ -42,17 +42,17 @@ impl Readers {
         opening: &[String],
         gone: &Gone,
     ) -> Result<SessionReader, ReadError> {
-        let view = SessionReader { pooled: self.acquire(0)? };
-        let reader = view.pooled.reader();
+        let session = SessionReader { pooled: self.acquire(0)? };
+        let reader = session.pooled.reader();
         reader.cancel.start(gone);
         reader.authorizer.allows_transactions.set(true);
         let counts = Cell::default();
-        let run = Executor { keep_compiled: false, ..reader.run(&counts) };
-        let again = |sql: &String| run.execute(&Statement::plain(sql)).map(drop);
-        let opened = run.set_pragmas(context).and_then(|()| opening.iter().try_for_each(again));
+        let run = Executor { keep_compiled: false, ..reader.executor(&counts) };
+        let replay = |sql: &String| run.execute(&Statement::plain(sql)).map(drop);
+        let opened = run.set_pragmas(context).and_then(|()| opening.iter().try_for_each(replay));
         reader.authorizer.allows_transactions.set(false);
         opened.map_err(|stop| ReadError::Fault(stop.into_fault()))?;
-        Ok(view)
+        Ok(session)
     }
 }
 
@@ -67,7 +67,7 @@ impl SessionReader {
         stream: &mut RowStream<'_>,
     ) -> Result<Option<SessionStepResult>, ReadError> {
         let (class, is_pragma) =
-            (step.class(), StatementClass::of(&step.statement.sql).is_pragma());
+            (step.class(), StatementClass::from_sql(&step.statement.sql).is_pragma());
         // A change of this setting makes SQLite compile all statements again.
         if is_pragma || step.statement.sql.contains("pragma_foreign_keys") {
             self.pooled.reader_mut().set_foreign_keys(context.foreign_keys)?;
@@ -78,7 +78,7 @@ impl SessionReader {
             keep_compiled: !class.is_control(),
             is_exact: true,
             before_each: &|| reader.cancel.start_timeout(time_max),
-            ..reader.run(&counts)
+            ..reader.executor(&counts)
         };
         reader
             .authorizer
@@ -140,7 +140,7 @@ impl SessionReader {
     pub(crate) fn pause(&mut self) -> Result<(), ReadError> {
         let reader = self.pooled.reader();
         reader.cancel.set_client(None);
-        reader.connection.release_memory().map_err(|error| Fault::of(&error))?;
+        reader.connection.release_memory().map_err(|error| Fault::from_sqlite(&error))?;
         self.pooled.detach();
         Ok(())
     }

@@ -34,7 +34,7 @@ const INDEXES_AND_TRIGGERS: &str = "SELECT sql FROM main.sqlite_schema
 const HAS_ROW_IDS: &str = "SELECT NOT wr FROM pragma_table_list(?1) WHERE schema = 'main'";
 
 /// Whether the table has row ids that are not aliased by a column.
-const HAS_OWN_ROW_IDS: &str = "SELECT NOT wr AND (
+const HAS_HIDDEN_ROW_IDS: &str = "SELECT NOT wr AND (
         NOT EXISTS(SELECT 1 FROM pragma_table_xinfo(?1, 'main') WHERE pk)
         OR EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk'))
     FROM pragma_table_list(?1) WHERE schema = 'main'";
@@ -110,14 +110,14 @@ fn redefine(
         old.iter().position(|column| column.name.eq_ignore_ascii_case(&redefinition.column));
     let position = position
         .ok_or_else(|| refusal(format!("no such column: {table}.{}", redefinition.column)))?;
-    let keys = AffectedKeys::of(connection, &table, &old[position].name)?;
+    let keys = AffectedKeys::read(connection, &table, &old[position].name)?;
     let row = TableRow { connection, authorizer, name: &table, sql: &sql };
     if !row.change_default(redefinition, position)? {
         rebuild(&row, redefinition, &old, position)?;
     }
     let new = columns(connection, &table)?;
     let is_restated = scan::has_word(&redefinition.definition, "REFERENCES");
-    AffectedKeys::of(connection, &table, &new[position].name)?.check(&keys, &table, is_restated)
+    AffectedKeys::read(connection, &table, &new[position].name)?.check(&keys, &table, is_restated)
 }
 
 fn rebuild(
@@ -136,7 +136,7 @@ fn rebuild(
     let mut staged: Vec<String> = (0..old.len()).map(|position| format!("c{position}")).collect();
     connection.execute_batch(&format!("CREATE TEMP TABLE {STAGING}({})", staged.join(",")))?;
     let mut names: Vec<String> = old.iter().map(|column| quote_name(&column.name)).collect();
-    let is_free = |name: &&str| !old.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let is_free = |name: &&str| !old.iter().any(|column| column.name.eq_ignore_ascii_case(name));
     let row_id = ["rowid", "_rowid_", "oid"].into_iter().find(is_free);
     let has_row_ids: bool = connection.query_row(HAS_ROW_IDS, [table], |row| row.get(0))?;
     if has_row_ids && let Some(row_id) = row_id {
@@ -152,9 +152,9 @@ fn rebuild(
     execute_one(connection, &sql)?;
     let new = columns(connection, table)?;
     check_change(old, &new, position)?;
-    let keeps_row_ids = connection.query_row(HAS_OWN_ROW_IDS, [table], |row| row.get(0))?;
+    let keeps_row_ids = connection.query_row(HAS_HIDDEN_ROW_IDS, [table], |row| row.get(0))?;
     let is_stored =
-        |position: &usize| new.get(*position).map_or(keeps_row_ids, |it| !it.is_generated);
+        |position: &usize| new.get(*position).map_or(keeps_row_ids, |column| !column.is_generated);
     let list = |all: &[String]| {
         (0..all.len()).filter(is_stored).map(|at| all[at].as_str()).collect::<Vec<_>>().join(",")
     };
@@ -180,7 +180,7 @@ fn rebuild(
 }
 
 impl AffectedKeys {
-    fn of(connection: &Connection, table: &str, column: &str) -> Result<Self> {
+    fn read(connection: &Connection, table: &str, column: &str) -> Result<Self> {
         let is_unique = connection.query_row(IS_UNIQUE, [table, column], |row| row.get(0))?;
         let orphans = count_orphans(connection, table, column)?;
         Ok(Self { column: column.to_owned(), is_unique, orphans })
@@ -225,12 +225,12 @@ fn find_table(connection: &Connection, redefinition: &Redefinition) -> Result<(S
         )));
     }
     let read = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
-    let found: Option<(String, String, bool)> =
+    let schema_row: Option<(String, String, bool)> =
         connection.query_row(TABLE, [name], read).optional()?;
     let is_main =
         redefinition.schema.as_ref().is_none_or(|schema| schema.eq_ignore_ascii_case("main"));
-    let (table, sql, is_special) = match found {
-        Some(found) if is_main => found,
+    let (table, sql, is_special) = match schema_row {
+        Some(schema_row) if is_main => schema_row,
         _ => return Err(refusal(format!("no such table: {name}"))),
     };
     if is_special || SchemaSummary::read(connection)?.has_shadow(&table) {
@@ -266,20 +266,20 @@ fn counter(connection: &Connection, table: &str, sql: &str) -> Result<Option<i64
 fn check_change(old: &[ColumnFlags], new: &[ColumnFlags], position: usize) -> Result<()> {
     let (name, old_column) = (&old[position].name, &old[position]);
     let new_column = if new.len() == old.len() { new.get(position) } else { None };
-    let why = match new_column {
-        Some(it) if !it.name.eq_ignore_ascii_case(name) => {
+    let reason = match new_column {
+        Some(column) if !column.name.eq_ignore_ascii_case(name) => {
             "rename it: repeat its name after TO, or use RENAME COLUMN"
         }
-        Some(it) if old_column.is_key && !it.is_key => {
+        Some(column) if old_column.is_key && !column.is_key => {
             "take its PRIMARY KEY away: repeat that in the new definition"
         }
-        Some(it) if it.is_generated && !old_column.is_generated => {
+        Some(column) if column.is_generated && !old_column.is_generated => {
             "replace its values by generated ones: drop the column, and add a new one"
         }
         Some(_) => return Ok(()),
         None => "remove it: begin the new definition with its name",
     };
-    Err(refusal(format!("ALTER COLUMN {name} cannot {why}")))
+    Err(refusal(format!("ALTER COLUMN {name} cannot {reason}")))
 }
 
 /// Counts the rows without a parent, for each foreign key that uses the column as child or parent.
@@ -305,9 +305,9 @@ fn count_orphans(
         key.to.push(row.get(4)?);
     }
     let has_column = |KeyColumns { child, parent, from, to }: &KeyColumns| {
-        let is_it = |name: &String| name.eq_ignore_ascii_case(column);
-        (child == table && from.iter().any(is_it))
-            || (parent.eq_ignore_ascii_case(table) && to.iter().flatten().any(is_it))
+        let is_column = |name: &String| name.eq_ignore_ascii_case(column);
+        (child == table && from.iter().any(is_column))
+            || (parent.eq_ignore_ascii_case(table) && to.iter().flatten().any(is_column))
     };
     let count = |key: KeyColumns| {
         let from = key.from.iter().map(|name| format!("c.{}", quote_name(name)));

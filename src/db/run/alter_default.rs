@@ -19,7 +19,7 @@ use crate::db::sql::redefinition::Redefinition;
 const PROBE: &str = "x'9c1f6b0e47d2a8539e7b04c6d15f3a82'";
 
 /// Finds the primary key index of a WITHOUT ROWID table, on which `NOT INDEXED` has no effect.
-const OWN_INDEX: &str =
+const PRIMARY_KEY_INDEX: &str =
     "SELECT i.name FROM pragma_index_list(?1, 'main') i, pragma_table_list(?1) t
     WHERE i.origin = 'pk' AND t.schema = 'main' AND t.wr";
 
@@ -55,11 +55,14 @@ impl TableRow<'_> {
     }
 
     fn shows_probe(&self, column: &str) -> Result<bool> {
-        let own: Option<String> =
-            self.connection.query_row(OWN_INDEX, [self.name], |row| row.get(0)).optional()?;
-        let way = own.map_or("NOT INDEXED".into(), |it| format!("INDEXED BY {}", quote_name(&it)));
+        let index: Option<String> = self
+            .connection
+            .query_row(PRIMARY_KEY_INDEX, [self.name], |row| row.get(0))
+            .optional()?;
+        let hint =
+            index.map_or("NOT INDEXED".into(), |name| format!("INDEXED BY {}", quote_name(&name)));
         let (table, column) = (quote_name(self.name), quote_name(column));
-        let sql = format!("SELECT 1 FROM main.{table} t {way} WHERE +t.{column} = {PROBE}");
+        let sql = format!("SELECT 1 FROM main.{table} t {hint} WHERE +t.{column} = {PROBE}");
         self.connection.prepare(&sql)?.exists([])
     }
 

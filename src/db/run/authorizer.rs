@@ -154,10 +154,10 @@ impl Authorizer {
         dialect: Dialect,
     ) -> Result<Arc<Self>> {
         let authorizer = Arc::new(Self { dialect, ..Self::default() });
-        let asked = Arc::clone(&authorizer);
+        let shared = Arc::clone(&authorizer);
         connection.authorizer(Some(move |context: AuthContext<'_>| {
-            let verdict = asked.authorize(access, &context);
-            verdict.inspect_err(|denial| *lock(&asked.denial) = Some(*denial)).unwrap_or(Deny)
+            let verdict = shared.authorize(access, &context);
+            verdict.inspect_err(|denial| *lock(&shared.denial) = Some(*denial)).unwrap_or(Deny)
         }))?;
         Ok(authorizer)
     }
@@ -193,7 +193,7 @@ impl Authorizer {
 
     /// Classifies the last error, whose text is `message`.
     pub(in crate::db) fn cause(&self, message: &str) -> Option<SqlCause> {
-        SqlCause::of(Some(codes::name(self.code.load(Ordering::Relaxed))), message)
+        SqlCause::classify(Some(codes::name(self.code.load(Ordering::Relaxed))), message)
     }
 
     pub(in crate::db) fn take_code(&self) -> i32 {
@@ -206,7 +206,7 @@ impl Authorizer {
 
     /// Sets whether a statement is running rather than compiling. This distinguishes VACUUM's
     /// internal ATTACH, authorized at run time, from a user's, authorized at compile time.
-    pub(super) fn run(&self, running: bool) {
+    pub(super) fn set_running(&self, running: bool) {
         self.running.set(running);
         self.has_run.set(true);
     }
@@ -317,10 +317,10 @@ impl Authorizer {
     }
 
     fn note_pragma(&self, name: &str, value: &str) {
-        if pragmas::is_of_session(name) {
-            let (mut noted, name) = (lock(&self.pragmas), name.to_ascii_lowercase());
-            noted.retain(|(other, _)| *other != name);
-            noted.push((name, value.chars().take(PRAGMA_VALUE_MAX).collect()));
+        if pragmas::is_session_pragma(name) {
+            let (mut recorded, name) = (lock(&self.pragmas), name.to_ascii_lowercase());
+            recorded.retain(|(other, _)| *other != name);
+            recorded.push((name, value.chars().take(PRAGMA_VALUE_MAX).collect()));
         }
     }
 
@@ -430,7 +430,7 @@ impl Authorizer {
             {
                 Err(AuthorizerDenial::OutdatedLocks)
             }
-            A::CreateVtable { module_name, .. } if shows_pages(module_name) => {
+            A::CreateVtable { module_name, .. } if exposes_pages(module_name) => {
                 Err(AuthorizerDenial::Internal)
             }
             A::Unknown { code: rusqlite::ffi::SQLITE_ATTACH, .. } => Err(AuthorizerDenial::Attach),
@@ -447,12 +447,12 @@ impl Authorizer {
         value: Option<&str>,
     ) -> Result<Authorization, AuthorizerDenial> {
         // SQLite ignores a pragma that it does not know.
-        let Some((name, used)) = pragmas::find(name) else { return Ok(Ignore) };
+        let Some((name, policy)) = pragmas::find(name) else { return Ok(Ignore) };
         self.deferred.set_if(name == "defer_foreign_keys");
         if CHECKS.contains(&name) {
             lock(&self.event).get_or_insert(CompileEvent::Check);
         }
-        match (used, access, value) {
+        match (policy, access, value) {
             (PragmaPolicy::Forbidden, ..) => Err(AuthorizerDenial::Pragma),
             (PragmaPolicy::Action, ConnectionMode::Read, _) => Err(AuthorizerDenial::WriteInQuery),
             (PragmaPolicy::Query, ..)
@@ -481,7 +481,7 @@ impl Authorizer {
             (PragmaPolicy::PerRequest | PragmaPolicy::AffectsRows, ..) => {
                 self.pragma_affects_writes.set(true);
                 self.session_state.set(true);
-                self.has_unused_state.set_if(changes_later_writes(name, used, value));
+                self.has_unused_state.set_if(changes_later_writes(name, policy, value));
                 Ok(Allow)
             }
             (PragmaPolicy::Layout, ConnectionMode::Write, Some(value)) => {
@@ -503,7 +503,7 @@ impl Authorizer {
 }
 
 /// Whether this virtual table module exposes raw pages, with which SQL could corrupt the file.
-pub(in crate::db) fn shows_pages(module: &str) -> bool {
+pub(in crate::db) fn exposes_pages(module: &str) -> bool {
     module.eq_ignore_ascii_case("sqlite_dbpage")
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct Bindings<'a> {
     /// The positions of the named values, sorted by name, because a statement may have 250,000.
     by_name: Vec<usize>,
     /// The number of positional values that earlier statements have consumed.
-    taken: usize,
+    consumed: usize,
 }
 
 /// Why values could not be bound.
@@ -33,11 +33,11 @@ pub(crate) enum BindError {
 }
 
 impl<'a> Bindings<'a> {
-    pub(crate) fn of(parameters: &'a Parameters) -> Self {
+    pub(crate) fn new(parameters: &'a Parameters) -> Self {
         let (names, _) = parameters.parts();
         let mut by_name: Vec<usize> = (0..names.len()).collect();
         by_name.sort_by_key(|index| &names[*index].0);
-        Self { parameters, by_name, taken: 0 }
+        Self { parameters, by_name, consumed: 0 }
     }
 
     /// Returns the first value with this name, and its position among the named values.
@@ -62,13 +62,13 @@ impl<'a> Bindings<'a> {
         let mut is_used = vec![false; given];
         for position in 1..=wanted {
             let name = compiled.parameter_name(position);
-            let found = match self.parameters {
+            let value = match self.parameters {
                 Parameters::Positional(values) => values.get(position - 1).zip(Some(position - 1)),
                 Parameters::Named(_) | Parameters::Mixed { .. } => {
                     name.and_then(|name| self.find(name).or_else(|| self.find(&name[1..])))
                 }
             };
-            let Some((value, index)) = found else {
+            let Some((value, index)) = value else {
                 let name = name.map_or_else(|| format!("?{position}"), str::to_owned);
                 return Err(BindError::Mismatch(format!("the parameter {name} has no value")));
             };
@@ -87,12 +87,12 @@ impl<'a> Bindings<'a> {
         let wanted = compiled.parameter_count();
         match self.parameters {
             Parameters::Positional(values) => {
-                let given = values.len() - self.taken;
+                let given = values.len() - self.consumed;
                 if given < wanted {
                     return Err(BindError::Mismatch(too_few(wanted, given)));
                 }
-                let values = &values[self.taken..self.taken + wanted];
-                self.taken += wanted;
+                let values = &values[self.consumed..self.consumed + wanted];
+                self.consumed += wanted;
                 for (position, value) in values.iter().enumerate() {
                     bind_one(compiled, position + 1, value)?;
                 }
@@ -120,20 +120,20 @@ impl<'a> Bindings<'a> {
         values: &[Value],
     ) -> Result<(), BindError> {
         let wanted = compiled.parameter_count();
-        let given = names.len() + values.len() - self.taken;
-        let mut found = 0;
+        let given = names.len() + values.len() - self.consumed;
+        let mut matched = 0;
         for position in 1..=wanted {
-            let named = compiled.parameter_name(position).and_then(|name| self.find(&name[1..]));
-            let value = named.map(|(value, _)| value).or_else(|| {
-                let next = values.get(self.taken)?;
-                self.taken += 1;
+            let by_name = compiled.parameter_name(position).and_then(|name| self.find(&name[1..]));
+            let value = by_name.map(|(value, _)| value).or_else(|| {
+                let next = values.get(self.consumed)?;
+                self.consumed += 1;
                 Some(next)
             });
             bind_one(compiled, position, value.unwrap_or(&Value::Null))?;
-            found += usize::from(value.is_some());
+            matched += usize::from(value.is_some());
         }
         // If enough values were given, unmatched parameters stay NULL.
-        if found < wanted && given < wanted {
+        if matched < wanted && given < wanted {
             return Err(BindError::Mismatch(too_few(wanted, given)));
         }
         Ok(())

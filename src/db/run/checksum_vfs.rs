@@ -272,7 +272,7 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: ffi::sqlite3_i
     unsafe {
         let tail = &*tail(file);
         if tail.is_wal && size == 0 {
-            tail.sums.note_new_wal([0; 8]);
+            tail.sums.record_wal_restart([0; 8]);
         }
         tail.default.xTruncate.expect("a file can be cut")(file, size)
     }
@@ -352,16 +352,16 @@ impl ChecksummedFile {
         let frame = wal::frame_at(sums.page_bytes(), at);
         let begins = |frame: &u32| wal::frame_offset(sums.page_bytes(), *frame) == at;
         match self.location(at, bytes.len()) {
-            Some(PageLocation::Main(page)) => return sums.note_page(page, bytes),
-            Some(PageLocation::Frame(frame)) => sums.note_frame_page(frame, bytes),
+            Some(PageLocation::Main(page)) => return sums.record_page(page, bytes),
+            Some(PageLocation::Frame(frame)) => sums.record_frame_page(frame, bytes),
             None if !is_wal => {}
             None if at == 0 => {
                 let salts = bytes.get(wal::SALTS_AT..).and_then(<[u8]>::first_chunk);
-                sums.note_new_wal(salts.copied().unwrap_or_default());
+                sums.record_wal_restart(salts.copied().unwrap_or_default());
             }
             None => {
                 if let (Some(frame), Some(page)) = (frame.filter(begins), bytes.first_chunk()) {
-                    sums.note_frame(frame, u32::from_be_bytes(*page));
+                    sums.record_frame(frame, u32::from_be_bytes(*page));
                 }
             }
         }

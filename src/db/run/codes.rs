@@ -108,14 +108,14 @@ const NAMES: &[(c_int, &str)] = &[
 
 /// The name of a result code, or else that of its primary code.
 pub(crate) fn name(code: c_int) -> &'static str {
-    let of = |wanted: c_int| NAMES.iter().find(|(code, _)| *code == wanted);
-    of(code).or_else(|| of(code & 0xff)).map_or("SQLITE_ERROR", |(_, name)| name)
+    let lookup = |wanted: c_int| NAMES.iter().find(|(code, _)| *code == wanted);
+    lookup(code).or_else(|| lookup(code & 0xff)).map_or("SQLITE_ERROR", |(_, name)| name)
 }
 
 /// Classifies a result code. Unknown codes are local faults.
 pub(super) fn scope(code: c_int) -> ErrorScope {
-    let of = |wanted: c_int| CODES.iter().find(|(code, _)| *code == wanted);
-    of(code).or_else(|| of(code & 0xff)).map_or(Local(Unavailable), |(_, scope)| *scope)
+    let lookup = |wanted: c_int| CODES.iter().find(|(code, _)| *code == wanted);
+    lookup(code).or_else(|| lookup(code & 0xff)).map_or(Local(Unavailable), |(_, scope)| *scope)
 }
 
 #[cfg(test)]
@@ -194,9 +194,9 @@ mod tests {
     ];
 
     fn failure(sql: &str) -> (c_int, String) {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (settings, interrupter) = (WriterSettings::default(), Interrupter::default());
-        let path = folder.path().join("db");
+        let path = dir.path().join("db");
         let applier = Applier::open(&path, settings, interrupter).unwrap();
         let failed = applier.writer.connection.execute_batch(sql).expect_err(sql);
         let code = match &failed {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_statements_cause_is_a_result() {
+    fn errors_caused_by_sql_are_statement_errors() {
         for (code, sql) in CAUSED {
             assert_eq!(failure(sql).0, *code, "{sql}: {}", failure(sql).1);
             let expected = if *code == ffi::SQLITE_FULL { Local(DiskFull) } else { Statement };
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn each_result_is_caused_or_cannot_be() {
+    fn every_statement_error_code_is_covered() {
         let results = CODES.iter().filter(|(_, scope)| *scope == Statement).map(|(code, _)| *code);
         let seen = CAUSED.iter().flat_map(|(code, _)| [*code, code & 0xff]);
         let seen: BTreeSet<c_int> = seen.chain(NOT_CAUSED.iter().copied()).collect();

@@ -30,18 +30,18 @@ impl Executor<'_> {
 /// Calls `visit` with the name and the declared type of each column. An uploaded database may
 /// declare a type that is not UTF-8, on which `rusqlite` panics, so the remaining columns are then
 /// read lossily.
-fn each_column(compiled: &rusqlite::Statement<'_>, mut take: impl FnMut(&str, &str)) {
-    let mut taken = 0;
+fn each_column(compiled: &rusqlite::Statement<'_>, mut visit: impl FnMut(&str, &str)) {
+    let mut visited = 0;
     let read = catch_unwind(AssertUnwindSafe(|| {
         for column in compiled.columns() {
-            take(column.name(), column.decl_type().unwrap_or_default());
-            taken += 1;
+            visit(column.name(), column.decl_type().unwrap_or_default());
+            visited += 1;
         }
     }));
     if read.is_err() {
-        for (at, name) in compiled.column_names().enumerate().skip(taken) {
+        for (at, name) in compiled.column_names().enumerate().skip(visited) {
             let declared = compiled.column_metadata(at).ok().flatten().and_then(|origin| origin.3);
-            take(name, &declared.unwrap_or_default().to_string_lossy());
+            visit(name, &declared.unwrap_or_default().to_string_lossy());
         }
     }
 }

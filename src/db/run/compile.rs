@@ -29,7 +29,7 @@ pub(in crate::db) fn is_cacheable(sql: &str) -> bool {
     is_short(sql)
         && memchr::memchr(b';', sql.trim_end_matches(ends).as_bytes()).is_none()
         && !matches!(
-            StatementClass::of(sql),
+            StatementClass::from_sql(sql),
             StatementClass::Explain
                 | StatementClass::Pragma
                 | StatementClass::ForeignKeys(_)
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_short_single_statements_are_kept() {
+    fn only_short_single_statements_are_cacheable() {
         assert!(is_cacheable("SELECT 1 ; ;\n"));
         assert!(!is_cacheable("SELECT 1; SELECT 2"));
         assert!(!is_cacheable("SELECT ';'"));
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_statement_is_found_without_a_third() {
+    fn extra_statements_are_rejected_without_recursion() {
         let connection = Connection::open_in_memory().unwrap();
         assert!(one(&connection, " -- nothing\n;").unwrap().is_none());
         assert!(one(&connection, "SELECT 1; -- more").unwrap().is_some());

@@ -242,11 +242,12 @@ pub fn check_build() -> std::result::Result<(), Vec<&'static str>> {
     if version_number() < SQLITE_VERSION_MIN {
         missing.push("SQLite 3.51.3 or later");
     }
-    let asked = Connection::open_in_memory();
+    let opened = Connection::open_in_memory();
     let used = |option: &str| -> bool {
         let sql = "SELECT sqlite_compileoption_used(?1)";
-        let answer = asked.as_ref().map(|one| one.query_row(sql, [option], |row| row.get(0)));
-        matches!(answer, Ok(Ok(true)))
+        let result =
+            opened.as_ref().map(|connection| connection.query_row(sql, [option], |row| row.get(0)));
+        matches!(result, Ok(Ok(true)))
     };
     missing.extend(OPTIONS_REQUIRED.iter().filter(|option| !used(option)));
     if missing.is_empty() { Ok(()) } else { Err(missing) }
@@ -265,10 +266,10 @@ pub(in crate::db) fn open_writer(
         prepare(&connection, Dialect::Plain)?;
         Ok(connection)
     };
-    let connection = open().map_err(|error| Fault::of(&error))?;
+    let connection = open().map_err(|error| Fault::from_sqlite(&error))?;
     use_wal(&connection)?;
     let writer = configure(vfs, connection, settings, interrupter, Dialect::Plain);
-    writer.and_then(with_seeded_random).map_err(|error| Fault::of(&error))
+    writer.and_then(with_seeded_random).map_err(|error| Fault::from_sqlite(&error))
 }
 
 /// Opens a connection that runs user SQL on an empty database in memory.
@@ -282,7 +283,7 @@ pub(in crate::db) fn open_in_memory(
         prepare(&connection, Dialect::Plain)?;
         configure(vfs, connection, settings, interrupter, Dialect::Plain)
     };
-    open().map_err(|error| Fault::of(&error))
+    open().map_err(|error| Fault::from_sqlite(&error))
 }
 
 /// Opens a connection that runs user SQL on a draft.
@@ -304,7 +305,7 @@ pub(in crate::db) fn open_draft(
         let writer = configure(vfs, connection, settings, interrupter, dialect)?;
         if dialect == Dialect::Legacy { with_seeded_random(writer) } else { Ok(writer) }
     };
-    open().map_err(|error| Fault::of(&error))
+    open().map_err(|error| Fault::from_sqlite(&error))
 }
 
 /// Opens the connection that writes replicated pages, creating the file if needed.
@@ -318,19 +319,19 @@ pub(in crate::db) fn open_base(path: &Path, files: &WriterVfs) -> Result<Connect
         connection.execute_batch(&format!("PRAGMA page_size={PAGE_BYTES}"))?;
         Ok(connection)
     };
-    let connection = open().map_err(|error| Fault::of(&error))?;
+    let connection = open().map_err(|error| Fault::from_sqlite(&error))?;
     use_wal(&connection)?;
     let sql = format!(
         "PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0; PRAGMA mmap_size=0;
          PRAGMA cache_size=-{READER_CACHE_KIB}"
     );
-    connection.execute_batch(&sql).map_err(|error| Fault::of(&error))?;
+    connection.execute_batch(&sql).map_err(|error| Fault::from_sqlite(&error))?;
     Ok(connection)
 }
 
 fn use_wal(connection: &Connection) -> Result<(), Fault> {
     let journal = connection.query_row("PRAGMA journal_mode=WAL", [], |row| row.get(0));
-    let journal: String = journal.map_err(|error| Fault::of(&error))?;
+    let journal: String = journal.map_err(|error| Fault::from_sqlite(&error))?;
     if journal == "wal" {
         return Ok(());
     }
@@ -434,7 +435,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_build_has_everything() {
+    fn the_build_has_the_required_options_and_limits() {
         assert_eq!(check_build(), Ok(()));
         let connection = Connection::open_in_memory().unwrap();
         let limit = || connection.limit(Limit::SQLITE_LIMIT_VARIABLE_NUMBER).unwrap();
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_names_each_compile_option() {
+    fn the_manual_lists_each_compile_option() {
         let script = include_str!("../../../scripts/build.rs");
         let list = script.split_once("SQLITE_OPTIONS").unwrap().1.split_once("];").unwrap().0;
         let options: Vec<&str> = list.split('"').skip(1).step_by(2).collect();

@@ -6,7 +6,7 @@
 
 use rusqlite::{Error, ffi};
 
-use super::execute::{ExecError, Executor, RowCounts, RowsOf};
+use super::execute::{ExecError, Executor, ReturnedRows, RowCounts};
 use super::outcome::StatementResult;
 use super::rows::{FetchedRow, RowSink, SinkError, too_large};
 use super::{data_version, fault, raw};
@@ -22,15 +22,15 @@ impl Executor<'_> {
     ) -> Result<StatementResult<()>, ExecError> {
         let reads = compiled.readonly();
         let counts = !reads && class.changes_rows();
-        let wanted = compiled.column_count() > 0 && (self.rows == RowsOf::All || counts);
+        let wanted = compiled.column_count() > 0 && (self.rows == ReturnedRows::All || counts);
         let row_id_before = self.connection.last_insert_rowid();
         let (mut is_begun, mut sink_error) = (false, None);
         if class == StatementClass::Query {
             self.authorizer.has_unused_state.set(false);
         }
         let watch = self.counters.watch(self.connection, (sql, class), !reads);
-        let own_version = self.connection.data_version.as_ref();
-        let own_version = own_version.filter(|_| data_version::is_pragma(compiled, class));
+        let version = self.connection.data_version.as_ref();
+        let version = version.filter(|_| data_version::is_pragma(compiled, class));
         let mut cursor = compiled.raw_query();
         loop {
             let row = match cursor.next() {
@@ -55,8 +55,8 @@ impl Executor<'_> {
                 is_begun = true;
                 sink.columns(self.columns(row.as_ref()));
             }
-            sink_error = match own_version {
-                Some(version) => FetchedRow::pass_integer(row, version.read(), sink).err(),
+            sink_error = match version {
+                Some(replaced) => FetchedRow::pass_integer(row, replaced.read(), sink).err(),
                 None => FetchedRow::pass(row, sink).err(),
             };
             if sink_error.is_some() && reads {
@@ -74,7 +74,7 @@ impl Executor<'_> {
             self.count(class);
         }
         if let Some(reason) = sink_error {
-            return Err(self.error_of_sink(reason, reads));
+            return Err(self.sink_error(reason, reads));
         }
         if wanted {
             if !is_begun {
@@ -86,8 +86,8 @@ impl Executor<'_> {
     }
 
     /// The error of a statement whose rows the sink has refused.
-    fn error_of_sink(&self, reason: SinkError, is_read: bool) -> ExecError {
-        let reason = if is_read { reason } else { reason.of_write() };
+    fn sink_error(&self, reason: SinkError, is_read: bool) -> ExecError {
+        let reason = if is_read { reason } else { reason.for_write() };
         let bytes_max = match reason {
             SinkError::TooLarge(bytes_max) => bytes_max,
             SinkError::Cancelled => return ExecError::Interrupted,

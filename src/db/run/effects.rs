@@ -162,10 +162,10 @@ impl RequestEffects {
     /// `PRAGMA foreign_keys`, and false for all others.
     fn follow_control(&mut self, sql: &str, class: StatementClass) -> bool {
         let name = if class.names_savepoint() { class::savepoint(sql) } else { String::new() };
-        let found = self.savepoints.iter().rposition(|(own, _)| *own == name);
-        match (class, found) {
+        let savepoint = self.savepoints.iter().rposition(|(open_name, _)| *open_name == name);
+        match (class, savepoint) {
             (StatementClass::Savepoint, _) => self.savepoints.push((name, self.effects.len())),
-            (StatementClass::Release, _) => self.savepoints.truncate(found.unwrap_or(0)),
+            (StatementClass::Release, _) => self.savepoints.truncate(savepoint.unwrap_or(0)),
             (StatementClass::RollbackTo, Some(at)) => {
                 self.undo_from(self.savepoints[at].1);
                 self.savepoints.truncate(at + 1);
@@ -243,7 +243,7 @@ impl RequestEffects {
     pub(crate) fn to_record(&self) -> RequestRecord {
         let (mut record, mut sql_bytes, mut writes_end) = (RequestRecord::default(), 0, 0);
         for (position, text) in self.texts.iter().enumerate() {
-            let effects = self.of_text(position).effects;
+            let effects = self.for_text(position).effects;
             sql_bytes += text.sql_bytes;
             if sql_bytes <= Asked::JSON_BYTES_MAX && !is_ordinary(effects) {
                 let statement = |effect: &StatementEffect| StatementRecord {
@@ -266,7 +266,7 @@ impl RequestEffects {
         record
     }
 
-    pub(in crate::db) fn of_text(&self, position: usize) -> TextEffects<'_> {
+    pub(in crate::db) fn for_text(&self, position: usize) -> TextEffects<'_> {
         self.texts.get(position).map_or_else(
             TextEffects::default,
             |&TextEnd { end, taken, has_succeeded, .. }| TextEffects {

@@ -38,7 +38,7 @@ use crate::db::sql::splitter::Splitter;
 
 /// Which statements return their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::db) enum RowsOf {
+pub(in crate::db) enum ReturnedRows {
     /// All statements that have result columns.
     All,
     /// Only INSERT, UPDATE and DELETE with RETURNING.
@@ -61,7 +61,7 @@ pub(in crate::db) enum ExecError {
 
 impl ExecError {
     /// Classifies an error by its result code alone.
-    pub(in crate::db) fn of(error: &Error) -> Self {
+    pub(in crate::db) fn from_sqlite(error: &Error) -> Self {
         fault::classify(error).map_or_else(Self::Fault, Self::Failed)
     }
 
@@ -101,7 +101,7 @@ pub(in crate::db) struct Executor<'c> {
     pub(in crate::db) authorizer: &'c Authorizer,
     pub(in crate::db) counters: &'c ChangeCounters,
     pub(in crate::db) access: ConnectionMode,
-    pub(in crate::db) rows: RowsOf,
+    pub(in crate::db) rows: ReturnedRows,
     /// Whether the SQL runs inside a server-owned transaction that must stay open.
     pub(in crate::db) is_enclosed: bool,
     /// Whether columns are named `table.column`.
@@ -134,9 +134,9 @@ impl Executor<'_> {
         &self,
         statement: &Statement,
     ) -> Result<StatementResult, ExecError> {
-        let mut held = RowBuffer::default();
-        let result = self.execute_into(statement, &mut held)?;
-        Ok(result.map_rows(|()| held.into_rows()))
+        let mut buffer = RowBuffer::default();
+        let result = self.execute_into(statement, &mut buffer)?;
+        Ok(result.map_rows(|()| buffer.into_rows()))
     }
 
     /// Like `execute`, but sends rows to `sink`. The sink may receive rows before a failure.
@@ -148,7 +148,7 @@ impl Executor<'_> {
         if statement.sql.as_bytes().contains(&0) {
             return Err(ExecError::Failed("the SQL text holds a NUL character".to_owned()));
         }
-        let redirected = self.past_stored_locks(statement)?;
+        let redirected = self.redirect_lock_query(statement)?;
         let statement = redirected.as_ref().unwrap_or(statement);
         let row = self.as_row(statement);
         let statement = row.as_ref().unwrap_or(statement);
@@ -156,7 +156,7 @@ impl Executor<'_> {
         if !self.is_exact {
             check_names(&statement.parameters).map_err(|unbound| self.bind_error(unbound))?;
         }
-        let mut values = Bindings::of(&statement.parameters);
+        let mut values = Bindings::new(&statement.parameters);
         if scan::is_blank(sql) {
             return Ok(StatementResult::Written { last_insert_id: 0, rows_affected: 0 });
         }
@@ -172,7 +172,7 @@ impl Executor<'_> {
                 sink.begin(true);
                 let result = self.execute_compiled(
                     compiled,
-                    (sql, StatementClass::of(sql)),
+                    (sql, StatementClass::from_sql(sql)),
                     &mut values,
                     sink,
                 );
@@ -202,21 +202,26 @@ impl Executor<'_> {
         if !self.prepare_for(sql)? {
             return Ok(self.skip(sql));
         }
-        if self.access == ConnectionMode::Write && StatementClass::of(sql) == StatementClass::Vacuum
+        if self.access == ConnectionMode::Write
+            && StatementClass::from_sql(sql) == StatementClass::Vacuum
         {
-            self.ask_for_layout().map_err(|error| self.exec_error(&error))?;
+            self.set_layout_pragmas().map_err(|error| self.exec_error(&error))?;
         }
         if !self.authorizer.is_legacy()
-            && let Some(redefinition) = Redefinition::of(sql)
+            && let Some(redefinition) = Redefinition::parse(sql)
         {
             return self.redefine(sql, &redefinition);
         }
         let (compiled, event) = self.compile(sql)?;
         let Some(mut compiled) = compiled else { return Ok(self.skip(sql)) };
-        let result =
-            self.execute_compiled(&mut compiled, (sql, StatementClass::of(sql)), values, sink)?;
+        let result = self.execute_compiled(
+            &mut compiled,
+            (sql, StatementClass::from_sql(sql)),
+            values,
+            sink,
+        )?;
         if event == Some(CompileEvent::Layout) {
-            self.lay_out_if_empty().map_err(|error| self.exec_error(&error))?;
+            self.apply_layout_if_empty().map_err(|error| self.exec_error(&error))?;
         }
         Ok(result)
     }
@@ -224,7 +229,7 @@ impl Executor<'_> {
     /// Prepares the connection for one statement. Returns false if the statement must be skipped as
     /// a no-op.
     fn prepare_for(&self, sql: &str) -> Result<bool, ExecError> {
-        self.follow_keys(sql)?;
+        self.sync_foreign_keys(sql)?;
         self.prepare_to_compile()?;
         if self.access == ConnectionMode::Read || self.authorizer.is_legacy() {
             return Ok(true);
@@ -234,7 +239,7 @@ impl Executor<'_> {
     }
 
     fn skip(&self, sql: &str) -> StatementResult<()> {
-        let class = StatementClass::of(sql);
+        let class = StatementClass::from_sql(sql);
         let skipped = FinishedStatement { sql, class, has_written: false, rows: 0, taken: 0 };
         self.effects.inspect(|effects| effects.borrow_mut().note(skipped));
         StatementResult::Written { last_insert_id: 0, rows_affected: 0 }
@@ -242,7 +247,7 @@ impl Executor<'_> {
 
     /// Applies the request's `foreign_keys` setting. This must precede compilation, because SQLite
     /// compiles foreign key actions into the statement.
-    fn follow_keys(&self, sql: &str) -> Result<(), ExecError> {
+    fn sync_foreign_keys(&self, sql: &str) -> Result<(), ExecError> {
         let Some(keys) = self.keys else { return Ok(()) };
         let is_on = keys.borrow_mut().follow(sql);
         let set = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on);
@@ -274,7 +279,7 @@ impl Executor<'_> {
             Ok((compiled, self.authorizer.take_event()))
         };
         let is_read = self.access == ConnectionMode::Read;
-        if is_read && StatementClass::of(sql) == StatementClass::Explain {
+        if is_read && StatementClass::from_sql(sql) == StatementClass::Explain {
             self.forget_schema()?;
         }
         match compile()? {
@@ -303,16 +308,16 @@ impl Executor<'_> {
 
     /// Repeats the `page_size` and `auto_vacuum` pragmas that take effect at the next VACUUM,
     /// because they may have been set on another connection.
-    fn ask_for_layout(&self) -> rusqlite::Result<()> {
-        let ask = |(name, value)| self.connection.pragma_update(None, name, value);
-        self.authorizer.as_trusted(|| self.authorizer.layout().into_iter().try_for_each(ask))
+    fn set_layout_pragmas(&self) -> rusqlite::Result<()> {
+        let set = |(name, value)| self.connection.pragma_update(None, name, value);
+        self.authorizer.as_trusted(|| self.authorizer.layout().into_iter().try_for_each(set))
     }
 
     /// Applies the layout pragmas immediately if the database is empty. Plain SQLite needs no
     /// VACUUM for a new database, but a node's database already has its first page.
-    fn lay_out_if_empty(&self) -> rusqlite::Result<()> {
+    fn apply_layout_if_empty(&self) -> rusqlite::Result<()> {
         if self.connection.is_autocommit() && schema::is_empty(self.connection)? {
-            self.ask_for_layout()?;
+            self.set_layout_pragmas()?;
             self.authorizer.as_trusted(|| self.connection.execute_batch("VACUUM"))?;
         }
         Ok(())
@@ -381,7 +386,7 @@ impl Executor<'_> {
     fn check_names(&self) -> Result<(), ExecError> {
         self.authorizer
             .inexact_name(self.connection)
-            .map_or(Ok(()), |why| Err(ExecError::Failed(why)))
+            .map_or(Ok(()), |message| Err(ExecError::Failed(message)))
     }
 
     /// Runs a statement by calling `step`, then checks that any enclosing transaction is still
@@ -397,19 +402,19 @@ impl Executor<'_> {
         }
         (self.before_each)();
         let was_open = !self.connection.is_autocommit();
-        self.authorizer.run(true);
+        self.authorizer.set_running(true);
         let result = match self.recorder {
             Some(recorder) => recorder
                 .record(self.connection, sql, step)
                 .unwrap_or_else(|error| Err(self.exec_error(&error))),
             None => step(),
         };
-        self.authorizer.run(false);
+        self.authorizer.set_running(false);
         let result = self.after_step(result, was_open);
         if self.is_enclosed && self.connection.is_autocommit() {
             // A fault also ends the transaction, and takes precedence.
             return Err(match result {
-                Err(ExecError::Failed(why)) => ExecError::TransactionLost(Some(why)),
+                Err(ExecError::Failed(message)) => ExecError::TransactionLost(Some(message)),
                 Err(stop) => stop,
                 Ok(_) => ExecError::TransactionLost(None),
             });
@@ -419,7 +424,7 @@ impl Executor<'_> {
 
     fn record_effect(&self, statement: FinishedStatement<'_>) {
         if statement.has_written && !self.connection.is_autocommit() {
-            self.uncommitted.inspect(|it| it.borrow_mut().note_write());
+            self.uncommitted.inspect(|writes| writes.borrow_mut().note_write());
         }
         let Some(mut effects) = self.effects.map(RefCell::borrow_mut) else { return };
         effects.note(statement);
@@ -480,10 +485,10 @@ impl Executor<'_> {
             Some(ffi::SQLITE_CORRUPT) if self.authorizer.unparsed.get() => {
                 ExecError::Failed(fault::message(error))
             }
-            Some(ffi::SQLITE_ERROR) if let Some(why) = self.explain_locks(error) => {
-                ExecError::Failed(why.to_owned())
+            Some(ffi::SQLITE_ERROR) if let Some(message) = self.explain_locks(error) => {
+                ExecError::Failed(message.to_owned())
             }
-            _ => ExecError::of(error),
+            _ => ExecError::from_sqlite(error),
         }
     }
 }

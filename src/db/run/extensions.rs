@@ -26,8 +26,8 @@ pub(crate) enum EnableError {
 }
 
 fn hint(error: &rusqlite::Error) -> &'static str {
-    let lacks_entry = error.to_string().contains("undefined symbol: sqlite3_");
-    if lacks_entry { "; an extension must keep its original file name" } else { "" }
+    let is_entry_missing = error.to_string().contains("undefined symbol: sqlite3_");
+    if is_entry_missing { "; an extension must keep its original file name" } else { "" }
 }
 
 /// Checks that each library loads, then adds all of them to the connections that open from now on.

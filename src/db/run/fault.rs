@@ -20,10 +20,10 @@ use crate::os;
 use crate::storage::checked_file::TemporaryDamage;
 
 /// The message for `SQLITE_IOERR_SHMMAP`, which SQLite describes only as "disk I/O error".
-const NO_MAP: &str = "its WAL index cannot be mapped into memory (mmap). Some file systems refuse \
+const MMAP_FAILED: &str = "its WAL index cannot be mapped into memory (mmap). Some file systems refuse \
     that, such as JFFS2: put the data directory on ext4, F2FS or UBIFS. On those, raise ulimit -v";
 
-const MAKE_ROOM: &str = "Make room on that disk, or take fewer rows at a time";
+const DISK_FULL_HINT: &str = "Make room on that disk, or take fewer rows at a time";
 
 /// A failure local to this node. The operation has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,8 +106,9 @@ impl UnreadableState {
     /// Returns whether `error` is an `UnreadableState` or damage to a temporary file. If so, its
     /// text is saved for [`message`], because a VFS cannot return text.
     pub(in crate::db) fn note(error: &std::io::Error) -> bool {
-        let own = error.get_ref().filter(|it| it.is::<Self>() || it.is::<TemporaryDamage>());
-        own.inspect(|own| UNREADABLE_STATE.set(Some(own.to_string()))).is_some()
+        let known =
+            error.get_ref().filter(|inner| inner.is::<Self>() || inner.is::<TemporaryDamage>());
+        known.inspect(|inner| UNREADABLE_STATE.set(Some(inner.to_string()))).is_some()
     }
 }
 
@@ -131,7 +132,7 @@ impl Fault {
     /// Creates a fault for a failed write of an auxiliary file.
     pub fn unwritable(error: &std::io::Error) -> Self {
         if os::is_no_room(error) {
-            Self::disk_full(&format!("{error}. {MAKE_ROOM}"))
+            Self::disk_full(&format!("{error}. {DISK_FULL_HINT}"))
         } else {
             Self::unreadable(error)
         }
@@ -169,8 +170,8 @@ impl Fault {
     }
 
     /// Converts an error from outside user SQL: opening, BEGIN, COMMIT or a setting.
-    pub(in crate::db) fn of(error: &Error) -> Self {
-        classify(error).map_or_else(|fault| fault, |why| Self::new(FaultKind::Unavailable, why))
+    pub(in crate::db) fn from_sqlite(error: &Error) -> Self {
+        classify(error).map_or_else(|fault| fault, |text| Self::new(FaultKind::Unavailable, text))
     }
 }
 
@@ -195,8 +196,8 @@ pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
         ErrorScope::Local(kind) => kind,
     };
     let message = match code {
-        ffi::SQLITE_IOERR_SHMMAP => NO_MAP.to_owned(),
-        ffi::SQLITE_FULL => format!("{message}. {MAKE_ROOM}"),
+        ffi::SQLITE_IOERR_SHMMAP => MMAP_FAILED.to_owned(),
+        ffi::SQLITE_FULL => format!("{message}. {DISK_FULL_HINT}"),
         _ => message,
     };
     let needs_restart = matches!(code, ffi::SQLITE_IOERR_FSYNC | ffi::SQLITE_IOERR_DIR_FSYNC);
@@ -206,9 +207,9 @@ pub(in crate::db) fn classify(error: &Error) -> Result<String, Fault> {
 /// Returns SQLite's error message without rusqlite's additions.
 pub(crate) fn message(error: &Error) -> String {
     if error.sqlite_error().is_some_and(|error| error.extended_code == UnreadableState::CODE)
-        && let Some(why) = UNREADABLE_STATE.with_borrow(Clone::clone)
+        && let Some(text) = UNREADABLE_STATE.with_borrow(Clone::clone)
     {
-        return why;
+        return text;
     }
     match error {
         Error::SqliteFailure(_, Some(message)) | Error::SqlInputError { msg: message, .. } => {
@@ -246,13 +247,13 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_is_never_tried_again() {
+    fn a_failed_sync_needs_a_restart() {
         assert!(fault(ffi::SQLITE_IOERR_FSYNC).unwrap().needs_restart);
         assert!(!fault(ffi::SQLITE_IOERR_WRITE).unwrap().needs_restart);
     }
 
     #[test]
-    fn only_what_every_node_would_say_is_an_outcome() {
+    fn only_node_independent_errors_are_outcomes() {
         for code in [1, 4, 6, 12, 16, 17, 18, 19, 20, 21, 23, 24, 25, 518, 787, 1555, 2067] {
             assert_eq!(kind(code), None, "code {code}");
         }

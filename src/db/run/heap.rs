@@ -108,10 +108,10 @@ unsafe fn wrap_allocator() -> Option<()> {
     };
     DEFAULT_ALLOCATOR.set(plain).ok()?;
     let (xmalloc, xfree, xrealloc) = (Some(allocate as _), Some(free as _), Some(resize as _));
-    let ours =
+    let wrapper =
         ffi::sqlite3_mem_methods { xMalloc: xmalloc, xFree: xfree, xRealloc: xrealloc, ..methods };
     // SAFETY: SQLite copies the struct. The new functions only wrap the previous ones.
-    let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw const ours) };
+    let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw const wrapper) };
     // Disable preallocation, or each temporary table would start with memory for 20 pages.
     // SAFETY: the option takes a buffer, which may be null, and two numbers.
     unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_PAGECACHE, null_mut::<c_void>(), 0, 0) };

@@ -29,7 +29,7 @@ const PERIODS_PER_POLL: u64 = 4_096;
 
 /// After this many periods (about 40 ms), a request counts as long, and the requests batched after
 /// it return to their queue.
-const PERIODS_OF_LONG: u64 = 4_096;
+const LONG_REQUEST_PERIODS: u64 = 4_096;
 
 /// Returns true once a statement's client has disconnected.
 pub(crate) type IsGone = Arc<dyn Fn() -> bool + Send + Sync>;
@@ -89,7 +89,7 @@ impl InstructionMeter {
     /// their batch.
     pub(in crate::db) fn is_long_since(&self, periods: u64) -> bool {
         // The count starts again at 0 if the connection was reopened in the meantime.
-        self.periods().saturating_sub(periods) >= PERIODS_OF_LONG
+        self.periods().saturating_sub(periods) >= LONG_REQUEST_PERIODS
     }
 
     /// Sets the check that interrupts the next statements if their client disconnects.

@@ -35,10 +35,10 @@ impl Executor<'_> {
             }
         }
         match &result {
-            Err(ExecError::Failed(why))
+            Err(ExecError::Failed(message))
                 if is_lost
                     && self.access == ConnectionMode::Write
-                    && self.authorizer.cause(why) == Some(SqlCause::MemoryLimit) =>
+                    && self.authorizer.cause(message) == Some(SqlCause::MemoryLimit) =>
             {
                 Err(ExecError::Fault(Fault::short_of(MemoryShortage::ExceedsLimit)))
             }

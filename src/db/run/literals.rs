@@ -63,7 +63,7 @@ impl Executor<'_> {
         let Some(row) = self.as_row(done).filter(|row| compile::is_cacheable(&row.sql)) else {
             return Ok(());
         };
-        let (shape, mut values) = (InsertTemplate::of(&row.sql), Vec::new());
+        let (shape, mut values) = (InsertTemplate::new(&row.sql), Vec::new());
         let bytes = shape.read_rows(text, literal_rules(), &mut values);
         if bytes == 0 {
             return Ok(());
@@ -79,18 +79,18 @@ impl Executor<'_> {
         inserted.bytes = bytes;
         let mut left = values.len() / shape.columns;
         let parameters = Parameters::Positional(values);
-        let mut values = Bindings::of(&parameters);
+        let mut values = Bindings::new(&parameters);
         let joined = memory::scaled(JOINED_VALUES_MAX) / shape.columns;
         if joined > 1 && left > JOINS_MIN * joined && self.may_join(shape) {
             let sql = shape.with_rows(joined);
             // The last row runs alone, because `changes()` may follow.
             while left > joined {
-                let mut again = values.clone();
+                let mut retry = values.clone();
                 if let Err(stop) = self.insert(&sql, 1, &mut values, &mut InsertedRows::default()) {
                     if matches!(stop, ExecError::Failed(_)) {
                         // The script fails in any case. Rerun the rows singly to find the one that
                         // fails.
-                        self.insert(&row.sql, joined, &mut again, inserted)?;
+                        self.insert(&row.sql, joined, &mut retry, inserted)?;
                     }
                     return Err(stop);
                 }
@@ -145,7 +145,8 @@ impl Executor<'_> {
         // A trigger or an index adds a second schema row, which makes `query_one` fail.
         let sql = "SELECT lower(sql) FROM main.sqlite_schema WHERE tbl_name=?1 COLLATE NOCASE";
         let query = self.connection.prepare_cached(sql);
-        let only = query.and_then(|mut it| it.query_one([table], |row| row.get::<_, String>(0)));
+        let only =
+            query.and_then(|mut stmt| stmt.query_one([table], |row| row.get::<_, String>(0)));
         only.is_ok_and(|definition| !KEEP_ROWS_APART.iter().any(|word| definition.contains(word)))
     }
 }
@@ -163,7 +164,7 @@ mod tests {
     use crate::db::write::apply::Applier;
 
     #[test]
-    fn only_rows_that_cannot_tell_are_joined() {
+    fn rows_are_joined_only_if_that_is_unobservable() {
         for (schema, is_joined) in [
             ("TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b NOT NULL CHECK(b > 0))", true),
             ("TABLE t(a, b); CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END", false),
@@ -177,9 +178,8 @@ mod tests {
             ("TABLE t(a, b NOT NULL ON CONFLICT ROLLBACK)", false),
             ("VIRTUAL TABLE t USING fts5(a, b)", false),
         ] {
-            let folder = tempfile::tempdir().unwrap();
-            let (path, settings) =
-                (folder.path().join("db"), WriterSettings { foreign_keys: false });
+            let dir = tempfile::tempdir().unwrap();
+            let (path, settings) = (dir.path().join("db"), WriterSettings { foreign_keys: false });
             let mut applier = Applier::open(&path, settings, Interrupter::default()).unwrap();
             let mut script = format!("CREATE {schema};");
             script.extend((1..=1000).map(|a| format!("INSERT INTO t(a, b) VALUES({a}, 1);")));

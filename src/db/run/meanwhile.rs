@@ -56,9 +56,9 @@ mod tests {
     use crate::db::{connection, work};
 
     #[test]
-    fn a_thread_attends_to_its_duties_amid_a_statement() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("db");
+    fn the_callback_runs_during_a_statement() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
         let interrupter = work::Interrupter::default();
         let writer =
             connection::open_writer(&path, WriterSettings::default(), interrupter).unwrap();

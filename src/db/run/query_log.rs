@@ -112,8 +112,9 @@ fn describe(Statement { sql, parameters }: &Statement, shown: ShownSql) -> Strin
         ShownSql::WithoutValues => format!("sql={:?}", without_values(sql)),
         ShownSql::WithValues => {
             let (names, values) = parameters.parts();
-            let named = names.iter().map(|(name, it)| format!("{}={}", head(name), literal(it)));
-            let all = joined(named.chain(values.iter().map(literal)).map(|it| it + ", "));
+            let pairs =
+                names.iter().map(|(name, value)| format!("{}={}", head(name), literal(value)));
+            let all = joined(pairs.chain(values.iter().map(literal)).map(|item| item + ", "));
             format!("sql={:?} values={:?}", joined([sql]), all.trim_end_matches(", "))
         }
     }
@@ -130,11 +131,12 @@ fn masked(sql: &str) -> impl Iterator<Item = &str> {
     let (mut tokens, mut before) = (Tokens::of(sql).peekable(), [None::<Token<'_>>; 2]);
     std::iter::from_fn(move || {
         let token = tokens.next()?;
-        let needs_name =
-            |it: Token<'_>| it.is_sign(".") || BEFORE_NAMES.iter().any(|word| it.is_word(word));
-        let is_name = tokens.peek().is_some_and(|it| it.is_sign("."))
+        let needs_name = |other: Token<'_>| {
+            other.is_sign(".") || BEFORE_NAMES.iter().any(|word| other.is_word(word))
+        };
+        let is_name = tokens.peek().is_some_and(|other| other.is_sign("."))
             || before[1].is_some_and(needs_name)
-                && !before[0].is_some_and(|it| it.is_word("DISTINCT"));
+                && !before[0].is_some_and(|other| other.is_word("DISTINCT"));
         if token.kind != Kind::Blank {
             before = [before[1], Some(token)];
         }

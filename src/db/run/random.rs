@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn blobs_have_the_length_asked_for() {
+    fn blobs_have_the_requested_length() {
         let connection = Connection::open_in_memory().unwrap();
         install(&connection, &Arc::new(SeededRandom::default()), 100).unwrap();
         let length = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));

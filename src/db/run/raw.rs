@@ -92,9 +92,10 @@ pub(in crate::db) fn utf16_texts<T>(
     unsafe {
         let next = |at| NonNull::new(ffi::sqlite3_next_stmt(connection.handle(), at));
         let all = std::iter::successors(next(null_mut()), |at| next(at.as_ptr()));
-        let has_sql = |it: *const c_char| !it.is_null() && CStr::from_ptr(it).to_str() == Ok(sql);
-        let found = all.map(NonNull::as_ptr).find(|it| has_sql(ffi::sqlite3_sql(*it)));
-        let statement = found.expect("the caller holds the statement");
+        let has_sql =
+            |text: *const c_char| !text.is_null() && CStr::from_ptr(text).to_str() == Ok(sql);
+        let newest = all.map(NonNull::as_ptr).find(|stmt| has_sql(ffi::sqlite3_sql(*stmt)));
+        let statement = newest.expect("the caller holds the statement");
         let column = |at| {
             let value = ffi::sqlite3_column_value(statement, at);
             let kind = (ffi::sqlite3_value_type(value), ffi::sqlite3_value_encoding(value));

@@ -47,10 +47,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answers_are_those_of_the_shell() {
+    fn results_match_the_sqlite3_shell() {
         let connection = Connection::open_in_memory().unwrap();
         install(&connection).unwrap();
-        let ask = |sql: &str| connection.query_row(&format!("SELECT {sql}"), [], |row| row.get(0));
+        let eval = |sql: &str| connection.query_row(&format!("SELECT {sql}"), [], |row| row.get(0));
         for (sql, expected) in [
             (r"'ab12' REGEXP '^[a-z]+\d{2}$'", Some(true)),
             ("'Ab' REGEXP 'ab'", Some(false)),
@@ -61,8 +61,8 @@ mod tests {
             ("NULL REGEXP 'a'", None),
             ("'a' REGEXP NULL", None),
         ] {
-            assert_eq!(ask(sql), Ok(expected), "{sql}");
+            assert_eq!(eval(sql), Ok(expected), "{sql}");
         }
-        assert!(ask("'a' REGEXP '('").unwrap_err().to_string().starts_with("invalid REGEXP"));
+        assert!(eval("'a' REGEXP '('").unwrap_err().to_string().starts_with("invalid REGEXP"));
     }
 }

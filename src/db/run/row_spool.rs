@@ -74,7 +74,7 @@ impl RowSpool {
     }
 
     /// Calls `visit` with each row, until it returns false.
-    pub(crate) fn read(&self, take: &mut dyn FnMut(&dyn Row) -> bool) -> io::Result<()> {
+    pub(crate) fn read(&self, visit: &mut dyn FnMut(&dyn Row) -> bool) -> io::Result<()> {
         let all = self.file.reader().chain(self.unwritten.as_slice());
         let mut from = BufReader::with_capacity(BUFFER_BYTES, all);
         let mut row = SpooledRow(vec![(NULL, Vec::new()); self.columns]);
@@ -82,12 +82,12 @@ impl RowSpool {
             for (kind, bytes) in &mut row.0 {
                 let mut head = [0; 5];
                 from.read_exact(&mut head)?;
-                let [found, length @ ..] = head;
-                *kind = found;
+                let [tag, length @ ..] = head;
+                *kind = tag;
                 bytes.resize(u32::from_le_bytes(length) as usize, 0);
                 from.read_exact(bytes)?;
             }
-            if !take(&row) {
+            if !visit(&row) {
                 break;
             }
         }

@@ -36,7 +36,7 @@ pub(in crate::db) enum SinkError {
 impl SinkError {
     /// Adapts the error to a write. A write runs to its end even if its rows are refused, so it
     /// needs `TooLarge`, whose message reports whether the change was made.
-    pub(super) fn of_write(self) -> Self {
+    pub(super) fn for_write(self) -> Self {
         if self == Self::Short(MemoryShortage::ExceedsLimit) {
             Self::TooLarge(buffer_bytes_max())
         } else {
@@ -173,7 +173,7 @@ impl RowBuffer {
                 && let Some(bytes) = row.text_bytes(column)
             {
                 // A map entry needs about as much memory as two values.
-                self.make_room(2, bytes.len())?;
+                self.reserve(2, bytes.len())?;
                 texts.insert(first + column, bytes.to_vec());
             }
         }
@@ -181,11 +181,11 @@ impl RowBuffer {
     }
 
     /// Whether the row would leave less than half of the buffer for the request's other statements.
-    pub(super) fn is_crowded_by(&self, row: &FetchedRow<'_, '_>) -> bool {
+    pub(super) fn would_exceed_half(&self, row: &FetchedRow<'_, '_>) -> bool {
         self.bytes + row.encoded_bytes() > buffer_bytes_max() / 2
     }
 
-    fn make_room(&mut self, values: usize, payload_bytes: usize) -> Result<(), SinkError> {
+    fn reserve(&mut self, values: usize, payload_bytes: usize) -> Result<(), SinkError> {
         let bytes = VALUE_BYTES * values + payload_bytes;
         self.bytes += bytes as u64;
         if self.bytes > buffer_bytes_max() {
@@ -222,7 +222,7 @@ impl RowSink for RowBuffer {
     }
 
     fn row(&mut self, row: &FetchedRow<'_, '_>) -> Result<(), SinkError> {
-        self.make_room(row.columns, row.payload_bytes)?;
+        self.reserve(row.columns, row.payload_bytes)?;
         self.rows.values.extend((0..row.columns).map(|column| owned(row.cell(column))));
         Ok(())
     }

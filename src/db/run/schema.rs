@@ -48,19 +48,19 @@ impl SchemaSummary {
         };
         let tables = statement.query_map([], |row| Ok((text(row, 0)?, text(row, 1)?)))?;
         let tables: Vec<(String, String)> = tables.collect::<Result<_>>()?;
-        let built_in = ShadowTables::of(tables.iter().map(|(name, sql)| (name, sql)));
-        let of_extensions: Vec<String> = tables
+        let built_in = ShadowTables::from_schema(tables.iter().map(|(name, sql)| (name, sql)));
+        let extension_prefixes: Vec<String> = tables
             .iter()
             .filter(|(_, sql)| scan::is_virtual_table(sql))
             .filter(|(_, sql)| {
-                VirtualModule::parse(sql).is_some_and(|one| one.storage() == RowStorage::Unknown)
+                VirtualModule::parse(sql).is_some_and(|vtab| vtab.storage() == RowStorage::Unknown)
             })
             .map(|(name, _)| name.to_ascii_lowercase() + "_")
             .collect();
         let mut shadows = BTreeSet::new();
         for (name, _) in &tables {
             let lower = name.to_ascii_lowercase();
-            let may_be = of_extensions.iter().any(|prefix| lower.starts_with(prefix));
+            let may_be = extension_prefixes.iter().any(|prefix| lower.starts_with(prefix));
             if built_in.has(name) || (may_be && is_named_as_shadow(connection, name)?) {
                 shadows.insert(lower);
             }
@@ -98,7 +98,7 @@ fn has_like_in_index(connection: &Connection) -> Result<bool> {
         let sql = String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?);
         Ok(Tokens::of(&sql).any(|token| token.is_word("LIKE")))
     };
-    connection.prepare(sql)?.query_map([], has_like)?.try_fold(false, |any, one| Ok(any || one?))
+    connection.prepare(sql)?.query_map([], has_like)?.try_fold(false, |any, like| Ok(any || like?))
 }
 
 /// Whether SQLite regards the table as a shadow table. SQLite consults the module of the virtual
@@ -134,7 +134,7 @@ pub(in crate::db) struct SchemaSize {
 
 impl SchemaSize {
     /// Loads and measures the schema. With a large memory budget, it skips this and returns zeros.
-    pub(in crate::db) fn of(connection: &Connection) -> Result<Self> {
+    pub(in crate::db) fn measure(connection: &Connection) -> Result<Self> {
         if !memory::shares().is_small() {
             return Ok(Self::default());
         }

@@ -172,38 +172,38 @@ mod tests {
     ];
 
     #[test]
-    fn answers_are_those_of_sqlite() {
-        let (plain, ours) =
+    fn results_match_the_built_in_functions() {
+        let (plain, patched) =
             (Connection::open_in_memory().unwrap(), Connection::open_in_memory().unwrap());
-        install(&ours, 1000, false).unwrap();
-        let ask = |connection: &Connection, sql: &str| -> Vec<u8> {
+        install(&patched, 1000, false).unwrap();
+        let eval = |connection: &Connection, sql: &str| -> Vec<u8> {
             let quoted = format!("SELECT typeof({sql}) || hex({sql})");
             connection.query_row(&quoted, [], |row| row.get::<_, String>(0)).unwrap().into_bytes()
         };
-        for one in VALUES {
-            for other in VALUES {
-                let sql = format!("instr({one}, {other})");
-                assert_eq!(ask(&ours, &sql), ask(&plain, &sql), "{sql}");
+        for first in VALUES {
+            for second in VALUES {
+                let sql = format!("instr({first}, {second})");
+                assert_eq!(eval(&patched, &sql), eval(&plain, &sql), "{sql}");
                 for third in ["NULL", "''", "'a'", "'longer'", "x'ff'", "2.50"] {
-                    let sql = format!("replace({one}, {other}, {third})");
-                    assert_eq!(ask(&ours, &sql), ask(&plain, &sql), "{sql}");
+                    let sql = format!("replace({first}, {second}, {third})");
+                    assert_eq!(eval(&patched, &sql), eval(&plain, &sql), "{sql}");
                 }
             }
         }
         let sql = "SELECT length(replace(hex(zeroblob(400)), '0', 'ab'))";
-        let error = ours.query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap_err();
+        let error = patched.query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap_err();
         assert!(error.to_string().contains("too big"), "{error}");
     }
 
     #[test]
     fn long_patterns_take_no_longer_than_short_ones() {
-        let ours = Connection::open_in_memory().unwrap();
-        install(&ours, 1 << 28, false).unwrap();
+        let patched = Connection::open_in_memory().unwrap();
+        install(&patched, 1 << 28, false).unwrap();
         let begin = Instant::now();
         let sql = "SELECT instr(hex(zeroblob(5000000)), hex(zeroblob(2500000)) || '1')
                    + length(replace(hex(zeroblob(5000000)), hex(zeroblob(2500000)) || '1', ''))";
-        let found: i64 = ours.query_row(sql, [], |row| row.get(0)).unwrap();
-        assert_eq!(found, 10_000_000);
+        let total: i64 = patched.query_row(sql, [], |row| row.get(0)).unwrap();
+        assert_eq!(total, 10_000_000);
         assert!(begin.elapsed() < Duration::from_secs(60), "SQLite's own takes hours");
     }
 }

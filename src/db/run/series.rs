@@ -67,7 +67,7 @@ impl SeriesInput {
     ];
 
     /// Classifies a constraint. The rowid, which is column -1, is an alias of `value`.
-    fn of(constraint: &IndexConstraint<'_>) -> Option<Self> {
+    fn from_constraint(constraint: &IndexConstraint<'_>) -> Option<Self> {
         use IndexConstraintOp as Op;
         Some(match (constraint.column(), constraint.operator()) {
             (_, Op::SQLITE_INDEX_CONSTRAINT_OFFSET) => Self::Offset,
@@ -135,11 +135,13 @@ unsafe impl VTab<'_> for SeriesTable {
         // The cursor may skip rows only if SQLite neither filters nor sorts them afterwards.
         let mut may_skip = order != 0 || plan.num_of_order_by() == 0;
         let (mut used, mut unusable) = (Vec::new(), Vec::new());
-        for (place, constraint) in plan.constraints().enumerate() {
-            match SeriesInput::of(&constraint) {
+        for (index, constraint) in plan.constraints().enumerate() {
+            match SeriesInput::from_constraint(&constraint) {
                 Some(input) if !constraint.is_usable() => unusable.push(input),
-                Some(input) if !input.is_argument() || used.iter().all(|(_, it)| *it != input) => {
-                    used.push((place, input));
+                Some(input)
+                    if !input.is_argument() || used.iter().all(|(_, seen)| *seen != input) =>
+                {
+                    used.push((index, input));
                 }
                 _ => {
                     may_skip &=
@@ -148,20 +150,19 @@ unsafe impl VTab<'_> for SeriesTable {
             }
         }
         used.retain(|(_, input)| *input != SeriesInput::Offset || may_skip && unusable.is_empty());
-        let (places, used): (Vec<usize>, Vec<SeriesInput>) = used.into_iter().unzip();
+        let (indexes, used): (Vec<usize>, Vec<SeriesInput>) = used.into_iter().unzip();
         let has_start = used.iter().any(|input| input.gives_start());
         // Reject the plan, because an input comes from a table that it reads later.
-        if unusable
-            .iter()
-            .any(|it| it.is_argument() && !used.contains(it) || it.gives_start() && !has_start)
-        {
+        if unusable.iter().any(|input| {
+            input.is_argument() && !used.contains(input) || input.gives_start() && !has_start
+        }) {
             return Ok(false);
         }
         if !has_start {
             return Err(Error::ModuleError(NO_START.to_owned()));
         }
-        for (number, place) in (1..).zip(places) {
-            let mut usage = plan.constraint_usage(place);
+        for (number, index) in (1..).zip(indexes) {
+            let mut usage = plan.constraint_usage(index);
             usage.set_argv_index(number);
             usage.set_omit(true);
         }
@@ -258,7 +259,7 @@ unsafe impl VTabCursor for Cursor {
     }
 
     fn column(&self, context: &mut Context, column: c_int) -> Result<()> {
-        let argument = usize::try_from(column - 1).map(|place| self.series.arguments[place]);
+        let argument = usize::try_from(column - 1).map(|index| self.series.arguments[index]);
         context.set_result(argument.or_else(|_| self.rowid())?)
     }
 
@@ -316,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rows_are_those_of_the_shell() {
+    fn rows_match_the_sqlite3_shell() {
         let connection = Connection::open_in_memory().unwrap();
         install(&connection).unwrap();
         let values = |from: &str| {
@@ -355,8 +356,8 @@ mod tests {
             ("(-1e19, 1e19) WHERE value > 9223372036854775806", "9223372036854775807"),
             ("(1e19, -1e19, -1e19) ORDER BY value LIMIT 3", "-1,9223372036854775807"),
         ] {
-            let found = values(&format!("SELECT value FROM generate_series{arguments}"));
-            assert_eq!(found.unwrap(), expected, "{arguments}");
+            let actual = values(&format!("SELECT value FROM generate_series{arguments}"));
+            assert_eq!(actual.unwrap(), expected, "{arguments}");
         }
         let nested = "SELECT b.value FROM generate_series(1, a.value) b, generate_series(1, 2) a";
         assert_eq!(values(nested).unwrap(), "1,1,2");

@@ -44,7 +44,7 @@ impl Executor<'_> {
     /// changed.
     pub(in crate::db) fn set_pragmas(&self, context: &SessionContext) -> Result<(), ExecError> {
         for (name, value) in &context.pragmas {
-            if pragmas::is_of_session(name) {
+            if pragmas::is_session_pragma(name) {
                 let sql = format!("PRAGMA {name}='{}'", value.replace('\'', "''"));
                 self.execute(&Statement::plain(sql))?;
             }
@@ -77,10 +77,9 @@ impl Executor<'_> {
             Err(ExecError::Failed(message)) if has_refused => {
                 Ok(SessionStepResult::Failed(StepError::new(SESSION_CLOSES, &message)))
             }
-            Err(ExecError::Failed(message)) => Ok(SessionStepResult::Failed(StepError::of_sqlite(
-                self.authorizer.take_code(),
-                message,
-            ))),
+            Err(ExecError::Failed(message)) => Ok(SessionStepResult::Failed(
+                StepError::from_sqlite(self.authorizer.take_code(), message),
+            )),
             done => done,
         }
     }
@@ -160,7 +159,7 @@ impl Executor<'_> {
     }
 
     fn describe(&self, sql: &str) -> Result<StatementDescription, ExecError> {
-        if Redefinition::of(sql).is_some() {
+        if Redefinition::parse(sql).is_some() {
             return Ok(StatementDescription::default());
         }
         (self.before_each)();
@@ -169,7 +168,7 @@ impl Executor<'_> {
         self.authorizer.take_event();
         self.authorizer.take_pragmas();
         let Some(compiled) = compiled? else { return Ok(StatementDescription::default()) };
-        let name = |place| compiled.parameter_name(place).map(str::to_owned);
+        let name = |position| compiled.parameter_name(position).map(str::to_owned);
         let Columns { names, declared } = self.columns(&compiled);
         Ok(StatementDescription {
             parameters: (1..=compiled.parameter_count()).map(name).collect(),
@@ -221,7 +220,7 @@ impl RowSink for StepSink<'_> {
             let left = self.left.checked_sub(row.encoded_bytes());
             self.left = left.ok_or(SinkError::TooLarge(self.bytes_max))?;
         }
-        if self.spool.is_some() || (self.may_spool && self.buffer.is_crowded_by(row)) {
+        if self.spool.is_some() || (self.may_spool && self.buffer.would_exceed_half(row)) {
             return self.spool_row(row).map_err(|error| {
                 log::warn!("cannot keep the rows of a cursor in a temporary file: {error}");
                 SinkError::TooLarge(

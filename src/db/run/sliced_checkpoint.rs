@@ -24,7 +24,7 @@ pub(in crate::db) struct SlicedCheckpoint {
     is_copying: bool,
     /// Whether the last read was skipped, so that the following write must be skipped too.
     skips_write: bool,
-    is_cut: bool,
+    hit_limit: bool,
 }
 
 /// How the VFS handles a read of the WAL.
@@ -47,7 +47,7 @@ impl SlicedCheckpoint {
         ACTIVE.set(Some(Self { done, left: pages, ..Self::default() }));
         let result = checkpoint();
         *self = ACTIVE.take().unwrap_or_default();
-        (result, self.is_cut)
+        (result, self.hit_limit)
     }
 
     pub(in crate::db) fn is_done(&self, frame: u32) -> bool {
@@ -64,8 +64,8 @@ impl SlicedCheckpoint {
         if self.skips_write {
             return FrameRead::Skipped;
         }
-        self.is_cut = self.left == 0;
-        if self.is_cut {
+        self.hit_limit = self.left == 0;
+        if self.hit_limit {
             return FrameRead::Refused;
         }
         self.left -= 1;
@@ -76,7 +76,9 @@ impl SlicedCheckpoint {
 
 /// Records that SQLite starts or stops copying frames. Its other reads of the WAL are not affected.
 pub(super) fn set_copying(is_copying: bool) {
-    ACTIVE.with_borrow_mut(|active| active.iter_mut().for_each(|it| it.is_copying = is_copying));
+    ACTIVE.with_borrow_mut(|active| {
+        active.iter_mut().for_each(|state| state.is_copying = is_copying)
+    });
 }
 
 /// Decides how to handle a read of `length` bytes of the WAL.

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_statement_with_many_parameters_is_not_kept() {
+    fn a_short_statement_with_many_parameters_is_not_cached() {
         let connection = CachingConnection::new(Connection::open_in_memory().unwrap(), 2);
         connection.with_compiled("SELECT ?250000", |_| ((), true)).unwrap();
         assert!(connection.statements.borrow().is_empty());

@@ -56,7 +56,7 @@ pub(super) fn register() {
 /// `name` must be null or end with NUL.
 unsafe fn locate(name: *const c_char) -> (Vfs, Watch) {
     // SAFETY: the caller guarantees it.
-    (BELOW.load(Ordering::SeqCst), Watch::of(unsafe { path_of(name) }))
+    (BELOW.load(Ordering::SeqCst), Watch::for_path(unsafe { path_of(name) }))
 }
 
 /// # Safety

@@ -27,8 +27,8 @@ pub(crate) fn set_current(work: CurrentWork) {
     CURRENT.set(work);
 }
 
-pub(crate) fn with_current<T>(look: impl FnOnce(&RunningWork) -> T) -> Option<T> {
-    CURRENT.with_borrow(|work| work.as_deref().map(look))
+pub(crate) fn with_current<T>(read: impl FnOnce(&RunningWork) -> T) -> Option<T> {
+    CURRENT.with_borrow(|work| work.as_deref().map(read))
 }
 
 /// Switches the writer thread to another request, and updates the phases of the old and new work.
@@ -62,7 +62,7 @@ pub(crate) fn refusal() -> Option<String> {
 }
 
 /// Returns a check, callable from any thread, that is true until this thread's work is killed.
-pub(crate) fn goes_on() -> impl Fn() -> bool + Send + Sync {
+pub(crate) fn not_killed_check() -> impl Fn() -> bool + Send + Sync {
     let work = current();
     move || !work.as_ref().is_some_and(|work| work.is_killed())
 }
@@ -71,7 +71,8 @@ pub(crate) fn goes_on() -> impl Fn() -> bool + Send + Sync {
 pub(crate) fn receiving(upload: &mut dyn Read) -> impl Read {
     streams::from_fn(move |buffer| {
         with_current(|work| work.facts().phase = WorkPhase::Receiving);
-        let read = refusal().map_or_else(|| upload.read(buffer), |why| Err(io::Error::other(why)));
+        let read =
+            refusal().map_or_else(|| upload.read(buffer), |text| Err(io::Error::other(text)));
         with_current(|work| work.facts().phase = WorkPhase::Running);
         read
     })

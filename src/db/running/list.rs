@@ -22,19 +22,19 @@ use crate::util::sort;
 
 /// The number of separately locked shards. Consecutive requests use different shards, so they do
 /// not wait for each other.
-const PARTS: usize = 32;
+const SHARDS: usize = 32;
 
 /// How many killed requests are remembered in order to refuse their retries. A client retries
 /// within a minute.
 const KILLED_TAGS_MAX: usize = 64;
 
-type ListPart = Arc<Mutex<Vec<Arc<RunningWork>>>>;
+type ListShard = Arc<Mutex<Vec<Arc<RunningWork>>>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct WorkList {
     name: OnceLock<u32>,
     last_number: AtomicU64,
-    parts: [ListPart; PARTS],
+    shards: [ListShard; SHARDS],
     /// When the writer thread began to run its latest requests.
     writing_since: Mutex<Option<Instant>>,
     /// The tag and user of each recently killed request, newest first.
@@ -44,7 +44,7 @@ pub(crate) struct WorkList {
 /// A guard that keeps an operation in the list until it is dropped.
 pub(crate) struct ListedWork {
     work: Arc<RunningWork>,
-    part: ListPart,
+    shard: ListShard,
 }
 
 /// The work that other writes would have to wait for.
@@ -68,10 +68,10 @@ impl WorkList {
     pub(crate) fn begin(&self, kind: WorkKind, client: WorkClient) -> ListedWork {
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let work = Arc::new(RunningWork::new(WorkId { list: self.name(), number }, kind, client));
-        let part = Arc::clone(&self.parts[usize::from(number.to_le_bytes()[0]) % PARTS]);
-        os::lock(&part).push(Arc::clone(&work));
+        let shard = Arc::clone(&self.shards[usize::from(number.to_le_bytes()[0]) % SHARDS]);
+        os::lock(&shard).push(Arc::clone(&work));
         set_current(Some(Arc::clone(&work)));
-        ListedWork { work, part }
+        ListedWork { work, shard }
     }
 
     /// Like `begin`, but a retry of a killed request is killed immediately, because its client may
@@ -89,7 +89,7 @@ impl WorkList {
         let Some(key) = repeat_key(work) else { return work.kill() };
         let mut killed = os::lock(&self.killed_tags);
         // Kill the newest first, or the writer thread could proceed to a retry.
-        for repeat in self.all().iter().rev().take_while(|it| it.id.number > work.id.number) {
+        for repeat in self.all().iter().rev().take_while(|other| other.id.number > work.id.number) {
             if work.is_open() && repeat_key(repeat).as_ref() == Some(&key) {
                 repeat.kill();
             }
@@ -105,8 +105,8 @@ impl WorkList {
     /// All unfinished operations, oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<RunningWork>> {
         let mut all = Vec::new();
-        for part in &self.parts {
-            all.extend(os::lock(part).iter().filter(|work| !work.is_over()).cloned());
+        for shard in &self.shards {
+            all.extend(os::lock(shard).iter().filter(|work| !work.is_over()).cloned());
         }
         sort::by_key(&mut all, |work| work.id.number);
         all
@@ -125,15 +125,16 @@ impl WorkList {
             let holds_since = if work.is_open() { facts.holds_since } else { None };
             Some((Arc::clone(work), holds_since.or(writing_since)?))
         })?;
-        let others = all.iter().filter(|it| it.id != work.id);
-        let waiting = others.filter(|it| it.facts().phase == WorkPhase::Waiting).count();
+        let others = all.iter().filter(|other| other.id != work.id);
+        let waiting = others.filter(|other| other.facts().phase == WorkPhase::Waiting).count();
         Some(WriteBlocker { work, time: os::since(since), waiting })
     }
 
     /// Appends a description of the blocking operation to the error of a write that has waited too
     /// long.
     pub(crate) fn with_blocker(&self, error: &str) -> String {
-        self.blocker().map_or_else(|| error.to_owned(), |it| format!("{error}; {}", it.sentence()))
+        self.blocker()
+            .map_or_else(|| error.to_owned(), |blocker| format!("{error}; {}", blocker.sentence()))
     }
 }
 
@@ -153,7 +154,7 @@ impl WriteBlocker {
     pub(crate) fn text(&self) -> String {
         let sql = self.work.sql();
         let verb = Tokens::of(&sql).next().filter(|token| token.kind == Kind::Word);
-        let verb = verb.map(|it| format!(" ({})", it.text.to_uppercase())).unwrap_or_default();
+        let verb = verb.map(|word| format!(" ({})", word.text.to_uppercase())).unwrap_or_default();
         let (kind, seconds) = (self.work.facts().kind.name(), self.time.as_secs_f64());
         format!("the {kind} {}{verb} has held up other writes for {seconds:.1}s", self.work.id)
     }
@@ -180,7 +181,7 @@ impl Drop for ListedWork {
         drop(self.work.finish());
         // Its connection may serve another request next.
         self.work.facts().waker = None;
-        os::lock(&self.part).retain(|work| !Arc::ptr_eq(work, &self.work));
+        os::lock(&self.shard).retain(|work| !Arc::ptr_eq(work, &self.work));
         if with_current(|work| work.id) == Some(self.work.id) {
             set_current(None);
         }

@@ -23,7 +23,7 @@ mod list;
 mod work;
 
 pub(crate) use current::{
-    CurrentWork, current, goes_on, is_killed, must_stop, receiving, refusal, set_current,
+    CurrentWork, current, is_killed, must_stop, not_killed_check, receiving, refusal, set_current,
     with_current, write_for,
 };
 pub(crate) use list::{ListedWork, WorkList};

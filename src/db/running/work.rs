@@ -120,7 +120,7 @@ pub(crate) struct RunningWork {
     pub(crate) id: WorkId,
     pub(crate) began: Instant,
     pub(super) logged_as: SqlSender,
-    fate: AtomicU8,
+    status: AtomicU8,
     is_interrupted: AtomicBool,
     /// The address of the latest statement. It is only compared, never dereferenced.
     statement: AtomicUsize,
@@ -143,7 +143,7 @@ impl RunningWork {
             id,
             began: os::now(),
             logged_as: query_log::sender(),
-            fate: AtomicU8::new(OPEN),
+            status: AtomicU8::new(OPEN),
             is_interrupted: AtomicBool::new(false),
             statement: AtomicUsize::new(0),
             facts: Mutex::new(facts),
@@ -158,11 +158,11 @@ impl RunningWork {
         let mut facts = self.facts();
         // Read the position first, because the writer thread drops the statements as soon as it
         // sees the kill.
-        let place = self.with_statement(&facts.sql, |position, count, _| (position, count));
+        let progress = self.with_statement(&facts.sql, |position, count, _| (position, count));
         match self.change(OPEN, IS_KILLED) {
             COMMITTING => return KillOutcome::Committing,
             OVER => return KillOutcome::Over,
-            OPEN => facts.killed_at = place.filter(|it| it.1 > 1).map(|it| it.0),
+            OPEN => facts.killed_at = progress.filter(|at| at.1 > 1).map(|at| at.0),
             _ => {}
         }
         KillOutcome::Killed
@@ -198,16 +198,16 @@ impl RunningWork {
     /// Changes the status if it is `from`, and returns the previous status.
     fn change(&self, from: u8, to: u8) -> u8 {
         let (Ok(was) | Err(was)) =
-            self.fate.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
+            self.status.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
         was
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.fate.load(Ordering::Acquire) == OPEN
+        self.status.load(Ordering::Acquire) == OPEN
     }
 
     pub(crate) fn is_killed(&self) -> bool {
-        self.fate.load(Ordering::Acquire) == IS_KILLED
+        self.status.load(Ordering::Acquire) == IS_KILLED
     }
 
     /// Stops the operation's statements on the write connection. Unlike killed work, it may run
@@ -226,20 +226,20 @@ impl RunningWork {
     }
 
     pub(crate) fn is_committing(&self) -> bool {
-        self.fate.load(Ordering::Acquire) == COMMITTING
+        self.status.load(Ordering::Acquire) == COMMITTING
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.fate.load(Ordering::Acquire) == OVER
+        self.status.load(Ordering::Acquire) == OVER
     }
 
     /// The error for the client, if the operation is killed.
     pub(crate) fn refusal(&self) -> Option<String> {
         let facts = self.is_killed().then(|| self.facts())?;
-        let place = facts.killed_at.map(|position| format!("{AT_STATEMENT}{}", position + 1));
+        let suffix = facts.killed_at.map(|position| format!("{AT_STATEMENT}{}", position + 1));
         let outcome = if facts.kind.may_write() { "nothing was written: " } else { "" };
-        let (kind, place) = (facts.kind.name(), place.unwrap_or_default());
-        Some(format!("{outcome}the {kind} {} {KILLED}{place}", self.id))
+        let (kind, suffix) = (facts.kind.name(), suffix.unwrap_or_default());
+        Some(format!("{outcome}the {kind} {} {KILLED}{suffix}", self.id))
     }
 
     pub(crate) fn state(&self) -> &'static str {
@@ -271,20 +271,20 @@ impl RunningWork {
 
     /// Calls `read` with the position of the latest (or else the first) statement, the number of
     /// statements, and its SQL. Returns `None` if the statements are gone.
-    fn with_statement<T>(&self, source: &WorkSql, look: fn(usize, usize, &str) -> T) -> Option<T> {
+    fn with_statement<T>(&self, source: &WorkSql, read: fn(usize, usize, &str) -> T) -> Option<T> {
         let latest = self.statement.load(Ordering::Relaxed);
         let find = |all: &mut dyn ExactSizeIterator<Item = &Statement>| {
             let (count, mut all) = (all.len(), all.enumerate());
             let first = all.next()?;
-            let found = all.find(|(_, it)| std::ptr::from_ref(*it).addr() == latest);
-            let (position, statement) = found.unwrap_or(first);
-            Some(look(position, count, &statement.sql))
+            let current = all.find(|(_, other)| std::ptr::from_ref(*other).addr() == latest);
+            let (position, statement) = current.unwrap_or(first);
+            Some(read(position, count, &statement.sql))
         };
         match source {
             WorkSql::Batch(batch) => find(&mut batch.upgrade()?.statements.iter()),
             WorkSql::Queries(all) => find(&mut all.upgrade()?.iter()),
             WorkSql::Steps(all) => find(&mut all.upgrade()?.iter().map(|step| &step.statement)),
-            WorkSql::Text(sql) => Some(look(0, 1, sql)),
+            WorkSql::Text(sql) => Some(read(0, 1, sql)),
         }
     }
 }
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_names_the_statement_that_was_shown() {
+    fn the_error_reports_the_current_statement() {
         let all = Arc::new(["SELECT 1", "SELECT 'secret'"].map(Statement::plain).to_vec());
         let work = write();
         work.facts().sql = WorkSql::Queries(Arc::downgrade(&all));

@@ -153,7 +153,8 @@ impl Assignment<'_, '_> {
         }
         let test = rest.split(|token| token.is_word("AND")).next()?;
         // `==` is two tokens, with an empty part between them.
-        let sides: Vec<_> = test.split(|it| it.is_sign("=")).filter(|it| !it.is_empty()).collect();
+        let sides: Vec<_> =
+            test.split(|token| token.is_sign("=")).filter(|side| !side.is_empty()).collect();
         let [left, right] = sides[..] else { return None };
         RowLink::between(left, right).or_else(|| RowLink::between(right, left))
     }
@@ -161,7 +162,7 @@ impl Assignment<'_, '_> {
 
 impl RowLink {
     fn between(target: &[Token<'_>], trigger: &[Token<'_>]) -> Option<Self> {
-        if is_of_trigger_row(target) || !is_of_trigger_row(trigger) {
+        if is_trigger_column(target) || !is_trigger_column(trigger) {
             return None;
         }
         Some(Self {
@@ -172,7 +173,7 @@ impl RowLink {
 }
 
 /// Whether a term is `new.column` or `old.column`.
-fn is_of_trigger_row(term: &[Token<'_>]) -> bool {
+fn is_trigger_column(term: &[Token<'_>]) -> bool {
     matches!(term, [row, _, _] if is_any(row, &TRIGGER_ROWS))
 }
 
@@ -211,18 +212,18 @@ fn addends<'t, 'e>(
     value: &'t [Token<'e>],
     is_column: impl Fn(&[Token<'e>]) -> bool,
 ) -> Option<&'t [Token<'e>]> {
-    let is_it = |term: &[Token<'e>]| match term {
+    let is_base = |term: &[Token<'e>]| match term {
         [name, _, column @ .., _, zero, _] if is_any(name, &["coalesce", "ifnull"]) => {
             zero.text == "0" && is_column(column)
         }
         column => is_column(column),
     };
     top_level(value).filter(|at| *at > 0).find_map(|at| {
-        let (before, sign, behind) = (&value[..at], &value[at], &value[at + 1..]);
+        let (before, sign, after) = (&value[..at], &value[at], &value[at + 1..]);
         let is_binary = before[at - 1].kind != Kind::Sign || before[at - 1].is_sign(")");
         match sign.text {
-            "+" | "-" if is_it(before) => Some(behind),
-            "+" if is_binary && is_it(behind) => Some(before),
+            "+" | "-" if is_base(before) => Some(after),
+            "+" if is_binary && is_base(after) => Some(before),
             _ => None,
         }
     })
@@ -282,11 +283,11 @@ mod tests {
     use crate::db::sql::statement::WriteStatement;
 
     fn step(sql: &str) -> WriteStatement<'_> {
-        WriteStatement::of(&Tokens::of(sql).collect::<Vec<_>>()).unwrap()
+        WriteStatement::parse(&Tokens::of(sql).collect::<Vec<_>>()).unwrap()
     }
 
     #[test]
-    fn only_an_addition_that_reads_nothing_else_of_the_column_is_a_sum() {
+    fn only_a_plain_addition_is_a_sum() {
         for (set, expected) in [
             ("n = n + new.n * 2 - 1", &[Sum][..]),
             ("\"N\" = t.n - CASE WHEN new.a > 0 THEN 1 END, m = old.m + 1", &[Sum, Input]),
@@ -314,14 +315,14 @@ mod tests {
             ("a = datetime(), b = unixepoch(c), c = 'now'", &[Clock, Input, Input]),
         ] {
             let sql = format!("WITH w AS (SELECT 1) UPDATE OR IGNORE main.t SET {set}");
-            let found: Vec<_> =
+            let actual: Vec<_> =
                 step(&sql).assignments().iter().map(super::Assignment::formula).collect();
-            assert_eq!(found, expected, "{set}");
+            assert_eq!(actual, expected, "{set}");
         }
     }
 
     #[test]
-    fn an_upsert_sets_columns_and_a_filter_names_the_row() {
+    fn upserts_and_row_links_are_parsed() {
         let upsert =
             step("INSERT INTO t(a, n) VALUES(1, 1) ON CONFLICT DO UPDATE SET n = n + excluded.n");
         assert_eq!(upsert.assignments()[0].formula(), Sum);

@@ -74,17 +74,17 @@ const KEYWORDS: &[(&str, StatementClass)] = &[
 
 impl StatementClass {
     /// Classifies the first statement. A `WITH` clause is skipped.
-    pub(crate) fn of(sql: &str) -> Self {
+    pub(crate) fn from_sql(sql: &str) -> Self {
         let Some(first) = head(sql) else { return Self::Blank };
-        match Self::of_keyword(first) {
+        match Self::for_keyword(first) {
             Self::Unknown if first.is_word("WITH") => Self::after_with(sql),
-            Self::Rollback if statement(sql).any(|it| it.is_word("TO")) => Self::RollbackTo,
+            Self::Rollback if statement(sql).any(|word| word.is_word("TO")) => Self::RollbackTo,
             // Some callers handle these statements without SQLite, so a missing semicolon must be
             // detected here.
             Self::Begin | Self::Commit | Self::Rollback if has_extra_tokens(sql) => Self::Unknown,
-            Self::Begin => Self::of_begin(sql),
+            Self::Begin => Self::for_begin(sql),
             Self::Pragma => {
-                let is_on = Pragma::of(sql).and_then(Pragma::foreign_keys);
+                let is_on = Pragma::parse(sql).and_then(Pragma::foreign_keys);
                 is_on.map_or(Self::Pragma, Self::ForeignKeys)
             }
             class => class,
@@ -92,8 +92,11 @@ impl StatementClass {
     }
 
     /// The class that a first keyword implies by itself.
-    pub(super) fn of_keyword(token: Token<'_>) -> Self {
-        KEYWORDS.iter().find(|(word, _)| token.is_word(word)).map_or(Self::Unknown, |(_, it)| *it)
+    pub(super) fn for_keyword(token: Token<'_>) -> Self {
+        KEYWORDS
+            .iter()
+            .find(|(word, _)| token.is_word(word))
+            .map_or(Self::Unknown, |(_, class)| *class)
     }
 
     /// Classifies the main statement of a `WITH`, which begins with the first word after the
@@ -102,7 +105,7 @@ impl StatementClass {
         let (mut depth, mut has_closed) = (0_usize, false);
         for token in statement(sql) {
             if has_closed && !token.is_word("AS") && !token.is_sign(",") {
-                let class = Self::of_keyword(token);
+                let class = Self::for_keyword(token);
                 return if class.changes_rows() { class } else { Self::Query };
             }
             depth += usize::from(token.is_sign("("));
@@ -112,7 +115,7 @@ impl StatementClass {
         Self::Query
     }
 
-    fn of_begin(sql: &str) -> Self {
+    fn for_begin(sql: &str) -> Self {
         let mut modes = statement(sql).skip(1).filter(|token| !token.is_word("TRANSACTION"));
         let is_first = |word| statement(sql).nth(1).is_some_and(|token| token.is_word(word));
         match (modes.next(), modes.next()) {
@@ -217,7 +220,7 @@ pub(crate) fn creates_temporary(sql: &str) -> bool {
     // The longest prefix is `UNIQUE INDEX IF NOT EXISTS temp.`, with 7 tokens.
     let start: Vec<Token<'_>> = tokens.take(7).collect();
     let is_temp =
-        |token: &Token<'_>| token.name().is_some_and(|it| it.eq_ignore_ascii_case("temp"));
+        |token: &Token<'_>| token.name().is_some_and(|name| name.eq_ignore_ascii_case("temp"));
     start.first().is_some_and(|token| token.is_word("TEMP") || token.is_word("TEMPORARY"))
         || start.windows(2).any(|pair| is_temp(&pair[0]) && pair[1].is_sign("."))
 }
@@ -227,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_give_the_class() {
+    fn statements_are_classified_by_keywords() {
         for (sql, class) in [
             ("; -- x", StatementClass::Blank),
             ("begin deferred transaction", StatementClass::Begin),
@@ -252,7 +255,7 @@ mod tests {
             ),
             ("'INSERT'", StatementClass::Unknown),
         ] {
-            assert_eq!(StatementClass::of(sql), class, "{sql}");
+            assert_eq!(StatementClass::from_sql(sql), class, "{sql}");
         }
     }
 
@@ -274,14 +277,14 @@ mod tests {
                 ("DELETE FROM t", StatementClass::Change),
             ] {
                 let sql = format!("{start} {main}");
-                assert_eq!(StatementClass::of(&sql), class, "{sql}");
+                assert_eq!(StatementClass::from_sql(&sql), class, "{sql}");
                 assert_eq!(class.is_write(), !connection.prepare(&sql).unwrap().readonly());
             }
         }
     }
 
     #[test]
-    fn temporary_objects_and_savepoints_are_named() {
+    fn temporary_objects_and_savepoints_are_recognised() {
         for (sql, is_temporary) in [
             ("CREATE TEMP VIEW v AS SELECT 1", true),
             ("create unique index if not exists [temp].i on t(a)", true),

@@ -45,8 +45,8 @@ pub(in crate::db) struct ForeignKeysTracker {
     wrapper_limit: KeyEnforcement,
     /// The strongest enforcement that ON can select in a transaction that the SQL itself has
     /// opened.
-    own_limit: KeyEnforcement,
-    own: TransactionNesting,
+    inner_limit: KeyEnforcement,
+    nesting: TransactionNesting,
     /// Whether only pragmas have run so far, which can still change `wrapper_limit`.
     is_choosing: bool,
 }
@@ -54,29 +54,33 @@ pub(in crate::db) struct ForeignKeysTracker {
 impl ForeignKeysTracker {
     /// Creates a tracker for a loaded script. The client has not requested the server's
     /// transaction, so only the script's own transactions restrict ON.
-    pub(in crate::db) fn of_load(is_on: bool) -> Self {
+    pub(in crate::db) fn for_load(is_on: bool) -> Self {
         Self {
             now: if is_on { KeyEnforcement::Always } else { KeyEnforcement::Never },
             wrapper_limit: KeyEnforcement::Always,
-            own_limit: KeyEnforcement::Always,
-            own: TransactionNesting::default(),
+            inner_limit: KeyEnforcement::Always,
+            nesting: TransactionNesting::default(),
             is_choosing: false,
         }
     }
 
     /// Creates a tracker for a request with `transaction`. The client can send nothing before
     /// BEGIN, so an ON at the start of the request takes effect.
-    pub(in crate::db) fn of_transaction(is_on: bool) -> Self {
-        Self { wrapper_limit: KeyEnforcement::ForRows, is_choosing: !is_on, ..Self::of_load(is_on) }
+    pub(in crate::db) fn for_transaction(is_on: bool) -> Self {
+        Self {
+            wrapper_limit: KeyEnforcement::ForRows,
+            is_choosing: !is_on,
+            ..Self::for_load(is_on)
+        }
     }
 
     /// Processes the next statement, and returns whether it runs with foreign keys on.
     pub(in crate::db) fn follow(&mut self, sql: &str) -> bool {
-        let class = StatementClass::of(sql);
+        let class = StatementClass::from_sql(sql);
         match class {
             StatementClass::ForeignKeys(false) => self.now = KeyEnforcement::Never,
             StatementClass::ForeignKeys(true) => {
-                self.now = self.now.max(self.wrapper_limit.min(self.own_limit));
+                self.now = self.now.max(self.wrapper_limit.min(self.inner_limit));
             }
             StatementClass::Pragma | StatementClass::Blank => {}
             _ => self.follow_transactions(class, sql),
@@ -88,12 +92,12 @@ impl ForeignKeysTracker {
         if std::mem::take(&mut self.is_choosing) {
             self.wrapper_limit = self.now.limit_in_transaction();
         }
-        let was_open = self.own.is_open();
-        self.own.follow(class, sql);
-        if !self.own.is_open() {
-            self.own_limit = KeyEnforcement::Always;
+        let was_open = self.nesting.is_open();
+        self.nesting.follow(class, sql);
+        if !self.nesting.is_open() {
+            self.inner_limit = KeyEnforcement::Always;
         } else if !was_open {
-            self.own_limit = self.now.limit_in_transaction();
+            self.inner_limit = self.now.limit_in_transaction();
         }
     }
 }

@@ -21,8 +21,9 @@ pub fn is_incomplete(sql: &str) -> bool {
     // If this fails, let the server report any syntax error.
     let Ok(connection) = Connection::open_in_memory() else { return false };
     let prepared = connection.prepare(last);
-    prepared
-        .is_err_and(|error| SqlCause::of(None, &error.to_string()) == Some(SqlCause::Incomplete))
+    prepared.is_err_and(|error| {
+        SqlCause::classify(None, &error.to_string()) == Some(SqlCause::Incomplete)
+    })
 }
 
 #[cfg(test)]
@@ -30,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_wants_more_is_incomplete() {
+    fn unfinished_statements_are_incomplete() {
         let trigger = "CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT 1;";
         let open = [
             "SELECT",

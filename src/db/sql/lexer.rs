@@ -155,18 +155,18 @@ fn run(text: &str, is_part: impl Fn(u8) -> bool) -> usize {
 
 /// Length through the first `end` at or after `from`, or the whole length if there is none.
 fn through(text: &str, from: usize, end: &str) -> usize {
-    text[from..].find(end).map_or(text.len(), |place| from + place + end.len())
+    text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
 }
 
 /// Length through the closing quote, skipping doubled quotes.
 fn quoted_length(text: &str, quote: char) -> usize {
-    let mut place = 1;
-    while let Some(found) = text[place..].find(quote) {
-        place += found + 1;
-        if !text[place..].starts_with(quote) {
-            return place;
+    let mut at = 1;
+    while let Some(offset) = text[at..].find(quote) {
+        at += offset + 1;
+        if !text[at..].starts_with(quote) {
+            return at;
         }
-        place += 1;
+        at += 1;
     }
     text.len()
 }
@@ -176,18 +176,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_the_text_cut_up() {
+    fn tokens_concatenate_to_the_text() {
         let sql = "SELECT 'it''s', \"a\"\"b\", [c d],`e` -- x\n/* y */, 1.5e3, f_$\u{e9}<>?1;'open";
-        let cut: Vec<_> = Tokens::of(sql).collect();
-        assert_eq!(cut.iter().map(|token| token.text).collect::<String>(), sql);
-        let of = |kind| -> Vec<&str> {
-            cut.iter().filter(|token| token.kind == kind).map(|token| token.text).collect()
+        let tokens: Vec<_> = Tokens::of(sql).collect();
+        assert_eq!(tokens.iter().map(|token| token.text).collect::<String>(), sql);
+        let texts = |kind| -> Vec<&str> {
+            tokens.iter().filter(|token| token.kind == kind).map(|token| token.text).collect()
         };
-        assert_eq!(of(Kind::Text), ["'it''s'", "'open"]);
-        assert_eq!(of(Kind::Quoted), ["\"a\"\"b\"", "[c d]", "`e`"]);
-        assert_eq!(of(Kind::Word), ["SELECT", "f_$\u{e9}"]);
-        assert_eq!(of(Kind::Value), ["1.5e3", "?1"]);
-        assert!(of(Kind::Blank).contains(&"-- x\n") && of(Kind::Blank).contains(&"/* y */"));
+        assert_eq!(texts(Kind::Text), ["'it''s'", "'open"]);
+        assert_eq!(texts(Kind::Quoted), ["\"a\"\"b\"", "[c d]", "`e`"]);
+        assert_eq!(texts(Kind::Word), ["SELECT", "f_$\u{e9}"]);
+        assert_eq!(texts(Kind::Value), ["1.5e3", "?1"]);
+        assert!(texts(Kind::Blank).contains(&"-- x\n") && texts(Kind::Blank).contains(&"/* y */"));
     }
 
     #[test]

@@ -23,9 +23,8 @@ impl TransactionNesting {
             StatementClass::Savepoint => self.savepoints.push(class::savepoint(sql)),
             StatementClass::Release | StatementClass::RollbackTo => {
                 let name = class::savepoint(sql);
-                if let Some(place) = self.savepoints.iter().rposition(|it| *it == name) {
-                    self.savepoints
-                        .truncate(place + usize::from(class == StatementClass::RollbackTo));
+                if let Some(at) = self.savepoints.iter().rposition(|open| *open == name) {
+                    self.savepoints.truncate(at + usize::from(class == StatementClass::RollbackTo));
                 }
             }
             _ => {}
@@ -41,7 +40,7 @@ mod tests {
     fn the_outermost_savepoint_ends_a_transaction() {
         let mut nesting = TransactionNesting::default();
         for sql in ["SAVEPOINT a", "SAVEPOINT A", "RELEASE a", "SAVEPOINT b", "ROLLBACK TO a"] {
-            nesting.follow(StatementClass::of(sql), sql);
+            nesting.follow(StatementClass::from_sql(sql), sql);
             assert!(nesting.is_open(), "{sql}");
         }
         nesting.follow(StatementClass::Release, "RELEASE SAVEPOINT a;");

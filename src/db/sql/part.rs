@@ -17,7 +17,7 @@ use crate::db::keys;
 const SCHEMA_TABLES: &[&str] = &["sqlite_schema", "sqlite_master"];
 
 /// The words of the statement that [`ScriptStatement::SequenceTable`] represents.
-const COUNTERS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
+const SEQUENCE_WORDS: &str = "CREATE TABLE IF NOT EXISTS sqlite_sequence name seq";
 
 /// Begins the script of a revert. The number of the entry follows.
 pub(crate) const REVERT_COMMENT: &str = "/* revert of entry ";
@@ -26,14 +26,14 @@ pub(crate) const REVERT_COMMENT: &str = "/* revert of entry ";
 pub(crate) const RESTORE_COMMENT: &str = "/* restore of tables */";
 
 /// Whether `sql` is the start of a generated script for a revert, or for a restore of tables.
-pub(crate) fn is_own_script(sql: &str) -> bool {
+pub(crate) fn is_generated_script(sql: &str) -> bool {
     sql.starts_with(REVERT_COMMENT) || sql.starts_with(RESTORE_COMMENT)
 }
 
 /// The comment that begins a generated script. It is displayed instead of the statements, which are
 /// of no use to the user.
-pub(crate) fn own_comment(sql: &str) -> Option<&str> {
-    if is_own_script(sql) { sql.split_inclusive("*/").next() } else { None }
+pub(crate) fn script_comment(sql: &str) -> Option<&str> {
+    if is_generated_script(sql) { sql.split_inclusive("*/").next() } else { None }
 }
 
 /// The kind of a statement in a script.
@@ -71,22 +71,24 @@ pub(in crate::db) enum ScriptStatement {
 }
 
 impl ScriptStatement {
-    pub(in crate::db) fn of(sql: &str) -> Self {
-        let names = |place: usize, tables: &[&str]| {
-            let name = statement(sql).nth(place).and_then(|it| it.name()).unwrap_or_default();
+    pub(in crate::db) fn classify(sql: &str) -> Self {
+        let names = |at: usize, tables: &[&str]| {
+            let name = statement(sql).nth(at).and_then(|token| token.name()).unwrap_or_default();
             tables.iter().any(|table| name.eq_ignore_ascii_case(table))
         };
-        match StatementClass::of(sql) {
+        match StatementClass::from_sql(sql) {
             class if class.is_begin() => Self::Begin,
             StatementClass::Commit => Self::Commit,
             StatementClass::ForeignKeys(is_on) => Self::ForeignKeys(is_on),
-            StatementClass::Pragma if Pragma::of(sql).is_some_and(Pragma::is_ignored_by_load) => {
+            StatementClass::Pragma
+                if Pragma::parse(sql).is_some_and(Pragma::is_ignored_by_load) =>
+            {
                 Self::Ignored
             }
             StatementClass::Insert if names(2, SCHEMA_TABLES) => {
                 virtual_table(sql).unwrap_or(Self::Other)
             }
-            StatementClass::Create if scan::words(sql, 9).join(" ") == COUNTERS => {
+            StatementClass::Create if scan::words(sql, 9).join(" ") == SEQUENCE_WORDS => {
                 Self::SequenceTable
             }
             StatementClass::Create if keys::is_definition(sql.trim().trim_end_matches(';')) => {
@@ -102,7 +104,7 @@ impl ScriptStatement {
 
 /// Returns the new value if `statement` sets `PRAGMA foreign_keys` (SQLite: pragma.html).
 pub fn foreign_keys(statement: &str) -> Option<bool> {
-    Pragma::of(statement)?.foreign_keys()
+    Pragma::parse(statement)?.foreign_keys()
 }
 
 /// Reads `INSERT INTO sqlite_schema VALUES('table',NAME,NAME,0,SQL)`, also with the column list
@@ -123,9 +125,9 @@ fn virtual_table(sql: &str) -> Option<ScriptStatement> {
         {
             let (name, sql) = (text(name)?, text(sql)?);
             let words = scan::words(&sql, 3);
-            let makes_one =
+            let is_virtual =
                 words.len() == 3 && words.join(" ").eq_ignore_ascii_case("CREATE VIRTUAL TABLE");
-            makes_one.then_some(ScriptStatement::VirtualTable { name, sql })
+            is_virtual.then_some(ScriptStatement::VirtualTable { name, sql })
         }
         _ => None,
     }
@@ -174,7 +176,7 @@ mod tests {
                 ScriptStatement::Other,
             ),
         ] {
-            assert_eq!(ScriptStatement::of(sql), expected, "{sql}");
+            assert_eq!(ScriptStatement::classify(sql), expected, "{sql}");
         }
     }
 
@@ -192,16 +194,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_virtual_table_gets_into_the_schema_so() {
-        let of = |columns: &str, values: &str| {
-            ScriptStatement::of(&format!("INSERT INTO sqlite_schema{columns}VALUES({values});"))
+    fn only_virtual_tables_may_be_inserted_into_the_schema() {
+        let parse = |columns: &str, values: &str| {
+            ScriptStatement::classify(&format!(
+                "INSERT INTO sqlite_schema{columns}VALUES({values});"
+            ))
         };
         let made = "CREATE VIRTUAL TABLE \"it's\" USING fts5(a)";
         let expected =
             ScriptStatement::VirtualTable { name: "it's".to_owned(), sql: made.to_owned() };
         let values = format!("'table','it''s','it''s',0,'{}'", made.replace('\'', "''"));
-        assert_eq!(of("(type,name,tbl_name,rootpage,sql)", &values), expected);
-        assert_eq!(of(" ", &values), expected);
+        assert_eq!(parse("(type,name,tbl_name,rootpage,sql)", &values), expected);
+        assert_eq!(parse(" ", &values), expected);
         for other in [
             "'table','t','t',2,'CREATE TABLE t(a)'",
             "'table','t','t',0,'CREATE TABLE t(a)'",
@@ -209,7 +213,7 @@ mod tests {
             "'view','t','t',0,'CREATE VIRTUAL TABLE t USING fts5(a)'",
             "'table','t','t',0,(SELECT 'CREATE VIRTUAL TABLE t USING fts5(a)')",
         ] {
-            assert_eq!(of("", other), ScriptStatement::Other, "{other}");
+            assert_eq!(parse("", other), ScriptStatement::Other, "{other}");
         }
     }
 }

@@ -113,7 +113,7 @@ pub(in crate::db) fn find(name: &str) -> Option<(&'static str, PragmaPolicy)> {
 }
 
 /// Whether a session preserves the value of this pragma. `foreign_keys` is stored separately.
-pub(in crate::db) fn is_of_session(name: &str) -> bool {
+pub(in crate::db) fn is_session_pragma(name: &str) -> bool {
     find(name).is_some_and(|(name, policy)| policy.lasts() || name == "defer_foreign_keys")
 }
 
@@ -147,7 +147,7 @@ pub(crate) struct Pragma<'s> {
 
 impl<'s> Pragma<'s> {
     /// Parses the first statement. Returns `None` unless it is a known pragma.
-    pub(crate) fn of(sql: &'s str) -> Option<Self> {
+    pub(crate) fn parse(sql: &'s str) -> Option<Self> {
         let mut tokens = non_blank(sql).skip_while(|token| token.is_sign(";"));
         if !tokens.next()?.is_word("PRAGMA") {
             return None;
@@ -162,7 +162,7 @@ impl<'s> Pragma<'s> {
         if tokens.next_if(|token| token.is_sign(".")).is_some() {
             is_exact = ["main", "temp"]
                 .iter()
-                .any(|it| name.name().is_some_and(|name| name.eq_ignore_ascii_case(it)));
+                .any(|db| name.name().is_some_and(|name| name.eq_ignore_ascii_case(db)));
             name = tokens.next()?;
         }
         let (name, policy) = find(name.name()?)?;
@@ -193,7 +193,7 @@ impl<'s> Pragma<'s> {
 
     /// Whether the pragma only tunes a local file, and the server would refuse it.
     pub(crate) fn tunes_file(self) -> bool {
-        let is_exclusive = self.value.is_some_and(|it| it.eq_ignore_ascii_case("exclusive"));
+        let is_exclusive = self.value.is_some_and(|mode| mode.eq_ignore_ascii_case("exclusive"));
         let locks = self.name == "locking_mode" && is_exclusive;
         self.is_exact && (locks || (self.refuses_request() && self.name != "query_only"))
     }
@@ -231,7 +231,7 @@ mod tests {
 
     /// Unlisted pragmas are ignored, so each new pragma of SQLite needs a decision.
     #[test]
-    fn the_list_is_that_of_sqlite() {
+    fn the_list_matches_sqlites_pragmas() {
         let connection = rusqlite::Connection::open_in_memory().unwrap();
         let mut known = connection.prepare("SELECT name FROM pragma_pragma_list").unwrap();
         let known = known.query_map([], |row| row.get::<_, String>(0)).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_names_each_pragma_that_is_ignored_or_refused() {
+    fn the_manual_lists_each_ignored_or_forbidden_pragma() {
         let page = include_str!("../../manual/sqlite.md");
         for (name, _) in PRAGMAS
             .iter()

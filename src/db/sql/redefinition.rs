@@ -22,7 +22,7 @@ pub(in crate::db) struct Redefinition {
 
 impl Redefinition {
     /// Returns `None` for any other statement, and unless exactly one column follows `TO`.
-    pub(in crate::db) fn of(sql: &str) -> Option<Self> {
+    pub(in crate::db) fn parse(sql: &str) -> Option<Self> {
         let mut tokens = statement(sql).peekable();
         tokens.next_if(|token| token.is_word("ALTER"))?;
         tokens.next_if(|token| token.is_word("TABLE"))?;
@@ -50,9 +50,9 @@ impl Redefinition {
     }
 
     /// Returns a table's SQL with the new definition replacing the column at `index`.
-    pub(in crate::db) fn put_into(&self, table_sql: &str, place: usize) -> String {
+    pub(in crate::db) fn put_into(&self, table_sql: &str, index: usize) -> String {
         let mut sql = table_sql.to_owned();
-        sql.replace_range(column_at(table_sql, place), &self.definition);
+        sql.replace_range(column_at(table_sql, index), &self.definition);
         sql
     }
 
@@ -60,11 +60,12 @@ impl Redefinition {
     pub(in crate::db) fn with_only_default(
         &self,
         table_sql: &str,
-        place: usize,
+        index: usize,
         value: &str,
     ) -> Option<String> {
-        let range = column_at(table_sql, place);
-        let is_same = beside_default(&table_sql[range.clone()]) == beside_default(&self.definition);
+        let range = column_at(table_sql, index);
+        let is_same =
+            without_default(&table_sql[range.clone()]) == without_default(&self.definition);
         let (before, after) = table_sql.split_at(range.end);
         // If a column has two defaults, SQLite uses the last.
         is_same.then(|| format!("{before} DEFAULT {value}{after}"))
@@ -72,14 +73,14 @@ impl Redefinition {
 }
 
 /// Finds the definition of a column in a table's SQL.
-fn column_at(table_sql: &str, place: usize) -> Range<usize> {
+fn column_at(table_sql: &str, index: usize) -> Range<usize> {
     let (mut depth, mut column, mut at) = (0_usize, 0, 0);
     let mut old: Option<Range<usize>> = None;
     for token @ Token { kind, text } in Tokens::of(table_sql) {
         depth = depth.saturating_sub(usize::from(token.is_sign(")")));
         if depth == 1 && token.is_sign(",") {
             column += 1;
-        } else if depth > 0 && column == place && kind != Kind::Blank {
+        } else if depth > 0 && column == index && kind != Kind::Blank {
             old.get_or_insert(at..at).end = at + text.len();
         }
         depth += usize::from(token.is_sign("("));
@@ -89,7 +90,7 @@ fn column_at(table_sql: &str, place: usize) -> Range<usize> {
 }
 
 /// The tokens of a column's definition without its default, in a form that can be compared.
-fn beside_default(definition: &str) -> Vec<String> {
+fn without_default(definition: &str) -> Vec<String> {
     let mut tokens = non_blank(definition);
     let Some(mut previous) = tokens.next() else { return Vec::new() };
     let mut kept = vec![previous.unquoted().unwrap_or_default()];
@@ -118,16 +119,18 @@ mod tests {
     fn exactly_one_column_is_replaced() {
         let sql =
             "alter table main.`a``b` ALTER COLUMN \"to\" TO \"to\" INT /* x */ DEFAULT (1) -- y\n;";
-        let found = Redefinition::of(sql).unwrap();
-        assert_eq!((found.table.as_str(), found.column.as_str()), ("a`b", "to"));
+        let parsed = Redefinition::parse(sql).unwrap();
+        assert_eq!((parsed.table.as_str(), parsed.column.as_str()), ("a`b", "to"));
         let table =
             "CREATE TABLE \"(\"(a DECIMAL(1, 2), -- a, b\n [to] CHECK(1 IN (1, 2)) /* z */) STRICT";
         assert_eq!(
-            found.put_into(table, 1),
+            parsed.put_into(table, 1),
             "CREATE TABLE \"(\"(a DECIMAL(1, 2), -- a, b\n \"to\" INT   DEFAULT (1) /* z */) STRICT"
         );
         assert!(
-            found.put_into(table, 0).starts_with("CREATE TABLE \"(\"(\"to\" INT   DEFAULT (1), --")
+            parsed
+                .put_into(table, 0)
+                .starts_with("CREATE TABLE \"(\"(\"to\" INT   DEFAULT (1), --")
         );
     }
 
@@ -148,7 +151,7 @@ mod tests {
                 false,
             ),
         ] {
-            assert_eq!(beside_default(old) == beside_default(new), is_alone, "{old} to {new}");
+            assert_eq!(without_default(old) == without_default(new), is_alone, "{old} to {new}");
         }
     }
 
@@ -162,7 +165,7 @@ mod tests {
             "ALTER COLUMN c TO c) WITHOUT ROWID (",
             "ALTER COLUMN c TO c CHECK(1",
         ] {
-            assert_eq!(Redefinition::of(&format!("ALTER TABLE t {rest}")), None, "{rest}");
+            assert_eq!(Redefinition::parse(&format!("ALTER TABLE t {rest}")), None, "{rest}");
         }
     }
 }

@@ -48,7 +48,7 @@ pub(in crate::db) struct InsertTemplate<'s> {
 
 impl<'s> InsertTemplate<'s> {
     /// `sql` must come from [`with_parameters`].
-    pub(in crate::db) fn of(sql: &'s str) -> Self {
+    pub(in crate::db) fn new(sql: &'s str) -> Self {
         let (head, row) = sql.split_at(sql.rfind('(').expect("it ends with a row of parameters"));
         Self { head, row, columns: row.len() / "?,".len() }
     }
@@ -77,10 +77,10 @@ impl<'s> InsertTemplate<'s> {
         let (mut rest, mut count) = (text, values.len());
         while count + self.columns <= READ_VALUES_MAX
             && let Some(row) = rest.trim_ascii_start().strip_prefix(self.head.as_bytes())
-            && let Some([b';', behind @ ..]) = read_row(row, rules, values)
+            && let Some([b';', tail @ ..]) = read_row(row, rules, values)
             && values.len() == count + self.columns
         {
-            (rest, count) = (behind, values.len());
+            (rest, count) = (tail, values.len());
         }
         values.truncate(count);
         text.len() - rest.len()
@@ -107,7 +107,7 @@ pub(in crate::db) fn split_head(sql: &str) -> Option<(&str, &str)> {
     for token in Tokens::of(sql) {
         let is_plain = match token.kind {
             Kind::Blank => true,
-            _ if length == 0 => StatementClass::of_keyword(token) == StatementClass::Insert,
+            _ if length == 0 => StatementClass::for_keyword(token) == StatementClass::Insert,
             Kind::Word => !token.is_word("SELECT") && !token.is_word("WITH"),
             Kind::Quoted | Kind::Text => true,
             Kind::Sign => "(),.".contains(token.text),
@@ -118,7 +118,7 @@ pub(in crate::db) fn split_head(sql: &str) -> Option<(&str, &str)> {
         }
         length += token.text.len();
         if token.is_word("VALUES") {
-            return if StatementClass::of(sql) == StatementClass::Insert {
+            return if StatementClass::from_sql(sql) == StatementClass::Insert {
                 Some(sql.split_at(length))
             } else {
                 None
@@ -151,9 +151,9 @@ fn literal(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
 fn number(sql: &[u8], rules: LiteralRules) -> Option<(Value, &[u8])> {
     let (sign, mut rest) = if let [b'-', rest @ ..] = sql { (-1, rest) } else { (1, sql) };
     let mut integer = Some(0_i64);
-    while let [digit @ b'0'..=b'9', behind @ ..] = rest {
+    while let [digit @ b'0'..=b'9', tail @ ..] = rest {
         let digit = sign * i64::from(digit - b'0');
-        (integer, rest) = (integer.and_then(|it| it.checked_mul(10)?.checked_add(digit)), behind);
+        (integer, rest) = (integer.and_then(|n| n.checked_mul(10)?.checked_add(digit)), tail);
     }
     if let [b'.', fraction @ ..] = rest {
         (integer, rest) = (None, skip_digits(fraction));
@@ -204,10 +204,10 @@ fn replaced(sql: &[u8], depth_max: usize) -> Option<(Vec<u8>, &[u8])> {
         (b"char(13))", rest) if pattern.is_ascii() => (b'\r', rest),
         _ => return None,
     };
-    let mark = *pattern.first()?;
+    let marker = *pattern.first()?;
     let read =
-        |at: &[u8]| Some(if at.starts_with(pattern) { (byte, pattern.len()) } else { (mark, 1) });
-    Some((decode(text, mark, &read)?, rest))
+        |at: &[u8]| Some(if at.starts_with(pattern) { (byte, pattern.len()) } else { (marker, 1) });
+    Some((decode(text, marker, &read)?, rest))
 }
 
 /// Reads `unistr('a\u000ab')`, if only control characters and backslashes are escaped.
@@ -229,9 +229,9 @@ fn unescaped(sql: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 type ReadEscape<'r> = &'r dyn Fn(&[u8]) -> Option<(u8, usize)>;
 
 /// Decodes the escapes in `text`, each of which begins with `marker`.
-fn decode(mut text: Vec<u8>, mark: u8, read: ReadEscape<'_>) -> Option<Vec<u8>> {
+fn decode(mut text: Vec<u8>, marker: u8, read: ReadEscape<'_>) -> Option<Vec<u8>> {
     let (mut from, mut to) = (0, 0);
-    while let Some(plain) = memchr::memchr(mark, &text[from..]) {
+    while let Some(plain) = memchr::memchr(marker, &text[from..]) {
         let (byte, length) = read(&text[from + plain..])?;
         text.copy_within(from..from + plain, to);
         text[to + plain] = byte;
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_literal_becomes_a_parameter() {
-        let found =
+        let actual =
             split("\ninsert into \"a;b\"(x, y) values (null, -7,2.5e1, 'it''s', X'0aFF') ;\n");
         let values = vec![
             Value::Null,
@@ -266,14 +266,14 @@ mod tests {
             Value::Blob(vec![10, 255]),
         ];
         let sql = "insert into \"a;b\"(x, y) values(?,?,?,?,?)".to_owned();
-        assert_eq!(found, Some(Statement { sql, parameters: Parameters::Positional(values) }));
+        assert_eq!(actual, Some(Statement { sql, parameters: Parameters::Positional(values) }));
     }
 
     #[test]
-    fn only_a_whole_statement_of_the_same_shape_is_read_like_a_row() {
+    fn only_complete_statements_that_match_the_template_are_read() {
         let like = |text: &[u8]| {
             let (sql, mut values) = (split("INSERT INTO t VALUES(1,2)").unwrap().sql, Vec::new());
-            let length = InsertTemplate::of(&sql).read_rows(text, RULES, &mut values);
+            let length = InsertTemplate::new(&sql).read_rows(text, RULES, &mut values);
             assert_eq!(length == 0, values.is_empty());
             (length > 0)
                 .then_some((length, Statement { sql, parameters: Parameters::Positional(values) }))
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn all_else_is_left_to_sqlite() {
+    fn other_syntax_is_left_to_sqlite() {
         let rows =
             "1+1 1-1 1e 1.2.3 0x10 1_000 --1 -'1' nullif(1,2) x'0' x'gg' 'a''b ? 1),(2 \u{e9}";
         for row in rows.split(' ').chain(["", "1,", "'a' 'b'", "1); DELETE FROM t; --"]) {

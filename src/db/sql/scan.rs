@@ -23,12 +23,12 @@ pub(crate) fn may_read_table(sql: &str) -> bool {
 /// transaction, cannot run in one, or changes the connection's state.
 pub fn must_run_alone(sql: &str) -> bool {
     if !may_be_several(sql) && !mentions_rollback(sql) {
-        return head(sql).is_some_and(|token| StatementClass::of_keyword(token).runs_alone());
+        return head(sql).is_some_and(|token| StatementClass::for_keyword(token).runs_alone());
     }
     let mut at_start = true;
     non_blank(sql).any(|token| {
         let starts = std::mem::replace(&mut at_start, token.is_sign(";"));
-        token.is_word("ROLLBACK") || (starts && StatementClass::of_keyword(token).runs_alone())
+        token.is_word("ROLLBACK") || (starts && StatementClass::for_keyword(token).runs_alone())
     })
 }
 
@@ -69,12 +69,12 @@ fn mentions_rollback(sql: &str) -> bool {
 
 /// Whether the first statement is a PRAGMA.
 pub fn is_pragma(sql: &str) -> bool {
-    StatementClass::of(sql).is_pragma()
+    StatementClass::from_sql(sql).is_pragma()
 }
 
 /// Whether the first statement, which is not read-only, counts the rows it changes.
 pub fn counts_changes(sql: &str) -> bool {
-    StatementClass::of(sql).changes_rows()
+    StatementClass::from_sql(sql).changes_rows()
 }
 
 /// Whether this keyword appears anywhere in `sql`.
@@ -102,7 +102,7 @@ pub(crate) fn first_word(sql: &str) -> Option<usize> {
 pub(crate) fn contains(sql: &str, part: &str) -> bool {
     let (sql, part) = (sql.as_bytes(), part.as_bytes());
     memchr::memchr2_iter(part[0], part[0].to_ascii_uppercase(), sql)
-        .any(|at| sql.get(at..at + part.len()).is_some_and(|it| it.eq_ignore_ascii_case(part)))
+        .any(|at| sql.get(at..at + part.len()).is_some_and(|text| text.eq_ignore_ascii_case(part)))
 }
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_end_a_transaction_runs_alone() {
+    fn statements_that_may_end_a_transaction_run_alone() {
         for sql in [
             "BEGIN",
             "/* x */ commit",

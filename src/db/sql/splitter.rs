@@ -381,9 +381,9 @@ impl<'r> Statements<'r> {
                 return Err(self.unfinished(&text, "a statement of the script is too long"));
             }
             if end.is_some() {
-                let found = self.statement(std::mem::take(&mut text))?;
-                if found.is_some() {
-                    return Ok(found);
+                let statement = self.statement(std::mem::take(&mut text))?;
+                if statement.is_some() {
+                    return Ok(statement);
                 }
             }
         }
@@ -429,14 +429,14 @@ impl<'r> Statements<'r> {
         }
         check_comments(&text)?;
         loop {
-            let found = scan::first_word(&text);
-            let begin = found.unwrap_or(text.len());
+            let first = scan::first_word(&text);
+            let begin = first.unwrap_or(text.len());
             self.line = self.line_next + count_lines(&text.as_bytes()[..begin]);
             let command = text[begin..].starts_with('.').then(|| text[begin..].lines().next());
             let Some(command) = command.flatten() else {
                 self.line_next += count_lines(text.as_bytes());
-                self.count += u64::from(found.is_some());
-                return Ok(found.map(|_| text));
+                self.count += u64::from(first.is_some());
+                return Ok(first.map(|_| text));
             };
             if !is_shell_setting(command) {
                 return Err(invalid(&format!(
@@ -456,7 +456,7 @@ pub(crate) fn check_comments(text: &str) -> io::Result<()> {
         let mut rest = comment.split('\r').skip(1);
         comment.starts_with("--") && rest.any(|line| !line.trim().is_empty())
     };
-    if text.contains('\r') && Tokens::of(text).any(|it| it.kind == Kind::Blank && hides(it.text)) {
+    if text.contains('\r') && Tokens::of(text).any(|t| t.kind == Kind::Blank && hides(t.text)) {
         return Err(invalid(
             "a comment continues after a carriage return, and would hide what follows: end the \
              lines with a line feed",

@@ -24,7 +24,7 @@ pub(crate) enum WriteVerb {
 }
 
 impl WriteVerb {
-    pub(crate) fn of(token: &Token<'_>) -> Option<Self> {
+    pub(crate) fn from_token(token: &Token<'_>) -> Option<Self> {
         [Self::Insert, Self::Update, Self::Delete]
             .into_iter()
             .find(|verb| token.is_word(verb.keyword()))
@@ -54,7 +54,7 @@ pub(crate) struct WriteStatement<'e> {
 }
 
 impl<'e> WriteStatement<'e> {
-    pub(crate) fn of(tokens: &[Token<'e>]) -> Option<Self> {
+    pub(crate) fn parse(tokens: &[Token<'e>]) -> Option<Self> {
         let words: Vec<_> = words(tokens).collect();
         if !is_any(words.first()?, &VERBS) {
             return None;
@@ -63,7 +63,7 @@ impl<'e> WriteStatement<'e> {
         let start = top_level(&words)
             .find(|at| is_any(&words[*at], &["INSERT", "UPDATE", "DELETE", "REPLACE"]))?;
         let (keyword, mut rest) = words[start..].split_first()?;
-        let verb = WriteVerb::of(keyword).unwrap_or(WriteVerb::Insert);
+        let verb = WriteVerb::from_token(keyword).unwrap_or(WriteVerb::Insert);
         let mut replaces = keyword.is_word("REPLACE");
         let mut ignores = false;
         if rest.first()?.is_word("OR") {
@@ -148,10 +148,10 @@ impl<'e> WriteStatement<'e> {
             let filter = filter.split(|token| token.is_word("RETURNING")).next().unwrap_or(filter);
             let mut from = 0;
             for to in top_level(list).filter(|at| list[*at].is_sign(",")).chain([list.len()]) {
-                let one = &list[from..to];
+                let item = &list[from..to];
                 from = to + 1;
-                let Some(sign) = one.iter().position(|token| token.is_sign("=")) else { continue };
-                let (columns, value) = (one[..sign].iter().filter_map(name_of), &one[sign + 1..]);
+                let Some(sign) = item.iter().position(|token| token.is_sign("=")) else { continue };
+                let (columns, value) = (item[..sign].iter().filter_map(name_of), &item[sign + 1..]);
                 all.extend(columns.map(|column| Assignment { column, value, filter }));
             }
         }

@@ -23,7 +23,7 @@ enum Clause {
 }
 
 pub(in crate::db) fn is_named(token: &Token<'_>, name: &str) -> bool {
-    token.name().is_some_and(|it| it.eq_ignore_ascii_case(name))
+    token.name().is_some_and(|text| text.eq_ignore_ascii_case(name))
 }
 
 /// Replaces the name of a table that is read or written, and leaves columns of that name alone.
@@ -47,11 +47,11 @@ pub(in crate::db) fn renamed(sql: &str, from: &str, to: &str) -> String {
             Clause::Condition if token.is_sign(",") => Clause::Tables,
             _ => clause,
         };
-        let next = || tokens.clone().find(|it| it.kind != Kind::Blank);
+        let next = || tokens.clone().find(|other| other.kind != Kind::Blank);
         let is_table = token.kind != Kind::Text
             && is_named(&token, from)
             && (matches!(clause, Clause::Tables | Clause::Target)
-                || next().is_some_and(|it| it.is_sign(".")));
+                || next().is_some_and(|other| other.is_sign(".")));
         result.push_str(if is_table { to } else { token.text });
         if token.kind != Kind::Blank {
             before = token.text;
@@ -64,7 +64,7 @@ pub(in crate::db) fn renamed(sql: &str, from: &str, to: &str) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::db) enum NameUse {
     /// The statement creates a table or view with the name, or renames a table to it.
-    Takes,
+    Claims,
     CreatesIfAbsent,
     DropsIfPresent,
     Alters,
@@ -72,13 +72,13 @@ pub(in crate::db) enum NameUse {
 }
 
 impl NameUse {
-    pub(in crate::db) fn of(sql: &str, name: &str) -> Option<Self> {
+    pub(in crate::db) fn classify(sql: &str, name: &str) -> Option<Self> {
         /// More tokens than precede the columns or the query in any of these statements.
         const TOKENS_MAX: usize = 12;
         let mut words = Vec::new();
         for token in statement(sql).take(TOKENS_MAX) {
             let is_kind =
-                ["TEMP", "TEMPORARY", "VIRTUAL", "UNIQUE"].iter().any(|it| token.is_word(it));
+                ["TEMP", "TEMPORARY", "VIRTUAL", "UNIQUE"].iter().any(|word| token.is_word(word));
             if token.is_sign(".") {
                 // The previous word was the name of a schema.
                 words.pop();
@@ -87,17 +87,19 @@ impl NameUse {
             }
         }
         Some(match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            ["create", "table" | "view", "if", _, _, it, ..] if it == name => Self::CreatesIfAbsent,
-            ["create", "table" | "view", it, ..] | ["alter", _, _, "rename", "to", it]
-                if it == name =>
-            {
-                Self::Takes
+            ["create", "table" | "view", "if", _, _, table, ..] if table == name => {
+                Self::CreatesIfAbsent
             }
-            ["drop", "table", "if", "exists", it] if it == name => Self::DropsIfPresent,
-            ["alter", _, it, ..] if it == name => Self::Alters,
-            ["create", "index", _, "on", it, ..]
-            | ["create", "index", "if", _, _, _, _, it, ..]
-                if it == name =>
+            ["create", "table" | "view", table, ..] | ["alter", _, _, "rename", "to", table]
+                if table == name =>
+            {
+                Self::Claims
+            }
+            ["drop", "table", "if", "exists", table] if table == name => Self::DropsIfPresent,
+            ["alter", _, table, ..] if table == name => Self::Alters,
+            ["create", "index", _, "on", table, ..]
+            | ["create", "index", "if", _, _, _, _, table, ..]
+                if table == name =>
             {
                 Self::Indexes
             }

@@ -36,7 +36,7 @@ pub(crate) struct VirtualDatabase {
 }
 
 /// A temporary copy of a database.
-pub(crate) enum ScratchCopy {
+pub(crate) enum TempCopy {
     /// A real file, which the caller must remove.
     File(PathBuf),
     Virtual(VirtualDatabase),
@@ -50,21 +50,21 @@ pub(crate) struct RelatedStates {
 
 impl VirtualDatabase {
     pub(crate) fn read_only(pages: Arc<dyn StatePages>) -> Self {
-        Self::of(VirtualState::register(pages, None, None))
+        Self::new(VirtualState::register(pages, None, None))
     }
 
     /// Like [`Self::read_only`], for the database in a temporary file.
-    pub(crate) fn of_file(file: CheckedFile) -> io::Result<Self> {
+    pub(crate) fn from_file(file: CheckedFile) -> io::Result<Self> {
         Ok(Self::read_only(Arc::new(FileState::new(file)?)))
     }
 
     /// Creates a writable database. Writes are kept in memory, or in an unnamed file in `dir`.
     /// There are no locks, so no other connection may be in use while one connection writes.
-    pub(crate) fn writable(pages: Arc<dyn StatePages>, folder: &Path) -> Self {
-        Self::of(VirtualState::register(pages, Some(folder), None))
+    pub(crate) fn writable(pages: Arc<dyn StatePages>, dir: &Path) -> Self {
+        Self::new(VirtualState::register(pages, Some(dir), None))
     }
 
-    fn of(state: Arc<VirtualState>) -> Self {
+    fn new(state: Arc<VirtualState>) -> Self {
         let path = format!("file:{PREFIX}{}?vfs={}", state.number, vfs::name()).into();
         Self { state, path }
     }
@@ -87,17 +87,17 @@ impl Drop for VirtualDatabase {
     }
 }
 
-impl ScratchCopy {
+impl TempCopy {
     /// Copies a real database into `file`. A virtual database gets a writable overlay instead, and
     /// must not change while that overlay exists.
-    pub(crate) fn of(from: &Path, file: &Path) -> io::Result<Self> {
+    pub(crate) fn new(from: &Path, file: &Path) -> io::Result<Self> {
         let Some(origin) = find(from) else {
             File::open(from)?.copy_to(&File::create(file)?)?;
             return Ok(Self::File(file.to_owned()));
         };
         let pages = Arc::clone(&origin);
         let state = VirtualState::register(pages, file.parent(), Some(origin));
-        Ok(Self::Virtual(VirtualDatabase::of(state)))
+        Ok(Self::Virtual(VirtualDatabase::new(state)))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -112,15 +112,15 @@ impl ScratchCopy {
 /// two, or of their temporary copies, then read only the rows in those pages. Does nothing for real
 /// files.
 pub(crate) fn relate(paths: [&Path; 2], changed: impl IntoIterator<Item = u32>) {
-    if let [Some(one), Some(other)] = paths.map(find) {
-        one.relate(&other, changed.into_iter().collect());
+    if let [Some(first), Some(second)] = paths.map(find) {
+        first.relate(&second, changed.into_iter().collect());
     }
 }
 
 /// Returns the two states and the pages in which they differ, or `None` if those are unknown.
 pub(crate) fn related(paths: [&Path; 2]) -> Option<RelatedStates> {
-    let (one, other) = (find(paths[0])?, find(paths[1])?);
-    Some(RelatedStates { changed: one.changed_pages(&other)?, states: [one, other] })
+    let (first, second) = (find(paths[0])?, find(paths[1])?);
+    Some(RelatedStates { changed: first.changed_pages(&second)?, states: [first, second] })
 }
 
 /// The pages of the virtual database at `path`. `None` for a real file.
@@ -135,5 +135,5 @@ pub(in crate::db) fn files_at(path: &Path) -> Option<PagedFiles> {
 }
 
 fn find(path: &Path) -> Option<Arc<VirtualState>> {
-    VirtualState::named(path.to_str()?.strip_prefix("file:")?)
+    VirtualState::find(path.to_str()?.strip_prefix("file:")?)
 }

@@ -22,7 +22,7 @@ pub(super) struct StateOverlay {
     state: Arc<dyn StatePages>,
     /// Pages up to this number still come from the state. Higher pages were truncated or never
     /// existed, and read as zeros until they are written.
-    shared: u32,
+    base_pages: u32,
     length: u64,
     /// The offset of each written page in `bytes`.
     slots: BTreeMap<u32, u64>,
@@ -33,13 +33,13 @@ pub(super) struct StateOverlay {
 }
 
 impl StateOverlay {
-    pub(super) fn new(state: Arc<dyn StatePages>, folder: Option<&Path>) -> Self {
+    pub(super) fn new(state: Arc<dyn StatePages>, dir: Option<&Path>) -> Self {
         Self {
-            shared: state.pages(),
+            base_pages: state.pages(),
             length: u64::from(state.pages()) * u64::from(state.page_bytes()),
             state,
             slots: BTreeMap::new(),
-            bytes: folder.map(SpooledFile::new),
+            bytes: dir.map(SpooledFile::new),
             failure: OnceCell::new(),
         }
     }
@@ -54,7 +54,7 @@ impl StateOverlay {
 
     /// The pages that may differ from the underlying state.
     pub(super) fn written(&self) -> impl Iterator<Item = u32> {
-        self.slots.keys().copied().chain(self.shared + 1..=self.pages())
+        self.slots.keys().copied().chain(self.base_pages + 1..=self.pages())
     }
 
     pub(super) fn failure(&self) -> Option<io::Error> {
@@ -84,7 +84,7 @@ impl PagedFile for StateOverlay {
         if let (Some(at), Some(bytes)) = (self.slots.get(&number), &self.bytes) {
             return bytes.read_at(into, *at).map(drop).map_err(failed);
         }
-        if number > self.shared {
+        if number > self.base_pages {
             into.fill(0);
             return Ok(());
         }
@@ -107,6 +107,6 @@ impl PagedFile for StateOverlay {
         self.length = self.length.min(length);
         let pages = self.pages();
         self.slots.retain(|number, _| *number <= pages);
-        self.shared = self.shared.min(pages);
+        self.base_pages = self.base_pages.min(pages);
     }
 }

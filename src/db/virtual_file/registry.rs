@@ -23,7 +23,7 @@ static STATES: Mutex<Vec<Arc<VirtualState>>> = Mutex::new(Vec::new());
 pub(super) struct VirtualState {
     pub(super) number: u64,
     pub(super) overlay: Arc<Mutex<StateOverlay>>,
-    folder: PathBuf,
+    dir: PathBuf,
     /// The database of which this is a temporary copy.
     origin: Option<Arc<Self>>,
     /// The numbers of other states, each with the pages in which it may differ from this one.
@@ -34,14 +34,14 @@ impl VirtualState {
     /// Registers a new virtual database. It is writable if it has a `dir` for temporary files.
     pub(super) fn register(
         pages: Arc<dyn StatePages>,
-        folder: Option<&Path>,
+        dir: Option<&Path>,
         origin: Option<Arc<Self>>,
     ) -> Arc<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let state = Arc::new(Self {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
-            overlay: Arc::new(Mutex::new(StateOverlay::new(pages, folder))),
-            folder: folder.map(Path::to_owned).unwrap_or_default(),
+            overlay: Arc::new(Mutex::new(StateOverlay::new(pages, dir))),
+            dir: dir.map(Path::to_owned).unwrap_or_default(),
             origin,
             relations: Mutex::default(),
         });
@@ -54,13 +54,13 @@ impl VirtualState {
     }
 
     /// Finds a database by its file name, or by the name of its journal.
-    pub(super) fn named(name: &str) -> Option<Arc<Self>> {
+    pub(super) fn find(name: &str) -> Option<Arc<Self>> {
         let number: u64 = name.strip_prefix(PREFIX)?.split(['?', '-']).next()?.parse().ok()?;
         os::lock(&STATES).iter().find(|state| state.number == number).cloned()
     }
 
     pub(super) fn files(&self) -> PagedFiles {
-        PagedFiles::new(&self.overlay, &self.folder)
+        PagedFiles::new(&self.overlay, &self.dir)
     }
 
     pub(super) fn relate(&self, other: &Self, changed: Vec<u32>) {
@@ -69,23 +69,23 @@ impl VirtualState {
 
     pub(super) fn changed_pages(&self, other: &Self) -> Option<BTreeSet<u32>> {
         let mut changed = BTreeSet::new();
-        let (one, other) = (self.first_origin(&mut changed), other.first_origin(&mut changed));
-        if one.number != other.number {
-            changed.extend(one.relation_to(other).or_else(|| other.relation_to(one))?);
+        let (first, second) = (self.root_origin(&mut changed), other.root_origin(&mut changed));
+        if first.number != second.number {
+            changed.extend(first.relation_to(second).or_else(|| second.relation_to(first))?);
         }
         Some(changed)
     }
 
     fn relation_to(&self, other: &Self) -> Option<Vec<u32>> {
         let relations = os::lock(&self.relations);
-        relations.iter().find(|(number, _)| *number == other.number).map(|(_, it)| it.clone())
+        relations.iter().find(|(number, _)| *number == other.number).map(|(_, pages)| pages.clone())
     }
 
     /// Follows `origin` to the original database, and collects the pages that each overlay in the
     /// chain has written.
-    fn first_origin(&self, written: &mut BTreeSet<u32>) -> &Self {
+    fn root_origin(&self, written: &mut BTreeSet<u32>) -> &Self {
         written.extend(os::lock(&self.overlay).written());
-        self.origin.as_ref().map_or(self, |origin| origin.first_origin(written))
+        self.origin.as_ref().map_or(self, |origin| origin.root_origin(written))
     }
 }
 

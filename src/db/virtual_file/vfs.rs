@@ -65,7 +65,7 @@ unsafe extern "C" fn open(
         if let Some(out) = out_flags.as_mut() {
             *out = flags;
         }
-        let opened = VirtualState::named(own).and_then(|it| draft::open(&it.files(), file, flags));
+        let opened = VirtualState::find(own).and_then(|it| draft::open(&it.files(), file, flags));
         opened.unwrap_or(ffi::SQLITE_CANTOPEN)
     }
 }

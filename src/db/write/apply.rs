@@ -26,7 +26,7 @@ use crate::db::run::authorizer::ConnectionMode;
 use crate::db::run::connection::{WriteConnection, WriterSettings};
 use crate::db::run::counters::CounterOrigins;
 use crate::db::run::effects::RequestEffects;
-use crate::db::run::execute::{ExecError, Executor, RowCounts, RowsOf};
+use crate::db::run::execute::{ExecError, Executor, ReturnedRows, RowCounts};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::{Outcome, StatementResult};
@@ -47,7 +47,7 @@ pub(super) const BULK_ROWS: u64 = 100;
 
 /// The same threshold for the rows of a single UPDATE or DELETE. It is lower because those
 /// statements are the usual mistakes.
-const BULK_ROWS_AT_ONCE: u64 = 5;
+const BULK_STATEMENT_ROWS: u64 = 5;
 
 /// One request to run.
 #[derive(Clone, Copy, Debug)]
@@ -157,7 +157,7 @@ impl Applier {
         interrupter: Interrupter,
     ) -> Result<Self, Fault> {
         let writer = destination.open(settings, interrupter.clone())?;
-        let size_limit = SizeLimit::of(&writer)?;
+        let size_limit = SizeLimit::new(&writer)?;
         let mut applier = Self {
             writer,
             destination,
@@ -194,7 +194,7 @@ impl Applier {
         let mut runs_alone = vec![false; tasks.len()];
         let work = running::current();
         let requests: Vec<_> =
-            tasks.iter().map(|it| DraftRequest::Batch(*it, None, &work)).collect();
+            tasks.iter().map(|task| DraftRequest::Batch(*task, None, &work)).collect();
         while done.len() < tasks.len() {
             match self.apply_next(&requests[done.len()..], &mut runs_alone[done.len()..]) {
                 Ok(committed) => done.extend(committed.applied),
@@ -272,7 +272,7 @@ impl Applier {
         let _timer = StatementTimer::start(statement);
         let (started, is_enclosed) = (Instant::now(), shared.is_some());
         let total = self.writer.connection.total_changes();
-        let rows = if batch.returns_rows { RowsOf::All } else { RowsOf::Returning };
+        let rows = if batch.returns_rows { ReturnedRows::All } else { ReturnedRows::Returning };
         let run = Executor {
             qualify_columns: batch.qualify_columns,
             // Recompile statements whose authorization depends on the authorizer's state.
@@ -291,7 +291,7 @@ impl Applier {
             Err(ExecError::Failed(message)) => StatementResult::Failed(message),
             Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
                 let reads = batch.returns_rows
-                    && StatementClass::of(&statement.sql) == StatementClass::Query;
+                    && StatementClass::from_sql(&statement.sql) == StatementClass::Query;
                 let message = if reads { "query timeout" } else { "execute timeout" };
                 StatementResult::Failed(message.to_owned())
             }
@@ -319,12 +319,12 @@ impl Applier {
     pub(super) fn note_rows(&self, sql: &str, total: u64) {
         let connection = &self.writer.connection;
         let rows = connection.changes().min(connection.total_changes() - total);
-        if rows >= BULK_ROWS_AT_ONCE && StatementClass::of(sql) != StatementClass::Insert {
+        if rows >= BULK_STATEMENT_ROWS && StatementClass::from_sql(sql) != StatementClass::Insert {
             self.has_bulk_change.set(true);
         }
     }
 
-    pub(super) fn executor(&self, rows: RowsOf, is_enclosed: bool) -> Executor<'_> {
+    pub(super) fn executor(&self, rows: ReturnedRows, is_enclosed: bool) -> Executor<'_> {
         Executor {
             connection: &self.writer.connection,
             authorizer: &self.writer.authorizer,
@@ -367,7 +367,7 @@ impl Applier {
         let reset = self.as_trusted(|connection| connection.prepare_cached(sql)?.execute([]));
         // With `auto_vacuum`, that commit may move pages. They stay moved if the request fails.
         self.keep_written();
-        reset.map(drop).map_err(|error| Fault::of(&error))
+        reset.map(drop).map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Undoes changes to the connection's state after a script or a request that ran alone.
@@ -379,7 +379,7 @@ impl Applier {
     pub(super) fn clean_up_within(&mut self, schema_bytes_max: u64) -> Result<(), Fault> {
         self.writer.meter.start(0);
         let connection = &self.writer.connection;
-        let error = |error| Fault::of(&error);
+        let error = |error| Fault::from_sqlite(&error);
         self.end_dump().map_err(error)?;
         if self.writer.authorizer.deferred.take() {
             // Run this only when needed, because it makes SQLite recompile all statements.
@@ -416,7 +416,9 @@ impl Applier {
 
     fn measure_schema(&self) -> Result<SchemaSize, Fault> {
         let WriteConnection { connection, authorizer, .. } = &self.writer;
-        authorizer.as_trusted(|| SchemaSize::of(connection)).map_err(|error| Fault::of(&error))
+        authorizer
+            .as_trusted(|| SchemaSize::measure(connection))
+            .map_err(|error| Fault::from_sqlite(&error))
     }
 
     /// Reloads a changed schema, because the connection that changed a schema would otherwise plan
@@ -441,7 +443,7 @@ impl Applier {
     }
 
     pub(super) fn learn_page_size(&mut self) -> Result<(), Fault> {
-        self.size_limit = SizeLimit::of(&self.writer)?;
+        self.size_limit = SizeLimit::new(&self.writer)?;
         Ok(())
     }
 
@@ -453,10 +455,10 @@ impl Applier {
     /// Applies a session's foreign key setting to the connection, or the cluster's for `None`. The
     /// setting stays until a different one is needed, because each change makes SQLite recompile
     /// all statements.
-    pub(super) fn use_foreign_keys(&mut self, of_session: Option<bool>) -> Result<(), Fault> {
-        let now = std::mem::replace(&mut self.session_foreign_keys, of_session);
-        let wanted = of_session.unwrap_or(self.foreign_keys);
-        if now.unwrap_or(self.foreign_keys) == wanted {
+    pub(super) fn use_foreign_keys(&mut self, session_setting: Option<bool>) -> Result<(), Fault> {
+        let previous = std::mem::replace(&mut self.session_foreign_keys, session_setting);
+        let wanted = session_setting.unwrap_or(self.foreign_keys);
+        if previous.unwrap_or(self.foreign_keys) == wanted {
             return Ok(());
         }
         self.enforce_foreign_keys(wanted)
@@ -470,11 +472,11 @@ impl Applier {
     pub(super) fn enforce_foreign_keys(&self, on: bool) -> Result<(), Fault> {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         let set = self.writer.connection.set_db_config(config, on);
-        set.map(drop).map_err(|error| Fault::of(&error))
+        set.map(drop).map_err(|error| Fault::from_sqlite(&error))
     }
 
     pub(super) fn begin(&self) -> Result<(), Fault> {
-        self.control("BEGIN IMMEDIATE").map_err(|error| Fault::of(&error))
+        self.control("BEGIN IMMEDIATE").map_err(|error| Fault::from_sqlite(&error))
     }
 
     pub(super) fn commit(&self) -> rusqlite::Result<()> {
@@ -487,7 +489,7 @@ impl Applier {
             return Ok(());
         }
         self.effects.borrow_mut().roll_back();
-        self.control("ROLLBACK").map_err(|error| Fault::of(&error))
+        self.control("ROLLBACK").map_err(|error| Fault::from_sqlite(&error))
     }
 
     fn control(&self, sql: &str) -> rusqlite::Result<()> {

@@ -88,7 +88,7 @@ pub(in crate::db) enum PageWriteError {
 
 impl From<rusqlite::Error> for PageWriteError {
     fn from(error: rusqlite::Error) -> Self {
-        Self::Fault(Fault::of(&error))
+        Self::Fault(Fault::from_sqlite(&error))
     }
 }
 
@@ -106,20 +106,20 @@ impl BaseDatabase {
         let connection = connection::open_base(path, &files)?;
         let number = |name| connection.pragma_query_value(None, name, |row| row.get(0));
         let sizes = number("page_count").and_then(|pages| Ok((pages, number("page_size")?)));
-        let (pages, page_bytes): (u32, u32) = sizes.map_err(|error| Fault::of(&error))?;
+        let (pages, page_bytes): (u32, u32) = sizes.map_err(|error| Fault::from_sqlite(&error))?;
         if page_bytes != sums.page_bytes() {
             return Err(Fault::damaged("its header is not that of a database"));
         }
         let stored =
             StoredPages::open(sums.clone(), pages).map_err(|error| Fault::unreadable(&error))?;
         let cache = WriteBackCache::new(stored);
-        let (page_bytes, folder) = (page_bytes as usize, path.parent().unwrap_or(path));
+        let (page_bytes, dir) = (page_bytes as usize, path.parent().unwrap_or(path));
         let mut base = Self {
             connection,
             _files: files,
             _registration: registration,
             cache,
-            slots: Arc::new(PageSlots::new(folder, page_bytes, memory::shares().cache_bytes())),
+            slots: Arc::new(PageSlots::new(dir, page_bytes, memory::shares().cache_bytes())),
             old_reads: OldReads::default(),
             unflushed_pins: UnflushedPins::default(),
             reserved_bytes: 0,
@@ -130,7 +130,7 @@ impl BaseDatabase {
             stale_counts: vec![[0; 4]],
             unchecked_bytes: Cell::new(0),
         };
-        let stale = base.stale_count().map_err(|error| Fault::of(&error))?;
+        let stale = base.stale_count().map_err(|error| Fault::from_sqlite(&error))?;
         base.stale_counts.extend(stale);
         base.has_stale_count = stale.is_some();
         Ok(base)
@@ -186,10 +186,10 @@ impl BaseDatabase {
         &mut self,
         steps: &mut [StepChanges<'_>],
         check_size: CheckSize<'_>,
-        past: &mut UndoRecorder,
+        undo: &mut UndoRecorder,
     ) -> Result<WrittenSteps, PageWriteError> {
         self.begin()?;
-        let written = self.write_steps(steps, past);
+        let written = self.write_steps(steps, undo);
         match &written {
             Ok(written) => {
                 self.end(Ok(written.commit), check_size).map_err(PageWriteError::Fault)?;
@@ -202,12 +202,12 @@ impl BaseDatabase {
     fn write_steps(
         &self,
         steps: &mut [StepChanges<'_>],
-        past: &mut UndoRecorder,
+        undo: &mut UndoRecorder,
     ) -> Result<WrittenSteps, PageWriteError> {
         let mut writing = PageWriter::new(self, self.page_bytes, self.pages, &self.stale_counts);
         let (mut count, mut last_change) = (0, None);
         for StepChanges { changes, step, change } in steps {
-            writing.apply(*changes, *step, past)?;
+            writing.apply(*changes, *step, undo)?;
             count += 1;
             last_change = change.or(last_change);
             if writing.must_commit {
@@ -216,7 +216,7 @@ impl BaseDatabase {
         }
         let (pages, has_new_schema) = (writing.pages, writing.has_new_schema);
         let steps = self.cache.version().steps;
-        let commit = CommitInfo { pages, steps, last_change, has_first: writing.finish()? };
+        let commit = CommitInfo { pages, steps, last_change, has_page_one: writing.finish()? };
         Ok(WrittenSteps { count, has_new_schema, commit })
     }
 
@@ -233,25 +233,25 @@ impl BaseDatabase {
         commit: Result<CommitInfo, Fault>,
         check_size: CheckSize<'_>,
     ) -> Result<(), Fault> {
-        let of = |error| Fault::of(&error);
+        let to_fault = |error| Fault::from_sqlite(&error);
         let committed = commit.and_then(|commit| {
             if self.unchecked_bytes.get() > UNCHECKED_BYTES_MAX {
                 // The WAL must have its full size before the free space is measured.
-                self.connection.cache_flush().map_err(of)?;
+                self.connection.cache_flush().map_err(to_fault)?;
                 check_size(u64::from(commit.pages) * self.page_bytes as u64)?;
                 self.unchecked_bytes.set(0);
             }
-            self.run("COMMIT").map(|()| commit).map_err(of)
+            self.run("COMMIT").map(|()| commit).map_err(to_fault)
         });
         if committed.is_err() {
-            self.rollback().map_err(of)?;
+            self.rollback().map_err(to_fault)?;
         }
-        let CommitInfo { pages, steps, last_change, has_first } = committed?;
+        let CommitInfo { pages, steps, last_change, has_page_one: has_first } = committed?;
         self.publish_commit(pages, steps, last_change)?;
         if has_first {
             // The schema may have changed. Load it now, then drop the pages parsed for it.
             self.has_read_tables = true;
-            self.count_pages().map_err(of)?;
+            self.count_pages().map_err(to_fault)?;
         }
         Ok(())
     }
@@ -296,12 +296,12 @@ pub(super) fn read_page(
     into: &mut [u8],
 ) -> rusqlite::Result<()> {
     let sql = "SELECT data FROM sqlite_dbpage('main') WHERE pgno=?1";
-    let found = connection.prepare_cached(sql)?.query_row([number], |row| {
+    let result = connection.prepare_cached(sql)?.query_row([number], |row| {
         let data = row.get_ref(0)?.as_blob()?;
         into.copy_from_slice(&data[..into.len().min(data.len())]);
         Ok(())
     });
-    if found.optional()?.is_none() {
+    if result.optional()?.is_none() {
         into.fill(0);
     }
     Ok(())
@@ -354,5 +354,5 @@ pub(super) struct CommitInfo {
     /// cache.
     pub(super) last_change: Option<u64>,
     /// Whether page 1 has changed.
-    pub(super) has_first: bool,
+    pub(super) has_page_one: bool,
 }

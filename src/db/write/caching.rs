@@ -99,10 +99,10 @@ impl FlushTransaction {
         let mut left = NumberedPages::new();
         for pages in [&to.older, &to.newer] {
             pages.for_each(|number, page| {
-                let has_it = |version: &CacheVersion| {
-                    version.changed(number).is_some_and(|own| Arc::ptr_eq(own, page))
+                let has_page = |version: &CacheVersion| {
+                    version.changed(number).is_some_and(|cached| Arc::ptr_eq(cached, page))
                 };
-                if number <= to.pages && has_it(to) && !from.is_some_and(has_it) {
+                if number <= to.pages && has_page(to) && !from.is_some_and(has_page) {
                     left.push((number, Arc::clone(page)));
                 }
             });
@@ -113,7 +113,12 @@ impl FlushTransaction {
             // Page 1 is written last, because a new schema in it needs the other pages.
             left.rotate_right(1);
         }
-        let commit = CommitInfo { pages: to.pages, steps: to.steps, last_change: None, has_first };
+        let commit = CommitInfo {
+            pages: to.pages,
+            steps: to.steps,
+            last_change: None,
+            has_page_one: has_first,
+        };
         Self { total: left.len(), left, commit }
     }
 }
@@ -136,7 +141,7 @@ impl BaseDatabase {
         change: Option<u64>,
         pages_max: usize,
         frames_before: usize,
-        past: &mut UndoRecorder,
+        undo: &mut UndoRecorder,
     ) -> Option<CachedStep> {
         if self.has_stale_count {
             return None;
@@ -144,10 +149,10 @@ impl BaseDatabase {
         let version = self.cache.version();
         let pages_left = pages_max.checked_sub(version.cached())?;
         let StagedStep { changed, pages, nonce, has_new_schema } =
-            self.stage(&version, step, pages_left, past)?;
+            self.stage(&version, step, pages_left, undo)?;
         let count = changed.len();
         self.reserve(&version, frames_before + version.newer.size() + count).ok()?;
-        past.end_step(nonce, pages);
+        undo.end_step(nonce, pages);
         // Without this reference, the page map can be changed in place instead of being copied.
         drop(version);
         if count > 0 {
@@ -165,9 +170,9 @@ impl BaseDatabase {
         version: &CacheVersion,
         (changes, step, mut prepared): (impl BufRead, ChainStep, PreparedPages),
         pages_left: usize,
-        past: &mut UndoRecorder,
+        undo: &mut UndoRecorder,
     ) -> Option<StagedStep> {
-        past.begin_step();
+        undo.begin_step();
         let page_bytes = version.page_bytes();
         let mut changes = ChangeDecoder::new(changes, step.from).ok()?;
         let (pages, nonce) = (changes.pages, changes.nonce);
@@ -186,10 +191,10 @@ impl BaseDatabase {
         let (mut last, unused) = (version.pages, PENDING_BYTE / page_bytes + 1);
         for lost in (pages..version.pages).map(|before| before + 1) {
             page.fill(0);
-            if past.is_on() && lost as usize != unused {
+            if undo.is_on() && lost as usize != unused {
                 version.read_for(ReadPurpose::Change, lost, &mut page).ok()?;
             }
-            past.lose(lost, &mut page);
+            undo.record_lost_page(lost, &mut page);
         }
         loop {
             let next = changes.next_page().ok()?;
@@ -202,16 +207,16 @@ impl BaseDatabase {
             last = last.max(number);
             if let Some((ready, packed)) = prepared.take(number) {
                 changes.skip_known(ready.sums).ok()?;
-                past.packed_change(number, packed, ready.sums);
+                undo.packed_change(number, packed, ready.sums);
                 keep(number, ready.page)?;
                 continue;
             }
             version.read_for(ReadPurpose::Change, number, &mut page).ok()?;
             without_counters(number, &mut page);
             let header = page.first_chunk::<HEADER_BYTES>().copied()?;
-            past.before_change(&page);
+            undo.before_change(&page);
             changes.patch(&mut page).ok()?;
-            past.after_change(number, &page, changes.sums);
+            undo.after_change(number, &page, changes.sums);
             if number == 1 {
                 has_new_schema = page[SCHEMA_COOKIE] != header[SCHEMA_COOKIE];
                 if format_of(&page) != format_of(&header) {
@@ -243,7 +248,7 @@ impl BaseDatabase {
         if self.cache.version().cached() == 0 {
             return Ok(None);
         }
-        self.begin().map_err(|error| Fault::of(&error))?;
+        self.begin().map_err(|error| Fault::from_sqlite(&error))?;
         let latest = self.cache.publish(|version| {
             let newer = std::mem::take(&mut version.newer);
             if version.older.size() == 0 {
@@ -272,26 +277,27 @@ impl BaseDatabase {
         flush: &mut Flush,
         mut count: usize,
     ) -> Result<bool, Fault> {
-        let (of, mut bytes) = (|error| Fault::of(&error), vec![0; self.page_bytes()]);
+        let (to_fault, mut bytes) =
+            (|error| Fault::from_sqlite(&error), vec![0; self.page_bytes()]);
         while let Some(FlushTransaction { left, commit, .. }) = flush.left.last_mut() {
             let pages = left.split_off(left.len().saturating_sub(count));
             count -= pages.len();
             let mut written = pages.into_iter().rev().try_for_each(|(number, page)| {
                 page.read(&mut bytes).map_err(|error| Fault::unreadable(&error))?;
-                self.insert(number, &bytes).map_err(of)
+                self.insert(number, &bytes).map_err(to_fault)
             });
             if written.is_ok() && !left.is_empty() {
                 return Ok(false);
             }
             if commit.pages < self.cache.version().stored.pages() {
-                written = written.and_then(|()| self.truncate(commit.pages).map_err(of));
+                written = written.and_then(|()| self.truncate(commit.pages).map_err(to_fault));
             }
             // Skip the check for free space. These pages are already applied, and the checkpoint
             // record needs them in the WAL even if a full checkpoint does not fit now.
             self.end(written.map(|()| *commit), &|_| Ok(()))?;
             flush.left.pop();
             if !flush.left.is_empty() {
-                self.begin().map_err(of)?;
+                self.begin().map_err(to_fault)?;
             }
         }
         Ok(true)

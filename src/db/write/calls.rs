@@ -20,7 +20,7 @@ use super::apply::{Applied, Applier, CommittedGroup};
 use super::summary::RequestSummary;
 use crate::command::{Asked, Parameters, Stamp, Statement, Value};
 use crate::db::run::connection::{WriteConnection, has_key_actions, without_foreign_keys};
-use crate::db::run::execute::{ExecError, Executor, RowsOf};
+use crate::db::run::execute::{ExecError, Executor, ReturnedRows};
 use crate::db::run::fault::Fault;
 use crate::db::run::instruction_limit::IsGone;
 use crate::db::run::session_step::ResultBudget;
@@ -59,7 +59,7 @@ pub(crate) struct CallResult {
     pub(crate) results: ResultBudget,
     pub(crate) end: CallEnd,
     /// The statements for the log entry.
-    pub(crate) asked: Asked,
+    pub(crate) recorded: Asked,
 }
 
 /// The state of the transaction after a call.
@@ -107,13 +107,18 @@ impl SessionCall {
     /// The instruction limit of a step. A read gets the lower of the read limit and the call's
     /// limit.
     fn limit_of(&self, step: &SessionStep) -> u64 {
-        let of_reads = if step.class().may_read() { self.results.read_instructions_max } else { 0 };
-        [of_reads, self.instructions_max].into_iter().filter(|it| *it > 0).min().unwrap_or(0)
+        let read_limit =
+            if step.class().may_read() { self.results.read_instructions_max } else { 0 };
+        [read_limit, self.instructions_max]
+            .into_iter()
+            .filter(|limit| *limit > 0)
+            .min()
+            .unwrap_or(0)
     }
 
-    fn unanswered(&self, end: CallEnd) -> CallResult {
-        let (context, results, asked) = (self.context.clone(), self.results, Asked::default());
-        CallResult { done: Vec::new(), context, results, end, asked }
+    fn empty_result(&self, end: CallEnd) -> CallResult {
+        let (context, results, recorded) = (self.context.clone(), self.results, Asked::default());
+        CallResult { done: Vec::new(), context, results, end, recorded }
     }
 
     /// Estimates the bytes that the call occupies in a log entry.
@@ -128,7 +133,7 @@ impl SessionCall {
                 Parameters::Positional(values) | Parameters::Mixed { values, .. } => {
                     values.iter().map(value_bytes).sum()
                 }
-                Parameters::Named(names) => names.iter().map(|(_, it)| value_bytes(it)).sum(),
+                Parameters::Named(names) => names.iter().map(|(_, value)| value_bytes(value)).sum(),
             };
             statement.sql.len() + values
         };
@@ -150,38 +155,38 @@ impl Applier {
         call: &SessionCall,
         stamp: Stamp,
     ) -> Result<CommittedGroup, Fault> {
-        let mut called = call.unanswered(CallEnd::Open);
+        let mut result = call.empty_result(CallEnd::Open);
         if call.continues != self.is_in_transaction() {
             return Err(Fault::stopped("the draft belongs to another transaction"));
         }
         let entered = if call.continues { Ok(()) } else { self.enter(call, stamp) };
         self.writer.vfs.set_time(stamp.unix_milliseconds);
         match entered {
-            Ok(()) => self.run_steps(call, &mut called)?,
+            Ok(()) => self.run_steps(call, &mut result)?,
             Err(ExecError::Failed(message)) => {
-                let failure = StepError::of_sqlite(self.writer.authorizer.take_code(), message);
-                called.done.push(SessionStepResult::Failed(failure));
-                called.end =
+                let failure = StepError::from_sqlite(self.writer.authorizer.take_code(), message);
+                result.done.push(SessionStepResult::Failed(failure));
+                result.end =
                     if call.opening.is_empty() { CallEnd::Committed } else { CallEnd::Aborted };
             }
             Err(stop) => return Err(stop.into_fault()),
         }
-        let kept = called.results.bytes - call.results.bytes;
+        let kept = result.results.bytes - call.results.bytes;
         memory::keep(kept).map_err(Fault::short_of)?;
         let is_bulk = self.is_bulk();
-        if called.end != CallEnd::Open {
-            self.leave(&mut called)?;
+        if result.end != CallEnd::Open {
+            self.leave(&mut result)?;
         }
-        if matches!(called.end, CallEnd::RolledBack | CallEnd::Aborted) && !call.continues {
+        if matches!(result.end, CallEnd::RolledBack | CallEnd::Aborted) && !call.continues {
             self.forget_written();
         }
-        let is_logged = match called.end {
+        let is_logged = match result.end {
             CallEnd::Committed => true,
             CallEnd::Open => false,
             CallEnd::RolledBack | CallEnd::Aborted | CallEnd::Stale => !call.continues,
         };
         let mut committed =
-            CommittedGroup { called: vec![called], is_bulk, ..CommittedGroup::default() };
+            CommittedGroup { called: vec![result], is_bulk, ..CommittedGroup::default() };
         if is_logged {
             committed.applied =
                 vec![Applied { outcomes: Vec::new(), foreign_keys: self.foreign_keys }];
@@ -196,16 +201,16 @@ impl Applier {
         call: &SessionCall,
         limit: u64,
     ) -> Result<Option<CallResult>, Fault> {
-        let mut called = call.unanswered(CallEnd::Committed);
+        let mut result = call.empty_result(CallEnd::Committed);
         self.session = ActiveSession::default();
-        let done = self.run_step(&call.rest()[0], limit, &mut called)?;
+        let done = self.run_step(&call.rest()[0], limit, &mut result)?;
         if !done.has_succeeded() {
             return Ok(None);
         }
-        memory::keep(called.results.bytes - call.results.bytes).map_err(Fault::short_of)?;
-        (called.done, called.asked) =
+        memory::keep(result.results.bytes - call.results.bytes).map_err(Fault::short_of)?;
+        (result.done, result.recorded) =
             (vec![done], std::mem::take(&mut self.session).into_recorded());
-        Ok(Some(called))
+        Ok(Some(result))
     }
 
     /// Puts the session's state on the connection.
@@ -217,13 +222,13 @@ impl Applier {
             self.writer.authorizer.session_state.set(true);
             self.writer.meter.start(0);
             let WriteConnection { connection, authorizer, .. } = &mut self.writer;
-            let put = authorizer.as_trusted(|| temporary.put_on(connection.exclusively()));
-            put.map_err(|error| ExecError::Fault(Fault::of(&error)))?;
+            let put = authorizer.as_trusted(|| temporary.copy_to(connection.exclusively()));
+            put.map_err(|error| ExecError::Fault(Fault::from_sqlite(&error)))?;
         }
-        self.executor(RowsOf::All, false).set_pragmas(&call.context)?;
+        self.executor(ReturnedRows::All, false).set_pragmas(&call.context)?;
         for sql in &call.opening {
             let statement = Statement::plain(sql);
-            Executor { effects: Some(&self.effects), ..self.executor(RowsOf::All, false) }
+            Executor { effects: Some(&self.effects), ..self.executor(ReturnedRows::All, false) }
                 .execute(&statement)?;
             self.end_text(&statement, true);
             self.session.note(&statement, Some(0));
@@ -231,7 +236,7 @@ impl Applier {
         Ok(())
     }
 
-    fn run_steps(&mut self, call: &SessionCall, called: &mut CallResult) -> Result<(), Fault> {
+    fn run_steps(&mut self, call: &SessionCall, result: &mut CallResult) -> Result<(), Fault> {
         let (mut succeeded, mut has_run) = (call.succeeded.clone(), false);
         for step in call.rest() {
             let was_open = self.is_in_transaction();
@@ -247,7 +252,7 @@ impl Applier {
                 // commit, and other writes must not wait for it.
                 let is_for_client = was_open || step.class().may_read();
                 self.writer.meter.watch_client(is_for_client.then(|| Arc::clone(&call.is_gone)));
-                let done = self.run_step(step, call.limit_of(step), called);
+                let done = self.run_step(step, call.limit_of(step), result);
                 self.writer.meter.watch_client(None);
                 done?
             } else {
@@ -263,13 +268,13 @@ impl Applier {
                 SessionStepResult::Ran(_) if step.class().commits() => Some(CallEnd::Committed),
                 _ => Some(CallEnd::RolledBack),
             };
-            called.done.push(done);
+            result.done.push(done);
             if let Some(end) = end {
-                called.end = end;
+                result.end = end;
                 return Ok(());
             }
         }
-        called.end = if self.is_in_transaction() { CallEnd::Open } else { CallEnd::Committed };
+        result.end = if self.is_in_transaction() { CallEnd::Open } else { CallEnd::Committed };
         Ok(())
     }
 
@@ -277,10 +282,10 @@ impl Applier {
         &mut self,
         step: &SessionStep,
         limit: u64,
-        called: &mut CallResult,
+        result: &mut CallResult,
     ) -> Result<SessionStepResult, Fault> {
         if step.kind == StepAction::RunInserts {
-            return self.run_inserts(&step.statement.sql, limit, called);
+            return self.run_inserts(&step.statement.sql, limit, result);
         }
         if !self.is_in_transaction() {
             self.session.is_read_only = step.class() == StatementClass::BeginToRead;
@@ -289,8 +294,8 @@ impl Applier {
         }
         let (sql, total) = (&step.statement.sql, self.writer.connection.total_changes());
         let class = step.class();
-        let spares_keys = match self.spares_foreign_keys(step, &mut called.context) {
-            Ok(spares_keys) => spares_keys,
+        let skips_keys = match self.skips_foreign_keys(step, &mut result.context) {
+            Ok(skips_keys) => skips_keys,
             Err(refusal) => return Ok(SessionStepResult::Failed(refusal)),
         };
         let run = Executor {
@@ -298,18 +303,19 @@ impl Applier {
             is_exact: true,
             before_each: &|| self.writer.meter.start(limit),
             effects: Some(&self.effects),
-            ..self.executor(RowsOf::All, false)
+            ..self.executor(ReturnedRows::All, false)
         };
-        let CallResult { context, results, .. } = called;
+        let CallResult { context, results, .. } = result;
         let mut perform = || run.perform(step, context, results, None);
-        let done = if spares_keys {
-            without_foreign_keys(run.connection, perform).map_err(|error| Fault::of(&error))?
+        let done = if skips_keys {
+            without_foreign_keys(run.connection, perform)
+                .map_err(|error| Fault::from_sqlite(&error))?
         } else {
             perform()
         };
         let done = match done {
-            Ok(SessionStepResult::Failed(why)) => {
-                SessionStepResult::Failed(context.explain(step, why))
+            Ok(SessionStepResult::Failed(failure)) => {
+                SessionStepResult::Failed(context.explain(step, failure))
             }
             Ok(done) => done,
             Err(stop) => SessionStepResult::Failed(self.step_error(stop)?),
@@ -335,7 +341,7 @@ impl Applier {
 
     /// Whether a step must run without foreign keys although its session has them enabled. Adds a
     /// warning if that skips a foreign key action that the client may expect.
-    fn spares_foreign_keys(
+    fn skips_foreign_keys(
         &mut self,
         step: &SessionStep,
         context: &mut SessionContext,
@@ -355,7 +361,7 @@ impl Applier {
         if !(context.forbids_key_actions(class) && has_actions()) {
             return Ok(false);
         }
-        if !step.is_of_tool() {
+        if !step.is_from_tool() {
             return Err(StepError::unexpected_key_action());
         }
         context.warnings.add(StateWarning::SkippedKeyActions);
@@ -364,8 +370,8 @@ impl Applier {
 
     pub(super) fn step_error(&self, stop: ExecError) -> Result<StepError, Fault> {
         match stop {
-            ExecError::Failed(why) => {
-                Ok(StepError::of_sqlite(self.writer.authorizer.take_code(), why))
+            ExecError::Failed(message) => {
+                Ok(StepError::from_sqlite(self.writer.authorizer.take_code(), message))
             }
             ExecError::Interrupted if self.writer.meter.take_exceeded() => {
                 Ok(StepError::new("SQLITE_INTERRUPT", "execute timeout"))
@@ -379,25 +385,25 @@ impl Applier {
     }
 
     /// Takes the session's state off the connection.
-    fn leave(&mut self, called: &mut CallResult) -> Result<(), Fault> {
+    fn leave(&mut self, result: &mut CallResult) -> Result<(), Fault> {
         self.rollback()?;
-        let (context, fault) = (&mut called.context, |error| Fault::of(&error));
+        let (context, fault) = (&mut result.context, |error| Fault::from_sqlite(&error));
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         context.foreign_keys = self.writer.connection.db_config(config).map_err(fault)?;
         self.session_foreign_keys = Some(context.foreign_keys);
         if context.pragmas.contains_key(DEFER) {
-            let ask = |it: &rusqlite::Connection| {
-                it.pragma_query_value(None, DEFER, |row| row.get::<_, bool>(0))
+            let query = |connection: &rusqlite::Connection| {
+                connection.pragma_query_value(None, DEFER, |row| row.get::<_, bool>(0))
             };
-            let is_deferred = self.as_trusted(ask).map_err(fault)?;
+            let is_deferred = self.as_trusted(query).map_err(fault)?;
             context.pragmas.retain(|name, _| name != DEFER || is_deferred);
         }
         if self.writer.authorizer.session_state.get() {
-            context.temporary = self.as_trusted(TempDatabase::of).map_err(fault)?;
+            context.temporary = self.as_trusted(TempDatabase::copy_from).map_err(fault)?;
         }
         let session = std::mem::take(&mut self.session);
-        called.asked =
-            if called.end == CallEnd::Committed { session } else { ActiveSession::default() }
+        result.recorded =
+            if result.end == CallEnd::Committed { session } else { ActiveSession::default() }
                 .into_recorded();
         self.clean_up()
     }
@@ -442,8 +448,8 @@ impl RecordedStatements {
                 }
             }
             Parameters::Named(names) => {
-                for (place, (name, value)) in names.iter().enumerate() {
-                    write!(self, "{}{}:", if place == 0 { ",{" } else { "," }, json!(name))?;
+                for (position, (name, value)) in names.iter().enumerate() {
+                    write!(self, "{}{}:", if position == 0 { ",{" } else { "," }, json!(name))?;
                     self.push_value(value)?;
                 }
                 self.write_all(if names.is_empty() { b"" } else { b"}" })?;

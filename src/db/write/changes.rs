@@ -194,11 +194,11 @@ impl<R: BufRead> ChangeDecoder<R> {
     pub(in crate::db) fn new(mut from: R, mut chain: ChainChecksum) -> io::Result<Self> {
         let page_bytes = usize::try_from(read_number(&mut from)?).unwrap_or(usize::MAX);
         if !page_bytes.is_power_of_two() || !(512..=PAGE_BYTES_MAX).contains(&page_bytes) {
-            return Err(bad("a page has an impossible size"));
+            return Err(invalid_data("a page has an impossible size"));
         }
         let pages = u32::try_from(read_number(&mut from)?).unwrap_or(0);
         if pages == 0 {
-            return Err(bad("the database has an impossible number of pages"));
+            return Err(invalid_data("the database has an impossible number of pages"));
         }
         let mut nonce = [0; 8];
         from.read_exact(&mut nonce)?;
@@ -216,7 +216,7 @@ impl<R: BufRead> ChangeDecoder<R> {
         let next = u64::from(self.last).saturating_add(distance);
         self.last = u32::try_from(next).unwrap_or(u32::MAX);
         if self.last > self.pages {
-            return Err(bad("a page is past the end of the database"));
+            return Err(invalid_data("a page is past the end of the database"));
         }
         Ok(Some(self.last))
     }
@@ -269,8 +269,9 @@ impl<R: BufRead> ChangeDecoder<R> {
             let from = end.saturating_add(from);
             let length = usize::try_from(read_number(&mut self.from)?).unwrap_or(usize::MAX);
             end = from.saturating_add(length);
-            let run =
-                page.get_mut(from..end).ok_or_else(|| bad("a change lies outside its page"))?;
+            let run = page
+                .get_mut(from..end)
+                .ok_or_else(|| invalid_data("a change lies outside its page"))?;
             self.from.read_exact(run)?;
             for other in &mut *others {
                 other[from..end].copy_from_slice(run);
@@ -313,7 +314,7 @@ fn skip_runs(from: &mut impl BufRead) -> io::Result<()> {
     Ok(())
 }
 
-fn bad(what: &str) -> io::Error {
+fn invalid_data(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
@@ -335,7 +336,7 @@ fn read_number(from: &mut impl BufRead) -> io::Result<u64> {
             return Ok(number);
         }
     }
-    Err(bad("a number has too many digits"))
+    Err(invalid_data("a number has too many digits"))
 }
 
 #[cfg(test)]
@@ -351,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_survive_the_way_to_bytes_and_back() {
+    fn changes_round_trip_and_the_chain_detects_damage() {
         let pairs = [
             (1, page(&[]), page(&[(0, 1), (4, 1), (9, 1), (511, 1)])),
             (2, page(&[]), page(&[])),
@@ -371,10 +372,10 @@ mod tests {
             assert_eq!((decoder.page_bytes, decoder.pages), (512, 1000));
             for (number, old, new) in pairs.iter().filter(|(_, old, new)| old != new) {
                 assert_eq!(decoder.next_page().unwrap(), Some(*number));
-                let mut found = old.clone();
-                found[300] ^= u8::from(damaged);
-                decoder.patch(&mut found).unwrap();
-                assert_eq!(found != *new, damaged && *number == 1);
+                let mut patched = old.clone();
+                patched[300] ^= u8::from(damaged);
+                decoder.patch(&mut patched).unwrap();
+                assert_eq!(patched != *new, damaged && *number == 1);
             }
             assert_eq!(decoder.next_page().unwrap(), None);
             assert_eq!(decoder.chain() != after, damaged);
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_no_encoder_wrote_are_refused() {
+    fn truncated_input_is_refused_and_corrupt_input_does_not_panic() {
         let mut encoder = ChangeEncoder::new(Vec::new(), ChainChecksum(0), (512, 3), 0).unwrap();
         encoder.page(2, &page(&[]), &page(&[(8, 1), (300, 2)])).unwrap();
         let (bytes, ..) = encoder.finish().unwrap();

@@ -40,7 +40,11 @@ impl WriteDestination {
                     }
                     None => connection::open_writer(path, settings, interrupter)?,
                 };
-                writer.connection.locks.install(&writer.connection).map_err(|it| Fault::of(&it))?;
+                writer
+                    .connection
+                    .locks
+                    .install(&writer.connection)
+                    .map_err(|error| Fault::from_sqlite(&error))?;
                 writer
             }
             Self::Memory => connection::open_in_memory(settings, interrupter)?,
@@ -52,13 +56,13 @@ impl WriteDestination {
             }
         };
         if let Self::Draft(..) = self {
-            let shown = writer.connection.show_data_version(Arc::default());
-            shown.map_err(|error| Fault::of(&error))?;
+            let installed = writer.connection.show_data_version(Arc::default());
+            installed.map_err(|error| Fault::from_sqlite(&error))?;
         }
         if let Self::Draft(_, Some(recorder)) = self {
             Arc::clone(recorder)
                 .install_hooks(writer.connection.exclusively())
-                .map_err(|error| Fault::of(&error))?;
+                .map_err(|error| Fault::from_sqlite(&error))?;
         }
         Ok(writer)
     }

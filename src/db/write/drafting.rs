@@ -29,10 +29,10 @@ use crate::os::fs::File;
 use crate::raft::EntryId;
 
 /// Maximum number of requests that share a transaction in the draft.
-const TASKS_AT_ONCE: usize = 16;
+const GROUP_REQUESTS_MAX: usize = 16;
 
 /// No more requests are added to an entry once its changed pages exceed this size.
-const BYTES_AT_ONCE: usize = 1 << 20;
+const ENTRY_FULL_BYTES: usize = 1 << 20;
 
 /// A callback that runs between the instructions of a statement, thousands of times a second. It
 /// may pin snapshots, but must not apply entries or run SQL.
@@ -132,7 +132,7 @@ impl StateMachine {
     /// Runs requests in the draft, on top of earlier ones. A fault discards the draft.
     pub fn draft(&mut self, tasks: &[Task<'_>]) -> Result<Drafted, Fault> {
         let requests: Vec<_> =
-            tasks.iter().map(|it| DraftRequest::Batch(*it, None, &None)).collect();
+            tasks.iter().map(|task| DraftRequest::Batch(*task, None, &None)).collect();
         self.draft_entries(&requests, false, &mut |_| ()).map(|(mut parts, _)| parts.remove(0))
     }
 
@@ -150,7 +150,7 @@ impl StateMachine {
     ) -> Result<(Vec<Drafted>, Vec<CallResult>), Fault> {
         self.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
         let drafted = self
-            .within_budget(MemoryJob::of_writer(writer_bytes(), requests.len()), |machine| {
+            .within_budget(MemoryJob::for_writer(writer_bytes(), requests.len()), |machine| {
                 machine.draft_requests(requests, isolates_bulk, pause)
             });
         // A rollback leaves its data in free pages, which must not reach the next entry.
@@ -202,7 +202,8 @@ impl StateMachine {
         let began = self.drafting()?.applier.writer.meter.periods();
         let mut runs_alone = vec![false; requests.len()];
         while kept.applied.len() < requests.len() {
-            let next = kept.applied.len()..requests.len().min(kept.applied.len() + TASKS_AT_ONCE);
+            let next =
+                kept.applied.len()..requests.len().min(kept.applied.len() + GROUP_REQUESTS_MAX);
             let mut committed = self.in_draft(pause, |applier| {
                 applier.apply_next(&requests[next.clone()], &mut runs_alone[next])
             })?;
@@ -215,7 +216,7 @@ impl StateMachine {
             }
             kept.applied.extend(committed.applied);
             kept.effects.extend(committed.effects);
-            let is_full = self.drafting()?.keep() > memory::scaled(BYTES_AT_ONCE) as u64;
+            let is_full = self.drafting()?.keep() > memory::scaled(ENTRY_FULL_BYTES) as u64;
             // The requests queued behind a long one may have timed out meanwhile.
             if is_full || self.drafting()?.applier.writer.meter.is_long_since(began) {
                 break;
@@ -257,12 +258,13 @@ impl StateMachine {
         path: &Path,
         pause: PauseHook<'_>,
     ) -> Result<Drafted, Fault> {
-        let job = MemoryJob::of_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
+        let job = MemoryJob::for_writer(writer_bytes() + memory::shares().borrowed_by_load(), 1);
         self.within_budget(job, |machine| {
             machine.drafting.take_if(|drafting| drafting.is_legacy() || drafting.is_evicted());
             machine.begin_requests()?;
             let mut file = File::open(path).map_err(|error| Fault::unreadable(&error))?;
-            let outcome = machine.in_draft(pause, |it| it.apply_script(stamp, &mut file))?;
+            let outcome =
+                machine.in_draft(pause, |applier| applier.apply_script(stamp, &mut file))?;
             let foreign_keys = machine.drafting()?.applier.foreign_keys;
             let applied = vec![Applied { outcomes: vec![outcome], foreign_keys }];
             let committed =
@@ -340,11 +342,11 @@ impl StateMachine {
         let drafting = if let Some(drafting) = self.drafting.take() {
             drafting
         } else {
-            let folder = self.marked.folder().to_owned();
-            let chain = ChainChecksum(self.standing.chain.unwrap_or_default());
-            let draft = Arc::new(Mutex::new(Draft::new(self.base.cache.clone(), &folder, chain)));
-            let files = draft::DraftFiles { draft: Arc::clone(&draft), folder };
-            let settings = WriterSettings { foreign_keys: self.standing.settings.foreign_keys };
+            let dir = self.marked.folder().to_owned();
+            let chain = ChainChecksum(self.state.chain.unwrap_or_default());
+            let draft = Arc::new(Mutex::new(Draft::new(self.base.cache.clone(), &dir, chain)));
+            let files = draft::DraftFiles { draft: Arc::clone(&draft), folder: dir };
+            let settings = WriterSettings { foreign_keys: self.state.settings.foreign_keys };
             let destination = destination(files, self.capture_options.clone());
             let applier = Applier::at(destination, settings, self.interrupter.clone())?;
             OpenDraft { applier, draft }
@@ -424,10 +426,10 @@ mod tests {
         machine.write_pages(&mut [entry]).unwrap()[0]
     }
 
-    fn open(folder: &Path) -> StateMachine {
+    fn open(dir: &Path) -> StateMachine {
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-        let options = Options { directory: folder.to_owned(), readers_max: 0, backup_limits };
+        let options = Options { directory: dir.to_owned(), readers_max: 0, backup_limits };
         let mut machine = StateMachine::open(&options).unwrap();
         let sum = machine.sum_pages().unwrap();
         let first = EntryId { term: 1, index: 1 };
@@ -443,15 +445,15 @@ mod tests {
 
     /// Injects a failure at each write in turn.
     #[test]
-    fn nothing_is_left_of_requests_that_met_a_full_disk() {
+    fn requests_that_hit_a_full_disk_leave_no_changes() {
         let create =
             batch(false, &["CREATE TABLE t(a, b)", "INSERT INTO t VALUES(1, zeroblob(9000))"]);
         let plain = batch(false, &["INSERT INTO t VALUES(2, 0)"]);
         let grouped =
             batch(true, &["INSERT INTO t VALUES(3, zeroblob(20000))", "UPDATE t SET b=a"]);
         for writes in 0.. {
-            let folder = tempfile::tempdir().unwrap();
-            let mut machine = open(folder.path());
+            let dir = tempfile::tempdir().unwrap();
+            let mut machine = open(dir.path());
             let drafted = draft(&mut machine, &[&create]).unwrap();
             assert_eq!(write(&mut machine, &drafted), Written::Done);
             vfs::fail_after(writes, ffi::SQLITE_FULL);
@@ -462,8 +464,8 @@ mod tests {
             let drafted = first.or_else(|_| draft(&mut machine, &[&plain, &grouped, &plain]));
             assert_eq!(write(&mut machine, &drafted.unwrap()), Written::Done);
             let sql = "SELECT group_concat(a) || (SELECT * FROM pragma_integrity_check) FROM t";
-            let found = machine.on_base(|c| c.query_row(sql, [], |row| row.get(0)));
-            assert_eq!(found, Ok("1,2,3,2ok".to_owned()), "{writes} writes");
+            let summary = machine.on_base(|c| c.query_row(sql, [], |row| row.get(0)));
+            assert_eq!(summary, Ok("1,2,3,2ok".to_owned()), "{writes} writes");
             if !failed {
                 assert!(writes > 5, "some writes have failed");
                 break;
@@ -473,9 +475,9 @@ mod tests {
 
     /// The second step is void even if neither step changed a page.
     #[test]
-    fn a_step_behind_one_that_was_lost_is_void() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut machine = open(folder.path());
+    fn a_step_after_a_lost_step_is_void() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut machine = open(dir.path());
         let nothing = batch(false, &["SELECT 1"]);
         draft(&mut machine, &[&nothing]).unwrap();
         let second = draft(&mut machine, &[&nothing]).unwrap();
@@ -486,8 +488,8 @@ mod tests {
 
     #[test]
     fn data_version_covers_changes_that_are_not_applied_yet() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut machine = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let mut machine = open(dir.path());
         let drafted = draft(&mut machine, &[&batch(false, &["CREATE TABLE t(a)"])]).unwrap();
         write(&mut machine, &drafted);
         let insert = batch(false, &["INSERT INTO t VALUES(1)"]);
@@ -504,7 +506,7 @@ mod tests {
         let second = draft(&mut machine, &[&read]).unwrap();
         let versions = [0, 2, 4].map(|position| version(&first, position));
         assert!(
-            matches!(versions, [Integer(2), Integer(one @ ..0), Integer(two @ ..0)] if one != two),
+            matches!(versions, [Integer(2), Integer(earlier @ ..0), Integer(later @ ..0)] if earlier != later),
             "{versions:?}"
         );
         assert_eq!(version(&second, 0), versions[2]);
@@ -513,9 +515,9 @@ mod tests {
     }
 
     #[test]
-    fn no_request_joins_a_long_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut machine = open(folder.path());
+    fn an_entry_ends_after_a_long_request() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut machine = open(dir.path());
         let long = batch(false, &["SELECT sum(value) FROM generate_series(1, 3000000)"]);
         let short = batch(false, &["SELECT 1"]);
         let mut count = |batches: &[&Batch]| draft(&mut machine, batches).unwrap().applied.len();
@@ -525,9 +527,9 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_amid_a_statement_changes_neither_of_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut machine = open(folder.path());
+    fn a_snapshot_pinned_during_a_statement_affects_neither() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut machine = open(dir.path());
         machine.allow_cache(64 << 20);
         let fill = "INSERT INTO t SELECT value FROM generate_series(1, 20000)";
         for sql in ["CREATE TABLE t(a)", fill, "UPDATE t SET a = 0 WHERE a = 20000"] {
@@ -568,8 +570,8 @@ mod tests {
             (false, "PRAGMA page_size=512; VACUUM", "9 15"),
         ];
         for (transaction, sql, expected) in bulk {
-            let folder = tempfile::tempdir().unwrap();
-            let mut machine = open(folder.path());
+            let dir = tempfile::tempdir().unwrap();
+            let mut machine = open(dir.path());
             let create =
                 batch(false, &["CREATE TABLE t AS SELECT value a FROM generate_series(1, 5)"]);
             let drafted = draft(&mut machine, &[&create]).unwrap();
@@ -582,16 +584,17 @@ mod tests {
             let apply = |machine: &mut StateMachine, drafted: &Drafted| {
                 assert_eq!(write(machine, drafted), Written::Done);
                 let sql = "SELECT count(*) || ' ' || sum(a) FROM t";
-                let found =
+                let summary =
                     machine.on_base(|c| c.query_row(sql, [], |row| row.get::<_, String>(0)));
-                (drafted.applied.len(), found.unwrap())
+                (drafted.applied.len(), summary.unwrap())
             };
-            let [before, own] = &machine.draft_entries(&tasks, true, &mut |_| ()).unwrap().0[..]
+            let [before, isolated] =
+                &machine.draft_entries(&tasks, true, &mut |_| ()).unwrap().0[..]
             else {
                 panic!("{sql}")
             };
             assert_eq!(apply(&mut machine, before), (2, "7 15".to_owned()), "{sql}");
-            assert_eq!(apply(&mut machine, own).0, 1, "{sql}");
+            assert_eq!(apply(&mut machine, isolated).0, 1, "{sql}");
             let [after] = &machine.draft_entries(&tasks[3..], true, &mut |_| ()).unwrap().0[..]
             else {
                 panic!("{sql}")

@@ -94,7 +94,7 @@ impl Applier {
             }
             DraftRequest::Keyed(..) => false,
             DraftRequest::Call(_, call, _) => {
-                call.only_write().is_some_and(|it| is_plain(&it.statement))
+                call.only_write().is_some_and(|step| is_plain(&step.statement))
             }
         }
     }
@@ -129,8 +129,10 @@ impl Applier {
         for (position, request) in requests.iter().enumerate() {
             self.start(request.stamp());
             running::write_for(request.work());
-            let limit = |own| match own {
-                own if position == 0 || (1..INSTRUCTIONS_MAX).contains(&own) => own,
+            let limit = |requested| match requested {
+                requested if position == 0 || (1..INSTRUCTIONS_MAX).contains(&requested) => {
+                    requested
+                }
                 _ => INSTRUCTIONS_MAX,
             };
             let outcomes = match *request {

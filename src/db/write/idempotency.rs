@@ -40,7 +40,7 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// The number of expired keys that each new key deletes. More than one lets the table shrink, and a
 /// small number keeps the cost low.
-const FORGOTTEN_AT_ONCE: i64 = 4;
+const EXPIRED_PER_INSERT: i64 = 4;
 
 /// In these statements, `KEYS` stands for the table.
 const FIND: &str = "SELECT request, answer FROM main.KEYS WHERE user = ?1 AND key = ?2";
@@ -163,7 +163,7 @@ impl Applier {
         let slots = i64::try_from(answer.len().div_ceil(SLOT_BYTES)).unwrap_or(SLOTS_MAX);
         let keep = || {
             let table = self.gather_keys(table)?;
-            let old = (FORGOTTEN_AT_ONCE.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
+            let old = (EXPIRED_PER_INSERT.max(slots), now - AGE_SECONDS, SLOTS_KEPT);
             prepare(connection, FORGET, table)?.execute(old)?;
             let row = (slots, &key.user, &key.name, now, key.request, answer);
             prepare(connection, INSERT, table)?.execute(row)?;
@@ -232,8 +232,8 @@ fn find(
         if !may_hold_keys(connection, table)? {
             continue;
         }
-        let found = prepare(connection, FIND, table)?.query_row((&key.user, &key.name), read);
-        if let Some((request, answer)) = found.optional()? {
+        let stored = prepare(connection, FIND, table)?.query_row((&key.user, &key.name), read);
+        if let Some((request, answer)) = stored.optional()? {
             if request != key.request {
                 return Ok(Some(SkipReason::OtherRequest));
             }
@@ -280,15 +280,15 @@ fn encode<'o>(outcomes: impl Iterator<Item = &'o Outcome> + Clone) -> Option<Str
 }
 
 fn decode(answer: &str) -> Option<Vec<Outcome>> {
-    let value = |kept| match kept {
+    let value = |stored| match stored {
         StoredValue::Null => Some(Value::Null),
         StoredValue::Integer(integer) => Some(Value::Integer(integer)),
         StoredValue::Text(text) => Some(Value::Text(text)),
         StoredValue::Real { real } => real.parse().ok().map(Value::Real),
         StoredValue::Blob { blob } => STANDARD.decode(blob).ok().map(Value::Blob),
     };
-    let outcome = |kept| {
-        let result = match kept {
+    let outcome = |stored| {
+        let result = match stored {
             StoredResult::Written(last_insert_id, rows_affected) => {
                 StatementResult::Written { last_insert_id, rows_affected }
             }
@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_result_is_kept_exactly() {
+    fn every_kind_of_result_round_trips() {
         let values = vec![
             Value::Null,
             Value::Integer(i64::MIN),

@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::apply::Applier;
 use super::calls::CallResult;
 use crate::command::{Asked, Statement};
-use crate::db::run::execute::{ExecError, Executor, RowsOf};
+use crate::db::run::execute::{ExecError, Executor, ReturnedRows};
 use crate::db::run::fault::Fault;
 use crate::db::run::literals::InsertedRows;
 use crate::db::run::query_log;
@@ -28,37 +28,37 @@ impl Applier {
         &mut self,
         mut rest: &str,
         limit: u64,
-        called: &mut CallResult,
+        result: &mut CallResult,
     ) -> Result<SessionStepResult, Fault> {
         let (started, mut inserts_done, mut output) = (Instant::now(), 0, StepOutput::default());
         let failure = loop {
             if scan::is_blank(rest) {
-                output.last_insert_id = Some(called.context.last_insert_id);
+                output.last_insert_id = Some(result.context.last_insert_id);
                 return Ok(SessionStepResult::Ran(StepOutput {
                     time: started.elapsed(),
                     ..output
                 }));
             }
             let end = Splitter::new().find_end(rest.as_bytes());
-            let (sql, behind) = rest.split_at(end.map_or(rest.len(), |last| last + 1));
+            let (sql, following) = rest.split_at(end.map_or(rest.len(), |last| last + 1));
             let step = SessionStep { wants_rows: false, ..SessionStep::new(Statement::plain(sql)) };
             if step.kind != StepAction::Run(StatementClass::Insert) {
                 break StepError::new("SQL_NOT_INSERT", "the field inserts takes only INSERTs");
             }
-            match self.run_step(&step, limit, called)? {
+            match self.run_step(&step, limit, result)? {
                 SessionStepResult::Failed(failure) => break failure,
                 SessionStepResult::Ran(ran) => output.rows_changed += ran.rows_changed,
                 SessionStepResult::Skipped | SessionStepResult::Described(_) => {}
             }
             let (inserted, stop) =
-                self.run_like(&step.statement, behind, limit, &mut called.context);
+                self.run_similar(&step.statement, following, limit, &mut result.context);
             inserts_done += 1 + inserted.counts.len();
             output.rows_changed += inserted.counts.iter().sum::<u64>();
             if let Some(stop) = stop {
                 self.end_text(&step.statement, false);
                 break self.step_error(stop)?;
             }
-            rest = &behind[inserted.bytes..];
+            rest = &following[inserted.bytes..];
         };
         Ok(SessionStepResult::Failed(StepError { inserts_done, ..failure }))
     }
@@ -66,7 +66,7 @@ impl Applier {
     /// Runs the INSERTs at the start of `text` that have the same shape as `done`. Does nothing if
     /// the log entry or the query log needs the SQL of each statement. Returns the inserted rows,
     /// and the error that stopped the run, if any.
-    fn run_like(
+    fn run_similar(
         &mut self,
         done: &Statement,
         text: &str,
@@ -83,7 +83,7 @@ impl Applier {
         let run = Executor {
             keep_compiled: !scan::must_run_alone(&done.sql),
             before_each: &|| self.writer.meter.start(limit),
-            ..self.executor(RowsOf::All, false)
+            ..self.executor(ReturnedRows::All, false)
         };
         let ahead = &text.as_bytes()[..text.len().min(AHEAD_BYTES_MAX)];
         let ran = run.with_counters(StatementClass::Insert, context, &mut |run| {
@@ -93,10 +93,10 @@ impl Applier {
         if let Some(summary) = &mut self.session.summary {
             summary.note_like(&done.sql, count);
         }
-        let room = Asked::OUTCOMES_MAX.saturating_sub(self.session.outcomes.len());
+        let capacity = Asked::OUTCOMES_MAX.saturating_sub(self.session.outcomes.len());
         self.session
             .outcomes
-            .extend((0..count.min(room)).map(|at| inserted.counts.get(at).copied()));
+            .extend((0..count.min(capacity)).map(|at| inserted.counts.get(at).copied()));
         (inserted, ran.err())
     }
 }

@@ -40,7 +40,7 @@ use super::page_writer::PageWriter;
 use crate::db::export::copy;
 use crate::db::export::delta::{self, Patched};
 use crate::db::files::header::WAL_BYTES;
-pub(crate) use crate::db::files::wal::beside;
+pub(crate) use crate::db::files::wal::with_suffix;
 use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::{raw, schema};
@@ -82,7 +82,7 @@ impl MirrorPosition {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let numbers: Option<Vec<u64>> = text.split('-').map(|it| it.parse().ok()).collect();
+        let numbers: Option<Vec<u64>> = text.split('-').map(|part| part.parse().ok()).collect();
         let [cluster, index, chain] = numbers?.try_into().ok()?;
         Some(Self { cluster, index, chain })
     }
@@ -169,9 +169,9 @@ pub(crate) struct FileStat {
 }
 
 impl FileStat {
-    fn new(found: &fs::Metadata) -> Self {
-        let modified = (found.mtime(), found.mtime_nsec());
-        Self { inode: found.ino(), bytes: found.size(), modified }
+    fn new(metadata: &fs::Metadata) -> Self {
+        let modified = (metadata.mtime(), metadata.mtime_nsec());
+        Self { inode: metadata.ino(), bytes: metadata.size(), modified }
     }
 }
 
@@ -239,18 +239,20 @@ impl Mirror {
         let inode = self.inode();
         let Self { connection, path, first, .. } = self;
         drop(connection);
-        let is_own = |file: &File| file.metadata().ok().map(|found| found.ino()) == inode;
-        let file = OpenOptions::new().read(true).write(true).open(path).ok().filter(is_own);
+        let is_same_file =
+            |file: &File| file.metadata().ok().map(|metadata| metadata.ino()) == inode;
+        let file = OpenOptions::new().read(true).write(true).open(path).ok().filter(is_same_file);
         let (first, mut start) = (first.into_inner().0, [0; 24]);
         file.is_some_and(|file| {
-            let is_whole = file.read_exact_at(&mut start, 0).is_ok() && first.starts_with(&start);
-            is_whole || file.write_all_at(&first, 0).is_ok()
+            let is_intact = file.read_exact_at(&mut start, 0).is_ok() && first.starts_with(&start);
+            is_intact || file.write_all_at(&first, 0).is_ok()
         })
     }
 
     fn read_fingerprint(&self) -> rusqlite::Result<MirrorFingerprint> {
         let commits = self.connection.pragma_query_value(None, "data_version", |row| row.get(0))?;
-        let stat = |ending| Some(FileStat::new(&fs::metadata(beside(&self.path, ending)).ok()?));
+        let stat =
+            |ending| Some(FileStat::new(&fs::metadata(with_suffix(&self.path, ending)).ok()?));
         Ok(MirrorFingerprint {
             data_version: commits,
             main: stat(""),
@@ -280,7 +282,7 @@ impl Mirror {
 
     fn content(&self) -> impl Read + '_ {
         let mut numbers = 1..=self.pages;
-        delta::in_pieces(move |page: &mut Vec<u8>| {
+        delta::chunk_reader(move |page: &mut Vec<u8>| {
             let Some(number) = numbers.next() else { return Ok(()) };
             page.resize(self.page_bytes, 0);
             base::read_page(&self.connection, number, page).map_err(io::Error::other)
@@ -427,16 +429,16 @@ impl PageFile for Mirror {
     }
 
     fn insert(&self, number: u32, page: &[u8]) -> rusqlite::Result<()> {
-        let mut own = page.to_vec();
+        let mut stored = page.to_vec();
         if number == 1 {
             let (first, version) = &mut *self.first.borrow_mut();
             let is_new = first.get(SCHEMA_COOKIE) != page.get(SCHEMA_COOKIE);
             *version = version.wrapping_add(is_new.into());
-            without_counters(number, &mut own);
-            first.clone_from(&own);
-            own[SCHEMA_COOKIE].copy_from_slice(&version.to_be_bytes());
+            without_counters(number, &mut stored);
+            first.clone_from(&stored);
+            stored[SCHEMA_COOKIE].copy_from_slice(&version.to_be_bytes());
         }
-        self.connection.prepare_cached(base::INSERT)?.execute((number, own)).map(drop)
+        self.connection.prepare_cached(base::INSERT)?.execute((number, stored)).map(drop)
     }
 }
 
@@ -448,8 +450,8 @@ mod tests {
     fn a_write_before_the_first_open_is_noticed() {
         // A writer that is still open leaves its change in the WAL.
         for (is_written, stays_open) in [(false, false), (true, false), (true, true)] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("mirror.db");
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("mirror.db");
             Connection::open(&path).unwrap().execute_batch("CREATE TABLE t(a)").unwrap();
             let sealed = seal(&OpenOptions::new().write(true).open(&path).unwrap()).unwrap();
             let other = Connection::open(&path).unwrap();

@@ -37,12 +37,12 @@ impl StateMachine {
         second_reader: Option<&mut dyn BufRead>,
     ) -> Result<Vec<Written>, Fault> {
         if let Some(first) = entries.first() {
-            self.past.begin_entries(first.stamp.unix_milliseconds);
+            self.undo.begin_entries(first.stamp.unix_milliseconds);
         }
         let written = self.write_some(entries, bodies, second_reader);
         // If the undo log was discarded to free space, leave it off for the retry as well.
-        if written.is_ok() || self.past.is_on() {
-            self.settle_past();
+        if written.is_ok() || self.undo.is_on() {
+            self.align_undo_log();
         }
         written
     }
@@ -53,10 +53,10 @@ impl StateMachine {
         bodies: &[&[u8]],
         second_reader: Option<&mut dyn BufRead>,
     ) -> Result<Vec<Written>, Fault> {
-        for (entry, place) in entries.iter().zip(1..) {
-            self.assert_follows(entry.id, place);
+        for (entry, position) in entries.iter().zip(1..) {
+            self.assert_follows(entry.id, position);
         }
-        let mut chain = self.standing.chain;
+        let mut chain = self.state.chain;
         if let Some(first) = entries.first_mut()
             && chain == Some(first.pages.from)
             && self.is_resized_by(first.changes)
@@ -81,7 +81,7 @@ impl StateMachine {
         }
         let mut is_in_wal = false;
         if !steps.is_empty() {
-            let cached = self.hold_steps(&mut steps, second_reader);
+            let cached = self.cache_steps(&mut steps, second_reader);
             is_in_wal = cached == 0;
             let applied = if is_in_wal { self.write_steps(&mut steps) } else { Ok(cached) };
             let count = match applied {
@@ -95,19 +95,19 @@ impl StateMachine {
             };
             // The entries after the last applied step are left for the next call.
             let mut done = 0;
-            written.retain(|one| {
+            written.retain(|result| {
                 let is_reached = done < count;
-                done += usize::from(*one == Written::Done);
+                done += usize::from(*result == Written::Done);
                 is_reached
             });
         }
         for ((entry, written), body) in entries.iter().zip(&written).zip(bodies) {
             self.note_written(entry, *written);
             let body = entry.pages.without_changes(body);
-            self.past.note_entry(&self.standing, (*written == Written::Done).then_some(&body));
+            self.undo.note_entry(&self.state, (*written == Written::Done).then_some(&body));
         }
         if is_in_wal {
-            self.note_commit(&self.standing);
+            self.note_commit(&self.state);
         }
         Ok(written)
     }
@@ -120,7 +120,7 @@ impl StateMachine {
         self.await_write_back();
         self.flush().map_err(PageWriteError::Fault)?;
         let check_size = self.growth_check();
-        let written = self.base.write(steps, &check_size, &mut self.past)?;
+        let written = self.base.write(steps, &check_size, &mut self.undo)?;
         if written.has_new_schema {
             self.renew_readers();
         }
@@ -137,14 +137,14 @@ impl StateMachine {
         let PagesTask { id, stamp, pages, .. } = entry;
         if written == Written::Void {
             self.drafting = None;
-            return self.standing.advance(*id, Some(*stamp), false);
+            return self.state.advance(*id, Some(*stamp), false);
         }
         let step = ChainStep { from: ChainChecksum(pages.from), to: ChainChecksum(pages.to) };
         let is_other = |drafting: &mut OpenDraft| !os::lock(&drafting.draft).note_applied(step);
         self.drafting.take_if(is_other);
-        self.standing.chain = Some(pages.to);
-        self.standing.settings.foreign_keys = pages.foreign_keys;
+        self.state.chain = Some(pages.to);
+        self.state.settings.foreign_keys = pages.foreign_keys;
         self.readers.set_foreign_keys(pages.foreign_keys);
-        self.standing.advance(*id, Some(*stamp), pages.has_changes);
+        self.state.advance(*id, Some(*stamp), pages.has_changes);
     }
 }

@@ -58,14 +58,14 @@ impl<'b> PageWriter<'b> {
         &mut self,
         changes: &mut dyn BufRead,
         step: ChainStep,
-        past: &mut UndoRecorder,
+        undo: &mut UndoRecorder,
     ) -> Result<(), PageWriteError> {
         let mut changes = ChangeDecoder::new(changes, step.from)?;
         if changes.page_bytes != self.page_bytes {
             return Err(PageWriteError::Differs);
         }
-        past.begin_step();
-        self.record_lost(changes.pages, past)?;
+        undo.begin_step();
+        self.record_lost(changes.pages, undo)?;
         let mut last = self.pages;
         while let Some(number) = changes.next_page()? {
             if number > last {
@@ -73,7 +73,7 @@ impl<'b> PageWriter<'b> {
                 last = number;
             }
             let mut page = self.page(number)?;
-            past.before_change(&page);
+            undo.before_change(&page);
             if number == 1 {
                 let cookie = page[SCHEMA_COOKIE].to_vec();
                 changes.patch_first(&mut page, self.stale_counts)?;
@@ -81,7 +81,7 @@ impl<'b> PageWriter<'b> {
             } else {
                 changes.patch(&mut page)?;
             }
-            past.after_change(number, &page, changes.sums);
+            undo.after_change(number, &page, changes.sums);
             self.buffer(number, page)?;
         }
         self.add_empty(last + 1..changes.pages.saturating_add(1))?;
@@ -91,7 +91,7 @@ impl<'b> PageWriter<'b> {
         }
         self.must_commit |= self.buffered.len() > BUFFERED_MAX / 2;
         self.pages = changes.pages;
-        past.end_step(changes.nonce, changes.pages);
+        undo.end_step(changes.nonce, changes.pages);
         if changes.chain() != step.to {
             self.buffered.insert(1, changes.other_first(step.to).ok_or(PageWriteError::Differs)?);
         }
@@ -100,14 +100,14 @@ impl<'b> PageWriter<'b> {
 
     /// Records in the undo log the pages after the first `kept`, which the step drops. This must
     /// come first in a step, while `page` is certain to return current content.
-    fn record_lost(&self, kept: u32, past: &mut UndoRecorder) -> rusqlite::Result<()> {
+    fn record_lost(&self, kept: u32, undo: &mut UndoRecorder) -> rusqlite::Result<()> {
         let mut number = kept;
-        while number < self.pages && past.is_on() {
+        while number < self.pages && undo.is_on() {
             number += 1;
             match self.page(number) {
-                Ok(mut page) => past.lose(number, &mut page),
+                Ok(mut page) => undo.record_lost_page(number, &mut page),
                 Err(error) => {
-                    past.check(Err(io::Error::other(error.to_string())));
+                    undo.stop_on_error(Err(io::Error::other(error.to_string())));
                     // Only the undo log needs this page, but the error may have ended the
                     // transaction.
                     if self.base.connection().is_autocommit() {

@@ -21,25 +21,27 @@ pub(crate) struct PatchedFile {
     page: Vec<u8>,
     bytes: u64,
     /// The applied state after the last entry.
-    pub(crate) standing: Standing,
+    pub(crate) applied_state: Standing,
 }
 
 impl PatchedFile {
     /// Wraps `file`, which holds the backup that `start` describes.
     pub(crate) fn open(file: CheckedFile, start: &Start) -> io::Result<Self> {
-        let (header, bytes, standing) = (start.header, file.length(), start.standing.clone());
+        let (header, bytes, applied_state) = (start.header, file.length(), start.standing.clone());
         file.write_at(&header, 0)?;
-        let parsed = DatabaseHeader::parse(&header).ok().filter(|it| it.bytes() == Some(bytes));
-        let page = vec![0; parsed.map_or(0, |it| it.page_bytes as usize)];
-        Ok(Self { file, header, page, bytes, standing })
+        let parsed = DatabaseHeader::parse(&header)
+            .ok()
+            .filter(|parsed_header| parsed_header.bytes() == Some(bytes));
+        let page = vec![0; parsed.map_or(0, |parsed_header| parsed_header.page_bytes as usize)];
+        Ok(Self { file, header, page, bytes, applied_state })
     }
 
     /// Applies the next entry. Returns `None`, and changes nothing, if the entry must be applied
     /// through SQLite: for a new page size, or a header with a stale page count.
     pub(crate) fn write(&mut self, entry: &mut PagesTask<'_>) -> io::Result<Option<Written>> {
         let (id, stamp, pages) = (entry.id, Some(entry.stamp), entry.pages);
-        if self.standing.chain != Some(pages.from) {
-            self.standing.advance(id, stamp, false);
+        if self.applied_state.chain != Some(pages.from) {
+            self.applied_state.advance(id, stamp, false);
             return Ok(Some(Written::Void));
         }
         if peek_page_bytes(entry.changes) != Some(self.page.len()) {
@@ -69,9 +71,9 @@ impl PatchedFile {
             self.page = first;
             self.write_page(1)?;
         }
-        self.standing.chain = Some(pages.to);
-        self.standing.settings.foreign_keys = pages.foreign_keys;
-        self.standing.advance(id, stamp, pages.has_changes);
+        self.applied_state.chain = Some(pages.to);
+        self.applied_state.settings.foreign_keys = pages.foreign_keys;
+        self.applied_state.advance(id, stamp, pages.has_changes);
         Ok(Some(Written::Done))
     }
 

@@ -24,7 +24,7 @@ const PACKED_BYTES_MAX: usize = 512 << 10;
 pub(in crate::db) struct PreparedPages {
     slots: Option<Arc<PageSlots>>,
     /// How many more pages the cache may hold.
-    room: usize,
+    capacity: usize,
     /// In ascending order of page number.
     pages: VecDeque<PreparedPage>,
     packed: Vec<u8>,
@@ -39,14 +39,14 @@ pub(super) struct PreparedPage {
 }
 
 impl PreparedPages {
-    pub(in crate::db) fn new(slots: &Arc<PageSlots>, room: usize) -> Self {
-        Self { slots: Some(Arc::clone(slots)), room, ..Self::default() }
+    pub(in crate::db) fn new(slots: &Arc<PageSlots>, capacity: usize) -> Self {
+        Self { slots: Some(Arc::clone(slots)), capacity, ..Self::default() }
     }
 
     /// Disables preparation unless all of the entry's `pages` fit into the cache, in addition to
     /// the `waiting` pages of earlier entries.
     pub(super) fn expect(&mut self, pages: usize, page_bytes: usize, waiting: usize) {
-        if pages > self.room.saturating_sub(waiting).min(ENTRY_BYTES_MAX / page_bytes) {
+        if pages > self.capacity.saturating_sub(waiting).min(ENTRY_BYTES_MAX / page_bytes) {
             self.slots = None;
         }
     }

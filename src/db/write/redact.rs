@@ -41,11 +41,11 @@ pub(crate) fn request(payload: Vec<u8>, effects: Option<&RequestEffects>) -> Vec
     }
     let (json, rest) = split_json(&payload);
     let effect = |position| {
-        let mut effect = effects.map_or(TextEffects::WRITTEN, |effects| effects.of_text(position));
+        let mut effect = effects.map_or(TextEffects::WRITTEN, |effects| effects.for_text(position));
         effect.taken = if keeps { effect.taken } else { 0 };
         effect
     };
-    let mut redacted = array(json, effect);
+    let mut redacted = redact_array(json, effect);
     redacted.extend_from_slice(rest);
     redacted
 }
@@ -57,12 +57,12 @@ pub(crate) fn no_op_sql(sql: &str) -> String {
 
 /// Redacts a script that has succeeded.
 pub(crate) fn script(sql: &str) -> String {
-    without_literals(sql, |_, piece| StatementClass::of(piece) == StatementClass::Query)
+    without_literals(sql, |_, piece| StatementClass::from_sql(piece) == StatementClass::Query)
 }
 
 /// Redacts a JSON array of texts. The bytes between the texts are copied unchanged, because they
 /// mark the boundaries between queued requests.
-fn array<'t>(mut rest: &[u8], effect: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8> {
+fn redact_array<'t>(mut rest: &[u8], effect: impl Fn(usize) -> TextEffects<'t>) -> Vec<u8> {
     let (mut redacted, mut position) = (Vec::with_capacity(rest.len()), 0);
     while let [b'[' | b',', element @ ..] = rest.trim_ascii_start()
         && !element.starts_with(b"]")
@@ -72,45 +72,48 @@ fn array<'t>(mut rest: &[u8], effect: impl Fn(usize) -> TextEffects<'t>) -> Vec<
         let parts = match values.next() {
             Some(Ok(Value::Array(parts))) => parts,
             Some(Ok(sql)) => vec![sql],
-            Some(Err(_)) | None => return [redacted, cut_text(element, effect(position))].concat(),
+            Some(Err(_)) | None => {
+                return [redacted, redact_truncated(element, effect(position))].concat();
+            }
         };
-        let (whole, behind) = element.split_at(values.byte_offset());
+        let (whole, following) = element.split_at(values.byte_offset());
         let sql = parts.first().and_then(Value::as_str).unwrap_or_default();
         // An empty text is dropped before the request runs.
-        let own = if sql.is_empty() { TextEffects::default() } else { effect(position) };
+        let text_effects = if sql.is_empty() { TextEffects::default() } else { effect(position) };
         position += usize::from(!sql.is_empty());
-        match text(sql, parts.get(1..).unwrap_or_default(), own) {
+        match redact_text(sql, parts.get(1..).unwrap_or_default(), text_effects) {
             Some(text) => redacted.extend(text.to_string().into_bytes()),
             None => redacted.extend_from_slice(whole),
         }
-        rest = behind;
+        rest = following;
     }
     redacted.extend_from_slice(rest);
     redacted
 }
 
 /// Redacts one text with its parameters. Returns `None` if nothing needs to be removed.
-fn text(sql: &str, parameters: &[Value], effect: TextEffects<'_>) -> Option<Value> {
+fn redact_text(sql: &str, parameters: &[Value], effect: TextEffects<'_>) -> Option<Value> {
     let mut taken = effect.taken;
-    let shown = without_literals(sql, |position, piece| {
+    let redacted = without_literals(sql, |position, piece| {
         // Statements may share a parameter, so one without an effect redacts all parameters.
         if effect.is_no_op(position) && Tokens::of(piece).any(is_variable) {
             taken = 0;
         }
         effect.is_no_op(position)
     });
-    let kept = bound(sql, parameters, taken);
-    (shown != sql || kept != parameters)
-        .then(|| [json!(shown)].into_iter().chain(kept).chain([json!([LEFT_OUT])]).collect())
+    let kept = bound_parameters(sql, parameters, taken);
+    (redacted != sql || kept != parameters)
+        .then(|| [json!(redacted)].into_iter().chain(kept).chain([json!([LEFT_OUT])]).collect())
 }
 
 /// Returns the parameters that the SQL has bound, of which there are `taken`. A request may supply
 /// more.
-fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
+fn bound_parameters(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
     let mut kept = if taken == 0 { Vec::new() } else { parameters.to_vec() };
     for names in kept.iter_mut().filter_map(Value::as_object_mut) {
         let variables = Tokens::of(sql).filter(|token| is_variable(*token));
-        let used: BTreeSet<&str> = variables.flat_map(|it| [it.text, &it.text[1..]]).collect();
+        let used: BTreeSet<&str> =
+            variables.flat_map(|token| [token.text, &token.text[1..]]).collect();
         names.retain(|name, _| used.contains(name.as_str()));
         taken = taken.saturating_sub(names.len());
     }
@@ -126,39 +129,39 @@ fn bound(sql: &str, parameters: &[Value], mut taken: usize) -> Vec<Value> {
 }
 
 /// Redacts the last text of a truncated record. No parameters are kept.
-fn cut_text(element: &[u8], effect: TextEffects<'_>) -> Vec<u8> {
+fn redact_truncated(element: &[u8], effect: TextEffects<'_>) -> Vec<u8> {
     let element = element.trim_ascii_start();
     let string = element.strip_prefix(b"[").unwrap_or(element);
-    let shown = |sql: &str| without_literals(sql, |position, _| effect.is_no_op(position));
+    let redact = |sql: &str| without_literals(sql, |position, _| effect.is_no_op(position));
     if let Some(Ok(sql)) = Deserializer::from_slice(string).into_iter::<String>().next() {
-        return json!([shown(&sql), [LEFT_OUT]]).to_string().into_bytes();
+        return json!([redact(&sql), [LEFT_OUT]]).to_string().into_bytes();
     }
     let closed = |cut| {
         let open = &string[..string.len().saturating_sub(cut)];
         serde_json::from_slice::<String>(&[open, b"\""].concat()).ok()
     };
     let sql = (0..ESCAPE_BYTES_MAX).find_map(closed).unwrap_or_default();
-    let mut open = json!(shown(&sql)).to_string().into_bytes();
+    let mut open = json!(redact(&sql)).to_string().into_bytes();
     open.pop();
     open
 }
 
 /// Replaces the strings, blobs and numbers by `?` in each statement for which `is_no_op` holds.
 fn without_literals(sql: &str, mut is_no_op: impl FnMut(usize, &str) -> bool) -> String {
-    let (mut shown, mut rest) = (String::with_capacity(sql.len()), sql);
+    let (mut redacted, mut rest) = (String::with_capacity(sql.len()), sql);
     for (position, piece) in Splitter::pieces(sql).into_iter().enumerate() {
-        let Some((before, behind)) = rest.split_once(piece) else { break };
-        shown.push_str(before);
+        let Some((before, following)) = rest.split_once(piece) else { break };
+        redacted.push_str(before);
         // A savepoint's name may be a string, and the history needs it.
-        if is_no_op(position, piece) && !StatementClass::of(piece).names_savepoint() {
-            shown.extend(Tokens::of(piece).map(masked));
+        if is_no_op(position, piece) && !StatementClass::from_sql(piece).names_savepoint() {
+            redacted.extend(Tokens::of(piece).map(masked));
         } else {
-            shown.push_str(piece);
+            redacted.push_str(piece);
         }
-        rest = behind;
+        rest = following;
     }
-    shown.extend(Tokens::of(rest).map(masked));
-    shown
+    redacted.extend(Tokens::of(rest).map(masked));
+    redacted
 }
 
 fn masked(token: Token<'_>) -> &str {
@@ -175,10 +178,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_is_cut_anywhere_keeps_no_value() {
+    fn a_request_truncated_at_any_length_leaks_no_value() {
         let json = r#" [ "SELECT 'QQ\ud83d\ude00QQ', 77", ["", "QQ"], ["a ?", "QQ", {"b": 77}]]"#;
         for length in 0..=json.len() {
-            let redacted = array(&json.as_bytes()[..length], |_| TextEffects::default());
+            let redacted = redact_array(&json.as_bytes()[..length], |_| TextEffects::default());
             assert!(!redacted.iter().any(|byte| b"Q7".contains(byte)), "{length}");
             let is_whole = serde_json::from_slice::<Value>(&redacted).is_ok();
             assert_eq!(is_whole, length == json.len(), "{length}");
@@ -186,8 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn queued_requests_stay_apart() {
-        let redacted = array(b"[\"a\"\r,[\"b ?\",1]\r, \"c\"]", |_| TextEffects::default());
+    fn boundaries_between_queued_requests_are_kept() {
+        let redacted = redact_array(b"[\"a\"\r,[\"b ?\",1]\r, \"c\"]", |_| TextEffects::default());
         assert_eq!(redacted, b"[\"a\"\r,[\"b ?\",[\"left out\"]]\r, \"c\"]");
     }
 

@@ -36,7 +36,7 @@ impl StateMachine {
     ) -> Result<Written, Fault> {
         let file = durable::temporary_path(&self.marked.folder().join("resized"));
         let done = match write_file(entry, &file) {
-            Ok(()) => self.take_over(entry, body, &file).map(|()| Written::Done),
+            Ok(()) => self.install_resized(entry, body, &file).map(|()| Written::Done),
             Err(PageWriteError::Differs) => Ok(Written::Differs),
             Err(PageWriteError::Fault(fault)) => Err(fault),
         };
@@ -46,9 +46,14 @@ impl StateMachine {
         done
     }
 
-    fn take_over(&mut self, entry: &PagesTask<'_>, body: &[u8], file: &Path) -> Result<(), Fault> {
+    fn install_resized(
+        &mut self,
+        entry: &PagesTask<'_>,
+        body: &[u8],
+        file: &Path,
+    ) -> Result<(), Fault> {
         self.finish_write_back()?;
-        let mut after = self.standing_after(entry.id, entry.stamp);
+        let mut after = self.state_after(entry.id, entry.stamp);
         after.chain = Some(entry.pages.to);
         after.settings.foreign_keys = entry.pages.foreign_keys;
         self.record_resize(file, &after, &entry.pages.without_changes(body));

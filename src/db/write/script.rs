@@ -20,7 +20,7 @@ use crate::db::export::dump::{LoosenedTable, VirtualModule};
 use crate::db::legacy::rules;
 use crate::db::run::connection::without_foreign_keys;
 use crate::db::run::denial::AuthorizerDenial;
-use crate::db::run::execute::{ExecError, Executor, RowsOf};
+use crate::db::run::execute::{ExecError, Executor, ReturnedRows};
 use crate::db::run::fault::{self, Fault, FaultKind};
 use crate::db::run::literals::InsertedRows;
 use crate::db::run::outcome::{Outcome, StatementResult};
@@ -29,7 +29,7 @@ use crate::db::run::{authorizer, schema};
 use crate::db::running;
 use crate::db::sql::class::StatementClass;
 use crate::db::sql::foreign_keys::ForeignKeysTracker;
-use crate::db::sql::part::{ScriptStatement, is_own_script};
+use crate::db::sql::part::{ScriptStatement, is_generated_script};
 use crate::db::sql::pragmas::{Pragma, PragmaPolicy};
 use crate::db::sql::splitter::Statements;
 use crate::util::sql_cause::SqlCause;
@@ -81,9 +81,9 @@ impl Applier {
         let result = match result {
             Ok(result) => result,
             Err(ExecError::Failed(message)) => StatementResult::Failed(message),
-            Err(ExecError::TransactionLost(why)) => {
-                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-                StatementResult::Failed(format!("the script was rolled back{why}"))
+            Err(ExecError::TransactionLost(reason)) => {
+                let suffix = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+                StatementResult::Failed(format!("the script was rolled back{suffix}"))
             }
             Err(ExecError::Interrupted) if self.writer.meter.take_exceeded() => {
                 StatementResult::Failed("execute timeout".to_owned())
@@ -105,14 +105,14 @@ impl Applier {
         let (mut begun, mut is_open) = (false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut end, mut loosened) = (ScriptEnd::default(), LoosenedTable::default());
-        let mut keys = ForeignKeysTracker::of_load(self.foreign_keys);
+        let mut keys = ForeignKeysTracker::for_load(self.foreign_keys);
         let mut keeps_keys = is_legacy;
         while let Some(sql) = next(&mut statements)? {
-            keeps_keys |= is_own_script(&sql);
+            keeps_keys |= is_generated_script(&sql);
             if !is_legacy {
                 self.enforce_foreign_keys(keys.follow(&sql)).map_err(ExecError::Fault)?;
             }
-            match if is_legacy { rules::part_of(&sql) } else { ScriptStatement::of(&sql) } {
+            match if is_legacy { rules::classify(&sql) } else { ScriptStatement::classify(&sql) } {
                 ScriptStatement::Begin => is_open = true,
                 ScriptStatement::Commit => is_open = false,
                 ScriptStatement::Ignored if !begun && !is_legacy && sets_layout(&sql) => {
@@ -128,7 +128,8 @@ impl Applier {
                         begun = true;
                     }
                     if part == ScriptStatement::KeyTable {
-                        let name = self.key_table().map_err(|error| ExecError::of(&error))?;
+                        let name =
+                            self.key_table().map_err(|error| ExecError::from_sqlite(&error))?;
                         end.key_table = end.key_table.or(name);
                     }
                     if let ScriptStatement::VirtualTable { name, sql } = &part {
@@ -138,7 +139,8 @@ impl Applier {
                         self.define(&mut loosened, name, sql, &statements)?;
                         end.raises_version = true;
                     } else if part == ScriptStatement::SequenceTable {
-                        self.as_trusted(add_counters).map_err(|error| ExecError::of(&error))?;
+                        self.as_trusted(create_sequence_table)
+                            .map_err(|error| ExecError::from_sqlite(&error))?;
                     } else if let Some(written) =
                         self.script_work(sql, &mut statements, &mut end.checks_keys)?
                     {
@@ -159,22 +161,22 @@ impl Applier {
     fn begin_script(&mut self, keeps_keys: bool) -> Result<(), ExecError> {
         self.begin().map_err(ExecError::Fault)?;
         if !keeps_keys {
-            self.forget_keys_if_empty().map_err(|error| ExecError::of(&error))?;
+            self.forget_keys_if_empty().map_err(|error| ExecError::from_sqlite(&error))?;
         }
         Ok(())
     }
 
     fn commit_script(&mut self, end: &ScriptEnd) -> Result<(), ExecError> {
         if let Some(name) = end.key_table {
-            self.gather_keys(name).map_err(|error| ExecError::of(&error))?;
+            self.gather_keys(name).map_err(|error| ExecError::from_sqlite(&error))?;
         }
         if end.checks_keys {
             self.check_keys()?;
         }
         if end.raises_version {
-            self.raise_schema_version().map_err(|error| ExecError::of(&error))?;
+            self.raise_schema_version().map_err(|error| ExecError::from_sqlite(&error))?;
         }
-        self.commit().map_err(|error| ExecError::of(&error))
+        self.commit().map_err(|error| ExecError::from_sqlite(&error))
     }
 
     /// Runs one statement, and the INSERTs of the same shape that follow it. Returns the last
@@ -192,30 +194,31 @@ impl Applier {
         let statement = Statement::plain(sql);
         let first = statements.count;
         let run = |rest: &mut Statements<'_>| self.script_statement(&statement, rest);
-        match StatementClass::of(&statement.sql) {
+        match StatementClass::from_sql(&statement.sql) {
             _ if self.writer.authorizer.is_legacy() => return run(statements),
             StatementClass::Create => {
                 return self
                     .writer
                     .with_short_sorts(|| run(statements))
-                    .map_err(|error| ExecError::of(&error))?;
+                    .map_err(|error| ExecError::from_sqlite(&error))?;
             }
             StatementClass::Insert => {}
             _ => return run(statements),
         }
         if !*checks_keys_last {
-            let lacks_parent = |why: &str| {
-                let cause = self.writer.authorizer.cause(why);
+            let is_missing_parent = |message: &str| {
+                let cause = self.writer.authorizer.cause(message);
                 matches!(cause, Some(SqlCause::NoTable | SqlCause::NoParentKey))
             };
             match run(statements) {
-                Err(ExecError::Failed(why)) if statements.count == first && lacks_parent(&why) => {}
+                Err(ExecError::Failed(message))
+                    if statements.count == first && is_missing_parent(&message) => {}
                 other => return other,
             }
             *checks_keys_last = true;
         }
         without_foreign_keys(&self.writer.connection, || run(statements))
-            .map_err(|error| ExecError::of(&error))?
+            .map_err(|error| ExecError::from_sqlite(&error))?
     }
 
     /// Fails if any row violates a foreign key.
@@ -227,7 +230,9 @@ impl Applier {
                        FROM pragma_foreign_key_check";
             connection.query_row(sql, [], |row| row.get::<_, String>(0)).optional()
         });
-        let Some(orphan) = orphan.map_err(|error| ExecError::of(&error))? else { return Ok(()) };
+        let Some(orphan) = orphan.map_err(|error| ExecError::from_sqlite(&error))? else {
+            return Ok(());
+        };
         Err(ExecError::Failed(format!(
             "FOREIGN KEY constraint failed: {orphan}; to allow that, begin the text with PRAGMA \
              foreign_keys=OFF"
@@ -242,7 +247,7 @@ impl Applier {
         let run = Executor {
             before_each: &|| self.writer.meter.start(0),
             may_write_shadows: true,
-            ..self.executor(RowsOf::Returning, true)
+            ..self.executor(ReturnedRows::Returning, true)
         };
         let _timer = StatementTimer::start(statement);
         running::with_current(|work| work.show_text(&statement.sql));
@@ -256,9 +261,9 @@ impl Applier {
                 return Err(stop);
             }
             statements.skip(inserted.counts.len() as u64, inserted.bytes);
-            let one =
+            let single_row =
                 |last_insert_id| StatementResult::Written { last_insert_id, rows_affected: 1 };
-            Ok(inserted.last_insert_id.map_or(first, one))
+            Ok(inserted.last_insert_id.map_or(first, single_row))
         });
         match ran {
             Ok(written @ StatementResult::Written { rows_affected: 1.., .. }) => Ok(Some(written)),
@@ -276,8 +281,8 @@ impl Applier {
         sql: &str,
         statements: &Statements<'_>,
     ) -> Result<(), ExecError> {
-        let failed = |why: String| Err(failed_at(statements, &why));
-        if VirtualModule::parse(sql).is_some_and(|module| authorizer::shows_pages(&module.name)) {
+        let failed = |message: String| Err(failed_at(statements, &message));
+        if VirtualModule::parse(sql).is_some_and(|module| authorizer::exposes_pages(&module.name)) {
             return failed(AuthorizerDenial::Internal.to_string());
         }
         if name.to_ascii_lowercase().starts_with("sqlite_") {
@@ -305,8 +310,10 @@ impl Applier {
     /// Runs a pragma that sets the file layout, such as the page size, if the database is still
     /// empty.
     fn lay_out(&mut self, sql: String, stamp: Stamp) -> Result<(), ExecError> {
-        if schema::is_empty(&self.writer.connection).map_err(|error| ExecError::of(&error))? {
-            self.executor(RowsOf::Returning, false).execute(&Statement::plain(sql))?;
+        if schema::is_empty(&self.writer.connection)
+            .map_err(|error| ExecError::from_sqlite(&error))?
+        {
+            self.executor(ReturnedRows::Returning, false).execute(&Statement::plain(sql))?;
             self.learn_page_size()
                 .and_then(|()| self.limit_growth(stamp))
                 .map_err(ExecError::Fault)?;
@@ -325,7 +332,7 @@ impl Applier {
         // A rollback would not undo the change in this connection's cached schema.
         self.writer.authorizer.session_state.set(true);
         let is_done = self.as_trusted(|connection| loosened.define(connection, name, sql));
-        if is_done.map_err(|error| ExecError::of(&error))? {
+        if is_done.map_err(|error| ExecError::from_sqlite(&error))? {
             return Ok(());
         }
         Err(failed_at(statements, "table sqlite_master may not be modified"))
@@ -333,28 +340,28 @@ impl Applier {
 
     fn set_defensive(&self, on: bool) -> Result<(), Fault> {
         let set = self.writer.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, on);
-        set.map(drop).map_err(|error| Fault::of(&error))
+        set.map(drop).map_err(|error| Fault::from_sqlite(&error))
     }
 }
 
 /// Creates `sqlite_sequence`, which SQLite allows only in a writable schema.
-fn add_counters(connection: &Connection) -> rusqlite::Result<()> {
+fn create_sequence_table(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA writable_schema=ON")?;
     let added = connection.execute_batch("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)");
     connection.execute_batch("PRAGMA writable_schema=OFF").and(added)
 }
 
-fn failed_at(statements: &Statements<'_>, why: &str) -> ExecError {
+fn failed_at(statements: &Statements<'_>, message: &str) -> ExecError {
     let line = if statements.names_line && statements.line() > 1 {
         format!(", line {}", statements.line())
     } else {
         String::new()
     };
-    ExecError::Failed(format!("{why} (statement {}{line})", statements.count))
+    ExecError::Failed(format!("{message} (statement {}{line})", statements.count))
 }
 
 fn sets_layout(pragma: &str) -> bool {
-    Pragma::of(pragma).is_some_and(|pragma| pragma.policy == PragmaPolicy::Layout)
+    Pragma::parse(pragma).is_some_and(|pragma| pragma.policy == PragmaPolicy::Layout)
 }
 
 fn insert_schema_row(connection: &Connection, name: &str, sql: &str) -> rusqlite::Result<()> {
@@ -370,14 +377,14 @@ fn insert_schema_row(connection: &Connection, name: &str, sql: &str) -> rusqlite
 /// empty database, because SQLite reports an invalid row as corruption.
 fn defines(name: &str, sql: &str) -> Result<bool, Fault> {
     let mut is_listed = false;
-    let tried = Connection::open_in_memory().and_then(|scratch| {
-        insert_schema_row(&scratch, name, sql)?;
-        scratch.pragma_query(None, "table_list", |row| {
+    let tried = Connection::open_in_memory().and_then(|trial| {
+        insert_schema_row(&trial, name, sql)?;
+        trial.pragma_query(None, "table_list", |row| {
             is_listed |= row.get::<_, String>("name")? == name;
             Ok(())
         })
     });
-    match tried.map_err(|error| Fault::of(&error)) {
+    match tried.map_err(|error| Fault::from_sqlite(&error)) {
         Err(fault) if fault.kind == FaultKind::OutOfMemory => Err(fault),
         tried => Ok(tried.is_ok() && is_listed),
     }

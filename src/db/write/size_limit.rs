@@ -21,9 +21,9 @@ pub(super) struct SizeLimit {
 
 impl SizeLimit {
     /// Creates the state for a connection that has no limit yet.
-    pub(super) fn of(writer: &WriteConnection) -> Result<Self, Fault> {
-        let found = writer.connection.pragma_query_value(None, "page_size", |row| row.get(0));
-        let page_bytes: u32 = found.map_err(|error| Fault::of(&error))?;
+    pub(super) fn new(writer: &WriteConnection) -> Result<Self, Fault> {
+        let page_size = writer.connection.pragma_query_value(None, "page_size", |row| row.get(0));
+        let page_bytes: u32 = page_size.map_err(|error| Fault::from_sqlite(&error))?;
         Ok(Self { page_bytes: u64::from(page_bytes), in_force: None })
     }
 
@@ -45,7 +45,7 @@ impl SizeLimit {
         let sql = format!("PRAGMA main.max_page_count={pages}");
         let set = || writer.connection.query_row(&sql, [], |row| row.get::<_, i64>(0));
         let set = writer.authorizer.as_trusted(set);
-        let set = set.map_err(|error| Fault::of(&error))?;
+        let set = set.map_err(|error| Fault::from_sqlite(&error))?;
         let is_exact = u64::try_from(set) == Ok(pages);
         self.in_force = is_exact.then_some(pages);
         Ok(is_exact)

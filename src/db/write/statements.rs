@@ -45,7 +45,9 @@ impl Applier {
             self.enforce_foreign_keys(true)?;
             (self.foreign_keys, applied.foreign_keys) = (true, true);
         }
-        for (position, _) in applied.outcomes.iter().enumerate().filter(|(_, it)| has_failed(it)) {
+        for (position, _) in
+            applied.outcomes.iter().enumerate().filter(|(_, outcome)| has_failed(outcome))
+        {
             // A failed statement without its own error code was rolled back or not run.
             codes.entry(position).or_insert(ffi::SQLITE_ABORT);
         }
@@ -121,7 +123,7 @@ impl Applier {
         self.begin()?;
         self.writer.authorizer.in_request_transaction.set(true);
         if !self.writer.authorizer.is_legacy() {
-            self.keys = Some(ForeignKeysTracker::of_transaction(self.foreign_keys).into());
+            self.keys = Some(ForeignKeysTracker::for_transaction(self.foreign_keys).into());
         }
         let mut outcomes = Vec::with_capacity(batch.statements.len());
         for position in 0..batch.statements.len() {
@@ -153,7 +155,7 @@ impl Applier {
 fn fail_last(outcomes: &mut [Outcome], message: &str) {
     let Some(last) = outcomes.last_mut() else { return };
     last.result = StatementResult::Failed(match &last.result {
-        StatementResult::Failed(why) => format!("{why} ({message})"),
+        StatementResult::Failed(error) => format!("{error} ({message})"),
         _ => message.to_owned(),
     });
 }

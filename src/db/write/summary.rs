@@ -7,7 +7,7 @@
 
 use serde_json::json;
 
-use crate::command::SUMMARY_MARK;
+use crate::command::SUMMARY_SEPARATOR;
 use crate::db::sql::lexer::{self, Kind};
 
 /// A long request usually repeats a few statements. If its distinct statements exceed this size, it
@@ -55,20 +55,20 @@ impl RequestSummary {
         if self.is_incomplete {
             return Vec::new();
         }
-        [&[SUMMARY_MARK], json!([self.first, self.statements]).to_string().as_bytes()].concat()
+        [&[SUMMARY_SEPARATOR], json!([self.first, self.statements]).to_string().as_bytes()].concat()
     }
 
     /// Adds the statements of one text. Returns `None` if the request cannot be summarised.
     fn read(&mut self, sql: &str) -> Option<()> {
         let is_plain = is_plain_insert(sql);
-        if let Some((head, place)) = &self.last_insert
+        if let Some((head, index)) = &self.last_insert
             && is_plain
             && sql.starts_with(head)
         {
-            self.statements[*place].0 = self.first + self.count;
+            self.statements[*index].0 = self.first + self.count;
             return Some(());
         }
-        let (mut shown, mut takes_values) = (String::new(), false);
+        let (mut normalized, mut takes_values) = (String::new(), false);
         let mut tokens = lexer::non_blank(sql).peekable();
         while let Some(token) = tokens.next() {
             self.tokens += 1;
@@ -76,45 +76,46 @@ impl RequestSummary {
             // masked.
             let may_be_name = token.kind == Kind::Text
                 && (!takes_values || tokens.peek().is_some_and(|next| next.is_sign("=")));
-            if may_be_name || self.tokens > TOKENS_MAX || shown.len() > BYTES_MAX {
+            if may_be_name || self.tokens > TOKENS_MAX || normalized.len() > BYTES_MAX {
                 return None;
             }
             if token.is_sign(";") {
-                self.add(std::mem::take(&mut shown))?;
+                self.add(std::mem::take(&mut normalized))?;
                 takes_values = false;
             } else if is_plain && token.is_word("VALUES") {
                 let end = token.text.as_ptr().addr() - sql.as_ptr().addr() + token.text.len();
-                self.last_insert = Some((sql[..end].to_owned(), self.add(shown + "VALUES (?)")?));
+                self.last_insert =
+                    Some((sql[..end].to_owned(), self.add(normalized + "VALUES (?)")?));
                 return Some(());
             } else {
                 takes_values |= token.is_sign("=")
                     || ["VALUES", "SELECT", "WHERE"].iter().any(|word| token.is_word(word));
                 let is_value = matches!(token.kind, Kind::Text | Kind::Value);
-                push_once(&mut shown, if is_value { "?" } else { token.text });
+                push_once(&mut normalized, if is_value { "?" } else { token.text });
             }
         }
-        self.add(shown).map(drop)
+        self.add(normalized).map(drop)
     }
 
     /// Adds a statement and returns its index, or `None` if the summary has become too large.
     fn add(&mut self, statement: String) -> Option<usize> {
-        let known = self.statements.iter().position(|(_, own)| *own == statement);
-        let place = known.unwrap_or(self.statements.len());
+        let known = self.statements.iter().position(|(_, existing)| *existing == statement);
+        let index = known.unwrap_or(self.statements.len());
         if known.is_none() {
             self.bytes += statement.len();
             self.statements.push((0, statement));
         }
-        self.statements[place].0 = self.first + self.count;
-        (self.bytes <= BYTES_MAX).then_some(place)
+        self.statements[index].0 = self.first + self.count;
+        (self.bytes <= BYTES_MAX).then_some(index)
     }
 }
 
 /// Appends a token, and collapses a list of values or of rows to its first element.
-fn push_once(shown: &mut String, token: &str) {
-    shown.extend([token, " "]);
+fn push_once(normalized: &mut String, token: &str) {
+    normalized.extend([token, " "]);
     for (twice, second) in [("? , ? ", ", ? "), ("( ? ) , ( ? ) ", ", ( ? ) ")] {
-        if shown.ends_with(twice) {
-            shown.truncate(shown.len() - second.len());
+        if normalized.ends_with(twice) {
+            normalized.truncate(normalized.len() - second.len());
         }
     }
 }

@@ -27,19 +27,18 @@ use crate::raft::EntryId;
 struct Database {
     reader: Connection,
     machine: StateMachine,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Database {
     fn with(script: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let backup_limits =
             Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-        let options =
-            Options { directory: folder.path().join("db"), readers_max: 0, backup_limits };
+        let options = Options { directory: dir.path().join("db"), readers_max: 0, backup_limits };
         let machine = StateMachine::open(&options).unwrap();
         let reader = Connection::open(machine.marked.database()).unwrap();
-        let mut database = Self { reader, machine, folder };
+        let mut database = Self { reader, machine, dir };
         database.load(script).unwrap();
         database
     }
@@ -50,18 +49,18 @@ impl Database {
         let outcome = applier.apply_script(Stamp::default(), &mut script.as_bytes()).unwrap();
         self.machine.write_draft(None).unwrap();
         match outcome.result {
-            StatementResult::Failed(why) => Err(why),
+            StatementResult::Failed(message) => Err(message),
             _ => Ok(()),
         }
     }
 
     /// Runs a script as a legacy log entry, which holds SQL instead of pages.
     fn replay(&mut self, script: &str) -> Result<(), String> {
-        let path = self.folder.path().join("script");
+        let path = self.dir.path().join("script");
         std::fs::write(&path, script).unwrap();
         let id = EntryId { term: 1, index: self.machine.applied().index + 1 };
         match self.machine.run_script(id, Stamp::default(), &path).unwrap().result {
-            StatementResult::Failed(why) => Err(why),
+            StatementResult::Failed(message) => Err(message),
             _ => Ok(()),
         }
     }
@@ -91,7 +90,7 @@ fn a_bad_schema_row_fails_the_script_and_changes_nothing() {
         ("sqlite_stat1", "sqlite_stat1 USING fts5(a)"),
     ] {
         let loaded = db.load(&format!("INSERT INTO t VALUES(1);{}", schema_row(name, rest)));
-        assert!(loaded.is_err_and(|why| why.ends_with("(statement 2)")), "{rest}");
+        assert!(loaded.is_err_and(|message| message.ends_with("(statement 2)")), "{rest}");
         assert_eq!((db.count("sqlite_schema"), db.count("t")), (1, 0), "{rest}");
     }
 }
@@ -124,14 +123,14 @@ fn temporary_tables_and_settings_end_with_the_script() {
 
 #[test]
 fn a_dry_run_with_a_temporary_table_leaves_one_file() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let script = "CREATE TEMP TABLE u(a); CREATE TABLE t(a);";
-    rehearse::rehearse(&mut script.as_bytes(), &folder.path().join("db")).unwrap();
-    assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+    rehearse::rehearse(&mut script.as_bytes(), &dir.path().join("db")).unwrap();
+    assert_eq!(dir.path().read_dir().unwrap().count(), 1);
 }
 
 #[test]
-fn nothing_is_stored_of_a_later_entry_that_faults_midway() {
+fn a_later_entry_that_faults_midway_stores_nothing() {
     let mut db = Database::with("CREATE TABLE broken(a); CREATE TABLE t(a);");
     db.machine.drop_draft();
     let damage = "UPDATE sqlite_dbpage SET data=zeroblob(4096) WHERE pgno=2";
@@ -151,7 +150,7 @@ fn nothing_is_stored_of_a_later_entry_that_faults_midway() {
 }
 
 #[test]
-fn sql_that_the_release_refused_fails_in_the_log_and_works_as_pages() {
+fn sql_refused_by_old_releases_fails_in_legacy_entries_but_works_in_a_draft() {
     for refused in [
         "PRAGMA cache_size=100;",
         "PRAGMA journal_mode=WAL;",
@@ -167,7 +166,7 @@ fn sql_that_the_release_refused_fails_in_the_log_and_works_as_pages() {
         let mut db = Database::with("CREATE TABLE t(a);");
         assert!(db.replay(&script).is_err(), "{refused}");
         assert_eq!(db.count("t"), 0, "{refused}");
-        let path = db.folder.path().join("script");
+        let path = db.dir.path().join("script");
         let drafted = db.machine.draft_script(Stamp::default(), &path).unwrap();
         let result = &drafted.applied[0].outcomes[0].result;
         assert!(matches!(result, StatementResult::Written { rows_affected: 1, .. }), "{refused}");
@@ -175,7 +174,7 @@ fn sql_that_the_release_refused_fails_in_the_log_and_works_as_pages() {
 }
 
 #[test]
-fn scripts_that_the_release_took_keep_their_effect_in_the_log() {
+fn scripts_accepted_by_old_releases_keep_their_effect_in_legacy_entries() {
     let mut db = Database::with("CREATE TABLE p(a PRIMARY KEY); CREATE TABLE t(a REFERENCES p);");
     db.replay("INSERT INTO t VALUES(1); PRAGMA foreign_keys=ON; INSERT INTO t VALUES(2);").unwrap();
     db.replay("-- a comment\rand more\nINSERT INTO t VALUES(3);").unwrap();
@@ -197,15 +196,15 @@ fn no_entry_is_lost_or_doubled_by_a_failing_write() {
         plain(&["INSERT INTO t SELECT a + 1, b FROM t"]),
     ];
     let create = plain(&["CREATE TABLE t(a UNIQUE, b)"]);
-    let task = |(place, batch)| {
-        let id = EntryId { term: 1, index: place };
+    let task = |(index, batch)| {
+        let id = EntryId { term: 1, index };
         Task { id, stamp: Stamp::default(), batch }
     };
     let tasks: Vec<_> = (1..).zip(&batches).map(task).collect();
     for code in [ffi::SQLITE_FULL, ffi::SQLITE_IOERR_WRITE] {
         for writes in 0.. {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("db");
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("db");
             let settings = WriterSettings::default();
             let mut applier = Applier::open(&path, settings, Interrupter::default()).unwrap();
             applier.apply(&[task((0, &create))]).unwrap();
@@ -226,8 +225,8 @@ fn no_entry_is_lost_or_doubled_by_a_failing_write() {
             assert_eq!(applied[0].outcomes[1].result, StatementResult::Failed(failure));
             let sql = "SELECT count(*) || ' ' || sum(a) || ' ' || user_version
                        FROM t, pragma_user_version";
-            let found = applier.as_trusted(|c| c.query_row(sql, [], |row| row.get(0)));
-            assert_eq!(found, Ok("2 3 7".to_owned()), "{writes} writes");
+            let summary = applier.as_trusted(|c| c.query_row(sql, [], |row| row.get(0)));
+            assert_eq!(summary, Ok("2 3 7".to_owned()), "{writes} writes");
             if !failed {
                 assert!(writes > 5, "some writes have failed");
                 break;
@@ -267,8 +266,8 @@ fn sql_in_the_log_runs_with_the_settings_of_its_release() {
 #[test]
 fn an_entry_that_was_made_from_a_stale_header_is_applied() {
     for (stale, is_restarted) in [(0_u32, false), (0, true), (255, false)] {
-        let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (folder.path().join("old"), folder.path().join("new"));
+        let dir = tempfile::tempdir().unwrap();
+        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
         let run = |path, sql| Connection::open(path).unwrap().execute_batch(sql).unwrap();
         run(&old, "PRAGMA journal_mode=WAL; CREATE TABLE t(a)");
         let mut before = std::fs::read(&old).unwrap();
@@ -286,7 +285,7 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         }
         let (changes, to, _) = encoder.finish().unwrap();
 
-        let sums = crate::db::files::page_sums::PageSums::of_file(&old);
+        let sums = crate::db::files::page_sums::PageSums::from_file(&old);
         let mut base = BaseDatabase::open(&sums).unwrap();
         // An entry without changes comes first. SQLite corrects the header then.
         base.write(&mut [], &|_| Ok(()), &mut UndoRecorder::default()).unwrap();
@@ -302,13 +301,13 @@ fn an_entry_that_was_made_from_a_stale_header_is_applied() {
         )
         .unwrap();
         let sql = "SELECT length(a) || (SELECT * FROM pragma_integrity_check) FROM t";
-        let found = base.with_connection(|base| base.query_row(sql, [], |row| row.get(0)));
-        assert_eq!(found, Ok("5000ok".to_owned()), "{stale}");
+        let summary = base.with_connection(|base| base.query_row(sql, [], |row| row.get(0)));
+        assert_eq!(summary, Ok("5000ok".to_owned()), "{stale}");
     }
 }
 
 #[test]
-fn a_dump_of_a_newer_shell_may_create_the_table_of_counters() {
+fn a_dump_from_a_newer_shell_may_create_sqlite_sequence() {
     for schema in ["CREATE TABLE t(a);", "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT);"] {
         let mut db = Database::with(schema);
         let script =

@@ -24,14 +24,15 @@ impl StateMachine {
         &mut self,
         mut flush: Option<Flush>,
         goal: WriteBackGoal,
-        standing: &Standing,
+        applied: &Standing,
         pages: usize,
     ) -> Result<Option<WriteBackPhase>, Fault> {
         let is_paced = is_paced(pages) && flush.is_some();
         let pages = if is_paced { PACED_PAGES } else { pages.max(FLUSHED_PAGES_MIN) };
-        let is_done = flush.as_mut().map_or(Ok(true), |it| self.base.flush_some(it, pages))?;
+        let is_done =
+            flush.as_mut().map_or(Ok(true), |flush| self.base.flush_some(flush, pages))?;
         if is_done && flush.is_some() {
-            self.note_commit(standing);
+            self.note_commit(applied);
         }
         if is_paced {
             let flushed = flush.take_if(|_| is_done);
@@ -42,7 +43,7 @@ impl StateMachine {
         }
         match goal {
             WriteBackGoal::Flush => Ok(None),
-            WriteBackGoal::Checkpoint => self.mark_in_background(standing, flush).map(Some),
+            WriteBackGoal::Checkpoint => self.mark_in_background(applied, flush).map(Some),
         }
     }
 
@@ -56,15 +57,15 @@ impl StateMachine {
     ) -> WriteBackPhase {
         let stored = self.base.cache.version().stored;
         let prefetch = flush.as_ref().and_then(|flush| flush.prefetch(PACED_PAGES));
-        let aside = self.write_back.background.start("checkpoint", move || {
+        let task = self.write_back.background.start("checkpoint", move || {
             drop(flushed);
-            let time = pacing::write_in_pieces(stored.wal())?;
+            let time = pacing::write_in_chunks(stored.wal())?;
             if let Some(prefetch) = prefetch {
                 prefetch(&stored);
             }
             Ok(time)
         });
-        WriteBackPhase::Sending(aside, flush, goal)
+        WriteBackPhase::Sending(task, flush, goal)
     }
 }
 

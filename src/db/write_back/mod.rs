@@ -143,14 +143,15 @@ impl StateMachine {
     /// capacity.
     pub(super) fn prepare_pages(&self) -> PreparedPages {
         let Some(slots) = self.slots_for_draft() else { return PreparedPages::default() };
-        let room = (2 * self.cached_pages_due()).saturating_sub(self.base.cache.version().cached());
-        PreparedPages::new(slots, room)
+        let capacity =
+            (2 * self.cached_pages_due()).saturating_sub(self.base.cache.version().cached());
+        PreparedPages::new(slots, capacity)
     }
 
     /// Applies as many leading `steps` (the page changes of one entry each) as possible to the
     /// cache, and returns their number. It does not consume their readers, so a step that exceeds
     /// its reader's buffer needs a `second_reader`.
-    pub(super) fn hold_steps(
+    pub(super) fn cache_steps(
         &mut self,
         steps: &mut [StepChanges<'_>],
         mut second_reader: Option<&mut dyn BufRead>,
@@ -167,20 +168,26 @@ impl StateMachine {
         };
         drop(version);
         let hold = |StepChanges { changes, step, change }: &mut StepChanges<'_>| {
-            let (base, past) = (&mut self.base, &mut self.past);
-            let own =
-                self.drafting.as_ref().and_then(|it| os::lock(&it.draft).take_prepared(*step));
-            let own = own.unwrap_or_default();
+            let (base, undo) = (&mut self.base, &mut self.undo);
+            let prepared = self
+                .drafting
+                .as_ref()
+                .and_then(|open_draft| os::lock(&open_draft.draft).take_prepared(*step));
+            let prepared = prepared.unwrap_or_default();
             let held = match second_reader.take() {
-                Some(changes) => {
-                    base.apply_to_cache((changes, *step, own), *change, pages_max, frames, past)
-                }
-                None => base.apply_to_cache(
-                    (changes.fill_buf().ok()?, *step, own),
+                Some(changes) => base.apply_to_cache(
+                    (changes, *step, prepared),
                     *change,
                     pages_max,
                     frames,
-                    past,
+                    undo,
+                ),
+                None => base.apply_to_cache(
+                    (changes.fill_buf().ok()?, *step, prepared),
+                    *change,
+                    pages_max,
+                    frames,
+                    undo,
                 ),
             }?;
             if held.has_new_schema {
@@ -206,11 +213,11 @@ impl StateMachine {
     pub(crate) fn begin_write_back(&mut self, goal: WriteBackGoal) -> Result<(), Fault> {
         self.retry_checkpoint()?;
         if goal == WriteBackGoal::Checkpoint {
-            self.past.end_block();
+            self.undo.end_block();
         }
         let phase = WriteBackPhase::Flushing(self.base.begin_flush()?, goal);
         self.write_back.pace.begin(&self.base.cache.version(), goal == WriteBackGoal::Checkpoint);
-        (self.write_back.run, self.write_back.changed) = (Some((phase, self.standing.clone())), 0);
+        (self.write_back.run, self.write_back.changed) = (Some((phase, self.state.clone())), 0);
         Ok(())
     }
 
@@ -219,7 +226,7 @@ impl StateMachine {
     pub(crate) fn write_back_some(&mut self) -> Option<Duration> {
         let changed = std::mem::take(&mut self.write_back.changed);
         if changed > 0 && pacing::is_slow() {
-            let (slots, undo_log) = (Arc::clone(&self.base.slots), Arc::clone(&self.past.log));
+            let (slots, undo_log) = (Arc::clone(&self.base.slots), Arc::clone(&self.undo.log));
             self.write_back.pace.send_behind(changed, move || {
                 slots.write_out();
                 undo_log.write_out();
@@ -228,7 +235,7 @@ impl StateMachine {
         if !self.is_writing_back() {
             return None;
         }
-        let budget = SliceBudget::of(
+        let budget = SliceBudget::new(
             changed,
             self.base.cache.version().cached(),
             2 * self.cached_pages_due(),
@@ -272,7 +279,7 @@ impl StateMachine {
     /// Continues the running checkpoint until the checkpoint record covers the last applied entry,
     /// or the checkpoint ends.
     pub(crate) fn await_mark(&mut self) {
-        while self.marked() < self.applied() && self.take_step(None) {}
+        while self.checkpointed() < self.applied() && self.take_step(None) {}
     }
 
     /// Finishes the running flush or checkpoint, while the writer continues to save Raft entries
@@ -293,13 +300,13 @@ impl StateMachine {
         self.retry_checkpoint()?;
         let Some(mut flush) = self.base.begin_flush()? else { return Ok(()) };
         self.base.flush_some(&mut flush, usize::MAX)?;
-        self.note_commit(&self.standing);
+        self.note_commit(&self.state);
         Ok(())
     }
 
     /// Records the applied state that the files have reached with the WAL's last commit.
-    pub(super) fn note_commit(&self, standing: &Standing) {
-        self.marked.note_commit(standing, self.base.cache.version().stored.in_wal());
+    pub(super) fn note_commit(&self, applied: &Standing) {
+        self.marked.record_commit(applied, self.base.cache.version().stored.in_wal());
     }
 
     /// Like `checkpoint`. Calls `on_marked` once the checkpoint record has made the log entries
@@ -310,7 +317,7 @@ impl StateMachine {
         on_marked: &mut dyn FnMut(),
     ) -> Result<Checkpoint, Fault> {
         self.on_base(|_| Ok(()))?;
-        self.save_past();
+        self.flush_undo_log();
         let old_reads = self.base.old_reads.clone();
         let mut on_marked = || {
             on_marked();
@@ -320,19 +327,18 @@ impl StateMachine {
             }
             (!old_reads.exist()).then_some(timeout)
         };
-        let (marked, standing) = (&mut self.marked, &self.standing);
-        let done = self
-            .base
-            .with_connection(|base| marked.checkpoint_with(base, standing, &mut on_marked));
+        let (marked, applied) = (&mut self.marked, &self.state);
+        let done =
+            self.base.with_connection(|base| marked.checkpoint_with(base, applied, &mut on_marked));
         // After any failure, the WAL may be fully copied although the checkpoint record does not
         // say so.
-        self.write_back.pending_mark = done.is_err().then(|| self.standing.clone());
+        self.write_back.pending_mark = done.is_err().then(|| self.state.clone());
         done.map_err(|error| error.fault())
     }
 
     fn retry_checkpoint(&mut self) -> Result<(), Fault> {
-        let Some(standing) = &self.write_back.pending_mark else { return Ok(()) };
-        let marked = self.base.with_connection(|base| self.marked.mark_if_copied(base, standing));
+        let Some(applied) = &self.write_back.pending_mark else { return Ok(()) };
+        let marked = self.base.with_connection(|base| self.marked.mark_if_copied(base, applied));
         marked.map(|()| self.write_back.pending_mark = None).map_err(|error| error.fault())
     }
 
@@ -343,10 +349,10 @@ impl StateMachine {
         let is_waiting = match &self.write_back.run {
             None => return false,
             Some((WriteBackPhase::Flushing(..), _)) => false,
-            Some((WriteBackPhase::Sending(aside, ..), _)) => !aside.ends_within(pause),
-            Some((WriteBackPhase::Marking(aside), _)) => !aside.ends_within(pause),
-            Some((WriteBackPhase::Syncing(aside), _)) => !aside.ends_within(pause),
-            Some((WriteBackPhase::CopyingInBackground(aside), _)) => !aside.ends_within(pause),
+            Some((WriteBackPhase::Sending(task, ..), _)) => !task.ends_within(pause),
+            Some((WriteBackPhase::Marking(task), _)) => !task.ends_within(pause),
+            Some((WriteBackPhase::Syncing(task), _)) => !task.ends_within(pause),
+            Some((WriteBackPhase::CopyingInBackground(task), _)) => !task.ends_within(pause),
             Some((WriteBackPhase::Copying(Copying { since, .. }), _)) => {
                 self.has_old_readers()
                     && os::since(*since) < READS_WAIT_MAX
@@ -356,9 +362,9 @@ impl StateMachine {
         if is_waiting && budget.is_some() {
             return false;
         }
-        let Some((phase, standing)) = self.write_back.run.take() else { return false };
-        match self.phase_after(phase, &standing, budget.map_or(usize::MAX, |budget| budget.pages)) {
-            Ok(next) => self.write_back.run = next.map(|next| (next, standing)),
+        let Some((phase, applied)) = self.write_back.run.take() else { return false };
+        match self.phase_after(phase, &applied, budget.map_or(usize::MAX, |budget| budget.pages)) {
+            Ok(next) => self.write_back.run = next.map(|next| (next, applied)),
             Err(fault) => self.write_back.ended = Some(Err(fault)),
         }
         true
@@ -367,7 +373,7 @@ impl StateMachine {
     fn phase_after(
         &mut self,
         phase: WriteBackPhase,
-        standing: &Standing,
+        applied: &Standing,
         pages: usize,
     ) -> Result<Option<WriteBackPhase>, Fault> {
         Ok(match phase {
@@ -375,16 +381,16 @@ impl StateMachine {
                 Some(self.send_in_background(flush, None, goal))
             }
             WriteBackPhase::Flushing(flush, goal) => {
-                self.flush_slice(flush, goal, standing, pages)?
+                self.flush_slice(flush, goal, applied, pages)?
             }
-            WriteBackPhase::Sending(aside, flush, goal) => {
-                let time = aside.wait().map_err(failed_sync)?;
+            WriteBackPhase::Sending(task, flush, goal) => {
+                let time = task.wait().map_err(failed_sync)?;
                 self.write_back.pace.note_flushed(time, flush.is_none());
-                self.flush_slice(flush, goal, standing, pages)?
+                self.flush_slice(flush, goal, applied, pages)?
             }
-            WriteBackPhase::Marking(aside) => {
+            WriteBackPhase::Marking(task) => {
                 let draining;
-                (self.marked, draining) = aside.wait();
+                (self.marked, draining) = task.wait();
                 let draining = draining.map_err(|error| error.fault())?;
                 let (slices, since) = (SlicedCheckpoint::default(), os::now());
                 Some(WriteBackPhase::Copying(Copying {
@@ -395,16 +401,16 @@ impl StateMachine {
                     ran_in_background: false,
                 }))
             }
-            WriteBackPhase::Copying(copying) => Some(self.copy_some(copying, standing, pages)?),
-            WriteBackPhase::CopyingInBackground(aside) => {
+            WriteBackPhase::Copying(copying) => Some(self.copy_some(copying, applied, pages)?),
+            WriteBackPhase::CopyingInBackground(task) => {
                 let copying;
-                (copying, self.write_back.pace.costs) = aside.wait().map_err(failed_sync)?;
+                (copying, self.write_back.pace.costs) = task.wait().map_err(failed_sync)?;
                 Some(WriteBackPhase::Copying(copying))
             }
-            WriteBackPhase::Syncing(aside) => {
+            WriteBackPhase::Syncing(task) => {
                 let done;
-                (self.marked, done) = aside.wait();
-                self.write_back.pending_mark = done.is_err().then(|| standing.clone());
+                (self.marked, done) = task.wait();
+                self.write_back.pending_mark = done.is_err().then(|| applied.clone());
                 self.write_back.ended = Some(done.map_err(|error| error.fault()));
                 None
             }
@@ -416,7 +422,7 @@ impl StateMachine {
     fn copy_some(
         &mut self,
         mut copying: Copying,
-        standing: &Standing,
+        applied: &Standing,
         pages: usize,
     ) -> Result<WriteBackPhase, Fault> {
         let least = COPIED_PAGES_MIN.max(copying.draining.frames as usize / COPY_SLICES_MAX);
@@ -431,7 +437,7 @@ impl StateMachine {
             })
         };
         if !is_cut || copied.is_err() {
-            return Ok(self.sync_in_background(standing, copying.draining, copied));
+            return Ok(self.sync_in_background(applied, copying.draining, copied));
         }
         let stored = self.base.cache.version().stored;
         if copying.ran_in_background || !stored.may_copy_all() {
@@ -447,26 +453,26 @@ impl StateMachine {
             })?;
             Ok((Copying { ran_in_background: true, ..copying }, costs))
         };
-        let aside = self.write_back.background.start("checkpoint", copy);
-        Ok(WriteBackPhase::CopyingInBackground(aside))
+        let task = self.write_back.background.start("checkpoint", copy);
+        Ok(WriteBackPhase::CopyingInBackground(task))
     }
 
     /// Syncs the WAL and writes the checkpoint record in the background. The `flushed` pages are
     /// freed there too, because that is slow.
     fn mark_in_background(
         &mut self,
-        standing: &Standing,
+        applied: &Standing,
         flushed: Option<Flush>,
     ) -> Result<WriteBackPhase, Fault> {
-        let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
+        let (mut marked, applied) = (self.marked.duplicate(), applied.clone());
         let (at, stored) = (self.position()?, self.base.cache.version().stored);
-        let undo_log = Arc::clone(&self.past.log);
+        let undo_log = Arc::clone(&self.undo.log);
         Ok(WriteBackPhase::Marking(self.write_back.background.start("checkpoint", move || {
             drop(flushed);
             undo_log.write_out();
-            let draining = durable::sync_in_pieces(stored.wal())
+            let draining = durable::sync_in_chunks(stored.wal())
                 .map_err(CheckpointError::Sync)
-                .and_then(|()| marked.begin(&standing, (at.frames, at.copied)));
+                .and_then(|()| marked.begin(&applied, (at.frames, at.copied)));
             (marked, draining)
         })))
     }
@@ -475,16 +481,16 @@ impl StateMachine {
     /// copied.
     fn sync_in_background(
         &mut self,
-        standing: &Standing,
+        applied: &Standing,
         draining: Draining,
         copied: rusqlite::Result<u32>,
     ) -> WriteBackPhase {
-        let (mut marked, standing) = (self.marked.duplicate(), standing.clone());
+        let (mut marked, applied) = (self.marked.duplicate(), applied.clone());
         let stored = self.base.cache.version().stored;
         WriteBackPhase::Syncing(self.write_back.background.start("checkpoint", move || {
-            let done = durable::sync_in_pieces(stored.main())
+            let done = durable::sync_in_chunks(stored.main())
                 .map_err(CheckpointError::Sync)
-                .and_then(|()| marked.end(&standing, &draining, copied));
+                .and_then(|()| marked.end(&applied, &draining, copied));
             (marked, done)
         }))
     }

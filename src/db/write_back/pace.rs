@@ -38,7 +38,7 @@ const OVERLOAD_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The cache's free capacity counts as at least its due size divided by this number, so that an
 /// estimate that was too low causes no sudden stall.
-const DUE_PER_ROOM_MAX: usize = 8;
+const DUE_PER_FREE_MAX: usize = 8;
 
 /// The most dirty pages of a file that may wait in the kernel's cache. Linux writes them all at
 /// once after half a minute, and an SD card needs a tenth of a second for this many.
@@ -54,7 +54,7 @@ pub(super) struct SliceBudget {
 
 impl SliceBudget {
     /// The fuller the cache is, the larger are the slices and the longer the pauses.
-    pub(super) fn of(changed: usize, cached: usize, cached_max: usize) -> Self {
+    pub(super) fn new(changed: usize, cached: usize, cached_max: usize) -> Self {
         let pressure =
             (cached_max / cached_max.saturating_sub(cached).max(1)).max(PAGES_PER_CHANGED);
         let pauses = changed.saturating_mul((pressure - PAGES_PER_CHANGED).saturating_pow(2));
@@ -153,8 +153,8 @@ impl Pace {
 /// The share of the checkpoint's remaining time (`left`) that falls on `added` pages, which have
 /// brought the cache to `cached` pages. The next checkpoint is due at `due` pages.
 fn share_of(left: Duration, added: usize, cached: usize, due: usize) -> Duration {
-    let room = due.saturating_sub(cached).max(due / DUE_PER_ROOM_MAX).max(1);
-    left / count(room + added) * count(added)
+    let free = due.saturating_sub(cached).max(due / DUE_PER_FREE_MAX).max(1);
+    left / count(free + added) * count(added)
 }
 
 fn count(pages: usize) -> u32 {

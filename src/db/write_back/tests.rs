@@ -41,7 +41,7 @@ fn content(connection: &Connection) -> Content {
     connection.query_row(sql, [], |row| row.try_into()).unwrap()
 }
 
-fn of_files(machine: &StateMachine) -> Connection {
+fn connect_to_files(machine: &StateMachine) -> Connection {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
     Connection::open_with_flags(machine.marked.database(), flags).unwrap()
 }
@@ -54,8 +54,8 @@ struct World {
 }
 
 impl World {
-    fn new(folder: &Path, memory_bytes: usize) -> Self {
-        let mut machine = open(folder, memory_bytes);
+    fn new(dir: &Path, memory_bytes: usize) -> Self {
+        let mut machine = open(dir, memory_bytes);
         let sum = machine.sum_pages().unwrap();
         machine.begin_pages(EntryId { term: 1, index: 1 }, Stamp::default(), (0, sum)).unwrap();
         let plain = Connection::open_in_memory().unwrap();
@@ -92,7 +92,7 @@ impl World {
 
     /// Does the next slice, waiting for the background thread if necessary.
     fn slice(&mut self) {
-        let is_aside = matches!(
+        let is_in_background = matches!(
             self.machine.write_back.run,
             Some((
                 WriteBackPhase::Sending(..)
@@ -101,16 +101,16 @@ impl World {
                 _
             ))
         );
-        self.machine.take_step((!is_aside).then_some(SliceBudget::default()));
+        self.machine.take_step((!is_in_background).then_some(SliceBudget::default()));
     }
 }
 
-fn open(folder: &Path, memory_bytes: usize) -> StateMachine {
+fn open(dir: &Path, memory_bytes: usize) -> StateMachine {
     let backup_limits =
         Limits { wal_bytes_max: u64::MAX, age_max: Duration::MAX, free_bytes_min: 0 };
-    let options = Options { directory: folder.to_owned(), readers_max: 0, backup_limits };
+    let options = Options { directory: dir.to_owned(), readers_max: 0, backup_limits };
     let mut machine = StateMachine::open(&options).unwrap();
-    machine.base.slots = Arc::new(PageSlots::new(folder, machine.base.page_bytes(), memory_bytes));
+    machine.base.slots = Arc::new(PageSlots::new(dir, machine.base.page_bytes(), memory_bytes));
     machine.allow_cache(8 << 20);
     machine
 }
@@ -143,15 +143,15 @@ fn bytes_of(snapshot: &Snapshot) -> Vec<u8> {
     bytes
 }
 
-fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
+fn run_scenario(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
     // Of 8 MiB, only 1 MiB is for pages. Other tests in this process share the same global count.
     let memory_bytes = if seed.is_multiple_of(2) { 8 << 20 } else { 64 << 20 };
-    let mut world = World::new(folder.path(), memory_bytes);
+    let mut world = World::new(dir.path(), memory_bytes);
     let mut reader = world.machine.readers.connect();
     let mut old_reads: Vec<(Connection, Content)> = Vec::new();
     for step in 0..500 {
-        let mut see = |what, is_so: bool| *seen.entry(what).or_default() += u32::from(is_so);
+        let mut see = |what, occurred: bool| *seen.entry(what).or_default() += u32::from(occurred);
         if step % 125 == 0 {
             pacing::IS_SLOW.set(step % 250 > 0);
         }
@@ -170,10 +170,13 @@ fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
                 world.machine.begin_write_back(goal).unwrap();
             }
             90 | 91 => {
-                let of_files = random.chance(300) && world.machine.flush().is_ok();
+                let connect_to_files = random.chance(300) && world.machine.flush().is_ok();
                 let machine = &world.machine;
-                let read =
-                    if of_files { self::of_files(machine) } else { machine.readers.connect() };
+                let read = if connect_to_files {
+                    self::connect_to_files(machine)
+                } else {
+                    machine.readers.connect()
+                };
                 read.execute_batch("PRAGMA cache_size=0; BEGIN; SELECT 1 FROM t LIMIT 1").unwrap();
                 old_reads.push((read, world.expected()));
             }
@@ -198,8 +201,12 @@ fn play(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
                 old_reads.clear();
                 let World { machine, plain, log } = world;
                 drop((reader, machine));
-                world = World { machine: open(folder.path(), memory_bytes), plain, log };
-                assert_eq!(content(&of_files(&world.machine)), world.expected(), "seed {seed}");
+                world = World { machine: open(dir.path(), memory_bytes), plain, log };
+                assert_eq!(
+                    content(&connect_to_files(&world.machine)),
+                    world.expected(),
+                    "seed {seed}"
+                );
                 world.apply_log();
                 reader = world.machine.readers.connect();
             }
@@ -230,7 +237,7 @@ fn assert_main_file_is_complete(world: &mut World, seed: u64) {
 fn reads_and_files_agree_with_plain_sqlite() {
     let mut seen = BTreeMap::new();
     for seed in 1..=10 {
-        play(seed, &mut seen);
+        run_scenario(seed, &mut seen);
         // Odd and even seeds have caches of different sizes.
         if seed >= 2 && has_all_events(&seen) {
             return;
@@ -247,17 +254,17 @@ fn has_all_events(seen: &BTreeMap<&str, u32>) -> bool {
 #[ignore = "long: scripts/check --release runs it"]
 fn reads_and_files_agree_with_plain_sqlite_in_more_seeds() {
     let mut seen = BTreeMap::new();
-    (1..=10).for_each(|seed| play(seed, &mut seen));
+    (1..=10).for_each(|seed| run_scenario(seed, &mut seen));
     assert!(has_all_events(&seen), "{seen:?}");
 }
 
 #[test]
-fn pages_in_borrowed_memory_survive_its_return() {
-    let (folder, spare) = (tempfile::tempdir().unwrap(), crate::memory::SpareMemory::new(1 << 20));
-    let mut world = World::new(folder.path(), 64 << 20);
+fn pages_survive_when_borrowed_memory_is_reclaimed() {
+    let (dir, spare) = (tempfile::tempdir().unwrap(), crate::memory::SpareMemory::new(1 << 20));
+    let mut world = World::new(dir.path(), 64 << 20);
     // Of 8 MiB, only 1 MiB is for pages, so further pages go to borrowed memory and then to the
     // file.
-    let slots = PageSlots::new(folder.path(), world.machine.base.page_bytes(), 8 << 20);
+    let slots = PageSlots::new(dir.path(), world.machine.base.page_bytes(), 8 << 20);
     world.machine.base.slots = Arc::new(slots.borrowing_from(&spare));
     world.run("UPDATE t SET a = a + 1, b = replace(b, 'x', 'y')");
     let (old_read, old_content) = (world.machine.readers.connect(), world.expected());
@@ -274,8 +281,8 @@ fn pages_in_borrowed_memory_survive_its_return() {
 
 #[test]
 fn a_page_that_many_entries_change_is_written_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = World::new(folder.path(), 64 << 20);
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path(), 64 << 20);
     (0..50).for_each(|_| world.run("UPDATE t SET b = printf('%.900c', 'x') || id WHERE id = 1"));
     (0..50).for_each(|_| world.run("UPDATE t SET a = a + 1 WHERE id = 1"));
     let done = world.machine.checkpoint(Duration::ZERO).unwrap();
@@ -284,8 +291,8 @@ fn a_page_that_many_entries_change_is_written_once() {
 
 #[test]
 fn the_copy_takes_several_slices_and_skips_no_page() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = World::new(folder.path(), 64 << 20);
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path(), 64 << 20);
     world.run("UPDATE t SET b = replace(b, 'x', 'y')");
     let expected = world.expected();
     world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
@@ -307,8 +314,8 @@ fn the_copy_takes_several_slices_and_skips_no_page() {
 fn short_bursts_leave_the_same_file_and_hide_no_damage() {
     use std::os::unix::fs::FileExt as _;
     let files = [false, true].map(|is_slow| {
-        let folder = tempfile::tempdir().unwrap();
-        let mut world = World::new(folder.path(), 64 << 20);
+        let dir = tempfile::tempdir().unwrap();
+        let mut world = World::new(dir.path(), 64 << 20);
         world.run("UPDATE t SET b = replace(b, 'x', 'y') WHERE id % 20 = 0");
         let version = world.machine.base.cache.version();
         let bad = (50..).find(|page| version.newer.get(*page).is_none()).unwrap();
@@ -335,11 +342,11 @@ fn a_flush_on_a_slow_device_leaves_its_reads_to_another_thread() {
         let counts = std::fs::read_to_string("/proc/thread-self/io").ok()?;
         counts.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
     };
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = World::new(folder.path(), 64 << 20);
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path(), 64 << 20);
     pacing::IS_SLOW.set(true);
     // The thread may also read the program's code from disk, so one round without a read is enough.
-    let has_spared_writer = (0..10).any(|_| {
+    let writer_did_not_read = (0..10).any(|_| {
         world.machine.checkpoint(Duration::ZERO).unwrap();
         world.run("UPDATE t SET a = a + 1");
         let stored = world.machine.base.cache.version().stored;
@@ -354,42 +361,42 @@ fn a_flush_on_a_slow_device_leaves_its_reads_to_another_thread() {
         }
         read_bytes() == before
     });
-    assert!(has_spared_writer);
-    assert_eq!(content(&of_files(&world.machine)), world.expected());
+    assert!(writer_did_not_read);
+    assert_eq!(content(&connect_to_files(&world.machine)), world.expected());
 }
 
 #[test]
-fn frames_are_copied_aside_only_if_no_reader_of_the_files_is_behind() {
+fn frames_are_copied_in_the_background_only_without_an_older_reader() {
     for has_reader in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut world = World::new(folder.path(), 64 << 20);
+        let dir = tempfile::tempdir().unwrap();
+        let mut world = World::new(dir.path(), 64 << 20);
         world.run("UPDATE t SET b = replace(b, 'x', 'y')");
         world.machine.flush().unwrap();
-        let (before, reader) = (world.expected(), of_files(&world.machine));
+        let (before, reader) = (world.expected(), connect_to_files(&world.machine));
         if has_reader {
             reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema").unwrap();
         }
         world.run("UPDATE t SET b = replace(b, 'y', 'z') WHERE id > 1000");
         world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
-        let mut was_aside = false;
+        let mut was_in_background = false;
         while let Some((stage, _)) = &world.machine.write_back.run {
-            was_aside |= matches!(stage, WriteBackPhase::CopyingInBackground(_));
+            was_in_background |= matches!(stage, WriteBackPhase::CopyingInBackground(_));
             world.slice();
         }
-        assert_eq!([was_aside, world.machine.is_whole()], [!has_reader; 2]);
+        assert_eq!([was_in_background, world.machine.is_whole()], [!has_reader; 2]);
         assert_eq!(content(&reader), if has_reader { before } else { world.expected() });
     }
 }
 
 #[test]
-fn a_snapshot_has_what_only_the_cache_had_and_frees_it_at_the_next_flush() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = World::new(folder.path(), 64 << 20);
+fn a_snapshot_sees_cached_pages_and_releases_them_at_the_next_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path(), 64 << 20);
     let pins = ["UPDATE t SET a = 5", "UPDATE t SET a = 600000"].map(|sql| {
         world.run(sql);
         Pinned::new(&mut world)
     });
-    assert_ne!(content(&of_files(&world.machine)), world.expected());
+    assert_ne!(content(&connect_to_files(&world.machine)), world.expected());
     world.run("UPDATE t SET a = 7");
     assert!(!world.machine.checkpoint(Duration::ZERO).unwrap().complete);
     assert_eq!(Arc::strong_count(&world.machine.base.slots), 1, "each page holds the slots");
@@ -402,9 +409,9 @@ fn a_snapshot_has_what_only_the_cache_had_and_frees_it_at_the_next_flush() {
 }
 
 /// Snapshots overlap with each other, with failed flushes and with checkpoints that are cut short.
-fn play_snapshots(seed: u64) {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
-    let (mut world, mut pins) = (World::new(folder.path(), 64 << 20), Vec::new());
+fn run_snapshot_scenario(seed: u64) {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(seed));
+    let (mut world, mut pins) = (World::new(dir.path(), 64 << 20), Vec::new());
     let shrinking = ["DELETE FROM t WHERE id % 29 = ? % 29", "PRAGMA incremental_vacuum"];
     let statements = [STATEMENTS, &shrinking].concat();
     world.run(&format!("PRAGMA auto_vacuum={}; VACUUM", seed % 3));
@@ -426,8 +433,12 @@ fn play_snapshots(seed: u64) {
                 pins.drain(..).for_each(|pinned| pinned.assert_unchanged());
                 let World { machine, plain, log } = world;
                 drop(machine);
-                world = World { machine: open(folder.path(), 64 << 20), plain, log };
-                assert_eq!(content(&of_files(&world.machine)), world.expected(), "seed {seed}");
+                world = World { machine: open(dir.path(), 64 << 20), plain, log };
+                assert_eq!(
+                    content(&connect_to_files(&world.machine)),
+                    world.expected(),
+                    "seed {seed}"
+                );
                 world.apply_log();
             }
             _ if world.machine.is_writing_back() => (0..4).for_each(|_| world.slice()),
@@ -440,25 +451,25 @@ fn play_snapshots(seed: u64) {
 
 #[test]
 fn snapshots_keep_their_bytes() {
-    (1..=3).for_each(play_snapshots);
+    (1..=3).for_each(run_snapshot_scenario);
 }
 
 #[test]
 #[ignore = "long: scripts/check --release runs it"]
 fn snapshots_keep_their_bytes_in_more_seeds() {
-    (4..=18).for_each(play_snapshots);
+    (4..=18).for_each(run_snapshot_scenario);
 }
 
 #[test]
-fn a_mark_waits_for_no_copy() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = World::new(folder.path(), 64 << 20);
+fn the_checkpoint_record_is_written_before_frames_are_copied() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path(), 64 << 20);
     for sql in ["UPDATE t SET a = 5", "UPDATE t SET a = 6 WHERE id > 700"] {
         world.run(sql);
         world.machine.cut_write_back().unwrap();
         world.machine.begin_write_back(WriteBackGoal::Checkpoint).unwrap();
         world.machine.await_mark();
-        assert_eq!(world.machine.marked(), world.machine.applied());
+        assert_eq!(world.machine.checkpointed(), world.machine.applied());
         assert_eq!(world.machine.position().unwrap().copied, 0);
         world.slice();
     }
@@ -468,22 +479,22 @@ fn a_mark_waits_for_no_copy() {
 
 #[test]
 fn the_cache_is_flushed_although_no_checkpoint_fits() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut world = World::new(folder.path(), 64 << 20);
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path(), 64 << 20);
     world.run("INSERT INTO t(a, b) VALUES(1, zeroblob(3000000))");
     assert!(world.machine.wal_file_bytes() >= world.machine.cached_bytes().max(3_000_000));
     let (now, wall_clock) = (os::now(), os::wall_clock());
     os::simulated::set(Some(os::simulated::Machine { now, wall_clock, free_bytes: 0 }));
     let flushed = world.machine.trim_wal();
     os::simulated::set(None);
-    assert_eq!((flushed, content(&of_files(&world.machine))), (Ok(()), world.expected()));
+    assert_eq!((flushed, content(&connect_to_files(&world.machine))), (Ok(()), world.expected()));
 }
 
 #[test]
-fn a_filling_cache_makes_slices_larger_and_brakes_writes() {
-    let pace = |cached| SliceBudget::of(10, cached, 1000);
+fn a_filling_cache_enlarges_slices_and_slows_writes() {
+    let pace = |cached| SliceBudget::new(10, cached, 1000);
     assert_eq!([pace(0), pace(600)], [SliceBudget { pages: 20, pause: Duration::ZERO }; 2]);
     assert_eq!(pace(900), SliceBudget { pages: 100, pause: Duration::from_micros(6400) });
     assert_eq!(pace(1200).pause, PAUSE_MAX);
-    assert_eq!(SliceBudget::of(0, 1000, 1000), SliceBudget::default());
+    assert_eq!(SliceBudget::new(0, 1000, 1000), SliceBudget::default());
 }

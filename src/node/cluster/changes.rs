@@ -48,7 +48,7 @@ pub(in crate::node) enum ChangeRequest {
     },
     /// Records whether the member with the Raft id `node` runs a release that supports the cluster
     /// state.
-    Release { node: String, is_upgraded: bool },
+    SetUpgraded { node: String, is_upgraded: bool },
     /// Removes a member. If forced, it does so even if the cluster loses its quorum.
     Remove { id: String, is_forced: bool },
     /// Turns a learner that has caught up into a voter.
@@ -92,14 +92,14 @@ pub(in crate::node) struct ReapAfter {
 
 /// Returns the next step for `request`. `is_responsive` reports whether that incarnation of a
 /// member has responded within an election timeout. It must return true for the leader itself.
-pub(in crate::node) fn next(
+pub(in crate::node) fn next_change(
     membership: &Membership,
     request: &ChangeRequest,
-    is_heard: impl Fn(&Member) -> bool,
+    is_responsive: impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     let mut change = match request {
         ChangeRequest::Join { member, cluster, may_replace, is_upgraded } => {
-            if let Some(other) = cluster.as_ref().filter(|it| **it != membership.cluster) {
+            if let Some(other) = cluster.as_ref().filter(|name| **name != membership.cluster) {
                 return Err(ChangeRefused(format!(
                     "node {} belongs to cluster {other}, and this is cluster {}: start it with an \
                      empty data directory",
@@ -107,29 +107,31 @@ pub(in crate::node) fn next(
                 )));
             }
             let mut change =
-                join(membership, member, *may_replace && cluster.is_none(), &is_heard)?;
+                join(membership, member, *may_replace && cluster.is_none(), &is_responsive)?;
             if let NextChange::Propose(after) = &mut change {
                 after.set_upgraded(&member.node_id(), *is_upgraded);
             }
             change
         }
-        ChangeRequest::Release { node, is_upgraded } => {
+        ChangeRequest::SetUpgraded { node, is_upgraded } => {
             let mut after = membership.clone();
             after.set_upgraded(node, *is_upgraded);
             if after == *membership { NextChange::Nothing } else { NextChange::Propose(after) }
         }
         ChangeRequest::Remove { id, .. } => remove(membership, id)?,
         ChangeRequest::Promote { id } => promote(membership, id),
-        ChangeRequest::Assign { id, is_voter } => assign(membership, id, *is_voter, &is_heard)?,
+        ChangeRequest::Assign { id, is_voter } => {
+            assign(membership, id, *is_voter, &is_responsive)?
+        }
     };
     if let NextChange::Propose(after) = &mut change {
-        after.note_removed(membership);
+        after.record_removed(membership);
     }
     if let NextChange::Propose(after) = &change
         && !matches!(request, ChangeRequest::Remove { is_forced: true, .. })
         && membership.configuration().voters_changed(&after.configuration()) > 0
     {
-        check_majority(after, request, is_heard)?;
+        check_majority(after, request, is_responsive)?;
     }
     Ok(change)
 }
@@ -138,11 +140,11 @@ pub(in crate::node) fn next(
 fn check_majority(
     after: &Membership,
     request: &ChangeRequest,
-    is_heard: impl Fn(&Member) -> bool,
+    is_responsive: impl Fn(&Member) -> bool,
 ) -> Result<(), ChangeRefused> {
     let voters = after.members.values().filter(|member| member.is_voter);
     let silent: Vec<&str> =
-        voters.filter(|member| !is_heard(member)).map(|member| member.id.as_str()).collect();
+        voters.filter(|member| !is_responsive(member)).map(|member| member.id.as_str()).collect();
     let (alive, all) = (after.voters() - silent.len(), after.voters());
     if alive * 2 > all {
         return Ok(());
@@ -161,14 +163,17 @@ fn check_majority(
 /// Returns a request to remove the first member that has been unreachable for too long. `silence`
 /// returns how long a member has been unreachable, or `None` for the leader and for members that
 /// have not timed out.
-pub(in crate::node) fn reap(
+pub(in crate::node) fn find_reapable(
     membership: &Membership,
-    after: ReapAfter,
+    reap_after: ReapAfter,
     silence: impl Fn(&Member) -> Option<Duration>,
 ) -> Option<ChangeRequest> {
     let is_due = |member: &&Member| {
-        let limit =
-            if member.is_voter || member.is_joining { after.voters } else { after.replicas };
+        let limit = if member.is_voter || member.is_joining {
+            reap_after.voters
+        } else {
+            reap_after.replicas
+        };
         limit.zip(silence(member)).is_some_and(|(limit, silence)| silence >= limit)
     };
     let due = membership.members.values().find(is_due)?;
@@ -179,7 +184,7 @@ fn join(
     membership: &Membership,
     member: &Member,
     may_replace: bool,
-    is_heard: &impl Fn(&Member) -> bool,
+    is_responsive: &impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     validate(member)?;
     if !membership.is_legacy() && !member.writes_pages {
@@ -192,11 +197,11 @@ fn join(
         // The leader already contacts a moved member at its new address. If both the moved member
         // and the holder of that address respond, the holder must have moved too.
         if let Some(moved) = known.filter(|known| known.incarnation == member.incarnation)
-            && (is_heard(moved) || !is_heard(holder))
+            && (is_responsive(moved) || !is_responsive(holder))
         {
-            return Ok(readdress(membership, moved, member));
+            return Ok(update_addresses(membership, moved, member));
         }
-        if is_heard(holder) {
+        if is_responsive(holder) {
             return Err(ChangeRefused(format!(
                 "Raft address {} is that of node {}, which is alive: give node {} another one with \
                  -raft-addr or -raft-adv-addr",
@@ -204,26 +209,26 @@ fn join(
             )));
         }
         // Only an unknown node may replace the holder. A replica never replaces a voter.
-        let is_equal = member.is_voter || !(holder.is_voter || holder.is_joining);
-        if known.is_none() && may_replace && is_equal {
+        let role_suffices = member.is_voter || !(holder.is_voter || holder.is_joining);
+        if known.is_none() && may_replace && role_suffices {
             return remove(membership, &holder.id);
         }
     }
     match known {
         Some(known) if known.incarnation == member.incarnation => {
-            Ok(readdress(membership, known, member))
+            Ok(update_addresses(membership, known, member))
         }
-        Some(known) if is_heard(known) => Err(ChangeRefused(format!(
+        Some(known) if is_responsive(known) => Err(ChangeRefused(format!(
             "there is a node {} already, at {}, and it is alive: give the other one a name of its \
              own with -node-id",
             known.id, known.raft_address
         ))),
         // The node lost its votes and log with its disk, so it must start again as a learner. That
         // is impossible if it is the only voter.
-        Some(known) if known.is_voter && membership.voters() == 1 => Err(needs_voter()),
+        Some(known) if known.is_voter && membership.voters() == 1 => Err(last_voter_error()),
         Some(_) | None => {
             let learner = Member { is_voter: false, is_joining: member.is_voter, ..member.clone() };
-            Ok(with(membership, learner))
+            Ok(propose_with(membership, learner))
         }
     }
 }
@@ -239,37 +244,39 @@ fn validate(member: &Member) -> Result<(), ChangeRefused> {
         return Err(ChangeRefused(text));
     }
     let addresses = [&member.raft_address, &member.http_address];
-    let Some(wrong) = addresses.into_iter().find(|one| !is_address(one)) else { return Ok(()) };
-    Err(ChangeRefused(format!("node {} has an invalid address: {wrong:?}", member.id)))
+    let Some(invalid) = addresses.into_iter().find(|address| !is_address(address)) else {
+        return Ok(());
+    };
+    Err(ChangeRefused(format!("node {} has an invalid address: {invalid:?}", member.id)))
 }
 
 /// Updates the addresses and the release of the member `known` from `member`, and keeps its role.
-fn readdress(membership: &Membership, known: &Member, member: &Member) -> NextChange {
+fn update_addresses(membership: &Membership, known: &Member, member: &Member) -> NextChange {
     if known.is_set_up_like(member) {
         return NextChange::Nothing;
     }
     let (is_voter, is_joining) = (known.is_voter, known.is_joining);
-    with(membership, Member { is_voter, is_joining, ..member.clone() })
+    propose_with(membership, Member { is_voter, is_joining, ..member.clone() })
 }
 
 fn remove(membership: &Membership, id: &str) -> Result<NextChange, ChangeRefused> {
     let Some(member) = membership.members.get(id) else { return Ok(NextChange::Nothing) };
     if member.is_voter && membership.voters() == 1 {
-        return Err(needs_voter());
+        return Err(last_voter_error());
     }
     let mut after = membership.clone();
     after.members.remove(id);
     // Also drop the node from the members that the last takeover (manual failover) left out.
     // Otherwise a node that has rejoined since would count as left out again, and the leader would
     // ask it to rejoin.
-    after.takeover.iter_mut().for_each(|takeover| takeover.former.retain(|one| one.id != id));
+    after.takeover.iter_mut().for_each(|takeover| takeover.former.retain(|former| former.id != id));
     Ok(NextChange::Propose(after))
 }
 
 fn promote(membership: &Membership, id: &str) -> NextChange {
     match membership.members.get(id) {
         Some(member) if member.is_joining => {
-            with(membership, Member { is_voter: true, is_joining: false, ..member.clone() })
+            propose_with(membership, Member { is_voter: true, is_joining: false, ..member.clone() })
         }
         Some(_) | None => NextChange::Nothing,
     }
@@ -279,7 +286,7 @@ fn assign(
     membership: &Membership,
     id: &str,
     is_voter: bool,
-    is_heard: &impl Fn(&Member) -> bool,
+    is_responsive: &impl Fn(&Member) -> bool,
 ) -> Result<NextChange, ChangeRefused> {
     let Some(member) = membership.members.get(id) else {
         return Err(ChangeRefused(format!(
@@ -289,7 +296,7 @@ fn assign(
     if member.is_voter == is_voter && !member.is_joining {
         return Ok(NextChange::Nothing);
     }
-    if is_voter && !is_heard(member) {
+    if is_voter && !is_responsive(member) {
         return Err(ChangeRefused(format!("node {id} does not answer the leader: start it first")));
     }
     if member.is_voter && membership.voters() == 1 {
@@ -297,17 +304,17 @@ fn assign(
             "node {id} is the only voter: promote another node first"
         )));
     }
-    Ok(with(membership, Member { is_voter, is_joining: false, ..member.clone() }))
+    Ok(propose_with(membership, Member { is_voter, is_joining: false, ..member.clone() }))
 }
 
-fn with(membership: &Membership, member: Member) -> NextChange {
+fn propose_with(membership: &Membership, member: Member) -> NextChange {
     let mut after = membership.clone();
     after.members.insert(member.id.clone(), member);
     NextChange::Propose(after)
 }
 
 /// Uses rqlite's wording, because clients match on it.
-fn needs_voter() -> ChangeRefused {
+fn last_voter_error() -> ChangeRefused {
     ChangeRefused("need at least one voter in configuration: {[]}".to_owned())
 }
 
@@ -342,12 +349,12 @@ mod tests {
     fn run_to_end(
         before: &Membership,
         request: &ChangeRequest,
-        heard: &[&str],
+        responsive: &[&str],
     ) -> (Vec<String>, Membership) {
         let (mut membership, mut steps) = (before.clone(), Vec::new());
         loop {
-            let heard = |member: &Member| heard.contains(&member.node_id().as_str());
-            match next(&membership, request, heard) {
+            let is_responsive = |member: &Member| responsive.contains(&member.node_id().as_str());
+            match next_change(&membership, request, is_responsive) {
                 Ok(NextChange::Nothing) => return (steps, membership),
                 Ok(NextChange::Propose(after)) => {
                     let (from, to) = (membership.configuration(), after.configuration());
@@ -367,8 +374,8 @@ mod tests {
                     steps.push(members.join(" "));
                     membership = after;
                 }
-                Err(ChangeRefused(why)) => {
-                    steps.push(why);
+                Err(ChangeRefused(reason)) => {
+                    steps.push(reason);
                     return (steps, membership);
                 }
             }
@@ -376,7 +383,7 @@ mod tests {
         }
     }
 
-    fn joins(member: &Member) -> ChangeRequest {
+    fn join_request(member: &Member) -> ChangeRequest {
         ChangeRequest::Join {
             member: member.clone(),
             cluster: None,
@@ -387,44 +394,51 @@ mod tests {
 
     #[test]
     fn a_node_joins_as_a_learner_and_is_promoted_later() {
-        let (steps, after) = run_to_end(&cluster(&["a"]), &joins(&member("b", "i", true)), &[]);
+        let (steps, after) =
+            run_to_end(&cluster(&["a"]), &join_request(&member("b", "i", true)), &[]);
         assert_eq!(steps, ["a/i@a:2 b/i?@b:2"]);
         let promote = ChangeRequest::Promote { id: "b".to_owned() };
         let (steps, after) = run_to_end(&after, &promote, &["a/i", "b/i"]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2"]);
         assert_eq!(run_to_end(&after, &promote, &[]).0, [""; 0], "once");
         assert_eq!(
-            run_to_end(&after, &joins(&member("b", "i", true)), &["b/i"]).0,
+            run_to_end(&after, &join_request(&member("b", "i", true)), &["b/i"]).0,
             [""; 0],
             "again"
         );
-        let (steps, after) = run_to_end(&after, &joins(&member("r", "i", false)), &[]);
+        let (steps, after) = run_to_end(&after, &join_request(&member("r", "i", false)), &[]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2 r/i-@r:2"], "a replica");
         let promote = ChangeRequest::Promote { id: "r".to_owned() };
         assert_eq!(run_to_end(&after, &promote, &[]).0, [""; 0], "a replica stays one");
     }
 
     #[test]
-    fn a_new_address_changes_no_role_and_a_new_disk_does() {
+    fn a_new_address_keeps_the_role_but_a_new_disk_makes_a_learner() {
         let before = cluster(&["a", "b", "c"]);
         let moved = Member { raft_address: "new:2".to_owned(), ..member("b", "i", false) };
-        assert_eq!(run_to_end(&before, &joins(&moved), &["b/i"]).0, ["a/i@a:2 b/i@new:2 c/i@c:2"]);
+        assert_eq!(
+            run_to_end(&before, &join_request(&moved), &["b/i"]).0,
+            ["a/i@a:2 b/i@new:2 c/i@c:2"]
+        );
         let wiped = member("b", "j", true);
         let heard = ["a/i", "c/i"];
-        assert_eq!(run_to_end(&before, &joins(&wiped), &heard).0, ["a/i@a:2 b/j?@b:2 c/i@c:2"]);
-        let (steps, _) = run_to_end(&before, &joins(&wiped), &["b/i"]);
+        assert_eq!(
+            run_to_end(&before, &join_request(&wiped), &heard).0,
+            ["a/i@a:2 b/j?@b:2 c/i@c:2"]
+        );
+        let (steps, _) = run_to_end(&before, &join_request(&wiped), &["b/i"]);
         assert!(
             steps[0].contains("there is a node b already, at b:2, and it is alive"),
             "{steps:?}"
         );
-        let (steps, _) = run_to_end(&cluster(&["b"]), &joins(&wiped), &[]);
+        let (steps, _) = run_to_end(&cluster(&["b"]), &join_request(&wiped), &[]);
         assert_eq!(steps, ["need at least one voter in configuration: {[]}"]);
     }
 
     #[test]
     fn a_member_that_gets_the_old_address_of_another_removes_nobody() {
         let moved = Member { raft_address: "c:2".to_owned(), ..member("b", "i", true) };
-        let steps = |heard| run_to_end(&cluster(&["a", "b", "c"]), &joins(&moved), heard).0;
+        let steps = |heard| run_to_end(&cluster(&["a", "b", "c"]), &join_request(&moved), heard).0;
         assert_eq!(steps(&["a/i", "b/i"]), ["a/i@a:2 b/i@c:2 c/i@c:2"]);
         assert_eq!(steps(&["a/i", "b/i", "c/i"]), ["a/i@a:2 b/i@c:2 c/i@c:2"]);
         assert!(steps(&["a/i", "c/i"])[0].contains("which is alive"));
@@ -434,7 +448,10 @@ mod tests {
     fn a_node_that_returns_or_lost_its_disk_removes_nobody_at_its_new_address() {
         let member = Member { raft_address: "c:2".to_owned(), ..member("d", "j", true) };
         let (all, heard) = (["a/i@a:2 b/i@b:2 c/i@c:2 d/j?@c:2"], ["a/i", "b/i"]);
-        assert_eq!(run_to_end(&cluster(&["a", "b", "c", "d"]), &joins(&member), &heard).0, all);
+        assert_eq!(
+            run_to_end(&cluster(&["a", "b", "c", "d"]), &join_request(&member), &heard).0,
+            all
+        );
         let returns = ChangeRequest::Join {
             member,
             cluster: Some("c".to_owned()),
@@ -447,35 +464,35 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_to_the_address_of_another_replaces_it_unless_it_is_alive() {
+    fn a_new_node_replaces_only_an_unresponsive_member_at_its_address() {
         let before = cluster(&["a", "b", "c"]);
-        let taker = Member { raft_address: "b:2".to_owned(), ..member("d", "i", true) };
-        let (steps, _) = run_to_end(&before, &joins(&taker), &["a/i", "c/i"]);
+        let newcomer = Member { raft_address: "b:2".to_owned(), ..member("d", "i", true) };
+        let (steps, _) = run_to_end(&before, &join_request(&newcomer), &["a/i", "c/i"]);
         assert_eq!(steps, ["a/i@a:2 c/i@c:2", "a/i@a:2 c/i@c:2 d/i?@b:2"]);
-        let (steps, after) = run_to_end(&before, &joins(&taker), &["b/i"]);
+        let (steps, after) = run_to_end(&before, &join_request(&newcomer), &["b/i"]);
         assert!(steps[0].contains("b:2 is that of node b, which is alive"), "{steps:?}");
         assert_eq!(after, before);
         // A wiped voter takes another voter's address, and neither old member responds.
         let wiped = Member { raft_address: "c:2".to_owned(), ..member("b", "j", true) };
-        let (steps, _) = run_to_end(&before, &joins(&wiped), &["a/i"]);
+        let (steps, _) = run_to_end(&before, &join_request(&wiped), &["a/i"]);
         assert!(steps[0].contains("only 1 of the 2 voters"), "{steps:?}");
     }
 
     #[test]
-    fn members_of_another_cluster_and_what_makes_no_sense_are_refused() {
+    fn foreign_and_invalid_members_are_refused() {
         let member = member("b", "i", true);
-        for (own, is_taken) in [(None, true), (Some("c"), true), (Some("d"), false)] {
-            let cluster_of = own.map(str::to_owned);
+        for (own_cluster, is_accepted) in [(None, true), (Some("c"), true), (Some("d"), false)] {
+            let cluster_name = own_cluster.map(str::to_owned);
             let request = ChangeRequest::Join {
                 member: member.clone(),
-                cluster: cluster_of,
+                cluster: cluster_name,
                 may_replace: true,
                 is_upgraded: true,
             };
-            let result = next(&cluster(&["a"]), &request, |_| false);
-            assert_eq!(result.is_ok(), is_taken, "{own:?}: {result:?}");
+            let result = next_change(&cluster(&["a"]), &request, |_| false);
+            assert_eq!(result.is_ok(), is_accepted, "{own_cluster:?}: {result:?}");
         }
-        for senseless in [
+        for invalid in [
             Member { writes_pages: false, ..member.clone() },
             Member { incarnation: String::new(), ..member.clone() },
             Member { id: String::new(), ..member.clone() },
@@ -483,13 +500,13 @@ mod tests {
             Member { raft_address: "http://b:2".to_owned(), ..member.clone() },
             Member { http_address: "b".to_owned(), ..member.clone() },
         ] {
-            let result = next(&cluster(&["a"]), &joins(&senseless), |_| false);
-            assert!(result.is_err(), "{senseless:?}");
+            let result = next_change(&cluster(&["a"]), &join_request(&invalid), |_| false);
+            assert!(result.is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn members_go_but_for_the_last_voter() {
+    fn any_member_but_the_last_voter_can_be_removed() {
         let remove = |id: &str| ChangeRequest::Remove { id: id.to_owned(), is_forced: false };
         assert_eq!(run_to_end(&cluster(&["a", "b"]), &remove("a"), &["a/i", "b/i"]).0, ["b/i@b:2"]);
         assert_eq!(run_to_end(&cluster(&["a"]), &remove("x"), &[]).0, [""; 0], "as if it had been");
@@ -498,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_stays_whom_the_others_need_for_a_majority_unless_it_is_forced_out() {
+    fn a_removal_that_loses_the_majority_must_be_forced() {
         let remove = |id: &str, is_forced| ChangeRequest::Remove { id: id.to_owned(), is_forced };
         let (three, heard) = (cluster(&["a", "b", "c"]), ["a/i", "b/i"]);
         let (steps, after) = run_to_end(&three, &remove("b", false), &heard);
@@ -521,30 +538,33 @@ mod tests {
         let (three, all) = (cluster(&["a", "b", "c"]), ["a/i", "b/i", "c/i"]);
         let (steps, two) = run_to_end(&three, &assign("c", false), &all[..2]);
         assert_eq!(steps, ["a/i@a:2 b/i@b:2 c/i-@c:2"]);
-        assert_eq!(run_to_end(&two, &joins(&member("c", "i", true)), &all).0, [""; 0]);
+        assert_eq!(run_to_end(&two, &join_request(&member("c", "i", true)), &all).0, [""; 0]);
         assert_eq!(run_to_end(&two, &assign("c", true), &all).1, three);
-        assert_eq!(run_to_end(&three, &joins(&member("c", "i", false)), &all).0, [""; 0]);
-        for (before, request, why) in [
+        assert_eq!(run_to_end(&three, &join_request(&member("c", "i", false)), &all).0, [""; 0]);
+        for (before, request, expected) in [
             (&two, assign("c", true), "node c does not answer the leader: start it first"),
             (&three, assign("b", false), "for c does not; start or remove that one first"),
             (&cluster(&["a"]), assign("a", false), "only voter: promote another node first"),
             (&three, assign("x", true), "no node x (see quorlite nodes --all)"),
         ] {
             let (steps, after) = run_to_end(before, &request, &all[..2]);
-            assert!(steps[0].ends_with(why) && after == *before, "{steps:?}");
+            assert!(steps[0].ends_with(expected) && after == *before, "{steps:?}");
         }
-        let joining = run_to_end(&cluster(&["a"]), &joins(&member("b", "i", true)), &all).1;
+        let joining = run_to_end(&cluster(&["a"]), &join_request(&member("b", "i", true)), &all).1;
         assert_eq!(run_to_end(&joining, &assign("b", false), &all).0, ["a/i@a:2 b/i-@b:2"]);
     }
 
     #[test]
-    fn the_silent_are_reaped_each_kind_after_its_time() {
+    fn unreachable_voters_and_replicas_are_reaped_after_their_own_timeouts() {
         let mut before = cluster(&["a", "b"]);
         before.members.insert("r".to_owned(), member("r", "i", false));
         let second = Duration::from_secs(1);
         let silence = |member: &Member| (member.id != "a").then_some(5 * second);
-        let reaped = |voters, replicas| match reap(&before, ReapAfter { voters, replicas }, silence)
-        {
+        let reaped = |voters, replicas| match find_reapable(
+            &before,
+            ReapAfter { voters, replicas },
+            silence,
+        ) {
             Some(ChangeRequest::Remove { id, .. }) => id,
             other => format!("{other:?}"),
         };

@@ -9,15 +9,15 @@ use super::changes::ChangeRequest;
 use super::membership::{Member, Membership};
 
 /// Encodes the body of a membership entry, including the reason for the change.
-pub(in crate::node) fn body(members: &Membership, why: &str) -> Vec<u8> {
+pub(in crate::node) fn encode_with_reason(members: &Membership, reason: &str) -> Vec<u8> {
     let mut value = json!(members);
-    value["why"] = json!(why);
+    value["why"] = json!(reason);
     value.to_string().into_bytes()
 }
 
 /// Returns the reason stored in the body of a membership entry, or a placeholder if there is none.
-pub(in crate::node) fn why(members: &[u8]) -> String {
-    let value: Value = serde_json::from_slice(members).unwrap_or_default();
+pub(in crate::node) fn decode_reason(body: &[u8]) -> String {
+    let value: Value = serde_json::from_slice(body).unwrap_or_default();
     value["why"].as_str().unwrap_or("the entry gives no reason").to_owned()
 }
 
@@ -26,7 +26,7 @@ pub(in crate::node) fn why(members: &[u8]) -> String {
 pub(in crate::node) fn reason(
     request: &ChangeRequest,
     after: &Membership,
-    is_asked: bool,
+    is_external: bool,
 ) -> String {
     match request {
         ChangeRequest::Join { member, .. } if !after.members.contains_key(&member.id) => {
@@ -34,9 +34,9 @@ pub(in crate::node) fn reason(
         }
         ChangeRequest::Join { .. } => "the node asked for it".to_owned(),
         ChangeRequest::Remove { is_forced: true, .. } => "the removal was forced".to_owned(),
-        ChangeRequest::Remove { .. } if is_asked => "its removal was requested".to_owned(),
+        ChangeRequest::Remove { .. } if is_external => "its removal was requested".to_owned(),
         ChangeRequest::Remove { .. } => "it has not answered for too long".to_owned(),
-        ChangeRequest::Release { .. } => "a node runs another release".to_owned(),
+        ChangeRequest::SetUpgraded { .. } => "a node runs another release".to_owned(),
         ChangeRequest::Promote { .. } => "it has caught up".to_owned(),
         ChangeRequest::Assign { is_voter: true, .. } => "its promotion was requested".to_owned(),
         ChangeRequest::Assign { is_voter: false, .. } => "its demotion was requested".to_owned(),
@@ -48,7 +48,7 @@ pub(in crate::node) fn differences(before: &Membership, after: &Membership) -> V
     let gone = before.members.values().filter(|old| !after.members.contains_key(&old.id));
     let gone = gone.map(|old| format!("node {} at {} is removed", old.id, old.raft_address));
     let others = after.members.values().filter_map(|new| {
-        let what = match before.members.get(&new.id) {
+        let change = match before.members.get(&new.id) {
             None => format!("is added as {}", role(new)),
             Some(old) if old == new => return None,
             Some(old) if old.incarnation != new.incarnation => {
@@ -63,7 +63,7 @@ pub(in crate::node) fn differences(before: &Membership, after: &Membership) -> V
             }
             Some(_) => "has another release or other settings".to_owned(),
         };
-        Some(format!("node {} at {} {what}", new.id, new.raft_address))
+        Some(format!("node {} at {} {change}", new.id, new.raft_address))
     });
     gone.chain(others).collect()
 }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_difference_has_words_and_the_reason_travels_with_the_entry() {
+    fn each_difference_is_described_and_the_entry_stores_the_reason() {
         let text = r#"{"id":"1","incarnation":"i","raft":"a:2","http":"a:1","voter":true}"#;
         let before = Membership::alone("c".to_owned(), serde_json::from_str(text).unwrap());
         let after = |from, to| {
@@ -102,7 +102,10 @@ mod tests {
             after("\"1\"", "\"2\""),
             "node 1 at a:2 is removed; node 2 at a:2 is added as a voter"
         );
-        let body = body(&before, "so");
-        assert_eq!((why(&body).as_str(), Membership::decode(&body)), ("so", Some(before)));
+        let body = encode_with_reason(&before, "so");
+        assert_eq!(
+            (decode_reason(&body).as_str(), Membership::decode(&body)),
+            ("so", Some(before))
+        );
     }
 }

@@ -96,7 +96,7 @@ impl IdentityError {
     pub(in crate::node) fn is_damage(&self) -> bool {
         match self {
             Self::Files(error) => durable::is_bad_block(error),
-            Self::Damaged(_, why) => *why != OTHER_VERSION,
+            Self::Damaged(_, reason) => *reason != OTHER_VERSION,
             Self::OtherCluster { .. } => false,
         }
     }
@@ -114,9 +114,9 @@ impl IdentityFile {
         let (path, copy) =
             (directory.join(NAME), Self::read_at(directory.join(COPY)).ok().flatten());
         let copy = copy.map(|copy| Self { path: path.clone(), ..copy });
-        let (identity, bad) = match Self::read(directory) {
-            Ok(Some(read)) if copy.as_ref() == Some(&read) => return Ok(Some(read)),
-            Ok(Some(read)) => (read, directory.join(COPY)),
+        let (identity, to_rewrite) = match Self::read(directory) {
+            Ok(Some(identity)) if copy.as_ref() == Some(&identity) => return Ok(Some(identity)),
+            Ok(Some(identity)) => (identity, directory.join(COPY)),
             Ok(None) if !has_log => return Ok(None),
             Err(error @ IdentityError::Damaged(_, OTHER_VERSION)) => return Err(error),
             unusable @ (Ok(None) | Err(_)) => {
@@ -126,7 +126,7 @@ impl IdentityFile {
                 (copy, path)
             }
         };
-        if let Err(error) = durable::replace(&bad, identity.text().as_bytes()) {
+        if let Err(error) = durable::replace(&to_rewrite, identity.text().as_bytes()) {
             log::warn!("the identity is stored only once until the next start: {error}");
         }
         Ok(Some(identity))
@@ -138,13 +138,13 @@ impl IdentityFile {
     }
 
     fn read_at(path: PathBuf) -> Result<Option<Self>, IdentityError> {
-        if fs::metadata(&path).is_ok_and(|found| found.len() > BYTES_MAX) {
+        if fs::metadata(&path).is_ok_and(|metadata| metadata.len() > BYTES_MAX) {
             return Err(IdentityError::Damaged(path, "it is too long"));
         }
         let Some(bytes) = durable::read(&path).map_err(IdentityError::Files)? else {
             return Ok(None);
         };
-        parse(&path, &bytes).map(Some).map_err(|why| IdentityError::Damaged(path, why))
+        parse(&path, &bytes).map(Some).map_err(|error| IdentityError::Damaged(path, error))
     }
 
     /// Creates the file. The incarnation is random unless an older release's entries dictate one.
@@ -162,10 +162,10 @@ impl IdentityFile {
     /// Recreates the file for a member that has lost it.
     pub(in crate::node) fn restore(
         directory: &Path,
-        own: &Member,
+        member: &Member,
         cluster: &str,
     ) -> Result<(), IdentityError> {
-        let Member { id, incarnation, .. } = own.clone();
+        let Member { id, incarnation, .. } = member.clone();
         let (path, cluster) = (directory.join(NAME), Some(cluster.to_owned()));
         Self { path, id, incarnation, cluster, ..Self::default() }.write()
     }
@@ -201,7 +201,7 @@ impl IdentityFile {
     }
 
     /// Durably records that a cluster exists at `address`. Only the first address is kept.
-    pub(in crate::node) fn note_seen(&mut self, address: &str) -> Result<(), IdentityError> {
+    pub(in crate::node) fn record_seen(&mut self, address: &str) -> Result<(), IdentityError> {
         if self.seen.is_none() {
             self.store(Self { seen: Some(address.to_owned()), ..self.clone() })?;
         }
@@ -233,7 +233,7 @@ impl IdentityFile {
         self.restored
     }
 
-    pub(in crate::node) fn note_restored(&mut self, index: Index) -> Result<(), IdentityError> {
+    pub(in crate::node) fn record_restored(&mut self, index: Index) -> Result<(), IdentityError> {
         self.store(Self { restored: Some(index), ..self.clone() })
     }
 
@@ -243,7 +243,10 @@ impl IdentityFile {
         self.settings.unwrap_or(0)
     }
 
-    pub(in crate::node) fn note_settings(&mut self, version: u64) -> Result<(), IdentityError> {
+    pub(in crate::node) fn record_settings_version(
+        &mut self,
+        version: u64,
+    ) -> Result<(), IdentityError> {
         self.store(Self { settings: Some(version), ..self.clone() })
     }
 
@@ -266,29 +269,29 @@ impl IdentityFile {
         let mut value = json!(self);
         value["version"] = json!(VERSION);
         let line = value.to_string();
-        format!("{line}\n{}", sum_of(&line))
+        format!("{line}\n{}", checksum_line(&line))
     }
 }
 
 /// Parses the content of an identity file. The error is the reason why it is unusable.
 pub(in crate::node) fn parse(path: &Path, bytes: &[u8]) -> Result<IdentityFile, &'static str> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is not text")?;
-    let (line, sum) = text.split_once('\n').ok_or("it is cut short")?;
-    if sum != sum_of(line) {
+    let (line, checksum) = text.split_once('\n').ok_or("it is cut short")?;
+    if checksum != checksum_line(line) {
         return Err("its checksum is wrong");
     }
     let value: Value = serde_json::from_str(line).map_err(|_| "it is not JSON")?;
     if value["version"].as_u64() != Some(VERSION) {
         return Err(OTHER_VERSION);
     }
-    let read = IdentityFile::deserialize(value).map_err(|_| "a field cannot be read")?;
-    if read.id.is_empty() {
+    let identity = IdentityFile::deserialize(value).map_err(|_| "a field cannot be read")?;
+    if identity.id.is_empty() {
         return Err("it names no node");
     }
-    Ok(IdentityFile { path: path.to_owned(), ..read })
+    Ok(IdentityFile { path: path.to_owned(), ..identity })
 }
 
-pub(in crate::node) fn sum_of(line: &str) -> String {
+pub(in crate::node) fn checksum_line(line: &str) -> String {
     format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }
 
@@ -298,9 +301,9 @@ mod tests {
 
     #[test]
     fn an_identity_is_kept_and_its_cluster_never_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(IdentityFile::read(folder.path()).unwrap().is_none(), "an empty directory");
-        let mut identity = IdentityFile::create(folder.path(), "a/b".to_owned(), None).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        assert!(IdentityFile::read(dir.path()).unwrap().is_none(), "an empty directory");
+        let mut identity = IdentityFile::create(dir.path(), "a/b".to_owned(), None).unwrap();
         let second = tempfile::tempdir().unwrap();
         let other = IdentityFile::create(second.path(), "c".to_owned(), None).unwrap();
         assert_ne!(identity.incarnation, other.incarnation, "drawn anew");
@@ -310,21 +313,21 @@ mod tests {
         assert!(refused.contains("belongs to cluster red"), "{refused}");
         let forced = Membership { cluster: "red".to_owned(), since: 9, ..Membership::default() };
         identity.force(forced).unwrap();
-        let read = IdentityFile::read(folder.path()).unwrap();
+        let read = IdentityFile::read(dir.path()).unwrap();
         assert_eq!(read.as_ref(), Some(&identity));
         assert_eq!(read.unwrap().cluster(), Some("red"));
     }
 
     #[test]
-    fn a_damaged_identity_is_never_taken_nor_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        IdentityFile::create(folder.path(), "a".to_owned(), None).unwrap();
-        let path = folder.path().join(NAME);
+    fn a_damaged_identity_is_reported_as_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        IdentityFile::create(dir.path(), "a".to_owned(), None).unwrap();
+        let path = dir.path().join(NAME);
         let text = std::fs::read(&path).unwrap();
-        let refused = |bytes: &[u8], what: &str| {
+        let refused = |bytes: &[u8], case: &str| {
             std::fs::write(&path, bytes).unwrap();
-            let error = IdentityFile::read(folder.path()).unwrap_err();
-            assert!(matches!(error, IdentityError::Damaged(..)), "{what}: {error}");
+            let error = IdentityFile::read(dir.path()).unwrap_err();
+            assert!(matches!(error, IdentityError::Damaged(..)), "{case}: {error}");
         };
         for at in 0..text.len() {
             let mut flipped = text.clone();
@@ -333,31 +336,31 @@ mod tests {
             refused(&text[..at], &format!("cut at {at}"));
         }
         for line in ["{", "{\"version\":2}", r#"{"version":1,"id":"","incarnation":"x"}"#] {
-            refused(format!("{line}\n{}", sum_of(line)).as_bytes(), line);
+            refused(format!("{line}\n{}", checksum_line(line)).as_bytes(), line);
         }
     }
 
     #[test]
-    fn each_file_stands_in_for_the_other_and_renews_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut identity = IdentityFile::create(folder.path(), "a".to_owned(), None).unwrap();
+    fn the_file_and_its_copy_repair_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut identity = IdentityFile::create(dir.path(), "a".to_owned(), None).unwrap();
         identity.bind("red").unwrap();
         for name in [NAME, COPY, NAME] {
-            std::fs::write(folder.path().join(name), [0; 512]).unwrap();
-            assert_eq!(IdentityFile::open(folder.path(), true).unwrap().as_ref(), Some(&identity));
+            std::fs::write(dir.path().join(name), [0; 512]).unwrap();
+            assert_eq!(IdentityFile::open(dir.path(), true).unwrap().as_ref(), Some(&identity));
         }
-        std::fs::remove_file(folder.path().join(NAME)).unwrap();
-        assert_eq!(IdentityFile::open(folder.path(), false).unwrap(), None, "a leftover");
+        std::fs::remove_file(dir.path().join(NAME)).unwrap();
+        assert_eq!(IdentityFile::open(dir.path(), false).unwrap(), None, "a leftover");
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_releases() {
+    fn the_encoding_matches_earlier_releases() {
         for line in [
             r#"{"id":"1","incarnation":"","version":1}"#,
             r#"{"cluster":"c","id":"1","incarnation":"i","version":1}"#,
             r#"{"cluster":"c","forced":{"cluster":"c","members":[{"http":"a:1","id":"1","incarnation":"i","pages":true,"raft":"a:2","voter":true}],"since":1048576},"id":"1","incarnation":"i","version":1}"#,
         ] {
-            let text = format!("{line}\n{}", sum_of(line));
+            let text = format!("{line}\n{}", checksum_line(line));
             assert_eq!(parse(Path::new(NAME), text.as_bytes()).unwrap().text(), text);
         }
     }

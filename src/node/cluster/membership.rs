@@ -117,13 +117,14 @@ impl Membership {
 
     /// Whether `history` names neither the current timeline nor a timeline that it has replaced.
     pub(in crate::node) fn is_foreign(&self, history: &str) -> bool {
-        history != self.timeline() && !self.replaced_timelines().iter().any(|one| one == history)
+        history != self.timeline()
+            && !self.replaced_timelines().iter().any(|replaced| replaced == history)
     }
 
     /// The nodes that the last takeover left out, and that have not come back.
     pub(in crate::node) fn left_out(&self) -> impl Iterator<Item = &Member> {
         let former = self.takeover.iter().flat_map(|takeover| &takeover.former);
-        former.filter(|one| !self.members.contains_key(&one.id))
+        former.filter(|member| !self.members.contains_key(&member.id))
     }
 
     /// Parses the output of [`Membership::encode`].
@@ -151,18 +152,18 @@ impl Membership {
 
     /// Adds to `removed` the nodes that were members, or left out by a takeover, in `before`, and
     /// are neither now.
-    pub(in crate::node) fn note_removed(&mut self, before: &Self) {
-        let stay: Vec<_> =
+    pub(in crate::node) fn record_removed(&mut self, before: &Self) {
+        let remaining: Vec<_> =
             self.members.values().chain(self.left_out()).map(Member::node_id).collect();
         self.removed.extend(before.members.values().chain(before.left_out()).map(Member::node_id));
-        self.removed.retain(|node| !stay.contains(node));
+        self.removed.retain(|node| !remaining.contains(node));
         self.removed.drain(..self.removed.len().saturating_sub(REMOVED_MAX));
     }
 
     /// Converts the membership for the Raft core.
     pub(in crate::node) fn configuration(&self) -> Configuration {
         let ids = |are_voters| {
-            let members = self.members.values().filter(move |one| one.is_voter == are_voters);
+            let members = self.members.values().filter(move |member| member.is_voter == are_voters);
             members.map(Member::node_id)
         };
         Configuration::new(ids(true), ids(false))
@@ -175,8 +176,9 @@ impl Membership {
 
     /// Returns the ids of the members that are not known to support the cluster state. `own_id` is
     /// the id of the calling node, which does support it.
-    pub(in crate::node) fn not_upgraded(&self, own: &str) -> Vec<String> {
-        let is_unknown = |it: &&Member| it.id != own && !self.upgraded.contains(&it.node_id());
+    pub(in crate::node) fn not_upgraded(&self, own_id: &str) -> Vec<String> {
+        let is_unknown =
+            |member: &&Member| member.id != own_id && !self.upgraded.contains(&member.node_id());
         self.members.values().filter(is_unknown).map(|member| member.id.clone()).collect()
     }
 
@@ -224,10 +226,11 @@ impl Member {
 /// Whether `text` is a usable host:port, without scheme or path.
 pub(in crate::node) fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let is_strange = |letter: char| letter == '/' || letter.is_whitespace() || letter.is_control();
-    let is_whole =
-        text.len() <= ADDRESS_BYTES_MAX && !host.is_empty() && !host.contains(is_strange);
-    is_whole && port.parse::<u16>().is_ok_and(|port| port > 0)
+    let is_forbidden =
+        |character: char| character == '/' || character.is_whitespace() || character.is_control();
+    let has_valid_host =
+        text.len() <= ADDRESS_BYTES_MAX && !host.is_empty() && !host.contains(is_forbidden);
+    has_valid_host && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
 /// A member of the cluster, as `/nodes` shows it.
@@ -258,12 +261,12 @@ pub struct Member {
 
 type Members = BTreeMap<String, Member>;
 
-fn write_list<S: Serializer>(members: &Members, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(members.values())
+fn write_list<S: Serializer>(members: &Members, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(members.values())
 }
 
-fn read_list<'de, D: Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
-    let list = Vec::<Member>::deserialize(from)?;
+fn read_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Members, D::Error> {
+    let list = Vec::<Member>::deserialize(deserializer)?;
     let count = list.len();
     let members: Members = list.into_iter().map(|member| (member.id.clone(), member)).collect();
     if members.len() == count { Ok(members) } else { Err(D::Error::custom("an id comes twice")) }
@@ -271,8 +274,10 @@ fn read_list<'de, D: Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
 
 /// Deserialises an incarnation. Rejects a slash, which would make [`id_of`] split a Raft id at the
 /// wrong position.
-pub(super) fn read_incarnation<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    let name = String::deserialize(from)?;
+pub(super) fn read_incarnation<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<String, D::Error> {
+    let name = String::deserialize(deserializer)?;
     if name.contains('/') { Err(D::Error::custom("an incarnation has a slash")) } else { Ok(name) }
 }
 
@@ -285,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn a_membership_survives_encoding_and_decoding() {
         let voter = Member {
             id: "node/\"1\"".to_owned(),
             incarnation: "c0ffee".to_owned(),
@@ -321,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_releases() {
+    fn the_encoding_matches_earlier_releases() {
         let member = r#"{"http":"a:1","id":"1","incarnation":"i","raft":"a:2","voter":true}"#;
         let flagged = r#"{"http":"b:1","id":"2","incarnation":"j","joining":true,"pages":true,"raft":"b:2","voter":false}"#;
         for text in [

@@ -51,7 +51,7 @@ use crate::text;
 const NAME: &str = "peers.json";
 
 /// The file's name after the recovery.
-const DONE: &str = "peers.info";
+const APPLIED_NAME: &str = "peers.info";
 
 /// Recoveries begin at multiples of this term. A cluster needs a million elections to get that far.
 /// Release 0.6.0 skipped terms at random, and needed about 2,000 starts without a leader.
@@ -107,10 +107,10 @@ pub(in crate::node) enum PeerEntryError {
 }
 
 /// Reads `peers.json`, if it exists.
-pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, PeersFileError> {
-    let path = log.join(NAME);
+pub(in crate::node) fn read(log_dir: &Path) -> Result<Option<Vec<u8>>, PeersFileError> {
+    let path = log_dir.join(NAME);
     match fs::metadata(&path) {
-        Ok(found) if found.len() > BYTES_MAX => Err(PeersFileError::TooLong),
+        Ok(metadata) if metadata.len() > BYTES_MAX => Err(PeersFileError::TooLong),
         Ok(_) => {
             let read = text::read(&path).map(|text| Some(text.into_bytes()));
             read.map_err(|error| PeersFileError::Read(durable::at(&path, &error)))
@@ -121,8 +121,8 @@ pub(in crate::node) fn read(log: &Path) -> Result<Option<Vec<u8>>, PeersFileErro
 }
 
 /// Renames the file so that the next start does not repeat the recovery.
-pub(in crate::node) fn set_aside(log: &Path) -> io::Result<()> {
-    durable::rename(&log.join(NAME), &log.join(DONE))
+pub(in crate::node) fn mark_applied(log_dir: &Path) -> io::Result<()> {
+    durable::rename(&log_dir.join(NAME), &log_dir.join(APPLIED_NAME))
 }
 
 /// The term at which a recovery begins on a node that has reached `term`.
@@ -132,7 +132,7 @@ pub(in crate::node) const fn next_since(term: Term) -> Term {
 
 /// Builds the forced membership from the file's `text` and the current membership `known`. `own` is
 /// this node. The result takes effect from the next multiple of 2^20 above `term`.
-pub(in crate::node) fn membership(
+pub(in crate::node) fn forced_membership(
     text: &[u8],
     known: &Membership,
     own: &Member,
@@ -187,7 +187,8 @@ fn parse(text: &[u8]) -> Result<Vec<PeerEntry>, PeersFileError> {
     let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
     let mut peers = Vec::new();
     for (position, value) in list.iter().enumerate() {
-        let peer = parse_peer(value).map_err(|why| PeersFileError::PeerEntry(position + 1, why))?;
+        let peer =
+            parse_peer(value).map_err(|error| PeersFileError::PeerEntry(position + 1, error))?;
         if !ids.insert(peer.id.clone()) {
             return Err(PeersFileError::SameId(peer.id));
         }
@@ -222,8 +223,8 @@ fn parse_peer(value: &Value) -> Result<PeerEntry, PeerEntryError> {
 }
 
 /// Formats the error for a rejected file.
-pub(in crate::node) fn refusal(why: &dyn std::fmt::Display) -> String {
-    format!("{NAME} cannot be used to recover, and nothing was changed: {why}")
+pub(in crate::node) fn refusal(reason: &dyn std::fmt::Display) -> String {
+    format!("{NAME} cannot be used to recover, and nothing was changed: {reason}")
 }
 
 /// Asks the other members whether they follow a leader that is unaware of the recovery `forced`,
@@ -235,10 +236,10 @@ pub(in crate::node) fn find_live_leader(
     settings: &Settings,
 ) -> Option<String> {
     let members = known.members.values().chain(forced.members.values());
-    let others = members.filter(|one| one.raft_address != settings.raft_address);
-    let questions = others.map(|one| (one.raft_address.as_str(), json!({}))).collect();
-    let found = ask_all(questions, &settings.cluster);
-    found.into_iter().find_map(|(address, info)| {
+    let others = members.filter(|member| member.raft_address != settings.raft_address);
+    let questions = others.map(|member| (member.raft_address.as_str(), json!({}))).collect();
+    let answers = ask_all(questions, &settings.cluster);
+    answers.into_iter().find_map(|(address, info)| {
         let leader = unrecovered_leader(info, forced)?;
         Some(format!("the node at {address} follows a leader, at {leader}"))
     })
@@ -274,23 +275,26 @@ mod tests {
     }
 
     #[test]
-    fn the_survivors_of_a_file_are_in_force_since_a_term_that_nobody_has_reached() {
+    fn the_forced_membership_begins_at_a_term_that_no_election_has_reached() {
         let text = br#"[{"id":"1","address":"new:2"},{"id":"3","address":"3:2","non_voter":true}]"#;
-        let forced = membership(text, &known(), &member("1"), 7).unwrap();
+        let forced = forced_membership(text, &known(), &member("1"), 7).unwrap();
         assert_eq!((forced.since, forced.voters(), forced.members.len()), (1 << 20, 1, 2));
         assert_eq!(forced.members["1"].raft_address, "new:2");
         assert_eq!(forced.members["3"].node_id(), "3/i3", "as before");
         // A survivor with another term, and a second recovery.
-        assert_eq!(membership(text, &known(), &member("1"), 9000).unwrap().since, forced.since);
         assert_eq!(
-            membership(text, &forced, &member("1"), forced.since + 3).unwrap().since,
+            forced_membership(text, &known(), &member("1"), 9000).unwrap().since,
+            forced.since
+        );
+        assert_eq!(
+            forced_membership(text, &forced, &member("1"), forced.since + 3).unwrap().since,
             2 << 20
         );
     }
 
     #[test]
-    fn a_file_that_makes_no_sense_is_refused_with_what_is_wrong() {
-        for (text, why) in [
+    fn an_invalid_file_is_refused_with_the_reason() {
+        for (text, expected) in [
             ("", "it is not JSON"),
             ("{}", "it is not a list"),
             ("[]", "it names no node"),
@@ -304,14 +308,18 @@ mod tests {
             (r#"[{"id":"2","address":"2:2"}]"#, "this node, 1, is not in it"),
             (r#"[{"id":"1","address":"1:2","non_voter":true}]"#, "it names no voter"),
         ] {
-            let refused =
-                refusal(&membership(text.as_bytes(), &known(), &member("1"), 1).unwrap_err());
-            assert!(refused.contains(why) && refused.contains("nothing was changed"), "{refused}");
+            let refused = refusal(
+                &forced_membership(text.as_bytes(), &known(), &member("1"), 1).unwrap_err(),
+            );
+            assert!(
+                refused.contains(expected) && refused.contains("nothing was changed"),
+                "{refused}"
+            );
         }
         let stranger = Member { incarnation: "x".to_owned(), ..member("1") };
         let text = br#"[{"id":"1","address":"1:2"}]"#;
         assert!(
-            membership(text, &known(), &stranger, 1)
+            forced_membership(text, &known(), &stranger, 1)
                 .unwrap_err()
                 .to_string()
                 .contains("another data")
@@ -319,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_of_the_old_members_stands_against_a_recovery() {
+    fn only_a_leader_of_the_old_members_blocks_a_recovery() {
         let forced =
             Membership { cluster: "c".to_owned(), since: 1 << 20, ..Membership::default() };
         let member =

@@ -27,11 +27,11 @@ const TIMEOUT: u64 = TICKS_PER_ELECTION as u64;
 
 /// How long a voter must be eligible before it gets the leadership. Most crashes after a start
 /// happen sooner.
-const STEADY: u64 = 10 * TIMEOUT;
+const ELIGIBLE_WAIT: u64 = 10 * TIMEOUT;
 
 /// The shorter wait that applies if the leader has priority 0. It leaves time for the reports of
 /// all voters to arrive.
-const STEADY_FOR_LAST_RESORT: u64 = 2 * TIMEOUT;
+const ELIGIBLE_WAIT_PRIORITY_ZERO: u64 = 2 * TIMEOUT;
 
 /// How many times repeated failures can double the wait. By default the longest wait is about ten
 /// minutes.
@@ -67,7 +67,7 @@ pub(in crate::node) struct RankReport {
 
 impl RankReport {
     /// The report that is assumed for a release that does not support the `rank` call.
-    pub(in crate::node) const OF_OLDER_RELEASE: Self = Self {
+    pub(in crate::node) const FOR_OLDER_RELEASE: Self = Self {
         priority: PRIORITY_DEFAULT,
         is_fit: true,
         is_in_doubt: false,
@@ -94,9 +94,9 @@ struct VoterState {
     /// The last report, and the tick of its arrival.
     report: Option<(RankReport, u64)>,
     /// Whether a request for a report is in flight.
-    is_asked: bool,
+    is_awaiting_report: bool,
     /// The earliest tick at which the voter may be polled again.
-    ask_at: u64,
+    next_poll_at: u64,
     /// The tick since which the voter has been eligible without interruption.
     eligible_since: Option<u64>,
     /// Whether the reason for the voter's ineligibility has been logged.
@@ -133,12 +133,12 @@ impl Ranking {
 
     /// Records the current leader. Every node must call this for each leader, because any voter may
     /// become the leader and then needs its predecessor's failure count.
-    pub(in crate::node) fn note_leader(&mut self, id: &NodeId) {
+    pub(in crate::node) fn record_leader(&mut self, id: &NodeId) {
         if self.leader.as_ref() == Some(id) {
             return;
         }
         if let Some(former) = self.leader.replace(id.clone()) {
-            self.note_failure(&former);
+            self.record_failure(&former);
         }
         // A stepdown holds for one successor only.
         match &mut self.stepdown {
@@ -149,15 +149,15 @@ impl Ranking {
 
     /// Records that a node has lost the leadership or failed to take it over. Its waiting period
     /// starts again.
-    pub(in crate::node) fn note_failure(&mut self, id: &NodeId) {
+    pub(in crate::node) fn record_failure(&mut self, id: &NodeId) {
         let count = self.failures.get(id).map_or(0, |(count, _)| *count);
         self.failures.insert(id.clone(), (count.saturating_add(1), self.now));
         self.forget(id);
     }
 
     /// Sets whether this node is giving up the leadership at an operator's request.
-    pub(in crate::node) fn set_stepping_down(&mut self, is_ordered: bool) {
-        self.stepdown = is_ordered.then_some(Stepdown { at: self.now, has_successor: false });
+    pub(in crate::node) fn set_stepping_down(&mut self, is_requested: bool) {
+        self.stepdown = is_requested.then_some(Stepdown { at: self.now, has_successor: false });
     }
 
     pub(in crate::node) fn has_stepped_down(&self) -> bool {
@@ -172,7 +172,11 @@ impl Ranking {
     /// Returns the voters that are due to be asked for a report, each with whether it outranks this
     /// node. `voters` are the other voters that respond, and must be empty unless this node leads.
     /// All others are forgotten.
-    pub(in crate::node) fn review(&mut self, own: u32, voters: &[&NodeId]) -> Vec<(NodeId, bool)> {
+    pub(in crate::node) fn voters_to_poll(
+        &mut self,
+        own_priority: u32,
+        voters: &[&NodeId],
+    ) -> Vec<(NodeId, bool)> {
         self.others.retain(|id, _| voters.contains(&id));
         for id in voters {
             if !self.others.contains_key(*id) {
@@ -182,12 +186,14 @@ impl Ranking {
         let mut due = Vec::new();
         for (id, voter) in &mut self.others {
             let report = voter.report.as_ref().map(|(report, _)| report);
-            let outranks = report.map_or(PRIORITY_DEFAULT, |report| report.priority) > own;
-            let may_change = report.is_none_or(|it| !it.is_fit || it.has_stepped_down);
-            let is_due = (outranks || may_change) && !voter.is_asked && self.now >= voter.ask_at;
+            let outranks = report.map_or(PRIORITY_DEFAULT, |report| report.priority) > own_priority;
+            let may_change = report.is_none_or(|report| !report.is_fit || report.has_stepped_down);
+            let is_due = (outranks || may_change)
+                && !voter.is_awaiting_report
+                && self.now >= voter.next_poll_at;
             if is_due {
-                voter.is_asked = true;
-                voter.ask_at = self.now + TIMEOUT;
+                voter.is_awaiting_report = true;
+                voter.next_poll_at = self.now + TIMEOUT;
                 due.push((id.clone(), outranks));
             }
         }
@@ -197,29 +203,29 @@ impl Ranking {
     /// Records a voter's report, which is `None` if the call failed. The voter counts as behind
     /// unless it has applied the entry `min_applied`. If a voter with a higher priority stays
     /// ineligible, returns the reason once, for logging.
-    pub(in crate::node) fn note_report(
+    pub(in crate::node) fn record_report(
         &mut self,
-        own: u32,
+        own_priority: u32,
         id: &NodeId,
         report: Option<RankReport>,
-        level: Index,
+        min_applied: Index,
     ) -> Option<Ineligible> {
         let voter = self.others.get_mut(id)?;
-        voter.is_asked = false;
+        voter.is_awaiting_report = false;
         let eligible_since = voter.eligible_since.take();
         let report = report?;
         let ineligible = match report {
             RankReport { is_fit: false, .. } => Some(Ineligible::Unfit),
-            RankReport { applied, .. } if applied < level => Some(Ineligible::Behind),
+            RankReport { applied, .. } if applied < min_applied => Some(Ineligible::Behind),
             RankReport { reaches_all: false, .. } => Some(Ineligible::CutOff),
             RankReport { .. } => None,
         };
         voter.eligible_since = ineligible.is_none().then(|| eligible_since.unwrap_or(self.now));
         // Most voters are briefly behind after an election, so one bad report is not worth logging.
         let is_lasting = voter.report.is_some() && eligible_since.is_none();
-        let is_news = is_lasting && report.priority > own;
+        let should_log = is_lasting && report.priority > own_priority;
         voter.report = Some((report, self.now));
-        if ineligible.is_none() || !is_news || voter.is_logged {
+        if ineligible.is_none() || !should_log || voter.is_logged {
             return None;
         }
         voter.is_logged = true;
@@ -227,37 +233,42 @@ impl Ranking {
     }
 
     /// Returns the voter to which this node should transfer the leadership now, if any.
-    pub(in crate::node) fn successor(&self, own: u32) -> Option<&NodeId> {
+    pub(in crate::node) fn successor(&self, own_priority: u32) -> Option<&NodeId> {
         let mut reports = self.others.values().filter_map(|voter| voter.report.as_ref());
         if reports.any(|(report, _)| report.has_stepped_down) {
             return None;
         }
-        let steady = if own == 0 { STEADY_FOR_LAST_RESORT } else { STEADY };
-        let able = self.others.iter().filter_map(|(id, voter)| {
+        let wait = if own_priority == 0 { ELIGIBLE_WAIT_PRIORITY_ZERO } else { ELIGIBLE_WAIT };
+        let candidates = self.others.iter().filter_map(|(id, voter)| {
             let (report, at) = voter.report.as_ref()?;
             // A single failure is usually a restart, and does not lengthen the wait.
             let doublings =
                 self.failures.get(id).map_or(0, |(count, _)| count - 1).min(DOUBLINGS_MAX);
-            let due = voter.eligible_since? + (steady << doublings);
+            let due = voter.eligible_since? + (wait << doublings);
             let is_fresh = self.now - at <= REPORT_AGE_MAX;
-            (is_fresh && report.priority > own).then_some((report.priority, Reverse(due), id))
+            (is_fresh && report.priority > own_priority).then_some((
+                report.priority,
+                Reverse(due),
+                id,
+            ))
         });
         // Wait for the best candidate even if another is ready sooner, to avoid a second transfer.
-        let (_, Reverse(due), id) = able.max()?;
+        let (_, Reverse(due), id) = candidates.max()?;
         (self.now >= due).then_some(id)
     }
 
     /// Whether the voter has reported that it may have lost log entries or its vote.
-    pub(in crate::node) fn is_in_doubt(&self, id: &NodeId) -> bool {
+    pub(in crate::node) fn distrusts_log(&self, id: &NodeId) -> bool {
         let report = self.others.get(id).and_then(|voter| voter.report.as_ref());
-        report.is_some_and(|(it, _)| it.is_in_doubt)
+        report.is_some_and(|(report, _)| report.is_in_doubt)
     }
 
     /// Returns the priority of a voter, the default if it has not reported, or 0 if it could not
     /// accept writes.
     pub(in crate::node) fn rank(&self, id: &NodeId) -> u32 {
         let report = self.others.get(id).and_then(|voter| voter.report.as_ref());
-        report.map_or(PRIORITY_DEFAULT, |(it, _)| if it.is_fit { it.priority } else { 0 })
+        report
+            .map_or(PRIORITY_DEFAULT, |(report, _)| if report.is_fit { report.priority } else { 0 })
     }
 }
 
@@ -266,55 +277,56 @@ mod tests {
     use super::*;
 
     fn report(priority: u32) -> RankReport {
-        RankReport { priority, applied: 5, ..RankReport::OF_OLDER_RELEASE }
+        RankReport { priority, applied: 5, ..RankReport::FOR_OLDER_RELEASE }
     }
 
     /// Simulates a leader for up to `timeouts` election timeouts. Returns the chosen successor with
     /// the number of timeouts that had passed, and the number of polls.
     fn lead(
         ranking: &mut Ranking,
-        own: u32,
+        own_priority: u32,
         voters: &[(&str, RankReport)],
         timeouts: u64,
     ) -> (Option<(String, u64)>, usize) {
         let voters: BTreeMap<NodeId, _> =
-            voters.iter().map(|(id, it)| ((*id).into(), it)).collect();
-        let mut questions = 0;
+            voters.iter().map(|(id, report)| ((*id).into(), report)).collect();
+        let mut polls = 0;
         for tick in 0..timeouts * TIMEOUT {
             ranking.tick();
-            for (id, _) in ranking.review(own, &voters.keys().collect::<Vec<_>>()) {
-                questions += 1;
-                ranking.note_report(own, &id, Some(voters[&id].clone()), 5);
+            for (id, _) in ranking.voters_to_poll(own_priority, &voters.keys().collect::<Vec<_>>())
+            {
+                polls += 1;
+                ranking.record_report(own_priority, &id, Some(voters[&id].clone()), 5);
             }
-            if let Some(id) = ranking.successor(own) {
-                return (Some((id.clone(), tick / TIMEOUT)), questions);
+            if let Some(id) = ranking.successor(own_priority) {
+                return (Some((id.clone(), tick / TIMEOUT)), polls);
             }
         }
-        (None, questions)
+        (None, polls)
     }
 
-    fn choice(own: u32, voters: &[(&str, RankReport)]) -> Option<(String, u64)> {
-        lead(&mut Ranking::default(), own, voters, 100).0
+    fn choice(own_priority: u32, voters: &[(&str, RankReport)]) -> Option<(String, u64)> {
+        lead(&mut Ranking::default(), own_priority, voters, 100).0
     }
 
     #[test]
     fn equal_voters_are_asked_once_and_never_take_over() {
-        let voters = [("a", report(1)), ("b", RankReport::OF_OLDER_RELEASE), ("c", report(0))];
+        let voters = [("a", report(1)), ("b", RankReport::FOR_OLDER_RELEASE), ("c", report(0))];
         assert_eq!(lead(&mut Ranking::default(), 1, &voters, 1000), (None, 3));
         assert_eq!(choice(0, &[("a", report(0))]), None);
     }
 
     #[test]
-    fn the_highest_voter_that_is_able_takes_over() {
+    fn the_eligible_voter_with_the_highest_priority_takes_over() {
         assert_eq!(choice(1, &[("a", report(3)), ("b", report(2))]), Some(("a".into(), 10)));
-        assert_eq!(choice(0, &[("a", RankReport::OF_OLDER_RELEASE)]), Some(("a".into(), 2)));
-        for hindered in [
+        assert_eq!(choice(0, &[("a", RankReport::FOR_OLDER_RELEASE)]), Some(("a".into(), 2)));
+        for ineligible in [
             RankReport { is_fit: false, ..report(3) },
             RankReport { applied: 4, ..report(3) },
             RankReport { reaches_all: false, ..report(3) },
         ] {
-            assert_eq!(choice(1, &[("a", hindered.clone())]), None);
-            assert_eq!(choice(1, &[("a", hindered), ("b", report(2))]), Some(("b".into(), 10)));
+            assert_eq!(choice(1, &[("a", ineligible.clone())]), None);
+            assert_eq!(choice(1, &[("a", ineligible), ("b", report(2))]), Some(("b".into(), 10)));
         }
     }
 
@@ -328,12 +340,12 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_keeps_falling_waits_ever_longer_until_it_is_forgiven() {
+    fn repeated_failures_double_the_wait_until_they_expire() {
         let mut ranking = Ranking::default();
         let wait = |ranking: &mut Ranking| {
             let (_, waited) = lead(ranking, 1, &[("a", report(2))], 1000).0.unwrap();
-            ranking.note_leader(&"a".into());
-            ranking.note_leader(&"own".into());
+            ranking.record_leader(&"a".into());
+            ranking.record_leader(&"own".into());
             waited
         };
         assert_eq!([(); 9].map(|()| wait(&mut ranking)), [10, 10, 20, 40, 80, 160, 320, 640, 640]);
@@ -342,21 +354,21 @@ mod tests {
     }
 
     #[test]
-    fn a_stepdown_stands_for_one_successor_and_a_limited_time() {
+    fn a_stepdown_lasts_for_one_successor_and_a_limited_time() {
         let stepped_down = RankReport { has_stepped_down: true, ..report(1) };
         assert_eq!(choice(0, &[("a", stepped_down), ("b", report(2))]), None);
         let stepped_down = || {
             let mut ranking = Ranking::default();
-            ranking.note_leader(&"own".into());
+            ranking.record_leader(&"own".into());
             ranking.set_stepping_down(true);
-            ranking.note_leader(&"a".into());
+            ranking.record_leader(&"a".into());
             lead(&mut ranking, 1, &[], 599);
             assert!(ranking.has_stepped_down());
             ranking
         };
         let (mut later, mut elected) = (stepped_down(), stepped_down());
         lead(&mut later, 1, &[], 1);
-        elected.note_leader(&"b".into());
+        elected.record_leader(&"b".into());
         assert!(!later.has_stepped_down() && !elected.has_stepped_down());
     }
 }

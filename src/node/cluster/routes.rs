@@ -33,7 +33,8 @@ pub(crate) struct PeerRoute {
 impl PeerRoutes {
     /// Returns the address to call for a `node` that advertises `address`.
     pub(in crate::node) fn resolve<'a>(&'a self, node: &str, address: &'a str) -> &'a str {
-        let route = self.by_node.get(node).filter(|it| it.advertised.as_deref() == Some(address));
+        let route =
+            self.by_node.get(node).filter(|route| route.advertised.as_deref() == Some(address));
         route.map_or(address, |route| &route.working)
     }
 
@@ -45,7 +46,7 @@ impl PeerRoutes {
         }
         let working = self.resolve(&member.node_id(), &member.raft_address).to_owned();
         let parsed = [&member.raft_address, &member.http_address, &working];
-        if let [Ok(raft), Ok(http), Ok(new)] = parsed.map(|it| it.parse::<SocketAddr>())
+        if let [Ok(raft), Ok(http), Ok(new)] = parsed.map(|address| address.parse::<SocketAddr>())
             && raft.ip() == http.ip()
         {
             member.http_address = SocketAddr::new(new.ip(), http.port()).to_string();

@@ -28,9 +28,10 @@ struct AddressOverride {
 
 impl AddressOverrides {
     /// Records the address that a member has announced. Returns whether this changes its address.
-    pub(super) fn note(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
-        self.announced
-            .retain(|id, known| members.find(id).is_some_and(|it| it.raft_address == known.from));
+    pub(super) fn record(&mut self, members: &Membership, id: &NodeId, address: &str) -> bool {
+        self.announced.retain(|id, entry| {
+            members.find(id).is_some_and(|member| member.raft_address == entry.from)
+        });
         let Some(member) = members.find(id) else { return false };
         if self.advertised_by(member) == address {
             return false;
@@ -46,9 +47,9 @@ impl AddressOverrides {
     }
 
     fn advertised_by<'a>(&'a self, member: &'a Member) -> &'a str {
-        let known =
-            self.announced.get(&member.node_id()).filter(|one| one.from == member.raft_address);
-        known.map_or(&member.raft_address, |known| &known.to)
+        let entry =
+            self.announced.get(&member.node_id()).filter(|entry| entry.from == member.raft_address);
+        entry.map_or(&member.raft_address, |entry| &entry.to)
     }
 }
 
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_called_where_it_says_until_the_members_say_something_newer() {
+    fn an_announced_address_is_used_until_the_membership_changes_it() {
         let member = |address: &str| Member {
             id: "b".to_owned(),
             incarnation: "i".to_owned(),
@@ -70,14 +71,14 @@ mod tests {
         let members = |address| Membership::alone("c".to_owned(), member(address));
         let mut addresses = AddressOverrides::default();
         assert_eq!(addresses.address_of(&member("old:2")), "old:2");
-        assert!(!addresses.note(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
+        assert!(!addresses.record(&members("old:2"), &"x/i".to_owned(), "new:2"), "a stranger");
         let id = member("old:2").node_id();
-        assert!(!addresses.note(&members("old:2"), &id, "old:2"), "it is there");
-        assert!(addresses.note(&members("old:2"), &id, "new:2"));
-        assert!(!addresses.note(&members("old:2"), &id, "new:2"), "again");
+        assert!(!addresses.record(&members("old:2"), &id, "old:2"), "it is there");
+        assert!(addresses.record(&members("old:2"), &id, "new:2"));
+        assert!(!addresses.record(&members("old:2"), &id, "new:2"), "again");
         assert_eq!(addresses.address_of(&member("old:2")), "new:2");
         assert_eq!(addresses.address_of(&member("newer:2")), "newer:2", "an entry is newer");
-        assert!(addresses.note(&members("old:2"), &id, "old:2"), "it has gone back");
+        assert!(addresses.record(&members("old:2"), &id, "old:2"), "it has gone back");
         assert_eq!(addresses.address_of(&member("old:2")), "old:2");
     }
 }

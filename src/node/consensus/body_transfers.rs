@@ -26,7 +26,7 @@ const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// Interval at which a body is offered again to the members that have it, because they delete a
 /// body that has been unused for ten minutes.
-const ASK_AGAIN_AFTER: Duration = Duration::from_mins(3);
+const REFRESH_EVERY: Duration = Duration::from_mins(3);
 
 impl Consensus {
     /// Starts sending a body to all peers. `reply` receives the result, or is dropped if this node
@@ -39,29 +39,29 @@ impl Consensus {
         if !self.core.is_leader() {
             return;
         }
-        let own = self.own.node_id();
-        for id in self.core.configuration().members().filter(|id| **id != own) {
+        let own_id = self.own_member.node_id();
+        for id in self.core.configuration().members().filter(|id| **id != own_id) {
             self.links.hand_body(id, &sha256);
         }
-        let holders = BTreeSet::from([own]);
+        let holders = BTreeSet::from([own_id]);
         let now = os::now();
         let transfer = BodyTransfer {
             since: now,
-            asked_at: now,
+            offered_at: now,
             holders,
             refusers: BTreeSet::new(),
             majority_at: None,
             reply,
         };
         self.peers.body_transfers.insert(sha256, transfer);
-        self.answer_if_held();
+        self.finish_body_transfers();
     }
 
     /// Periodically offers each body again to its holders, so that they keep it.
-    pub(super) fn ask_holders_again(&mut self) {
+    pub(super) fn refresh_held_bodies(&mut self) {
         for (sha256, transfer) in &mut self.peers.body_transfers {
-            if os::since(transfer.asked_at) >= ASK_AGAIN_AFTER {
-                transfer.asked_at = os::now();
+            if os::since(transfer.offered_at) >= REFRESH_EVERY {
+                transfer.offered_at = os::now();
                 for id in &transfer.holders {
                     // The links ignore this node's own id.
                     self.links.hand_body(id, sha256);
@@ -79,7 +79,7 @@ impl Consensus {
         if let Some(transfer) = self.peers.body_transfers.get_mut(sha256) {
             transfer.refusers.remove(&by);
             transfer.holders.insert(by);
-            self.answer_if_held();
+            self.finish_body_transfers();
         }
     }
 
@@ -118,12 +118,12 @@ impl Consensus {
 
     /// Completes each transfer whose body a majority has stored, after a short wait for the other
     /// responsive members.
-    pub(super) fn answer_if_held(&mut self) {
+    pub(super) fn finish_body_transfers(&mut self) {
         let configuration = self.core.configuration();
         let core = &self.core;
-        let own = self.own.node_id();
-        let is_there = |id: &NodeId| {
-            *id == own || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
+        let own_id = self.own_member.node_id();
+        let is_live = |id: &NodeId| {
+            *id == own_id || core.silent_ticks(id).is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
         };
         self.peers.body_transfers.retain(|sha256, transfer| {
             if !configuration.is_majority(|id| transfer.holders.contains(id)) {
@@ -134,7 +134,7 @@ impl Consensus {
             let majority_at = *transfer.majority_at.get_or_insert_with(os::now);
             let extra = majority_at.duration_since(transfer.since).max(STRAGGLERS_WAIT_MIN);
             let is_overdue = os::since(majority_at) >= extra;
-            let mut live = configuration.members().filter(|id| is_there(id));
+            let mut live = configuration.members().filter(|id| is_live(id));
             let is_over = live.all(|id| transfer.holders.contains(id)) || is_overdue;
             if is_over {
                 // Stop sending, because a member that refuses the body would otherwise receive

@@ -44,7 +44,7 @@ struct ClockReading {
 
 impl ClockWatch {
     /// Records that this node has given the entry `id` a timestamp.
-    pub(super) fn note_dated(&mut self, id: EntryId) {
+    pub(super) fn record_stamped(&mut self, id: EntryId) {
         self.first = self.first.filter(|first| first.term == id.term).or(Some(id));
     }
 
@@ -68,8 +68,8 @@ impl ClockWatch {
             self.since = now.time;
             return None;
         };
-        let passed = now.at.duration_since(last.at).max(now.uptime.saturating_sub(last.uptime));
-        let (from, to) = (last.time.saturating_add(os::milliseconds(passed)), now.time);
+        let elapsed = now.at.duration_since(last.at).max(now.uptime.saturating_sub(last.uptime));
+        let (from, to) = (last.time.saturating_add(os::milliseconds(elapsed)), now.time);
         let drift = (from.saturating_sub(self.since) / DRIFT_PARTS).clamp(STEP_MIN_MS, SKEW_MAX);
         // A small step back is ignored, because timestamps stay constant until the clock has caught
         // up.
@@ -89,9 +89,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drift_a_suspend_and_a_new_term_are_no_steps() {
+    fn drift_a_suspend_and_a_new_term_are_not_steps() {
         let (at, mut watch) = (Instant::now(), ClockWatch::default());
-        watch.note_dated(EntryId { term: 1, index: 4 });
+        watch.record_stamped(EntryId { term: 1, index: 4 });
         let mut step = |term, seconds: i64, uptime| {
             let (time, uptime) = (seconds * 1000, Duration::from_secs(uptime));
             let step = watch.observe(ClockReading { term, time, at, uptime }, 9)?;

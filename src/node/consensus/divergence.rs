@@ -73,17 +73,18 @@ impl Consensus {
     /// wrote to it), which reaches further back.
     pub(super) fn lacks_unrecorded_change(&self, snapshot: &Standing) -> bool {
         let (history, committed) = (snapshot.history(), self.core.committed_point());
-        let theirs = history.point_at(committed.entry.index).and_then(|point| point.leadership);
-        if theirs.is_some() && committed.leadership.is_some() {
+        let snapshot_leadership =
+            history.point_at(committed.entry.index).and_then(|point| point.leadership);
+        if snapshot_leadership.is_some() && committed.leadership.is_some() {
             return false;
         }
         let disk = self.shared.writer.disk();
         let changed = Lineage::split(&disk.membership).0.up_to(disk.changed).term_ranges.pop();
-        let known = snapshot.lineage().term_ranges;
-        changed.into_iter().chain([self.changed_before_start]).any(|own| {
-            (1..=snapshot.applied.index).contains(&own.last)
+        let snapshot_ranges = snapshot.lineage().term_ranges;
+        changed.into_iter().chain([self.changed_before_start]).any(|local| {
+            (1..=snapshot.applied.index).contains(&local.last)
                 && (snapshot.changed.index == 0
-                    || CopyVerdict::of(own, &known, true) == CopyVerdict::Ahead)
+                    || CopyVerdict::evaluate(local, &snapshot_ranges, true) == CopyVerdict::Ahead)
         })
     }
 
@@ -105,11 +106,11 @@ impl Consensus {
     /// set only once all of them send tags, so that an incomplete upgrade can be rolled back.
     pub(super) fn tagging_voters(&self, members: &Membership) -> BTreeSet<NodeId> {
         let voters = members.configuration().voters().clone();
-        let (own, known) = (self.own.node_id(), &self.memberships.latest().tagging);
+        let (own_id, recorded) = (self.own_member.node_id(), &self.memberships.latest().tagging);
         let sends_tags = |id: &NodeId| {
-            *id == own || known.contains(id) || self.core.sends_tags(id) == Some(true)
+            *id == own_id || recorded.contains(id) || self.core.sends_tags(id) == Some(true)
         };
-        if voters.len() > 1 && voters.iter().all(sends_tags) { voters } else { known & &voters }
+        if voters.len() > 1 && voters.iter().all(sends_tags) { voters } else { recorded & &voters }
     }
 
     /// On a leader, proposes a new membership once all voters have been upgraded to send history

@@ -46,7 +46,7 @@ pub(super) enum DrainStep {
     /// Hold back new requests, and keep waiting.
     Hold,
     /// Hold back new requests and step down, because the running requests have ended or timed out.
-    Go,
+    StepDown,
 }
 
 /// The progress of a leader that waits for its requests before it steps down.
@@ -66,7 +66,7 @@ pub(super) struct RequestDrain {
 
 impl RequestDrain {
     /// Decides the next step, given the work that is running now.
-    pub(super) fn next(&mut self, work: LeaderWork) -> DrainStep {
+    pub(super) fn next_step(&mut self, work: LeaderWork) -> DrainStep {
         let waited = self.waited;
         let is_overdue = waited >= if self.has_transfer { TRANSFERS_WAIT } else { REQUESTS_WAIT };
         let is_due = (self.generations >= 2 || is_overdue) && waited >= self.paused_until;
@@ -75,7 +75,7 @@ impl RequestDrain {
         }
         let held = waited.saturating_sub(*self.held_since.get_or_insert(waited));
         let holds = match work {
-            LeaderWork::Nothing => return DrainStep::Go,
+            LeaderWork::Nothing => return DrainStep::StepDown,
             LeaderWork::Background => held < HOLD_MAX,
             LeaderWork::Write => held < WRITES_WAIT,
             LeaderWork::UncommittedEntry => held < WRITES_WAIT || waited < TRANSFERS_WAIT,
@@ -84,7 +84,7 @@ impl RequestDrain {
             return DrainStep::Hold;
         }
         if is_overdue {
-            return DrainStep::Go;
+            return DrainStep::StepDown;
         }
         *self = Self { waited, paused_until: waited + HOLD_MAX, ..Self::default() };
         DrainStep::Pass
@@ -99,14 +99,14 @@ mod tests {
 
     /// Simulates a drain in which new `work` starts before each attempt. Returns the longest time
     /// for which requests were held back, and the total wait.
-    fn times(work: LeaderWork, has_transfer: bool) -> (Duration, Duration) {
+    fn simulate_drain(work: LeaderWork, has_transfer: bool) -> (Duration, Duration) {
         let (mut drain, mut ticks, mut longest) = (RequestDrain::default(), 0, 0);
         loop {
             (drain.generations, drain.has_transfer) = (2, has_transfer);
-            match drain.next(work) {
+            match drain.next_step(work) {
                 DrainStep::Pass => ticks = 0,
                 DrainStep::Hold => ticks += 1,
-                DrainStep::Go => return (TICK * longest, drain.waited),
+                DrainStep::StepDown => return (TICK * longest, drain.waited),
             }
             longest = longest.max(ticks);
             drain.waited += TICK;
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_write_holds_others_back_for_long_and_all_work_gets_its_time() {
+    fn only_writes_hold_requests_for_long_and_all_work_gets_its_timeout() {
         for (work, has_transfer, hold, wait) in [
             (LeaderWork::Nothing, false, Duration::ZERO, Duration::ZERO),
             (LeaderWork::Background, false, HOLD_MAX, REQUESTS_WAIT),
@@ -122,7 +122,7 @@ mod tests {
             (LeaderWork::Write, false, WRITES_WAIT, REQUESTS_WAIT),
             (LeaderWork::UncommittedEntry, false, TRANSFERS_WAIT, TRANSFERS_WAIT),
         ] {
-            let (held, waited) = times(work, has_transfer);
+            let (held, waited) = simulate_drain(work, has_transfer);
             assert_eq!(held, hold, "{work:?}");
             assert!((wait..wait + WRITES_WAIT).contains(&waited), "{work:?}: {waited:?}");
         }

@@ -18,9 +18,11 @@ use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
 
 use super::Consensus;
 use crate::node::directory::DataDirectory;
-use crate::node::messages::{ConsensusEvent, NodeChannels, WriterOrder};
+use crate::node::messages::{ConsensusEvent, NodeChannels, WriterMessage};
 use crate::node::proposals::Proposal;
-use crate::node::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_REST, TICKS_TO_MISS_REST};
+use crate::node::settings::{
+    Settings, TICKS_PER_ELECTION, TICKS_PER_IDLE_HEARTBEAT, TICKS_TO_MISS_HEARTBEAT,
+};
 use crate::os;
 use crate::raft::{NodeId, Payload};
 use crate::transport::{Outbound, Own};
@@ -93,7 +95,7 @@ impl ConsensusDriver {
         let consensus = os::lock(&self.0).take();
         if let Some(mut consensus) = consensus {
             consensus.links.stop();
-            consensus.order(WriterOrder::Stop);
+            consensus.notify_writer(WriterMessage::Stop);
         }
     }
 }
@@ -138,9 +140,9 @@ impl Consensus {
     /// Handles due ticks and queued events. Returns the time of the next turn, or `None` to stop.
     fn turn(&mut self) -> Option<Instant> {
         self.run_due_ticks();
-        let goes_on = self.take_events();
+        let is_running = self.take_events();
         self.process_ready();
-        goes_on.then(|| self.plan_sleep())
+        is_running.then(|| self.plan_sleep())
     }
 
     /// Handles queued events. Returns false once the node is stopping.
@@ -162,13 +164,17 @@ impl Consensus {
 
     fn run_due_ticks(&mut self) {
         if self.transport.quiescence().wakeup().try_recv().is_ok() {
-            self.run_slept_ticks();
+            self.run_skipped_ticks();
             self.stop_resting();
         }
-        self.run_slept_ticks();
+        self.run_skipped_ticks();
         if self.state.ticks.next.is_none_or(|next| os::now() >= next) {
             self.state.ticks.quiet = self.state.ticks.quiet.saturating_add(1);
-            self.core.set_quiescent_ticks(if self.may_rest() { TICKS_PER_REST } else { 0 });
+            self.core.set_quiescent_ticks(if self.may_rest() {
+                TICKS_PER_IDLE_HEARTBEAT
+            } else {
+                0
+            });
             self.on_tick();
             self.state.ticks.next = Some(os::now() + self.tick);
         }
@@ -181,18 +187,18 @@ impl Consensus {
         } else if self.core.is_leader() {
             self.core.ticks_to_heartbeat()
         } else {
-            TICKS_TO_MISS_REST.saturating_sub(self.core.ticks_without_leader())
+            TICKS_TO_MISS_HEARTBEAT.saturating_sub(self.core.ticks_without_leader())
         };
-        self.state.ticks.slept = ticks.saturating_sub(1);
-        self.state.ticks.next.unwrap_or_else(os::now) + self.tick * self.state.ticks.slept
+        self.state.ticks.to_skip = ticks.saturating_sub(1);
+        self.state.ticks.next.unwrap_or_else(os::now) + self.tick * self.state.ticks.to_skip
     }
 
     /// Runs the skipped ticks before `event` is handled, and stops resting if the event brings
     /// work.
     pub(super) fn wake_for(&mut self, event: &ConsensusEvent) {
-        self.run_slept_ticks();
+        self.run_skipped_ticks();
         if !self.is_routine(event) {
-            if self.state.ticks.slept > 0 {
+            if self.state.ticks.to_skip > 0 {
                 self.transport.quiescence().wake();
             }
             self.stop_resting();
@@ -200,15 +206,15 @@ impl Consensus {
     }
 
     fn stop_resting(&mut self) {
-        (self.state.ticks.slept, self.state.ticks.quiet) = (0, 0);
+        (self.state.ticks.to_skip, self.state.ticks.quiet) = (0, 0);
     }
 
     /// Runs the ticks that became due while the thread was asleep.
-    fn run_slept_ticks(&mut self) {
-        while self.state.ticks.slept > 0
+    fn run_skipped_ticks(&mut self) {
+        while self.state.ticks.to_skip > 0
             && let Some(due) = self.state.ticks.next.filter(|due| os::now() >= *due)
         {
-            self.state.ticks.slept -= 1;
+            self.state.ticks.to_skip -= 1;
             self.state.ticks.next = Some(due + self.tick);
             self.on_tick();
         }
@@ -249,7 +255,7 @@ impl Consensus {
         // Stay awake while a member is late, because a leader must notice the loss of its majority
         // on the exact tick.
         let is_late = |id: &NodeId| {
-            let late = TICKS_TO_MISS_REST..TICKS_PER_ELECTION;
+            let late = TICKS_TO_MISS_HEARTBEAT..TICKS_PER_ELECTION;
             self.core.silent_ticks(id).is_some_and(|ticks| late.contains(&ticks))
         };
         !self.core.is_transferring() && !self.core.configuration().members().any(is_late)
@@ -280,8 +286,8 @@ mod simulated {
             self.with_state(|consensus| consensus.core.last().index)
         }
 
-        pub(in crate::node) fn own(&self) -> Option<crate::node::Member> {
-            self.with_state(|consensus| consensus.own.clone())
+        pub(in crate::node) fn own_member(&self) -> Option<crate::node::Member> {
+            self.with_state(|consensus| consensus.own_member.clone())
         }
     }
 }

@@ -35,7 +35,7 @@ const DRAIN_TICKS: u32 = TICKS_PER_ELECTION / 2;
 const CLOSED_TICKS_MAX: u32 = DRAIN_TICKS + 2 * TICKS_PER_ELECTION;
 
 /// Minimum interval between step-downs of a leader that cannot write.
-const LEAVE_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const RESIGN_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// Backoff step between transfer attempts by a leader that cannot accept writes.
 const OFFER_AGAIN_AFTER: Duration = Duration::from_secs(2);
@@ -45,29 +45,29 @@ const OFFER_PAUSES_MAX: u32 = 15;
 
 /// The state of leadership transfers on this node.
 #[derive(Default)]
-pub(super) struct HandoverState {
+pub(super) struct LeaderTransferState {
     pub(super) ranking: Ranking,
     /// A requested transfer that is waiting for running requests to end: the successor that the
     /// caller specified, if any, and the reply channel.
-    asked: Option<(Option<String>, ChangeReply)>,
+    requested: Option<(Option<String>, ChangeReply)>,
     /// The reply channel of a requested transfer that has started.
     reply: Option<ChangeReply>,
     /// The voters that the requested transfer has tried. Empty if the caller specified the
     /// successor.
     tried: Vec<NodeId>,
     /// The progress of a transfer by priority.
-    phase: HandoverPhase,
+    phase: LeaderTransferPhase,
     /// This node has closed its request gate.
     is_closed: bool,
     drain: Option<RequestDrain>,
     /// When this node last stepped down or offered leadership because of a local problem.
-    left_at: Option<Instant>,
+    resigned_at: Option<Instant>,
     /// Transfer attempts since the local problem began.
     offers: u32,
 }
 
 #[derive(Default)]
-enum HandoverPhase {
+enum LeaderTransferPhase {
     #[default]
     Idle,
     /// Waiting for the requests that were running when the transfer was planned. New requests are
@@ -94,22 +94,22 @@ impl Consensus {
     pub(super) fn follow_priorities(&mut self) {
         let priority = self.shared.priority();
         self.core.set_low_priority(priority == 0);
-        self.handover.ranking.tick();
+        self.transfer.ranking.tick();
         self.query_ranks(priority);
-        let phase = std::mem::take(&mut self.handover.phase);
-        if let Some(drain) = &mut self.handover.drain {
+        let phase = std::mem::take(&mut self.transfer.phase);
+        if let Some(drain) = &mut self.transfer.drain {
             drain.waited += self.tick;
-        } else if let HandoverPhase::Transferring(to) = phase {
+        } else if let LeaderTransferPhase::Transferring(to) = phase {
             if self.core.is_transferring() {
-                self.handover.phase = HandoverPhase::Transferring(to);
+                self.transfer.phase = LeaderTransferPhase::Transferring(to);
             } else if self.core.is_established() {
                 self.postpone(&to, "it has not taken over in time");
             }
-        } else if let Some(to) = self.handover.ranking.successor(priority).cloned()
+        } else if let Some(to) = self.transfer.ranking.successor(priority).cloned()
             && !self.core.is_transferring()
             && !self.shared.is_restoring()
         {
-            self.handover.phase = self.next_phase(&phase, to);
+            self.transfer.phase = self.next_phase(&phase, to);
         }
     }
 
@@ -122,51 +122,51 @@ impl Consensus {
             core.is_established() && silent.is_some_and(|ticks| ticks < TICKS_PER_ELECTION)
         };
         let voters: Vec<_> = core.configuration().voters().iter().filter(is_heard).collect();
-        for (id, outranks) in self.handover.ranking.review(priority, &voters) {
+        for (id, outranks) in self.transfer.ranking.voters_to_poll(priority, &voters) {
             let others = core.configuration().members().filter(is_heard);
             let reached = others.filter(|other| outranks && **other != id);
             let reached = reached.map(|other| id_of(other).to_owned()).collect();
             let address = members.get(id_of(&id)).map(|member| member.raft_address.clone());
             let query = address.map(|address| RankQuery { id: id.clone(), address, reached });
             if query.is_none_or(|query| self.shared.rank_queue.0.try_send(query).is_err()) {
-                self.handover.ranking.note_report(priority, &id, None, 0);
+                self.transfer.ranking.record_report(priority, &id, None, 0);
             }
         }
     }
 
     /// Advances a transfer by priority to the voter `to`, and returns the phase that follows
     /// `phase`.
-    fn next_phase(&mut self, phase: &HandoverPhase, to: NodeId) -> HandoverPhase {
+    fn next_phase(&mut self, phase: &LeaderTransferPhase, to: NodeId) -> LeaderTransferPhase {
         let waited = match phase {
-            HandoverPhase::Idle | HandoverPhase::Transferring(_) => {
+            LeaderTransferPhase::Idle | LeaderTransferPhase::Transferring(_) => {
                 return if self.shared.request_gate.advance_generation() {
-                    HandoverPhase::AwaitingOldRequests
+                    LeaderTransferPhase::AwaitingOldRequests
                 } else {
-                    HandoverPhase::Idle
+                    LeaderTransferPhase::Idle
                 };
             }
-            HandoverPhase::AwaitingOldRequests
+            LeaderTransferPhase::AwaitingOldRequests
                 if !self.shared.request_gate.advance_generation() =>
             {
-                return HandoverPhase::AwaitingOldRequests;
+                return LeaderTransferPhase::AwaitingOldRequests;
             }
-            HandoverPhase::AwaitingOldRequests => {
+            LeaderTransferPhase::AwaitingOldRequests => {
                 self.hold_requests();
                 0
             }
-            HandoverPhase::Draining(waited) => *waited,
+            LeaderTransferPhase::Draining(waited) => *waited,
         };
         let work = self.leader_work();
         if work == LeaderWork::Nothing && self.core.transfer(&to).is_ok() {
             log::info!("node {} has a higher -raft-priority and is asked to lead", id_of(&to));
-            return HandoverPhase::Transferring(to);
+            return LeaderTransferPhase::Transferring(to);
         }
         if waited < DRAIN_TICKS && (work != LeaderWork::Background || self.tick * waited < HOLD_MAX)
         {
-            return HandoverPhase::Draining(waited + 1);
+            return LeaderTransferPhase::Draining(waited + 1);
         }
         self.postpone(&to, "a write or a transaction is still running here");
-        HandoverPhase::Idle
+        LeaderTransferPhase::Idle
     }
 
     /// Prepares to give up the leadership. Returns true once new requests are held back and the
@@ -174,19 +174,19 @@ impl Consensus {
     pub(super) fn drain(&mut self) -> bool {
         let work = self.leader_work();
         let (drain, gate) =
-            (self.handover.drain.get_or_insert_default(), &self.shared.request_gate);
+            (self.transfer.drain.get_or_insert_default(), &self.shared.request_gate);
         while drain.generations < 2 && gate.advance_generation() {
             drain.generations += 1;
         }
         drain.has_transfer = gate.has_admissions();
-        let step = drain.next(work);
+        let step = drain.next_step(work);
         if step == DrainStep::Pass {
             self.release_requests();
             return false;
         }
         self.hold_requests();
         // A request may have entered just before the gate closed.
-        step == DrainStep::Go && self.leader_work() == work
+        step == DrainStep::StepDown && self.leader_work() == work
     }
 
     fn leader_work(&self) -> LeaderWork {
@@ -202,19 +202,19 @@ impl Consensus {
         }
     }
 
-    fn postpone(&mut self, to: &NodeId, why: &str) {
-        log::info!("the hand-over to node {} is put off: {why}", id_of(to));
-        self.handover.ranking.note_failure(to);
+    fn postpone(&mut self, to: &NodeId, reason: &str) {
+        log::info!("the hand-over to node {} is put off: {reason}", id_of(to));
+        self.transfer.ranking.record_failure(to);
     }
 
     /// Makes new requests wait until a leader is known, for `CLOSED_TICKS_MAX` at most.
     pub(super) fn hold_requests(&mut self) {
         self.shared.request_gate.close(self.tick * CLOSED_TICKS_MAX);
-        self.handover.is_closed = true;
+        self.transfer.is_closed = true;
     }
 
     fn release_requests(&mut self) {
-        self.handover.is_closed = false;
+        self.transfer.is_closed = false;
         self.shared.request_gate.open();
     }
 
@@ -226,28 +226,28 @@ impl Consensus {
 
     /// Records the leader that was just published. Reopens the request gate once the transfer is
     /// over, so that the waiting requests go to that leader.
-    pub(super) fn note_leader(&mut self) {
+    pub(super) fn record_leader(&mut self) {
         if !self.core.is_leader() {
-            self.handover.phase = HandoverPhase::Idle;
+            self.transfer.phase = LeaderTransferPhase::Idle;
         }
-        let is_asked = self.handover.asked.is_some() || self.handover.reply.is_some();
-        if !is_asked && !self.is_demoting_itself() {
-            self.handover.drain = None;
+        let is_requested = self.transfer.requested.is_some() || self.transfer.reply.is_some();
+        if !is_requested && !self.is_demoting_itself() {
+            self.transfer.drain = None;
         }
         if self.core.is_leader() && !self.core.is_established() {
             return;
         }
         if let Some(leader) = self.core.leader() {
-            self.handover.ranking.note_leader(leader);
+            self.transfer.ranking.record_leader(leader);
         }
         // A removed node never learns of the next leader.
-        let is_removed = || !self.core.configuration().contains(&self.own.node_id());
-        if self.handover.is_closed
+        let is_removed = || !self.core.configuration().contains(&self.own_member.node_id());
+        if self.transfer.is_closed
             && matches!(
-                self.handover.phase,
-                HandoverPhase::Idle | HandoverPhase::AwaitingOldRequests
+                self.transfer.phase,
+                LeaderTransferPhase::Idle | LeaderTransferPhase::AwaitingOldRequests
             )
-            && self.handover.drain.is_none()
+            && self.transfer.drain.is_none()
             && self.does_leader_vote().unwrap_or_else(is_removed)
         {
             self.release_requests();
@@ -260,10 +260,10 @@ impl Consensus {
         let is_busy = self.shared.is_restoring() || self.shared.is_stopping();
         let report = RankReport {
             priority: self.shared.priority(),
-            is_fit: !self.core.is_unfit() && !is_busy && !self.core.is_in_doubt(),
-            is_in_doubt: self.core.is_in_doubt(),
+            is_fit: !self.core.is_unfit() && !is_busy && !self.core.distrusts_log(),
+            is_in_doubt: self.core.distrusts_log(),
             applied: self.shared.writer.applied(),
-            has_stepped_down: self.handover.ranking.has_stepped_down(),
+            has_stepped_down: self.transfer.ranking.has_stepped_down(),
             reaches_all: true,
         };
         // The caller may have stopped waiting.
@@ -271,32 +271,34 @@ impl Consensus {
     }
 
     /// Records a voter's report. `None` means that the query failed.
-    pub(super) fn note_report(&mut self, from: &NodeId, mut report: Option<RankReport>) {
+    pub(super) fn record_report(&mut self, from: &NodeId, mut report: Option<RankReport>) {
         // An older release does not report its applied index, so cap the value at its match index.
         if let Some(report) = &mut report {
             report.applied = report.applied.min(self.core.matched(from).unwrap_or(0));
         }
-        let (own, level) = (self.shared.priority(), self.catch_up_index());
-        if let Some(why) = self.handover.ranking.note_report(own, from, report, level) {
-            log::info!("node {} has a higher -raft-priority, but {why}", id_of(from));
+        let (own_priority, catch_up_index) = (self.shared.priority(), self.catch_up_index());
+        if let Some(reason) =
+            self.transfer.ranking.record_report(own_priority, from, report, catch_up_index)
+        {
+            log::info!("node {} has a higher -raft-priority, but {reason}", id_of(from));
         }
     }
 
     /// Transfers leadership to the named node, or to the most suitable voter.
-    pub(super) fn hand_over(&mut self, name: Option<&str>, reply: ChangeReply) {
-        if self.handover.asked.is_some() || self.core.is_transferring() {
+    pub(super) fn transfer_leadership(&mut self, name: Option<&str>, reply: ChangeReply) {
+        if self.transfer.requested.is_some() || self.core.is_transferring() {
             return answer(Some(reply), Err(transfer_in_progress()));
         }
-        self.handover.asked = Some((name.map(str::to_owned), reply));
+        self.transfer.requested = Some((name.map(str::to_owned), reply));
         self.transfer_when_drained();
     }
 
     /// Starts a requested transfer once the running requests have ended.
     pub(super) fn transfer_when_drained(&mut self) {
-        let Some((name, reply)) = self.handover.asked.take() else { return };
+        let Some((name, reply)) = self.transfer.requested.take() else { return };
         let successor = self.choose_successor(name.as_deref());
-        if successor.as_ref().is_ok_and(|to| *to != self.own.node_id()) && !self.drain() {
-            self.handover.asked = Some((name, reply));
+        if successor.as_ref().is_ok_and(|to| *to != self.own_member.node_id()) && !self.drain() {
+            self.transfer.requested = Some((name, reply));
             return;
         }
         let result = successor.and_then(|to| {
@@ -310,9 +312,9 @@ impl Consensus {
         });
         match result {
             Ok(to) => {
-                self.handover.tried = if name.is_none() { vec![to] } else { Vec::new() };
-                self.handover.reply = Some(reply);
-                self.handover.ranking.set_stepping_down(true);
+                self.transfer.tried = if name.is_none() { vec![to] } else { Vec::new() };
+                self.transfer.reply = Some(reply);
+                self.transfer.ranking.set_stepping_down(true);
             }
             Err(error) => answer(Some(reply), Err(error)),
         }
@@ -321,7 +323,7 @@ impl Consensus {
     /// Returns another voter to try if the last one tried no longer responds. A voter that had only
     /// just died may have looked alive when it was chosen.
     fn next_successor(&self) -> Option<NodeId> {
-        let tried = &self.handover.tried;
+        let tried = &self.transfer.tried;
         if self.responds(tried.last()?) {
             return None;
         }
@@ -343,7 +345,7 @@ impl Consensus {
             if !member.is_voter {
                 return Err(refused("the node does not vote, so it cannot lead"));
             }
-            if member.node_id() == self.own.node_id() {
+            if member.node_id() == self.own_member.node_id() {
                 return Err(MemberError::Refused(format!(
                     "cannot find peer: node {name} is already the leader. To move the leadership \
                      away from it, name another voter of: quorlite nodes"
@@ -351,14 +353,15 @@ impl Consensus {
             }
             return Ok(member.node_id());
         }
-        let own = self.own.node_id();
+        let own_id = self.own_member.node_id();
         let voters = members.values().filter(|member| member.is_voter);
-        let mut candidates: Vec<_> = voters.map(Member::node_id).filter(|id| *id != own).collect();
+        let mut candidates: Vec<_> =
+            voters.map(Member::node_id).filter(|id| *id != own_id).collect();
         if candidates.iter().any(|id| self.responds(id)) {
             candidates.retain(|id| self.responds(id));
         }
         let best = candidates.into_iter().max_by_key(|id| SuccessorRank {
-            priority: self.has_caught_up(id).then(|| self.handover.ranking.rank(id)),
+            priority: self.has_caught_up(id).then(|| self.transfer.ranking.rank(id)),
             matched: self.core.matched(id).unwrap_or(0),
             silent_ticks: Reverse(self.core.silent_ticks(id).unwrap_or(u32::MAX)),
         });
@@ -369,20 +372,20 @@ impl Consensus {
     pub(super) fn finish_transfer(&mut self) {
         let is_leader = self.core.is_leader();
         if !self.core.is_transferring()
-            && let Some(reply) = self.handover.reply.take()
+            && let Some(reply) = self.transfer.reply.take()
         {
             if let Some(next) = self.next_successor()
                 && self.core.transfer(&next).is_ok()
             {
                 self.hold_requests();
-                self.handover.tried.push(next);
-                self.handover.reply = Some(reply);
+                self.transfer.tried.push(next);
+                self.transfer.reply = Some(reply);
                 return;
             }
             if is_leader {
-                self.handover.ranking.set_stepping_down(false);
+                self.transfer.ranking.set_stepping_down(false);
             }
-            let result = Err(MemberError::late_hand_over());
+            let result = Err(MemberError::transfer_timeout());
             answer(Some(reply), if is_leader { result } else { Ok(()) });
         }
     }
@@ -398,49 +401,49 @@ impl Consensus {
         let fault = self.shared.writer.fault.get().map(|fault| fault.to_string());
         let fault = fault.or_else(|| self.shared.damage());
         let is_short = self.shared.writer.disk_space().is_short;
-        let is_exchanging = self.state.awaits_snapshot;
+        let is_repairing = self.state.awaits_snapshot;
         let clock = self.shared.clock.get();
         let wrong_clock = clock.and_then(|reading| reading.fault());
         let is_clock_unreliable = clock.is_none() || wrong_clock.is_some();
         self.core.set_unfit(
-            hang.is_some() || fault.is_some() || is_short || is_exchanging || is_clock_unreliable,
+            hang.is_some() || fault.is_some() || is_short || is_repairing || is_clock_unreliable,
         );
         if let Some(hang) = hang {
             // Without a successor, stepping down would only fail the reads and the waiting writes.
             if hang.0 > self.tick * TICKS_PER_ELECTION
-                && self.core.can_others_commit(|id| self.handover.ranking.is_in_doubt(id))
+                && self.core.can_others_commit(|id| self.transfer.ranking.distrusts_log(id))
             {
                 self.resign(&hang.to_string());
             }
             return;
         }
-        if let Some(why) = &wrong_clock
+        if let Some(reason) = &wrong_clock
             && fault.is_none()
         {
-            return self.offer_leadership(why);
+            return self.offer_leadership(reason);
         }
-        if is_exchanging {
+        if is_repairing {
             return self.offer_leadership("the database here is being exchanged");
         }
         if is_short && fault.is_none() {
             return self.offer_leadership("there is no room on the disk");
         }
-        self.handover.offers = 0;
+        self.transfer.offers = 0;
         let has_others = self.core.configuration().voters().len() > 1;
-        let is_due = self.handover.left_at.is_none_or(|at| os::since(at) >= LEAVE_AGAIN_AFTER);
-        if let Some(why) = fault
+        let is_due = self.transfer.resigned_at.is_none_or(|at| os::since(at) >= RESIGN_AGAIN_AFTER);
+        if let Some(reason) = fault
             && self.core.is_leader()
             && has_others
             && is_due
             && !self.shared.rebuild.get().keeps_lead
         {
-            self.resign(&why);
+            self.resign(&reason);
         }
     }
 
-    fn resign(&mut self, why: &str) {
-        log::error!("another node should lead: {why}");
-        self.handover.left_at = Some(os::now());
+    fn resign(&mut self, reason: &str) {
+        log::error!("another node should lead: {reason}");
+        self.transfer.resigned_at = Some(os::now());
         self.core.step_down();
     }
 
@@ -449,21 +452,21 @@ impl Consensus {
     ///
     /// This node remains the leader until a voter takes over, because reads need a leader, the
     /// other nodes may have the same problem, and a successor may have to catch up first.
-    fn offer_leadership(&mut self, why: &str) {
-        let own = self.own.node_id();
-        let pause = OFFER_AGAIN_AFTER * self.handover.offers.min(OFFER_PAUSES_MAX);
-        let is_due = self.handover.left_at.is_none_or(|at| os::since(at) >= pause);
+    fn offer_leadership(&mut self, reason: &str) {
+        let own_id = self.own_member.node_id();
+        let pause = OFFER_AGAIN_AFTER * self.transfer.offers.min(OFFER_PAUSES_MAX);
+        let is_due = self.transfer.resigned_at.is_none_or(|at| os::since(at) >= pause);
         if !self.core.is_leader() || !is_due {
             return;
         }
-        let voters = self.core.configuration().voters().iter().filter(|id| **id != own);
+        let voters = self.core.configuration().voters().iter().filter(|id| **id != own_id);
         let live: Vec<NodeId> = voters.filter(|id| self.responds(id)).cloned().collect();
-        let at = usize::try_from(self.handover.offers).unwrap_or(0) % live.len().max(1);
-        let Some(to) = live.get(at) else { return };
-        self.handover.left_at = Some(os::now());
-        self.handover.offers += 1;
+        let position = usize::try_from(self.transfer.offers).unwrap_or(0) % live.len().max(1);
+        let Some(to) = live.get(position) else { return };
+        self.transfer.resigned_at = Some(os::now());
+        self.transfer.offers += 1;
         if self.core.transfer(to).is_ok() {
-            log::warn!("{why}: {to} is asked to lead");
+            log::warn!("{reason}: {to} is asked to lead");
         }
     }
 }

@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::clock_watch::ClockWatch;
-use self::handover::HandoverState;
+use self::handover::LeaderTransferState;
 use self::page_chain::PendingPages;
 use self::peers::PeerTracker;
 use self::proposing::AcceptedEntry;
@@ -50,7 +50,7 @@ use self::reconfiguration::ChangeQueue;
 use self::tracking::{Memberships, ReadOnlyTail};
 use super::cluster::membership::{Member, id_of};
 use super::directory::DataDirectory;
-use super::messages::{AppendBatch, ConsensusEvent, NodeChannels, WriterOrder};
+use super::messages::{AppendBatch, ConsensusEvent, NodeChannels, WriterMessage};
 use super::requests::{AnswerReceiver, ProposeError};
 use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
 use super::shared::SharedState;
@@ -70,14 +70,14 @@ const GIVE_UP_TICKS: u32 = 20;
 pub(super) struct Consensus {
     core: Core,
     events: Receiver<ConsensusEvent>,
-    writer: Sender<WriterOrder>,
+    writer: Sender<WriterMessage>,
     shared: Arc<SharedState>,
     memberships: Memberships,
     /// This node as configured at startup. The membership may have older addresses.
-    own: Member,
+    own_member: Member,
     /// The membership was forced by `peers.json` or by a takeover (a manual failover), and is not
     /// in the log yet.
-    owes_members: bool,
+    has_unlogged_members: bool,
     /// Foreign keys were requested at startup, and the database may not enforce them yet.
     wants_foreign_keys: bool,
     /// The source of the random seeds in entries. Starts at a random value and advances with each
@@ -92,7 +92,7 @@ pub(super) struct Consensus {
     /// may not contain that change yet.
     changed_before_start: TermRange,
     changes: ChangeQueue,
-    handover: HandoverState,
+    transfer: LeaderTransferState,
     state: WorkingState,
 }
 
@@ -137,7 +137,7 @@ struct Ticks {
     /// When the next tick is due. `None` before the first tick.
     next: Option<Instant>,
     /// The number of upcoming ticks that the thread will sleep through.
-    slept: u32,
+    to_skip: u32,
     /// The number of ticks since the last event that brought work.
     quiet: u32,
 }
@@ -150,7 +150,7 @@ struct LastPublished {
     commit: Index,
     is_leading: bool,
     is_candidate: bool,
-    is_in_doubt: bool,
+    distrusts_log: bool,
     leader: Option<NodeId>,
     membership: Index,
 }
@@ -163,7 +163,7 @@ impl Consensus {
         events: Receiver<ConsensusEvent>,
         (transport, links): (Arc<Own>, Box<dyn Outbound>),
     ) -> Self {
-        let core = core_of(directory);
+        let core = build_core(directory);
         let changed = directory.changed;
         let standing = directory.machine.standing();
         // Entries that are not applied yet may change the setting.
@@ -176,20 +176,20 @@ impl Consensus {
         Self {
             core,
             events,
-            writer: channels.orders.clone(),
+            writer: channels.writer_queue.clone(),
             shared: Arc::clone(&channels.shared),
             seed: os::random_u64(),
             tick: settings.tick(),
             memberships: Memberships::new(std::mem::take(&mut directory.memberships)),
-            own: settings.own_member(&directory.identity),
+            own_member: settings.local_member(&directory.identity),
             transport,
             links,
             peers: PeerTracker::default(),
             changed_before_start: TermRange { term: changed.term, id: 0, last: changed.index },
             changes: ChangeQueue::new(settings),
-            owes_members: directory.owes_members,
+            has_unlogged_members: directory.has_unlogged_membership,
             wants_foreign_keys: settings.foreign_keys && !enforces,
-            handover: HandoverState::default(),
+            transfer: LeaderTransferState::default(),
             state: WorkingState::default(),
         }
     }
@@ -221,7 +221,7 @@ impl Consensus {
         self.follow_priorities();
         if self.state.gives_up_at.is_some_and(|at| os::now() >= at) {
             self.state.gives_up_at = None;
-            self.order(WriterOrder::GiveUp);
+            self.notify_writer(WriterMessage::GiveUp);
         }
     }
 
@@ -261,7 +261,7 @@ impl Consensus {
             ConsensusEvent::BodyRefused { by, sha256 } => self.body_refused(by, &sha256),
             ConsensusEvent::Ping { reply } => drop(reply.try_send(())),
             ConsensusEvent::Peers { reply } => self.show_peers(reply),
-            ConsensusEvent::AddressAnnounced { id, address } => self.note_address(&id, &address),
+            ConsensusEvent::AddressAnnounced { id, address } => self.record_address(&id, &address),
             ConsensusEvent::RoutesFound(routes) => self.use_routes(routes),
             ConsensusEvent::Change { request, reply } => self.change(request, reply),
             ConsensusEvent::Bootstrap { membership, reply } => self.bootstrap(membership, reply),
@@ -269,10 +269,12 @@ impl Consensus {
             ConsensusEvent::SendBody { to, sha256 } => drop(self.links.hand_body(&to, &sha256)),
             ConsensusEvent::SendSnapshot { to, reply } => self.send_snapshot(&to, reply),
             ConsensusEvent::SetClockBack { reply } => self.set_clock_back(reply),
-            ConsensusEvent::StepDown { to, reply } => self.hand_over(to.as_deref(), reply),
+            ConsensusEvent::StepDown { to, reply } => {
+                self.transfer_leadership(to.as_deref(), reply)
+            }
             ConsensusEvent::Report { reply } => self.report(reply),
-            ConsensusEvent::Reported { from, report } => self.note_report(&from, report),
-            ConsensusEvent::Restarted { id } => self.handover.ranking.forget(&id),
+            ConsensusEvent::Reported { from, report } => self.record_report(&from, report),
+            ConsensusEvent::Restarted { id } => self.transfer.ranking.forget(&id),
             // Sync progress was already read above.
             ConsensusEvent::Saved | ConsensusEvent::Stop => {}
         }
@@ -294,29 +296,29 @@ impl Consensus {
         }
         match self.peers.forget_arrivals() {
             Some(snapshot) if self.state.awaits_snapshot => {
-                self.order(WriterOrder::Repair(snapshot));
+                self.notify_writer(WriterMessage::Repair(snapshot));
             }
-            Some(snapshot) => self.order(WriterOrder::Discard(snapshot.file)),
+            Some(snapshot) => self.notify_writer(WriterMessage::Discard(snapshot.file)),
             None => {}
         }
         self.finish_changes();
         self.finish_transfer();
-        let seen = LastPublished {
+        let current = LastPublished {
             term: self.core.term(),
             log: self.core.log_summary(),
             commit: self.core.commit(),
             is_leading,
             is_candidate: !matches!(self.core.role(), Role::Follower { .. } | Role::Leader { .. }),
-            is_in_doubt: self.core.is_in_doubt(),
+            distrusts_log: self.core.distrusts_log(),
             leader: self.core.leader().cloned(),
             membership: self.memberships.index(),
         };
-        if self.state.published.as_ref() != Some(&seen) {
-            self.announce(&seen, was_leading);
-            self.state.published = Some(seen);
+        if self.state.published.as_ref() != Some(&current) {
+            self.announce(&current, was_leading);
+            self.state.published = Some(current);
             self.publish_state(is_leading);
         }
-        self.note_leader();
+        self.record_leader();
     }
 
     fn carry_out_all(&mut self) {
@@ -345,20 +347,20 @@ impl Consensus {
             self.state.flags_proposed_at.take_if(|index| *index > self.core.commit());
         }
         self.state.has_led = self.core.is_leader();
-        for (name, index) in ready.reads {
-            if let Some(reply) = self.state.reads.remove(&name) {
+        for (read_id, index) in ready.reads {
+            if let Some(reply) = self.state.reads.remove(&read_id) {
                 // The caller may have timed out.
                 reply.try_send(self.state.read_only_tail.before(index)).ok();
             }
         }
-        for name in ready.reads_refused {
+        for read_id in ready.reads_refused {
             // The caller sees its channel close.
-            self.state.reads.remove(&name);
+            self.state.reads.remove(&read_id);
         }
         let install = ready.install.map(|install| self.install(install.last));
         let entries: Vec<_> =
             ready.entries.into_iter().map(|(id, kind)| self.entry(id, kind)).collect();
-        self.note_members(&entries);
+        self.record_members(&entries);
         let append = AppendBatch {
             number: ready.number,
             failures: ready.failures,
@@ -371,7 +373,7 @@ impl Consensus {
         let sent_to_writer = (append.commit, append.commit_once_durable, append.failures);
         if append.number > 0 || sent_to_writer != self.state.sent_to_writer {
             self.state.sent_to_writer = sent_to_writer;
-            self.order(WriterOrder::AppendBatch(append));
+            self.notify_writer(WriterMessage::AppendBatch(append));
         }
         for (to, message) in ready.messages {
             self.send(&to, message);
@@ -386,8 +388,8 @@ impl Consensus {
 
     /// Sends a message to the writer thread. The send cannot fail in practice, because the writer
     /// outlives this thread unless it exits the process.
-    fn order(&self, order: WriterOrder) {
-        drop(self.writer.send(order));
+    fn notify_writer(&self, message: WriterMessage) {
+        drop(self.writer.send(message));
     }
 
     /// Whether this node is the leader and has heard from member `id` within the last `ticks`
@@ -398,32 +400,32 @@ impl Consensus {
 
     /// Logs and counts changes of leader and role. On a loss of leadership, starts the timer that
     /// fails the waiting callers.
-    fn announce(&mut self, seen: &LastPublished, was_leading: bool) {
+    fn announce(&mut self, current: &LastPublished, was_leading: bool) {
         if let Some(published) = &self.state.published
-            && published.leader != seen.leader
-            && seen.leader.is_some()
+            && published.leader != current.leader
+            && current.leader.is_some()
         {
             stats::add(Stat::LeaderChanges, 1);
         }
-        let was_in_doubt = self.state.published.as_ref().is_some_and(|last| last.is_in_doubt);
-        if seen.is_in_doubt && !was_in_doubt {
+        let distrusted_log = self.state.published.as_ref().is_some_and(|last| last.distrusts_log);
+        if current.distrusts_log && !distrusted_log {
             log::warn!(
                 "this node may have lost entries or a vote: it votes again once it has caught up \
                  with a leader, or has heard from all other voters; if one of them is gone for \
                  good and no leader is elected, run quorlite takeover on the node with most data"
             );
-        } else if was_in_doubt && !seen.is_in_doubt {
+        } else if distrusted_log && !current.distrusts_log {
             log::info!("this node lacks no entry any more, and votes again");
         }
-        if seen.is_leading != was_leading {
-            let role = if seen.is_leading { "now" } else { "no longer" };
-            let (id, address) = (&self.own.id, &self.own.raft_address);
+        if current.is_leading != was_leading {
+            let role = if current.is_leading { "now" } else { "no longer" };
+            let (id, address) = (&self.own_member.id, &self.own_member.raft_address);
             log::info!("this node (ID={id}, addr={address}) is {role} Leader");
         }
-        if was_leading && !seen.is_leading {
+        if was_leading && !current.is_leading {
             self.state.gives_up_at = Some(os::now() + self.tick * GIVE_UP_TICKS);
         }
-        if seen.is_leading {
+        if current.is_leading {
             self.state.gives_up_at = None;
         }
     }
@@ -444,7 +446,7 @@ impl Consensus {
         let leader = leader.map(|node| id_of(node).to_owned());
         self.shared.consensus.update_raft(is_leading, |view| {
             view.role = role;
-            view.is_in_doubt = self.core.is_in_doubt();
+            view.distrusts_log = self.core.distrusts_log();
             view.term = self.core.term();
             view.leader = leader;
             view.commit = self.core.commit();
@@ -459,7 +461,7 @@ impl Consensus {
 }
 
 /// Builds the Raft core from the state that was recovered from the data directory.
-fn core_of(directory: &mut DataDirectory) -> Core {
+fn build_core(directory: &mut DataDirectory) -> Core {
     let mut core = Core::new(Start {
         id: directory.identity.node_id(),
         hard_state: directory.log.hard_state().clone(),
@@ -471,6 +473,6 @@ fn core_of(directory: &mut DataDirectory) -> Core {
         heartbeat_ticks: TICKS_PER_HEARTBEAT,
         seed: os::random_u64(),
     });
-    core.recall_history(directory.history.clone(), directory.changed.index);
+    core.restore_history(directory.history.clone(), directory.changed.index);
     core
 }

@@ -36,14 +36,14 @@ impl PendingPages {
             // Entries of earlier leaders have yet to be applied.
             return None;
         }
-        self.enter(term);
+        self.enter_term(term);
         while self.entries.pop_front_if(|(index, _)| *index <= applied.index).is_some() {}
         self.entries.back().map_or(chain, |(_, after)| *after)
     }
 
     /// Records a proposed command. Must be called for every command that this node proposes.
-    pub(super) fn note(&mut self, id: EntryId, work: &Work) {
-        self.enter(id.term);
+    pub(super) fn record(&mut self, id: EntryId, work: &Work) {
+        self.enter_term(id.term);
         let after = match work {
             Work::Read => return,
             Work::Pages(pages) => Some(pages.to),
@@ -66,7 +66,7 @@ impl PendingPages {
     }
 
     /// Forgets the entries of any other term.
-    fn enter(&mut self, term: Term) {
+    fn enter_term(&mut self, term: Term) {
         if self.term != term {
             *self = Self { term, entries: VecDeque::new() };
         }

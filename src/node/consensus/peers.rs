@@ -17,10 +17,10 @@ use super::Consensus;
 use crate::memory;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
-use crate::node::messages::{IncomingMessage, LeaderSnapshot, WriterOrder};
+use crate::node::messages::{IncomingMessage, LeaderSnapshot, WriterMessage};
 use crate::node::requests::ProposeError;
 use crate::node::scrub::error::RepairRefusal;
-use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_REST};
+use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_HEARTBEAT};
 use crate::node::shared::ReplicationState;
 use crate::node::snapshot_transfers::ReceiverState;
 use crate::node::status::PeerStatus;
@@ -43,7 +43,7 @@ const LIVE_TICKS: u32 = 200;
 
 /// A member that is receiving a snapshot counts as down once its link has been silent for this
 /// long.
-const ANSWERS_MAX: Duration = Duration::from_secs(10);
+const LINK_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Interval between log lines about a member that lost acknowledged entries.
 const LOG_LOSS_EVERY: Duration = Duration::from_mins(1);
@@ -75,7 +75,7 @@ impl PeerTracker {
     }
 
     /// Removes and returns the body of an entry that was just received.
-    pub(super) fn arrived(&mut self, id: EntryId) -> Option<Arc<[u8]>> {
+    pub(super) fn take_arrived(&mut self, id: EntryId) -> Option<Arc<[u8]>> {
         self.arrived.remove(&id)
     }
 
@@ -150,7 +150,7 @@ impl Consensus {
         if is_leader_leaving || (is_transfer && self.core.leader().is_none()) {
             self.hold_requests();
         }
-        self.note_leader_contact(&from, commit, is_append);
+        self.record_leader_contact(&from, commit, is_append);
     }
 
     /// Passes a leader's snapshot to the core.
@@ -161,27 +161,27 @@ impl Consensus {
         snapshot: LeaderSnapshot,
         reply: ReplySlot,
     ) {
-        let last = snapshot.standing.applied;
-        let Some(members) = Membership::decode(snapshot.standing.membership.as_bytes()) else {
+        let last = snapshot.applied_state.applied;
+        let Some(members) = Membership::decode(snapshot.applied_state.membership.as_bytes()) else {
             log::error!("{from} has sent a database without members: it is of another version");
-            self.order(WriterOrder::Discard(snapshot.file));
+            self.notify_writer(WriterMessage::Discard(snapshot.file));
             return;
         };
         let configuration = members.after(self.memberships.latest(), last.term).configuration();
         let message = Message { term, payload: Payload::Snapshot { last, configuration } };
-        let history = Some(snapshot.standing.history());
+        let history = Some(snapshot.applied_state.history());
         let provenance = Provenance { tag, snapshot: history, ..Provenance::default() };
-        if term >= self.core.term() && self.lacks_unrecorded_change(&snapshot.standing) {
+        if term >= self.core.term() && self.lacks_unrecorded_change(&snapshot.applied_state) {
             self.core.reject_leader(from, term, &provenance);
         }
         if !self.admits(from, &message, &provenance) {
-            self.order(WriterOrder::Discard(snapshot.file));
+            self.notify_writer(WriterMessage::Discard(snapshot.file));
             return;
         }
         self.peers.slots.insert((from.clone(), true), reply);
         self.peers.snapshot = Some(snapshot);
         self.core.step_admitted(from, message, &provenance);
-        self.note_leader_contact(from, None, false);
+        self.record_leader_contact(from, None, false);
         // A repair keeps the log, so an idle leader sends no append afterwards that could set a new
         // catch-up target.
         if !self.state.awaits_snapshot {
@@ -214,16 +214,16 @@ impl Consensus {
         self.links.snapshot_tagged(to, term, self.memberships.index(), Some(tag));
     }
 
-    fn note_leader_contact(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
+    fn record_leader_contact(&mut self, from: &NodeId, commit: Option<Index>, is_append: bool) {
         if self.core.leader() != Some(from) {
             return;
         }
         // Publish the commit index before the contact, or a reader could mistake the contact for
         // evidence that the local data is fresh.
         if let Some(commit) = commit {
-            self.shared.consensus.note_leader_commit(commit, self.core.commit());
+            self.shared.consensus.record_leader_commit(commit, self.core.commit());
         }
-        self.shared.consensus.note_leader_heard();
+        self.shared.consensus.record_leader_heard();
         // Use only appends, because the heartbeat of an older release may report less than is
         // committed.
         if is_append && let Some(commit) = commit {
@@ -234,7 +234,7 @@ impl Consensus {
     /// Prepares the installation of the snapshot that the core has accepted.
     pub(super) fn install(&mut self, last: EntryId) -> LeaderSnapshot {
         let snapshot = self.peers.snapshot.take().expect("the core takes what has just arrived");
-        let LeaderSnapshot { file, mut standing } = snapshot;
+        let LeaderSnapshot { file, applied_state: mut standing } = snapshot;
         assert_eq!(standing.applied, last, "one copy arrives at a time");
         standing.begins_log = true;
         self.shared.follow_time(standing.clock);
@@ -244,7 +244,7 @@ impl Consensus {
             self.memberships.reset(last.index, members);
             self.members_changed();
         }
-        LeaderSnapshot { file, standing }
+        LeaderSnapshot { file, applied_state: standing }
     }
 
     /// Sends a message as the response to an open request, or else over the link.
@@ -279,13 +279,13 @@ impl Consensus {
     pub(super) fn check_peers(&mut self) {
         self.shared.snapshot_transfers.review(self.core.last().index, |id| self.receiver_state(id));
         self.shared.consensus.replication.set(self.replication());
-        self.answer_if_held();
-        self.ask_holders_again();
+        self.finish_body_transfers();
+        self.refresh_held_bodies();
         self.log_lost_entries();
         // While its connection is open, a silent leader is probably idle and sending fewer
         // heartbeats.
         let timeout = if self.transport.quiescence().has_heartbeat_link() {
-            TICKS_TO_MISS_REST
+            TICKS_TO_MISS_HEARTBEAT
         } else {
             PROBE_TICKS
         };
@@ -327,7 +327,7 @@ impl Consensus {
     fn receiver_state(&self, id: &NodeId) -> ReceiverState {
         let is_member = self.core.configuration().members().any(|member| member == id);
         // On a slow link, the snapshot itself may delay the heartbeats.
-        let is_answering = self.links.silent_for(id).is_some_and(|time| time < ANSWERS_MAX);
+        let is_answering = self.links.silent_for(id).is_some_and(|time| time < LINK_SILENCE_MAX);
         let is_heard = self.has_heard(id, LIVE_TICKS);
         if !is_member {
             return ReceiverState::Gone;
@@ -342,7 +342,7 @@ impl Consensus {
     /// do not count towards the indexes.
     fn replication(&self) -> ReplicationState {
         let members = self.core.configuration().members();
-        let others = members.filter(|id| *id != &self.own.node_id());
+        let others = members.filter(|id| *id != &self.own_member.node_id());
         let mut replication = ReplicationState::default();
         for id in others {
             replication.has_others = true;
@@ -362,7 +362,7 @@ impl Consensus {
 
     /// Handles an unreachable member. If the leader's process is gone, skips the election timeout.
     pub(super) fn on_unreachable(&mut self, id: &NodeId, is_refused: bool) {
-        self.handover.ranking.forget(id);
+        self.transfer.ranking.forget(id);
         let is_silent = self.core.ticks_without_leader() >= PROBE_TICKS;
         if is_refused && is_silent && self.core.leader() == Some(id) {
             log::info!("the leader's process is gone: asking for an election");
@@ -376,7 +376,7 @@ impl Consensus {
 pub(super) struct BodyTransfer {
     pub(super) since: Instant,
     /// When the body was last offered to the holders, which keeps them from deleting it.
-    pub(super) asked_at: Instant,
+    pub(super) offered_at: Instant,
     pub(super) holders: BTreeSet<NodeId>,
     /// The voters that refused the body for lack of disk space, and have not stored it since.
     pub(super) refusers: BTreeSet<NodeId>,

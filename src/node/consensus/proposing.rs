@@ -16,11 +16,13 @@ use oneshot::TryRecvError;
 use super::Consensus;
 use crate::command::{Command, Stamp, Work, clock_step, restamp};
 use crate::node::cluster::membership::Member;
-use crate::node::messages::WriterOrder;
+use crate::node::messages::WriterMessage;
 use crate::node::proposals::{
-    NewEntry, PendingReply, Proposal, ReplyTo, WriterRequest, own_statement,
+    NewEntry, PendingReply, Proposal, ReplyTo, WriterRequest, internal_statement,
 };
-use crate::node::requests::{Allowance, AnswerReceiver, HANDING_OVER, MemberError, ProposeError};
+use crate::node::requests::{
+    Allowance, AnswerReceiver, MemberError, ProposeError, TRANSFERRING_LEADERSHIP,
+};
 use crate::raft::{EntryId, EntryKind, Index, NO_ID, Refusal, noop_body};
 use crate::storage::Entry;
 
@@ -75,16 +77,16 @@ impl Consensus {
             return proposal.refuse(error);
         }
         match self.core.propose() {
-            Err(refusal) => proposal.refuse(refused(refusal)),
+            Err(refusal) => proposal.refuse(to_propose_error(refusal)),
             Ok(id) => {
                 if self.is_outdated(&proposal.command.work) {
                     proposal.discard_draft();
                 }
-                self.state.pending_pages.note(id, &proposal.command.work);
+                self.state.pending_pages.record(id, &proposal.command.work);
                 if !matches!(proposal.command.work, Work::Pages(_)) {
                     proposal.command.stamp = self.stamp();
                 }
-                self.state.clock_watch.note_dated(id);
+                self.state.clock_watch.record_stamped(id);
                 restamp(&mut proposal.body, proposal.command.stamp);
                 let Proposal { command, body, reply, staged, .. } = proposal;
                 self.accept(id, body, Some(PendingReply { command, reply, staged }));
@@ -103,9 +105,9 @@ impl Consensus {
     /// Sends a request to the writer thread, which runs it and proposes its entry.
     fn send_to_writer(&mut self, proposal: Proposal) {
         if let Err(refusal) = self.core.check_leads() {
-            return proposal.refuse(refused(refusal));
+            return proposal.refuse(to_propose_error(refusal));
         }
-        self.order(WriterOrder::Run(WriterRequest::new(proposal, &self.shared)));
+        self.notify_writer(WriterMessage::Run(WriterRequest::new(proposal, &self.shared)));
     }
 
     /// Keeps an accepted entry's body until the core asks for it to be written.
@@ -134,9 +136,9 @@ impl Consensus {
         // A `Ready` lists entries in the order in which they were proposed.
         let accepted = self.state.accepted.pop_front_if(|accepted| accepted.id == id);
         let new = if let Some(AcceptedEntry { body, waiting, .. }) = accepted {
-            NewEntry { entry: Entry { id, kind, body: body.into() }, is_own: true, waiting }
+            NewEntry { entry: Entry { id, kind, body: body.into() }, is_local: true, waiting }
         } else {
-            let body = self.peers.arrived(id).unwrap_or_else(|| {
+            let body = self.peers.take_arrived(id).unwrap_or_else(|| {
                 let point = self.core.history().point_at(id.index);
                 noop_body(point.and_then(|point| point.leadership).unwrap_or(NO_ID)).into()
             });
@@ -145,12 +147,13 @@ impl Consensus {
             {
                 self.shared.follow_time(outline.stamp.unix_milliseconds);
             }
-            NewEntry { entry: Entry { id, kind, body }, is_own: false, waiting: None }
+            NewEntry { entry: Entry { id, kind, body }, is_local: false, waiting: None }
         };
         // A change of the cluster state is not read-only, because a query can read the locks in it.
-        let is_read = new.waiting.as_ref().is_some_and(|it| matches!(it.command.work, Work::Read))
-            && !Command::is_state_change(&new.entry.body);
-        self.state.read_only_tail.note(id.index, is_read || kind == EntryKind::Membership);
+        let is_read =
+            new.waiting.as_ref().is_some_and(|reply| matches!(reply.command.work, Work::Read))
+                && !Command::is_state_change(&new.entry.body);
+        self.state.read_only_tail.record(id.index, is_read || kind == EntryKind::Membership);
         self.peers.keep_recent(&new.entry, self.core.durable());
         new
     }
@@ -162,29 +165,29 @@ impl Consensus {
             return;
         }
         let members = self.memberships.latest();
-        let known = members.members.get(&self.own.id);
-        let own = known.map(|known| Member {
-            is_voter: known.is_voter,
-            is_joining: known.is_joining,
-            ..self.own.clone()
+        let listed = members.members.get(&self.own_member.id);
+        let updated = listed.map(|listed| Member {
+            is_voter: listed.is_voter,
+            is_joining: listed.is_joining,
+            ..self.own_member.clone()
         });
-        if (own.as_ref() != known || self.owes_members)
-            && let Some(own) = own
+        if (updated.as_ref() != listed || self.has_unlogged_members)
+            && let Some(updated) = updated
         {
             let mut members = members.clone();
-            members.members.insert(own.id.clone(), own);
-            let is_owed = self.owes_members && self.memberships.latest() == &members;
-            let why = if is_owed {
+            members.members.insert(updated.id.clone(), updated);
+            let is_forced = self.has_unlogged_members && self.memberships.latest() == &members;
+            let reason = if is_forced {
                 "the members were set by a takeover or by peers.json"
             } else {
                 "the leader was started that way"
             };
-            if !self.propose_members(members, why) {
+            if !self.propose_members(members, reason) {
                 return;
             }
         }
         if self.wants_foreign_keys {
-            self.state.flags_answer = Some(self.propose_by_itself("PRAGMA foreign_keys=ON"));
+            self.state.flags_answer = Some(self.propose_internal("PRAGMA foreign_keys=ON"));
         }
         self.state.flags_proposed_at = Some(self.core.last().index);
     }
@@ -206,7 +209,7 @@ impl Consensus {
             let ahead = Duration::from_millis(self.shared.reset_time());
             log::warn!("time in SQL is set back by {ahead:?}, to the time of the clocks");
             // Append an entry so that later leaders learn the new time.
-            drop(self.propose_by_itself("SELECT 1"));
+            drop(self.propose_internal("SELECT 1"));
             Ok(())
         } else {
             Err(MemberError::NotLeader)
@@ -228,8 +231,8 @@ impl Consensus {
     }
 
     /// Proposes a statement on the leader's own behalf. It may use the reserved disk space.
-    fn propose_by_itself(&mut self, sql: &str) -> AnswerReceiver {
-        let ((batch, payload), (reply, answer)) = (own_statement(sql), oneshot::channel());
+    fn propose_internal(&mut self, sql: &str) -> AnswerReceiver {
+        let ((batch, payload), (reply, answer)) = (internal_statement(sql), oneshot::channel());
         self.propose(Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Reserve));
         answer
     }
@@ -240,9 +243,9 @@ impl Consensus {
     }
 }
 
-fn refused(refusal: Refusal) -> ProposeError {
+fn to_propose_error(refusal: Refusal) -> ProposeError {
     match refusal {
-        Refusal::Transferring => ProposeError::Refused(HANDING_OVER.to_owned()),
+        Refusal::Transferring => ProposeError::Refused(TRANSFERRING_LEADERSHIP.to_owned()),
         _ => ProposeError::NotLeader,
     }
 }
@@ -264,7 +267,7 @@ mod tests {
     use crate::node::consensus::reconfiguration::ChangeQueue;
     use crate::node::consensus::tracking::Memberships;
     use crate::node::legacy;
-    use crate::node::messages::{ConsensusEvent, IncomingMessage, WriterOrder};
+    use crate::node::messages::{ConsensusEvent, IncomingMessage, WriterMessage};
     use crate::node::peer_requests::{PeerInbox, SnapshotProvider};
     use crate::raft::{Content, Core, HardState, Head, Message, Payload, Start};
     use crate::storage::{Log, Options};
@@ -272,7 +275,7 @@ mod tests {
 
     /// Creates the leader of a single-node cluster. Its log is fully saved and ends with its no-op,
     /// entry 2.
-    fn leader(folder: &std::path::Path) -> (Consensus, Receiver<WriterOrder>) {
+    fn leader(dir: &std::path::Path) -> (Consensus, Receiver<WriterMessage>) {
         let member = Member {
             id: "a".to_owned(),
             incarnation: "i".to_owned(),
@@ -294,38 +297,38 @@ mod tests {
             heartbeat_ticks: 1,
             seed: 0,
         });
-        let (writer, orders) = unbounded();
+        let (writer, writer_queue) = unbounded();
         let (events, event_queue) = unbounded();
         let shared = Arc::default();
-        let body_refs = Arc::new(BodyRefs::open(&folder.join("bodies"), []).unwrap());
+        let body_refs = Arc::new(BodyRefs::open(&dir.join("bodies"), []).unwrap());
         let events = crate::node::consensus::ConsensusDriver::default().sender(&events);
         let inbox =
             PeerInbox { events, shared: Arc::clone(&shared), body_refs: Arc::clone(&body_refs) };
-        let readers = Arc::new(Readers::new(&folder.join("db"), 1));
+        let readers = Arc::new(Readers::new(&dir.join("db"), 1));
         let snapshots =
-            SnapshotProvider { orders: writer.clone(), readers, shared: Arc::clone(&shared) };
-        let (log, _) = Log::open(&folder.join("raft"), Options::default()).unwrap();
-        let own = Arc::new(Own::new(member.node_id(), None));
+            SnapshotProvider { writer_queue: writer.clone(), readers, shared: Arc::clone(&shared) };
+        let (log, _) = Log::open(&dir.join("raft"), Options::default()).unwrap();
+        let transport = Arc::new(Own::new(member.node_id(), None));
         let links = Links::new(
-            Arc::clone(&own),
+            Arc::clone(&transport),
             log.reader(),
             Arc::new(snapshots),
             body_refs,
             Arc::new(inbox),
         );
         let mut consensus = Consensus {
-            handover: crate::node::consensus::HandoverState::default(),
+            transfer: crate::node::consensus::LeaderTransferState::default(),
             core,
             events: event_queue,
             writer,
             shared,
             memberships: Memberships::new(vec![(1, membership)]),
-            own: member,
+            own_member: member,
             wants_foreign_keys: true,
-            owes_members: false,
+            has_unlogged_members: false,
             seed: 0,
             tick: Duration::from_secs(1),
-            transport: own,
+            transport,
             links: Box::new(links),
             peers: PeerTracker::default(),
             changed_before_start: crate::db::lineage::TermRange::default(),
@@ -337,11 +340,11 @@ mod tests {
             let ready = consensus.core.take_ready().expect("an election, then a no-op");
             consensus.core.saved(ready.number);
         }
-        (consensus, orders)
+        (consensus, writer_queue)
     }
 
     fn propose(consensus: &mut Consensus) -> AnswerReceiver {
-        let (batch, payload) = own_statement("PRAGMA foreign_keys=ON");
+        let (batch, payload) = internal_statement("PRAGMA foreign_keys=ON");
         let (reply, answer) = oneshot::channel();
         let proposal = Proposal::new(Work::Batch(batch), &payload, reply, Allowance::Usual);
         consensus.step(ConsensusEvent::Propose(proposal));
@@ -350,9 +353,9 @@ mod tests {
 
     /// Acts as the writer thread of a legacy cluster, which proposes each request as SQL without
     /// running it first.
-    fn log_sql(consensus: &mut Consensus, orders: &Receiver<WriterOrder>) {
-        for order in orders.try_iter() {
-            if let WriterOrder::Run(request) = order {
+    fn log_sql(consensus: &mut Consensus, writer_queue: &Receiver<WriterMessage>) {
+        for order in writer_queue.try_iter() {
+            if let WriterMessage::Run(request) = order {
                 consensus.step(ConsensusEvent::ProposeAsIs(
                     legacy::sql_entry(request, &consensus.shared).unwrap(),
                 ));
@@ -361,23 +364,23 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_liar_can_say_is_dropped_and_does_not_end_the_process() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, _orders) = leader(folder.path());
+    fn impossible_messages_are_dropped_and_do_not_end_the_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut consensus, _writer_queue) = leader(dir.path());
         consensus.process_ready();
-        let (own, last) = (consensus.core.term(), consensus.core.last());
-        assert_eq!((own, consensus.core.commit()), (2, 2));
-        let forged = Head { term: own + 1, content: Content::Command };
+        let (own_term, last) = (consensus.core.term(), consensus.core.last());
+        assert_eq!((own_term, consensus.core.commit()), (2, 2));
+        let forged = Head { term: own_term + 1, content: Content::Command };
         let append = |term, prev| {
             let entries = vec![forged.clone(), forged.clone()];
             Message { term, payload: Payload::Append { prev, entries, commit: 9, round: 1 } }
         };
         let first = EntryId { term: 1, index: 1 };
         for message in [
-            append(own + 1, first),
-            append(own + 1, EntryId::default()),
-            append(own, last),
-            Message { term: own, payload: Payload::Heartbeat { commit: 9, round: 1 } },
+            append(own_term + 1, first),
+            append(own_term + 1, EntryId::default()),
+            append(own_term, last),
+            Message { term: own_term, payload: Payload::Heartbeat { commit: 9, round: 1 } },
         ] {
             let from = "z/i".into();
             let arrival =
@@ -390,10 +393,10 @@ mod tests {
 
     #[test]
     fn a_sole_voter_stops_leading_once_another_leader_lacks_its_entries() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, orders) = leader(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut consensus, writer_queue) = leader(dir.path());
         consensus.process_ready();
-        log_sql(&mut consensus, &orders);
+        log_sql(&mut consensus, &writer_queue);
         consensus.process_ready();
         assert!(consensus.core.is_leader());
         // The other leader has a different no-op at index 2, and so do the leaders of its later
@@ -411,48 +414,52 @@ mod tests {
 
     #[test]
     fn a_leader_accepts_no_write_between_a_takeover_and_its_next_tick() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, orders) = leader(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut consensus, writer_queue) = leader(dir.path());
         consensus.process_ready();
         let (answer, last) = (propose(&mut consensus), consensus.core.last());
         let successor = serde_json::json!({
             "node": "z", "address": "z:4002", "since": 3, "histories": [], "is_rival": false,
         });
         consensus.shared.supersede(serde_json::from_value(successor).unwrap());
-        log_sql(&mut consensus, &orders);
+        log_sql(&mut consensus, &writer_queue);
         assert_eq!(consensus.core.last(), last);
         assert_eq!(answer.try_recv().unwrap().err(), Some(ProposeError::NotLeader));
     }
 
     #[test]
-    fn what_a_full_disk_takes_back_is_refused_and_no_longer_counted() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, orders) = leader(folder.path());
+    fn entries_dropped_by_a_full_disk_are_refused_and_no_longer_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut consensus, writer_queue) = leader(dir.path());
         consensus.process_ready();
-        log_sql(&mut consensus, &orders);
+        log_sql(&mut consensus, &writer_queue);
         consensus.process_ready();
         assert_eq!(consensus.core.last().index, 3, "it has introduced itself");
-        let unsaved: Vec<WriterOrder> = orders.try_iter().collect();
+        let unsaved: Vec<WriterMessage> = writer_queue.try_iter().collect();
         // The failure arrives after a further proposal that the writer has not seen.
         let answer = propose(&mut consensus);
-        log_sql(&mut consensus, &orders);
+        log_sql(&mut consensus, &writer_queue);
         let before = consensus.shared.bytes_in_flight();
         consensus.step(ConsensusEvent::AppendFailed { last: EntryId { term: 2, index: 2 } });
         assert!(matches!(answer.try_recv(), Ok(Err(ProposeError::NoRoom(_)))), "nobody waits");
-        let one = before / 2;
-        assert_eq!(consensus.shared.bytes_in_flight(), one, "the rest is the writer's to remove");
+        let entry_bytes = before / 2;
+        assert_eq!(
+            consensus.shared.bytes_in_flight(),
+            entry_bytes,
+            "the rest is the writer's to remove"
+        );
         // The changes from the command line are proposed again once the writer has failed them.
         drop(unsaved);
         consensus.poll_flags_answer();
         consensus.propose_flags();
-        log_sql(&mut consensus, &orders);
+        log_sql(&mut consensus, &writer_queue);
         assert_eq!(consensus.core.last().index, 3);
     }
 
     #[test]
     fn the_leader_does_not_wait_for_an_append_whose_body_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, _orders) = leader(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut consensus, _writer_queue) = leader(dir.path());
         consensus.process_ready();
         let (term, prev) = (consensus.core.term() + 1, consensus.core.last());
         let entries = vec![Head { term, content: Content::Command }];
@@ -478,31 +485,31 @@ mod tests {
     }
 
     #[test]
-    fn a_corrected_clock_counts_before_the_next_comparison() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, _orders) = leader(folder.path());
+    fn a_corrected_clock_takes_effect_before_the_next_comparison() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut consensus, _writer_queue) = leader(dir.path());
         consensus.process_ready();
-        let (shared, ahead) = (Arc::clone(&consensus.shared), clocks::own() + 1_000_000_000);
-        shared.clock.set(Some(SkewReading::of(ahead, &[], 0)));
+        let (shared, ahead) = (Arc::clone(&consensus.shared), clocks::local_time() + 1_000_000_000);
+        shared.clock.set(Some(SkewReading::new(ahead, &[], 0)));
         assert!(shared.now() < ahead, "a single node has only its own clock");
         shared.consensus.update_raft(true, |view| {
-            view.membership.members.insert("b".to_owned(), consensus.own.clone());
+            view.membership.members.insert("b".to_owned(), consensus.own_member.clone());
         });
         assert!(shared.now() < ahead, "a join does not bring the wrong time back");
-        shared.clock.set(Some(SkewReading::of(ahead, &[ahead], 0)));
+        shared.clock.set(Some(SkewReading::new(ahead, &[ahead], 0)));
         assert!(consensus.stamp().unix_milliseconds >= ahead, "with peers, a jump is suspect");
         consensus.set_clock_back(oneshot::channel().0);
         assert!(consensus.stamp().unix_milliseconds < ahead, "the operator has confirmed it");
-        shared.clock.set(Some(SkewReading::of(ahead, &[ahead], 0)));
+        shared.clock.set(Some(SkewReading::new(ahead, &[ahead], 0)));
         assert!(shared.sql_time() >= ahead);
-        shared.follow_time(clocks::own());
+        shared.follow_time(clocks::local_time());
         assert!(shared.sql_time() < ahead, "a leader's entry confirms it too");
     }
 
     #[test]
     fn weak_reads_wait_until_a_new_leader_has_applied_its_log() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut consensus, _orders) = leader(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut consensus, _writer_queue) = leader(dir.path());
         consensus.process_ready();
         assert!(consensus.shared.consensus.is_leading());
         assert!(consensus.shared.wait_inherited(Duration::ZERO).is_err());

@@ -140,8 +140,8 @@ impl Consensus {
                     }
                     let displaces =
                         is_join(&request) && displaces(self.memberships.latest(), &members);
-                    let why = describe::reason(&request, &members, reply.is_some());
-                    if self.propose_members(members, &why) {
+                    let reason = describe::reason(&request, &members, reply.is_some());
+                    if self.propose_members(members, &reason) {
                         stats::add(Stat::RemovedBeforeJoins, displaces.into());
                         let index = self.core.last().index;
                         self.changes.pending = Some((index, request, reply));
@@ -163,7 +163,7 @@ impl Consensus {
         matches!(
             request,
             Some(ChangeRequest::Assign { id, is_voter: false } | ChangeRequest::Remove { id, .. })
-                if *id == self.own.id
+                if *id == self.own_member.id
         )
     }
 
@@ -179,17 +179,19 @@ impl Consensus {
         );
         let mut others =
             configuration.members().filter(|id| is_promotion || configuration.is_voter(id));
-        others.all(|id| self.core.silent_ticks(id).is_none_or(|silent| is_known(silent, waited)))
+        others.all(|id| {
+            self.core.silent_ticks(id).is_none_or(|silent| is_known_alive_or_dead(silent, waited))
+        })
     }
 
     fn next_step(&self, request: &ChangeRequest) -> Result<NextChange, changes::ChangeRefused> {
         let is_heard = |member: &Member| {
             let id = member.node_id();
-            id == self.own.node_id() || self.has_heard(&id, TICKS_PER_ELECTION)
+            id == self.own_member.node_id() || self.has_heard(&id, TICKS_PER_ELECTION)
         };
         let members = self.memberships.latest();
         self.check_release(request)?;
-        let change = changes::next(members, request, is_heard)?;
+        let change = changes::next_change(members, request, is_heard)?;
         if let (ChangeRequest::Assign { id, is_voter: true }, NextChange::Propose(_)) =
             (request, &change)
             && !members.members.get(id).is_some_and(|member| self.has_caught_up(&member.node_id()))
@@ -236,12 +238,12 @@ impl Consensus {
             let since = silent_since.get(&member.node_id());
             since.map(|since| now.duration_since(*since))
         };
-        let (values, own) = (self.shared.writer.setting_values.get(), self.changes.reap_after);
+        let (values, local) = (self.shared.writer.setting_values.get(), self.changes.reap_after);
         let reap_after = ReapAfter {
-            voters: values.time_or(Setting::REAP_VOTERS, own.voters),
-            replicas: values.time_or(Setting::REAP_REPLICAS, own.replicas),
+            voters: values.time_or(Setting::REAP_VOTERS, local.voters),
+            replicas: values.time_or(Setting::REAP_REPLICAS, local.replicas),
         };
-        if let Some(request) = changes::reap(members, reap_after, silence) {
+        if let Some(request) = changes::find_reapable(members, reap_after, silence) {
             log::warn!("a member has been away for too long and is removed: {request:?}");
             self.changes.waiting.push_back((request, None));
         }
@@ -249,12 +251,12 @@ impl Consensus {
     }
 
     /// Proposes a membership. Returns false if the core does not allow it now.
-    pub(super) fn propose_members(&mut self, members: Membership, why: &str) -> bool {
+    pub(super) fn propose_members(&mut self, members: Membership, reason: &str) -> bool {
         let accepted = self.core.reconfigure(members.configuration());
         if accepted == Err(Refusal::Unsafe) {
             log::error!("a change of members would be unsafe: it is not made");
         }
-        accepted.map(|id| self.accept_members(id, members, why)).is_ok()
+        accepted.map(|id| self.accept_members(id, members, reason)).is_ok()
     }
 
     /// Begins the log of a new cluster.
@@ -268,27 +270,31 @@ impl Consensus {
         drop(reply.send(result));
     }
 
-    fn accept_members(&mut self, id: EntryId, mut members: Membership, why: &str) {
-        members.set_upgraded(&self.own.node_id(), true);
+    fn accept_members(&mut self, id: EntryId, mut members: Membership, reason: &str) {
+        members.set_upgraded(&self.own_member.node_id(), true);
         members.tagging = self.tagging_voters(&members);
-        self.accept(id, describe::body(&members, why), None);
-        self.memberships.push(id, members, why);
+        self.accept(id, describe::encode_with_reason(&members, reason), None);
+        self.memberships.push(id, members, reason);
         self.members_changed();
     }
 
     /// Records the memberships in entries received from a leader.
-    pub(super) fn note_members(&mut self, entries: &[NewEntry]) {
+    pub(super) fn record_members(&mut self, entries: &[NewEntry]) {
         let Some(first) = entries.first() else { return };
         let before = self.memberships.index();
-        if before >= first.entry.id.index && !first.is_own {
+        if before >= first.entry.id.index && !first.is_local {
             self.memberships.drop_after(first.entry.id.index - 1);
         }
         for new in entries {
             if new.entry.kind == EntryKind::Membership
-                && !new.is_own
+                && !new.is_local
                 && let Some(members) = Membership::decode(&new.entry.body)
             {
-                self.memberships.push(new.entry.id, members, &describe::why(&new.entry.body));
+                self.memberships.push(
+                    new.entry.id,
+                    members,
+                    &describe::decode_reason(&new.entry.body),
+                );
             }
         }
         if self.memberships.index() != before {
@@ -309,16 +315,16 @@ impl Consensus {
     pub(super) fn members_changed(&mut self) {
         self.memberships.forget_before(self.core.commit());
         let (index, members) = (self.memberships.index(), self.memberships.latest());
-        let own = self.own.node_id();
-        if members.configuration().contains(&own)
+        let own_id = self.own_member.node_id();
+        if members.configuration().contains(&own_id)
             && self.changes.removed_by.take_if(|removed_by| *removed_by < index).is_some()
         {
             self.shared.is_removed.set(false);
             self.core.set_removed(false);
         }
-        let others = members.members.values().filter(|member| member.node_id() != own);
+        let others = members.members.values().filter(|member| member.node_id() != own_id);
         let others: Vec<_> = others
-            .map(|it| (it.node_id(), self.changes.addresses.address_of(it).to_owned()))
+            .map(|member| (member.node_id(), self.changes.addresses.address_of(member).to_owned()))
             .collect();
         if !members.cluster.is_empty() {
             self.transport.set_cluster(&members.cluster);
@@ -330,8 +336,8 @@ impl Consensus {
 
     /// Switches to an address that a member announced and the log does not have yet. If a majority
     /// has moved, the nodes must reach each other before they can commit their new addresses.
-    pub(super) fn note_address(&mut self, id: &NodeId, address: &str) {
-        if self.changes.addresses.note(self.memberships.latest(), id, address) {
+    pub(super) fn record_address(&mut self, id: &NodeId, address: &str) {
+        if self.changes.addresses.record(self.memberships.latest(), id, address) {
             log::info!("{id} announced a new address, {address}, which is used from now on");
             self.members_changed();
         }
@@ -355,8 +361,8 @@ impl Consensus {
                     stats::add(Stat::Joins, is_join(&request).into());
                     stats::add(Stat::NodesReaped, is_reaping(&request, reply.as_ref()).into());
                     answer(reply, Ok(()));
-                    if self.memberships.latest().find(&self.own.node_id()).is_none() {
-                        self.note_own_removal(self.memberships.index());
+                    if self.memberships.latest().find(&self.own_member.node_id()).is_none() {
+                        self.record_own_removal(self.memberships.index());
                     }
                 }
                 Ok(NextChange::Propose(_)) | Err(_) => {
@@ -384,13 +390,13 @@ impl Consensus {
         if index > self.memberships.index() {
             self.changes.removed_by = self.changes.removed_by.max(Some(index));
             self.core.set_removed(true);
-            self.note_own_removal(index);
+            self.record_own_removal(index);
         }
     }
 
     /// Publishes and logs the removal of this node, and stops the node if so configured. Does
     /// nothing if the node left at its own request, or if the removal is already known.
-    fn note_own_removal(&mut self, index: Index) {
+    fn record_own_removal(&mut self, index: Index) {
         if fs::is_present(&self.changes.leave_marker)
             || std::mem::replace(&mut *self.shared.is_removed.edit(), true)
         {
@@ -436,7 +442,7 @@ fn displaces(before: &Membership, after: &Membership) -> bool {
 
 /// Whether a voter that has been `silent` for some ticks is known to be either alive or dead, after
 /// a request has `waited` some ticks.
-fn is_known(silent: u32, waited: u32) -> bool {
+fn is_known_alive_or_dead(silent: u32, waited: u32) -> bool {
     silent >= TICKS_PER_ELECTION || silent + IN_FLIGHT_TICKS <= waited
 }
 
@@ -445,10 +451,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_response_of_a_dead_voter_is_no_sign_of_life() {
+    fn the_last_response_of_a_dead_voter_does_not_count_as_alive() {
         // The response arrives one tick after the request.
-        let known_after = (0..).find(|silent| is_known(*silent, silent + 1));
+        let known_after = (0..).find(|silent| is_known_alive_or_dead(*silent, silent + 1));
         assert_eq!(known_after, Some(TICKS_PER_ELECTION));
-        assert!(is_known(1, IN_FLIGHT_TICKS + 1), "a voter that keeps responding is alive");
+        assert!(
+            is_known_alive_or_dead(1, IN_FLIGHT_TICKS + 1),
+            "a voter that keeps responding is alive"
+        );
     }
 }

@@ -44,19 +44,25 @@ impl Memberships {
 
     /// Adds the membership in entry `id`, replacing any at that index or later. A membership that
     /// predates a manual recovery leaves the members unchanged.
-    pub(super) fn push(&mut self, id: EntryId, membership: Membership, why: &str) {
+    pub(super) fn push(&mut self, id: EntryId, membership: Membership, reason: &str) {
         self.drop_after(id.index - 1);
         let membership = membership.after(self.latest(), id.term);
-        log_change(self.latest(), &membership, id.index, why);
+        log_change(self.latest(), &membership, id.index, reason);
         self.0.push((id.index, membership));
     }
 
     /// Drops the memberships after `index`, but always keeps the first.
     pub(super) fn drop_after(&mut self, index: Index) {
         while self.0.len() > 1
-            && let Some((at, dropped)) = self.0.pop_if(|(at, _)| *at > index)
+            && let Some((dropped_index, dropped)) =
+                self.0.pop_if(|(dropped_index, _)| *dropped_index > index)
         {
-            log_change(&dropped, self.latest(), at, "the entry was never committed and is undone");
+            log_change(
+                &dropped,
+                self.latest(),
+                dropped_index,
+                "the entry was never committed and is undone",
+            );
         }
     }
 
@@ -73,9 +79,9 @@ impl Memberships {
     }
 }
 
-fn log_change(before: &Membership, after: &Membership, index: Index, why: &str) {
-    for what in describe::differences(before, after) {
-        log::info!("membership: {what}: {why} (entry {index})");
+fn log_change(before: &Membership, after: &Membership, index: Index, reason: &str) {
+    for difference in describe::differences(before, after) {
+        log::info!("membership: {difference}: {reason} (entry {index})");
     }
 }
 
@@ -86,7 +92,7 @@ pub(super) struct ReadOnlyTail(Range<Index>);
 impl ReadOnlyTail {
     /// Records an entry. Must be called for every entry that is appended to the log, including one
     /// that replaces another.
-    pub(super) fn note(&mut self, index: Index, is_read_only: bool) {
+    pub(super) fn record(&mut self, index: Index, is_read_only: bool) {
         if !is_read_only {
             self.0.end = self.0.end.min(index);
         } else if self.0.end == index && !self.0.is_empty() {
@@ -108,46 +114,50 @@ mod tests {
     use super::*;
     use crate::chance::Random;
 
-    fn named(cluster: &str) -> Membership {
+    fn membership_for(cluster: &str) -> Membership {
         Membership { cluster: cluster.to_owned(), ..Membership::default() }
     }
 
     #[test]
-    fn those_before_are_in_force_again_when_an_entry_goes() {
+    fn truncation_restores_the_previous_membership() {
         let mut all = Memberships::new(Vec::new());
         assert_eq!((all.index(), all.latest()), (0, &Membership::default()));
         let at = |index| EntryId { term: 1, index };
-        all.push(at(1), named("a"), "");
-        all.push(at(5), named("b"), "");
-        all.push(at(9), named("c"), "");
+        all.push(at(1), membership_for("a"), "");
+        all.push(at(5), membership_for("b"), "");
+        all.push(at(9), membership_for("c"), "");
         all.forget_before(6);
         all.drop_after(8);
-        assert_eq!((all.index(), all.latest()), (5, &named("b")));
-        all.push(at(5), named("d"), "");
-        assert_eq!((all.index(), all.latest()), (5, &named("d")));
-        all.reset(70, named("e"));
+        assert_eq!((all.index(), all.latest()), (5, &membership_for("b")));
+        all.push(at(5), membership_for("d"), "");
+        assert_eq!((all.index(), all.latest()), (5, &membership_for("d")));
+        all.reset(70, membership_for("e"));
         all.drop_after(3);
         assert_eq!(all.index(), 70);
     }
 
     #[test]
-    fn after_a_recovery_by_hand_the_term_of_an_entry_decides() {
-        let forced = Membership { since: 100, ..named("forced") };
+    fn after_a_manual_recovery_entries_of_older_terms_are_ignored() {
+        let forced = Membership { since: 100, ..membership_for("forced") };
         let mut all = Memberships::new(vec![(7, forced.clone())]);
-        all.push(EntryId { term: 99, index: 8 }, named("old"), "");
+        all.push(EntryId { term: 99, index: 8 }, membership_for("old"), "");
         assert_eq!((all.index(), all.latest()), (8, &forced), "from before it");
-        all.push(EntryId { term: 101, index: 9 }, named("new"), "");
-        assert_eq!(all.latest(), &Membership { since: 100, ..named("new") }, "from after it");
-        let second = Membership { since: 200, ..named("second") };
+        all.push(EntryId { term: 101, index: 9 }, membership_for("new"), "");
+        assert_eq!(
+            all.latest(),
+            &Membership { since: 100, ..membership_for("new") },
+            "from after it"
+        );
+        let second = Membership { since: 200, ..membership_for("second") };
         all.push(EntryId { term: 101, index: 10 }, second.clone(), "");
         assert_eq!(all.latest(), &second, "it knows of a later one");
     }
 
     #[test]
-    fn a_read_skips_the_harmless_entries_before_its_index() {
+    fn a_read_skips_the_read_only_entries_before_its_index() {
         let mut read_only_tail = ReadOnlyTail::default();
         for (index, is_read_only) in [(1, false), (2, true), (3, true), (4, false)] {
-            read_only_tail.note(index, is_read_only);
+            read_only_tail.record(index, is_read_only);
         }
         assert_eq!([1, 2, 3, 4].map(|index| read_only_tail.before(index)), [1, 1, 1, 4]);
     }
@@ -162,7 +172,7 @@ mod tests {
             }
             let (index, is_read_only) = (log.len() as u64 + 1, random.below(3) > 0);
             log.push((index, is_read_only));
-            read_only_tail.note(index, is_read_only);
+            read_only_tail.record(index, is_read_only);
             let mut last_write = 0;
             for &(index, is_read_only) in &log {
                 last_write = if is_read_only { last_write } else { index };

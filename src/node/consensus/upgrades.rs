@@ -14,7 +14,7 @@ impl Consensus {
     /// a change to that state.
     pub(super) fn admit_state_change(&mut self) -> Result<(), ProposeError> {
         if !self.has_cluster_state()
-            && let Some(id) = self.memberships.latest().not_upgraded(&self.own.id).first()
+            && let Some(id) = self.memberships.latest().not_upgraded(&self.own_member.id).first()
         {
             return Err(ProposeError::Refused(format!(
                 "nothing was changed: node {id} runs a release before 0.5.0. Upgrade or remove it"

@@ -44,7 +44,7 @@ const WAIT_MAX_DAMAGED: Duration = Duration::from_mins(1);
 const READ_BYTES: usize = 4 << 20;
 
 /// The temporary directory for downloads, inside the log directory.
-const SCRATCH: &str = "refill";
+const DOWNLOAD_DIR: &str = "refill";
 
 /// Returns the cluster state (users, targets, settings and locks) after all entries of the log.
 /// Stops silently at an unreadable entry, because the later replay reports that error.
@@ -56,7 +56,7 @@ pub(in crate::node) fn state_at_end(checkpoint: &Standing, log: &Log) -> Cluster
         && let Some(last) = entries.last()
     {
         next = last.id.index + 1;
-        let changes = entries.iter().filter_map(|it| Command::state_change(it.command()?));
+        let changes = entries.iter().filter_map(|entry| Command::state_change(entry.command()?));
         changes.for_each(|change| state.apply(change));
     }
     state
@@ -76,7 +76,7 @@ pub(crate) trait ArchiveSource {
 
 /// A callback that receives consecutive entries. If the last entry has a detached body (a payload
 /// stored outside the log), the second argument is the file with that body.
-pub(crate) type TakeEntries<'a> = &'a mut dyn FnMut(&[Entry], Option<&Path>) -> io::Result<()>;
+pub(crate) type EntrySink<'a> = &'a mut dyn FnMut(&[Entry], Option<&Path>) -> io::Result<()>;
 
 /// One timeline at one target. Only `build` and `read` need a decryption key.
 pub(crate) trait ArchivedTimeline: Send {
@@ -92,11 +92,11 @@ pub(crate) trait ArchivedTimeline: Send {
 
     /// Builds the database as of `entry` in the temporary directory, and returns the path of the
     /// file.
-    fn build(&self, entry: Index, scratch: &Path) -> io::Result<PathBuf>;
+    fn build(&self, entry: Index, temp_dir: &Path) -> io::Result<PathBuf>;
 
     /// Passes all entries after the index `after` to the callback, or fails. Downloads go to the
     /// temporary directory.
-    fn read(&self, after: Index, scratch: &Path, take: TakeEntries<'_>) -> io::Result<()>;
+    fn read(&self, after: Index, temp_dir: &Path, sink: EntrySink<'_>) -> io::Result<()>;
 }
 
 /// What the node's own files indicate about the end of its log.
@@ -109,17 +109,20 @@ pub(super) enum LogTail {
 
 /// The result of the comparison with the archives.
 #[derive(Default)]
-pub(super) struct RefillOutcome {
+pub(super) struct ArchiveComparison {
     /// The timeline that extends furthest beyond the log as it was before the recovery.
     pub(super) ahead: Option<Box<dyn ArchivedTimeline>>,
     /// Why timelines or their entries could not be read.
     pub(super) failures: Vec<io::Error>,
 }
 
-impl RefillOutcome {
+impl ArchiveComparison {
     /// Returns the last entry of the archives, if `log` still ends before it.
-    pub(super) fn lacking(&self, log: &Log) -> Option<EntryId> {
-        self.ahead.as_ref().map(|it| it.last()).filter(|last| last.index > log.last().index)
+    pub(super) fn missing_from(&self, log: &Log) -> Option<EntryId> {
+        self.ahead
+            .as_ref()
+            .map(|timeline| timeline.last())
+            .filter(|last| last.index > log.last().index)
     }
 }
 
@@ -127,7 +130,7 @@ impl RefillOutcome {
 pub(super) struct ArchiveRecovery<'a> {
     pub(super) archives: &'a dyn ArchiveSource,
     /// The name under which the archives store this node's writes.
-    pub(super) history: &'a str,
+    pub(super) timeline_name: &'a str,
     pub(super) directory: &'a Path,
     pub(super) checkpoint: &'a Standing,
 }
@@ -135,41 +138,48 @@ pub(super) struct ArchiveRecovery<'a> {
 impl ArchiveRecovery<'_> {
     /// Builds the database as of the checkpoint in `temp_dir`, and returns its path. Returns `None`
     /// if no archive can supply it.
-    pub(super) fn database(&self, scratch: &Path) -> Option<PathBuf> {
+    pub(super) fn build_database(&self, temp_dir: &Path) -> Option<PathBuf> {
         let Standing { applied, changed, .. } = *self.checkpoint;
-        let (state, own) = (self.checkpoint.cluster_state(), self.checkpoint.lineage());
+        let (state, local) = (self.checkpoint.cluster_state(), self.checkpoint.lineage());
         let build = |timeline: Box<dyn ArchivedTimeline>| {
-            let (last, theirs) = (timeline.last(), &timeline.lineage().term_ranges);
+            let (last, archived) = (timeline.last(), &timeline.lineage().term_ranges);
             let reaches = last.index >= changed.index && last.term >= changed.term;
-            if !reaches || !continues(theirs, &own.term_ranges, applied) {
+            if !reaches || !continues(archived, &local.term_ranges, applied) {
                 return Err(io::Error::other(format!("it lacks entry {}", changed.index)));
             }
-            durable::remove_folder(scratch)?;
-            durable::create_folder(scratch)?;
-            timeline.build(applied.index.min(last.index), scratch)
+            durable::remove_dir_tree(temp_dir)?;
+            durable::create_folder(temp_dir)?;
+            timeline.build(applied.index.min(last.index), temp_dir)
         };
-        let warn = |why: &io::Error| log::warn!("an archive cannot supply the database: {why}");
-        let timelines = self.archives.timelines(self.history, &state, WAIT_MAX_DAMAGED);
-        timelines.into_iter().find_map(|found| found.and_then(build).inspect_err(warn).ok())
+        let warn = |error: &io::Error| log::warn!("an archive cannot supply the database: {error}");
+        let timelines = self.archives.timelines(self.timeline_name, &state, WAIT_MAX_DAMAGED);
+        timelines.into_iter().find_map(|result| result.and_then(build).inspect_err(warn).ok())
     }
 
     /// Durably appends to `log` the later entries from the archives, as far as they can be read.
-    pub(super) fn refill(&self, log: &mut Log, end: LogTail) -> io::Result<RefillOutcome> {
-        let wait_max = if end == LogTail::Damaged { WAIT_MAX_DAMAGED } else { WAIT_MAX };
-        let (mut refill, mut ahead, last) = (RefillOutcome::default(), Vec::new(), log.last());
-        for found in
-            self.archives.timelines(self.history, &state_at_end(self.checkpoint, log), wait_max)
-        {
-            match found {
-                Ok(timeline) if self.is_ahead(&*timeline, log, end)? => ahead.push(timeline),
+    pub(super) fn recover_log(
+        &self,
+        log: &mut Log,
+        tail: LogTail,
+    ) -> io::Result<ArchiveComparison> {
+        let wait_max = if tail == LogTail::Damaged { WAIT_MAX_DAMAGED } else { WAIT_MAX };
+        let (mut comparison, mut ahead, last) =
+            (ArchiveComparison::default(), Vec::new(), log.last());
+        for result in self.archives.timelines(
+            self.timeline_name,
+            &state_at_end(self.checkpoint, log),
+            wait_max,
+        ) {
+            match result {
+                Ok(timeline) if self.is_ahead(&*timeline, log, tail)? => ahead.push(timeline),
                 Ok(_) => {}
-                Err(why) => refill.failures.push(why),
+                Err(error) => comparison.failures.push(error),
             }
         }
         sort::by_key(&mut ahead, |timeline| timeline.last().index);
         for timeline in ahead.iter().rev() {
-            if self.is_ahead(&**timeline, log, end)? {
-                refill.failures.extend(self.append(&**timeline, log).err());
+            if self.is_ahead(&**timeline, log, tail)? {
+                comparison.failures.extend(self.append(&**timeline, log).err());
             }
         }
         if log.last().index > last.index {
@@ -186,8 +196,8 @@ impl ArchiveRecovery<'_> {
                 );
             }
         }
-        refill.ahead = ahead.pop();
-        Ok(refill)
+        comparison.ahead = ahead.pop();
+        Ok(comparison)
     }
 
     /// Whether `timeline` has entries that `log` has lost.
@@ -195,10 +205,10 @@ impl ArchiveRecovery<'_> {
         &self,
         timeline: &dyn ArchivedTimeline,
         log: &Log,
-        end: LogTail,
+        tail: LogTail,
     ) -> io::Result<bool> {
         let (archived, last) = (timeline.last(), log.last());
-        let is_put_back = end == LogTail::Intact && archived.term > log.hard_state().term;
+        let is_put_back = tail == LogTail::Intact && archived.term > log.hard_state().term;
         if archived.index <= last.index || archived.term < last.term || is_put_back {
             return Ok(false);
         }
@@ -224,9 +234,9 @@ impl ArchiveRecovery<'_> {
 
     fn append(&self, timeline: &dyn ArchivedTimeline, log: &mut Log) -> io::Result<()> {
         let bodies = Bodies::open(&self.directory.join("bodies"))?;
-        let scratch = self.directory.join("raft").join(SCRATCH);
-        durable::create_folder(&scratch)?;
-        let read = timeline.read(log.last().index, &scratch, &mut |entries, body| {
+        let temp_dir = self.directory.join("raft").join(DOWNLOAD_DIR);
+        durable::create_folder(&temp_dir)?;
+        let read = timeline.read(log.last().index, &temp_dir, &mut |entries, body| {
             if entries.first().is_some_and(|first| first.id.term < log.last().term) {
                 return Err(io::Error::other("its entries belong to another timeline"));
             }
@@ -245,20 +255,22 @@ impl ArchiveRecovery<'_> {
             }
             log.sync().map_err(io::Error::other)
         });
-        read.and(durable::remove_folder(&scratch))
+        read.and(durable::remove_dir_tree(&temp_dir))
     }
 }
 
 /// Whether an archive has the same changes as the local log, which ends at `last`. Only the terms
 /// that both lineages cover are compared.
-fn continues(archived: &[TermRange], own: &[TermRange], last: EntryId) -> bool {
+fn continues(archived: &[TermRange], local: &[TermRange], last: EntryId) -> bool {
     let (Some(oldest), Some(newest)) = (archived.first(), archived.last()) else { return true };
     let open = TermRange { last: Index::MAX, ..*newest };
-    let is_archived = |own: &TermRange| open.has(own) || archived.iter().any(|it| it.has(own));
-    let is_own = |archived: &TermRange| archived.last == 0 || own.iter().any(|it| it.has(archived));
-    let ended = own.first().map_or(last.term, |first| first.term)..last.term;
-    own.iter().filter(|it| (oldest.term..=newest.term).contains(&it.term)).all(is_archived)
-        && archived.iter().filter(|it| ended.contains(&it.term)).all(is_own)
+    let is_archived =
+        |range: &TermRange| open.has(range) || archived.iter().any(|other| other.has(range));
+    let is_local =
+        |range: &TermRange| range.last == 0 || local.iter().any(|other| other.has(range));
+    let ended = local.first().map_or(last.term, |first| first.term)..last.term;
+    local.iter().filter(|range| (oldest.term..=newest.term).contains(&range.term)).all(is_archived)
+        && archived.iter().filter(|range| ended.contains(&range.term)).all(is_local)
 }
 
 #[cfg(test)]
@@ -276,9 +288,10 @@ mod tests {
             ("0:0:0,2:a:20,3:b:22", "0:0:0,2:a:30", 2, false),
             ("0:0:0,2:a:30,3:b:32", "0:0:0,2:a:29", 3, false),
         ] {
-            let [theirs, ours] = [archived, own].map(|text| Lineage::parse(text).term_ranges);
-            let found = continues(&theirs, &ours, EntryId { term, index: 30 });
-            assert_eq!(found, is_same, "{archived} after {own}");
+            let [archived_ranges, own_ranges] =
+                [archived, own].map(|text| Lineage::parse(text).term_ranges);
+            let actual = continues(&archived_ranges, &own_ranges, EntryId { term, index: 30 });
+            assert_eq!(actual, is_same, "{archived} after {own}");
         }
     }
 }

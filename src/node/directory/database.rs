@@ -9,11 +9,11 @@
 use std::path::PathBuf;
 
 use super::archive_recovery::{ArchiveRecovery, ArchiveSource};
-use super::opening::{has_peers, timeline};
-use super::{ScratchFolder, StartError, start_error};
+use super::opening::{has_peers, timeline_name};
+use super::{StartError, TempDirGuard, start_error};
 use crate::db::checkpoint::Marked;
 use crate::db::mark::{Mark, Standing};
-use crate::db::partial::ASIDE;
+use crate::db::partial::QUARANTINE_DIR;
 use crate::db::recovery::{self, RecoveryError};
 use crate::db::replace;
 use crate::db::state_machine::{OpenError, Options, StateMachine};
@@ -25,7 +25,7 @@ use crate::os;
 use crate::stats::{self, Stat};
 
 /// The temporary directory in which the database is built from an archive.
-const SCRATCH: &str = "raft/database";
+const BUILD_DIR: &str = "raft/database";
 
 /// The database that a node would start with.
 pub(super) enum DatabasePlan {
@@ -33,11 +33,7 @@ pub(super) enum DatabasePlan {
     Keep(Marked),
     /// Move the damaged files aside. `built` is the replacement from an archive, with its temporary
     /// directory. If it is `None`, the database comes from the leader.
-    Replace {
-        mark: Mark,
-        cause: String,
-        built: Option<(PathBuf, ScratchFolder)>,
-    },
+    Replace { mark: Mark, cause: String, built: Option<(PathBuf, TempDirGuard)> },
 }
 
 impl DatabasePlan {
@@ -49,37 +45,41 @@ impl DatabasePlan {
         identity: Option<&IdentityFile>,
         archives: Option<&dyn ArchiveSource>,
     ) -> Result<Self, StartError> {
-        let opened = examined.map_err(OpenError::from).and_then(|it| check_opens(it, settings));
+        let opened =
+            examined.map_err(OpenError::from).and_then(|marked| check_opens(marked, settings));
         let keep = |opened: Result<Marked, OpenError>| opened.map(Self::Keep).map_err(start_error);
         let cause = match &opened {
             Err(error) if error.is_damage() => error.cause(),
-            Ok(marked) if marked.is_unproven() => "the database is damaged".to_owned(),
+            Ok(marked) if marked.is_unverified() => "the database is damaged".to_owned(),
             Ok(_) | Err(_) => return keep(opened),
         };
-        let (directory, folder) = (&settings.directory, settings.directory.join("db"));
-        let (Some(own), Ok(mark), true) =
-            (identity, Mark::read(&folder), recovery::can_quarantine(&folder))
+        let (directory, db_dir) = (&settings.directory, settings.directory.join("db"));
+        let (Some(identity), Ok(mark), true) =
+            (identity, Mark::read(&db_dir), recovery::can_quarantine(&db_dir))
         else {
             return keep(opened);
         };
         let members = Membership::decode(mark.standing.membership.as_bytes());
-        if has_peers(settings, own, members.as_ref()) {
+        if has_peers(settings, identity, members.as_ref()) {
             // A member whose database opens is repaired while it runs.
             return Ok(opened.map_or(Self::Replace { mark, cause, built: None }, Self::Keep));
         }
-        let Some((archives, history)) = archives.zip(timeline(own, members.as_ref())) else {
+        let Some((archives, timeline_name)) =
+            archives.zip(timeline_name(identity, members.as_ref()))
+        else {
             return keep(opened);
         };
-        let scratch = ScratchFolder(directory.join(SCRATCH));
-        let source = ArchiveRecovery { archives, history, directory, checkpoint: &mark.standing };
-        match source.database(&scratch.0) {
-            Some(file) => Ok(Self::Replace { mark, cause, built: Some((file, scratch)) }),
+        let temp_dir = TempDirGuard(directory.join(BUILD_DIR));
+        let source =
+            ArchiveRecovery { archives, timeline_name, directory, checkpoint: &mark.standing };
+        match source.build_database(&temp_dir.0) {
+            Some(file) => Ok(Self::Replace { mark, cause, built: Some((file, temp_dir)) }),
             None => keep(opened),
         }
     }
 
     /// Returns the applied state that the database will have.
-    pub(super) fn standing(&self) -> &Standing {
+    pub(super) fn applied_state(&self) -> &Standing {
         match self {
             Self::Keep(marked) => &marked.mark().standing,
             Self::Replace { mark, .. } => &mark.standing,
@@ -98,7 +98,7 @@ impl DatabasePlan {
                 StateMachine::open_examined(marked, &options).map_err(start_error)?
             }
             Self::Replace { mark, cause, built } => {
-                let aside = settings.directory.join(ASIDE);
+                let aside = settings.directory.join(QUARANTINE_DIR);
                 recovery::quarantine(&options.directory, &aside).map_err(start_error)?;
                 log::warn!(
                     "{cause}: this node takes the database from the {}; its own files in {} may be \

@@ -25,7 +25,7 @@ use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
 
 /// Name prefix of the directory that receives the old data.
-const ASIDE: &str = "forgotten-";
+const ASIDE_PREFIX: &str = "forgotten-";
 
 /// The files to move, in order. The log goes first and the identity last. A node with an identity
 /// but no log knows that it has lost data, so a crash midway cannot leave a node that trusts
@@ -35,7 +35,7 @@ const CONTENT: [&str; 11] = [
     "db",
     "bodies",
     "cdc",
-    past::FOLDER,
+    past::DIR_NAME,
     "damage",
     "left",
     CLAIMED,
@@ -49,18 +49,18 @@ pub(crate) const EMPTY_BYTES_MAX: u64 = 4096;
 
 /// Moves the directory's content aside and returns instructions for the operator.
 pub fn forget(directory: &Path) -> Result<String, StartError> {
-    if !fs::is_folder(directory) {
+    if !fs::is_dir(directory) {
         return Err(StartError(format!("{} is not a directory", directory.display())));
     }
     // Under sudo, a new lock file would belong to root, and the node could not start.
     if !fs::is_present(&directory.join("lock")) {
-        content_of(directory)?;
+        existing_content(directory)?;
     }
     let _lock = DirectoryLock::take(directory).map_err(start_error)?;
     remove_order(directory).map_err(start_error)?;
     let settings = settings_warning(directory);
     let aside = move_aside(directory)?;
-    let joining = if fs::is_folder(&directory.join("setup")) {
+    let joining = if fs::is_dir(&directory.join("setup")) {
         "run quorlited join TOKEN DIR, and start the node as before"
     } else {
         "start the node as before, under the same -node-id and addresses, with -join and the Raft \
@@ -89,7 +89,7 @@ pub(in crate::node) fn settings_warning(directory: &Path) -> &'static str {
 }
 
 /// Returns the names in `CONTENT` that exist in `directory`. Fails if there are none.
-fn content_of(directory: &Path) -> Result<Vec<&'static str>, StartError> {
+fn existing_content(directory: &Path) -> Result<Vec<&'static str>, StartError> {
     let names: Vec<&str> =
         CONTENT.into_iter().filter(|name| fs::is_present(&directory.join(name))).collect();
     if names.is_empty() {
@@ -101,7 +101,7 @@ fn content_of(directory: &Path) -> Result<Vec<&'static str>, StartError> {
 /// Moves the node's files into a new subdirectory, and returns its path. The caller must hold the
 /// directory lock.
 pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartError> {
-    let (names, aside) = (content_of(directory)?, next_aside(directory));
+    let (names, aside) = (existing_content(directory)?, next_aside_dir(directory));
     durable::create_folder(&aside).map_err(start_error)?;
     for name in names {
         durable::rename(&directory.join(name), &aside.join(name)).map_err(start_error)?;
@@ -110,19 +110,20 @@ pub(in crate::node) fn move_aside(directory: &Path) -> Result<PathBuf, StartErro
     Ok(aside)
 }
 
-fn next_aside(directory: &Path) -> PathBuf {
+fn next_aside_dir(directory: &Path) -> PathBuf {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let numbers = entries
-        .filter_map(|entry| entry.file_name().to_str()?.strip_prefix(ASIDE)?.parse::<u64>().ok());
-    directory.join(format!("{ASIDE}{}", numbers.max().unwrap_or(0) + 1))
+    let numbers = entries.filter_map(|entry| {
+        entry.file_name().to_str()?.strip_prefix(ASIDE_PREFIX)?.parse::<u64>().ok()
+    });
+    directory.join(format!("{ASIDE_PREFIX}{}", numbers.max().unwrap_or(0) + 1))
 }
 
 impl StartPlan {
     /// Whether a node has run in `directory`, and has left no database file with a table.
     pub(in crate::node) fn may_be_unwritten(directory: &Path) -> bool {
         let is_large = |file: fs::DirEntry| {
-            file.path().extension().is_some_and(|ending| ending == "sqlite")
-                && file.metadata().is_ok_and(|found| found.len() > EMPTY_BYTES_MAX)
+            file.path().extension().is_some_and(|extension| extension == "sqlite")
+                && file.metadata().is_ok_and(|metadata| metadata.len() > EMPTY_BYTES_MAX)
         };
         fs::read_dir(directory.join("db")).is_ok_and(|files| !files.flatten().any(is_large))
     }
@@ -136,7 +137,7 @@ impl StartPlan {
             }
             DatabasePlan::Replace { .. } => 0,
         };
-        let (changed, restored) = (self.standing().changed.index, self.identity.restored());
+        let (changed, restored) = (self.applied_state().changed.index, self.identity.restored());
         if self.membership().is_none() {
             return Ok(LocalData::Written);
         }
@@ -147,7 +148,7 @@ impl StartPlan {
         } else {
             return Ok(LocalData::Written);
         };
-        let mut next = self.standing().applied.index + 1;
+        let mut next = self.applied_state().applied.index + 1;
         while next <= self.last().index {
             for entry in
                 self.stored.log.entries(next, memory::scaled(SCAN_BYTES)).map_err(start_error)?
@@ -171,11 +172,15 @@ impl StartPlan {
     }
 
     /// Moves the content aside, which leaves the directory of a new node.
-    pub(in crate::node) fn reset(self, settings: &Settings, why: &str) -> Result<(), StartError> {
+    pub(in crate::node) fn reset(
+        self,
+        settings: &Settings,
+        reason: &str,
+    ) -> Result<(), StartError> {
         let lock = self.close();
         let aside = move_aside(&settings.directory)?;
         log::warn!(
-            "no client has written to this node's cluster, and {why}: it starts as \
+            "no client has written to this node's cluster, and {reason}: it starts as \
              a new node; its old files are in {}",
             aside.display()
         );
@@ -194,9 +199,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_goes_aside_and_nothing_is_lost() {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = folder.path().join("node");
+    fn all_data_is_moved_aside_and_kept() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let directory = temp_dir.path().join("node");
         assert!(forget(&directory).is_err(), "there is nothing");
         fs::create_dir(&directory).unwrap();
         assert!(forget(&directory).unwrap_err().to_string().contains("no node's data"));
@@ -204,8 +209,8 @@ mod tests {
             fs::create_dir_all(directory.join("raft")).unwrap();
             fs::write(directory.join("raft/log"), format!("{round}")).unwrap();
             fs::write(directory.join("identity"), "x").unwrap();
-            let said = forget(&directory).unwrap();
-            assert!(said.contains("-join"), "{said}");
+            let output = forget(&directory).unwrap();
+            assert!(output.contains("-join"), "{output}");
             assert!(!directory.join("raft").exists() && !directory.join("identity").exists());
             let kept = directory.join(format!("forgotten-{round}/raft/log"));
             assert_eq!(fs::read_to_string(kept).unwrap(), format!("{round}"));

@@ -37,7 +37,7 @@ use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::identity::files::SUPERSEDED;
-use super::settings::{BoxSettings, Capture, Settings};
+use super::settings::{Capture, HostSettings, Settings};
 use crate::command::{Command, Pages, Work};
 use crate::db::past;
 use crate::db::state_machine::StateMachine;
@@ -66,12 +66,12 @@ pub(super) fn start_error(error: impl fmt::Display) -> StartError {
 }
 
 /// A temporary directory that is removed on drop.
-struct ScratchFolder(PathBuf);
+struct TempDirGuard(PathBuf);
 
-impl Drop for ScratchFolder {
+impl Drop for TempDirGuard {
     fn drop(&mut self) {
         // An error can be ignored, because the next use of the directory removes any leftovers.
-        durable::remove_folder(&self.0).ok();
+        durable::remove_dir_tree(&self.0).ok();
     }
 }
 
@@ -94,7 +94,7 @@ pub(super) struct DataDirectory {
     pub(super) outbox: Option<Arc<Outbox>>,
     /// Whether the change data capture endpoint is notified when a file replaces the database.
     pub(super) announces_loads: bool,
-    pub(super) box_settings: BoxSettings,
+    pub(super) host_settings: HostSettings,
     /// Entries that the operator has listed to be skipped.
     pub(super) skipped: BTreeSet<Index>,
     pub(super) body_refs: Arc<BodyRefs>,
@@ -103,7 +103,7 @@ pub(super) struct DataDirectory {
     pub(super) history: History,
     /// The SHA-256 of each detached body (a large payload stored outside the log), with the index
     /// of the entry that refers to it.
-    pub(super) named_bodies: Vec<(Index, String)>,
+    pub(super) referenced_bodies: Vec<(Index, String)>,
     /// The timestamp of the last command in the log in Unix milliseconds, or 0. It is not the
     /// highest timestamp if the clock has stepped back.
     pub(super) clock: i64,
@@ -111,7 +111,7 @@ pub(super) struct DataDirectory {
     /// manual recovery. Empty in a new directory.
     pub(super) memberships: Vec<(Index, Membership)>,
     /// Whether a manual recovery has forced a membership that is not in the log yet.
-    pub(super) owes_members: bool,
+    pub(super) has_unlogged_membership: bool,
     /// Whether the forced membership has the same voters as the one before it.
     pub(super) keeps_voters: bool,
 }
@@ -124,10 +124,10 @@ impl DataDirectory {
 
     /// Changes the files as planned. From here on, only a disk failure can abort the start.
     pub(super) fn carry_out(plan: StartPlan, settings: &Settings) -> Result<Self, StartError> {
-        let (directory, is_in_doubt) = (&settings.directory, plan.is_in_doubt());
+        let (directory, distrusts_log) = (&settings.directory, plan.distrusts_log());
         let StoredState { database, log, repair, content } = plan.stored;
         if is_full(directory)
-            && let Err(error) = durable::remove_folder(&directory.join(past::FOLDER))
+            && let Err(error) = durable::remove_dir_tree(&directory.join(past::DIR_NAME))
         {
             log::warn!("the disk is full, and the local past cannot be removed: {error}");
         }
@@ -135,8 +135,8 @@ impl DataDirectory {
         // has.
         let mut machine = database.carry_out(settings)?;
         let mut log = repair.carry_out(log, &directory.join("raft"))?;
-        if is_in_doubt && !log.hard_state().is_in_doubt() {
-            log.set_hard_state(&HardState::in_doubt(log.hard_state().term));
+        if distrusts_log && !log.hard_state().distrusts_log() {
+            log.set_hard_state(&HardState::after_loss(log.hard_state().term));
             log.sync().map_err(start_error)?;
         }
         begin_log(&mut log, content.start)?;
@@ -144,14 +144,15 @@ impl DataDirectory {
         if machine.applied() != EntryId::default() {
             stats::add(Stat::NumRestoresStartSkipped, 1);
         }
-        let named = content.bodies.iter().map(|(_, sha256)| sha256.clone());
-        let body_refs = BodyRefs::open(&directory.join("bodies"), named).map_err(start_error)?;
-        let held = |entry| if scan::holds(&log, entry) { entry } else { EntryId::default() };
-        let changed = held(plan.watermark.changed);
+        let referenced = content.bodies.iter().map(|(_, sha256)| sha256.clone());
+        let body_refs =
+            BodyRefs::open(&directory.join("bodies"), referenced).map_err(start_error)?;
+        let if_in_log = |entry| if scan::holds(&log, entry) { entry } else { EntryId::default() };
+        let changed = if_in_log(plan.watermark.changed);
         let mut committed = machine.applied();
         // Entries cannot be applied to a database that awaits repair.
-        if !machine.readers().is_unproven() {
-            committed = committed.max(changed).max(held(plan.watermark.committed));
+        if !machine.readers().has_unlocated_damage() {
+            committed = committed.max(changed).max(if_in_log(plan.watermark.committed));
         }
         let history = content.history(machine.standing());
         let mut opened = Self {
@@ -163,20 +164,20 @@ impl DataDirectory {
             changed,
             committed,
             outbox: None,
-            box_settings: BoxSettings::default(),
+            host_settings: HostSettings::default(),
             announces_loads: false,
             skipped: plan.skipped,
             body_refs: Arc::new(body_refs),
             terms: content.terms,
             history,
-            named_bodies: content.bodies,
+            referenced_bodies: content.bodies,
             clock: content.clock,
             memberships: content.memberships,
-            owes_members: plan.owes_members,
+            has_unlogged_membership: plan.has_unlogged_membership,
             keeps_voters: plan.keeps_voters,
         };
-        for (forced, means) in &plan.forced {
-            opened.force(forced, directory, *means)?;
+        for (forced, forced_by) in &plan.forced {
+            opened.force(forced, directory, *forced_by)?;
         }
         if let Some((_, membership)) = opened.memberships.last() {
             opened.identity.bind(&membership.cluster).map_err(start_error)?;
@@ -221,7 +222,7 @@ impl DataDirectory {
         &mut self,
         forced: &Membership,
         directory: &Path,
-        means: ForcedBy,
+        forced_by: ForcedBy,
     ) -> Result<(), StartError> {
         self.identity.force(forced.clone()).map_err(start_error)?;
         if self.log.hard_state().term < forced.since {
@@ -233,14 +234,14 @@ impl DataDirectory {
         }
         stats::add(Stat::Recoveries, 1);
         let ids: Vec<&str> = forced.members.keys().map(String::as_str).collect();
-        let means = match means {
+        let source = match forced_by {
             ForcedBy::Takeover => "a takeover",
             ForcedBy::PeersFile => {
-                peers_file::set_aside(&directory.join("raft")).map_err(start_error)?;
+                peers_file::mark_applied(&directory.join("raft")).map_err(start_error)?;
                 "peers.json"
             }
         };
-        log::warn!("the members were set by hand, by {means}: {}", ids.join(", "));
+        log::warn!("the members were set by hand, by {source}: {}", ids.join(", "));
         Ok(())
     }
 
@@ -250,15 +251,15 @@ impl DataDirectory {
         settings: &Settings,
         capture: &Capture,
     ) -> Result<(), StartError> {
-        let folder = settings.outbox_folder();
+        let outbox_dir = settings.outbox_dir();
         let opening = Opening {
             applied: self.machine.applied().index,
             last: self.log.last().index,
-            had_events: fs::is_present(&folder) || self.has_applied_events()?,
+            had_events: fs::is_present(&outbox_dir) || self.has_applied_events()?,
             bytes_max: capture.wanted.bytes_max,
             free_bytes_min: settings.outbox_free_bytes_min(),
         };
-        self.outbox = Some(Arc::new(Outbox::open(&folder, opening).map_err(start_error)?));
+        self.outbox = Some(Arc::new(Outbox::open(&outbox_dir, opening).map_err(start_error)?));
         self.announces_loads = capture.announces_loads;
         self.machine.capture(capture.wanted.clone());
         Ok(())

@@ -17,8 +17,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::archive_recovery::{ArchiveRecovery, ArchiveSource, LogTail, RefillOutcome};
-use super::{ScratchFolder, StartError, start_error};
+use super::archive_recovery::{ArchiveComparison, ArchiveRecovery, ArchiveSource, LogTail};
+use super::{StartError, TempDirGuard, start_error};
 use crate::db::mark::Standing;
 use crate::db::stopped;
 use crate::node::cluster::identity_file::IdentityFile;
@@ -33,30 +33,30 @@ use crate::util::advice::advice;
 /// The pending changes to the files of a log that has been read.
 pub(super) struct LogRepair {
     /// The temporary directory that holds the rebuilt log, if the old log is damaged.
-    rebuilt: Option<ScratchFolder>,
+    rebuilt: Option<TempDirGuard>,
     warning: Option<String>,
 }
 
 impl LogRepair {
     /// Installs `log` in `log_dir`, which drops a torn tail or the damaged segments.
-    pub(super) fn carry_out(self, mut log: Log, folder: &Path) -> Result<Log, StartError> {
+    pub(super) fn carry_out(self, mut log: Log, log_dir: &Path) -> Result<Log, StartError> {
         if let Some(warning) = &self.warning {
             log::warn!("{warning}");
         }
         if self.rebuilt.is_none() {
             return log.sync().map(|()| log).map_err(start_error);
         }
-        salvage::replace(folder, log).map_err(start_error)?;
-        Ok(Log::open(folder, Options::default()).map_err(start_error)?.0)
+        salvage::replace(log_dir, log).map_err(start_error)?;
+        Ok(Log::open(log_dir, Options::default()).map_err(start_error)?.0)
     }
 }
 
 /// Returns the name under which the archives store this node's writes.
-pub(super) fn timeline<'a>(
-    own: &'a IdentityFile,
+pub(super) fn timeline_name<'a>(
+    identity: &'a IdentityFile,
     members: Option<&'a Membership>,
 ) -> Option<&'a str> {
-    effective_members(own, members).map(Membership::timeline).or_else(|| own.cluster())
+    effective_members(identity, members).map(Membership::timeline).or_else(|| identity.cluster())
 }
 
 /// The inputs for opening the log.
@@ -64,29 +64,29 @@ pub(super) struct LogOpener<'a> {
     pub(super) settings: &'a Settings,
     pub(super) identity: Option<&'a IdentityFile>,
     /// The applied state of the database.
-    pub(super) standing: &'a Standing,
+    pub(super) applied_state: &'a Standing,
     pub(super) watermark: Watermark,
     pub(super) archives: Option<&'a dyn ArchiveSource>,
 }
 
 impl LogOpener<'_> {
     pub(super) fn open(&self) -> Result<(Log, LogRepair), StartError> {
-        let (folder, standing) = (self.folder(), self.standing);
-        salvage::finish(&folder).map_err(start_error)?;
+        let (log_dir, state) = (self.log_dir(), self.applied_state);
+        salvage::finish(&log_dir).map_err(start_error)?;
         // A database that came from the leader need not match the log.
-        let checkpoint = (!standing.begins_log).then_some(standing.applied.index);
-        let failure = match Log::open_after(&folder, checkpoint) {
-            Ok(Some((log, recovered))) if log.start().index <= standing.applied.index => {
+        let checkpoint = (!state.begins_log).then_some(state.applied.index);
+        let failure = match Log::open_after(&log_dir, checkpoint) {
+            Ok(Some((log, recovered))) if log.start().index <= state.applied.index => {
                 return self.check_end(log, &recovered);
             }
             Ok(_) | Err(OpenError::Damaged { .. }) => None,
             Err(error @ OpenError::Io(_)) => Some(error),
             Err(error @ OpenError::Version { .. }) => return Err(start_error(error)),
         };
-        let scratch = ScratchFolder(folder.join(REBUILDING));
-        match (Salvage::begin(&folder, standing.applied), failure) {
-            (Ok(found), Some(error)) if !found.has_bad_blocks => Err(start_error(error)),
-            (Ok(found), _) => self.rebuild(found, scratch),
+        let temp_dir = TempDirGuard(log_dir.join(REBUILDING));
+        match (Salvage::begin(&log_dir, state.applied), failure) {
+            (Ok(salvage), Some(error)) if !salvage.has_bad_blocks => Err(start_error(error)),
+            (Ok(salvage), _) => self.rebuild(salvage, temp_dir),
             (Err(error), failure) => Err(start_error(failure.unwrap_or(error))),
         }
     }
@@ -108,23 +108,23 @@ impl LogOpener<'_> {
         });
         let repair = LogRepair { rebuilt: None, warning };
         let (members, applied) =
-            (self.members(recovered.memberships.last()), self.standing.applied);
-        let fits = log.term_at(applied.index) == Some(applied.term);
-        let is_whole = self.watermark.has_ended_at(log.last().index);
-        if is_whole || self.has_peers(members.as_ref()) || !fits {
+            (self.members(recovered.memberships.last()), self.applied_state.applied);
+        let matches_database = log.term_at(applied.index) == Some(applied.term);
+        let is_complete = self.watermark.has_ended_at(log.last().index);
+        if is_complete || self.has_peers(members.as_ref()) || !matches_database {
             return Ok((log, repair));
         }
-        let refill = self.refill(&mut log, members.as_ref(), LogTail::Intact)?;
-        if let Some(last) = refill.lacking(&log) {
+        let comparison = self.recover_from_archives(&mut log, members.as_ref(), LogTail::Intact)?;
+        if let Some(last) = comparison.missing_from(&log) {
             // Record the loss, so that the next start also fails even if the target is unreachable
             // then.
-            Watermark::record_loss(&self.folder(), last).map_err(start_error)?;
-            let (folder, end) = (self.folder(), log.last().index);
-            let loss = format!("the log in {} ends at entry {end}", folder.display());
-            return Err(lost_writes_error(&loss, &self.settings.directory, &refill));
+            Watermark::record_loss(&self.log_dir(), last).map_err(start_error)?;
+            let (log_dir, end) = (self.log_dir(), log.last().index);
+            let loss = format!("the log in {} ends at entry {end}", log_dir.display());
+            return Err(lost_writes_error(&loss, &self.settings.directory, &comparison));
         }
-        for why in refill.failures {
-            log::warn!("the node starts without comparing its log with the archive: {why}");
+        for error in comparison.failures {
+            log::warn!("the node starts without comparing its log with the archive: {error}");
         }
         Ok((log, repair))
     }
@@ -133,117 +133,126 @@ impl LogOpener<'_> {
     /// acknowledged writes.
     fn rebuild(
         &self,
-        mut found: Salvage,
-        scratch: ScratchFolder,
+        mut salvage: Salvage,
+        temp_dir: TempDirGuard,
     ) -> Result<(Log, LogRepair), StartError> {
-        let (folder, members) = (self.folder(), self.members(found.membership.as_ref()));
-        let lost = found.loss.clone().or_else(|| found.garbled.clone());
-        let location = lost.clone().or_else(|| found.damage.clone());
+        let (log_dir, members) = (self.log_dir(), self.members(salvage.membership.as_ref()));
+        let lost = salvage.loss.clone().or_else(|| salvage.garbled.clone());
+        let location = lost.clone().or_else(|| salvage.damage.clone());
         let location = location.as_deref().unwrap_or("a header in the log has a flipped bit");
-        let mut what = "no entry after the checkpoint is lost";
-        found.log.set_hard_state(&found.hard_state);
+        let mut outcome = "no entry after the checkpoint is lost";
+        salvage.log.set_hard_state(&salvage.hard_state);
         if self.has_peers(members.as_ref()) {
             if lost.is_some() {
-                what = "what is lost comes from the other nodes";
+                outcome = "what is lost comes from the other nodes";
             }
-            if lost.is_some() || !found.is_vote_known {
-                found.log.set_hard_state(&HardState::in_doubt(found.hard_state.term));
+            if lost.is_some() || !salvage.is_vote_known {
+                salvage.log.set_hard_state(&HardState::after_loss(salvage.hard_state.term));
             }
         } else {
-            let is_whole = self.has_stopped_at_checkpoint(&found);
-            let end =
-                if found.loss.is_some() && !is_whole { LogTail::Damaged } else { LogTail::Intact };
-            let refill = self.refill(&mut found.log, members.as_ref(), end)?;
-            let is_made_up = refill.ahead.is_some()
-                && found.known_end.is_some_and(|end| found.log.last().index >= end);
-            if (end == LogTail::Damaged && !is_made_up) || refill.lacking(&found.log).is_some() {
-                return Err(lost_writes_error(location, &self.settings.directory, &refill));
+            let is_complete = self.has_stopped_at_checkpoint(&salvage);
+            let tail = if salvage.loss.is_some() && !is_complete {
+                LogTail::Damaged
+            } else {
+                LogTail::Intact
+            };
+            let comparison =
+                self.recover_from_archives(&mut salvage.log, members.as_ref(), tail)?;
+            let is_recovered = comparison.ahead.is_some()
+                && salvage.known_end.is_some_and(|end| salvage.log.last().index >= end);
+            if (tail == LogTail::Damaged && !is_recovered)
+                || comparison.missing_from(&salvage.log).is_some()
+            {
+                return Err(lost_writes_error(location, &self.settings.directory, &comparison));
             }
-            if refill.ahead.is_some() {
-                what = "what is known to be lost has come from the archive";
-            } else if lost.is_some() && !is_whole {
-                what = "the last write is dropped, as after a power cut";
+            if comparison.ahead.is_some() {
+                outcome = "what is known to be lost has come from the archive";
+            } else if lost.is_some() && !is_complete {
+                outcome = "the last write is dropped, as after a power cut";
             }
         }
         let warning = format!(
-            "{location}: {what}; the log is written anew, and the old files in {} may be deleted",
-            folder.join(DAMAGED).display()
+            "{location}: {outcome}; the log is written anew, and the old files in {} may be deleted",
+            log_dir.join(DAMAGED).display()
         );
-        Ok((found.log, LogRepair { rebuilt: Some(scratch), warning: Some(warning) }))
+        Ok((salvage.log, LogRepair { rebuilt: Some(temp_dir), warning: Some(warning) }))
     }
 
     /// Whether the node shut down cleanly with no log entries beyond the database. The salvaged log
     /// must confirm this, because an older release may have run since that shutdown.
-    fn has_stopped_at_checkpoint(&self, found: &Salvage) -> bool {
-        let applied = self.standing.applied;
+    fn has_stopped_at_checkpoint(&self, salvage: &Salvage) -> bool {
+        let applied = self.applied_state.applied;
         stopped::is_at(&self.settings.directory.join("db"), applied)
-            && found.hard_state.term <= applied.term
-            && found.known_end.is_none_or(|end| end <= applied.index)
+            && salvage.hard_state.term <= applied.term
+            && salvage.known_end.is_none_or(|end| end <= applied.index)
     }
 
     /// Appends later entries from the archives to `log`. Does nothing if there are no archives.
-    fn refill(
+    fn recover_from_archives(
         &self,
         log: &mut Log,
         members: Option<&Membership>,
-        end: LogTail,
-    ) -> Result<RefillOutcome, StartError> {
-        let history = self.identity.and_then(|own| timeline(own, members));
-        let Some((archives, history)) = self.archives.zip(history) else {
-            return Ok(RefillOutcome::default());
+        tail: LogTail,
+    ) -> Result<ArchiveComparison, StartError> {
+        let name = self.identity.and_then(|identity| timeline_name(identity, members));
+        let Some((archives, timeline_name)) = self.archives.zip(name) else {
+            return Ok(ArchiveComparison::default());
         };
-        let (directory, checkpoint) = (&self.settings.directory, self.standing);
-        ArchiveRecovery { archives, history, directory, checkpoint }
-            .refill(log, end)
+        let (directory, checkpoint) = (&self.settings.directory, self.applied_state);
+        ArchiveRecovery { archives, timeline_name, directory, checkpoint }
+            .recover_log(log, tail)
             .map_err(start_error)
     }
 
     /// Returns the membership in `logged`, the log's last membership entry, or the database's
     /// membership if that entry is already applied.
     fn members(&self, logged: Option<&Entry>) -> Option<Membership> {
-        let logged = logged.filter(|entry| entry.id.index > self.standing.applied.index);
+        let logged = logged.filter(|entry| entry.id.index > self.applied_state.applied.index);
         logged
             .and_then(|entry| Membership::decode(&entry.body))
-            .or_else(|| Membership::decode(self.standing.membership.as_bytes()))
+            .or_else(|| Membership::decode(self.applied_state.membership.as_bytes()))
     }
 
     fn has_peers(&self, members: Option<&Membership>) -> bool {
-        self.identity.is_some_and(|own| has_peers(self.settings, own, members))
+        self.identity.is_some_and(|identity| has_peers(self.settings, identity, members))
     }
 
-    fn folder(&self) -> PathBuf {
+    fn log_dir(&self) -> PathBuf {
         self.settings.directory.join("raft")
     }
 }
 
 /// Returns `members`, unless a manual recovery has forced a later membership.
 fn effective_members<'a>(
-    own: &'a IdentityFile,
+    identity: &'a IdentityFile,
     members: Option<&'a Membership>,
 ) -> Option<&'a Membership> {
-    own.forced().filter(|forced| members.is_none_or(|it| it.since < forced.since)).or(members)
+    identity
+        .forced()
+        .filter(|forced| members.is_none_or(|members| members.since < forced.since))
+        .or(members)
 }
 
 /// Whether there is another voter, which may have what this node has lost. `members` is the last
 /// membership that this node knows.
 pub(super) fn has_peers(
     settings: &Settings,
-    own: &IdentityFile,
+    identity: &IdentityFile,
     members: Option<&Membership>,
 ) -> bool {
-    let Some(members) = effective_members(own, members) else {
+    let Some(members) = effective_members(identity, members) else {
         let is_other = |address: &String| *address != settings.raft_address;
-        return own.cluster().is_some() && settings.cluster.join.iter().any(is_other);
+        return identity.cluster().is_some() && settings.cluster.join.iter().any(is_other);
     };
-    own.cluster() == Some(&members.cluster)
-        && members.configuration().voters().iter().any(|id| *id != own.node_id())
+    identity.cluster() == Some(&members.cluster)
+        && members.configuration().voters().iter().any(|id| *id != identity.node_id())
 }
 
 /// Builds the refusal to start after a loss of writes, with recovery instructions.
-fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> StartError {
+fn lost_writes_error(loss: &str, directory: &Path, comparison: &ArchiveComparison) -> StartError {
     let directory = directory.display();
     let forget = advice!("quorlited forget {}", directory);
-    let (state, export) = match &refill.ahead {
+    let (state, export) = match &comparison.ahead {
         Some(timeline) => (
             format!("The archive has more than this node, up to entry {}", timeline.last().index),
             timeline.restore_command("rescued.db"),
@@ -253,7 +262,7 @@ fn lost_writes_error(loss: &str, directory: &Path, refill: &RefillOutcome) -> St
             advice!("quorlited rescue {} rescued.db", directory),
         ),
     };
-    let failures: Vec<String> = refill.failures.iter().map(ToString::to_string).collect();
+    let failures: Vec<String> = comparison.failures.iter().map(ToString::to_string).collect();
     let retry = if failures.is_empty() {
         String::new()
     } else {

@@ -45,7 +45,7 @@ pub(in crate::node) struct StartPlan {
     /// How far the log had been synced and applied, as recorded in a separate file.
     pub(super) watermark: Watermark,
     pub(super) skipped: BTreeSet<Index>,
-    pub(super) owes_members: bool,
+    pub(super) has_unlogged_membership: bool,
     pub(super) keeps_voters: bool,
     /// The memberships that this start forces through a manual recovery.
     pub(super) forced: Vec<(Membership, ForcedBy)>,
@@ -83,18 +83,18 @@ impl StartPlan {
         fs::watch_directory(directory);
         durable::sweep(directory).map_err(start_error)?;
         let reserve = open_reserve(settings)?;
-        let folder = directory.join("raft");
-        let has_log = Log::is_in(&folder).map_err(start_error)?;
+        let log_dir = directory.join("raft");
+        let has_log = Log::is_in(&log_dir).map_err(start_error)?;
         let identity = IdentityFile::open(directory, has_log).map_err(start_error)?;
-        identity.as_ref().map_or(Ok(()), |own| check_name(settings, &own.id))?;
+        identity.as_ref().map_or(Ok(()), |identity| check_name(settings, &identity.id))?;
         // The log is created before the identity and the database, so if either exists without a
         // log, the log has been lost.
         if !has_log && identity.is_none() && !fs::is_present(&directory.join("db").join(mark::NAME))
         {
-            Log::open(&folder, Options::default()).map_err(start_error)?;
+            Log::open(&log_dir, Options::default()).map_err(start_error)?;
         }
-        let skipped = skipped::read(&folder).map_err(start_error)?;
-        let watermark = StoredWatermark::read(&folder).map_err(start_error)?.watermark();
+        let skipped = skipped::read(&log_dir).map_err(start_error)?;
+        let watermark = StoredWatermark::read(&log_dir).map_err(start_error)?.watermark();
         let stored =
             StateChooser { settings, identity: identity.as_ref(), watermark, archives }.choose()?;
         let last = stored.content.memberships.last().map(|(_, membership)| membership);
@@ -105,7 +105,7 @@ impl StartPlan {
             reserve,
             watermark,
             skipped,
-            owes_members: false,
+            has_unlogged_membership: false,
             keeps_voters: false,
             forced: Vec::new(),
             has_lost_end: false,
@@ -126,8 +126,8 @@ impl StartPlan {
     }
 
     /// Returns the applied state of the database.
-    pub(in crate::node) fn standing(&self) -> &Standing {
-        self.stored.database.standing()
+    pub(in crate::node) fn applied_state(&self) -> &Standing {
+        self.stored.database.applied_state()
     }
 
     /// The last entry of the log.
@@ -139,8 +139,8 @@ impl StartPlan {
         let StoredState { log, content, .. } = &self.stored;
         let Watermark { changed, committed, .. } = self.watermark;
         let known = [changed, committed].into_iter().filter(|entry| scan::holds(log, *entry));
-        let committed = known.fold(self.standing().applied, EntryId::max);
-        LogSummary::new(content.history(self.standing()), committed.index)
+        let committed = known.fold(self.applied_state().applied, EntryId::max);
+        LogSummary::new(content.history(self.applied_state()), committed.index)
     }
 
     /// The highest term that this node knows.
@@ -151,16 +151,16 @@ impl StartPlan {
 
     /// Whether the node may have lost log entries or its vote. A forced membership clears this,
     /// because it begins a new term.
-    pub(in crate::node) fn is_in_doubt(&self) -> bool {
+    pub(in crate::node) fn distrusts_log(&self) -> bool {
         let hard_state = self.stored.log.hard_state();
-        (self.has_lost_end || hard_state.is_in_doubt())
+        (self.has_lost_end || hard_state.distrusts_log())
             && self.forced.iter().all(|(members, _)| members.since <= hard_state.term)
     }
 
     /// Adds a membership from a manual recovery to the plan.
-    pub(in crate::node) fn force(&mut self, forced: Membership, means: ForcedBy) {
+    pub(in crate::node) fn force(&mut self, forced: Membership, forced_by: ForcedBy) {
         self.drop_superseded(&forced);
-        self.forced.push((forced, means));
+        self.forced.push((forced, forced_by));
     }
 
     /// Drops the memberships that predate a manual recovery.
@@ -182,25 +182,26 @@ impl StartPlan {
         for (_, members) in &mut content.memberships {
             members.since = members.since.max(forced.since);
         }
-        self.owes_members = content.memberships.is_empty();
+        self.has_unlogged_membership = content.memberships.is_empty();
         if content.memberships.first().is_none_or(|(index, _)| *index > start) {
             content.memberships.insert(0, (start, forced.clone()));
         }
     }
 
     fn apply_peers_file(&mut self, settings: &Settings) -> Result<(), StartError> {
-        let folder = settings.directory.join("raft");
-        let refused = |why| StartError(peers_file::refusal(&why));
-        let Some(text) = peers_file::read(&folder).map_err(refused)? else { return Ok(()) };
+        let log_dir = settings.directory.join("raft");
+        let refused = |error| StartError(peers_file::refusal(&error));
+        let Some(text) = peers_file::read(&log_dir).map_err(refused)? else { return Ok(()) };
         let known = self.membership().cloned().unwrap_or_default();
-        let own = settings.own_member(&self.identity);
+        let own = settings.local_member(&self.identity);
         let term = self.term();
-        let mut forced = peers_file::membership(&text, &known, &own, term).map_err(refused)?;
+        let mut forced =
+            peers_file::forced_membership(&text, &known, &own, term).map_err(refused)?;
         // If a crash interrupted this recovery, keep its term: all survivors must use the same one.
         if self.identity.forced() == Some(&known) && known.members == forced.members {
             forced = known;
-        } else if let Some(why) = peers_file::find_live_leader(&known, &forced, settings) {
-            let text = format!("{why}: remove the file, and start this node normally");
+        } else if let Some(reason) = peers_file::find_live_leader(&known, &forced, settings) {
+            let text = format!("{reason}: remove the file, and start this node normally");
             return Err(StartError(peers_file::refusal(&text)));
         }
         self.force(forced, ForcedBy::PeersFile);
@@ -245,17 +246,17 @@ impl StateChooser<'_> {
         let directory = &self.settings.directory;
         let examined = recovery::examine(&directory.join("db"));
         let in_wal = match &examined {
-            Ok(marked) => UnmarkedFrames::read(marked).map_err(start_error)?.proved,
+            Ok(marked) => UnmarkedFrames::read(marked).map_err(start_error)?.verified,
             Err(_) => None,
         };
-        let Some(in_wal) = in_wal else { return self.judge(examined) };
+        let Some(in_wal) = in_wal else { return self.plan_from(examined) };
         if !in_wal.covers_damage
-            && let Ok(stored) = self.judge(examined)
-            && stored.leads_to(&in_wal, directory)
+            && let Ok(stored) = self.plan_from(examined)
+            && stored.can_replay_to(&in_wal, directory)
         {
             return Ok(stored);
         }
-        let stored = self.judge(Ok(in_wal.into_marked(&directory.join("db"))))?;
+        let stored = self.plan_from(Ok(in_wal.into_marked(&directory.join("db"))))?;
         if let DatabasePlan::Keep(marked) = &stored.database {
             log::warn!(
                 "the log, a body or a page is damaged, so the entries up to {} are taken from the \
@@ -267,25 +268,28 @@ impl StateChooser<'_> {
     }
 
     /// Plans a start from the database state `examined`, and checks that the log continues from it.
-    fn judge(&self, examined: Result<Marked, RecoveryError>) -> Result<StoredState, StartError> {
+    fn plan_from(
+        &self,
+        examined: Result<Marked, RecoveryError>,
+    ) -> Result<StoredState, StartError> {
         let Self { settings, identity, watermark, archives } = *self;
         let database = DatabasePlan::new(examined, settings, identity, archives)?;
-        let standing = database.standing();
+        let state = database.applied_state();
         let (log, repair) =
-            LogOpener { settings, identity, standing, watermark, archives }.open()?;
-        if !standing.begins_log && !scan::holds(&log, standing.applied) {
+            LogOpener { settings, identity, applied_state: state, watermark, archives }.open()?;
+        if !state.begins_log && !scan::holds(&log, state.applied) {
             return Err(StartError(format!(
                 "the database stands at entry {} of term {}, the log holds entries {} to {}: they \
                  do not belong together; {}",
-                standing.applied.index,
-                standing.applied.term,
+                state.applied.index,
+                state.applied.term,
                 log.start().index + 1,
                 log.last().index,
                 recovery::remedy(&settings.directory.join("db"))
             )));
         }
-        let mut content = scan::scan(&log, &settings.directory.join("bodies"), standing.applied)?;
-        let first = membership_of_mark(standing)?.map(|members| (content.start.index, members));
+        let mut content = scan::scan(&log, &settings.directory.join("bodies"), state.applied)?;
+        let first = checkpoint_membership(state)?.map(|members| (content.start.index, members));
         content.memberships.splice(..0, first);
         Ok(StoredState { database, log, repair, content })
     }
@@ -294,13 +298,14 @@ impl StateChooser<'_> {
 impl StoredState {
     /// Whether the log has all entries up to `state`, and their detached bodies (payloads stored
     /// outside the log) are intact.
-    fn leads_to(&self, state: &WalState, directory: &Path) -> bool {
+    fn can_replay_to(&self, state: &WalState, directory: &Path) -> bool {
         let end = state.standing().applied;
-        let needed = self.database.standing().applied.index + 1..=end.index;
-        let mut named = self.content.bodies.iter().filter(|(index, _)| needed.contains(index));
+        let needed = self.database.applied_state().applied.index + 1..=end.index;
+        let mut referenced = self.content.bodies.iter().filter(|(index, _)| needed.contains(index));
         scan::holds(&self.log, end)
-            && Bodies::open(&directory.join("bodies"))
-                .is_ok_and(|bodies| named.all(|(_, name)| bodies.is_whole(name).unwrap_or(false)))
+            && Bodies::open(&directory.join("bodies")).is_ok_and(|bodies| {
+                referenced.all(|(_, name)| bodies.is_whole(name).unwrap_or(false))
+            })
     }
 }
 
@@ -317,8 +322,8 @@ fn open_reserve(settings: &Settings) -> Result<Reserve, StartError> {
 
 /// Reads the membership from the checkpoint record. It can serve as the membership at the log's
 /// start, because applied entries are committed and no earlier membership can return.
-fn membership_of_mark(standing: &Standing) -> Result<Option<Membership>, StartError> {
-    let text = &standing.membership;
+fn checkpoint_membership(state: &Standing) -> Result<Option<Membership>, StartError> {
+    let text = &state.membership;
     if text.is_empty() {
         return Ok(None);
     }

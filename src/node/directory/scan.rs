@@ -37,12 +37,16 @@ pub(super) struct LogContent {
 /// Scans the part of the log that will be kept. Applied entries whose body is gone from
 /// `bodies_dir` cannot be replicated, so that part begins after them. Nothing is kept of a log that
 /// does not contain `applied`.
-pub(super) fn scan(log: &Log, folder: &Path, applied: EntryId) -> Result<LogContent, StartError> {
+pub(super) fn scan(
+    log: &Log,
+    bodies_dir: &Path,
+    applied: EntryId,
+) -> Result<LogContent, StartError> {
     if !holds(log, applied) {
         return Ok(LogContent { start: applied, ..LogContent::default() });
     }
     let content = scan_after(log, log.start())?;
-    let bodies = Bodies::open(folder).map_err(start_error)?;
+    let bodies = Bodies::open(bodies_dir).map_err(start_error)?;
     if let Some(index) = content.last_without_body(&bodies, applied.index)
         && let Some(term) = log.term_at(index)
     {
@@ -63,7 +67,7 @@ fn scan_after(log: &Log, start: EntryId) -> Result<LogContent, StartError> {
         for entry in log.entries(next, memory::scaled(SCAN_BYTES)).map_err(start_error)? {
             next = entry.id.index + 1;
             content.terms.push(entry.id.term);
-            content.take(&entry)?;
+            content.add_entry(&entry)?;
         }
     }
     Ok(content)
@@ -92,7 +96,7 @@ impl LogContent {
         self.bodies.iter().rfind(is_gone).map(|(index, _)| *index)
     }
 
-    fn take(&mut self, entry: &Entry) -> Result<(), StartError> {
+    fn add_entry(&mut self, entry: &Entry) -> Result<(), StartError> {
         match entry.kind {
             EntryKind::Noop => {
                 self.noops.insert(entry.id.index, leadership_in(&entry.body));

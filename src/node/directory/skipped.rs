@@ -37,8 +37,8 @@ pub(in crate::node) enum SkipFileError {
 }
 
 /// Reads the indexes to skip. A missing file means none.
-pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, SkipFileError> {
-    let path = log.join(NAME);
+pub(in crate::node) fn read(log_dir: &Path) -> Result<BTreeSet<Index>, SkipFileError> {
+    let path = log_dir.join(NAME);
     let Some(text) = durable::read(&path)? else { return Ok(BTreeSet::new()) };
     let entries: Vec<Index> = serde_json::from_slice(&text)
         .map_err(|error| SkipFileError::Malformed { path: path.clone(), error })?;
@@ -47,7 +47,7 @@ pub(in crate::node) fn read(log: &Path) -> Result<BTreeSet<Index>, SkipFileError
 }
 
 /// Whether to skip an entry. Page entries are never skipped, because later ones build on them.
-pub(in crate::node) fn names(skipped: &BTreeSet<Index>, index: Index, work: &Work) -> bool {
+pub(in crate::node) fn should_skip(skipped: &BTreeSet<Index>, index: Index, work: &Work) -> bool {
     skipped.contains(&index) && !matches!(work, Work::Pages(_) | Work::Begin { .. })
 }
 
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numbers_are_taken() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(read(folder.path()).unwrap(), BTreeSet::new());
-        std::fs::write(folder.path().join(NAME), "[21, 7]\n").unwrap();
-        assert_eq!(read(folder.path()).unwrap(), BTreeSet::from([7, 21]));
-        for wrong in ["", "21", "[\"21\"]", "[-1]", "{}"] {
-            std::fs::write(folder.path().join(NAME), wrong).unwrap();
-            assert!(read(folder.path()).unwrap_err().to_string().contains("as [21]"), "{wrong}");
+    fn only_an_array_of_indexes_is_accepted() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(read(dir.path()).unwrap(), BTreeSet::new());
+        std::fs::write(dir.path().join(NAME), "[21, 7]\n").unwrap();
+        assert_eq!(read(dir.path()).unwrap(), BTreeSet::from([7, 21]));
+        for invalid in ["", "21", "[\"21\"]", "[-1]", "{}"] {
+            std::fs::write(dir.path().join(NAME), invalid).unwrap();
+            assert!(read(dir.path()).unwrap_err().to_string().contains("as [21]"), "{invalid}");
         }
     }
 }

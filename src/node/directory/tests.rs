@@ -34,36 +34,39 @@ pub(crate) fn settings(directory: &Path) -> Settings {
     }
 }
 
-fn opened(directory: &Path) -> Result<DataDirectory, String> {
+fn try_open(directory: &Path) -> Result<DataDirectory, String> {
     DataDirectory::open(&settings(directory)).map_err(|error| error.to_string())
 }
 
 /// Creates a data directory with a single-node cluster.
-fn begun() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let mut directory = opened(folder.path()).unwrap();
+fn bootstrapped_dir() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let mut directory = try_open(dir.path()).unwrap();
     assert!(directory.membership().is_none() && directory.identity.cluster().is_none(), "new");
-    let own = settings(folder.path()).own_member(&directory.identity);
+    let own = settings(dir.path()).local_member(&directory.identity);
     directory.bootstrap(own).unwrap();
-    folder
+    dir
 }
 
 #[test]
-fn a_database_from_a_leader_begins_the_log_and_any_other_must_fit_it() {
-    let folder = begun();
+fn a_database_from_a_leader_resets_the_log_and_any_other_must_match_it() {
+    let dir = bootstrapped_dir();
     let applied = EntryId { term: 5, index: 100 };
-    let mut mark = Mark::read(&folder.path().join("db")).unwrap();
+    let mut mark = Mark::read(&dir.path().join("db")).unwrap();
     mark.standing.applied = applied;
-    mark.standing.membership = opened(folder.path()).unwrap().membership().unwrap().1.encode();
-    for (begins_log, is_good) in [(false, false), (true, true), (false, true)] {
+    mark.standing.membership = try_open(dir.path()).unwrap().membership().unwrap().1.encode();
+    for (begins_log, should_open) in [(false, false), (true, true), (false, true)] {
         mark.standing.begins_log = begins_log;
-        mark.write(&folder.path().join("db")).unwrap();
-        match opened(folder.path()) {
+        mark.write(&dir.path().join("db")).unwrap();
+        match try_open(dir.path()) {
             Err(error) => {
-                assert!(!is_good && error.contains("does not hold entry 100 of term 5"), "{error}");
+                assert!(
+                    !should_open && error.contains("does not hold entry 100 of term 5"),
+                    "{error}"
+                );
             }
             Ok(directory) => {
-                assert!(is_good, "taken without a word");
+                assert!(should_open, "taken without a word");
                 assert_eq!((directory.log.start(), directory.log.last()), (applied, applied));
                 assert_eq!(*directory.log.hard_state(), HardState { term: 5, vote: None });
                 let first = &directory.configurations()[0];
@@ -74,44 +77,44 @@ fn a_database_from_a_leader_begins_the_log_and_any_other_must_fit_it() {
     }
     // The same index in another term is another entry.
     mark.standing.applied.term = 6;
-    mark.write(&folder.path().join("db")).unwrap();
-    assert!(opened(folder.path()).is_err(), "another entry");
+    mark.write(&dir.path().join("db")).unwrap();
+    assert!(try_open(dir.path()).is_err(), "another entry");
 }
 
 #[test]
-fn what_is_missing_is_noticed() {
-    let folder = begun();
-    let incarnation = opened(folder.path()).unwrap().identity.incarnation;
-    assert_eq!(opened(folder.path()).unwrap().identity.incarnation, incarnation, "kept");
-    std::fs::remove_dir_all(folder.path().join("db")).unwrap();
-    std::fs::rename(folder.path().join("raft"), folder.path().join("away")).unwrap();
-    let error = opened(folder.path()).err().unwrap();
+fn a_missing_log_or_identity_is_detected() {
+    let dir = bootstrapped_dir();
+    let incarnation = try_open(dir.path()).unwrap().identity.incarnation;
+    assert_eq!(try_open(dir.path()).unwrap().identity.incarnation, incarnation, "kept");
+    std::fs::remove_dir_all(dir.path().join("db")).unwrap();
+    std::fs::rename(dir.path().join("raft"), dir.path().join("away")).unwrap();
+    let error = try_open(dir.path()).err().unwrap();
     assert!(error.contains("holds no log"), "{error}");
-    std::fs::rename(folder.path().join("away"), folder.path().join("raft")).unwrap();
+    std::fs::rename(dir.path().join("away"), dir.path().join("raft")).unwrap();
     for name in ["identity", "identity.copy", "identity"] {
-        std::fs::remove_file(folder.path().join(name)).unwrap();
-        assert_eq!(opened(folder.path()).unwrap().identity.incarnation, incarnation, "{name}");
+        std::fs::remove_file(dir.path().join(name)).unwrap();
+        assert_eq!(try_open(dir.path()).unwrap().identity.incarnation, incarnation, "{name}");
     }
-    std::fs::remove_file(folder.path().join("identity")).unwrap();
-    std::fs::remove_file(folder.path().join("identity.copy")).unwrap();
-    let error = opened(folder.path()).err().unwrap();
+    std::fs::remove_file(dir.path().join("identity")).unwrap();
+    std::fs::remove_file(dir.path().join("identity.copy")).unwrap();
+    let error = try_open(dir.path()).err().unwrap();
     assert!(error.contains("has lost its file identity"), "{error}");
 }
 
 #[test]
-fn members_set_by_hand_are_in_force_and_a_crash_in_between_does_no_harm() {
-    let folder = begun();
-    let file = folder.path().join("raft/peers.json");
+fn a_recovery_with_peers_json_takes_effect_and_survives_a_crash() {
+    let dir = bootstrapped_dir();
+    let file = dir.path().join("raft/peers.json");
     for text in ["nonsense", "[]", r#"[{"id":"2","address":"b:2"}]"#] {
         std::fs::write(&file, text).unwrap();
-        let error = opened(folder.path()).err().unwrap();
+        let error = try_open(dir.path()).err().unwrap();
         assert!(error.contains("nothing was changed") && file.exists(), "{text}: {error}");
     }
     let text = r#"[{"id":"1","address":"new:2"}]"#;
     for since in [1 << 20, 1 << 20, 1 << 20] {
         // As if the last rename had not reached the disk.
         std::fs::write(&file, text).unwrap();
-        let directory = opened(folder.path()).unwrap();
+        let directory = try_open(dir.path()).unwrap();
         let (_, membership) = directory.membership().unwrap();
         assert_eq!(membership.since, since, "the same for all survivors");
         assert_eq!(membership.members["1"].raft_address, "new:2");
@@ -119,7 +122,7 @@ fn members_set_by_hand_are_in_force_and_a_crash_in_between_does_no_harm() {
         assert_eq!(directory.configurations().len(), 1, "none that is superseded");
         assert!(!file.exists() && file.with_extension("info").exists(), "set aside");
     }
-    let mut directory = opened(folder.path()).unwrap();
+    let mut directory = try_open(dir.path()).unwrap();
     let forced = directory.membership().unwrap().1.clone();
     // Once the leader has appended the forced membership, it is an ordinary entry.
     let id = EntryId { term: forced.since + 1, index: 2 };
@@ -127,5 +130,5 @@ fn members_set_by_hand_are_in_force_and_a_crash_in_between_does_no_harm() {
     directory.log.append(&Entry { id, kind: EntryKind::Membership, body });
     directory.log.sync().unwrap();
     drop(directory);
-    assert_eq!(opened(folder.path()).unwrap().membership(), Some(&(2, forced)));
+    assert_eq!(try_open(dir.path()).unwrap().membership(), Some(&(2, forced)));
 }

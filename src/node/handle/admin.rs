@@ -37,18 +37,18 @@ impl Handle {
 
     /// Resets SQL time to the present after a leader with a wrong clock has advanced it.
     pub fn set_clock_back(&self) -> Result<(), MemberError> {
-        self.ask_member(|reply| ConsensusEvent::SetClockBack { reply })
+        self.call_consensus(|reply| ConsensusEvent::SetClockBack { reply })
     }
 
     /// Changes the membership and waits for the commit.
     pub(in crate::node) fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
-        self.ask_member(|reply| ConsensusEvent::Change { request, reply })
+        self.call_consensus(|reply| ConsensusEvent::Change { request, reply })
     }
 
     /// Transfers leadership to `target` or the most suitable voter, and waits for the result.
     pub fn step_down(&self, target: Option<&str>) -> Result<(), MemberError> {
         let to = target.map(str::to_owned);
-        self.ask_member(|reply| ConsensusEvent::StepDown { to, reply })
+        self.call_consensus(|reply| ConsensusEvent::StepDown { to, reply })
     }
 
     /// Like [`Self::step_down`], but a statement that is blocking the writer thread now, and is
@@ -68,7 +68,7 @@ impl Handle {
         result
     }
 
-    fn ask_member(
+    fn call_consensus(
         &self,
         event: impl FnOnce(oneshot::Sender<Result<(), MemberError>>) -> ConsensusEvent,
     ) -> Result<(), MemberError> {
@@ -92,7 +92,7 @@ impl Handle {
 
     /// Waits while a planned leadership transfer is in progress. That usually takes milliseconds,
     /// and a few election timeouts at most.
-    pub(crate) fn await_hand_over(&self) {
+    pub(crate) fn await_leader_transfer(&self) {
         drop(self.inner.shared.request_gate.enter());
     }
 

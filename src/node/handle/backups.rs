@@ -26,7 +26,7 @@ use crate::db::readers::Readers;
 use crate::db::snapshot::{self, Pins, Unpinned};
 use crate::db::{compress, connection, running, vacuum};
 use crate::memory::{self, Reservation};
-use crate::node::messages::{WriterOrder, ask};
+use crate::node::messages::{WriterMessage, ask};
 use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
 use crate::os;
@@ -165,7 +165,7 @@ impl Handle {
             return Ok(None);
         }
         let (id, length) = (snapshot.at(), Some(snapshot.bytes()));
-        let source = Pages::uniform(snapshot, journal, offset).map_err(failed)?;
+        let source = Pages::uniform(snapshot, journal, offset).map_err(to_backup_error)?;
         Ok(Some(Backup { id, tag, length, source: Box::new(ReaderWithPermit(source, slot)) }))
     }
 
@@ -204,7 +204,7 @@ impl Handle {
 
 /// Fails if the data is damaged or absent, because a backup of it could be mistaken for a good one.
 fn refuse_damaged(node: &Handle) -> Result<(), BackupError> {
-    node.awaited_data().map_or(Ok(()), |why| Err(BackupError::Failed(why)))?;
+    node.awaited_data().map_or(Ok(()), |reason| Err(BackupError::Failed(reason)))?;
     node.await_rebuild(Duration::MAX);
     node.damage().map_or(Ok(()), |damage| Err(BackupError::Damaged(damage)))
 }
@@ -222,9 +222,9 @@ pub(super) fn start(
     let slot = slot(&node.inner, if matches!(format, Format::Sql { .. }) { 0 } else { buffers })?;
     let BackupSource { snapshot, tag } = source(node, earlier, format, compress)?;
     let (id, chain) = (snapshot.at(), snapshot.standing().chain);
-    let (length, source) = stream(node, snapshot, format).map_err(failed)?;
+    let (length, source) = stream(node, snapshot, format).map_err(to_backup_error)?;
     let (length, source): (_, Box<dyn io::Read + Send>) = if compress {
-        (None, Box::new(compress::compress(source).map_err(failed)?))
+        (None, Box::new(compress::compress(source).map_err(to_backup_error)?))
     } else {
         (length, source)
     };
@@ -239,7 +239,8 @@ fn source(
     compress: bool,
 ) -> Result<BackupSource, BackupError> {
     if let Some(state) = earlier {
-        let snapshot = snapshot::Snapshot::of_closed(&state.path, state.entry).map_err(failed)?;
+        let snapshot = snapshot::Snapshot::open_immutable(&state.path, state.entry)
+            .map_err(to_backup_error)?;
         return Ok(BackupSource { snapshot, tag: tag(&state.tag, format, compress) });
     }
     refuse_damaged(node)?;
@@ -273,7 +274,8 @@ pub(super) fn slot(node: &HandleInner, bytes: u64) -> Result<BackupSlot, BackupE
         let text = format!("{max} backups are being sent already; try again later");
         return Err(BackupError::Busy(text));
     }
-    slot.memory = memory::reserve(bytes).map_err(|short| BackupError::Busy(short.to_string()))?;
+    slot.memory =
+        memory::reserve(bytes).map_err(|shortage| BackupError::Busy(shortage.to_string()))?;
     Ok(slot)
 }
 
@@ -290,7 +292,13 @@ fn stream(
             let number = node.inner.backups.next_name.fetch_add(1, Ordering::Relaxed);
             let name = format!("vacuum-{number}");
             let margin = os::margin(node.folder(), FREE_BYTES_MIN);
-            let copy = vacuum::vacuum(snapshot, node.folder(), &name, margin, running::goes_on())?;
+            let copy = vacuum::vacuum(
+                snapshot,
+                node.folder(),
+                &name,
+                margin,
+                running::not_killed_check(),
+            )?;
             return Ok((Some(copy.length()), Box::new(copy)));
         }
         Format::Sql { tables } => {
@@ -315,10 +323,10 @@ fn tag(content: &str, format: &Format, compress: bool) -> String {
             &format!("sql-{:08x}", crc32c::crc32c(names.as_bytes()))
         }
     };
-    let packed = if compress { COMPRESSED } else { "" };
+    let suffix = if compress { COMPRESSED } else { "" };
     // Include SQLite's version, because it is stored in the file header and affects the output of a
     // vacuum or a dump.
-    format!("{content}-{form}.{}{packed}", connection::sqlite_version())
+    format!("{content}-{form}.{}{suffix}", connection::sqlite_version())
 }
 
 /// Whether all backups with this tag have the same bytes, and not only the same content.
@@ -327,24 +335,27 @@ pub(crate) fn is_strong_tag(tag: &str) -> bool {
 }
 
 pub(in crate::node) fn pin(node: &HandleInner) -> Result<snapshot::Snapshot, PinError> {
-    pin_by(&node.readers, &node.orders, |connection, reply| WriterOrder::Pin { connection, reply })
+    pin_by(&node.readers, &node.writer, |connection, reply| WriterMessage::Pin {
+        connection,
+        reply,
+    })
 }
 
 /// Opens a connection and has the writer thread begin a read transaction on it.
 pub(in crate::node) fn pin_by<T>(
     readers: &Readers,
-    writer: &Sender<WriterOrder>,
-    order: impl FnOnce(Unpinned, oneshot::Sender<Result<T, Fault>>) -> WriterOrder,
+    writer: &Sender<WriterMessage>,
+    message: impl FnOnce(Unpinned, oneshot::Sender<Result<T, Fault>>) -> WriterMessage,
 ) -> Result<T, PinError> {
     let connection = snapshot::connect(&readers.path()).map_err(|fault| match fault.kind {
         FaultKind::Damaged => PinError::Damaged(fault),
         _ => PinError::Fault(fault),
     })?;
-    Ok(ask(writer, |reply| order(connection, reply)).ok_or(PinError::Stopping)??)
+    Ok(ask(writer, |reply| message(connection, reply)).ok_or(PinError::Stopping)??)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn failed(error: io::Error) -> BackupError {
+fn to_backup_error(error: io::Error) -> BackupError {
     let text = error.to_string();
     if os::is_no_room(&error) { BackupError::NoSpace(text) } else { BackupError::Failed(text) }
 }

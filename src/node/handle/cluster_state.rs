@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, writes};
-use crate::node::messages::WriterOrder;
+use crate::node::messages::WriterMessage;
 use crate::node::proposals::{WriteOptions, WriterRequest};
-use crate::node::requests::{HANDING_OVER, ProposeError};
+use crate::node::requests::{ProposeError, TRANSFERRING_LEADERSHIP};
 use crate::os;
 use crate::settings::{
     ClusterState, STATE_BYTES_MAX, SettingValues, SharedClusterState, StateChange,
@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Interval between retries during a leadership transfer. A leader with a full disk keeps offering
 /// the leadership to other voters, for one election timeout each time.
-const HANDOVER_POLL_EVERY: Duration = Duration::from_millis(100);
+const TRANSFER_POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The reason why a change of the cluster state failed, or has an unknown outcome.
 #[derive(Debug)]
@@ -72,10 +72,10 @@ impl Handle {
                 let proposed = self.propose_change(before.change_to(&after), options);
                 log_change(author, &proposed, &before.describe_change_to(&after));
                 match proposed {
-                    Err(StateError::Propose(ProposeError::Refused(why)))
-                        if why == HANDING_OVER && os::since(began) < WAIT_MAX =>
+                    Err(StateError::Propose(ProposeError::Refused(reason)))
+                        if reason == TRANSFERRING_LEADERSHIP && os::since(began) < WAIT_MAX =>
                     {
-                        std::thread::sleep(HANDOVER_POLL_EVERY);
+                        std::thread::sleep(TRANSFER_POLL_EVERY);
                         false
                     }
                     result => result?,
@@ -104,8 +104,8 @@ impl Handle {
         if self.cluster_state().get().has_begun() {
             return Vec::new();
         }
-        let own = &self.inner.monitor.join_state.own().id;
-        self.inner.shared.consensus.with_raft(|view| view.membership.not_upgraded(own))
+        let own_id = &self.inner.monitor.join_state.own().id;
+        self.inner.shared.consensus.with_raft(|view| view.membership.not_upgraded(own_id))
     }
 
     /// Whether this node has joined a cluster that has settings, and has not received them yet. The
@@ -133,15 +133,15 @@ impl Handle {
         if !older.is_empty() {
             return Err(StateError::NotUpgraded(older));
         }
-        if let Some(why) = self.monitor().wiped_member_error() {
-            return Err(StateError::Propose(ProposeError::NotReady(why)));
+        if let Some(reason) = self.monitor().wiped_member_error() {
+            return Err(StateError::Propose(ProposeError::NotReady(reason)));
         }
         self.open_reserve_if_short().map_err(StateError::Propose)?;
         let _permit = self.inner.shared.request_gate.enter();
         self.check_fault(false).map_err(StateError::Propose)?;
         let (reply, answer) = oneshot::channel();
-        let request = WriterRequest::of_state(change, reply, options.clone());
-        let sent = self.inner.orders.send(WriterOrder::Run(request));
+        let request = WriterRequest::for_state_change(change, reply, options.clone());
+        let sent = self.inner.writer.send(WriterMessage::Run(request));
         sent.map_err(|_| StateError::Propose(ProposeError::Stopped))?;
         let answer = writes::wait(&self.inner.shared, &answer, WAIT_MAX);
         Ok(answer.map_err(StateError::Propose)?.index > 0)

@@ -14,13 +14,13 @@ use super::backups::{self, PinError};
 use super::{Handle, HandleInner};
 use crate::db::dump::{self, Selection};
 use crate::db::snapshot::Snapshot;
-use crate::node::messages::{PinAt, WriterOrder};
+use crate::node::messages::{PinAt, WriterMessage};
 use crate::node::requests::{BackupError, DigestError};
 use crate::node::shared::NotApplied;
 use crate::raft::{EntryId, Index};
 use crate::util::hex;
 
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 impl Handle {
     /// Waits up to `wait_max` for `index` to be applied, then digests the current database.
@@ -30,7 +30,7 @@ impl Handle {
             NotApplied::TimedOut => DigestError::TooEarly { applied: shared.writer.applied() },
             NotApplied::Stopping => DigestError::Stopped,
         })?;
-        Digest::of(&self.inner, &|| backups::pin(&self.inner))
+        Digest::compute(&self.inner, &|| backups::pin(&self.inner))
     }
 }
 
@@ -56,12 +56,12 @@ impl Digest {
         wait_max: Duration,
     ) -> Result<Self, DigestError> {
         let until = Instant::now() + wait_max;
-        let order =
-            |connection, reply| WriterOrder::PinAt(PinAt { index, until, connection, reply });
-        Self::of(node, &|| backups::pin_by(&node.readers, &node.orders, order))
+        let message =
+            |connection, reply| WriterMessage::PinAt(PinAt { index, until, connection, reply });
+        Self::compute(node, &|| backups::pin_by(&node.readers, &node.writer, message))
     }
 
-    fn of(
+    fn compute(
         node: &HandleInner,
         pin: &dyn Fn() -> Result<Snapshot, PinError>,
     ) -> Result<Self, DigestError> {
@@ -71,17 +71,17 @@ impl Digest {
         let (id, changed) = (pinned.at(), pinned.standing().changed);
         let mut source = dump::dump(pinned, Selection::All).map_err(failed)?;
         let mut hash = Sha256::new();
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         let mut bytes = 0;
         loop {
             if node.shared.is_stopping() {
                 return Err(DigestError::Stopped);
             }
-            let count = source.read(&mut piece).map_err(failed)?;
+            let count = source.read(&mut chunk).map_err(failed)?;
             if count == 0 {
                 break;
             }
-            hash.update(&piece[..count]);
+            hash.update(&chunk[..count]);
             bytes += count as u64;
         }
         Ok(Self { id, changed, sha256: hex::encode(&hash.finalize()), bytes })

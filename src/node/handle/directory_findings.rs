@@ -37,8 +37,8 @@ impl Handle {
         deleted.retain(|path| handle_of(path, &handles).is_some());
         // A load removes the old files after it has written the checkpoint record (`Mark`), but
         // before the readers switch to the new file. That is not a fault.
-        let folder = database.parent()?;
-        if !deleted.is_empty() && Mark::read(folder).is_ok_and(|it| it.path(folder) != database) {
+        let dir = database.parent()?;
+        if !deleted.is_empty() && Mark::read(dir).is_ok_and(|mark| mark.path(dir) != database) {
             deleted.clear();
         }
         deleted.extend(self.inner.log.deleted_segment());
@@ -73,30 +73,30 @@ impl Handle {
 fn deleted_open_files() -> Vec<(PathBuf, PathBuf)> {
     let handles = fs::canonicalize("/proc/self/fd").and_then(fs::read_dir);
     let deleted = handles.into_iter().flatten().flatten().filter_map(|handle| {
-        let named = fs::read_link(handle.path()).ok()?;
-        Some((named.to_str()?.strip_suffix(" (deleted)")?.into(), handle.path()))
+        let target = fs::read_link(handle.path()).ok()?;
+        Some((target.to_str()?.strip_suffix(" (deleted)")?.into(), handle.path()))
     });
     deleted.collect()
 }
 
 /// Returns the `/proc` path of the deleted file `path`, if it is among `handles`.
 fn handle_of<'a>(path: &Path, handles: &'a [(PathBuf, PathBuf)]) -> Option<&'a PathBuf> {
-    let real = path.ancestors().skip(1).find_map(|folder| {
-        Some(fs::canonicalize(folder).ok()?.join(path.strip_prefix(folder).ok()?))
-    })?;
+    let real = path
+        .ancestors()
+        .skip(1)
+        .find_map(|dir| Some(fs::canonicalize(dir).ok()?.join(path.strip_prefix(dir).ok()?)))?;
     handles.iter().find(|(former, _)| *former == real).map(|(_, handle)| handle)
 }
 
-fn read_only(folder: &Path) -> Option<Finding> {
+fn read_only(dir: &Path) -> Option<Finding> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
-    let denied =
-        fs::on_path(folder, || access(folder, Access::WRITE_OK)).err().map(io::Error::from);
+    let denied = fs::on_path(dir, || access(dir, Access::WRITE_OK)).err().map(io::Error::from);
     // After an error, ext4 may refuse writes although the mount still appears writable.
     let error = denied.or_else(|| {
-        let opened = File::options().write(true).open(folder.join("identity"));
+        let opened = File::options().write(true).open(dir.join("identity"));
         opened.err().filter(|error| error.kind() != PermissionDenied)
     })?;
-    let shown = absolute(folder);
+    let shown = absolute(dir);
     let fix = match error.kind() {
         ReadOnlyFilesystem => {
             "stop the node, check or replace the disk, mount it for writing, and start the node; \
@@ -109,16 +109,17 @@ fn read_only(folder: &Path) -> Option<Finding> {
     Some(Finding::new(FindingKind::ReadOnlyDisk, &text, fix))
 }
 
-fn few_inodes(folder: &Path) -> Option<Finding> {
-    let disk = fs::on_path(folder, || statvfs(folder)).ok()?;
+fn few_inodes(dir: &Path) -> Option<Finding> {
+    let disk = fs::on_path(dir, || statvfs(dir)).ok()?;
     // A file system without a limit reports no inodes at all.
     if disk.f_files == 0 || disk.f_favail >= FREE_INODES_MIN {
         return None;
     }
     let text = format!("its disk runs out of inodes: {} more files fit", disk.f_favail);
-    let count = advice!("df -i {}", absolute(folder));
+    let count = advice!("df -i {}", absolute(dir));
     let fix = format!("remove other files from that disk; to count them, on that box: {count}");
     Some(
-        Finding::new(FindingKind::FewInodes, &text, &fix).same_while(disk.f_favail.leading_zeros()),
+        Finding::new(FindingKind::FewInodes, &text, &fix)
+            .identified_by(disk.f_favail.leading_zeros()),
     )
 }

@@ -16,7 +16,7 @@ use crate::command::Command;
 use crate::db::history::later_writes::LaterWrites;
 use crate::db::history::{self, HistoryPage, Listing};
 use crate::db::lineage::Lineage;
-use crate::db::past::PastError;
+use crate::db::past::UndoError;
 use crate::node::requests::Content;
 use crate::os::fs::{File, UnwatchedFile};
 use crate::raft::{EntryKind, Index};
@@ -103,7 +103,7 @@ impl Handle {
     /// the node alive.
     pub(crate) fn capture_probe(&self) -> impl Fn() -> bool + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.inner.shared);
-        move || shared.upgrade().is_some_and(|it| it.writer.outbox.get().is_some())
+        move || shared.upgrade().is_some_and(|shared| shared.writer.outbox.get().is_some())
     }
 
     /// The current Raft term.
@@ -165,7 +165,7 @@ impl Handle {
     /// whether the Raft log or the undo log may still have that entry.
     pub fn history(&self, last: Index) -> Result<(Vec<Value>, Index, bool), String> {
         let (changes, next, has_more) = self.history_page(last)?;
-        Ok((changes.iter().map(|it| json!(it)).collect(), next, has_more))
+        Ok((changes.iter().map(|change| json!(change)).collect(), next, has_more))
     }
 
     /// Like [`Self::history`], but returns the changes as structs instead of JSON.
@@ -195,8 +195,10 @@ impl Handle {
                 }
                 Err(ReadError::Compacted { .. }) => {
                     match older.get_or_insert_with(|| undo_log.changes(next, listing)).next() {
-                        Some(Ok(found)) => changes.extend(found),
-                        Some(Err(why @ PastError::Unavailable(_))) => return Err(why.to_string()),
+                        Some(Ok(listed)) => changes.extend(listed),
+                        Some(Err(error @ UndoError::Unavailable(_))) => {
+                            return Err(error.to_string());
+                        }
                         Some(Err(_)) | None => return Ok((changes, next, false)),
                     }
                 }

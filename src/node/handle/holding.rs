@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Handle;
 use crate::db::running::{self, WorkPhase};
-use crate::node::messages::{WriteHoldOrder, WriterOrder};
+use crate::node::messages::{WriteHoldRequest, WriterMessage};
 use crate::node::requests::ProposeError;
 use crate::os;
 
@@ -18,8 +18,11 @@ impl Handle {
     pub(crate) fn hold_writes(&self, wait_max: Duration) -> Result<Arc<()>, ProposeError> {
         let (holder, (begun, has_begun)) = (Arc::new(()), crossbeam_channel::bounded(1));
         let hold =
-            WriteHoldOrder { holder: Arc::downgrade(&holder), begun, work: running::current() };
-        self.inner.orders.send(WriterOrder::HoldWrites(hold)).map_err(|_| ProposeError::Stopped)?;
+            WriteHoldRequest { holder: Arc::downgrade(&holder), begun, work: running::current() };
+        self.inner
+            .writer
+            .send(WriterMessage::HoldWrites(hold))
+            .map_err(|_| ProposeError::Stopped)?;
         running::with_current(|work| work.facts().phase = WorkPhase::Waiting);
         let busy = |_| ProposeError::NotReady(self.running().with_blocker(BUSY));
         has_begun.recv_timeout(wait_max).map_err(busy)?;

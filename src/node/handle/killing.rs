@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::Handle;
 use crate::db::running::{self, KillOutcome, RunningWork, WorkList, WorkPhase};
-use crate::node::messages::WriterOrder;
+use crate::node::messages::WriterMessage;
 use crate::node::requests::{Answer, ProposeError};
 
 /// How long killed work may take to end by itself. After that, its connection is closed if the work
@@ -33,8 +33,8 @@ impl Handle {
         }
         // Wake the writer thread, which may be asleep with an open transaction.
         let reply = crossbeam_channel::bounded(1).0;
-        self.inner.orders.try_send(WriterOrder::Ping { reply }).ok();
-        while self.running().all().iter().any(|it| it.id == work.id) {
+        self.inner.writer.try_send(WriterMessage::Ping { reply }).ok();
+        while self.running().all().iter().any(|other| other.id == work.id) {
             let waited = began.elapsed();
             self.inner.sessions.drop_killed();
             self.inner.shared.writer.wake_all();
@@ -56,15 +56,17 @@ impl Handle {
 /// writer thread does not create.
 pub(super) fn begin_commit() -> Result<(), ProposeError> {
     running::with_current(RunningWork::begin_commit);
-    running::refusal().map_or(Ok(()), |why| Err(ProposeError::Refused(why)))
+    running::refusal().map_or(Ok(()), |reason| Err(ProposeError::Refused(reason)))
 }
 
 /// Fails if this thread's work was killed, which ends its wait. Work that still occupies the writer
 /// thread keeps waiting, so that it stays in the list of running work.
 pub(super) fn check_waiting() -> Result<(), ProposeError> {
     match running::refusal() {
-        Some(why) if running::with_current(|it| it.facts().phase) != Some(WorkPhase::Writing) => {
-            Err(ProposeError::Refused(why))
+        Some(reason)
+            if running::with_current(|work| work.facts().phase) != Some(WorkPhase::Writing) =>
+        {
+            Err(ProposeError::Refused(reason))
         }
         _ => Ok(()),
     }
@@ -72,7 +74,7 @@ pub(super) fn check_waiting() -> Result<(), ProposeError> {
 
 /// Updates this thread's work with the writer's answer, and returns the answer. A refused write
 /// becomes killable again, because it may be resubmitted.
-pub(super) fn answered(answer: Result<Answer, ProposeError>) -> Result<Answer, ProposeError> {
+pub(super) fn record_answer(answer: Result<Answer, ProposeError>) -> Result<Answer, ProposeError> {
     running::with_current(|work| {
         work.facts().phase = WorkPhase::Running;
         if !matches!(answer, Ok(_) | Err(ProposeError::OutcomeUnknown(_))) {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::{Handle, HandleInner};
-use crate::node::messages::{ConsensusEvent, WriterOrder};
+use crate::node::messages::{ConsensusEvent, WriterMessage};
 use crate::node::shared::SharedState;
 use crate::os::{Activity, fs};
 
@@ -28,35 +28,42 @@ pub enum Dead {
 /// Runs repeated liveness checks.
 pub struct Pulse {
     events: Sender<ConsensusEvent>,
-    orders: Sender<WriterOrder>,
+    orders: Sender<WriterMessage>,
     shared: Arc<SharedState>,
     /// The reply channel of the writer's unanswered ping.
-    asked: Option<Receiver<()>>,
+    pending_ping: Option<Receiver<()>>,
     /// When the writer last failed to respond, and its activity at that time.
-    seen: Option<(Instant, Activity)>,
+    last_activity: Option<(Instant, Activity)>,
     disk_idle_for: fn() -> Duration,
 }
 
 impl Pulse {
     /// Creates a checker for `node`.
     pub fn of(node: &Handle) -> Self {
-        let HandleInner { events, orders, shared, .. } = &*node.inner;
+        let HandleInner { events, writer: orders, shared, .. } = &*node.inner;
         let (events, orders, shared) = (events.clone(), orders.clone(), Arc::clone(shared));
-        Self { events, orders, shared, asked: None, seen: None, disk_idle_for: fs::idle_for }
+        Self {
+            events,
+            orders,
+            shared,
+            pending_ping: None,
+            last_activity: None,
+            disk_idle_for: fs::idle_for,
+        }
     }
 
     /// Checks both threads, waiting up to `wait_max` for each. A stopping node counts as alive.
     pub fn feel(&mut self, wait_max: Duration) -> Result<(), Dead> {
         let (reply, answer) = bounded(1);
-        let asked = self.events.send_timeout(ConsensusEvent::Ping { reply }, wait_max);
-        if matches!(asked, Err(error) if error.is_timeout())
+        let sent = self.events.send_timeout(ConsensusEvent::Ping { reply }, wait_max);
+        if matches!(sent, Err(error) if error.is_timeout())
             || answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout)
         {
             // A hanging disk excuses the consensus thread, which may be waiting for the program's
             // own code to be paged in.
             return self.shared.writer.disk_hang().map(drop).ok_or(Dead::Consensus);
         }
-        if self.writer_answers(wait_max) || !self.writer_stands_still() {
+        if self.writer_answers(wait_max) || !self.is_writer_stuck() {
             return Ok(());
         }
         Err(Dead::Writer)
@@ -65,25 +72,26 @@ impl Pulse {
     /// Pings the writer and returns whether it responds in time. Only one ping is outstanding, so
     /// that pings do not pile up while the writer is busy.
     fn writer_answers(&mut self, wait_max: Duration) -> bool {
-        let answer = self.asked.take().unwrap_or_else(|| {
+        let answer = self.pending_ping.take().unwrap_or_else(|| {
             let (reply, answer) = bounded(1);
             // If the writer has exited, `reply` is dropped, which counts as a response.
-            drop(self.orders.send(WriterOrder::Ping { reply }));
+            drop(self.orders.send(WriterMessage::Ping { reply }));
             answer
         });
         if answer.recv_timeout(wait_max) == Err(RecvTimeoutError::Timeout) {
-            self.asked = Some(answer);
+            self.pending_ping = Some(answer);
             return false;
         }
-        self.seen = None;
+        self.last_activity = None;
         true
     }
 
     /// Whether the writer is blocked on another thread and has not run since the last check. False
     /// if the OS gives no information.
-    fn writer_stands_still(&mut self) -> bool {
+    fn is_writer_stuck(&mut self) -> bool {
         let now = Activity::of(self.shared.writer.thread.get());
-        let before = std::mem::replace(&mut self.seen, now.map(|now| (Instant::now(), now)));
+        let before =
+            std::mem::replace(&mut self.last_activity, now.map(|now| (Instant::now(), now)));
         before.is_some_and(|(then, before)| {
             before.waits_for_thread
                 && now == Some(before)
@@ -100,34 +108,34 @@ mod tests {
     use crate::os;
 
     #[test]
-    fn one_that_stands_still_is_dead_at_the_second_look() {
-        let ((events, event_queue), (orders, order_queue)) = (unbounded(), unbounded());
+    fn a_blocked_writer_is_reported_dead_at_the_second_check() {
+        let ((events, event_queue), (orders, writer_queue)) = (unbounded(), unbounded());
         let shared = Arc::new(SharedState::default());
         let mut pulse = Pulse {
             events,
             orders,
             shared,
-            asked: None,
-            seen: None,
+            pending_ping: None,
+            last_activity: None,
             disk_idle_for: || Duration::MAX,
         };
         let wait = Duration::from_secs(1);
         assert_eq!(pulse.feel(wait), Err(Dead::Consensus), "nobody answers");
         let consensus = os::spawn("consensus", move || event_queue.iter().for_each(drop)).unwrap();
         assert_eq!(pulse.feel(wait), Ok(()), "who the writer is is not known");
-        let (go_on, held_up) = bounded::<()>(0);
+        let (unblock, blocked) = bounded::<()>(0);
         let shared = Arc::clone(&pulse.shared);
         let writer = os::spawn("writer", move || {
             shared.writer.thread.set(os::thread_id());
-            held_up.recv().ok();
-            order_queue.iter().for_each(drop);
+            blocked.recv().ok();
+            writer_queue.iter().for_each(drop);
         });
         while pulse.feel(wait) == Ok(()) {}
         assert_eq!(pulse.feel(wait), Err(Dead::Writer));
         pulse.disk_idle_for = || Duration::ZERO;
         assert_eq!(pulse.feel(wait), Ok(()), "it may wait for the thread that uses the disk");
         pulse.disk_idle_for = || Duration::MAX;
-        drop(go_on);
+        drop(unblock);
         while pulse.feel(wait) == Err(Dead::Writer) {}
         drop(pulse);
         consensus.join().unwrap();

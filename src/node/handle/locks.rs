@@ -20,26 +20,26 @@ use crate::os;
 pub(super) enum StoredLocks {
     Nothing,
     /// Quorlite's own lock table.
-    Ours,
+    Internal,
     /// A table that belongs to the user, but whose rows could be mistaken for the locks, which have
     /// moved to the cluster state.
     Outdated,
     /// An unrelated object that belongs to the user.
-    OfUser,
+    UserDefined,
 }
 
 impl Handle {
     pub(super) fn stored_locks(&self) -> Result<StoredLocks, ProposeError> {
-        let found = self.inner.query(&[Statement::plain(locks::is_ours_sql())]);
-        let found =
-            found.map_err(|why| ProposeError::NotReady(format!("nothing was written: {why}")))?;
-        Ok(match found.first().map_or(&[][..], |rows| &rows.values) {
+        let result = self.inner.query(&[Statement::plain(locks::is_ours_sql())]);
+        let result = result
+            .map_err(|error| ProposeError::NotReady(format!("nothing was written: {error}")))?;
+        Ok(match result.first().map_or(&[][..], |rows| &rows.values) {
             [] => StoredLocks::Nothing,
-            [Value::Integer(1), _] => StoredLocks::Ours,
+            [Value::Integer(1), _] => StoredLocks::Internal,
             [_, Value::Integer(1)] if locks::has_moved(&self.cluster_state().get()) => {
                 StoredLocks::Outdated
             }
-            _ => StoredLocks::OfUser,
+            _ => StoredLocks::UserDefined,
         })
     }
 
@@ -50,7 +50,7 @@ impl Handle {
         let (busy, idle) = self.inner.readers.counts();
         (busy == 0 || idle > 0)
             && locks::has_moved(&self.cluster_state().get())
-            && matches!(self.stored_locks(), Ok(StoredLocks::Outdated | StoredLocks::OfUser))
+            && matches!(self.stored_locks(), Ok(StoredLocks::Outdated | StoredLocks::UserDefined))
     }
 
     pub(super) fn write_locks(
@@ -68,18 +68,18 @@ impl Handle {
         // releases use.
         self.begin_cluster_state::<()>(options).ok();
         let _under_way = Arc::clone(&self.inner.shared.writes);
-        let marked = WriteOptions { is_lock_request: true, ..options.clone() };
+        let lock_options = WriteOptions { is_lock_request: true, ..options.clone() };
         // Allow the use of the reserved disk space, because the job that frees a full disk may need
         // a lock.
-        let terms = (Allowance::Reserve, None, &marked);
-        let answer = self.propose(Work::Batch(batch), payload, wait_max, terms)?;
-        if stored == StoredLocks::Ours && locks::has_moved(&self.cluster_state().get()) {
+        let params = (Allowance::Reserve, None, &lock_options);
+        let answer = self.propose(Work::Batch(batch), payload, wait_max, params)?;
+        if stored == StoredLocks::Internal && locks::has_moved(&self.cluster_state().get()) {
             // The lock request has committed, so a kill or a failure of the next write must not
             // affect it.
             running::set_current(None);
             // Any write drops the outdated table, so a later one does if this one fails.
-            let terms = (Allowance::Usual, None, options);
-            drop(self.propose(Work::Batch(Batch::default()), b"[]", wait_max, terms));
+            let params = (Allowance::Usual, None, options);
+            drop(self.propose(Work::Batch(Batch::default()), b"[]", wait_max, params));
         }
         Ok(answer)
     }
@@ -90,7 +90,7 @@ impl Handle {
         // Use the absolute difference, because a time far in the future comes from a wrong clock
         // and must not delay all locks until then.
         let taken_over =
-            self.monitor().fork().map(|it| os::unix_milliseconds().abs_diff(it.unix_ms));
+            self.monitor().fork().map(|fork| os::unix_milliseconds().abs_diff(fork.unix_ms));
         taken_over.map(Duration::from_millis).into_iter().chain(self.locks_restored_ago()).min()
     }
 

@@ -15,7 +15,7 @@ use crate::node::requests::{Backup, BackupError, Format};
 use crate::raft::{EntryKind, Index};
 
 /// Limit on the bytes of log entries that are read for one response.
-const BYTES_AT_ONCE: usize = 1 << 20;
+const BYTES_PER_RESPONSE: usize = 1 << 20;
 
 /// A response to a mirror. Each step holds the pages that one entry has changed.
 pub(crate) struct MirrorSteps {
@@ -41,51 +41,51 @@ impl MirrorSteps {
         // Equal chain checksums mean equal data, even if the entries in between have been
         // compacted.
         let is_same = (from.cluster, from.chain) == (now.cluster, now.chain);
-        let mut at = if is_same && disk.chain.is_some() { now } else { from };
+        let mut reached = if is_same && disk.chain.is_some() { now } else { from };
         let (mut steps, mut body, mut has_changes) = (Vec::new(), None, false);
-        let entries = if at.index < now.index {
-            node.inner.log.entries(at.index + 1, memory::scaled(BYTES_AT_ONCE)).ok()?
+        let entries = if reached.index < now.index {
+            node.inner.log.entries(reached.index + 1, memory::scaled(BYTES_PER_RESPONSE)).ok()?
         } else {
             Vec::new()
         };
         for entry in entries.iter().take_while(|entry| entry.id.index <= now.index) {
-            at.index = entry.id.index;
+            reached.index = entry.id.index;
             if entry.kind != EntryKind::Command {
                 continue;
             }
             let pages = match Command::decode(&entry.body).ok()?.work {
                 Work::Read => continue,
-                Work::Pages(pages) if pages.from == at.chain => pages,
+                Work::Pages(pages) if pages.from == reached.chain => pages,
                 _ => return None,
             };
-            (at.chain, has_changes) = (pages.to, has_changes || pages.has_changes);
+            (reached.chain, has_changes) = (pages.to, has_changes || pages.has_changes);
             let events = pages.event_bytes.unwrap_or(0);
             match pages.changes {
                 Changes::Here(range) => {
                     let bytes = range.len().checked_sub(events.try_into().ok()?)?;
-                    steps.extend(encode(&[at.index, at.chain, bytes as u64]));
+                    steps.extend(encode(&[reached.index, reached.chain, bytes as u64]));
                     steps.extend_from_slice(&entry.body[range][..bytes]);
                 }
                 Changes::InBody(sha256) => {
                     let file = node.body_file(&sha256)?;
                     let bytes = file.metadata().ok()?.len().checked_sub(events)?;
-                    steps.extend(encode(&[at.index, at.chain, bytes]));
+                    steps.extend(encode(&[reached.index, reached.chain, bytes]));
                     body = Some(file.take(bytes));
                     break;
                 }
             }
         }
-        if at.cluster != now.cluster || (at.index >= now.index && at != now) {
+        if reached.cluster != now.cluster || (reached.index >= now.index && reached != now) {
             return None;
         }
-        let head = Cursor::new([encode(&[at.index, now.index]), steps].concat());
+        let head = Cursor::new([encode(&[reached.index, now.index]), steps].concat());
         let memory_bytes = head.get_ref().len() as u64;
         let length = memory_bytes + body.as_ref().map_or(0, std::io::Take::limit);
         let source: Box<dyn Read + Send> = match body {
             Some(body) => Box::new(head.chain(body)),
             None => Box::new(head),
         };
-        has_changes |= at.index < now.index;
+        has_changes |= reached.index < now.index;
         Some(Self { has_changes, length, memory_bytes, source })
     }
 }

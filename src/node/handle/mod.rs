@@ -38,7 +38,7 @@ use super::consensus::EventSender;
 use super::identity::monitor::IdentityMonitor;
 use super::legacy;
 use super::loads::UploadStore;
-use super::messages::{ConsensusEvent, ScrubTask, WriterOrder, ask};
+use super::messages::{ConsensusEvent, ScrubTask, WriterMessage, ask};
 use super::sessions::table::Sessions;
 use super::shared::{ChangeNotifier, NotApplied, SharedState};
 use super::snapshot_transfers::IncomingCopy;
@@ -61,7 +61,7 @@ pub(super) struct HandleInner {
     /// Handles an event on the caller's thread if possible, which avoids waiting for the consensus
     /// thread to wake.
     pub(super) consensus: EventSender,
-    pub(super) orders: Sender<WriterOrder>,
+    pub(super) writer: Sender<WriterMessage>,
     pub(super) shared: Arc<SharedState>,
     pub(super) readers: Arc<Readers>,
     pub(super) sessions: Arc<Sessions>,
@@ -74,7 +74,7 @@ pub(super) struct HandleInner {
     pub(super) monitor: IdentityMonitor,
     /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
-    pub(super) own: Arc<crate::transport::Own>,
+    pub(super) transport: Arc<crate::transport::Own>,
     pub(super) tick: Duration,
 }
 
@@ -93,8 +93,8 @@ pub(super) enum InternalQueryError {
 impl HandleInner {
     /// Runs internal queries on one read connection.
     pub(super) fn query(&self, queries: &[Statement]) -> Result<Vec<Rows>, InternalQueryError> {
-        let nobody: Gone = Arc::new(|| false);
-        let outcomes = self.readers.query(queries, &QueryOptions::default(), &nobody);
+        let never_gone: Gone = Arc::new(|| false);
+        let outcomes = self.readers.query(queries, &QueryOptions::default(), &never_gone);
         let outcomes = outcomes.map_err(InternalQueryError::NotRun)?.into_iter();
         let rows = outcomes.map(|outcome| match outcome.result {
             StatementResult::Rows(rows) => Ok(rows),
@@ -131,8 +131,8 @@ impl Handle {
 
     /// Whether this node may have lost log entries or its vote, and therefore does not vote
     /// normally yet.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        self.inner.shared.consensus.with_raft(|view| view.is_in_doubt)
+    pub(crate) fn distrusts_log(&self) -> bool {
+        self.inner.shared.consensus.with_raft(|view| view.distrusts_log)
     }
 
     /// If another node has performed a takeover (a manual failover) without this node, returns a
@@ -150,14 +150,14 @@ impl Handle {
     /// Makes a checkpoint and compacts the log, keeping `trailing` entries. Returns false if
     /// nothing was applied since the last checkpoint.
     pub fn checkpoint(&self, trailing: u64) -> Result<bool, String> {
-        let made = ask(&self.inner.orders, |reply| WriterOrder::Checkpoint { trailing, reply });
-        made.ok_or("the node is stopping")?.map_err(|fault| fault.to_string())
+        let result = ask(&self.inner.writer, |reply| WriterMessage::Checkpoint { trailing, reply });
+        result.ok_or("the node is stopping")?.map_err(|fault| fault.to_string())
     }
 
     /// Returns the full status. This walks the data directory and runs queries, so frequent callers
     /// should use cheaper methods such as [`Self::cluster`].
     pub fn status(&self) -> Status {
-        Status::of(&self.inner)
+        Status::gather(&self.inner)
     }
 
     /// Waits up to `wait_max` until the current commit index is applied.
@@ -179,7 +179,7 @@ impl Handle {
 
     /// Returns the members and the leader.
     pub fn cluster(&self) -> Cluster {
-        Cluster::of(&self.inner, self.inner.shared.consensus.raft())
+        Cluster::from_view(&self.inner, self.inner.shared.consensus.raft())
     }
 
     /// Returns the status of each peer, or an empty list if the node is stopping.

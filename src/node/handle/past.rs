@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, HandleInner};
-use crate::db::past::{LocalPast, PastError, PastPoint, UndoLog};
-use crate::node::messages::WriterOrder;
-use crate::os::{self, PastUse, RoomKeeper};
+use crate::db::past::{UndoError, UndoLog, UndoPoint, UndoReader};
+use crate::node::messages::WriterMessage;
+use crate::os::{self, SpaceManager, UndoTrimming};
 use crate::raft::Index;
 
 /// How long other work waits for the writer thread to free disk space. The wait is limited because
 /// the writer may be running a long statement.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
+const FREE_SPACE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Temporary files must leave `-disk-free-min` divided by this number free for small writes.
 const CLAIMED_SHARE: u64 = 8;
@@ -29,43 +29,43 @@ impl Handle {
 
     /// Opens the historical states up to the last applied entry. This pins a snapshot, as a backup
     /// does.
-    pub(crate) fn past(&self) -> Result<LocalPast, PastError> {
+    pub(crate) fn time_travel(&self) -> Result<UndoReader, UndoError> {
         let log = self.undo_log();
         if !log.limits().is_on() {
-            return Err(PastError::Off);
+            return Err(UndoError::Off);
         }
-        let snapshot = self.pin().map_err(PastError::Unavailable)?.snapshot;
+        let snapshot = self.pin().map_err(UndoError::Unavailable)?.snapshot;
         if !log.has_written(snapshot.at().index) {
-            let way_out = os::room_advice(self.folder(), os::MOVE_DATA);
-            let why = format!("the disk has no room for the newest part of the past. {way_out}");
-            return Err(PastError::Unavailable(why));
+            let advice = os::space_advice(self.folder(), os::MOVE_DATA);
+            let reason = format!("the disk has no room for the newest part of the past. {advice}");
+            return Err(UndoError::Unavailable(reason));
         }
-        LocalPast::new(snapshot, &log)
+        UndoReader::new(snapshot, &log)
     }
 
     /// Returns the oldest state that the undo log can reach, without pinning a snapshot. `None`
     /// while nothing is recorded.
-    pub(crate) fn past_reach(&self) -> Option<PastPoint> {
+    pub(crate) fn oldest_undo_point(&self) -> Option<UndoPoint> {
         self.undo_log().oldest()
     }
 
     /// Reads part of the undo log for another node to copy. See [`UndoLog::lend`].
-    pub(crate) fn lend_past(
+    pub(crate) fn export_undo_log(
         &self,
         up_to: Index,
         offset: u64,
         bytes_max: usize,
-    ) -> Result<Vec<u8>, PastError> {
+    ) -> Result<Vec<u8>, UndoError> {
         let log = self.undo_log();
         if !log.has_written(up_to) {
             // Pinning a snapshot makes the writer flush its buffered undo records.
-            self.past()?.point(up_to)?;
+            self.time_travel()?.point(up_to)?;
         }
         log.lend(up_to, offset, bytes_max)
     }
 
     /// Adds older records that were copied from another node. See [`UndoLog::adopt`].
-    pub(crate) fn adopt_past(&self, from: &mut dyn Read) -> Result<PastPoint, PastError> {
+    pub(crate) fn import_undo_log(&self, from: &mut dyn Read) -> Result<UndoPoint, UndoError> {
         self.undo_log().adopt(from)
     }
 }
@@ -76,11 +76,15 @@ impl HandleInner {
     }
 }
 
-impl RoomKeeper for HandleInner {
-    fn make_room(&self, needed: u64, past_use: PastUse) {
+impl SpaceManager for HandleInner {
+    fn make_room(&self, needed: u64, undo_policy: UndoTrimming) {
         let (reply, done) = oneshot::channel();
-        if self.orders.send(WriterOrder::MakeRoom { needed, past_use, reply }).is_ok() {
-            done.recv_timeout(ROOM_WAIT_MAX).ok();
+        if self
+            .writer
+            .send(WriterMessage::FreeDiskSpace { needed, undo_use: undo_policy, reply })
+            .is_ok()
+        {
+            done.recv_timeout(FREE_SPACE_WAIT_MAX).ok();
         }
     }
 

@@ -29,7 +29,7 @@ use crate::db::{redact, scan};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
-use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_REST};
+use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_HEARTBEAT};
 use crate::node::shared::{NotApplied, SharedState};
 use crate::node::status::ReadFaults;
 use crate::os;
@@ -74,14 +74,15 @@ impl Handle {
     fn await_level(&self, query: &Query<'_>) -> Result<Index, ReadError> {
         let shared = &self.inner.shared;
         if (query.level != Level::None || query.freshness.is_some())
-            && let Some(why) = self.superseded()
+            && let Some(reason) = self.superseded()
         {
-            return Err(ReadError::Unavailable(why));
+            return Err(ReadError::Unavailable(reason));
         }
         if query.level == Level::None {
             self.await_replay(query.wait_max);
         }
-        let reads_table = || query.statements.iter().any(|one| scan::may_read_table(&one.sql));
+        let reads_table =
+            || query.statements.iter().any(|statement| scan::may_read_table(&statement.sql));
         self.refuse_without_data(query.level, reads_table)?;
         if query.level == Level::None
             && shared.consensus.replication.get().has_others
@@ -90,7 +91,9 @@ impl Handle {
             return Err(ReadError::Unavailable(damage));
         }
         match query.level {
-            Level::None => query.freshness.map_or(Ok(()), |it| self.is_fresh(it)).map(|()| 0),
+            Level::None => {
+                query.freshness.map_or(Ok(()), |freshness| self.is_fresh(freshness)).map(|()| 0)
+            }
             Level::Weak | Level::Linearizable => {
                 self.await_leader(query.level, query.wait_max).map(|()| 0)
             }
@@ -160,14 +163,15 @@ impl Handle {
     /// A node whose peers are gone may wait for a leader forever. That case is excluded here, so
     /// that the node still serves an incomplete backup and queries that read no table.
     pub(super) fn awaited_data(&self) -> Option<String> {
-        let HandleInner { shared, monitor, own, .. } = &*self.inner;
-        let is_alone = || shared.consensus.with_raft(|view| view.membership.is_only(own.id()));
+        let HandleInner { shared, monitor, transport, .. } = &*self.inner;
+        let is_alone =
+            || shared.consensus.with_raft(|view| view.membership.is_only(transport.id()));
         let expects_data = || match shared.unapplied_since_start() {
             0 => !is_alone(),
             _ => is_alone() || shared.consensus.has_leader(),
         };
-        if let Some(why) = monitor.wiped_member_error() {
-            return Some(why);
+        if let Some(reason) = monitor.wiped_member_error() {
+            return Some(reason);
         }
         if planted(InjectedBug::ReadsWithoutData) {
             return None;
@@ -190,10 +194,10 @@ impl Handle {
     ) -> Result<(), ReadError> {
         let is_local = level == Level::None || self.inner.shared.consensus.is_leading();
         if is_local
-            && let Some(why) = self.absent_data()
+            && let Some(reason) = self.absent_data()
             && (self.awaited_data().is_some() || reads_table())
         {
-            return Err(ReadError::Unavailable(why));
+            return Err(ReadError::Unavailable(reason));
         }
         Ok(())
     }
@@ -252,7 +256,7 @@ impl Handle {
         if !self.inner.consensus.deliver(ConsensusEvent::Read { reply }) {
             return Err(ReadError::Stopped);
         }
-        let index = EAGER.with_borrow_mut(|eager| eager.receive(&index, wait_max));
+        let index = EAGER.with_borrow_mut(|spin| spin.receive(&index, wait_max));
         if index.is_ok() {
             stats::add(Stat::LeaderChecks, 1);
             stats::set_duration(Stat::LeaderCheckDuration, os::since(began));
@@ -311,12 +315,12 @@ impl Handle {
     /// `staleness_max`. If the data looks stale only because the leader is resting, waits for the
     /// next heartbeat.
     fn end_rest_for(&self, staleness_max: Duration) {
-        let (rest, tick) = (self.inner.own.quiescence(), self.inner.tick);
+        let (rest, tick) = (self.inner.transport.quiescence(), self.inner.tick);
         if staleness_max >= tick * TICKS_PER_ELECTION {
             return;
         }
         rest.want_heartbeats();
-        let resting = staleness_max..tick * TICKS_TO_MISS_REST;
+        let resting = staleness_max..tick * TICKS_TO_MISS_HEARTBEAT;
         let silence = || self.inner.shared.consensus.leader_silent_for();
         while staleness_max >= tick * TICKS_PER_HEARTBEAT
             && rest.has_heartbeat_link()
@@ -385,15 +389,16 @@ impl Handle {
             if path.ends_with(first) {
                 return None;
             }
-            let made = fs::metadata(&path).ok()?.created().ok()?;
-            Some(os::wall_clock().saturating_sub(made.duration_since(UNIX_EPOCH).ok()?))
+            let created = fs::metadata(&path).ok()?.created().ok()?;
+            Some(os::wall_clock().saturating_sub(created.duration_since(UNIX_EPOCH).ok()?))
         })
     }
 }
 
 /// Formats a strong read's statements for the log, without their parameters and literals.
 fn describe(statements: &[Statement]) -> String {
-    let texts: Vec<String> = statements.iter().map(|it| redact::no_op_sql(&it.sql)).collect();
+    let texts: Vec<String> =
+        statements.iter().map(|statement| redact::no_op_sql(&statement.sql)).collect();
     serde_json::json!(texts).to_string()
 }
 
@@ -432,8 +437,8 @@ impl Reading {
         statements: &[Statement],
         receiver: &mut dyn Receiver,
     ) -> Result<(), ReadError> {
-        let ran = self.reading.run(statements, &self.options, receiver);
-        ran.map_err(|error| match &self.shared {
+        let result = self.reading.run(statements, &self.options, receiver);
+        result.map_err(|error| match &self.shared {
             Some(shared) => shared.read_failed(error),
             None => ReadError::Unavailable(error.to_string()),
         })

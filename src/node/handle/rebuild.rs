@@ -36,7 +36,9 @@ impl Handle {
     /// Whether this node has lost specific, known pages that a restart would not recover.
     pub(in crate::node) fn may_rebuild(&self) -> bool {
         let readers = &self.inner.readers;
-        !readers.unhealed().is_empty() && !readers.is_unproven() && !readers.has_bad_frame()
+        !readers.unhealed().is_empty()
+            && !readers.has_unlocated_damage()
+            && !readers.has_bad_frame()
     }
 
     /// On a single node, waits briefly for a rebuild that is running or due. Returns true only if
@@ -64,13 +66,13 @@ impl Handle {
         mut file: impl Read,
     ) -> Result<(), LoadError> {
         let staged =
-            self.inner.loads.stage(&mut file, Accept::File, crate::os::PastUse::MayShorten)?;
+            self.inner.loads.stage(&mut file, Accept::File, crate::os::UndoTrimming::MayShorten)?;
         let mut staged = staged.ok_or_else(|| LoadError::BadFile("it is empty".to_owned()))?;
         staged.follows = Some(last);
         replicate_body(self, &staged).map_err(LoadError::Propose)?;
         let (work, origin) = (staged.work(Replaces::Anything), Lineage::default().to_string());
-        let how = (Allowance::Reserve, Some(&Arc::new(staged)), &WriteOptions::default());
-        let answer = self.propose(work, origin.as_bytes(), LOAD_WAIT_MAX, how);
+        let params = (Allowance::Reserve, Some(&Arc::new(staged)), &WriteOptions::default());
+        let answer = self.propose(work, origin.as_bytes(), LOAD_WAIT_MAX, params);
         if answer.map_err(LoadError::Propose)?.outcomes.is_empty() {
             return Ok(());
         }

@@ -18,7 +18,7 @@ const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BAC
      start it, and restore a backup or that file with quorlite restore";
 
 /// Advice for a single node when no page checksum identifies the damaged page.
-const REMEDY_UNPROVEN: &str = "nobody else has its data: stop the node and save its rows with \
+const REMEDY_UNVERIFIED: &str = "nobody else has its data: stop the node and save its rows with \
      quorlited rescue; then start it, and restore a backup or that file with quorlite restore";
 
 /// Advice for a single node when the damaged page is in the WAL.
@@ -39,8 +39,8 @@ impl Handle {
     /// the old database remains, unless the message says otherwise.
     pub fn repair(&self, waits: bool) -> Result<(), String> {
         if self.cluster().members.len() < 2 {
-            let why = REMEDY_ALONE;
-            return Err(format!("this node is alone and cannot be repaired from others; {why}"));
+            let remedy = REMEDY_ALONE;
+            return Err(format!("this node is alone and cannot be repaired from others; {remedy}"));
         }
         // This sets `is_repairing` before it returns, so that a polling client cannot conclude that
         // the repair is done before it has begun.
@@ -57,10 +57,10 @@ impl Handle {
         let busy = |_| "too many scrubs or repairs are queued; try again later".to_owned();
         let is_repair = matches!(task, ScrubTask::Repair(_));
         // The lock keeps a quick repair from clearing the flag before it is set.
-        let mut shown = lock(&self.inner.scrub);
+        let mut state = lock(&self.inner.scrub);
         self.inner.tasks.try_send(task).map_err(busy)?;
-        shown.status.is_repairing |= is_repair;
-        drop(shown);
+        state.status.is_repairing |= is_repair;
+        drop(state);
         if !waits {
             return Ok(());
         }
@@ -91,8 +91,8 @@ impl Handle {
         let readers = &self.inner.readers;
         let remedy = if self.cluster().members.len() > 1 {
             REMEDY_WITH_OTHERS
-        } else if readers.is_unproven() {
-            REMEDY_UNPROVEN
+        } else if readers.has_unlocated_damage() {
+            REMEDY_UNVERIFIED
         } else if readers.has_bad_frame() {
             REMEDY_WAL
         } else {

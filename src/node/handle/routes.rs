@@ -29,7 +29,8 @@ impl Handle {
         let has_silent_peer = self.inner.monitor.has_silent_peer();
         self.inner.shared.consensus.with_raft(|view| {
             let members = view.membership.members.values();
-            let listed = members.map(|it| (it.node_id(), it.raft_address.clone())).collect();
+            let listed =
+                members.map(|member| (member.node_id(), member.raft_address.clone())).collect();
             PeerContact { listed, leader: view.leader.clone(), has_silent_peer }
         })
     }
@@ -58,9 +59,13 @@ impl Handle {
         let cause = if lacks_own_address {
             format!("is not connected at its address {}", join_state.own().raft_address)
         } else {
-            let voters = self.cluster().members.into_values().filter(|it| it.is_voter);
-            let mut addresses = voters.filter_map(|it| it.raft_address.parse::<SocketAddr>().ok());
-            format!("has no route to {}", addresses.find(|it| source_towards(it.ip()).is_none())?)
+            let voters = self.cluster().members.into_values().filter(|member| member.is_voter);
+            let mut addresses =
+                voters.filter_map(|member| member.raft_address.parse::<SocketAddr>().ok());
+            format!(
+                "has no route to {}",
+                addresses.find(|address| source_towards(address.ip()).is_none())?
+            )
         };
         Some(format!("this machine {cause}: check its cable, its Wi-Fi and the router"))
     }

@@ -16,7 +16,7 @@ use crate::command::Statement;
 use crate::command::sender::recorded_baton;
 use crate::db::session::{SessionStep, SessionStepResult};
 use crate::db::session_reader::RowStream;
-use crate::node::messages::WriterOrder;
+use crate::node::messages::WriterMessage;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::{Allowance, AnswerReceiver, Level, ProposeError, ReadError};
 use crate::node::sessions::receipt::{self, CommitReceipt, TicketOutcome};
@@ -142,7 +142,8 @@ impl Handle {
             self.await_leader(Level::Linearizable, wait_max)?;
             self.inner.shared.writer.applied()
         };
-        let entries = (applied.saturating_add(1)..=last).map(|at| self.inner.log.read(at).ok());
+        let entries =
+            (applied.saturating_add(1)..=last).map(|index| self.inner.log.read(index).ok());
         // Neither a session nor a ticket outlives its term.
         Ok(entries
             .take_while(move |entry| entry.as_ref().is_none_or(|entry| entry.id.term <= term)))
@@ -283,16 +284,17 @@ fn run_on_writer(
     node.check_ready()?;
     node.check_fault(false)?;
     let commits = session_request.call.rest().iter().any(|step| step.class().commits());
-    let may_commit = commits || !(session_request.call.continues || session_request.opens());
+    let may_commit =
+        commits || !(session_request.call.continues || session_request.opens_transaction());
     let _under_way = may_commit.then(|| Arc::clone(&node.inner.shared.writes));
     let submit = || {
         let answer = node.inner.send_session_request(session_request)?;
-        killing::answered(writes::wait(&node.inner.shared, &answer, wait_max))
+        killing::record_answer(writes::wait(&node.inner.shared, &answer, wait_max))
     };
     let first = submit();
     // After a memory shortage, retry with more memory. An open transaction cannot be retried,
     // because the failed attempt has rolled it back.
-    let answer = if writes::is_short_now(&first) && !session_request.call.continues {
+    let answer = if writes::is_memory_busy(&first) && !session_request.call.continues {
         crate::memory::lend_to_writer(submit).unwrap_or(first)
     } else {
         first
@@ -310,8 +312,8 @@ impl HandleInner {
             self.shared.admit_bytes(0, Allowance::Usual)?;
         }
         let (reply, answer) = oneshot::channel();
-        let request = WriterRequest::of_session(Arc::clone(session_request), reply);
-        self.orders.send(WriterOrder::Run(request)).map_err(|_| ProposeError::Stopped)?;
+        let request = WriterRequest::for_session(Arc::clone(session_request), reply);
+        self.writer.send(WriterMessage::Run(request)).map_err(|_| ProposeError::Stopped)?;
         Ok(answer)
     }
 }

@@ -14,7 +14,7 @@ use crate::os;
 use crate::os::fs;
 
 /// Pragmas that describe the database rather than a connection.
-const FIGURES: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
+const DATABASE_PRAGMAS: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];
 
 impl Handle {
     /// The data directory.
@@ -36,7 +36,7 @@ impl Handle {
     /// machine's clock.
     pub(crate) fn sql_time(&self) -> (i64, Option<String>) {
         let time = self.inner.shared.sql_time();
-        (time, clocks::warning(time, clocks::own()))
+        (time, clocks::warning(time, clocks::local_time()))
     }
 
     /// The time of the last applied entry, in Unix milliseconds. It is 0 if none had a time.
@@ -47,9 +47,9 @@ impl Handle {
     /// Returns the size of the database, including the pages in the WAL. `None` if it cannot be
     /// read now.
     pub(crate) fn database_bytes(&self) -> Option<u64> {
-        let asked = ["PRAGMA page_count", "PRAGMA page_size"].map(Statement::plain);
+        let queries = ["PRAGMA page_count", "PRAGMA page_size"].map(Statement::plain);
         let figures =
-            self.inner.query(&asked).ok()?.into_iter().map(|rows| match rows.values[..] {
+            self.inner.query(&queries).ok()?.into_iter().map(|rows| match rows.values[..] {
                 [Value::Integer(number)] => u64::try_from(number).ok(),
                 _ => None,
             });
@@ -58,7 +58,7 @@ impl Handle {
 }
 
 impl Status {
-    pub(super) fn of(inner: &HandleInner) -> Self {
+    pub(super) fn gather(inner: &HandleInner) -> Self {
         let raft = inner.shared.consensus.raft();
         let disk = inner.shared.writer.disk();
         let database = database_status(inner, disk.foreign_keys);
@@ -71,7 +71,7 @@ impl Status {
             log_start: disk.log_start,
             // The published commit index can lag behind the applied index.
             commit_index: raft.commit.max(disk.applied.index),
-            cluster: Cluster::of(inner, raft),
+            cluster: Cluster::from_view(inner, raft),
             applied: disk.applied,
             applied_unix_milliseconds: disk.applied_unix_milliseconds,
             checkpoint: disk.checkpoint,
@@ -128,9 +128,9 @@ fn database_status(inner: &HandleInner, foreign_keys: bool) -> DatabaseStatus {
 
 /// Queries pragmas on a read connection, one string per row. Returns an empty map on error.
 fn pragmas(inner: &HandleInner) -> BTreeMap<&'static str, Vec<String>> {
-    let names: Vec<&str> = FIGURES.iter().chain(connection::PRAGMAS).copied().collect();
-    let asked = names.iter().map(|name| Statement::plain(format!("PRAGMA {name}")));
-    let answers = inner.query(&asked.collect::<Vec<_>>()).unwrap_or_default();
+    let names: Vec<&str> = DATABASE_PRAGMAS.iter().chain(connection::PRAGMAS).copied().collect();
+    let queries = names.iter().map(|name| Statement::plain(format!("PRAGMA {name}")));
+    let answers = inner.query(&queries.collect::<Vec<_>>()).unwrap_or_default();
     let texts = answers.into_iter().map(|rows| {
         let texts = rows.values.into_iter().filter_map(|value| match value {
             Value::Integer(number) => Some(number.to_string()),
@@ -143,7 +143,7 @@ fn pragmas(inner: &HandleInner) -> BTreeMap<&'static str, Vec<String>> {
 }
 
 impl Cluster {
-    pub(super) fn of(inner: &HandleInner, raft: RaftView) -> Self {
+    pub(super) fn from_view(inner: &HandleInner, raft: RaftView) -> Self {
         let (mut members, routes) = (raft.membership.members, inner.monitor.join_state.routes());
         members.values_mut().for_each(|member| routes.apply(member));
         Self { id: inner.monitor.join_state.own().id.clone(), leader: raft.leader, members }

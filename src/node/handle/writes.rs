@@ -29,11 +29,11 @@ use crate::db::outcome::StatementResult;
 use crate::db::running;
 use crate::memory;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
-use crate::node::messages::{ConsensusEvent, WriterOrder, ask};
+use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
 use crate::node::past_terms;
-use crate::node::proposals::{Proposal, WriteOptions, WriterRequest, own_statement};
+use crate::node::proposals::{Proposal, WriteOptions, WriterRequest, internal_statement};
 use crate::node::requests::{
-    Accept, Allowance, Answer, AnswerReceiver, HANDING_OVER, LoadError, ProposeError,
+    Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError, TRANSFERRING_LEADERSHIP,
 };
 use crate::node::shared::SharedState;
 use crate::util::error_code::ErrorCode;
@@ -98,7 +98,7 @@ impl Handle {
         if options.key.is_none()
             && is_lock_request(&batch)
             && let stored = self.stored_locks()?
-            && stored != StoredLocks::OfUser
+            && stored != StoredLocks::UserDefined
         {
             return self.write_locks(batch, payload, wait_max, options, stored);
         }
@@ -125,7 +125,7 @@ impl Handle {
     /// the next write may need it.
     pub(super) fn open_reserve_if_short(&self) -> Result<(), ProposeError> {
         if self.is_leader() && self.disk().is_short {
-            ask(&self.inner.orders, |reply| WriterOrder::OpenReserve { reply })
+            ask(&self.inner.writer, |reply| WriterMessage::OpenReserve { reply })
                 .ok_or(ProposeError::Stopped)?;
         }
         Ok(())
@@ -150,8 +150,8 @@ impl Handle {
             self.inner.counters.clear();
         }
         let await_remedy = |refusal: &str| {
-            if refusal == HANDING_OVER {
-                self.await_hand_over();
+            if refusal == TRANSFERRING_LEADERSHIP {
+                self.await_leader_transfer();
                 return true;
             }
             staged.is_none() && self.await_rebuild(wait_max)
@@ -166,7 +166,7 @@ impl Handle {
                 Command::set_load_sender(&mut proposal.body, sender);
             }
             self.inner.submit(proposal, options.clone())?;
-            killing::answered(wait(&self.inner.shared, &answer, wait_max))
+            killing::record_answer(wait(&self.inner.shared, &answer, wait_max))
         })
     }
 
@@ -210,7 +210,7 @@ impl Handle {
         if replaces == Replaces::Anything {
             self.check_ready().map_err(LoadError::Propose)?;
         }
-        let Some(staged) = self.inner.loads.stage(upload, accept, past_terms::past_use())? else {
+        let Some(staged) = self.inner.loads.stage(upload, accept, past_terms::undo_use())? else {
             return Ok(Answer { index: 0, outcomes: Vec::new() });
         };
         let work = staged.work(replaces);
@@ -221,7 +221,7 @@ impl Handle {
         let staged = Arc::new(staged);
         let options = (Allowance::Usual, Some(&staged), options);
         let mut origin = if matches!(work, Work::Load { .. }) { origin.cloned() } else { None };
-        if let Some(unknown) = origin.as_mut().filter(|it| it.is_empty()) {
+        if let Some(unknown) = origin.as_mut().filter(|lineage| lineage.is_empty()) {
             unknown.ancestors.extend(staged.as_ancestor().ok());
         }
         let origin = origin.unwrap_or_default().to_string();
@@ -233,8 +233,8 @@ impl Handle {
     /// Refuses writes until the initial restore is done, and on a member whose data directory was
     /// wiped.
     pub(crate) fn check_ready(&self) -> Result<(), ProposeError> {
-        if let Some(why) = self.monitor().wiped_member_error() {
-            return Err(ProposeError::NotReady(why));
+        if let Some(reason) = self.monitor().wiped_member_error() {
+            return Err(ProposeError::NotReady(reason));
         }
         if !self.inner.shared.is_restoring() {
             return Ok(());
@@ -271,13 +271,13 @@ impl Handle {
             copy,
             Accept::File,
             wait_max,
-            (Replaces::Nothing, Some(origin)),
+            (Replaces::OnlyEmpty, Some(origin)),
             &WriteOptions::default(),
         )?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
             None => Ok(Restored::Loaded),
             Some(_) if !self.is_empty().unwrap_or(true) => Ok(Restored::NotEmpty),
-            Some(StatementResult::Failed(why)) => Err(LoadError::BadFile(why)),
+            Some(StatementResult::Failed(reason)) => Err(LoadError::BadFile(reason)),
             Some(StatementResult::Rows(_) | StatementResult::Written { .. }) => {
                 let text = "the load was answered with rows".to_owned();
                 Err(LoadError::Propose(ProposeError::Refused(text)))
@@ -289,11 +289,11 @@ impl Handle {
     pub(crate) fn enforce_foreign_keys(&self) -> Result<(), ProposeError> {
         /// This timeout runs only while a fault stalls the writer.
         const WAIT_MAX: Duration = Duration::from_secs(10);
-        let (batch, payload) = own_statement("PRAGMA foreign_keys=ON");
-        let how = (Allowance::Usual, None, &WriteOptions::default());
-        let answer = self.propose(Work::Batch(batch), &payload, WAIT_MAX, how)?;
+        let (batch, payload) = internal_statement("PRAGMA foreign_keys=ON");
+        let params = (Allowance::Usual, None, &WriteOptions::default());
+        let answer = self.propose(Work::Batch(batch), &payload, WAIT_MAX, params)?;
         match answer.outcomes.into_iter().next().map(|outcome| outcome.result) {
-            Some(StatementResult::Failed(why)) => Err(ProposeError::Refused(why)),
+            Some(StatementResult::Failed(reason)) => Err(ProposeError::Refused(reason)),
             _ => Ok(()),
         }
     }
@@ -335,11 +335,14 @@ impl HandleInner {
         proposal: Proposal,
         options: WriteOptions,
     ) -> Result<(), ProposeError> {
-        let is_run = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
-        if is_run && self.shared.consensus.is_leading() {
+        let is_sql = matches!(proposal.command.work, Work::Batch(_) | Work::Script { .. });
+        if is_sql && self.shared.consensus.is_leading() {
             self.shared.admit(&proposal)?;
             let request = WriterRequest { options, ..WriterRequest::new(proposal, &self.shared) };
-            return self.orders.send(WriterOrder::Run(request)).map_err(|_| ProposeError::Stopped);
+            return self
+                .writer
+                .send(WriterMessage::Run(request))
+                .map_err(|_| ProposeError::Stopped);
         }
         if options.key.is_some() || options.is_lock_request {
             return Err(ProposeError::NotLeader);
@@ -361,28 +364,32 @@ fn with_retry(
     await_remedy: &dyn Fn(&str) -> bool,
     submit: impl Fn(Work) -> Result<Answer, ProposeError>,
 ) -> Result<Answer, ProposeError> {
-    let mut again = match &work {
+    let mut retry = match &work {
         Work::Batch(batch) => Work::Batch(Batch { statements: Vec::new(), ..*batch }),
         other => other.clone(),
     };
     let first = submit(work);
     let is_remedied = || match &first {
-        Err(ProposeError::Refused(why) | ProposeError::NotReady(why)) => await_remedy(why),
+        Err(ProposeError::Refused(reason) | ProposeError::NotReady(reason)) => await_remedy(reason),
         _ => false,
     };
-    let is_short = is_short_now(&first);
-    if !(is_short || is_remedied()) {
+    let lacks_memory = is_memory_busy(&first);
+    if !(lacks_memory || is_remedied()) {
         return first;
     }
-    if let Work::Batch(batch) = &mut again {
+    if let Work::Batch(batch) = &mut retry {
         let Ok((statements, _)) = parse_statements(payload) else { return first };
         batch.statements = statements;
     }
-    if is_short { memory::lend_to_writer(|| submit(again)).unwrap_or(first) } else { submit(again) }
+    if lacks_memory {
+        memory::lend_to_writer(|| submit(retry)).unwrap_or(first)
+    } else {
+        submit(retry)
+    }
 }
 
 /// Whether the write failed for lack of memory that other requests held.
-pub(super) fn is_short_now(answer: &Result<Answer, ProposeError>) -> bool {
+pub(super) fn is_memory_busy(answer: &Result<Answer, ProposeError>) -> bool {
     matches!(answer, Err(error) if error.code() == Some(ErrorCode::MemoryBusy))
 }
 
@@ -409,7 +416,7 @@ pub(super) fn wait(
     if waiting.is_alone && !shared.consensus.replication.get().has_others {
         for _ in 0..POLLS_ALONE {
             if let Ok(result) = answer.try_recv() {
-                return past_terms::noted(shared, result);
+                return past_terms::record_result(shared, result);
             }
             std::thread::yield_now();
         }
@@ -417,7 +424,7 @@ pub(super) fn wait(
     let mut waited = Duration::ZERO;
     loop {
         match answer.recv_timeout(STALL_CHECK_EVERY) {
-            Ok(result) => return past_terms::noted(shared, result),
+            Ok(result) => return past_terms::record_result(shared, result),
             Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
             Err(oneshot::RecvTimeoutError::Timeout) => {}
         }
@@ -452,16 +459,16 @@ pub(super) fn replicate_body(node: &Handle, staged: &StagedBody) -> Result<(), P
     let sha256 = staged.sha256().to_owned();
     let event = ConsensusEvent::ReplicateBody { sha256: sha256.clone(), reply };
     node.inner.events.send(event).map_err(|_| ProposeError::Stopped)?;
-    let (mut taken, mut moved) = (0, Instant::now());
-    while moved.elapsed() < BODY_STALL_MAX && !running::is_killed() {
+    let (mut sent_bytes, mut progressed_at) = (0, Instant::now());
+    while progressed_at.elapsed() < BODY_STALL_MAX && !running::is_killed() {
         match held.recv_timeout(STALL_CHECK_EVERY) {
             Ok(result) => return result,
             Err(RecvTimeoutError::Disconnected) => return Err(ProposeError::NotLeader),
             Err(RecvTimeoutError::Timeout) => {}
         }
-        let now: u64 = node.peers().iter().map(|peer| peer.link.body_bytes).sum();
-        if now > taken {
-            (taken, moved) = (now, Instant::now());
+        let total: u64 = node.peers().iter().map(|peer| peer.link.body_bytes).sum();
+        if total > sent_bytes {
+            (sent_bytes, progressed_at) = (total, Instant::now());
         }
     }
     drop(node.inner.events.send(ConsensusEvent::WithdrawBody { sha256 }));
@@ -508,9 +515,9 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_replaces_an_empty_database_and_nothing_else() {
-        let folder = tempfile::tempdir().unwrap();
-        let source = start(&folder.path().join("source"), false);
+    fn a_restore_replaces_only_an_empty_database() {
+        let dir = tempfile::tempdir().unwrap();
+        let source = start(&dir.path().join("source"), false);
         write(&source.handle(), "CREATE TABLE t(a)").unwrap();
         let mut copy = Vec::new();
         let mut backup = source.handle().backup(&Format::Binary, false).unwrap();
@@ -522,7 +529,7 @@ mod tests {
         assert!(source.handle().status().applied > changed);
         source.stop();
 
-        let node = start(&folder.path().join("new"), true);
+        let node = start(&dir.path().join("new"), true);
         let handle = node.handle();
         assert!(matches!(write(&handle, "CREATE TABLE first(a)"), Err(ProposeError::NotReady(_))));
         assert_eq!(handle.is_empty(), Ok(true));

@@ -27,7 +27,7 @@ use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::os::{self, lock};
-use crate::settings::calls::{RecordsAnswer, SettingsQuestion};
+use crate::settings::calls::{RecordsAnswer, SettingsQuery};
 use crate::storage::durable;
 
 /// A recovery command from an operator.
@@ -80,16 +80,16 @@ impl IdentityMonitor {
         node: &Handle,
         command: RecoveryCommand,
     ) -> Result<RecoveryPlan, RecoveryRefusal> {
-        if *lock(&self.is_ordered) {
+        if *lock(&self.is_recovery_pending) {
             return Err(RecoveryRefusal::UnderWay);
         }
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
         let plan = match command {
-            RecoveryCommand::Takeover => self.plan_takeover(node, &(process.lacking_flags)())?,
+            RecoveryCommand::Takeover => self.plan_takeover(node, &(process.missing_flags)())?,
             RecoveryCommand::Rejoin => self.plan_rejoin(RejoinCause::Command)?,
         };
-        if let Some(why) = (process.restart_error)() {
-            return Err(RecoveryRefusal::NoRestart(why));
+        if let Some(reason) = (process.restart_error)() {
+            return Err(RecoveryRefusal::NoRestart(reason));
         }
         Ok(plan)
     }
@@ -97,10 +97,10 @@ impl IdentityMonitor {
     fn plan_takeover(
         &self,
         node: &Handle,
-        lacking_flags: &[&str],
+        missing_flags: &[&str],
     ) -> Result<RecoveryPlan, RecoveryRefusal> {
-        if let Some(why) = node.fault().or_else(|| node.damage()) {
-            return Err(RecoveryRefusal::Unhealthy(why));
+        if let Some(reason) = node.fault().or_else(|| node.damage()) {
+            return Err(RecoveryRefusal::Unhealthy(reason));
         }
         let has_working_leader = self.has_working_leader(node);
         let consensus = &self.shared.consensus;
@@ -111,8 +111,8 @@ impl IdentityMonitor {
         if has_working_leader {
             return Err(RecoveryRefusal::Majority);
         }
-        let lacking = consensus.known_commit().saturating_sub(facts.last.1);
-        let mut warning = rules::takeover_warning(&facts, &answers, lacking);
+        let missing_entries = consensus.known_commit().saturating_sub(facts.last.1);
+        let mut warning = rules::takeover_warning(&facts, &answers, missing_entries);
         warning += " An archive may have the lost writes: before the takeover, save them with \
                     `quorlite restore --from URL --at latest -o FILE`, or afterwards with \
                     --timeline.";
@@ -121,8 +121,8 @@ impl IdentityMonitor {
         if let Some(fault) = node.network_fault() {
             warning += &format!(" The others may be running, because {fault}.");
         }
-        if !lacking_flags.is_empty() {
-            let flags = lacking_flags.join(" and ");
+        if !missing_flags.is_empty() {
+            let flags = missing_flags.join(" and ");
             warning += &format!(" It runs without {flags}: add what the others had.");
         }
         Ok(RecoveryPlan {
@@ -167,14 +167,15 @@ impl IdentityMonitor {
             let (node, address) = rules::check_rejoin(&facts, &answers)?;
             // Report lost writes only if the takeover ended a fork. After any other takeover the
             // operator expects the loss, and needs no alarm.
-            let ends_fork = |info: &NodeInfo| info.takeover.as_ref().is_some_and(|it| it.ends_fork);
+            let ends_fork =
+                |info: &NodeInfo| info.takeover.as_ref().is_some_and(|takeover| takeover.ends_fork);
             let leader = caller.ask(&address, &json!(InfoQuestion::default())).filter(ends_fork);
             (node, address, leader)
         };
         // `notify` needs the same permissions as a join, so a refusal shows up while the node still
         // has its data.
         let admitted = caller.call(&address, "notify", &json!(MemberRequest::new(own.clone())));
-        admitted.map_err(|why| RecoveryRefusal::NotAdmitted(why.to_string()))?;
+        admitted.map_err(|error| RecoveryRefusal::NotAdmitted(error.to_string()))?;
         let lost_settings = self.lost_settings(&address);
         let loss = leader.and_then(|leader| self.describe_loss(&leader, lost_settings.as_deref()));
         let prefix = if loss.is_some() { files::LOST_WRITES } else { files::BEFORE_REJOIN };
@@ -219,7 +220,7 @@ impl IdentityMonitor {
             return None;
         }
         let disk = self.shared.writer.disk();
-        let what = if disk.changed.index > shared || disk.applied.index < last {
+        let effect = if disk.changed.index > shared || disk.applied.index < last {
             "They may have changed rows, locks or members."
         } else {
             "They changed no rows, but may have changed locks or members."
@@ -230,7 +231,7 @@ impl IdentityMonitor {
             format!("some entries up to {last}")
         };
         let settings = lost_settings.map(|lost| format!(" Note that {lost}.")).unwrap_or_default();
-        Some(format!("The cluster lacks {entries} of this node's former log. {what}{settings}"))
+        Some(format!("The cluster lacks {entries} of this node's former log. {effect}{settings}"))
     }
 
     /// Describes how the users, targets and settings of the cluster at `address` differ from this
@@ -241,9 +242,9 @@ impl IdentityMonitor {
         if state.settings_version() == 0 {
             return None;
         }
-        let question = json!(SettingsQuestion::Records { records: state.record_digests() });
+        let question = json!(SettingsQuery::Records { records: state.record_digests() });
         let answer = self.caller.call(address, "settings", &question).unwrap_or_default();
-        let what = match serde_json::from_value(answer) {
+        let difference = match serde_json::from_value(answer) {
             Ok(RecordsAnswer { differ }) if differ.is_empty() => return None,
             Ok(RecordsAnswer { differ }) => {
                 format!("differ in: {}", Vec::from_iter(differ).join(", "))
@@ -251,7 +252,7 @@ impl IdentityMonitor {
             Err(_) => "could not be compared".to_owned(),
         };
         Some(format!(
-            "the cluster's users, targets and settings replace this node's, which {what}. A \
+            "the cluster's users, targets and settings replace this node's, which {difference}. A \
              removed user or an old password may work again. Repeat what the cluster has missed \
              with `quorlite users`, `backups` or `settings`"
         ))
@@ -266,19 +267,19 @@ impl IdentityMonitor {
 
     /// Starts a rejoin if the cluster has continued without committed entries of this node.
     pub(super) fn rejoin_if_diverged(&self) -> Result<(), RecoveryRefusal> {
-        if self.diverged_leader().is_none() || *lock(&self.is_ordered) {
+        if self.diverged_leader().is_none() || *lock(&self.is_recovery_pending) {
             return Ok(());
         }
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
         // Do not retry after a failed attempt, or a full disk would cause a restart loop.
-        if let Some(Err(why)) = &process.outcome {
-            return Err(RecoveryRefusal::Failed(why.to_string()));
+        if let Some(Err(error)) = &process.outcome {
+            return Err(RecoveryRefusal::Failed(error.to_string()));
         }
         let plan = self.plan_rejoin(RejoinCause::Fork)?;
-        if let Some(why) = (process.restart_error)() {
-            return Err(RecoveryRefusal::NoRestart(why));
+        if let Some(reason) = (process.restart_error)() {
+            return Err(RecoveryRefusal::NoRestart(reason));
         }
-        self.order(&plan)
+        self.submit(&plan)
     }
 
     /// Explains why this node ignores the leader, if the leader does not have all of its committed
@@ -296,7 +297,7 @@ impl IdentityMonitor {
     ) -> io::Result<PathBuf> {
         let file = files::unused_path(&self.settings.directory, files::LOST_WRITES)?;
         durable::replace_from(&file, database)?;
-        files::note_loss(&file, loss);
+        files::record_loss(&file, loss);
         Ok(file)
     }
 
@@ -307,14 +308,14 @@ impl IdentityMonitor {
     }
 
     /// Durably records the plan, and restarts the process to carry it out.
-    pub(crate) fn order(&self, plan: &RecoveryPlan) -> Result<(), RecoveryRefusal> {
+    pub(crate) fn submit(&self, plan: &RecoveryPlan) -> Result<(), RecoveryRefusal> {
         let process = self.process.get().ok_or(RecoveryRefusal::Embedded)?;
-        let mut is_ordered = lock(&self.is_ordered);
-        if *is_ordered {
+        let mut is_pending = lock(&self.is_recovery_pending);
+        if *is_pending {
             return Err(RecoveryRefusal::UnderWay);
         }
         plan.order.write(&self.settings.directory)?;
-        *is_ordered = true;
+        *is_pending = true;
         log::warn!("{} The node restarts for that", plan.warning);
         (process.restart)();
         Ok(())
@@ -322,12 +323,12 @@ impl IdentityMonitor {
 
     /// Returns the progress of the recovery command that this process has accepted or carried out,
     /// if any.
-    pub(crate) fn order_progress(&self) -> Option<RecoveryProgress> {
-        if *lock(&self.is_ordered) {
+    pub(crate) fn recovery_progress(&self) -> Option<RecoveryProgress> {
+        if *lock(&self.is_recovery_pending) {
             return Some(RecoveryProgress::Running);
         }
-        if let Err(why) = self.process.get()?.outcome.as_ref()? {
-            return Some(RecoveryProgress::Failed(why.to_string()));
+        if let Err(error) = self.process.get()?.outcome.as_ref()? {
+            return Some(RecoveryProgress::Failed(error.to_string()));
         }
         let is_member = self.facts().listed().is_some_and(|own| !own.is_joining);
         let is_done =

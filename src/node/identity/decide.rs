@@ -46,7 +46,7 @@ pub(super) enum IdentityAction {
     Fence(Successor),
     /// Move the files aside, as `quorlited forget` does, and start as a new node.
     Reset {
-        why: String,
+        reason: String,
         /// Wait for one poll, so that the other empty node resets first. If both reset
         /// simultaneously, each would again fail to find the other's cluster. Only one of the two
         /// has this set.
@@ -106,8 +106,8 @@ pub(super) fn decide(
     if let Some(address) = &facts.recalled
         && facts.local_data != LocalData::Written
     {
-        let why = format!("the cluster at {address} has called it back");
-        return IdentityAction::Reset { why, yields: false };
+        let reason = format!("the cluster at {address} has called it back");
+        return IdentityAction::Reset { reason, yields: false };
     }
     if facts.is_alone()
         && let Some(action) = for_single_node(facts, flags, answers)
@@ -166,10 +166,10 @@ fn for_single_node(
     answers: &PeerAnswers,
 ) -> Option<IdentityAction> {
     let is_empty = (facts.local_data == LocalData::Empty && !facts.has_settings)
-        || planted(InjectedBug::DataGivesWay);
+        || planted(InjectedBug::DiscardsDataToJoin);
     if is_empty && was_bootstrapped_without_flags(facts) && looks_for_peers(flags) {
-        let why = "is now to find other nodes".to_owned();
-        return Some(IdentityAction::Reset { why, yields: false });
+        let reason = "is now to find other nodes".to_owned();
+        return Some(IdentityAction::Reset { reason, yields: false });
     }
     let others = members_named_by_join(facts, flags, answers);
     if others.iter().any(|(_, info)| is_same_cluster(facts, info)) {
@@ -181,7 +181,7 @@ fn for_single_node(
     let (address, other) = others.first()?;
     let yields =
         other.is_unused_single_node() && process_key(&other.member) > process_key(&facts.own);
-    Some(IdentityAction::Reset { why: format!("-join names the cluster at {address}"), yields })
+    Some(IdentityAction::Reset { reason: format!("-join names the cluster at {address}"), yields })
 }
 
 /// Whether the node founded its cluster without clustering flags. Any other bootstrap either names
@@ -197,12 +197,12 @@ fn members_named_by_join(
     flags: &ClusterSettings,
     answers: &PeerAnswers,
 ) -> PeerAnswers {
-    let mut named = answers.clone();
-    named.retain(|(address, info)| {
+    let mut listed = answers.clone();
+    listed.retain(|(address, info)| {
         let is_itself = process_key(&info.member) == process_key(&facts.own);
         flags.join.contains(address) && info.members > 0 && !is_itself
     });
-    named
+    listed
 }
 
 /// Whether the peer is in this node's cluster. A clone of a single node has the same cluster id and

@@ -43,7 +43,7 @@ pub(in crate::node) struct NodeFacts {
     pub(super) log: LogSummary,
     /// Whether the node may have lost log entries or its vote. It then votes only after it has
     /// heard from all voters.
-    pub(super) is_in_doubt: bool,
+    pub(super) distrusts_log: bool,
     pub(super) local_data: LocalData,
     /// Whether its cluster has users, backup targets or named settings.
     pub(super) has_settings: bool,
@@ -72,13 +72,16 @@ pub(super) enum NodePhase {
 impl NodeFacts {
     /// Returns this node's record in the membership, unless it has none or has been replaced.
     pub(super) fn listed(&self) -> Option<&Member> {
-        self.entry_of(&self.own)
+        self.member_record(&self.own)
     }
 
     /// Returns the membership's record of `node`, if both the id and the incarnation (the random
     /// name of its data directory) match.
-    pub(super) fn entry_of(&self, node: &Member) -> Option<&Member> {
-        self.membership.members.get(&node.id).filter(|one| one.incarnation == node.incarnation)
+    pub(super) fn member_record(&self, node: &Member) -> Option<&Member> {
+        self.membership
+            .members
+            .get(&node.id)
+            .filter(|member| member.incarnation == node.incarnation)
     }
 
     pub(super) fn is_starting(&self) -> bool {
@@ -99,22 +102,27 @@ impl NodeFacts {
             superseded: self.successor.is_some(),
             ..InfoQuestion::default()
         };
-        let former = self.membership.left_out().map(|one| &one.raft_address);
-        let successor = self.successor.iter().map(|one| &one.address);
+        let former = self.membership.left_out().map(|member| &member.raft_address);
+        let successor = self.successor.iter().map(|successor| &successor.address);
         let mut questions: BTreeMap<&str, InfoQuestion> = (former.chain(successor))
             .chain(self.announced_takeover.iter().chain(join))
             .map(|address| (address.as_str(), question.clone()))
             .collect();
         for member in members.values() {
-            let asked = questions.entry(&member.raft_address).or_insert_with(|| question.clone());
+            let to_member =
+                questions.entry(&member.raft_address).or_insert_with(|| question.clone());
             // Setting `from` and `to` claims the peer as a member, which a removed node must not
             // do.
             if self.listed().is_some() && !planted(InjectedBug::IgnoresReplicas) {
-                (asked.from, asked.to) = (Some(self.own.id.clone()), Some(member.id.clone()));
+                (to_member.from, to_member.to) =
+                    (Some(self.own.id.clone()), Some(member.id.clone()));
             }
         }
         questions.remove(self.own.raft_address.as_str());
-        ask_all(questions.into_iter().map(|(at, asked)| (at, json!(asked))).collect(), caller)
+        ask_all(
+            questions.into_iter().map(|(address, question)| (address, json!(question))).collect(),
+            caller,
+        )
     }
 
     /// The answers of the other nodes of this node's cluster, whatever their timeline.
@@ -137,7 +145,7 @@ pub(in crate::node) fn ask_all(
     let ask = |address: &str, question| Some((address.to_owned(), caller.ask(address, &question)?));
     thread::scope(|scope| {
         let spawn = |(address, question)| scope.spawn(move || ask(address, question));
-        let asked: Vec<_> = questions.into_iter().map(spawn).collect();
-        asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
+        let threads: Vec<_> = questions.into_iter().map(spawn).collect();
+        threads.into_iter().filter_map(|handle| handle.join().ok()?).collect()
     })
 }

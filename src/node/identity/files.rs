@@ -118,13 +118,13 @@ impl fmt::Display for Successor {
     }
 }
 
-pub(in crate::node) fn successor(directory: &Path) -> io::Result<Option<Successor>> {
+pub(in crate::node) fn read_successor(directory: &Path) -> io::Result<Option<Successor>> {
     read_json(&directory.join(SUPERSEDED))
 }
 
 /// Records that the node `caller` has claimed this node as a member, so that a restart does not
 /// begin to serve before `caller` has had time to call again.
-pub(super) fn note_claim(directory: &Path, caller: &str) {
+pub(super) fn record_claim(directory: &Path, caller: &str) {
     if let Err(error) = fs::write(directory.join(CLAIMED), caller) {
         log::warn!("the next start must learn again that node {caller} calls this one: {error}");
     }
@@ -136,7 +136,7 @@ pub(super) fn take_claim(directory: &Path) -> Option<String> {
     fs::remove_file(directory.join(CLAIMED)).ok().map(|()| caller)
 }
 
-pub(super) fn order(directory: &Path) -> io::Result<Option<RecoveryOrder>> {
+pub(super) fn read_order(directory: &Path) -> io::Result<Option<RecoveryOrder>> {
     read_json(&directory.join(ORDER))
 }
 
@@ -160,7 +160,7 @@ pub(super) fn unused_path(directory: &Path, prefix: &str) -> io::Result<PathBuf>
 
 /// Stores the description of a loss next to `file`, for `lost_writes`. A failure is only logged,
 /// because the alarm does not depend on the description.
-pub(super) fn note_loss(file: &Path, loss: &str) {
+pub(super) fn record_loss(file: &Path, loss: &str) {
     if let Err(error) = durable::replace(&file.with_extension("txt"), format!("{loss} ").as_bytes())
     {
         log::warn!("cannot keep the description of the lost writes: {error}");
@@ -172,7 +172,8 @@ pub(super) fn note_loss(file: &Path, loss: &str) {
 pub(super) fn lost_writes(directory: &Path) -> Option<String> {
     let names = fs::read_dir(directory).ok()?.flatten();
     let names = names.filter_map(|file| file.file_name().into_string().ok());
-    let name = names.filter(|it| it.starts_with(LOST_WRITES) && it.ends_with(".sqlite")).min()?;
+    let name =
+        names.filter(|name| name.starts_with(LOST_WRITES) && name.ends_with(".sqlite")).min()?;
     let file = std::path::absolute(directory.join(name)).ok()?;
     let loss = fs::read_to_string(file.with_extension("txt")).unwrap_or_default();
     let file = file.display();
@@ -186,8 +187,10 @@ pub(super) fn lost_writes(directory: &Path) -> Option<String> {
 }
 
 /// Returns the Raft address to join, if a rejoin is pending.
-pub(in crate::node) fn rejoins_at(directory: &Path) -> io::Result<Option<String>> {
-    let Some(RecoveryOrder::Rejoin { address, .. }) = order(directory)? else { return Ok(None) };
+pub(in crate::node) fn pending_rejoin_address(directory: &Path) -> io::Result<Option<String>> {
+    let Some(RecoveryOrder::Rejoin { address, .. }) = read_order(directory)? else {
+        return Ok(None);
+    };
     Ok(Some(address))
 }
 

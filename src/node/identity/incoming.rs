@@ -77,7 +77,7 @@ pub(super) fn accepts_recall(
 /// Returns the error for the clients of a node that `caller` claims, or `None` if the node has been
 /// written to and so keeps serving.
 pub(super) fn claimed_node_error(caller: &str, local_data: LocalData) -> Option<String> {
-    let (state, way_out) = match local_data {
+    let (state, remedy) = match local_data {
         LocalData::Written => return None,
         LocalData::Empty => ("is empty", "restart it with -join"),
         LocalData::RestoredBackup => (
@@ -90,7 +90,7 @@ pub(super) fn claimed_node_error(caller: &str, local_data: LocalData) -> Option<
     Some(format!(
         "this node {state}, and node {caller:?} of another cluster calls it as its member. A \
          voter rejoins by itself when that cluster has a leader; if none can be elected, run \
-         `quorlite takeover` there. Otherwise {way_out} and the Raft address of that node. To \
+         `quorlite takeover` there. Otherwise {remedy} and the Raft address of that node. To \
          keep it apart, stop that cluster or remove this node from it, and restart this node"
     ))
 }

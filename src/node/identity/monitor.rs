@@ -59,7 +59,7 @@ pub(crate) struct ProcessHooks {
     /// Returns the reason why a restart would fail, if it would.
     pub(crate) restart_error: fn() -> Option<String>,
     /// Returns the flags that a leader should have, and that this process was started without.
-    pub(crate) lacking_flags: Box<dyn Fn() -> Vec<&'static str> + Send + Sync>,
+    pub(crate) missing_flags: Box<dyn Fn() -> Vec<&'static str> + Send + Sync>,
     /// The outcome of the takeover or rejoin that this start has carried out, if any.
     pub(crate) outcome: Option<RecoveryOutcome>,
 }
@@ -75,7 +75,7 @@ pub(crate) struct IdentityMonitor {
     /// Unset if the node is embedded in another program.
     pub(in crate::node) process: OnceLock<ProcessHooks>,
     /// Whether a takeover or rejoin has been accepted, and awaits the restart.
-    pub(super) is_ordered: Mutex<bool>,
+    pub(super) is_recovery_pending: Mutex<bool>,
     /// The Raft address of a node that has announced a takeover.
     announced_takeover: Mutex<Option<String>>,
     /// The Raft address of the leader that this node ignores because their logs have forked. If
@@ -94,8 +94,8 @@ impl IdentityMonitor {
         caller: Arc<dyn PeerCaller + Send>,
         (shared, readers, own): (Arc<SharedState>, Arc<Readers>, Arc<Own>),
     ) -> Self {
-        let join_state = JoinState::new(settings.own_member(&identity), identity);
-        let (process, is_ordered, announced_takeover, ignored_leader, stalemate) =
+        let join_state = JoinState::new(settings.local_member(&identity), identity);
+        let (process, is_recovery_pending, announced_takeover, ignored_leader, stalemate) =
             Default::default();
         if let Some(alarm) = files::lost_writes(&settings.directory) {
             log::error!("{alarm}");
@@ -109,7 +109,7 @@ impl IdentityMonitor {
             join_state,
             caller,
             process,
-            is_ordered,
+            is_recovery_pending,
             announced_takeover,
             ignored_leader,
             stalemate,
@@ -120,17 +120,17 @@ impl IdentityMonitor {
     /// Queries the other nodes if there is a reason to, and acts on the answers. A healthy cluster
     /// makes no calls.
     pub(in crate::node) fn poll(&self, poll_state: &mut PollState) {
-        if let Err(why) = self.rejoin_if_diverged() {
-            poll_state.warnings.log(format!("this node cannot rejoin its cluster: {why}"));
+        if let Err(error) = self.rejoin_if_diverged() {
+            poll_state.warnings.log(format!("this node cannot rejoin its cluster: {error}"));
         }
         let facts = self.facts();
         let flags = &self.settings.cluster;
-        if !poll_state.has_noted_claim
+        if !poll_state.has_recorded_claim
             && let Some(caller) = self.own.missed_by()
             && facts.local_data != LocalData::Written
         {
-            files::note_claim(&self.settings.directory, caller);
-            poll_state.has_noted_claim = true;
+            files::record_claim(&self.settings.directory, caller);
+            poll_state.has_recorded_claim = true;
         }
         if !self.should_ask(&facts, poll_state) || facts.membership.members.is_empty() {
             *lock(&self.stalemate) = None;
@@ -141,9 +141,9 @@ impl IdentityMonitor {
         let has_yielded = std::mem::take(&mut poll_state.has_yielded);
         let answers = self.ask_others(&facts);
         let stalemate = facts.stalemate(&answers);
-        let is_waiting = !self.shared.consensus.has_leader() && !*lock(&self.is_ordered);
-        if let Some(why) = stalemate.as_ref().filter(|_| is_waiting) {
-            poll_state.stalemates.log(why.clone());
+        let is_waiting = !self.shared.consensus.has_leader() && !*lock(&self.is_recovery_pending);
+        if let Some(reason) = stalemate.as_ref().filter(|_| is_waiting) {
+            poll_state.stalemates.log(reason.clone());
         }
         *lock(&self.stalemate) = stalemate;
         if let Some(node) = facts.running_void_takeover(&answers) {
@@ -152,14 +152,14 @@ impl IdentityMonitor {
         match decide(&facts, flags, &answers) {
             IdentityAction::Fence(successor) if facts.successor.is_none() => {
                 successor.write(&self.settings.directory);
-                let why = successor.to_string();
+                let reason = successor.to_string();
                 self.shared.supersede(successor);
-                self.process.get().inspect(|process| (process.report)(&why));
+                self.process.get().inspect(|process| (process.report)(&reason));
             }
             IdentityAction::Reset { yields: true, .. } if !has_yielded => {
                 poll_state.has_yielded = true;
             }
-            IdentityAction::Reset { why, .. } => self.restart_to_join(&why),
+            IdentityAction::Reset { reason, .. } => self.restart_to_join(&reason),
             IdentityAction::Recall(nodes) => self.recall(&facts, nodes, &mut poll_state.warnings),
             IdentityAction::WarnWiped(id) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => {
                 log::warn!(
@@ -167,8 +167,10 @@ impl IdentityMonitor {
                  copy: `quorlite takeover` goes on with it"
                 );
             }
-            IdentityAction::Refuse(why) if is_due(&mut poll_state.reported_at, REPORT_EVERY) => {
-                log::error!("there are two clusters: {why}");
+            IdentityAction::Refuse(refusal)
+                if is_due(&mut poll_state.reported_at, REPORT_EVERY) =>
+            {
+                log::error!("there are two clusters: {refusal}");
             }
             _ => {}
         }
@@ -181,14 +183,14 @@ impl IdentityMonitor {
 
     /// Returns a finding (a problem to report to the operator) if a removed node has taken over and
     /// still accepts writes. Such a node does not stop by itself if it runs an older release.
-    pub(crate) fn removed_box(&self) -> Option<Finding> {
+    pub(crate) fn removed_node_finding(&self) -> Option<Finding> {
         let (node, seen_at) = lock(&self.join_state.void_takeover).clone()?;
         let text = format!(
             "the removed node {} has taken over, and accepts writes that this cluster never gets",
             id_of(&node)
         );
-        let found = Finding::new(FindingKind::RemovedBox, &text, "switch that box off");
-        (os::since(seen_at) < CLAIM_LIFETIME).then_some(found)
+        let finding = Finding::new(FindingKind::RemovedBox, &text, "switch that box off");
+        (os::since(seen_at) < CLAIM_LIFETIME).then_some(finding)
     }
 
     fn should_ask(&self, facts: &NodeFacts, poll_state: &mut PollState) -> bool {
@@ -230,21 +232,21 @@ impl IdentityMonitor {
             };
             match self.caller.call(&address, "recall", &json!(question)) {
                 Ok(_) => log::info!("node {id} at {address} has lost its data, and is to rejoin"),
-                Err(why) => warnings.log(format!(
-                    "node {id} at {address} has lost its data, and cannot be recalled: {why}; \
+                Err(error) => warnings.log(format!(
+                    "node {id} at {address} has lost its data, and cannot be recalled: {error}; \
                      restart it with -join"
                 )),
             }
         }
     }
 
-    fn restart_to_join(&self, why: &str) {
+    fn restart_to_join(&self, reason: &str) {
         let Some(process) = self.process.get() else {
             return log::error!(
-                "no client has written to this node, and {why}: restart it to join"
+                "no client has written to this node, and {reason}: restart it to join"
             );
         };
-        log::warn!("no client has written to this node, and {why}: it restarts to join");
+        log::warn!("no client has written to this node, and {reason}: it restarts to join");
         (process.restart)();
     }
 
@@ -258,29 +260,34 @@ impl IdentityMonitor {
         }
         // Refuse clients from now on, because no write may arrive between this answer and the
         // restart.
-        self.own.complain_of_cluster(&leader.id, &own.id);
+        self.own.warn_other_cluster(&leader.id, &own.id);
         self.join_state.identity().recall(&leader.raft_address)?;
-        let why = format!("the cluster at {} calls it as its member", leader.raft_address);
-        self.restart_to_join(&why);
+        let reason = format!("the cluster at {} calls it as its member", leader.raft_address);
+        self.restart_to_join(&reason);
         Ok(json!({}))
     }
 
     /// Records the takeover, the claim or the ignored leader's address that an `info` call reveals.
-    pub(in crate::node) fn note_info_call(&self, question: &Value) {
+    pub(in crate::node) fn observe_info_call(&self, question: &Value) {
         let membership = self.shared.consensus.with_raft(|view| view.membership.clone());
         let question = InfoQuestion::from_json(question);
         // A leader keeps sending `info` to a member that does not answer its heartbeats, which
         // reveals the leader's address.
-        if self.shared.divergence.get().is_some_and(|it| question.from == Some(it.leader))
+        if self
+            .shared
+            .divergence
+            .get()
+            .is_some_and(|divergence| question.from == Some(divergence.leader))
             && question.cluster.as_ref() == Some(&membership.cluster)
         {
-            *lock(&self.ignored_leader) = question.raft.clone().filter(|it| is_address(it));
+            *lock(&self.ignored_leader) =
+                question.raft.clone().filter(|address| is_address(address));
         }
         match incoming::read_notice(&question, &membership, self.local_data()) {
             Some(PeerNotice::Takeover { address }) => {
                 *lock(&self.announced_takeover) = Some(address.to_owned());
             }
-            Some(PeerNotice::Claim { from, to }) => self.own.complain_of_cluster(from, to),
+            Some(PeerNotice::Claim { from, to }) => self.own.warn_other_cluster(from, to),
             None => {}
         }
     }
@@ -303,16 +310,16 @@ impl IdentityMonitor {
 
     /// Records that the database holds only a restored backup, which a cluster with later writes
     /// may replace.
-    pub(crate) fn note_restored(&self) {
+    pub(crate) fn record_restored(&self) {
         let Self { shared, own, .. } = self;
         let changed = shared.writer.disk().changed;
         // No client has written through this node yet, but another leader may have accepted writes.
-        let is_own = shared.consensus.is_leading()
+        let is_own_change = shared.consensus.is_leading()
             && changed.term == shared.consensus.with_raft(|view| view.term);
-        if (is_own || shared.consensus.with_raft(|view| view.membership.is_only(own.id())))
+        if (is_own_change || shared.consensus.with_raft(|view| view.membership.is_only(own.id())))
             && let mut identity = self.join_state.identity()
             && identity.restored().is_none()
-            && let Err(error) = identity.note_restored(changed.index)
+            && let Err(error) = identity.record_restored(changed.index)
         {
             log::warn!("the restored database counts as written to: {error}");
         }
@@ -328,7 +335,7 @@ impl IdentityMonitor {
     /// Returns what this node would lose by a reset. Returns `Written` if that is not known yet.
     pub(in crate::node) fn local_data(&self) -> LocalData {
         let shared = &self.shared;
-        let is_member = shared.consensus.with_raft(|it| !it.membership.members.is_empty());
+        let is_member = shared.consensus.with_raft(|view| !view.membership.members.is_empty());
         let changed = shared.writer.disk().changed.index;
         if !is_member || !shared.has_applied_all() {
             LocalData::Written
@@ -354,7 +361,7 @@ impl IdentityMonitor {
             membership: raft.membership,
             last: (raft.last.term, raft.last.index),
             log: raft.log,
-            is_in_doubt: raft.is_in_doubt,
+            distrusts_log: raft.distrusts_log,
             local_data: self.local_data(),
             has_settings: shared.writer.cluster_state.get().has_settings(),
             is_bound: self.join_state.cluster().is_some(),
@@ -373,7 +380,7 @@ pub(in crate::node) struct PollState {
     reported_at: Option<Instant>,
     /// Whether the last poll postponed a reset, so that another empty node could reset first.
     has_yielded: bool,
-    has_noted_claim: bool,
+    has_recorded_claim: bool,
     warnings: WarnOnce,
     stalemates: WarnOnce,
 }

@@ -15,9 +15,9 @@ impl Takeover {
     /// Returns the Raft id of the node that took over. Older releases do not record that node's
     /// incarnation (the second part of the id), so the id is then known only if `reporter` is that
     /// node.
-    fn node_id(&self, reports: &Member) -> Option<NodeId> {
+    fn node_id(&self, reporter: &Member) -> Option<NodeId> {
         if self.fork.incarnation.is_empty() {
-            return (reports.id == self.node).then(|| reports.node_id());
+            return (reporter.id == self.node).then(|| reporter.node_id());
         }
         Some(format!("{}/{}", self.node, self.fork.incarnation))
     }
@@ -28,28 +28,32 @@ impl NodeFacts {
     pub(super) fn is_void(
         &self,
         takeover: &Takeover,
-        reports: &Member,
+        reporter: &Member,
         answers: &PeerAnswers,
     ) -> bool {
-        let (own, Some(node)) = (&self.membership, takeover.node_id(reports)) else { return false };
+        let (membership, Some(node)) = (&self.membership, takeover.node_id(reporter)) else {
+            return false;
+        };
         // Older releases record no removals, so infer the removal if this node's log is later than
         // the branch point and its membership does not list the node. Do not infer it on a lone
         // node, which may run from a disk image taken before that node joined, and still have a
         // later log.
-        let is_known_absent = (own.voters() > 1 || self.on_same_timeline(answers).next().is_some())
-            && own.timeline() == takeover.fork.history
+        let is_known_absent = (membership.voters() > 1
+            || self.on_same_timeline(answers).next().is_some())
+            && membership.timeline() == takeover.fork.history
             && self.last > takeover.fork.last
-            && own.find(&node).is_none();
-        own.removed.contains(&node)
+            && membership.find(&node).is_none();
+        membership.removed.contains(&node)
             || is_known_absent
-            || self.witness(takeover, &node, answers).is_some()
+            || self.find_witness(takeover, &node, answers).is_some()
     }
 
     /// Returns the Raft id of a node whose takeover is void, but whose side has not stopped.
     pub(super) fn running_void_takeover(&self, answers: &PeerAnswers) -> Option<NodeId> {
         self.in_same_cluster(answers).filter(|info| !info.superseded).find_map(|info| {
-            let takeover =
-                self.foreign_takeover(info).filter(|it| self.is_void(it, &info.member, answers))?;
+            let takeover = self
+                .foreign_takeover(info)
+                .filter(|takeover| self.is_void(takeover, &info.member, answers))?;
             takeover.node_id(&info.member)
         })
     }
@@ -61,7 +65,7 @@ impl NodeFacts {
         answers: &'a PeerAnswers,
     ) -> Option<(Successor, &'a NodeInfo)> {
         let takeover = self.membership.takeover.as_ref()?;
-        let info = self.witness(takeover, &takeover.node_id(&self.own)?, answers)?;
+        let info = self.find_witness(takeover, &takeover.node_id(&self.own)?, answers)?;
         let successor = Successor {
             node: info.member.id.clone(),
             address: info.member.raft_address.clone(),
@@ -75,19 +79,21 @@ impl NodeFacts {
 
     /// Finds a peer that shows the takeover to be void: its cluster has a leader, has removed
     /// `node`, and does not continue from the takeover.
-    fn witness<'a>(
+    fn find_witness<'a>(
         &self,
         takeover: &Takeover,
         node: &NodeId,
         answers: &'a PeerAnswers,
     ) -> Option<&'a NodeInfo> {
         self.in_same_cluster(answers).find(|info| {
-            let mut timelines =
-                info.takeover.iter().flat_map(|it| it.replaces.iter().chain([&it.history]));
+            let mut timelines = info
+                .takeover
+                .iter()
+                .flat_map(|takeover| takeover.replaces.iter().chain([&takeover.history]));
             info.leader.is_some()
                 && !info.superseded
                 && info.removed.contains(node)
-                && timelines.all(|it| *it != takeover.history)
+                && timelines.all(|timeline| *timeline != takeover.history)
         })
     }
 }

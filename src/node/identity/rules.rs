@@ -78,11 +78,12 @@ pub(crate) enum RecoveryRefusal {
 impl NodeFacts {
     /// Returns the takeover that a peer reports in `info`, if it has left this node out.
     pub(super) fn foreign_takeover<'a>(&self, info: &'a NodeInfo) -> Option<&'a Takeover> {
-        let own = &self.membership;
-        let takeover = info.takeover.as_ref().filter(|it| own.is_foreign(&it.history))?;
+        let membership = &self.membership;
+        let takeover =
+            info.takeover.as_ref().filter(|takeover| membership.is_foreign(&takeover.history))?;
         // A later recovery by `peers.json` keeps the name of the old timeline, and outranks the
         // takeover.
-        (takeover.since >= own.since || !self.is_replaced_by(takeover)).then_some(takeover)
+        (takeover.since >= membership.since || !self.is_replaced_by(takeover)).then_some(takeover)
     }
 
     fn is_replaced_by(&self, takeover: &Takeover) -> bool {
@@ -99,8 +100,8 @@ impl NodeFacts {
         // A new member applies old memberships while it catches up. None of them lists it, but that
         // does not mean that it was left out.
         self.listed()?;
-        if let Some(found) = self.cluster_that_has_removed(answers) {
-            return Some(found);
+        if let Some(successor) = self.cluster_that_has_removed(answers) {
+            return Some(successor);
         }
         let (takeover, info) = self.latest_foreign_takeover(answers)?;
         let successor = Successor {
@@ -136,8 +137,9 @@ impl NodeFacts {
         &self,
         answers: &'a PeerAnswers,
     ) -> impl Iterator<Item = &'a NodeInfo> {
-        self.in_same_cluster(answers)
-            .filter(|it| self.entry_of(&it.member).is_some() && self.foreign_takeover(it).is_none())
+        self.in_same_cluster(answers).filter(|info| {
+            self.member_record(&info.member).is_some() && self.foreign_takeover(info).is_none()
+        })
     }
 
     /// Returns a member that has committed entries which this node does not have.
@@ -157,8 +159,9 @@ impl NodeFacts {
     }
 
     fn count_voters<'a>(&self, nodes: impl Iterator<Item = &'a Member>) -> usize {
-        let voters = nodes.filter_map(|node| self.entry_of(node)).filter(|one| one.is_voter);
-        voters.map(|one| &one.id).collect::<BTreeSet<_>>().len()
+        let voters =
+            nodes.filter_map(|node| self.member_record(node)).filter(|member| member.is_voter);
+        voters.map(|member| &member.id).collect::<BTreeSet<_>>().len()
     }
 }
 
@@ -168,8 +171,8 @@ pub(super) fn check_takeover(
     answers: &PeerAnswers,
 ) -> Result<(), RecoveryRefusal> {
     facts.listed().ok_or(RecoveryRefusal::NoMember)?;
-    let found = facts.successor_in(answers).map(|(successor, _)| successor);
-    if let Some(successor) = found.as_ref().filter(|successor| !successor.is_rival) {
+    let reported = facts.successor_in(answers).map(|(successor, _)| successor);
+    if let Some(successor) = reported.as_ref().filter(|successor| !successor.is_rival) {
         let node = successor.node.clone();
         return Err(if successor.has_removed {
             RecoveryRefusal::Removed(node)
@@ -177,13 +180,13 @@ pub(super) fn check_takeover(
             RecoveryRefusal::TakenOver(node)
         });
     }
-    let is_out = found.is_some() || facts.successor.is_some();
-    if facts.membership.members.len() == 1 && !is_out {
+    let is_superseded = reported.is_some() || facts.successor.is_some();
+    if facts.membership.members.len() == 1 && !is_superseded {
         return Err(RecoveryRefusal::Alone);
     }
     // Also look for a leader, because the membership may have changed since this node last saw it.
     let has_leader = facts.on_same_timeline(answers).any(NodeInfo::leads);
-    if has_leader || facts.can_elect(&facts.electors(answers, is_out)) {
+    if has_leader || facts.can_elect(&facts.electors(answers, is_superseded)) {
         return Err(RecoveryRefusal::Majority);
     }
     // After a fork (members have committed different entries at one index), a newer log is no
@@ -205,10 +208,14 @@ pub(super) fn check_takeover(
 
 /// Describes what a takeover does and what it may lose. `missing` is the number of committed
 /// entries that this node is known not to have.
-pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking: u64) -> String {
+pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, missing: u64) -> String {
     let id = &facts.own.id;
-    let others = facts.membership.members.keys().chain(facts.successor.iter().map(|it| &it.node));
-    let others: BTreeSet<&str> = others.filter(|one| *one != id).map(String::as_str).collect();
+    let others = facts
+        .membership
+        .members
+        .keys()
+        .chain(facts.successor.iter().map(|successor| &successor.node));
+    let others: BTreeSet<&str> = others.filter(|other| *other != id).map(String::as_str).collect();
     let others = Vec::from_iter(others).join(", ");
     let may_split = facts.silent_voters(answers) * 2 > facts.membership.voters();
     let loss = if let Some(Successor { node, .. }) = &facts.successor {
@@ -218,11 +225,11 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking
         format!(
             "It lacks writes that node {node} has committed. `quorlite rejoin` saves those there."
         )
-    } else if lacking > 0 {
-        format!("It lacks at least {lacking} committed entries, and their writes are lost.")
+    } else if missing > 0 {
+        format!("It lacks at least {missing} committed entries, and their writes are lost.")
     } else if may_split
-        || facts.is_in_doubt
-        || facts.on_same_timeline(answers).any(|it| it.in_doubt)
+        || facts.distrusts_log
+        || facts.on_same_timeline(answers).any(|info| info.in_doubt)
     {
         "Acknowledged writes that have not reached it are lost.".to_owned()
     } else {
@@ -234,8 +241,9 @@ pub(super) fn takeover_warning(facts: &NodeFacts, answers: &PeerAnswers, lacking
     } else {
         ""
     };
-    let restored =
-        answers.iter().find(|(_, it)| it.restored && facts.entry_of(&it.member).is_none());
+    let restored = answers
+        .iter()
+        .find(|(_, info)| info.restored && facts.member_record(&info.member).is_none());
     let backup = restored.map_or_else(String::new, |(_, NodeInfo { member, .. })| {
         format!(
             " Node {} has restored a backup, and will put it aside. If this node was left out \
@@ -252,9 +260,8 @@ pub(super) fn find_leader<'a>(
     answers: &'a PeerAnswers,
     leader: &str,
 ) -> Result<&'a NodeInfo, RecoveryRefusal> {
-    let found =
-        facts.in_same_cluster(answers).find(|info| info.member.id == leader && info.leads());
-    found.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))
+    let info = facts.in_same_cluster(answers).find(|info| info.member.id == leader && info.leads());
+    info.ok_or_else(|| RecoveryRefusal::NoLeader(leader.to_owned()))
 }
 
 /// Returns the node that has taken over, and the Raft address of its cluster's leader.
@@ -263,11 +270,11 @@ pub(super) fn check_rejoin(
     answers: &PeerAnswers,
 ) -> Result<(String, String), RecoveryRefusal> {
     let (successor, leader) = match facts.successor_in(answers) {
-        Some((found, _)) if found.is_rival => {
-            return Err(RecoveryRefusal::CompetingTakeover(found.node));
+        Some((successor, _)) if successor.is_rival => {
+            return Err(RecoveryRefusal::CompetingTakeover(successor.node));
         }
-        Some((found, info)) if info.superseded => (found, None),
-        Some((found, info)) => (found, info.leader.clone()),
+        Some((successor, info)) if info.superseded => (successor, None),
+        Some((successor, info)) => (successor, info.leader.clone()),
         None => (facts.successor.clone().ok_or(RecoveryRefusal::NoSuccessor)?, None),
     };
     let Successor { node, address, .. } = successor;

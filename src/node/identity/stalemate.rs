@@ -19,22 +19,22 @@ impl NodeFacts {
     pub(super) fn electors<'a>(
         &'a self,
         answers: &'a PeerAnswers,
-        is_out: bool,
+        is_superseded: bool,
     ) -> Vec<(&'a Member, Elector)> {
         let others = self
             .on_same_timeline(answers)
             .filter(|info| !info.superseded && !self.is_outdated(info))
             .map(|info| (&info.member, info.log_summary(), info.in_doubt));
-        let own = (!is_out).then(|| (&self.own, self.log.clone(), self.is_in_doubt));
+        let own = (!is_superseded).then(|| (&self.own, self.log.clone(), self.distrusts_log));
         // A node that may have lost log entries or its vote does not vote while any voter is
         // unresponsive.
         let all_answer = self.silent_voters(answers) == 0;
         let mut electors: Vec<(&Member, Elector)> = Vec::new();
-        for (member, log, is_in_doubt) in others.chain(own) {
-            let is_voter = self.entry_of(member).is_some_and(|listed| listed.is_voter);
+        for (member, log, distrusts_log) in others.chain(own) {
+            let is_voter = self.member_record(member).is_some_and(|listed| listed.is_voter);
             let is_new = electors.iter().all(|(known, _)| known.id != member.id);
-            if is_voter && is_new && (all_answer || !is_in_doubt) {
-                electors.push((member, Elector { log, is_in_doubt }));
+            if is_voter && is_new && (all_answer || !distrusts_log) {
+                electors.push((member, Elector { log, distrusts_log }));
             }
         }
         electors.sort_by_key(|(member, _)| &member.id);

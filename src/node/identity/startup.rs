@@ -40,15 +40,15 @@ pub(in crate::node) fn open(
     archives: Option<&dyn ArchiveSource>,
 ) -> Result<DataDirectory, StartError> {
     let plan = StartPlan::new(settings, archives)?;
-    let facts = NodeFacts::of_plan(&plan, settings)?;
+    let facts = NodeFacts::from_plan(&plan, settings)?;
     let action = match ask_and_decide(&facts, settings, caller) {
-        IdentityAction::Reset { why, .. } => {
-            reset(plan, &why, settings)?;
+        IdentityAction::Reset { reason, .. } => {
+            reset(plan, &reason, settings)?;
             return open(settings, caller, archives);
         }
         IdentityAction::Refuse(refusal) => {
-            let named = advice!("quorlited forget {}", settings.directory.display()).to_string();
-            return Err(start_error(refusal.to_string().replace("quorlited forget DIR", &named)));
+            let command = advice!("quorlited forget {}", settings.directory.display()).to_string();
+            return Err(start_error(refusal.to_string().replace("quorlited forget DIR", &command)));
         }
         action => action,
     };
@@ -81,8 +81,8 @@ pub(in crate::node) fn reset_if_unused(settings: &Settings) -> Result<(), StartE
         return Ok(());
     }
     let plan = StartPlan::new(settings, None)?;
-    match ask_and_decide(&NodeFacts::of_plan(&plan, settings)?, settings, &settings.cluster) {
-        IdentityAction::Reset { why, .. } => reset(plan, &why, settings),
+    match ask_and_decide(&NodeFacts::from_plan(&plan, settings)?, settings, &settings.cluster) {
+        IdentityAction::Reset { reason, .. } => reset(plan, &reason, settings),
         _ => Ok(()),
     }
 }
@@ -97,16 +97,17 @@ fn ask_and_decide(
 ) -> IdentityAction {
     let needs_no_vote = facts.membership.configuration().is_only_voter(&facts.own.node_id());
     let has_moved = facts.listed().is_some_and(|own| own.raft_address != settings.raft_address);
-    let asks = needs_no_vote || has_moved;
-    let answers = if asks { facts.ask(&settings.cluster.join, caller) } else { PeerAnswers::new() };
+    let must_ask = needs_no_vote || has_moved;
+    let answers =
+        if must_ask { facts.ask(&settings.cluster.join, caller) } else { PeerAnswers::new() };
     decide(facts, &settings.cluster, &answers)
 }
 
 /// Moves the node's files aside. The new identity file keeps the address of a cluster that has
 /// asked the node to rejoin.
-fn reset(plan: StartPlan, why: &str, settings: &Settings) -> Result<(), StartError> {
+fn reset(plan: StartPlan, reason: &str, settings: &Settings) -> Result<(), StartError> {
     let recalled = plan.identity.recalled().map(str::to_owned);
-    plan.reset(settings, why)?;
+    plan.reset(settings, reason)?;
     let Some(address) = recalled else { return Ok(()) };
     DataDirectory::open(settings)?.identity.recall(&address).map_err(start_error)
 }
@@ -115,13 +116,13 @@ fn log_ignored_flags(facts: &NodeFacts, settings: &Settings) {
     let flags = &settings.cluster;
     let own = facts.membership.members.get(&facts.own.id);
     if own.is_some_and(|own| (own.is_voter || own.is_joining) != flags.is_voter) {
-        let (role, order) = if flags.is_voter {
+        let (role, command) = if flags.is_voter {
             ("a read replica", advice!("quorlite promote {}", facts.own.id))
         } else {
             ("a voter", advice!("quorlite demote {}", facts.own.id))
         };
         log::info!(
-            "this node stays {role}: -raft-non-voter counts only for a new member, and {order} \
+            "this node stays {role}: -raft-non-voter counts only for a new member, and {command} \
              changes the role"
         );
     }
@@ -135,19 +136,19 @@ fn log_ignored_flags(facts: &NodeFacts, settings: &Settings) {
 }
 
 impl NodeFacts {
-    fn of_plan(plan: &StartPlan, settings: &Settings) -> Result<Self, StartError> {
+    fn from_plan(plan: &StartPlan, settings: &Settings) -> Result<Self, StartError> {
         let (identity, last) = (&plan.identity, plan.last());
         Ok(Self {
-            own: settings.own_member(identity),
+            own: settings.local_member(identity),
             membership: plan.membership().cloned().unwrap_or_default(),
             last: (last.term, last.index),
             log: plan.log_summary(),
-            is_in_doubt: plan.is_in_doubt(),
+            distrusts_log: plan.distrusts_log(),
             local_data: plan.local_data()?,
-            has_settings: plan.standing().cluster_state().has_settings(),
+            has_settings: plan.applied_state().cluster_state().has_settings(),
             is_bound: identity.cluster().is_some() || plan.membership().is_some(),
             recalled: identity.recalled().map(str::to_owned),
-            successor: files::successor(&settings.directory).map_err(start_error)?,
+            successor: files::read_successor(&settings.directory).map_err(start_error)?,
             announced_takeover: None,
             phase: NodePhase::Start { was_always_alone: plan.was_always_alone() },
         })
@@ -161,19 +162,20 @@ pub(in crate::node) fn run_recovery_order(
     settings: &Settings,
     caller: &dyn PeerCaller,
 ) -> Result<Option<RecoveryOutcome>, StartError> {
-    let folder = &settings.directory;
-    let outcome = match files::order(folder).map_err(start_error)? {
+    let directory = &settings.directory;
+    let outcome = match files::read_order(directory).map_err(start_error)? {
         None => return Ok(None),
         Some(RecoveryOrder::Takeover { history, ends_fork }) => {
             let mut plan = StartPlan::new(settings, None)?;
-            let (outcome, _lock) = match alone(&plan, history, ends_fork, settings, caller)? {
-                Ok(forced) => {
-                    plan.force(forced, ForcedBy::Takeover);
-                    (Ok(()), DataDirectory::carry_out(plan, settings)?.lock)
-                }
-                Err(why) => (Err(start_error(why)), plan.close()),
-            };
-            files::remove_order(folder).map_err(start_error)?;
+            let (outcome, _lock) =
+                match takeover_membership(&plan, history, ends_fork, settings, caller)? {
+                    Ok(forced) => {
+                        plan.force(forced, ForcedBy::Takeover);
+                        (Ok(()), DataDirectory::carry_out(plan, settings)?.lock)
+                    }
+                    Err(error) => (Err(start_error(error)), plan.close()),
+                };
+            files::remove_order(directory).map_err(start_error)?;
             outcome
         }
         Some(RecoveryOrder::Rejoin {
@@ -185,11 +187,11 @@ pub(in crate::node) fn run_recovery_order(
             is_listed,
             loss,
         }) => {
-            let file = folder.join(file);
-            let outcome = export_and_clear(folder, &incarnation, &file)?;
+            let file = directory.join(file);
+            let outcome = export_and_clear(directory, &incarnation, &file)?;
             if outcome.is_ok() {
                 if let Some(loss) = loss {
-                    files::note_loss(&file, &loss);
+                    files::record_loss(&file, &loss);
                 }
                 // A node whose identity file specifies a cluster never founds another, regardless
                 // of its flags.
@@ -205,8 +207,8 @@ pub(in crate::node) fn run_recovery_order(
             outcome
         }
     };
-    if let Err(why) = &outcome {
-        log::error!("the order is dropped, and nothing was changed: {why}");
+    if let Err(error) = &outcome {
+        log::error!("the order is dropped, and nothing was changed: {error}");
     }
     Ok(Some(outcome))
 }
@@ -214,20 +216,20 @@ pub(in crate::node) fn run_recovery_order(
 /// Returns the membership after a takeover, with this node alone on the new timeline `history`. The
 /// inner error is a refusal, for example because the other members have come back since the command
 /// was accepted.
-fn alone(
+fn takeover_membership(
     plan: &StartPlan,
     history: String,
     ends_fork: bool,
     settings: &Settings,
     caller: &dyn PeerCaller,
 ) -> Result<Result<Membership, rules::RecoveryRefusal>, StartError> {
-    if let Some(forced) = plan.identity.forced().filter(|it| it.timeline() == history) {
+    if let Some(forced) = plan.identity.forced().filter(|forced| forced.timeline() == history) {
         return Ok(Ok(forced.clone()));
     }
-    let facts = NodeFacts::of_plan(plan, settings)?;
+    let facts = NodeFacts::from_plan(plan, settings)?;
     let answers = facts.ask(&settings.cluster.join, caller);
-    if let Err(why) = rules::check_takeover(&facts, &answers) {
-        return Ok(Err(why));
+    if let Err(error) = rules::check_takeover(&facts, &answers) {
+        return Ok(Err(error));
     }
     let diverged = facts.successor_in(&answers).map(|(diverged, _)| diverged);
     let ends_fork = ends_fork || facts.member_with_other_commits(&answers).is_some();
@@ -235,13 +237,14 @@ fn alone(
     // A takeover starts in a later term than any other takeover that it knows of, and so outranks
     // it.
     let outranked = || successor.iter().chain(&diverged);
-    let term = outranked().fold(plan.term(), |term, it| term.max(it.since));
-    let histories = outranked().flat_map(|it| &it.histories).chain(known.replaced_timelines());
+    let term = outranked().fold(plan.term(), |term, other| term.max(other.since));
+    let histories =
+        outranked().flat_map(|other| &other.histories).chain(known.replaced_timelines());
     let histories: BTreeSet<&str> =
         histories.map(String::as_str).chain([known.timeline()]).collect();
     let replaces = histories.into_iter().map(str::to_owned).collect();
     let since = peers_file::next_since(term);
-    let others = known.members.values().filter(|one| one.id != own.id);
+    let others = known.members.values().filter(|member| member.id != own.id);
     let former = others.chain(known.left_out()).cloned().collect();
     let unix_ms = os::unix_milliseconds();
     let fork = Box::new(Fork {
@@ -260,12 +263,12 @@ fn alone(
 /// longer has this `incarnation` (its random name), which means that an earlier start has emptied
 /// it.
 fn export_and_clear(
-    folder: &Path,
+    directory: &Path,
     incarnation: &str,
     file: &Path,
 ) -> Result<RecoveryOutcome, StartError> {
-    let _lock = DirectoryLock::take(folder).map_err(start_error)?;
-    let identity = IdentityFile::read(folder).map_err(start_error)?;
+    let _lock = DirectoryLock::take(directory).map_err(start_error)?;
+    let identity = IdentityFile::read(directory).map_err(start_error)?;
     if identity.is_none_or(|identity| identity.incarnation != incarnation) {
         return Ok(Ok(()));
     }
@@ -273,22 +276,22 @@ fn export_and_clear(
     let saved = if fs::is_present(file) {
         Ok(false)
     } else {
-        rescue::in_place(folder, file).map(|rescued| rescued.is_whole)
+        rescue::in_place(directory, file).map(|rescued| rescued.is_whole)
     };
-    let is_whole = match saved {
-        Ok(is_whole) => is_whole,
-        Err(why) => {
-            files::remove_order(folder).map_err(start_error)?;
+    let is_complete = match saved {
+        Ok(is_complete) => is_complete,
+        Err(error) => {
+            files::remove_order(directory).map_err(start_error)?;
             return Ok(Err(StartError(format!(
-                "this node's data cannot be saved: {why}. Make room and run `quorlite rejoin` again. \
+                "this node's data cannot be saved: {error}. Make room and run `quorlite rejoin` again. \
                  To join without that file, stop the node, run `{}`, and start it with -join",
-                advice!("quorlited forget {}", folder.display())
+                advice!("quorlited forget {}", directory.display())
             ))));
         }
     };
-    let aside = forget::move_aside(folder)?;
+    let aside = forget::move_aside(directory)?;
     log::warn!("this node rejoins; its former data is in {}", file.display());
-    if !is_whole || fs::remove_dir_all(&aside).is_err() {
+    if !is_complete || fs::remove_dir_all(&aside).is_err() {
         log::warn!("its former files, which may hold more, are in {}", aside.display());
     }
     Ok(Ok(()))

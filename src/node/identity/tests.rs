@@ -14,7 +14,7 @@ use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
 use crate::raft::{EntryId, History, Index, LogSummary, Term};
 
-fn all(answers: &[NodeInfo]) -> PeerAnswers {
+fn peer_answers(answers: &[NodeInfo]) -> PeerAnswers {
     answers.iter().map(|info| (info.member.raft_address.clone(), info.clone())).collect()
 }
 
@@ -25,7 +25,7 @@ fn member(id: &str) -> Member {
 }
 
 /// Returns the facts of the node `ids[0]` in a cluster with the members `ids`.
-fn view(ids: &[&str]) -> NodeFacts {
+fn facts_for(ids: &[&str]) -> NodeFacts {
     let members = ids.iter().map(|id| ((*id).to_owned(), member(id))).collect();
     let membership = Membership { cluster: "c".to_owned(), members, ..Membership::default() };
     let (own, phase) = (member(ids[0]), NodePhase::NotLeading);
@@ -38,7 +38,7 @@ fn view(ids: &[&str]) -> NodeFacts {
         log: LogSummary::new(History::starting_at(EntryId { term: 2, index: 10 }), 0),
         local_data,
         has_settings: false,
-        is_in_doubt: false,
+        distrusts_log: false,
         is_bound: true,
         recalled,
         successor,
@@ -54,17 +54,17 @@ fn answer(id: &str, last: (Term, Index)) -> NodeInfo {
 }
 
 #[test]
-fn only_a_takeover_that_names_a_history_replaces_it() {
+fn a_takeover_replaces_only_the_timelines_that_it_lists() {
     let takeover = |history: &str, since, replaces: &[&str]| {
-        let replaces = replaces.iter().map(|one| (*one).to_owned()).collect();
+        let replaces = replaces.iter().map(|name| (*name).to_owned()).collect();
         let (node, history) = (history.to_owned(), history.to_owned());
         let (former, fork) = Default::default();
         Some(Takeover { node, since, history, replaces, former, fork, ends_fork: false })
     };
-    let mut own = view(&["a"]);
+    let mut own = facts_for(&["a"]);
     (own.membership.since, own.membership.takeover) = (20, takeover("own", 20, &["c", "old"]));
     let is_rival = |takeover| {
-        let answers = all(&[NodeInfo { takeover, ..answer("b", (1, 1)) }]);
+        let answers = peer_answers(&[NodeInfo { takeover, ..answer("b", (1, 1)) }]);
         own.successor_in(&answers).map(|(successor, _)| successor.is_rival)
     };
     assert_eq!(is_rival(takeover("later", 30, &["c", "own"])), Some(false));
@@ -75,8 +75,8 @@ fn only_a_takeover_that_names_a_history_replaces_it() {
 
 #[test]
 fn only_the_best_node_of_a_minority_takes_over() {
-    let five = view(&["a", "b", "c", "d", "e"]);
-    let check = |view, answers: &[NodeInfo]| check_takeover(view, &all(answers));
+    let five = facts_for(&["a", "b", "c", "d", "e"]);
+    let check = |facts, answers: &[NodeInfo]| check_takeover(facts, &peer_answers(answers));
     assert!(check(&five, &[answer("b", (2, 10))]).is_ok());
     assert!(check(&five, &[answer("b", (1, 99))]).is_ok(), "the term decides first");
     assert!(matches!(check(&five, &[answer("b", (2, 11))]), Err(RecoveryRefusal::Behind(_))));
@@ -86,10 +86,10 @@ fn only_the_best_node_of_a_minority_takes_over() {
     let leader = NodeInfo { leader: Some("b".to_owned()), ..b };
     assert!(matches!(check(&five, &[leader]), Err(RecoveryRefusal::Majority)));
     assert!(matches!(
-        check_takeover(&view(&["a", "replica"]), &vec![]),
+        check_takeover(&facts_for(&["a", "replica"]), &vec![]),
         Err(RecoveryRefusal::Majority)
     ));
-    assert!(matches!(check_takeover(&view(&["a"]), &vec![]), Err(RecoveryRefusal::Alone)));
+    assert!(matches!(check_takeover(&facts_for(&["a"]), &vec![]), Err(RecoveryRefusal::Alone)));
     let replaced = NodeFacts { own: Member { incarnation: "j".to_owned(), ..member("a") }, ..five };
     assert!(matches!(check_takeover(&replaced, &vec![]), Err(RecoveryRefusal::NoMember)));
 }
@@ -97,13 +97,13 @@ fn only_the_best_node_of_a_minority_takes_over() {
 #[test]
 fn writes_are_called_safe_only_if_the_silent_voters_are_no_majority() {
     let is_safe = |ids, answers: &[NodeInfo]| {
-        takeover_warning(&view(ids), &all(answers), 0).contains("has every")
+        takeover_warning(&facts_for(ids), &peer_answers(answers), 0).contains("has every")
     };
     assert!(is_safe(&["a", "b"], &[]));
     assert!(!is_safe(&["replica", "b"], &[]));
     assert!(!is_safe(&["a", "b", "c"], &[]));
     assert!(is_safe(&["a", "b", "c", "d"], &[answer("b", (2, 10))]));
-    assert!(takeover_warning(&view(&["replica", "b"]), &vec![], 7).contains("at least 7"));
+    assert!(takeover_warning(&facts_for(&["replica", "b"]), &vec![], 7).contains("at least 7"));
 }
 
 /// Returns the `info` answer of a single-node cluster.
@@ -121,18 +121,22 @@ fn single_node(id: &str, local_data: LocalData) -> NodeInfo {
     }
 }
 
-fn joins(address: &str) -> ClusterSettings {
+fn join_flags(address: &str) -> ClusterSettings {
     ClusterSettings { join: vec![address.to_owned()], is_voter: true, ..Default::default() }
 }
 
 #[test]
-fn a_lone_node_gives_way_to_the_cluster_of_its_flags_only_if_it_is_empty() {
+fn a_lone_node_resets_to_join_another_cluster_only_if_it_is_empty() {
     let action = |local_data, other: NodeInfo| {
-        decide(&NodeFacts { local_data, ..view(&["a"]) }, &joins("b"), &all(&[other]))
+        decide(
+            &NodeFacts { local_data, ..facts_for(&["a"]) },
+            &join_flags("b"),
+            &peer_answers(&[other]),
+        )
     };
     for local_data in [LocalData::Empty, LocalData::RestoredBackup, LocalData::Written] {
-        let free = NodeInfo { members: 0, ..single_node("b", LocalData::Written) };
-        assert!(matches!(action(local_data, free), IdentityAction::Serve), "b is in no cluster");
+        let unbound = NodeInfo { members: 0, ..single_node("b", LocalData::Written) };
+        assert!(matches!(action(local_data, unbound), IdentityAction::Serve), "b is in no cluster");
         assert!(
             matches!(
                 action(local_data, single_node("d", LocalData::Written)),
@@ -151,12 +155,16 @@ fn a_lone_node_gives_way_to_the_cluster_of_its_flags_only_if_it_is_empty() {
 }
 
 #[test]
-fn of_two_unused_nodes_that_name_each_other_one_goes_first() {
+fn only_one_of_two_unused_nodes_that_join_each_other_resets_first() {
     let yields = [("a", "b"), ("b", "a")].map(|(id, other)| {
         let own = single_node(id, LocalData::Empty).member;
         let membership = Membership::alone(id.to_owned(), own.clone());
-        let facts = NodeFacts { own, membership, local_data: LocalData::Empty, ..view(&[id]) };
-        match decide(&facts, &joins(other), &all(&[single_node(other, LocalData::Empty)])) {
+        let facts = NodeFacts { own, membership, local_data: LocalData::Empty, ..facts_for(&[id]) };
+        match decide(
+            &facts,
+            &join_flags(other),
+            &peer_answers(&[single_node(other, LocalData::Empty)]),
+        ) {
             IdentityAction::Reset { yields, .. } => yields,
             other => panic!("{other:?}"),
         }
@@ -165,11 +173,11 @@ fn of_two_unused_nodes_that_name_each_other_one_goes_first() {
 }
 
 #[test]
-fn only_the_leader_recalls_and_only_a_node_without_data_that_has_a_voters_id() {
+fn only_the_leader_recalls_and_only_voters_without_data() {
     let recalls = |phase, other: NodeInfo| {
-        let facts = NodeFacts { phase, ..view(&["a", "b", "replica"]) };
+        let facts = NodeFacts { phase, ..facts_for(&["a", "b", "replica"]) };
         matches!(
-            decide(&facts, &ClusterSettings::default(), &all(&[other])),
+            decide(&facts, &ClusterSettings::default(), &peer_answers(&[other])),
             IdentityAction::Recall(_)
         )
     };
@@ -199,7 +207,7 @@ fn only_the_leader_recalls_and_only_a_node_without_data_that_has_a_voters_id() {
 #[test]
 fn a_node_that_was_written_to_after_its_recall_keeps_its_data() {
     for local_data in [LocalData::Empty, LocalData::RestoredBackup, LocalData::Written] {
-        let facts = NodeFacts { local_data, recalled: Some("b".to_owned()), ..view(&["a"]) };
+        let facts = NodeFacts { local_data, recalled: Some("b".to_owned()), ..facts_for(&["a"]) };
         let action = decide(&facts, &ClusterSettings::default(), &Vec::new());
         assert_eq!(
             matches!(action, IdentityAction::Reset { .. }),
@@ -209,15 +217,15 @@ fn a_node_that_was_written_to_after_its_recall_keeps_its_data() {
 }
 
 #[test]
-fn a_copy_of_a_lone_node_is_another_cluster() {
-    let facts = |local_data| NodeFacts { local_data, ..view(&["a"]) };
+fn a_clone_of_a_lone_node_is_another_cluster() {
+    let facts = |local_data| NodeFacts { local_data, ..facts_for(&["a"]) };
     let (member, cluster) =
         (facts(LocalData::Written).own, Some(facts(LocalData::Written).membership.cluster));
     let action = |local_data, raft_address: &str| {
         let member = Member { raft_address: raft_address.to_owned(), ..member.clone() };
         let info =
             NodeInfo { member, cluster: cluster.clone(), ..single_node("b", LocalData::Written) };
-        decide(&facts(local_data), &joins("b"), &vec![("b".to_owned(), info)])
+        decide(&facts(local_data), &join_flags("b"), &vec![("b".to_owned(), info)])
     };
     assert!(
         matches!(action(LocalData::Written, &member.raft_address), IdentityAction::Serve),
@@ -232,7 +240,7 @@ fn a_copy_of_a_lone_node_is_another_cluster() {
 
 #[test]
 fn a_superseded_caller_claims_only_an_empty_node() {
-    let membership = view(&["a"]).membership;
+    let membership = facts_for(&["a"]).membership;
     let sent = json!({ "cluster": "other", "raft": "b:2", "from": "b", "to": "a" });
     let mut question = InfoQuestion::from_json(&sent);
     let claim = Some(PeerNotice::Claim { from: "b", to: "a" });
@@ -275,17 +283,21 @@ fn a_takeover_is_void_only_if_its_node_was_removed() {
             "fork": { "history": "c", "last": [2, index], "unix_ms": 0, "incarnation": incarnation },
         });
         let takeover: Option<Takeover> = serde_json::from_value(takeover).unwrap();
-        let told = all(&[NodeInfo { takeover: takeover.clone(), ..answer("x", (20, 60)) }]);
-        let mut own = view(members);
+        let answers =
+            peer_answers(&[NodeInfo { takeover: takeover.clone(), ..answer("x", (20, 60)) }]);
+        let mut own = facts_for(members);
         own.membership.removed = vec![removed.to_owned()];
-        assert_eq!(own.successor_in(&told).is_none(), is_void, "{case}");
+        assert_eq!(own.successor_in(&answers).is_none(), is_void, "{case}");
 
-        let mut survivor = view(&["x"]);
+        let mut survivor = facts_for(&["x"]);
         (survivor.membership.since, survivor.membership.takeover) = (20, takeover);
         let mut cluster = NodeInfo { removed: own.membership.removed, ..answer("a", (2, 10)) };
-        assert!(survivor.successor_in(&all(&[cluster.clone()])).is_none(), "it has no leader");
+        assert!(
+            survivor.successor_in(&peer_answers(&[cluster.clone()])).is_none(),
+            "it has no leader"
+        );
         cluster.leader = Some("a".to_owned());
-        let stops = survivor.successor_in(&all(&[cluster])).is_some();
+        let stops = survivor.successor_in(&peer_answers(&[cluster])).is_some();
         assert_eq!(stops, is_void && !removed.is_empty(), "{case}");
     }
 }

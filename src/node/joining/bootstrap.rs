@@ -90,7 +90,7 @@ pub(super) fn round(
     if !node.host.membership().members.is_empty() {
         return RoundOutcome::Done;
     }
-    let poll = BootstrapPoll::take(expected, addresses, node);
+    let poll = BootstrapPoll::run(expected, addresses, node);
     poll.act(poll.voters(expected, node.join_state.own()), node)
 }
 
@@ -100,15 +100,15 @@ pub(super) fn discovery_round(
     listed: &[String],
     node: BootstrapNode<'_>,
 ) -> RoundOutcome {
-    let poll = BootstrapPoll::take(expected, listed, node);
-    let voters = if poll.found.len() >= expected && !poll.has_majority_of(listed) {
+    let poll = BootstrapPoll::run(expected, listed, node);
+    let voters = if poll.candidates.len() >= expected && !poll.has_majority_of(listed) {
         Err(JoinError::NoMajority(listed.to_vec()))
     } else {
-        poll.voters(expected.max(poll.found.len()), node.join_state.own())
+        poll.voters(expected.max(poll.candidates.len()), node.join_state.own())
     };
     match poll.act(voters, node) {
-        RoundOutcome::Join(some)
-            if some.len() < poll.in_cluster.len() && node.join_state.cluster().is_none() =>
+        RoundOutcome::Join(addresses)
+            if addresses.len() < poll.in_cluster.len() && node.join_state.cluster().is_none() =>
         {
             RoundOutcome::Waits(JoinError::SeveralClusters)
         }
@@ -122,7 +122,7 @@ struct BootstrapPoll {
     /// This node's binding before the first call.
     binding: Option<ClusterBinding>,
     /// Voters without a membership, by incarnation: one node may respond at several addresses.
-    found: BTreeMap<String, Member>,
+    candidates: BTreeMap<String, Member>,
     /// The Raft ids of the candidates that support the cluster state (replicated users and
     /// settings).
     upgraded: BTreeSet<String>,
@@ -141,11 +141,11 @@ struct BootstrapPoll {
 }
 
 impl BootstrapPoll {
-    fn take(expected: usize, addresses: &[String], node: BootstrapNode<'_>) -> Self {
+    fn run(expected: usize, addresses: &[String], node: BootstrapNode<'_>) -> Self {
         let BootstrapNode { join_state, caller, .. } = node;
         let own = join_state.own();
         let mut poll = Self { binding: join_state.binding(), ..Self::default() };
-        poll.found.insert(own.incarnation.clone(), own.clone());
+        poll.candidates.insert(own.incarnation.clone(), own.clone());
         poll.votes.insert(own.raft_address.clone(), true);
         for address in all_addresses(addresses, join_state) {
             let Ok(answer) = caller.call(&address, "notify", &json!(join_state.introduction()))
@@ -164,10 +164,10 @@ impl BootstrapPoll {
                 poll.in_cluster.push((info, address));
             } else if info.member.is_voter {
                 poll.upgraded.extend(info.upgraded.then(|| info.member.node_id()));
-                poll.found.insert(info.member.incarnation.clone(), info.member);
+                poll.candidates.insert(info.member.incarnation.clone(), info.member);
             }
         }
-        if poll.found.len() + poll.unused.len() < expected {
+        if poll.candidates.len() + poll.unused.len() < expected {
             let is_silent = |address: &&String| !poll.votes.contains_key(*address);
             poll.missing = addresses.iter().filter(is_silent).cloned().collect();
         }
@@ -180,7 +180,8 @@ impl BootstrapPoll {
     fn has_majority_of(&self, listed: &[String]) -> bool {
         [false, true].into_iter().any(|is_v6| {
             let family = listed.iter().filter(|address| address.starts_with('[') == is_v6);
-            let count = |vote| family.clone().filter(|one| self.votes.get(*one) == vote).count();
+            let count =
+                |vote| family.clone().filter(|address| self.votes.get(*address) == vote).count();
             count(Some(&true)) > count(None)
         })
     }
@@ -188,7 +189,7 @@ impl BootstrapPoll {
     /// Returns the initial voters if this node is to claim them, or else the reason why it must
     /// wait.
     fn voters(&self, expected: usize, own: &Member) -> Result<Vec<Member>, JoinError> {
-        let voters = founders(expected, self.found.values().cloned().collect())?;
+        let voters = initial_voters(expected, self.candidates.values().cloned().collect())?;
         if voters[0].incarnation != own.incarnation {
             return Err(JoinError::OtherFounder(voters[0].id.clone()));
         }
@@ -198,8 +199,8 @@ impl BootstrapPoll {
             } else {
                 self.bound.get(&voter.incarnation).and_then(Option::as_ref)
             };
-            let Some(other) = cluster.filter(|one| **one != own.incarnation) else { continue };
-            return Err(match self.found.get(other) {
+            let Some(other) = cluster.filter(|name| **name != own.incarnation) else { continue };
+            return Err(match self.candidates.get(other) {
                 Some(founder) => JoinError::CompetingFounder(founder.id.clone()),
                 None => JoinError::BoundElsewhere(voter.id.clone()),
             });
@@ -222,26 +223,26 @@ impl BootstrapPoll {
             return Ok(RoundOutcome::Done);
         }
         if let Some((_, address)) = self.in_cluster.first() {
-            join_state.identity().note_seen(address)?;
+            join_state.identity().record_seen(address)?;
             self.unbind_if_given_up(node)?;
             return Ok(self.join(join_state));
         }
         if let Some(address) = self.unused.values().next() {
             self.unbind_if_given_up(node)?;
-            join_state.check_unseen()?;
+            join_state.check_no_cluster_seen()?;
             if !self.missing.is_empty() {
                 return Err(JoinError::MayHaveData(self.missing.clone()));
             }
             return Ok(RoundOutcome::Join(vec![address.clone()]));
         }
-        match join_state.check_unseen().map_err(JoinError::from).and(voters) {
+        match join_state.check_no_cluster_seen().map_err(JoinError::from).and(voters) {
             Ok(voters) => {
                 claim(&voters, self.upgraded.clone(), node)?;
                 Ok(RoundOutcome::Done)
             }
-            Err(why) => {
+            Err(error) => {
                 self.unbind_if_given_up(node)?;
-                Err(why)
+                Err(error)
             }
         }
     }
@@ -262,7 +263,8 @@ impl BootstrapPoll {
             self.in_cluster.iter().any(|(info, _)| info.cluster.as_deref() == Some(cluster));
         // A cluster is named after its founder's incarnation, so this looks up the founder's
         // binding.
-        let is_dropped = self.bound.get(cluster).is_some_and(|now| now.as_deref() != Some(cluster));
+        let is_dropped =
+            self.bound.get(cluster).is_some_and(|binding| binding.as_deref() != Some(cluster));
         !exists && (cluster == own.incarnation || is_dropped)
     }
 
@@ -282,7 +284,7 @@ impl BootstrapPoll {
 
 /// Returns the configured and announced Raft addresses, except this node's.
 fn all_addresses(addresses: &[String], join_state: &JoinState) -> Vec<String> {
-    let mut all = join_state.noticed();
+    let mut all = join_state.notified_addresses();
     all.extend(addresses.iter().cloned());
     all.retain(|address| *address != join_state.own().raft_address);
     all.sort();
@@ -291,19 +293,19 @@ fn all_addresses(addresses: &[String], join_state: &JoinState) -> Vec<String> {
 }
 
 /// Picks the initial voters, founder first.
-fn founders(expected: usize, mut found: Vec<Member>) -> Result<Vec<Member>, JoinError> {
-    sort::by(&mut found, |one, other| one.id.cmp(&other.id));
-    for pair in found.windows(2) {
+fn initial_voters(expected: usize, mut candidates: Vec<Member>) -> Result<Vec<Member>, JoinError> {
+    sort::by(&mut candidates, |left, right| left.id.cmp(&right.id));
+    for pair in candidates.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());
             return Err(JoinError::SameId { id: pair[0].id.clone(), one, other });
         }
     }
-    if found.len() < expected {
-        return Err(JoinError::TooFew { found: found.len(), expected });
+    if candidates.len() < expected {
+        return Err(JoinError::TooFew { found: candidates.len(), expected });
     }
-    found.truncate(expected);
-    Ok(found)
+    candidates.truncate(expected);
+    Ok(candidates)
 }
 
 /// Carries out steps 1 to 3 of the module documentation.

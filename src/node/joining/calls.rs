@@ -47,10 +47,10 @@ use crate::os::lock;
 use crate::raft::{Index, LogSummary, NodeId};
 
 /// How long an address from a `notify` call is remembered.
-const NOTICE_AGE_MAX: Duration = Duration::from_secs(30);
+const NOTIFIED_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Limit on remembered addresses. Further nodes have to send `notify` again.
-const NOTICES_MAX: usize = 256;
+const NOTIFIED_MAX: usize = 256;
 
 /// The operations on the local node that the call handlers and the joining logic need. Tests
 /// substitute a fake.
@@ -158,7 +158,7 @@ pub(in crate::node) struct JoinState {
     identity: Mutex<IdentityFile>,
     /// Counts the successful calls of `bind`. It is used only under the lock of `identity`.
     bind_count: AtomicU64,
-    notices: Mutex<BTreeMap<String, Instant>>,
+    notified: Mutex<BTreeMap<String, Instant>>,
     routes: Mutex<PeerRoutes>,
     /// Instructions for the operator, if a member has different keys than this node.
     pub(in crate::node) key_advice: Mutex<Option<String>>,
@@ -170,8 +170,8 @@ pub(in crate::node) struct JoinState {
 impl JoinState {
     pub(in crate::node) fn new(own: Member, identity: IdentityFile) -> Self {
         let (identity, bind_count) = (Mutex::new(identity), AtomicU64::new(0));
-        let (notices, routes, key_advice, void_takeover) = Default::default();
-        Self { own, identity, bind_count, notices, routes, key_advice, void_takeover }
+        let (notified, routes, key_advice, void_takeover) = Default::default();
+        Self { own, identity, bind_count, notified, routes, key_advice, void_takeover }
     }
 
     /// Returns this node as configured at startup.
@@ -230,28 +230,28 @@ impl JoinState {
 
     /// Fails if this node has ever found a cluster. It must not help to found another, because that
     /// cluster may merely be switched off.
-    pub(super) fn check_unseen(&self) -> Result<(), ClusterSeen> {
+    pub(super) fn check_no_cluster_seen(&self) -> Result<(), ClusterSeen> {
         let address = lock(&self.identity).seen().map(str::to_owned);
         address.map_or(Ok(()), |address| Err(ClusterSeen { id: self.own.id.clone(), address }))
     }
 
     /// Ends this node's own attempt to found a cluster, if it made one. Its log must be empty.
     pub(super) fn give_up_bootstrap(&self, host: &dyn JoinHost) -> Result<(), IdentityError> {
-        let own = self.binding().filter(|binding| binding.cluster == self.own.incarnation);
-        own.map_or(Ok(()), |binding| self.unbind(&binding, host))
+        let own_binding = self.binding().filter(|binding| binding.cluster == self.own.incarnation);
+        own_binding.map_or(Ok(()), |binding| self.unbind(&binding, host))
     }
 
     /// Returns the Raft addresses of nodes that sent `notify` recently.
-    pub(in crate::node) fn noticed(&self) -> Vec<String> {
-        let mut notices = lock(&self.notices);
-        notices.retain(|_, since| since.elapsed() < NOTICE_AGE_MAX);
-        notices.keys().cloned().collect()
+    pub(in crate::node) fn notified_addresses(&self) -> Vec<String> {
+        let mut notified = lock(&self.notified);
+        notified.retain(|_, since| since.elapsed() < NOTIFIED_AGE_MAX);
+        notified.keys().cloned().collect()
     }
 
-    fn notice(&self, address: &str) {
-        let mut notices = lock(&self.notices);
-        if notices.len() < NOTICES_MAX || notices.contains_key(address) {
-            notices.insert(address.to_owned(), Instant::now());
+    fn record_notify(&self, address: &str) {
+        let mut notified = lock(&self.notified);
+        if notified.len() < NOTIFIED_MAX || notified.contains_key(address) {
+            notified.insert(address.to_owned(), Instant::now());
         }
     }
 
@@ -274,8 +274,8 @@ pub(in crate::node) fn answer(
         "leave" => Ok(json!(leave(question, host)?)),
         "notify" => {
             let member = MemberRequest::from_json(question)?.member;
-            note_caller(&member, join_state.own(), host).map_err(CallRefusal::CloneConflict)?;
-            join_state.notice(&member.raft_address);
+            record_caller(&member, join_state.own(), host).map_err(CallRefusal::CloneConflict)?;
+            join_state.record_notify(&member.raft_address);
             Ok(info(join_state, host))
         }
         "claim" => claim(question, join_state, host),
@@ -285,7 +285,7 @@ pub(in crate::node) fn answer(
 }
 
 /// Records the address that a caller announces, unless the caller is a clone.
-fn note_caller(member: &Member, own: &Member, host: &dyn JoinHost) -> Result<(), CloneConflict> {
+fn record_caller(member: &Member, own: &Member, host: &dyn JoinHost) -> Result<(), CloneConflict> {
     clones::check_caller(member, host)?;
     // Only a leader can detect a stale clone, so a follower with a leader accepts a new address
     // only from that leader. It learns of other moves through the log.
@@ -306,10 +306,10 @@ fn join(
     let MemberRequest {
         member, cluster, known: was_listed, left: has_left, history, upgraded, ..
     } = MemberRequest::from_json(question)?;
-    if let Some(why) = host.wiped_member_error() {
-        return Err(CallRefusal::WipedMember(why));
+    if let Some(message) = host.wiped_member_error() {
+        return Err(CallRefusal::WipedMember(message));
     }
-    if let Err(conflict) = note_caller(&member, join_state.own(), host) {
+    if let Err(conflict) = record_caller(&member, join_state.own(), host) {
         // This refusal stops the caller, so only the leader may send it. A follower may list an
         // outdated address.
         if host.leader().as_ref() != Some(&join_state.own().id) {
@@ -321,19 +321,19 @@ fn join(
     let membership = host.membership();
     // A member of another cluster must not be told that it was removed from this cluster, because
     // it may hold the last copy of its data.
-    let is_foreign = cluster.as_ref().is_some_and(|it| *it != membership.cluster);
+    let is_foreign = cluster.as_ref().is_some_and(|name| *name != membership.cluster);
     if was_listed && is_foreign && !membership.members.is_empty() {
         return Err(CallRefusal::OtherCluster);
     }
     let holder = membership.members.get(&member.id);
     let is_known = holder.is_some_and(|holder| holder.incarnation == member.incarnation);
-    let is_of_other_history = history.is_some_and(|history| history != membership.timeline());
-    let is_out = if holder.is_some() {
+    let is_other_timeline = history.is_some_and(|history| history != membership.timeline());
+    let is_removed = if holder.is_some() {
         !is_known && (was_listed || cluster.as_ref() == Some(&membership.cluster))
     } else {
-        (was_listed && !has_left) || (membership.takeover.is_some() && is_of_other_history)
+        (was_listed && !has_left) || (membership.takeover.is_some() && is_other_timeline)
     };
-    if is_out {
+    if is_removed {
         if host.leader().as_ref() != Some(&join_state.own().id) {
             return redirect(host);
         }
@@ -372,10 +372,10 @@ fn leave(question: &Value, host: &dyn JoinHost) -> Result<MemberAnswer, CallRefu
 fn change(
     host: &dyn JoinHost,
     request: ChangeRequest,
-    done: impl FnOnce() -> MemberAnswer,
+    on_success: impl FnOnce() -> MemberAnswer,
 ) -> Result<MemberAnswer, CallRefusal> {
     match host.change(request) {
-        Ok(()) => Ok(done()),
+        Ok(()) => Ok(on_success()),
         Err(MemberError::NotLeader) => redirect(host),
         Err(error) => Err(CallRefusal::Change(error)),
     }
@@ -406,7 +406,7 @@ fn claim(
         return Err(CallRefusal::HasMembers(join_state.own().id.clone()));
     }
     if join_state.cluster().as_ref() != Some(&cluster) {
-        join_state.check_unseen()?;
+        join_state.check_no_cluster_seen()?;
     }
     join_state.bind(&cluster, host)?;
     log::info!("node {} founds cluster {cluster}, and this node will be in it", founder.id);
@@ -419,16 +419,16 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
     let local_data = host.local_data();
     // Also report a removed node that has taken over, because an older release may have removed it
     // without recording the removal.
-    let void = lock(&join_state.void_takeover).clone().map(|(node, _)| node);
+    let void_node = lock(&join_state.void_takeover).clone().map(|(node, _)| node);
     json!(NodeInfo {
         member: join_state.own().clone(),
         cluster: join_state.cluster(),
         leader: leader.map(|leader| leader.raft_address.clone()),
         members: membership.members.len() as u64,
-        removed: membership.removed.iter().cloned().chain(void).collect(),
+        removed: membership.removed.iter().cloned().chain(void_node).collect(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         since: Some(membership.since),
-        time: Some(clocks::own()),
+        time: Some(clocks::local_time()),
         last: host.last(),
         unused: local_data == LocalData::Empty,
         restored: local_data == LocalData::RestoredBackup,

@@ -29,7 +29,7 @@ impl Neighbours {
             }
             last = None;
             // The round trip is negligible compared with the allowed skew.
-            let questions = peers.values().map(|one| (one.raft_address.as_str(), Value::Null));
+            let questions = peers.values().map(|peer| (peer.raft_address.as_str(), Value::Null));
             let answers = ask_all(questions.collect(), &*self.handle.inner.monitor.caller);
             let is_compared = !answers.is_empty();
             // The only voter keeps leading without its peers, so it accepts its own clock unless
@@ -57,6 +57,6 @@ impl Neighbours {
         // Older versions omit the time.
         let times: Vec<i64> = answers.iter().filter_map(|(_, info)| info.time).collect();
         let stamped = self.handle.inner.shared.writer.disk().applied_unix_milliseconds;
-        SkewReading::of(clocks::own(), &times, stamped)
+        SkewReading::new(clocks::local_time(), &times, stamped)
     }
 }

@@ -16,7 +16,7 @@
 //! member.
 
 use super::calls::JoinHost;
-use super::error::{CLONE_WORDS, CloneConflict, JoinError, STATUS_CLONE, STATUS_REFUSED};
+use super::error::{CLONE_MESSAGE_PREFIX, CloneConflict, JoinError, STATUS_CLONE, STATUS_REFUSED};
 use super::info::{LastEntry, NodeInfo};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::transport::CallError;
@@ -49,7 +49,8 @@ pub(in crate::node) fn check(
     last: impl FnOnce() -> Option<LastEntry>,
     info_at: impl FnOnce(&str) -> Option<NodeInfo>,
 ) -> Result<(), CloneConflict> {
-    let holder = listed_elsewhere(member, membership).and_then(|one| info_at(&one.raft_address));
+    let holder =
+        listed_elsewhere(member, membership).and_then(|listed| info_at(&listed.raft_address));
     // A node that has moved may still answer at its old address, but then reports the new address.
     let Some(holder) = holder.filter(|holder| is_clone(&holder.member, member)) else {
         return Ok(());
@@ -62,12 +63,12 @@ pub(in crate::node) fn check(
 }
 
 /// Whether `error` means that the leader has refused this node as a clone.
-pub(in crate::node) fn is_refusal(why: &JoinError) -> bool {
-    let JoinError::Call(CallError::Refused { status, text }) = why else { return false };
+pub(in crate::node) fn is_refusal(error: &JoinError) -> bool {
+    let JoinError::Call(CallError::Refused { status, text }) = error else { return false };
     match *status {
         STATUS_CLONE => true,
         // Releases up to 0.4.0 send this status for a clone too.
-        STATUS_REFUSED => text.starts_with(CLONE_WORDS),
+        STATUS_REFUSED => text.starts_with(CLONE_MESSAGE_PREFIX),
         _ => false,
     }
 }
@@ -76,6 +77,6 @@ fn listed_elsewhere<'a>(member: &Member, membership: &'a Membership) -> Option<&
     membership.members.get(&member.id).filter(|listed| is_clone(listed, member))
 }
 
-fn is_clone(one: &Member, other: &Member) -> bool {
-    one.incarnation == other.incarnation && one.raft_address != other.raft_address
+fn is_clone(first: &Member, second: &Member) -> bool {
+    first.incarnation == second.incarnation && first.raft_address != second.raft_address
 }

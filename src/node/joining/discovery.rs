@@ -101,10 +101,10 @@ impl Joiner<'_> {
                     Ok(listed) => {
                         bootstrap::discovery_round(self.settings.bootstrap_expect, &listed, node)
                     }
-                    Err(why) => RoundOutcome::Waits(JoinError::Service(why)),
+                    Err(error) => RoundOutcome::Waits(JoinError::Service(error)),
                 });
             }
-            Discovery::List(list) => self.repeat(&mut || {
+            Discovery::List(list) => self.retry_until_member(&mut || {
                 self.join_state.give_up_bootstrap(self.host)?;
                 self.join_among(
                     &list.addresses().map_err(JoinError::Service)?,
@@ -113,18 +113,18 @@ impl Joiner<'_> {
             }),
             Discovery::Register(register) => {
                 let mut delay = KeyCreationDelay::default();
-                self.repeat(&mut || self.join_by_key(register.as_ref(), &mut delay));
+                self.retry_until_member(&mut || self.join_by_key(register.as_ref(), &mut delay));
             }
         }
         Ok(())
     }
 
-    fn repeat(&self, attempt: &mut dyn FnMut() -> Result<(), JoinError>) {
+    fn retry_until_member(&self, attempt: &mut dyn FnMut() -> Result<(), JoinError>) {
         let mut warnings = WarnOnce::default();
         while !self.has_members() {
-            let Err(why) = attempt() else { return };
-            warnings.log(format!("waiting for a cluster: {why}"));
-            if self.is_stopped(ROUND_EVERY) {
+            let Err(error) = attempt() else { return };
+            warnings.log(format!("waiting for a cluster: {error}"));
+            if self.wait_or_stop(ROUND_EVERY) {
                 return;
             }
         }
@@ -140,12 +140,12 @@ impl Joiner<'_> {
         let (mut clusters, mut members) = (BTreeSet::new(), Vec::new());
         for address in addresses {
             match self.cluster_at(address, cluster) {
-                Ok(found) => {
-                    self.join_state.identity().note_seen(address)?;
-                    clusters.insert(found);
+                Ok(name) => {
+                    self.join_state.identity().record_seen(address)?;
+                    clusters.insert(name);
                     members.push(address);
                 }
-                Err(why) => failure = why,
+                Err(error) => failure = error,
             }
         }
         if clusters.len() > 1 {
@@ -157,8 +157,8 @@ impl Joiner<'_> {
                     log::info!("this node belongs to the cluster of {leader}");
                     return Ok(());
                 }
-                Err(why) => {
-                    failure = JoinError::Via { address: address.clone(), why: Box::new(why) }
+                Err(error) => {
+                    failure = JoinError::Via { address: address.clone(), why: Box::new(error) }
                 }
             }
         }
@@ -204,7 +204,7 @@ impl Joiner<'_> {
         let due = delay.0.take();
         let mut record = DiscoveryRecord::read(register)?;
         if record.is_none() && may_found {
-            self.join_state.check_unseen()?;
+            self.join_state.check_no_cluster_seen()?;
             if due.is_none_or(|due| Instant::now() < due) {
                 delay.0 = due.or_else(|| Some(Instant::now() + KEY_MISSING_MIN));
                 return Err(JoinError::NoKeyYet(key, KEY_MISSING_MIN));
@@ -220,10 +220,10 @@ impl Joiner<'_> {
         }
         self.join_state.give_up_bootstrap(self.host)?;
         let cluster = admitted_to.as_deref().or(record.cluster.as_deref());
-        self.join_among(&record.addresses(), cluster).map_err(|why| JoinError::ViaKey {
+        self.join_among(&record.addresses(), cluster).map_err(|error| JoinError::ViaKey {
             key,
             id: record.id.clone(),
-            why: Box::new(why),
+            why: Box::new(error),
         })
     }
 }
@@ -246,14 +246,14 @@ pub(super) struct DiscoveryRecord {
 
 impl DiscoveryRecord {
     fn new(own: &Member, membership: &Membership) -> Self {
-        let voters = membership.members.values().filter(|one| one.is_voter).chain([own]);
+        let voters = membership.members.values().filter(|member| member.is_voter).chain([own]);
         Self {
             revision: 0,
             id: own.id.clone(),
             http_address: own.http_address.clone(),
             raft_address: own.raft_address.clone(),
             cluster: Some(membership.cluster.clone()),
-            nodes: voters.map(|one| (one.id.clone(), one.raft_address.clone())).collect(),
+            nodes: voters.map(|member| (member.id.clone(), member.raft_address.clone())).collect(),
         }
     }
 
@@ -285,10 +285,12 @@ impl DiscoveryRecord {
         all.into_iter().filter(|address| is_address(address)).cloned().collect()
     }
 
-    fn is_of(&self, membership: &Membership) -> bool {
+    fn belongs_to(&self, membership: &Membership) -> bool {
         match &self.cluster {
             Some(cluster) => *cluster == membership.cluster,
-            None => membership.members.values().any(|one| one.raft_address == self.raft_address),
+            None => {
+                membership.members.values().any(|member| member.raft_address == self.raft_address)
+            }
         }
     }
 }
@@ -309,7 +311,7 @@ pub(super) fn keep_registered(
     loop {
         match refresh_key(register, own, host) {
             Ok(()) => warnings = WarnOnce::default(),
-            Err(why) => warnings.log(format!("new nodes may not find this cluster: {why}")),
+            Err(error) => warnings.log(format!("new nodes may not find this cluster: {error}")),
         }
         if stop.recv_timeout(REFRESH_EVERY) != Err(RecvTimeoutError::Timeout) {
             return;
@@ -331,15 +333,15 @@ pub(super) fn refresh_key(
         return Ok(());
     }
     let fresh = DiscoveryRecord::new(own, &membership);
-    let Some(found) = DiscoveryRecord::read(register)? else { return fresh.write(register) };
-    if !found.is_of(&membership) {
-        return Err(JoinError::ForeignKey { key: register.name(), address: found.raft_address });
+    let Some(stored) = DiscoveryRecord::read(register)? else { return fresh.write(register) };
+    if !stored.belongs_to(&membership) {
+        return Err(JoinError::ForeignKey { key: register.name(), address: stored.raft_address });
     }
-    let mut wanted = found.clone();
+    let mut wanted = stored.clone();
     if leader.is_some() {
-        wanted = DiscoveryRecord { revision: found.revision, ..fresh };
-    } else if found.nodes.contains_key(&own.id) || listed.raft_address != own.raft_address {
+        wanted = DiscoveryRecord { revision: stored.revision, ..fresh };
+    } else if stored.nodes.contains_key(&own.id) || listed.raft_address != own.raft_address {
         wanted.nodes.insert(own.id.clone(), own.raft_address.clone());
     }
-    if wanted == found { Ok(()) } else { wanted.write(register) }
+    if wanted == stored { Ok(()) } else { wanted.write(register) }
 }

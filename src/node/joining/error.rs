@@ -112,19 +112,19 @@ pub(super) const STATUS_REFUSED: u16 = 409;
 pub(super) const STATUS_CLONE: u16 = 423;
 
 /// Releases up to 0.4.0 recognise the refusal of a clone by these words, so they must not change.
-pub(super) const CLONE_WORDS: &str = "two nodes run from copies of one data directory";
+pub(super) const CLONE_MESSAGE_PREFIX: &str = "two nodes run from copies of one data directory";
 
 /// Why a node counts as a clone, which runs from a copy of a member's data directory; see `clones`.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum CloneConflict {
     #[error(
-        "{CLONE_WORDS}: node {id} answers at {listed}, so the one at {other} is refused. Stop the \
+        "{CLONE_MESSAGE_PREFIX}: node {id} answers at {listed}, so the one at {other} is refused. Stop the \
          copy, run `quorlited forget DIR` on it, and start it as a new node, with a -node-id of \
          its own or none"
     )]
     Running { id: String, listed: String, other: String },
     #[error(
-        "{CLONE_WORDS}: the one at {other} lacks entries that node {id} has confirmed from \
+        "{CLONE_MESSAGE_PREFIX}: the one at {other} lacks entries that node {id} has confirmed from \
          {listed}, so it is an old copy and is refused. Run `quorlited forget DIR` on it, and \
          start it with -join; it needs a -node-id of its own unless the original is gone for good"
     )]
@@ -135,9 +135,9 @@ pub(in crate::node) enum CloneConflict {
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum FatalJoinError {
     #[error("clustering failure: failed to join cluster: failed to join cluster")]
-    AttemptsUsedUp,
+    AttemptsExhausted,
     #[error("clustering failure: bootstrap: no cluster within {waited:?}: {why}")]
-    Late { waited: Duration, why: JoinError },
+    BootstrapTimeout { waited: Duration, why: JoinError },
     #[error(transparent)]
     CloneConflict(JoinError),
     #[error(transparent)]

@@ -77,7 +77,7 @@ impl LeaveMarker {
             None => b"",
         };
         durable::replace(&self.path, role)?;
-        let why = match host.change(ChangeRequest::Remove { id, is_forced: false }) {
+        let failure = match host.change(ChangeRequest::Remove { id, is_forced: false }) {
             Ok(()) => return Ok(()),
             Err(error @ MemberError::Unknown(_)) => return Err(LeaveError::Change(error)),
             Err(error @ MemberError::Refused(_)) => LeaveError::Change(error),
@@ -95,11 +95,11 @@ impl LeaveMarker {
         if !was_away {
             durable::remove(&self.path)?;
         }
-        Err(why)
+        Err(failure)
     }
 
     /// Removes the file of an earlier run, once the node is a member again.
-    pub(super) fn end(&self) {
+    pub(super) fn clear(&self) {
         let mut is_returning = lock(&self.is_returning);
         if std::mem::take(&mut *is_returning) {
             log::info!("this node is back in the cluster that it left");

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_join_is_written_as_release_0_5_0_does() {
+    fn the_encoding_of_a_join_matches_release_0_5_0() {
         let member = json!({"id":"1","incarnation":"i","raft":"a:2","http":"a:1","voter":true});
         let join = json!({"member":member,"upgraded":true,"cluster":"c","known":true,"left":true,
             "history":"h"});

@@ -98,7 +98,7 @@ enum ListedAs {
 }
 
 impl ListedAs {
-    fn of(own: &Member, membership: &Membership) -> Self {
+    fn new(own: &Member, membership: &Membership) -> Self {
         match membership.members.get(&own.id) {
             None => Self::Absent,
             Some(known) if known.incarnation != own.incarnation => Self::Replaced,
@@ -139,15 +139,15 @@ struct LoggingCaller<'a>(&'a dyn PeerCaller, Mutex<WarnOnce>);
 
 impl PeerCaller for LoggingCaller<'_> {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
-        self.0.call(address, name, question).inspect_err(|why| {
-            os::lock(&self.1).log(format!("still waiting for the node at {address}: {why}"));
+        self.0.call(address, name, question).inspect_err(|error| {
+            os::lock(&self.1).log(format!("still waiting for the node at {address}: {error}"));
         })
     }
 }
 
 impl MembershipWatch {
     /// Returns true once for every `LOST_AFTER` without a leader.
-    fn is_lost(&mut self, has_leader: bool) -> bool {
+    fn is_announcement_due(&mut self, has_leader: bool) -> bool {
         if has_leader {
             self.lost_since = None;
             self.warnings = WarnOnce::default();
@@ -160,8 +160,8 @@ impl MembershipWatch {
         is_lost
     }
 
-    fn warn(&mut self, address: &str, why: &dyn Display) {
-        let text = format!("cannot announce this node's addresses to {address}: {why}");
+    fn warn(&mut self, address: &str, error: &dyn Display) {
+        let text = format!("cannot announce this node's addresses to {address}: {error}");
         self.warnings.log(text);
     }
 }
@@ -178,10 +178,10 @@ impl Joiner<'_> {
             if !self.host.is_superseded() {
                 self.check_record(&mut watch);
             }
-            if let Some(why) = watch.clone_refusal.take() {
-                return Err(FatalJoinError::CloneConflict(why));
+            if let Some(error) = watch.clone_refusal.take() {
+                return Err(FatalJoinError::CloneConflict(error));
             }
-            if self.is_stopped(POLL_EVERY) {
+            if self.wait_or_stop(POLL_EVERY) {
                 return Ok(());
             }
         }
@@ -217,9 +217,9 @@ impl Joiner<'_> {
             attempts += 1;
             // A node that was admitted once is a member, so it keeps trying.
             if attempts >= self.settings.join_attempts && self.join_state.cluster().is_none() {
-                return Err(FatalJoinError::AttemptsUsedUp);
+                return Err(FatalJoinError::AttemptsExhausted);
             }
-            if self.is_stopped(self.settings.join_interval) {
+            if self.wait_or_stop(self.settings.join_interval) {
                 return Ok(());
             }
         }
@@ -228,8 +228,8 @@ impl Joiner<'_> {
     /// Tries to join at the addresses where peers were last located, because the members may have
     /// moved since `-join` was configured. Returns whether a join succeeded.
     fn join_by_routes(&self) -> bool {
-        let found = self.join_state.routes().addresses();
-        self.join_among(&found, self.join_state.cluster().as_deref()).is_ok()
+        let addresses = self.join_state.routes().addresses();
+        self.join_among(&addresses, self.join_state.cluster().as_deref()).is_ok()
     }
 
     /// Waits until one of the host names in `-join` resolves. Returns false if the node stops
@@ -237,12 +237,13 @@ impl Joiner<'_> {
     fn await_names(&self) -> bool {
         let addresses = &self.settings.join;
         let mut warnings = WarnOnce::default();
-        while !addresses.iter().any(|one| self.caller.resolves(one)) && !self.has_members() {
+        while !addresses.iter().any(|address| self.caller.resolves(address)) && !self.has_members()
+        {
             warnings.log(format!(
                 "failed to join via node at {}: the name does not resolve; this node keeps trying",
                 addresses.join(" or ")
             ));
-            if self.is_stopped(self.settings.join_interval.max(ROUND_EVERY)) {
+            if self.wait_or_stop(self.settings.join_interval.max(ROUND_EVERY)) {
                 return false;
             }
         }
@@ -270,16 +271,19 @@ impl Joiner<'_> {
                 RoundOutcome::Done => return Ok(()),
                 RoundOutcome::Join(addresses) if self.join_any(&addresses) => return Ok(()),
                 RoundOutcome::Join(addresses) => JoinError::NotAdmitted(addresses),
-                RoundOutcome::Waits(why) => why,
+                RoundOutcome::Waits(error) => error,
             };
             if is_late() && !self.has_members() {
-                return Err(FatalJoinError::Late { waited: begun.elapsed(), why: waits_for });
+                return Err(FatalJoinError::BootstrapTimeout {
+                    waited: begun.elapsed(),
+                    why: waits_for,
+                });
             }
             if rounds % ROUNDS_PER_LINE == 0 {
                 log::info!("waiting for {} nodes: {waits_for}", settings.bootstrap_expect);
             }
             rounds += 1;
-            if self.is_stopped(ROUND_EVERY) {
+            if self.wait_or_stop(ROUND_EVERY) {
                 return Ok(());
             }
         }
@@ -290,13 +294,13 @@ impl Joiner<'_> {
     pub(super) fn check_record(&self, watch: &mut MembershipWatch) {
         let own = self.join_state.own();
         let membership = self.host.membership();
-        let known = ListedAs::of(own, &membership);
-        let is_lost = watch.is_lost(self.host.leader().is_some());
-        if watch.was_member && known == ListedAs::Current && self.host.leader().is_some() {
-            self.leave_marker.end();
+        let listed_as = ListedAs::new(own, &membership);
+        let is_lost = watch.is_announcement_due(self.host.leader().is_some());
+        if watch.was_member && listed_as == ListedAs::Current && self.host.leader().is_some() {
+            self.leave_marker.clear();
         }
         let has_left = self.leave_marker.is_returning();
-        let addresses = match known {
+        let addresses = match listed_as {
             // A follower that left may still list itself, because its log does not have the entry
             // that removed it.
             ListedAs::Current | ListedAs::Absent if has_left && !watch.was_member => {
@@ -318,23 +322,23 @@ impl Joiner<'_> {
             ChangeRequest::Join { member, cluster, may_replace: false, is_upgraded: true };
         match self.host.change(request) {
             Ok(()) => watch.was_member = true,
-            Err(MemberError::Refused(why)) => watch.warn(&own.raft_address, &why),
+            Err(MemberError::Refused(reason)) => watch.warn(&own.raft_address, &reason),
             Err(MemberError::NotLeader | MemberError::Unknown(_)) => {
                 // Only an explicit `-join` or a return after leaving may undo a removal. Neither
                 // discovery nor a remembered list of members may.
-                let is_told = !self.settings.join.is_empty() && !self.host.is_set_up();
-                let asks_anew = known == ListedAs::Absent && (has_left || is_told);
+                let has_explicit_join = !self.settings.join.is_empty() && !self.host.is_set_up();
+                let joins_as_new = listed_as == ListedAs::Absent && (has_left || has_explicit_join);
                 let question = MemberRequest {
                     member: Member { is_voter, ..own.clone() },
-                    known: !asks_anew,
+                    known: !joins_as_new,
                     left: has_left,
                     history: Some(membership.timeline().to_owned()),
                     ..self.join_state.introduction()
                 };
                 if !self.announce(&addresses, &question, watch) {
                     match self.discover_members() {
-                        Ok(found) => _ = self.announce(&found, &question, watch),
-                        Err(why) => watch.warnings.log(why.to_string()),
+                        Ok(addresses) => _ = self.announce(&addresses, &question, watch),
+                        Err(error) => watch.warnings.log(error.to_string()),
                     }
                 }
             }
@@ -352,9 +356,9 @@ impl Joiner<'_> {
         for address in addresses {
             match self.join_via(address, question) {
                 Ok(_) => watch.was_member = true,
-                Err(why) if clones::is_refusal(&why) => watch.clone_refusal = Some(why),
-                Err(why) => {
-                    watch.warn(address, &why);
+                Err(error) if clones::is_refusal(&error) => watch.clone_refusal = Some(error),
+                Err(error) => {
+                    watch.warn(address, &error);
                     continue;
                 }
             }
@@ -365,7 +369,8 @@ impl Joiner<'_> {
 
     /// Returns the addresses at which to look for the other members, those known to work first.
     fn addresses_of_others(&self, membership: &Membership) -> Vec<String> {
-        let others = membership.members.values().filter(|one| one.id != self.join_state.own().id);
+        let others =
+            membership.members.values().filter(|member| member.id != self.join_state.own().id);
         let routes = self.join_state.routes().clone();
         let unrouted = others.filter(|member| !routes.by_node.contains_key(&member.node_id()));
         let mut untried: BTreeSet<_> = unrouted.map(|member| &member.raft_address).collect();
@@ -385,8 +390,8 @@ impl Joiner<'_> {
                 log::info!("this node belongs to the cluster of {leader}");
                 true
             }
-            Err(why) => {
-                log::warn!("failed to join via node at {address}: {why}");
+            Err(error) => {
+                log::warn!("failed to join via node at {address}: {error}");
                 false
             }
         })
@@ -406,7 +411,7 @@ impl Joiner<'_> {
                 if !question.known
                     && let Some(version) = settings
                 {
-                    self.join_state.identity().note_settings(version)?;
+                    self.join_state.identity().record_settings_version(version)?;
                 }
                 self.join_state.bind(&cluster, self.host)?;
                 return Ok(address);
@@ -417,7 +422,7 @@ impl Joiner<'_> {
     }
 
     /// Sleeps for `wait`, or returns true as soon as the node stops.
-    fn is_stopped(&self, wait: Duration) -> bool {
+    fn wait_or_stop(&self, wait: Duration) -> bool {
         !matches!(self.stop.recv_timeout(wait), Err(RecvTimeoutError::Timeout))
     }
 }

@@ -34,7 +34,7 @@ use crate::node::identity::files;
 use crate::node::identity::monitor::PollState;
 use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::refill::source::DeltaSource;
-use crate::node::refill::watch::RoomWatch;
+use crate::node::refill::watch::FreeSpaceWatch;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{DigestJobs, repair};
 use crate::node::settings::ClusterSettings;
@@ -79,7 +79,7 @@ impl Neighbours {
 
     /// Handles the call `name`. An error is a message for the calling node.
     pub fn answer(&self, name: &str, question: &Value) -> Result<Value, String> {
-        self.dispatch(name, question).map_err(|why| why.to_string())
+        self.dispatch(name, question).map_err(|error| error.to_string())
     }
 
     /// The HTTP status that reports `error` to the calling node.
@@ -90,7 +90,7 @@ impl Neighbours {
     /// Like [`Self::answer`], but keeps the type of the error for [`Self::error_status`].
     pub(crate) fn dispatch(&self, name: &str, question: &Value) -> Result<Value, Box<dyn Error>> {
         if name == "info" {
-            self.handle.monitor().note_info_call(question);
+            self.handle.monitor().observe_info_call(question);
             if super::info::InfoQuestion::from_json(question).confirm_lead {
                 self.handle.confirm_lead(POLL_SILENCE_MAX).map_err(|_| CallRefusal::NoLeader)?;
             }
@@ -100,7 +100,7 @@ impl Neighbours {
             "rank" => self.answer_rank(question)?,
             "digest" => self.digests.answer(&self.handle, question)?,
             "page" => repair::answer_page(&self.handle, question)?,
-            "sound" => repair::answer_sound(&self.handle),
+            "sound" => repair::answer_health(&self.handle),
             "body" => repair::answer_body(&self.handle, question)?,
             "state" => repair::answer_state(&self.handle, question)?,
             "offer" => DeltaSource::answer_offer(&self.handle)?,
@@ -117,7 +117,7 @@ impl Neighbours {
 
     /// Checks the header that carries the cluster secret.
     pub fn admits(&self, header: Option<&str>) -> bool {
-        self.handle.inner.own.admits(header)
+        self.handle.inner.transport.admits(header)
     }
 
     /// Starts the background threads, such as `joining`, `clocks`, `ranking` and `discovery`.
@@ -141,7 +141,7 @@ impl Neighbours {
                 discovery::keep_registered(&*key, node.join_state().own(), node, stop);
             })?;
         }
-        if let Some(address) = files::rejoins_at(self.handle.folder())? {
+        if let Some(address) = files::pending_rejoin_address(self.handle.folder())? {
             self.spawn("rejoining", &stop, Self::end_rejoin)?;
             settings.join.insert(0, address);
             (settings.discovery, settings.bootstrap_expect) = (None, 0);
@@ -152,15 +152,15 @@ impl Neighbours {
             let joining =
                 Joiner { leave_marker, settings, join_state, host: node, caller: node, stop };
             let mut poll_state = PollState::default();
-            let mut room = RoomWatch::new(&node.handle);
+            let mut space_watch = FreeSpaceWatch::new(&node.handle);
             let mut poll = || {
                 node.handle.monitor().poll(&mut poll_state);
                 node.poll_upgrades();
                 node.deltas.expire();
-                room.poll(&node.handle);
+                space_watch.poll(&node.handle);
             };
-            if let Err(why) = joining.run(&mut poll) {
-                os::die(&why.to_string());
+            if let Err(error) = joining.run(&mut poll) {
+                os::die(&error.to_string());
             }
         })?;
         Ok(running)
@@ -191,7 +191,7 @@ impl Neighbours {
     /// delay anything else.
     fn greet(self: &Arc<Self>, addresses: &[String]) -> io::Result<()> {
         if addresses.is_empty()
-            || ListedAs::of(self.join_state().own(), &self.membership()) != ListedAs::Current
+            || ListedAs::new(self.join_state().own(), &self.membership()) != ListedAs::Current
         {
             return Ok(());
         }
@@ -257,7 +257,7 @@ impl JoinHost for Neighbours {
     }
 
     fn set_cluster(&self, cluster: &str) {
-        self.handle.inner.own.set_cluster(cluster);
+        self.handle.inner.transport.set_cluster(cluster);
     }
 
     fn info_at(&self, address: &str) -> Option<NodeInfo> {
@@ -295,7 +295,7 @@ impl JoinHost for Neighbours {
     }
 
     fn is_set_up(&self) -> bool {
-        os::fs::is_folder(&self.handle.folder().join("setup"))
+        os::fs::is_dir(&self.handle.folder().join("setup"))
     }
 
     fn log_summary(&self) -> Option<crate::raft::LogSummary> {
@@ -303,7 +303,7 @@ impl JoinHost for Neighbours {
     }
 
     fn is_in_doubt(&self) -> bool {
-        self.handle.is_in_doubt()
+        self.handle.distrusts_log()
     }
 
     fn is_superseded(&self) -> bool {
@@ -329,12 +329,12 @@ impl PeerCaller for ClusterSettings {
             if permissions::needs_permission(name) { self.join_as.as_ref() } else { None };
         let user =
             join_as.map(|join_as| (join_as.0)()).transpose().map_err(JoinError::Credentials)?;
-        let way =
+        let options =
             Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: user.as_deref() };
         // A join gets its response only after the commit.
         let is_poll = matches!(name, "info" | "notify" | "rank" | "sound" | "offer" | "ticket");
         let limit = if is_poll { POLL_SILENCE_MAX } else { Duration::MAX };
-        Ok(transport::call(address, name, question, way, self.connect_timeout.min(limit))?)
+        Ok(transport::call(address, name, question, options, self.connect_timeout.min(limit))?)
     }
 
     fn ask(&self, address: &str, question: &Value) -> Option<NodeInfo> {
@@ -343,7 +343,7 @@ impl PeerCaller for ClusterSettings {
         if let (Some(_), Ok(address)) = (&self.tls, address.parse()) {
             TcpStream::connect_timeout(&address, ASK_MAX).ok()?;
         }
-        let way = Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: None };
-        NodeInfo::from_json(&transport::call(address, "info", question, way, ASK_MAX).ok()?)
+        let options = Way { secret: self.secret.as_ref(), tls: self.tls.as_ref(), user: None };
+        NodeInfo::from_json(&transport::call(address, "info", question, options, ASK_MAX).ok()?)
     }
 }

@@ -41,7 +41,10 @@ pub(in crate::node) fn reach(name: &str, question: &Value, membership: &Membersh
             let members = membership.members.values();
             let replaced = members
                 .filter(|known| known.id == member.id || known.raft_address == member.raft_address);
-            [&member].into_iter().chain(replaced).any(|one| one.is_voter || one.is_joining)
+            [&member]
+                .into_iter()
+                .chain(replaced)
+                .any(|affected| affected.is_voter || affected.is_joining)
         });
     if name == "leave" {
         return if concerns_voter { Reach::LeavingVoter } else { Reach::LeavingReplica };

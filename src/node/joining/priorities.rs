@@ -66,7 +66,7 @@ impl Neighbours {
             let report = match self.call(&address, "rank", &question) {
                 Ok(answer) => serde_json::from_value(answer).ok(),
                 Err(JoinError::Call(CallError::Refused { status: UNKNOWN_CALL, .. })) => {
-                    Some(RankReport::OF_OLDER_RELEASE)
+                    Some(RankReport::FOR_OLDER_RELEASE)
                 }
                 Err(_) => None,
             };
@@ -80,17 +80,18 @@ impl Neighbours {
         if let Some(id) = started {
             let event = ConsensusEvent::Restarted { id: id.clone() };
             self.handle.inner.events.send(event).map_err(|_| JoinError::Stopping)?;
-            self.note_release(id, upgraded);
+            self.record_upgrade(id, upgraded);
             return Ok(json!({}));
         }
         let members = self.membership().members;
-        let answers = |member: &Member| {
-            self.info_at(&member.raft_address).is_some_and(|there| there.member.id == member.id)
+        let is_reachable = |member: &Member| {
+            self.info_at(&member.raft_address).is_some_and(|info| info.member.id == member.id)
         };
         let reaches_all = thread::scope(|scope| {
-            let named = members.values().filter(|member| reached.contains(&member.id));
-            let asked: Vec<_> = named.map(|member| scope.spawn(move || answers(member))).collect();
-            asked.into_iter().all(|asked| asked.join().unwrap_or(false))
+            let required = members.values().filter(|member| reached.contains(&member.id));
+            let probes: Vec<_> =
+                required.map(|member| scope.spawn(move || is_reachable(member))).collect();
+            probes.into_iter().all(|probe| probe.join().unwrap_or(false))
         });
         let event = |reply| ConsensusEvent::Report { reply };
         let report = ask(&self.handle.inner.events, event).ok_or(JoinError::Stopping)?;

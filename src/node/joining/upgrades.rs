@@ -25,14 +25,14 @@ impl Neighbours {
         let others = members.values().filter(|member| member.id != self.join_state().own().id);
         let questions = others.map(|member| (member.raft_address.as_str(), Value::Null)).collect();
         for (_, info) in ask_all(questions, &*self.handle.inner.monitor.caller) {
-            self.note_release(info.member.node_id(), info.upgraded);
+            self.record_upgrade(info.member.node_id(), info.upgraded);
         }
     }
 
     /// Records in the membership whether `node` is upgraded. Has no effect on a follower.
-    pub(super) fn note_release(&self, node: String, is_upgraded: bool) {
+    pub(super) fn record_upgrade(&self, node: String, is_upgraded: bool) {
         if self.membership().upgraded.contains(&node) != is_upgraded {
-            self.change(ChangeRequest::Release { node, is_upgraded }).ok();
+            self.change(ChangeRequest::SetUpgraded { node, is_upgraded }).ok();
         }
     }
 }

@@ -48,19 +48,19 @@ pub(super) struct OwnFacts {
     pub(super) since: Term,
     /// The log position at which the node last continued without other voters. A voter whose log
     /// ends before it was left behind, and must not be a source.
-    pub(super) alone: EntryId,
+    pub(super) alone_since: EntryId,
     /// The last changes that the node is known to have applied.
     pub(super) changes: Vec<TermRange>,
     /// Whether its database is already partly overwritten, so that there is no copy left to
     /// protect.
-    pub(super) is_given_up: bool,
+    pub(super) is_partly_overwritten: bool,
 }
 
 /// Why no peer can be used as a source, so that the node keeps its files.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoSource {
     #[error("no other member answers that runs this release")]
-    Silence,
+    NoAnswer,
     #[error("{sound} of the other voters are sound and have all its writes, and it needs {needed}")]
     TooFew { sound: usize, needed: usize },
     #[error("the other voters have not applied their logs yet")]
@@ -72,16 +72,16 @@ pub(super) enum NoSource {
 
 impl OwnFacts {
     /// Finds this node's record in `membership`.
-    pub(super) fn entry_in<'a>(&self, membership: &'a Membership) -> Option<&'a Member> {
+    pub(super) fn find_in<'a>(&self, membership: &'a Membership) -> Option<&'a Member> {
         if let Some(node) = &self.node {
             return membership.find(node);
         }
-        membership.members.values().find(|one| {
-            let is_it = match &self.incarnation {
-                Some(incarnation) => *incarnation == one.incarnation,
-                None => one.raft_address == self.address,
+        membership.members.values().find(|member| {
+            let is_same_node = match &self.incarnation {
+                Some(incarnation) => *incarnation == member.incarnation,
+                None => member.raft_address == self.address,
             };
-            is_it && self.id.as_ref().is_none_or(|id| *id == one.id)
+            is_same_node && self.id.as_ref().is_none_or(|id| *id == member.id)
         })
     }
 
@@ -94,29 +94,33 @@ impl OwnFacts {
     ) -> Result<(&'a Offer, &'a Member), NoSource> {
         let rank = |offer: &&Offer| (offer.membership.since, offer.is_leader, offer.applied);
         let known = offers.iter().filter(|Offer { membership, .. }| {
-            let is_ours = self.cluster.as_ref().is_none_or(|own| *own == membership.cluster);
+            let is_ours =
+                self.cluster.as_ref().is_none_or(|cluster| *cluster == membership.cluster);
             is_ours && !membership.members.is_empty() && membership.since >= self.since
         });
-        let newest = &known.max_by_key(rank).ok_or(NoSource::Silence)?.membership;
-        let own = self.entry_in(newest).ok_or(NoSource::Alone)?;
-        let others = newest.members.values().filter(|one| one.is_voter && one.id != own.id);
+        let newest = &known.max_by_key(rank).ok_or(NoSource::NoAnswer)?.membership;
+        let own = self.find_in(newest).ok_or(NoSource::Alone)?;
+        let others =
+            newest.members.values().filter(|member| member.is_voter && member.id != own.id);
         let needed = match others.clone().count() {
             0 => return Err(NoSource::Alone),
-            _ if self.is_given_up => 1,
+            _ if self.is_partly_overwritten => 1,
             all => all.min(newest.voters() / 2 + 1),
         };
-        let sound = others
-            .filter_map(|one| offers.iter().find(|offer| offer.node == one.node_id()))
+        let healthy = others
+            .filter_map(|member| offers.iter().find(|offer| offer.node == member.node_id()))
             .filter(|offer| offer.is_sound && offer.membership.since == newest.since)
-            .filter(|offer| EntryId { term: offer.last_term, index: offer.last } >= self.alone)
-            .filter(|offer| self.changes.iter().all(|change| offer.has(change)));
-        match (sound.clone().count(), sound.max_by_key(rank)) {
+            .filter(|offer| {
+                EntryId { term: offer.last_term, index: offer.last } >= self.alone_since
+            })
+            .filter(|offer| self.changes.iter().all(|change| offer.has_change(change)));
+        match (healthy.clone().count(), healthy.max_by_key(rank)) {
             // Without a log, this node would know only the outdated voters in the peer's database.
             // A majority will apply its log in time, so wait for that.
-            (sound, Some(best)) if best.has_old_voters && 2 * sound > newest.voters() => {
+            (count, Some(best)) if best.has_old_voters && 2 * count > newest.voters() => {
                 Err(NoSource::Unapplied)
             }
-            (sound, Some(best)) if sound >= needed => Ok((best, own)),
+            (count, Some(best)) if count >= needed => Ok((best, own)),
             (sound, _) => Err(NoSource::TooFew { sound, needed }),
         }
     }
@@ -125,9 +129,10 @@ impl OwnFacts {
 impl Offer {
     /// Whether the peer has a committed change. It may not if it is behind, or was restored from a
     /// disk image.
-    fn has(&self, change: &TermRange) -> bool {
+    fn has_change(&self, change: &TermRange) -> bool {
         let is_lost = (1..=self.applied).contains(&change.last)
-            && CopyVerdict::of(*change, &self.lineage.term_ranges, true) == CopyVerdict::Ahead;
+            && CopyVerdict::evaluate(*change, &self.lineage.term_ranges, true)
+                == CopyVerdict::Ahead;
         let reaches = self.last >= change.last && self.last_term >= change.term;
         reaches && !is_lost
     }
@@ -160,31 +165,31 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_gives_way_only_to_enough_sound_voters_of_its_own_history() {
+    fn a_refill_needs_enough_healthy_voters_with_the_same_history() {
         let own = || OwnFacts { address: "h:1".to_owned(), ..OwnFacts::default() };
         let after = |text| OwnFacts { changes: Lineage::parse(text).term_ranges, ..own() };
         let few = |sound, needed| Err(NoSource::TooFew { sound, needed });
-        for (own, voters, sound, expected) in [
+        for (own, voters, healthy, expected) in [
             (own(), 2, 1, Ok("2/i")),
             (own(), 3, 2, Ok("3/i")),
             (own(), 3, 1, few(1, 2)),
             (own(), 5, 3, Ok("4/i")),
             (own(), 5, 2, few(2, 3)),
-            (OwnFacts { is_given_up: true, ..own() }, 3, 1, Ok("2/i")),
+            (OwnFacts { is_partly_overwritten: true, ..own() }, 3, 1, Ok("2/i")),
             (after("2:a:20"), 3, 2, Ok("3/i")),
             (after("2:a:21"), 3, 2, few(0, 2)),
             (after("4:c:38"), 3, 2, few(0, 2)),
-            (OwnFacts { alone: EntryId { term: 3, index: 40 }, ..own() }, 2, 1, Ok("2/i")),
-            (OwnFacts { alone: EntryId { term: 3, index: 41 }, ..own() }, 2, 1, few(0, 1)),
+            (OwnFacts { alone_since: EntryId { term: 3, index: 40 }, ..own() }, 2, 1, Ok("2/i")),
+            (OwnFacts { alone_since: EntryId { term: 3, index: 41 }, ..own() }, 2, 1, few(0, 1)),
             (after("3:b:41"), 3, 2, few(0, 2)),
-            (OwnFacts { cluster: Some("d".to_owned()), ..own() }, 3, 2, Err(NoSource::Silence)),
+            (OwnFacts { cluster: Some("d".to_owned()), ..own() }, 3, 2, Err(NoSource::NoAnswer)),
             (OwnFacts { incarnation: Some("j".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),
-            (OwnFacts { since: 9, ..own() }, 3, 2, Err(NoSource::Silence)),
+            (OwnFacts { since: 9, ..own() }, 3, 2, Err(NoSource::NoAnswer)),
             (OwnFacts { node: Some("1/old".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),
             (OwnFacts { id: Some("2".to_owned()), ..own() }, 3, 2, Err(NoSource::Alone)),
         ] {
             let mut offers = offers(voters);
-            offers[sound..].iter_mut().for_each(|offer| offer.is_sound = false);
+            offers[healthy..].iter_mut().for_each(|offer| offer.is_sound = false);
             // A node may answer at two addresses.
             offers.push(offers[0].clone());
             assert_eq!(own.choose(&offers).map(|(offer, _)| &*offer.node), expected);

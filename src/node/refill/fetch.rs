@@ -40,7 +40,7 @@ use crate::transport::{CallConnection, Way};
 use crate::util::advice::advice;
 
 /// The name of an empty file with which a running node requests a refill at its next start.
-pub(super) const ORDER: &str = "refill";
+pub(super) const REQUEST_FILE: &str = "refill";
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
@@ -70,10 +70,10 @@ pub(crate) struct Refill {
 impl Refill {
     /// Locks the data directory and prepares a refill. Returns `None` if nothing is lost that peers
     /// could supply. The normal start reports any other faults.
-    pub(crate) fn needed(settings: &Settings) -> Option<(Self, DirectoryLock)> {
+    pub(crate) fn if_needed(settings: &Settings) -> Option<(Self, DirectoryLock)> {
         let directory = &settings.directory;
         let lock =
-            fs::is_folder(&directory.join("db")).then(|| DirectoryLock::take(directory))?.ok()?;
+            fs::is_dir(&directory.join("db")).then(|| DirectoryLock::take(directory))?.ok()?;
         let has_log = Log::is_in(&directory.join("raft")).ok()?;
         let (identity, is_damaged) = match IdentityFile::open(directory, has_log) {
             Ok(None) if !has_log => return None,
@@ -83,17 +83,17 @@ impl Refill {
         };
         let refill = Self::new(settings, identity.as_ref());
         // A first start has no identity yet, and release 0.1.0 may have written none.
-        let mut listed = refill.members.iter().flat_map(|it| it.members.values());
-        let is_missing = identity.is_none() && listed.any(|it| !it.incarnation.is_empty());
+        let mut listed = refill.members.iter().flat_map(|members| members.members.values());
+        let is_missing = identity.is_none() && listed.any(|member| !member.incarnation.is_empty());
         (is_damaged || is_missing || refill.needs_database()).then_some((refill, lock))
     }
 
     pub(super) fn new(settings: &Settings, identity: Option<&IdentityFile>) -> Self {
         let directory = &settings.directory;
-        let standing = Mark::read(&directory.join("db")).map(|it| it.standing).unwrap_or_default();
-        let members = Membership::decode(standing.membership.as_bytes());
+        let state = Mark::read(&directory.join("db")).map(|mark| mark.standing).unwrap_or_default();
+        let members = Membership::decode(state.membership.as_bytes());
         let watermark = StoredWatermark::read(&directory.join("raft")).ok();
-        let changed = watermark.map(|it| it.watermark().changed);
+        let changed = watermark.map(|stored| stored.watermark().changed);
         let changed = changed.map(|id| TermRange { term: id.term, id: 0, last: id.index });
         let known = identity.and_then(IdentityFile::forced).into_iter().chain(&members);
         let cluster = identity.and_then(IdentityFile::cluster).map(str::to_owned);
@@ -103,15 +103,15 @@ impl Refill {
             incarnation: owner::read(&directory.join("db")),
             id: settings.id.clone(),
             address: settings.raft_address.clone(),
-            since: known.map(|it| it.since).max().unwrap_or(0),
-            alone: alone::read(&directory.join("db")).unwrap_or_default(),
-            changes: changed.into_iter().chain(standing.lineage().term_ranges.pop()).collect(),
-            is_given_up: OldDatabase::of(directory).is_given_up(),
+            since: known.map(|membership| membership.since).max().unwrap_or(0),
+            alone_since: alone::read(&directory.join("db")).unwrap_or_default(),
+            changes: changed.into_iter().chain(state.lineage().term_ranges.pop()).collect(),
+            is_partly_overwritten: OldDatabase::new(directory).is_being_overwritten(),
         };
         let (addresses, ticket) = (Mutex::default(), os::random_name());
         let refill = Self { settings: settings.clone(), own, members, addresses, ticket };
-        settings.cluster.join.iter().for_each(|address| refill.note_address(address));
-        refill.members.iter().for_each(|members| refill.note_members(members));
+        settings.cluster.join.iter().for_each(|address| refill.add_address(address));
+        refill.members.iter().for_each(|members| refill.add_voter_addresses(members));
         refill
     }
 
@@ -123,7 +123,7 @@ impl Refill {
             && let InfoQuestion { raft: Some(address), to: Some(_), .. } =
                 InfoQuestion::from_json(question)
         {
-            self.note_address(&address);
+            self.add_address(&address);
         }
         (name == "ticket").then(|| json!(*question == self.ticket))
     }
@@ -134,21 +134,21 @@ impl Refill {
         let (began, mut reported_at) = (os::now(), None::<Instant>);
         let directory = self.settings.directory.display();
         while !is_stopped() {
-            let why = match self.attempt(is_stopped) {
+            let reason = match self.attempt(is_stopped) {
                 Ok(Ok(()) | Err(NoSource::Alone)) => return,
-                Ok(Err(why)) => why.to_string(),
-                Err(why) => why.to_string(),
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.to_string(),
             };
             let can_run = self.own.node.is_some() && !self.old_database().has_lost_mark();
             let has_listened = os::since(began) >= LISTEN_MAX;
             if has_listened && (can_run || lock(&self.addresses).is_empty()) {
-                return log::warn!("this node gets no files from a peer: {why}");
+                return log::warn!("this node gets no files from a peer: {reason}");
             }
             if has_listened && reported_at.is_none_or(|at| os::since(at) >= REPORT_EVERY) {
                 reported_at = Some(os::now());
                 log::error!(
                     "the identity or db/mark in {directory} is damaged, and this node waits for \
-                     its peers: {why}. If that lasts, stop it and run `{}`, then `{}`. Start it \
+                     its peers: {reason}. If that lasts, stop it and run `{}`, then `{}`. Start it \
                      with -join, or restore that file if the cluster is gone",
                     advice!("quorlited rescue {} rescued.db", directory),
                     advice!("quorlited forget {}", directory)
@@ -162,7 +162,7 @@ impl Refill {
     fn attempt(&self, is_stopped: &mut dyn FnMut() -> bool) -> io::Result<Result<(), NoSource>> {
         let directory = &self.settings.directory;
         if let (None, Some(members)) = (&self.own.node, &self.members)
-            && let Some(own) = self.own.entry_in(members)
+            && let Some(own) = self.own.find_in(members)
             && members.configuration().is_only_voter(&own.node_id())
         {
             return self.restore_identity(own, members).map(Ok);
@@ -172,29 +172,32 @@ impl Refill {
             && self.own.incarnation.is_some()
             && let Some(discovery) = &self.settings.cluster.discovery
         {
-            discovery.addresses().iter().flatten().for_each(|address| self.note_address(address));
+            discovery.addresses().iter().flatten().for_each(|address| self.add_address(address));
         }
-        let facts = OwnFacts { is_given_up: self.old_database().is_given_up(), ..self.own.clone() };
+        let facts = OwnFacts {
+            is_partly_overwritten: self.old_database().is_being_overwritten(),
+            ..self.own.clone()
+        };
         let (offer, own) = match facts.choose(&offers) {
             Ok(chosen) => chosen,
-            Err(why) => return Ok(Err(why)),
+            Err(error) => return Ok(Err(error)),
         };
         let source = offer.membership.find(&offer.node).ok_or(io::ErrorKind::InvalidData)?;
         if own.raft_address != self.own.address {
             // The peer refuses this if the member still answers at its old address.
             let member = Member { raft_address: self.own.address.clone(), ..own.clone() };
             let question = json!(MemberRequest::new(member));
-            let noted = self.settings.cluster.call(&source.raft_address, "notify", &question);
+            let notified = self.settings.cluster.call(&source.raft_address, "notify", &question);
             // Give up immediately, because a clone that kept waiting would replace the real member
             // at that member's next restart.
-            if let Some(why) = noted.as_ref().err().filter(|why| clones::is_refusal(why)) {
-                log::error!("{why}");
+            if let Some(error) = notified.as_ref().err().filter(|error| clones::is_refusal(error)) {
+                log::error!("{error}");
                 return Ok(Err(NoSource::Alone));
             }
-            noted.map_err(io::Error::other)?;
+            notified.map_err(io::Error::other)?;
         }
         if self.needs_database() {
-            self.take_database(source, own, is_stopped)?;
+            self.fetch_database(source, own, is_stopped)?;
         }
         if self.own.node.is_none() {
             // Nothing proves that the log has this member's votes, so record a loss, which makes
@@ -214,15 +217,15 @@ impl Refill {
     }
 
     /// Overwrites the local database with that of `source`.
-    fn take_database(
+    fn fetch_database(
         &self,
         source: &Member,
         own: &Member,
         is_stopped: &mut dyn FnMut() -> bool,
     ) -> io::Result<()> {
         let (flags, directory) = (&self.settings.cluster, &self.settings.directory);
-        let way = Way { secret: flags.secret.as_ref(), tls: flags.tls.as_ref(), user: None };
-        let mut peer = CallConnection::new(&source.raft_address, way, SILENCE_MAX);
+        let options = Way { secret: flags.secret.as_ref(), tls: flags.tls.as_ref(), user: None };
+        let mut peer = CallConnection::new(&source.raft_address, options, SILENCE_MAX);
         let mut question = DeltaQuestion {
             node: own.node_id(),
             ticket: self.ticket.clone(),
@@ -231,16 +234,16 @@ impl Refill {
         };
         let head = peer.call("delta", &json!(question)).map_err(io::Error::other)?;
         let head = DeltaHead::deserialize(head).unwrap_or_default();
-        let standing = Standing::decode(head.standing.as_bytes());
-        let (Some(standing), length @ 1..) = (standing, head.bytes) else {
+        let state = Standing::decode(head.standing.as_bytes());
+        let (Some(state), length @ 1..) = (state, head.bytes) else {
             return Err(io::Error::other(format!("node {} runs a later release", source.id)));
         };
-        if self.check_room(length).is_err() {
-            durable::remove_folder(&directory.join(past::FOLDER))?;
-            self.check_room(length)?;
+        if self.check_free_space(length).is_err() {
+            durable::remove_dir_tree(&directory.join(past::DIR_NAME))?;
+            self.check_free_space(length)?;
         }
         log::warn!("this node overwrites its database with that of node {}", source.id);
-        let (mut partial, mut received) = (self.old_database().give_up()?, 0);
+        let (mut partial, mut received) = (self.old_database().begin_overwrite()?, 0);
         for offset in (0..length.div_ceil(WINDOW_BYTES)).map(|number| number * WINDOW_BYTES) {
             if is_stopped() {
                 return Err(io::ErrorKind::Interrupted.into());
@@ -262,20 +265,21 @@ impl Refill {
                 }
             })?;
         }
-        let index = standing.applied.index;
+        let index = state.applied.index;
         scrub::clear_damage(directory);
-        partial.finish(standing)?;
+        partial.finish(state)?;
         log::warn!(
             "the database is as of entry {index}, by a delta of {received} of {length} bytes"
         );
-        durable::remove(&directory.join(ORDER))
+        durable::remove(&directory.join(REQUEST_FILE))
     }
 
     /// Fails unless a database of `bytes` fits on the disk when it overwrites the old database. May
     /// shorten the undo log to free space.
-    pub(super) fn check_room(&self, bytes: u64) -> io::Result<()> {
+    pub(super) fn check_free_space(&self, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_sub(self.old_database().bytes());
-        let free = os::make_room_with(&self.settings.directory, needed, os::PastUse::MayShorten)?;
+        let free =
+            os::reclaim_space_with(&self.settings.directory, needed, os::UndoTrimming::MayShorten)?;
         if free < needed {
             return Err(io::Error::other(format!("it needs {needed} free bytes, and has {free}")));
         }
@@ -285,25 +289,25 @@ impl Refill {
     /// Collects the offers from all known addresses, including those learnt from the offers
     /// themselves.
     pub(super) fn offers(&self) -> Vec<Offer> {
-        let (mut asked, mut offers) = (BTreeSet::new(), Vec::new());
+        let (mut queried, mut offers) = (BTreeSet::new(), Vec::new());
         loop {
-            let next = lock(&self.addresses).difference(&asked).next().cloned();
+            let next = lock(&self.addresses).difference(&queried).next().cloned();
             let Some(address) = next else { return offers };
             let answer = self.settings.cluster.call(&address, "offer", &Value::Null);
-            if let Ok(Ok(offer)) = answer.map(|it| Offer::deserialize(&it)) {
-                self.note_members(&offer.membership);
+            if let Ok(Ok(offer)) = answer.map(|value| Offer::deserialize(&value)) {
+                self.add_voter_addresses(&offer.membership);
                 offers.push(offer);
             }
-            asked.insert(address);
+            queried.insert(address);
         }
     }
 
-    pub(super) fn note_members(&self, membership: &Membership) {
+    pub(super) fn add_voter_addresses(&self, membership: &Membership) {
         let voters = membership.members.values().filter(|member| member.is_voter);
-        voters.for_each(|member| self.note_address(&member.raft_address));
+        voters.for_each(|member| self.add_address(&member.raft_address));
     }
 
-    fn note_address(&self, address: &str) {
+    fn add_address(&self, address: &str) {
         let mut addresses = lock(&self.addresses);
         if address != self.own.address && is_address(address) && addresses.len() < ADDRESSES_MAX {
             addresses.insert(address.to_owned());
@@ -311,10 +315,11 @@ impl Refill {
     }
 
     fn needs_database(&self) -> bool {
-        self.old_database().has_lost_mark() || fs::is_present(&self.settings.directory.join(ORDER))
+        self.old_database().has_lost_mark()
+            || fs::is_present(&self.settings.directory.join(REQUEST_FILE))
     }
 
     fn old_database(&self) -> OldDatabase {
-        OldDatabase::of(&self.settings.directory)
+        OldDatabase::new(&self.settings.directory)
     }
 }

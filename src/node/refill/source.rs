@@ -71,20 +71,20 @@ struct DeltaSession {
     ticket: String,
     stream: SnapshotStream,
     offset: u64,
-    asked_at: Instant,
+    last_call_at: Instant,
 }
 
 impl DeltaSource {
     pub(in crate::node) fn answer_offer(handle: &Handle) -> io::Result<Value> {
         let (shared, readers) = (&handle.inner.shared, &handle.inner.readers);
         let (raft, disk) = (shared.consensus.raft(), shared.writer.disk());
-        let is_whole = shared.damage().is_none() && readers.unhealed().is_empty();
+        let is_intact = shared.damage().is_none() && readers.unhealed().is_empty();
         let applied = Membership::decode(disk.membership.as_bytes()).unwrap_or_default();
         let has_old_voters =
             applied.configuration().voters() != raft.membership.configuration().voters();
         Ok(json!(Offer {
             node: handle.monitor().join_state.own().node_id(),
-            is_sound: is_whole && !raft.is_in_doubt && handle.superseded().is_none(),
+            is_sound: is_intact && !raft.distrusts_log && handle.superseded().is_none(),
             is_leader: shared.consensus.is_leading(),
             applied: disk.applied.index,
             last: raft.last.index,
@@ -109,15 +109,15 @@ impl DeltaSource {
         let is_next = |id: &NodeId, session: &mut DeltaSession| {
             *id == node && session.ticket == ticket && session.offset == offset
         };
-        let found = lock(&self.0).extract_if(.., is_next).next();
-        let (_, mut session) = found.ok_or_else(|| io::Error::other("the transfer has ended"))?;
+        let entry = lock(&self.0).extract_if(.., is_next).next();
+        let (_, mut session) = entry.ok_or_else(|| io::Error::other("the transfer has ended"))?;
         // Keep the entries after the snapshot. The member needs them, but answers no heartbeats
         // during the refill.
         handle.inner.shared.snapshot_transfers.begin(&node, session.stream.last.index);
         let sums = Checksums::read(&*STANDARD.decode(sums).map_err(io::Error::other)?)?;
         let (bytes, mut delta) = (WINDOW_BYTES.min(session.stream.bytes - offset), Vec::new());
         delta::difference(sums, &mut session.stream.reader, bytes).read_to_end(&mut delta)?;
-        (session.offset, session.asked_at) = (offset + bytes, os::now());
+        (session.offset, session.last_call_at) = (offset + bytes, os::now());
         if session.offset < session.stream.bytes {
             lock(&self.0).entry(node).or_insert(session);
         }
@@ -132,10 +132,11 @@ impl DeltaSource {
         caller: &str,
     ) -> io::Result<Value> {
         let inner = &handle.inner;
-        let member = inner.shared.consensus.with_raft(|it| it.membership.find(&node).cloned());
+        let member = inner.shared.consensus.with_raft(|view| view.membership.find(&node).cloned());
         // As with a Raft snapshot, only a node at a member's address may get the data, so call that
         // address back with the ticket. Announcing a new address requires the permission to join.
-        let has_moved = inner.monitor.join_state.noticed().iter().any(|it| it == caller);
+        let has_moved =
+            inner.monitor.join_state.notified_addresses().iter().any(|address| address == caller);
         let is_member = member.is_some_and(|member| {
             let address = if has_moved { caller } else { &member.raft_address };
             let answer = inner.monitor.caller.call(address, "ticket", &json!(ticket));
@@ -144,20 +145,21 @@ impl DeltaSource {
         if !is_member {
             return Err(io::Error::other("the caller does not answer at a member's Raft address"));
         }
-        let (orders, readers) = (inner.orders.clone(), inner.readers.clone());
-        let provider = SnapshotProvider { orders, readers, shared: inner.shared.clone() };
+        let (orders, readers) = (inner.writer.clone(), inner.readers.clone());
+        let provider =
+            SnapshotProvider { writer_queue: orders, readers, shared: inner.shared.clone() };
         let stream = provider.open_for(&node)?;
         let standing = String::from_utf8_lossy(&stream.settings).into_owned();
         let answer = json!(DeltaHead { bytes: stream.bytes, standing });
-        let (ticket, asked_at) = (ticket.to_owned(), os::now());
-        lock(&self.0).insert(node, DeltaSession { ticket, stream, offset: 0, asked_at });
+        let (ticket, last_call_at) = (ticket.to_owned(), os::now());
+        lock(&self.0).insert(node, DeltaSession { ticket, stream, offset: 0, last_call_at });
         Ok(answer)
     }
 
     /// Closes the snapshots of members that have stopped calling, because an open snapshot prevents
     /// the WAL from being reset.
     pub(in crate::node) fn expire(&self) {
-        lock(&self.0).retain(|_, session| os::since(session.asked_at) < SILENCE_MAX);
+        lock(&self.0).retain(|_, session| os::since(session.last_call_at) < SILENCE_MAX);
     }
 }
 
@@ -166,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_is_written_as_release_0_5_0_does() {
+    fn the_encoding_of_a_request_matches_release_0_5_0() {
         let first = json!({"node": "1/i", "ticket": "t", "raft": "a:2"});
         let next = json!({"node": "1/i", "ticket": "t", "raft": "a:2", "offset": 0, "sums": "AA"});
         for question in [first, next] {

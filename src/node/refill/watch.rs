@@ -7,7 +7,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::fetch::{ORDER, Refill};
+use super::fetch::{REQUEST_FILE, Refill};
 use crate::node::handle::Handle;
 use crate::os;
 use crate::storage::durable;
@@ -20,14 +20,14 @@ const RESTART_AFTER: Duration = Duration::from_secs(7);
 const RESTART_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 /// Tracks how long this node has been refusing data. The `joining` thread polls it.
-pub(in crate::node) struct RoomWatch {
+pub(in crate::node) struct FreeSpaceWatch {
     wait: Duration,
     refusing_since: Option<Instant>,
 }
 
-impl RoomWatch {
+impl FreeSpaceWatch {
     pub(in crate::node) fn new(handle: &Handle) -> Self {
-        let has_failed = durable::unlink(&handle.folder().join(ORDER)).unwrap_or(true);
+        let has_failed = durable::unlink(&handle.folder().join(REQUEST_FILE)).unwrap_or(true);
         let wait = if has_failed { RESTART_AGAIN_AFTER } else { RESTART_AFTER };
         Self { wait, refusing_since: None }
     }
@@ -37,8 +37,8 @@ impl RoomWatch {
             self.refusing_since = None;
         } else if os::since(*self.refusing_since.get_or_insert_with(os::now)) >= self.wait {
             self.refusing_since = None;
-            if let Err(why) = order_refill(handle) {
-                log::debug!("the database is not overwritten in place: {why}");
+            if let Err(error) = request_refill(handle) {
+                log::debug!("the database is not overwritten in place: {error}");
             }
         }
     }
@@ -46,12 +46,12 @@ impl RoomWatch {
 
 /// Requests a refill and restarts the process, if overwriting the database is safe and fits on the
 /// disk.
-fn order_refill(handle: &Handle) -> io::Result<()> {
+fn request_refill(handle: &Handle) -> io::Result<()> {
     let (monitor, shared) = (handle.monitor(), &handle.inner.shared);
     let Some(process) = monitor.process.get() else { return Ok(()) };
     let identity = monitor.join_state.identity().clone();
     let (refill, raft) = (Refill::new(&monitor.settings, Some(&identity)), shared.consensus.raft());
-    refill.note_members(&raft.membership);
+    refill.add_voter_addresses(&raft.membership);
     let offers = refill.offers();
     let (offer, own) = refill.own.choose(&offers).map_err(io::Error::other)?;
     // An intact database is overwritten only if it is behind, and two other copies remain.
@@ -59,11 +59,11 @@ fn order_refill(handle: &Handle) -> io::Result<()> {
     if shared.damage().is_none() && (offer.applied <= raft.last.index || other_voters < 2) {
         return Ok(());
     }
-    refill.check_room(offer.bytes + monitor.settings.disk.free_bytes_min)?;
-    if let Some(why) = (process.restart_error)() {
-        return Err(io::Error::other(why));
+    refill.check_free_space(offer.bytes + monitor.settings.disk.free_bytes_min)?;
+    if let Some(reason) = (process.restart_error)() {
+        return Err(io::Error::other(reason));
     }
-    durable::replace(&handle.folder().join(ORDER), b"")?;
+    durable::replace(&handle.folder().join(REQUEST_FILE), b"")?;
     log::warn!("there is no room for a second database: this node restarts to take a delta");
     (process.restart)();
     Ok(())

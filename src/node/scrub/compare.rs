@@ -89,7 +89,8 @@ struct PeerDigest {
 impl DigestAnswer {
     /// Builds a response. `digest` is `None` while the job is running.
     fn new(digest: Option<&Digest>) -> Self {
-        let digest = digest.map(|it| PeerDigest { changed: it.changed, sha256: it.sha256.clone() });
+        let digest = digest
+            .map(|digest| PeerDigest { changed: digest.changed, sha256: digest.sha256.clone() });
         Self { text: TEXT_VERSION, pending: digest.is_none(), digest }
     }
 
@@ -131,7 +132,7 @@ impl DigestJobs {
             return match &job.result {
                 None => Ok(json!(DigestAnswer::new(None))),
                 Some(Ok(digest)) => Ok(json!(DigestAnswer::new(Some(digest)))),
-                Some(Err(why)) => Err(RepairRefusal::Digest(Arc::clone(why))),
+                Some(Err(error)) => Err(RepairRefusal::Digest(Arc::clone(error))),
             };
         }
         let is_busy = |job: &DigestJob| job.result.is_none() && job.since.elapsed() < DIGEST_MAX;
@@ -155,7 +156,8 @@ impl DigestJobs {
 /// Compares this node with all others.
 pub(in crate::node) fn compare(handle: &Handle) -> Comparison {
     let cluster = handle.cluster();
-    let others: Vec<_> = cluster.members.values().filter(|one| one.id != cluster.id).collect();
+    let others: Vec<_> =
+        cluster.members.values().filter(|member| member.id != cluster.id).collect();
     if others.is_empty() {
         return Comparison::Alone;
     }
@@ -178,38 +180,38 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
     let session = Some(os::random_name());
     let request = json!(DigestQuestion { session, index: Some(index), text: Some(TEXT_VERSION) });
     let mut failures = Vec::new();
-    let mut asked = Vec::new();
+    let mut accepted = Vec::new();
     for Member { id, raft_address: address, .. } in others {
-        match ask(handle, address, &request) {
-            Ok(_) => asked.push((id, address)),
-            Err(why) => failures.push(format!("{id}: {why}")),
+        match call_digest(handle, address, &request) {
+            Ok(_) => accepted.push((id, address)),
+            Err(error) => failures.push(format!("{id}: {error}")),
         }
     }
-    if asked.is_empty() {
+    if accepted.is_empty() {
         return Comparison::Unknown(failures.join("; "));
     }
-    let own = match Digest::at(&handle.inner, index, ENTRY_WAIT) {
-        Ok(own) => own,
-        Err(why) => return Comparison::Unknown(format!("this node has no digest: {why}")),
+    let own_digest = match Digest::at(&handle.inner, index, ENTRY_WAIT) {
+        Ok(own_digest) => own_digest,
+        Err(error) => return Comparison::Unknown(format!("this node has no digest: {error}")),
     };
-    let mut digests = BTreeMap::from([(own_id.to_owned(), own.sha256.clone())]);
+    let mut digests = BTreeMap::from([(own_id.to_owned(), own_digest.sha256.clone())]);
     // Healthy nodes can stop at different entries if a write arrives just as `ENTRY_WAIT` ends. The
     // first attempt therefore counts only if it has the digest of every peer that accepted.
-    let peers_min = if attempt == 1 { asked.len() } else { 1 };
-    for (id, address) in asked {
-        match fetch(handle, address, &request) {
-            Ok(PeerDigest { changed, sha256 }) if changed == own.changed => {
+    let peers_min = if attempt == 1 { accepted.len() } else { 1 };
+    for (id, address) in accepted {
+        match await_digest(handle, address, &request) {
+            Ok(PeerDigest { changed, sha256 }) if changed == own_digest.changed => {
                 drop(digests.insert(id.clone(), sha256));
             }
             Ok(_) => failures.push(format!("{id}: it did not stop at the same entry")),
-            Err(why) => failures.push(format!("{id}: {why}")),
+            Err(error) => failures.push(format!("{id}: {error}")),
         }
     }
     if digests.len() <= peers_min {
         return Comparison::Unknown(failures.join("; "));
     }
-    failures.iter().for_each(|why| log::warn!("the database was not compared with {why}"));
-    compare_digests(own_id, &digests, others.len() + 1, own.id.index)
+    failures.iter().for_each(|failure| log::warn!("the database was not compared with {failure}"));
+    compare_digests(own_id, &digests, others.len() + 1, own_digest.id.index)
 }
 
 /// Picks an index that no node has applied yet and that a busy cluster reaches soon.
@@ -222,14 +224,22 @@ fn choose_index(shared: &SharedState, attempt: u64) -> Index {
 
 /// Calls `digest` once. Checks the format version of every response, because the peer may have
 /// restarted with another release.
-fn ask(handle: &Handle, address: &str, request: &Value) -> Result<DigestAnswer, PeerDigestError> {
+fn call_digest(
+    handle: &Handle,
+    address: &str,
+    request: &Value,
+) -> Result<DigestAnswer, PeerDigestError> {
     DigestAnswer::from_json(&handle.monitor().caller.call(address, "digest", request)?)
 }
 
-fn fetch(handle: &Handle, address: &str, request: &Value) -> Result<PeerDigest, PeerDigestError> {
+fn await_digest(
+    handle: &Handle,
+    address: &str,
+    request: &Value,
+) -> Result<PeerDigest, PeerDigestError> {
     let began = Instant::now();
     while began.elapsed() < DIGEST_MAX && !handle.inner.shared.is_stopping() {
-        if let Some(digest) = ask(handle, address, request)?.digest {
+        if let Some(digest) = call_digest(handle, address, request)?.digest {
             return Ok(digest);
         }
         std::thread::sleep(ASK_EVERY);
@@ -274,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_majority_of_all_members_can_say_who_is_wrong() {
+    fn only_a_majority_of_all_members_identifies_the_differing_node() {
         let all = [("1", "a"), ("2", "a"), ("3", "a")];
         assert_eq!(verdict(&all, 3), Comparison::Same { with: names(&["2", "3"]), index: 9 });
         let other = [("1", "a"), ("2", "b"), ("3", "a")];
@@ -298,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_written_as_release_0_5_0_does() {
+    fn the_encoding_of_answers_matches_release_0_5_0() {
         let done = json!({"changed": {"term": 2, "index": 7}, "sha256": "s", "text": TEXT_VERSION});
         for answer in [done, json!({ "pending": true, "text": TEXT_VERSION })] {
             assert_eq!(json!(DigestAnswer::from_json(&answer).unwrap()), answer);

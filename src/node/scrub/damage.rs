@@ -60,13 +60,13 @@ fn read_checks<'de, D: Deserializer<'de>>(field: D) -> Result<Option<FailedCheck
 pub(super) fn write(
     directory: &Path,
     database: &str,
-    what: &str,
+    description: &str,
     failed_checks: &FailedChecks,
 ) -> std::io::Result<()> {
     let line = json!(DamageRecord {
         version: 1,
         database: database.to_owned(),
-        what: shortened(what).to_owned(),
+        what: shortened(description).to_owned(),
         doubts: Some(failed_checks.clone()),
     });
     durable::replace(&path(directory), format!("{line}\n").as_bytes())
@@ -88,22 +88,22 @@ pub(in crate::node) fn read(directory: &Path, database: &str) -> Option<String> 
 
 /// Returns the failed checks that led to the damage with this `description`. Damage of unknown
 /// origin is final, which means that no scrub can clear it.
-pub(super) fn failed_checks(directory: &Path, database: &str, what: &str) -> FailedChecks {
+pub(super) fn failed_checks(directory: &Path, database: &str, description: &str) -> FailedChecks {
     let recorded = || {
         let record: DamageRecord = serde_json::from_slice(&fs::read(path(directory)).ok()?).ok()?;
-        if record.database != database || record.what != shortened(what) {
+        if record.database != database || record.what != shortened(description) {
             return None;
         }
         // A record without failed checks may be a false alarm from a build whose SQLite could not
         // read pages at all, because it had no `sqlite_dbpage` table.
-        let is_unfounded = what.starts_with("page 1: it cannot be read: no such table");
-        record.doubts.or_else(|| is_unfounded.then(FailedChecks::default))
+        let is_false_alarm = description.starts_with("page 1: it cannot be read: no such table");
+        record.doubts.or_else(|| is_false_alarm.then(FailedChecks::default))
     };
     recorded().unwrap_or_else(|| FailedChecks { is_final: true, ..FailedChecks::default() })
 }
 
-fn shortened(what: &str) -> &str {
-    &what[..what.ceil_char_boundary(DESCRIPTION_BYTES_MAX)]
+fn shortened(description: &str) -> &str {
+    &description[..description.ceil_char_boundary(DESCRIPTION_BYTES_MAX)]
 }
 
 pub(in crate::node) fn clear(directory: &Path) {
@@ -138,7 +138,7 @@ impl FailedChecks {
         }
     }
 
-    pub(super) fn add(&mut self, later: Self) {
+    pub(super) fn merge(&mut self, later: Self) {
         later.pages.into_keys().for_each(|page| self.add_page(page));
         self.tables.extend(later.tables);
         self.differs |= later.differs;
@@ -170,53 +170,57 @@ mod tests {
 
     #[test]
     fn damage_is_remembered_for_the_file_that_has_it() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(read(folder.path(), "a"), None);
-        write(folder.path(), "a", &"page 7; ".repeat(1000), &FailedChecks::default()).unwrap();
-        let known = read(folder.path(), "a").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(read(dir.path(), "a"), None);
+        write(dir.path(), "a", &"page 7; ".repeat(1000), &FailedChecks::default()).unwrap();
+        let known = read(dir.path(), "a").unwrap();
         assert!(known.starts_with("page 7; ") && known.len() <= DESCRIPTION_BYTES_MAX, "{known}");
-        std::fs::write(path(folder.path()), "{").unwrap();
-        assert!(read(folder.path(), "a").is_some(), "when in doubt it is damaged");
-        write(folder.path(), "a", "x", &FailedChecks::default()).unwrap();
-        assert_eq!(read(folder.path(), "b"), None);
-        assert_eq!(read(folder.path(), "a"), None, "it went with its database");
+        std::fs::write(path(dir.path()), "{").unwrap();
+        assert!(read(dir.path(), "a").is_some(), "when in doubt it is damaged");
+        write(dir.path(), "a", "x", &FailedChecks::default()).unwrap();
+        assert_eq!(read(dir.path(), "b"), None);
+        assert_eq!(read(dir.path(), "a"), None, "it went with its database");
     }
 
     #[test]
-    fn the_record_is_written_as_release_0_5_0_does() {
-        let folder = tempfile::tempdir().unwrap();
+    fn the_encoding_of_the_record_matches_release_0_5_0() {
+        let dir = tempfile::tempdir().unwrap();
         let checks = FailedChecks { pages: [(7, 9)].into(), ..FailedChecks::default() };
-        write(folder.path(), "a", "x", &checks).unwrap();
+        write(dir.path(), "a", "x", &checks).unwrap();
         let doubts = r#"{"differs":false,"final":false,"pages":{"7":9},"tables":[]}"#;
         let line = format!(r#"{{"database":"a","doubts":{doubts},"version":1,"what":"x"}}"#);
-        assert_eq!(std::fs::read_to_string(path(folder.path())).unwrap(), line + "\n");
-        assert_eq!(failed_checks(folder.path(), "a", "x"), checks);
+        assert_eq!(std::fs::read_to_string(path(dir.path())).unwrap(), line + "\n");
+        assert_eq!(failed_checks(dir.path(), "a", "x"), checks);
     }
 
     #[test]
     fn damage_of_unknown_origin_is_final() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), "a", "x", &FailedChecks::default()).unwrap();
-        assert!(!failed_checks(folder.path(), "a", "x").is_final);
-        assert!(failed_checks(folder.path(), "a", "what the writer found").is_final);
-        for (what, is_final) in [
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), "a", "x", &FailedChecks::default()).unwrap();
+        assert!(!failed_checks(dir.path(), "a", "x").is_final);
+        assert!(failed_checks(dir.path(), "a", "what the writer found").is_final);
+        for (description, is_final) in [
             ("page 1: it has changed", true),
             ("page 1: it cannot be read: no such table: sqlite_dbpage", false),
         ] {
-            let record = json!({"version": 1, "database": "a", "what": what});
-            std::fs::write(path(folder.path()), record.to_string()).unwrap();
-            assert_eq!(failed_checks(folder.path(), "a", what).is_final, is_final, "{what}");
+            let record = json!({"version": 1, "database": "a", "what": description});
+            std::fs::write(path(dir.path()), record.to_string()).unwrap();
+            assert_eq!(
+                failed_checks(dir.path(), "a", description).is_final,
+                is_final,
+                "{description}"
+            );
         }
     }
 
     #[test]
-    fn only_the_check_that_failed_settles_a_doubt() {
+    fn only_repeating_the_failed_check_clears_the_damage() {
         let same = Comparison::Same { with: vec!["b".to_owned()], index: 1 };
         let skipped = |table: &str| [(table.to_owned(), String::new())];
         let mut failed_checks =
             FailedChecks { tables: ["t".to_owned()].into(), ..FailedChecks::default() };
         assert!(failed_checks.are_covered(&skipped("u"), &Comparison::Alone, 1));
-        failed_checks.add(FailedChecks { differs: true, ..FailedChecks::default() });
+        failed_checks.merge(FailedChecks { differs: true, ..FailedChecks::default() });
         assert!(failed_checks.are_covered(&[], &same, 3));
         assert!(!failed_checks.are_covered(&skipped("t"), &same, 3));
         assert!(!failed_checks.are_covered(&[], &same, 5), "two of five");

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::damage::{self, FailedChecks};
 use super::rebuild::RebuildAttempts;
-use super::repair::SoundAnswer;
+use super::repair::HealthAnswer;
 use super::{PageMismatch, ScrubTotals, Scrubber};
 use crate::db::pages::{Journal, Pages};
 use crate::db::scrub::{Finding, Slice};
@@ -39,9 +39,13 @@ impl Scrubber {
     pub(super) fn check_unhealed(&mut self) {
         let mut totals = ScrubTotals::default();
         for id in self.handle.inner.readers.unhealed().into_iter().take(super::FINDINGS_MAX) {
-            if let Err(why) = self.confirm(Finding::changed(id.page), &mut totals) {
-                let what = why.to_string();
-                totals.findings.push(Finding { page: Some(id.page), table: None, what });
+            if let Err(error) = self.confirm(Finding::changed(id.page), &mut totals) {
+                let description = error.to_string();
+                totals.findings.push(Finding {
+                    page: Some(id.page),
+                    table: None,
+                    what: description,
+                });
                 totals.failed_checks.add_page(id.page);
                 break;
             }
@@ -55,21 +59,21 @@ impl Scrubber {
     /// Records that the entry `index` does not match this node's pages. `is_forked` is true if the
     /// database may have writes that the cluster does not have. The writer thread repeats its
     /// report until the repair.
-    pub(super) fn note_mismatch(&mut self, index: Index, is_forked: bool) {
-        let known = self.differs_at.filter(|known| known.index == index);
+    pub(super) fn record_mismatch(&mut self, index: Index, is_forked: bool) {
+        let known = self.mismatch.filter(|known| known.index == index);
         let needs_copy = known.map_or(is_forked, |known| known.needs_copy);
-        self.differs_at = Some(PageMismatch { index, was_checked: false, needs_copy });
+        self.mismatch = Some(PageMismatch { index, was_checked: false, needs_copy });
     }
 
     /// Saves the database before a repair, if it may be the only copy of acknowledged writes.
     pub(super) fn save_forked_database(&mut self) -> io::Result<()> {
-        let Some(mismatch) = self.differs_at.as_mut().filter(|known| known.needs_copy) else {
+        let Some(mismatch) = self.mismatch.as_mut().filter(|known| known.needs_copy) else {
             return Ok(());
         };
         let snapshot = backups::pin(&self.handle.inner).map_err(io::Error::other)?;
         // The copy must not take the space that the log needs.
-        let folder = self.handle.folder();
-        if os::free_bytes(folder)? < snapshot.bytes() + os::margin(folder, FREE_BYTES_MIN) {
+        let directory = self.handle.folder();
+        if os::free_bytes(directory)? < snapshot.bytes() + os::margin(directory, FREE_BYTES_MIN) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let loss =
@@ -97,36 +101,36 @@ impl Scrubber {
     /// Tries to heal the corrupt pages. If that is not enough, repairs or rebuilds the database.
     pub(super) fn heal(&mut self) {
         self.heal_at = None;
-        let Some(what) = self.handle.inner.shared.damage() else { return };
+        let Some(description) = self.handle.inner.shared.damage() else { return };
         let failed_checks =
-            damage::failed_checks(self.handle.folder(), &self.database_name(), &what);
-        let is_of_pages = failed_checks
+            damage::failed_checks(self.handle.folder(), &self.database_name(), &description);
+        let is_only_pages = failed_checks
             == FailedChecks { pages: failed_checks.pages.clone(), ..FailedChecks::default() };
         // A full record may omit further corrupt pages, and after a restart nothing else lists
         // them.
         let is_complete = (1..damage::PAGES_MAX).contains(&failed_checks.pages.len());
-        let are_healed = !failed_checks.pages.is_empty() && self.has_old_pages(&failed_checks);
-        if is_of_pages
+        let are_healed = !failed_checks.pages.is_empty() && self.are_pages_restored(&failed_checks);
+        if is_only_pages
             && is_complete
             && are_healed
-            && self.clear_damage(&what, "the pages are healed")
+            && self.clear_damage(&description, "the pages are healed")
         {
             return;
         }
         let readers = &self.handle.inner.readers;
-        let has_failed = !readers.unhealed().is_empty() || readers.is_unproven();
+        let has_failed = !readers.unhealed().is_empty() || readers.has_unlocated_damage();
         let has_failed = has_failed || (!failed_checks.pages.is_empty() && !are_healed);
-        let has_failed = has_failed || what == damage::UNREADABLE;
-        let is_wrong = has_failed || failed_checks.differs || self.is_outvoted();
-        if is_wrong && self.has_healthy_leader() && !self.repair_and_report(None) {
+        let has_failed = has_failed || description == damage::UNREADABLE;
+        let needs_repair = has_failed || failed_checks.differs || self.is_outvoted();
+        if needs_repair && self.has_healthy_leader() && !self.repair_and_report(None) {
             self.heal_at = Some(Instant::now() + REPAIR_AGAIN_AFTER);
         }
-        let rebuilds = !failed_checks.differs
-            && self.differs_at.is_none()
+        let should_rebuild = !failed_checks.differs
+            && self.mismatch.is_none()
             && self.rebuilds.is_due(&self.handle)
             && !self.has_healthy_voter();
-        self.handle.inner.shared.rebuild.edit().keeps_lead = rebuilds;
-        if rebuilds {
+        self.handle.inner.shared.rebuild.edit().keeps_lead = should_rebuild;
+        if should_rebuild {
             self.rebuilds.run(&self.handle);
         }
     }
@@ -134,7 +138,7 @@ impl Scrubber {
     /// Whether a majority of the voters has applied the entry that does not match this node's
     /// pages.
     fn is_outvoted(&mut self) -> bool {
-        let Some(mismatch) = self.differs_at else { return false };
+        let Some(mismatch) = self.mismatch else { return false };
         let PageMismatch { index, was_checked, .. } = mismatch;
         let cluster = self.handle.cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
@@ -143,13 +147,14 @@ impl Scrubber {
         if !is_outvoted && !was_checked {
             log::error!("no majority has applied entry {index}, so this node keeps its database");
         }
-        self.differs_at = Some(PageMismatch { was_checked: true, ..mismatch });
+        self.mismatch = Some(PageMismatch { was_checked: true, ..mismatch });
         is_outvoted
     }
 
     fn has_healthy_voter(&self) -> bool {
         let cluster = self.handle.cluster();
-        let mut others = cluster.members.values().filter(|it| it.is_voter && it.id != cluster.id);
+        let mut others =
+            cluster.members.values().filter(|member| member.is_voter && member.id != cluster.id);
         others.any(|voter| self.ask_if_healthy(voter).applied.is_some())
     }
 
@@ -161,20 +166,20 @@ impl Scrubber {
 
     /// Asks a member for its log indexes. They are `None` if the member does not answer, or is
     /// damaged.
-    fn ask_if_healthy(&self, member: &Member) -> SoundAnswer {
+    fn ask_if_healthy(&self, member: &Member) -> HealthAnswer {
         let answer = self.handle.monitor().caller.call(&member.raft_address, "sound", &Value::Null);
-        answer.ok().and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default()
+        answer.ok().and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
     }
 
     /// Returns a finding (a problem for the scrub's report) if this node differs from the majority,
     /// and logs any other problem.
-    pub(in crate::node) fn finding_of(&self, comparison: &Comparison) -> Option<Finding> {
-        let own = self.handle.cluster().id;
+    pub(in crate::node) fn evaluate_comparison(&self, comparison: &Comparison) -> Option<Finding> {
+        let own_id = self.handle.cluster().id;
         match comparison {
-            Comparison::Differ { nodes, index } if nodes.contains(&own) => {
-                let what =
+            Comparison::Differ { nodes, index } if nodes.contains(&own_id) => {
+                let description =
                     format!("after entry {index} the majority of the nodes holds other data");
-                return Some(Finding { page: None, table: None, what });
+                return Some(Finding { page: None, table: None, what: description });
             }
             Comparison::Differ { nodes, index } => log::error!(
                 "after entry {index} the database of {} is not what the majority holds: scrub it, \
@@ -186,8 +191,8 @@ impl Scrubber {
                  compare them, and restore a backup if it cannot be told which is right",
                 nodes.join(", ")
             ),
-            Comparison::Unknown(why) => {
-                log::warn!("the database was not compared with other nodes: {why}");
+            Comparison::Unknown(reason) => {
+                log::warn!("the database was not compared with other nodes: {reason}");
             }
             Comparison::Alone | Comparison::Same { .. } => {}
         }
@@ -198,28 +203,28 @@ impl Scrubber {
     /// has repeated the failed checks.
     pub(super) fn clear_if_disproved(
         &mut self,
-        what: &str,
+        description: &str,
         skipped: &[(String, String)],
         comparison: &Comparison,
     ) {
         let failed_checks =
-            damage::failed_checks(self.handle.folder(), &self.database_name(), what);
+            damage::failed_checks(self.handle.folder(), &self.database_name(), description);
         let members = self.handle.cluster().members.len();
         if failed_checks.are_covered(skipped, comparison, members)
-            && self.has_old_pages(&failed_checks)
+            && self.are_pages_restored(&failed_checks)
         {
-            self.clear_damage(what, "the scrub shows that the damage is gone");
-        } else if let Some(sentence) = self.handle.damage() {
-            log::error!("the scrub found nothing new, but does not disprove that {sentence}");
+            self.clear_damage(description, "the scrub shows that the damage is gone");
+        } else if let Some(message) = self.handle.damage() {
+            log::error!("the scrub found nothing new, but does not disprove that {message}");
         }
     }
 
     /// Whether all pages in `failed_checks` can be read again, and have their recorded checksums.
-    pub(super) fn has_old_pages(&mut self, failed_checks: &FailedChecks) -> bool {
+    pub(super) fn are_pages_restored(&mut self, failed_checks: &FailedChecks) -> bool {
         let has_all = |slice: &Slice| {
             failed_checks.pages.iter().try_fold(true, |all, (&page, &sum)| {
-                let is_sound = slice.read(page, 1)?.findings.is_empty();
-                Ok(is_sound && all && (sum == damage::ANY_SUM || slice.has_sum(page, sum)?))
+                let is_readable = slice.read(page, 1)?.findings.is_empty();
+                Ok(is_readable && all && (sum == damage::ANY_SUM || slice.has_sum(page, sum)?))
             })
         };
         self.with_slice(has_all).unwrap_or(false)
@@ -227,20 +232,20 @@ impl Scrubber {
 
     /// Clears the damage with this `description`, unless there is still evidence of damage. Returns
     /// whether it was cleared.
-    pub(super) fn clear_damage(&self, what: &str, why: &str) -> bool {
+    pub(super) fn clear_damage(&self, description: &str, reason: &str) -> bool {
         let shared = &self.handle.inner.shared;
         let readers = &self.handle.inner.readers;
-        let is_sound = !readers.is_unproven() && readers.unhealed().is_empty();
+        let is_intact = !readers.has_unlocated_damage() && readers.unhealed().is_empty();
         // The writer thread reports the damage that it finds as a fault.
-        if !is_sound || shared.writer.fault.get().is_some() {
+        if !is_intact || shared.writer.fault.get().is_some() {
             return false;
         }
-        if shared.damage().as_deref() != Some(what) {
+        if shared.damage().as_deref() != Some(description) {
             return false;
         }
         damage::clear(self.handle.folder());
         shared.set_damage(None);
-        log::warn!("{why} ({what}); check the hardware");
+        log::warn!("{reason} ({description}); check the hardware");
         true
     }
 
@@ -252,24 +257,25 @@ impl Scrubber {
     pub(super) fn record_damage(&self, findings: &[Finding], new: FailedChecks) {
         let first: Vec<String> = findings.iter().take(3).map(ToString::to_string).collect();
         let more = findings.len().saturating_sub(first.len());
-        let mut what = first.join("; ");
+        let mut description = first.join("; ");
         if more > 0 {
-            what += &format!("; and {more} more");
+            description += &format!("; and {more} more");
         }
         let (name, known) = (self.database_name(), self.handle.inner.shared.damage());
-        let is_news = known.as_ref() != Some(&what);
+        let is_new = known.as_ref() != Some(&description);
         let mut failed_checks = known
             .map(|known| damage::failed_checks(self.handle.folder(), &name, &known))
             .unwrap_or_default();
-        failed_checks.add(new);
-        self.handle.inner.shared.set_damage(Some(what.clone()));
+        failed_checks.merge(new);
+        self.handle.inner.shared.set_damage(Some(description.clone()));
         let path = self.handle.inner.readers.path();
-        if let Err(error) = damage::write(self.handle.folder(), &name, &what, &failed_checks) {
+        if let Err(error) = damage::write(self.handle.folder(), &name, &description, &failed_checks)
+        {
             log::error!("cannot record the damage, so a restart will forget it: {error}");
         }
-        if is_news {
-            let sentence = self.handle.damage().unwrap_or_default();
-            log::error!("{sentence} (file {})", path.display());
+        if is_new {
+            let message = self.handle.damage().unwrap_or_default();
+            log::error!("{message} (file {})", path.display());
         }
     }
 }
@@ -277,7 +283,8 @@ impl Scrubber {
 /// Whether a majority of the voters has applied the entry `index`. Each of those voters must have
 /// had the pages from which the entry was made.
 fn is_outvoted(voters_applied: &[Option<Index>], index: Index) -> bool {
-    let agreeing = voters_applied.iter().filter(|applied| applied.is_some_and(|at| at >= index));
+    let agreeing =
+        voters_applied.iter().filter(|applied| applied.is_some_and(|last| last >= index));
     agreeing.count() > voters_applied.len() / 2
 }
 
@@ -286,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_alone_outvotes_only_a_replica_of_its_own() {
+    fn only_a_majority_of_the_voters_outvotes_a_node() {
         assert!(is_outvoted(&[Some(9), Some(7), None], 7));
         assert!(!is_outvoted(&[Some(9), Some(6), None], 7), "the other follower has refused it");
         assert!(!is_outvoted(&[Some(9), None], 7));

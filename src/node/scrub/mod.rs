@@ -37,7 +37,7 @@ use self::error::ScrubError;
 use self::rebuild::RebuildAttempts;
 use super::handle::Handle;
 use super::handle::backups::{self, PinError};
-use super::messages::{ScrubTask, TaskReply, WriterOrder};
+use super::messages::{ScrubTask, TaskReply, WriterMessage};
 use super::settings::ScrubSettings;
 use super::status::{Comparison, ScrubReport, SharedScrub};
 use crate::db::scrub::{Finding, Slice, Structure};
@@ -75,12 +75,12 @@ struct Scrubber {
     /// Callers waiting for the running scrub.
     waiting: Vec<TaskReply<ScrubError>>,
     /// Tasks that arrived during a scrub.
-    later: VecDeque<ScrubTask>,
+    deferred: VecDeque<ScrubTask>,
     /// Whether a request has read a corrupt page during the running scrub.
-    is_alarmed: bool,
+    has_corrupt_read: bool,
     /// When the node next tries to heal or repair its damage.
     heal_at: Option<Instant>,
-    differs_at: Option<PageMismatch>,
+    mismatch: Option<PageMismatch>,
     rebuilds: RebuildAttempts,
 }
 
@@ -108,17 +108,17 @@ struct ScrubTotals {
 
 pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Result<JoinHandle<()>> {
     let settings = handle.monitor().settings.scrub;
-    let (waiting, later) = (Vec::new(), VecDeque::new());
-    let (is_alarmed, heal_at, differs_at) = (false, None, None);
+    let (waiting, deferred) = (Vec::new(), VecDeque::new());
+    let (has_corrupt_read, heal_at, mismatch) = (false, None, None);
     let scrub = Scrubber {
         handle,
         tasks,
         settings,
         waiting,
-        later,
-        is_alarmed,
+        deferred,
+        has_corrupt_read,
         heal_at,
-        differs_at,
+        mismatch,
         rebuilds: RebuildAttempts::default(),
     };
     os::spawn("scrub", move || {
@@ -129,24 +129,24 @@ pub(super) fn start(handle: Handle, tasks: Receiver<ScrubTask>) -> std::io::Resu
 
 impl Scrubber {
     fn run(mut self) {
-        os::fs::remove_dir_all(self.handle.folder().join(rebuild::FOLDER)).ok();
+        os::fs::remove_dir_all(self.handle.folder().join(rebuild::TEMP_DIR)).ok();
         self.publish(|state| state.status.settings = self.settings);
         let mut due = self.settings.interval.map(|every| Instant::now() + every.min(FIRST_AFTER));
         loop {
             self.publish(|state| state.due = due);
             self.schedule_healing();
-            match self.next(due) {
+            match self.next_task(due) {
                 ScrubTask::Stop => return,
                 ScrubTask::FetchBody(sha256) => self.fetch_body(&sha256),
                 ScrubTask::Compare => self.compare_and_report(),
                 ScrubTask::Differs { index, is_forked } => {
-                    self.note_mismatch(index, is_forked);
+                    self.record_mismatch(index, is_forked);
                 }
                 ScrubTask::Heal => self.heal(),
                 // A disk that has damaged one page may have damaged others.
                 ScrubTask::CorruptRead => {
                     self.check_unhealed();
-                    self.later.push_back(ScrubTask::Scrub(None));
+                    self.deferred.push_back(ScrubTask::Scrub(None));
                 }
                 ScrubTask::Scrub(reply) => {
                     self.waiting.extend(reply);
@@ -162,8 +162,8 @@ impl Scrubber {
 
     /// Waits for the next task, which may be a healing attempt or the scrub that is scheduled for
     /// `due`.
-    fn next(&mut self, due: Option<Instant>) -> ScrubTask {
-        if let Some(task) = self.later.pop_front() {
+    fn next_task(&mut self, due: Option<Instant>) -> ScrubTask {
+        if let Some(task) = self.deferred.pop_front() {
             return task;
         }
         let Some(first) = due.into_iter().chain(self.heal_at).min() else {
@@ -188,14 +188,15 @@ impl Scrubber {
             let comparison = self.compare();
             self.conclude(began, totals, comparison);
         });
-        if let Err(why @ (ScrubError::Unreadable(_) | ScrubError::Damaged(_))) = &result {
-            log::warn!("the scrub of the database was not finished: {why}");
+        if let Err(error @ (ScrubError::Unreadable(_) | ScrubError::Damaged(_))) = &result {
+            log::warn!("the scrub of the database was not finished: {error}");
         }
         self.publish(|state| {
             state.status.running = None;
             state.status.failure = result.as_ref().err().map(ToString::to_string);
         });
-        if std::mem::take(&mut self.is_alarmed) && self.handle.inner.shared.damage().is_none() {
+        if std::mem::take(&mut self.has_corrupt_read) && self.handle.inner.shared.damage().is_none()
+        {
             self.check_unhealed();
         }
         for reply in self.waiting.drain(..) {
@@ -210,7 +211,7 @@ impl Scrubber {
         let cluster = self.handle.cluster();
         let voters = cluster.members.values().filter(|member| member.is_voter);
         let voters: Vec<&str> = voters.map(|member| member.id.as_str()).collect();
-        match self.finding_of(&comparison) {
+        match self.evaluate_comparison(&comparison) {
             Some(finding) => self.record_damage(
                 &[finding],
                 FailedChecks { differs: true, ..FailedChecks::default() },
@@ -231,8 +232,8 @@ impl Scrubber {
             let (mut totals, database) = (ScrubTotals::default(), self.database_name());
             match self.check_all(&mut totals) {
                 Err(ScrubError::Damaged(fault)) => {
-                    let what = fault.to_string();
-                    totals.findings.push(Finding { page: None, table: None, what });
+                    let description = fault.to_string();
+                    totals.findings.push(Finding { page: None, table: None, what: description });
                 }
                 checked => checked?,
             }
@@ -265,9 +266,9 @@ impl Scrubber {
                 Ok((slice.database().to_owned(), slice.pages(), read))
             })?;
             if name != database {
-                let is_other = !database.is_empty();
+                let was_replaced = !database.is_empty();
                 database = name;
-                if is_other {
+                if was_replaced {
                     // The database was replaced meanwhile, so start over.
                     *totals = ScrubTotals::default();
                     first = 1;
@@ -279,11 +280,11 @@ impl Scrubber {
             for finding in read.findings {
                 self.confirm(finding, totals)?;
             }
-            let (done, all) = (totals.pages, u64::from(pages));
-            self.publish(|state| state.status.running = Some((done, all)));
+            let (done, total) = (totals.pages, u64::from(pages));
+            self.publish(|state| state.status.running = Some((done, total)));
             self.throttle(read.bytes, began)?;
             // A scrub takes hours, and a damaged node must not wait that long to be healed.
-            if std::mem::take(&mut self.is_alarmed) {
+            if std::mem::take(&mut self.has_corrupt_read) {
                 self.check_unhealed();
             }
             if self.waiting.is_empty() && self.heal_at.is_some_and(|at| at <= Instant::now()) {
@@ -314,15 +315,15 @@ impl Scrubber {
 
     fn check_table(&mut self, table: &str, totals: &mut ScrubTotals) -> Result<(), ScrubError> {
         let shared = Arc::clone(&self.handle.inner.shared);
-        let goes_on = move || !shared.is_stopping();
-        match self.with_slice(|slice| slice.check(table, goes_on.clone()))? {
-            Structure::Skipped(why) => totals.skipped.push((table.to_owned(), why)),
-            Structure::Checked(found) => {
+        let should_continue = move || !shared.is_stopping();
+        match self.with_slice(|slice| slice.check(table, should_continue.clone()))? {
+            Structure::Skipped(reason) => totals.skipped.push((table.to_owned(), reason)),
+            Structure::Checked(table_findings) => {
                 // An unreadable page causes secondary findings here. They are used only to add the
                 // table's name to the finding for that page.
-                let is_news = totals.failed_checks.pages.is_empty();
-                for finding in found {
-                    if is_news {
+                let has_no_bad_pages = totals.failed_checks.pages.is_empty();
+                for finding in table_findings {
+                    if has_no_bad_pages {
                         totals.failed_checks.tables.insert(table.to_owned());
                     }
                     let same = |known: &&mut Finding| {
@@ -330,7 +331,7 @@ impl Scrubber {
                     };
                     if let Some(known) = totals.findings.iter_mut().find(same) {
                         known.table.clone_from(&finding.table);
-                    } else if is_news && totals.findings.len() < FINDINGS_MAX {
+                    } else if has_no_bad_pages && totals.findings.len() < FINDINGS_MAX {
                         totals.findings.push(finding);
                     }
                 }
@@ -347,8 +348,8 @@ impl Scrubber {
         let mut attempt = 1;
         loop {
             let inner = &self.handle.inner;
-            let order = |connection, reply| WriterOrder::PinSlice { connection, reply };
-            let done = match backups::pin_by(&inner.readers, &inner.orders, order) {
+            let message = |connection, reply| WriterMessage::PinSlice { connection, reply };
+            let done = match backups::pin_by(&inner.readers, &inner.writer, message) {
                 Ok(slice) => work(&slice),
                 Err(PinError::Damaged(fault)) => return Err(ScrubError::Damaged(fault)),
                 Err(error) => Err(std::io::Error::other(error)),
@@ -387,12 +388,12 @@ impl Scrubber {
                 Ok(ScrubTask::FetchBody(sha256)) => self.fetch_body(&sha256),
                 Ok(ScrubTask::Compare) => self.compare_and_report(),
                 Ok(ScrubTask::Differs { index, is_forked }) => {
-                    self.note_mismatch(index, is_forked);
+                    self.record_mismatch(index, is_forked);
                     self.schedule_healing();
                 }
-                Ok(ScrubTask::CorruptRead) => self.is_alarmed = true,
+                Ok(ScrubTask::CorruptRead) => self.has_corrupt_read = true,
                 Ok(task) => {
-                    self.later.push_back(task);
+                    self.deferred.push_back(task);
                     return Err(ScrubError::Interrupted);
                 }
                 Err(RecvTimeoutError::Timeout) => return Ok(()),
@@ -405,16 +406,16 @@ impl Scrubber {
     /// Records or clears the damage according to a finished scrub, and publishes the report.
     fn conclude(&mut self, began: Instant, totals: ScrubTotals, comparison: Comparison) {
         let ScrubTotals { pages, bytes, mut findings, skipped, mut failed_checks } = totals;
-        for (table, why) in &skipped {
-            log::warn!("table {table} was checked only by its checksums: {why}");
+        for (table, reason) in &skipped {
+            log::warn!("table {table} was checked only by its checksums: {reason}");
         }
-        let difference = self.finding_of(&comparison);
+        let difference = self.evaluate_comparison(&comparison);
         failed_checks.differs = difference.is_some();
         findings.extend(difference);
         if !findings.is_empty() {
             self.record_damage(&findings, failed_checks);
-        } else if let Some(what) = self.handle.inner.shared.damage() {
-            self.clear_if_disproved(&what, &skipped, &comparison);
+        } else if let Some(description) = self.handle.inner.shared.damage() {
+            self.clear_if_disproved(&description, &skipped, &comparison);
         } else {
             log::info!("the database was scrubbed: {pages} pages, and nothing is wrong");
         }

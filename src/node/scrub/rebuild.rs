@@ -27,14 +27,14 @@ use crate::os::{self, fs};
 use crate::salvage::{self, DamagedSnapshot, SalvageError};
 
 /// The temporary directory for a rebuild, inside the data directory.
-pub(super) const FOLDER: &str = "rebuilding";
+pub(super) const TEMP_DIR: &str = "rebuilding";
 
 /// How long to wait for another node to become the leader or to supply the pages, which costs much
 /// less than a rebuild.
 const PEERS_WAIT: Duration = Duration::from_secs(10);
 
 /// Delay after a failed attempt. It is long because each attempt blocks writes.
-const AGAIN_AFTER: Duration = Duration::from_mins(5);
+const RETRY_AFTER: Duration = Duration::from_mins(5);
 
 /// The free space needed, as a multiple of the database's size. A rebuild makes three files (a copy
 /// of the pages, the new file, and the body of the load entry), of which two exist at a time.
@@ -67,11 +67,11 @@ impl From<LoadError> for RebuildError {
         use ProposeError::{NoRoom, NotLeader, NotReady, OutcomeUnknown, Refused, Stopped};
         match error {
             LoadError::Propose(NotLeader | NotReady(_) | Stopped) => Self::Overtaken,
-            LoadError::Propose(OutcomeUnknown(why) | Refused(why) | NoRoom(why))
-            | LoadError::Upload(why)
-            | LoadError::BadFile(why)
-            | LoadError::NoSpace(why)
-            | LoadError::Failed(why) => Self::NotLoaded(why),
+            LoadError::Propose(OutcomeUnknown(message) | Refused(message) | NoRoom(message))
+            | LoadError::Upload(message)
+            | LoadError::BadFile(message)
+            | LoadError::NoSpace(message)
+            | LoadError::Failed(message) => Self::NotLoaded(message),
         }
     }
 }
@@ -82,43 +82,45 @@ pub(super) struct RebuildAttempts {
     not_before: Option<Instant>,
     /// The number of healed pages (restored from a peer or a backup) when a rebuild last found rows
     /// to be lost. Another attempt is pointless until one more page has been healed.
-    hopeless_at: Option<u64>,
+    healed_at_row_loss: Option<u64>,
 }
 
 impl RebuildAttempts {
     pub(super) fn is_due(&mut self, node: &Handle) -> bool {
         let wait = if node.cluster().members.len() > 1 { PEERS_WAIT } else { Duration::ZERO };
         node.may_rebuild()
-            && self.hopeless_at != Some(node.pages_healed())
+            && self.healed_at_row_loss != Some(node.pages_healed())
             && *self.not_before.get_or_insert(Instant::now() + wait) <= Instant::now()
     }
 
     pub(super) fn run(&mut self, node: &Handle) {
-        let (scratch, state) = (node.folder().join(FOLDER), &node.inner.shared.rebuild);
+        let (temp_dir, state) = (node.folder().join(TEMP_DIR), &node.inner.shared.rebuild);
         if !node.inner.shared.consensus.is_leading() || state.get().awaits_backups {
             return;
         }
         let (pages, healed) = (node.unhealed_pages().len(), node.pages_healed());
-        let rebuilt = rebuild(node, &scratch);
+        let rebuilt = rebuild(node, &temp_dir);
         state.edit().is_running = false;
-        fs::remove_dir_all(&scratch).ok();
-        let Err(why) = rebuilt else {
+        fs::remove_dir_all(&temp_dir).ok();
+        let Err(error) = rebuilt else {
             return log::warn!(
                 "the database is rebuilt without {pages} damaged pages, and no row is lost; check \
                  the hardware"
             );
         };
-        log::error!("the database cannot be rebuilt without its damaged pages: {why}");
-        match why {
-            RebuildError::RowsLost | RebuildError::NotExact(_) => self.hopeless_at = Some(healed),
+        log::error!("the database cannot be rebuilt without its damaged pages: {error}");
+        match error {
+            RebuildError::RowsLost | RebuildError::NotExact(_) => {
+                self.healed_at_row_loss = Some(healed)
+            }
             RebuildError::Overtaken => return,
-            _ => self.not_before = Some(Instant::now() + AGAIN_AFTER),
+            _ => self.not_before = Some(Instant::now() + RETRY_AFTER),
         }
         state.edit().has_failed = true;
     }
 }
 
-fn rebuild(node: &Handle, scratch: &Path) -> Result<(), RebuildError> {
+fn rebuild(node: &Handle, temp_dir: &Path) -> Result<(), RebuildError> {
     let inner = &node.inner;
     let pin = || backups::pin(inner).map(DamagedSnapshot);
     let state: Arc<dyn StatePages> = Arc::new(pin()?);
@@ -127,14 +129,14 @@ fn rebuild(node: &Handle, scratch: &Path) -> Result<(), RebuildError> {
     }
     let needed = FREE_SPACE_FACTOR * u64::from(state.pages()) * u64::from(state.page_bytes());
     drop(state);
-    if os::make_room_with(node.folder(), needed, os::PastUse::MayShorten)? < needed {
+    if os::reclaim_space_with(node.folder(), needed, os::UndoTrimming::MayShorten)? < needed {
         return Err(RebuildError::NoSpace(needed));
     }
     inner.shared.rebuild.edit().is_running = true;
-    fs::create_dir_all(scratch)?;
+    fs::create_dir_all(temp_dir)?;
     let state = pin()?;
     let applied = state.0.at().index;
-    let mut remains = DatabaseRemains::of_state(&state, state.0.standing().clone(), scratch)?;
+    let mut remains = DatabaseRemains::from_state(&state, state.0.standing().clone(), temp_dir)?;
     drop(state);
     // Replay the remaining log entries on the copy, because the writer thread cannot apply an entry
     // that changes a lost page.
@@ -145,7 +147,7 @@ fn rebuild(node: &Handle, scratch: &Path) -> Result<(), RebuildError> {
     };
     RemainsReplay::new(&mut remains, &body_of, ReplayStart::Exact, applied)
         .run(&inner.log, last.index)?;
-    let (path, shared) = (scratch.join("database"), Arc::clone(&inner.shared));
+    let (path, shared) = (temp_dir.join("database"), Arc::clone(&inner.shared));
     let file = temporary_vfs::create(&path)?;
     let state: Arc<dyn StatePages> = Arc::new(remains);
     let losses = salvage::copy_rows(&state, &path, Box::new(move || !shared.is_stopping()))?;

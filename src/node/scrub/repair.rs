@@ -23,8 +23,8 @@ use super::{Scrubber, damage};
 use crate::db::PageId;
 use crate::node::handle::Handle;
 use crate::node::joining::messages::MemberRequest;
-use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterOrder, ask};
-use crate::node::page_source::{PageAnswer, PageQuestion};
+use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterMessage, ask};
+use crate::node::page_source::{PageRequest, PageResponse};
 use crate::raft::{EntryId, Index};
 
 /// Interval between requests to the leader. Each response reports the progress.
@@ -62,7 +62,7 @@ struct RepairProgress {
 /// The response to `sound`: the last applied entry, and the last entry that changed the database.
 /// Both are `None` on a damaged node.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct SoundAnswer {
+pub(super) struct HealthAnswer {
     pub(super) applied: Option<Index>,
     pub(super) changed: Option<Index>,
 }
@@ -125,7 +125,7 @@ impl Scrubber {
                     log::warn!("{} hands over body {sha256}, which was damaged here", other.id);
                     return;
                 }
-                Err(why) => log::warn!("{} does not hand over body {sha256}: {why}", other.id),
+                Err(error) => log::warn!("{} does not hand over body {sha256}: {error}", other.id),
             }
         }
     }
@@ -139,8 +139,8 @@ impl Scrubber {
             state.status.repair_failure = result.as_ref().err().map(ToString::to_string);
         });
         match &result {
-            Ok(()) => self.differs_at = None,
-            Err(why) => log::error!("this node was not repaired: {why}"),
+            Ok(()) => self.mismatch = None,
+            Err(error) => log::error!("this node was not repaired: {error}"),
         }
         let is_done = result.is_ok();
         // The caller may have stopped waiting.
@@ -155,21 +155,21 @@ impl Scrubber {
         let inner = &self.handle.inner;
         let (done, result) = bounded(1);
         let hold =
-            |begun| WriterOrder::ApplyHold { hold: ApplyHold { done, snapshot: None }, begun };
-        let stands_at = ask(&inner.orders, hold).ok_or(RepairError::Stopping)?;
+            |begun| WriterMessage::ApplyHold { hold: ApplyHold { done, snapshot: None }, begun };
+        let applied = ask(&inner.writer, hold).ok_or(RepairError::Stopping)?;
         log::warn!(
             "the database is to be exchanged for the leader's, from entry {} on",
-            stands_at.index
+            applied.index
         );
         drop(inner.events.send(ConsensusEvent::AwaitSnapshot { is_awaited: true }));
-        let outcome = self.fetch(stands_at, &result);
+        let outcome = self.await_snapshot(applied, &result);
         drop(inner.events.send(ConsensusEvent::AwaitSnapshot { is_awaited: false }));
-        drop(inner.orders.send(WriterOrder::Resume));
+        drop(inner.writer.send(WriterMessage::Resume));
         let last = outcome?;
         inner.shared.set_damage(None);
         damage::clear(self.handle.folder());
         let comparison = self.compare();
-        if let Some(finding) = self.finding_of(&comparison) {
+        if let Some(finding) = self.evaluate_comparison(&comparison) {
             inner.shared.set_damage(Some(finding.to_string()));
             return Err(RepairError::StillDiffers(finding));
         }
@@ -180,34 +180,34 @@ impl Scrubber {
     fn transfer_leadership(&self) -> Result<(), RepairError> {
         let shared = &self.handle.inner.shared;
         let until = Instant::now() + LEAD_MAX;
-        let mut why = RepairError::NoLeader;
+        let mut last_error = RepairError::NoLeader;
         while Instant::now() < until && !shared.is_stopping() {
             if shared.consensus.is_leading() {
                 if let Err(error) = self.handle.step_down(None) {
-                    why = RepairError::StillLeads(error);
+                    last_error = RepairError::StillLeads(error);
                 }
             } else if shared.consensus.has_leader() {
                 return Ok(());
             }
             std::thread::sleep(POLL_EVERY);
         }
-        Err(why)
+        Err(last_error)
     }
 
     /// Polls the leader until the snapshot is installed.
-    fn fetch(
+    fn await_snapshot(
         &self,
-        stands_at: EntryId,
+        applied: EntryId,
         result: &Receiver<Result<EntryId, RepairError>>,
     ) -> Result<EntryId, RepairError> {
         let mut sent = 0;
-        let mut moved = Instant::now();
-        let mut why = RepairError::NoLeader;
-        'asking: while moved.elapsed() < STALL_TIMEOUT {
-            match self.ask_leader(stands_at) {
-                Ok(now) if now != sent => (sent, moved) = (now, Instant::now()),
+        let mut progressed_at = Instant::now();
+        let mut last_error = RepairError::NoLeader;
+        'asking: while progressed_at.elapsed() < STALL_TIMEOUT {
+            match self.ask_leader(applied) {
+                Ok(bytes) if bytes != sent => (sent, progressed_at) = (bytes, Instant::now()),
                 Ok(_) => {}
-                Err(error) => why = error,
+                Err(error) => last_error = error,
             }
             let until = Instant::now() + ASK_EVERY;
             while Instant::now() < until {
@@ -220,15 +220,15 @@ impl Scrubber {
                 }
             }
         }
-        Err(RepairError::NotArrived(Box::new(why)))
+        Err(RepairError::NotArrived(Box::new(last_error)))
     }
 
     /// Requests the leader's database, and returns the bytes sent so far.
-    fn ask_leader(&self, stands_at: EntryId) -> Result<u64, RepairError> {
+    fn ask_leader(&self, applied: EntryId) -> Result<u64, RepairError> {
         let cluster = self.handle.cluster();
         let leader = cluster.leader().ok_or(RepairError::NoLeader)?;
         let caller = Some(self.handle.monitor().join_state.introduction());
-        let request = json!(RepairRequest { caller, applied: Some(stands_at.index), sha256: None });
+        let request = json!(RepairRequest { caller, applied: Some(applied.index), sha256: None });
         let answer = self.handle.monitor().caller.call(&leader.raft_address, "state", &request)?;
         Ok(RepairProgress::deserialize(answer).map_or(0, |progress| progress.sent))
     }
@@ -240,18 +240,18 @@ pub(in crate::node) fn answer_page(
     handle: &Handle,
     request: &Value,
 ) -> Result<Value, RepairRefusal> {
-    let PageQuestion { page, sum } = PageQuestion::deserialize(request).unwrap_or_default();
+    let PageRequest { page, sum } = PageRequest::deserialize(request).unwrap_or_default();
     let page = page.ok_or(RepairRefusal::Incomplete("page"))?;
     let id = PageId { page, sum: sum.ok_or(RepairRefusal::Incomplete("sum"))? };
     let bytes = handle.inner.readers.find_page(id).ok_or(RepairRefusal::NoBody)?;
-    Ok(json!(PageAnswer { bytes: STANDARD.encode(bytes) }))
+    Ok(json!(PageResponse { bytes: STANDARD.encode(bytes) }))
 }
 
 /// Handles the call `sound`. Returns the last applied entry, if the database has no known damage.
-pub(in crate::node) fn answer_sound(handle: &Handle) -> Value {
+pub(in crate::node) fn answer_health(handle: &Handle) -> Value {
     let (shared, readers) = (&handle.inner.shared, &handle.inner.readers);
-    let is_sound = shared.damage().is_none() && readers.unhealed().is_empty();
-    let disk = is_sound.then(|| shared.writer.disk());
+    let is_intact = shared.damage().is_none() && readers.unhealed().is_empty();
+    let disk = is_intact.then(|| shared.writer.disk());
     let (applied, changed) = disk.map(|disk| (disk.applied.index, disk.changed.index)).unzip();
-    json!(SoundAnswer { applied, changed })
+    json!(HealthAnswer { applied, changed })
 }

@@ -13,26 +13,26 @@ impl Session {
     /// Removes finished work from the list of running work. If the work was killed, marks the open
     /// transaction as lost.
     pub(super) fn notice_kill(&mut self) {
-        if let Err(why) = self.work.finish_if_over(self.is_open())
+        if let Err(reason) = self.work.finish_if_over(self.is_open())
             && self.is_open()
         {
-            self.lose_by_kill(&why);
+            self.lose_by_kill(&reason);
         }
     }
 
     /// Ends the session's work after a failure. Returns whether it was killed, in which case the
     /// kill is the only error to report.
     pub(in crate::node) fn has_failed_by_kill(&mut self) -> bool {
-        let Err(why) = self.work.finish() else { return false };
+        let Err(reason) = self.work.finish() else { return false };
         if self.work.is_transaction {
-            self.lose_by_kill(&why);
+            self.lose_by_kill(&reason);
         }
         true
     }
 
-    fn lose_by_kill(&mut self, why: &str) {
+    fn lose_by_kill(&mut self, reason: &str) {
         // Use a distinct code, because applications retry a transaction after the other codes for a
         // lost transaction.
-        self.lose(StepError::new("TRANSACTION_KILLED", &format!("{why}; send ROLLBACK")));
+        self.lose(StepError::new("TRANSACTION_KILLED", &format!("{reason}; send ROLLBACK")));
     }
 }

@@ -65,8 +65,8 @@ impl SessionWork {
 
     /// Removes the work from the list. Fails with the kill's message if it was killed.
     pub(super) fn finish(&mut self) -> Result<(), String> {
-        self.listed.take().map_or(Ok(()), |work| work.finish()).inspect_err(|why| {
-            self.refusal = self.client.is_some().then(|| StepError::new(KILLED_STEP, why));
+        self.listed.take().map_or(Ok(()), |work| work.finish()).inspect_err(|error| {
+            self.refusal = self.client.is_some().then(|| StepError::new(KILLED_STEP, error));
         })
     }
 

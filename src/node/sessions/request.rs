@@ -31,39 +31,39 @@ pub(in crate::node) struct SessionRequest {
     pub(in crate::node) locks: SeenLocks,
     /// The writer stores the result here each time it runs the call. The result is final only once
     /// the caller has received its answer.
-    pub(in crate::node) called: Mutex<Option<CallResult>>,
+    pub(in crate::node) result: Mutex<Option<CallResult>>,
 }
 
 impl SessionRequest {
     /// Whether the call begins a transaction and leaves it open, and so keeps the write lease (the
     /// exclusive right to write).
-    pub(in crate::node) fn opens(&self) -> bool {
+    pub(in crate::node) fn opens_transaction(&self) -> bool {
         let rest = self.call.rest();
         rest[0].class().begins() && !rest.iter().any(|step| step.class().commits())
     }
 
     /// Returns the memory used by the rows that the call has returned.
     pub(in crate::node) fn result_bytes(&self) -> u64 {
-        let called = os::lock(&self.called);
-        called.as_ref().map_or(0, |called| called.results.bytes - self.call.results.bytes)
+        let result = os::lock(&self.result);
+        result.as_ref().map_or(0, |result| result.results.bytes - self.call.results.bytes)
     }
 
     /// Takes the statements to record in the log entry, and adds their sender. A commit under a
     /// ticket also gets its receipt.
-    pub(in crate::node) fn take_asked(&self) -> Asked {
-        let mut called = os::lock(&self.called);
-        let asked = called.as_mut().map(|called| std::mem::take(&mut called.asked));
-        let mut asked = asked.unwrap_or_default();
-        let nobody = WriteSender::default();
-        let sender = self.token.sender.recorded.as_ref().unwrap_or(&nobody);
-        sender.append_with(self.baton, &mut asked.payload);
-        if let (Some(ticket), Some(called)) = (&self.ticket, &*called)
-            && called.end == CallEnd::Committed
+    pub(in crate::node) fn take_logged_request(&self) -> Asked {
+        let mut result = os::lock(&self.result);
+        let logged = result.as_mut().map(|result| std::mem::take(&mut result.recorded));
+        let mut logged = logged.unwrap_or_default();
+        let anonymous = WriteSender::default();
+        let sender = self.token.sender.recorded.as_ref().unwrap_or(&anonymous);
+        sender.append_with(self.baton, &mut logged.payload);
+        if let (Some(ticket), Some(result)) = (&self.ticket, &*result)
+            && result.end == CallEnd::Committed
         {
-            let receipt = CommitReceipt::new(&self.call, called);
-            insert_record(&mut asked.payload, &receipt.encode(ticket.id));
+            let receipt = CommitReceipt::new(&self.call, result);
+            insert_record(&mut logged.payload, &receipt.encode(ticket.id));
         }
-        asked
+        logged
     }
 }
 
@@ -89,9 +89,9 @@ pub(crate) struct SessionClient {
 
 /// Builds the error for every statement of a lost transaction, which is one that the node has
 /// rolled back.
-pub(crate) fn lost(code: &'static str, why: &str) -> StepError {
+pub(crate) fn lost(code: &'static str, reason: &str) -> StepError {
     let message = format!(
-        "the transaction was rolled back, and nothing of it was written: {why}; send ROLLBACK, \
+        "the transaction was rolled back, and nothing of it was written: {reason}; send ROLLBACK, \
          and run all of it again"
     );
     StepError::new(code, &message)

@@ -167,7 +167,7 @@ impl Session {
             let done = if !step.is_due(&succeeded, self.is_autocommit()) {
                 SessionStepResult::Skipped
             } else if step.kind == StepAction::Describe
-                && StatementClass::of(&step.statement.sql).is_control()
+                && StatementClass::from_sql(&step.statement.sql).is_control()
             {
                 SessionStepResult::Described(StatementDescription::default())
             } else {
@@ -260,7 +260,7 @@ impl Session {
 
     /// Marks a read transaction as lost if its snapshot is no longer usable.
     fn notice_loss(&mut self, readers: &Readers) {
-        let why = match &self.transaction {
+        let reason = match &self.transaction {
             TransactionState::ReadTransaction(reading) if reading.file != readers.path() => {
                 "a restore has replaced the database"
             }
@@ -269,13 +269,13 @@ impl Session {
             }
             _ => return,
         };
-        self.lose(lost(LOST, why));
+        self.lose(lost(LOST, reason));
     }
 
     pub(super) fn lose(&mut self, loss: StepError) {
-        let slips = planted(InjectedBug::LostSlipsIntoAutocommit);
+        let is_bug_injected = planted(InjectedBug::LostSlipsIntoAutocommit);
         self.transaction =
-            if slips { TransactionState::None } else { TransactionState::Lost(loss) };
+            if is_bug_injected { TransactionState::None } else { TransactionState::Lost(loss) };
     }
 
     /// Decides where `step` runs. `later` holds the remaining steps of the batch.
@@ -370,12 +370,13 @@ impl Session {
                 loss: OnceLock::new(),
             })
         };
-        let read_at = reading.and_then(|it| it.snapshot.as_ref()).map(|snapshot| snapshot.changed);
+        let read_at =
+            reading.and_then(|reading| reading.snapshot.as_ref()).map(|snapshot| snapshot.changed);
         let (recorded_bytes, token) = (call.recorded_bytes(), token.unwrap_or_else(new));
         let locks = self.reader().map(SessionReader::seen_locks).unwrap_or_default();
-        let (baton, called) = (request_state.baton, Mutex::new(None));
+        let (baton, result) = (request_state.baton, Mutex::new(None));
         let ticket = request_state.ticket.clone();
-        SessionRequest { call, recorded_bytes, token, baton, ticket, read_at, locks, called }
+        SessionRequest { call, recorded_bytes, token, baton, ticket, read_at, locks, result }
     }
 
     /// Processes the writer's answer to a request. A definite failure inside a transaction marks it
@@ -386,28 +387,30 @@ impl Session {
         session_request: &SessionRequest,
         answer: Result<(), ProposeError>,
     ) -> Result<(), SessionError> {
-        let why = match answer {
+        let reason = match answer {
             Ok(()) => {
-                let called =
-                    os::lock(&session_request.called).take().expect("the writer has run it");
-                self.take_results((progress, request_state), session_request, called);
+                let result =
+                    os::lock(&session_request.result).take().expect("the writer has run it");
+                self.take_results((progress, request_state), session_request, result);
                 return Ok(());
             }
-            Err(ProposeError::OutcomeUnknown(why)) if planted(InjectedBug::UnknownCountsAsLost) => {
-                why
+            Err(ProposeError::OutcomeUnknown(reason))
+                if planted(InjectedBug::UnknownCountsAsLost) =>
+            {
+                reason
             }
             Err(error @ ProposeError::OutcomeUnknown(_)) => return Err(SessionError::Write(error)),
             Err(error) if self.is_autocommit() => return Err(SessionError::Write(error)),
             Err(ProposeError::NotLeader) => "the leader has changed".to_owned(),
             Err(ProposeError::Stopped) => "the node is stopping".to_owned(),
             Err(
-                ProposeError::Refused(why)
-                | ProposeError::NoRoom(why)
-                | ProposeError::NotReady(why),
-            ) => why,
+                ProposeError::Refused(reason)
+                | ProposeError::NoRoom(reason)
+                | ProposeError::NotReady(reason),
+            ) => reason,
         };
-        let why = why.trim_start_matches("nothing was written: ");
-        self.lose(session_request.token.loss.get().cloned().unwrap_or_else(|| lost(LOST, why)));
+        let reason = reason.trim_start_matches("nothing was written: ");
+        self.lose(session_request.token.loss.get().cloned().unwrap_or_else(|| lost(LOST, reason)));
         Ok(())
     }
 
@@ -415,9 +418,9 @@ impl Session {
         &mut self,
         (progress, request_state): (&mut BatchProgress, &mut ClientRequestState),
         session_request: &SessionRequest,
-        called: CallResult,
+        result: CallResult,
     ) {
-        let CallResult { done, context, results, end, .. } = called;
+        let CallResult { done, context, results, end, .. } = result;
         let has_failed = matches!(done.last(), Some(SessionStepResult::Failed(_)));
         done.into_iter().for_each(|done| self.finish_step(progress, done));
         (self.context, request_state.results) = (context, results);

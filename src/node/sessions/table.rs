@@ -82,7 +82,8 @@ impl Sessions {
         let mut evicted = Vec::new();
         while table.bytes > bytes_max || table.connections > CONNECTIONS_MAX {
             let is_full = table.bytes > bytes_max;
-            let helps = |it: &Session| !it.is_writing() && (is_full || it.has_connection());
+            let helps =
+                |session: &Session| !session.is_writing() && (is_full || session.has_connection());
             let oldest = table.waiting.iter().find(|(_, waiting)| helps(&waiting.session));
             let Some(number) = oldest.map(|(number, _)| *number) else { break };
             evicted.extend(table.remove(number));
@@ -104,8 +105,9 @@ impl Sessions {
         term: Term,
     ) -> Option<Session> {
         let mut table = os::lock(&self.table);
-        let is_it = |it: &&IdleSession| it.secret == key.secret && it.user.as_deref() == user;
-        table.waiting.get(&key.number).filter(is_it)?;
+        let is_match =
+            |idle: &&IdleSession| idle.secret == key.secret && idle.user.as_deref() == user;
+        table.waiting.get(&key.number).filter(is_match)?;
         let waiting = table.remove(key.number)?;
         drop(table);
         (waiting.term == term).then_some(waiting.session)
@@ -117,24 +119,27 @@ impl Sessions {
         let idle_max = self.limits.get().idle_max.unwrap_or(Duration::MAX);
         self.drop_all(&|waiting| {
             let idle = os::since(waiting.since);
-            let is_in_the_way = is_short_of_disk && idle >= SHORT_OF_DISK_IDLE_MAX;
+            let blocks_wal = is_short_of_disk && idle >= SHORT_OF_DISK_IDLE_MAX;
             Some(waiting.term) != term
                 || idle >= idle_max
-                || waiting.session.reader().is_some_and(|view| is_in_the_way || view.is_aborted())
+                || waiting.session.reader().is_some_and(|view| blocks_wal || view.is_aborted())
         });
     }
 
     /// Drops the transactions whose last request came through the node `forwarder`. Returns how
     /// many there were.
     pub(in crate::node) fn end_forwarded(&self, forwarder: u64) -> usize {
-        self.drop_all(&|it| it.session.forwarder == Some(forwarder) && !it.session.is_autocommit())
+        self.drop_all(&|idle| {
+            idle.session.forwarder == Some(forwarder) && !idle.session.is_autocommit()
+        })
     }
 
     fn drop_all(&self, is_over: &dyn Fn(&IdleSession) -> bool) -> usize {
         let mut table = os::lock(&self.table);
         let over = table.waiting.iter().filter(|(_, waiting)| is_over(waiting));
         let over: Vec<u64> = over.map(|(number, _)| *number).collect();
-        let over: Vec<IdleSession> = over.into_iter().filter_map(|it| table.remove(it)).collect();
+        let over: Vec<IdleSession> =
+            over.into_iter().filter_map(|number| table.remove(number)).collect();
         drop(table);
         over.len()
     }
@@ -143,7 +148,9 @@ impl Sessions {
     /// that their clients receive the reason.
     pub(in crate::node) fn drop_killed(&self) {
         let SessionTable { waiting, connections, .. } = &mut *os::lock(&self.table);
-        for IdleSession { session, .. } in waiting.values_mut().filter(|it| it.session.is_open()) {
+        for IdleSession { session, .. } in
+            waiting.values_mut().filter(|idle| idle.session.is_open())
+        {
             let had_connection = session.has_connection();
             session.notice_kill();
             *connections -= usize::from(had_connection && !session.has_connection());
@@ -197,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_waiting_session_makes_room() {
+    fn the_longest_idle_session_is_evicted() {
         let sessions = Sessions::default();
         let keys = [(); 3].map(|()| sessions.put(session(50 << 20), None, 1));
         assert_eq!(keys.map(|key| sessions.take(key, None, 1).is_some()), [false, true, true]);

@@ -73,11 +73,11 @@ impl WriteLease {
         Self { answered_at: now, blocks_since: None }
     }
 
-    pub(in crate::node) fn note_answer(&mut self, now: Instant) {
+    pub(in crate::node) fn record_answer(&mut self, now: Instant) {
         self.answered_at = now;
     }
 
-    pub(in crate::node) fn note_waiters(&mut self, has_waiters: bool, now: Instant) {
+    pub(in crate::node) fn record_waiters(&mut self, has_waiters: bool, now: Instant) {
         self.blocks_since = has_waiters.then(|| self.blocks_since.unwrap_or(now));
     }
 

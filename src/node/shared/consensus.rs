@@ -20,7 +20,7 @@ pub(in crate::node) struct RaftView {
     pub(in crate::node) last: EntryId,
     pub(in crate::node) log: LogSummary,
     /// This node may have lost log entries or its vote. See `raft::doubt`.
-    pub(in crate::node) is_in_doubt: bool,
+    pub(in crate::node) distrusts_log: bool,
     pub(in crate::node) membership: Membership,
     pub(in crate::node) membership_index: Index,
 }
@@ -48,10 +48,10 @@ pub(in crate::node) struct SharedConsensus {
     /// The highest commit index that a leader has reported.
     leader_commit: AtomicU64,
     /// This node's commit index at the last contact with the leader.
-    followed: AtomicU64,
+    commit_at_contact: AtomicU64,
     /// The last contact at which this node's commit index had advanced or was up to date, as a
     /// value of `elapsed()`.
-    followed_at: AtomicU64,
+    progressed_at: AtomicU64,
     pub(in crate::node) replication: SharedValue<ReplicationState>,
 }
 
@@ -82,16 +82,16 @@ impl SharedConsensus {
         self.is_leading.load(Ordering::Acquire)
     }
 
-    pub(in crate::node) fn note_leader_heard(&self) {
+    pub(in crate::node) fn record_leader_heard(&self) {
         self.leader_heard_at.store(elapsed(), Ordering::Release);
     }
 
     /// Records the leader's commit index and this node's commit index at a contact.
-    pub(in crate::node) fn note_leader_commit(&self, commit: Index, own: Index) {
-        let has_advanced = self.followed.load(Ordering::Acquire) != own;
-        if has_advanced || self.leader_commit.load(Ordering::Acquire) <= own {
-            self.followed_at.store(elapsed(), Ordering::Release);
-            self.followed.store(own, Ordering::Release);
+    pub(in crate::node) fn record_leader_commit(&self, commit: Index, local: Index) {
+        let has_advanced = self.commit_at_contact.load(Ordering::Acquire) != local;
+        if has_advanced || self.leader_commit.load(Ordering::Acquire) <= local {
+            self.progressed_at.store(elapsed(), Ordering::Release);
+            self.commit_at_contact.store(local, Ordering::Release);
         }
         self.leader_commit.fetch_max(commit, Ordering::AcqRel);
     }
@@ -105,11 +105,11 @@ impl SharedConsensus {
     /// Returns how many committed entries this node is missing, and how long it has made no
     /// progress on them. `None` if it is up to date, or has advanced since the last contact.
     pub(in crate::node) fn stall(&self) -> Option<(u64, Duration)> {
-        let own = self.with_raft(|view| view.commit);
-        let lacking = self.leader_commit.load(Ordering::Acquire).saturating_sub(own);
-        (lacking > 0 && own == self.followed.load(Ordering::Acquire)).then(|| {
-            let since = self.followed_at.load(Ordering::Acquire);
-            (lacking, Duration::from_millis(elapsed().saturating_sub(since)))
+        let local = self.with_raft(|view| view.commit);
+        let missing = self.leader_commit.load(Ordering::Acquire).saturating_sub(local);
+        (missing > 0 && local == self.commit_at_contact.load(Ordering::Acquire)).then(|| {
+            let since = self.progressed_at.load(Ordering::Acquire);
+            (missing, Duration::from_millis(elapsed().saturating_sub(since)))
         })
     }
 
@@ -130,16 +130,16 @@ mod tests {
     #[test]
     fn a_follower_knows_of_committed_entries_that_it_lacks() {
         let shared = SharedConsensus::default();
-        let lacking = || shared.stall().map(|(entries, _)| entries);
+        let missing = || shared.stall().map(|(entries, _)| entries);
         shared.update_raft(false, |view| view.commit = 5);
-        shared.note_leader_commit(5, 5);
-        assert_eq!((shared.known_commit(), lacking()), (5, None));
-        shared.note_leader_commit(9, 5);
-        shared.note_leader_commit(5, 5);
-        assert_eq!((shared.known_commit(), lacking()), (9, Some(4)), "despite a capped heartbeat");
+        shared.record_leader_commit(5, 5);
+        assert_eq!((shared.known_commit(), missing()), (5, None));
+        shared.record_leader_commit(9, 5);
+        shared.record_leader_commit(5, 5);
+        assert_eq!((shared.known_commit(), missing()), (9, Some(4)), "despite a capped heartbeat");
         shared.update_raft(false, |view| view.commit = 7);
-        assert_eq!((shared.known_commit(), lacking()), (9, None), "it advances");
-        shared.note_leader_commit(9, 7);
-        assert_eq!(lacking(), Some(2));
+        assert_eq!((shared.known_commit(), missing()), (9, None), "it advances");
+        shared.record_leader_commit(9, 7);
+        assert_eq!(missing(), Some(2));
     }
 }

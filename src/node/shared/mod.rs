@@ -123,7 +123,7 @@ pub(super) struct SharedState {
     /// All entries below `catch_up_to` are applied.
     is_caught_up: AtomicBool,
     /// The last log index at startup.
-    held_at_start: AtomicU64,
+    last_index_at_start: AtomicU64,
     pub(super) snapshot_transfers: SnapshotTransfers,
     pub(super) unarchived: Unarchived,
     is_stopping: AtomicBool,
@@ -182,7 +182,7 @@ impl SharedState {
 
     /// Records how many damaged pages have been repaired since startup. Too many lower this node's
     /// priority to 0.
-    pub(super) fn note_healed(&self, pages: u64) {
+    pub(super) fn record_healed(&self, pages: u64) {
         if pages >= FAILING_DISK_PAGES && !self.is_disk_failing.swap(true, Ordering::Relaxed) {
             log::error!(
                 "the disk has damaged {pages} pages: replace it. Until its next start, this node \
@@ -207,8 +207,8 @@ impl SharedState {
         if self.unapplied_inherited() == 0 {
             return Ok(());
         }
-        let is_in_vain = || self.is_stopping() || running::is_killed() || self.is_disk_full();
-        self.writer.wait_applied(self.inherited.load(Ordering::Acquire), wait_max, is_in_vain)
+        let should_give_up = || self.is_stopping() || running::is_killed() || self.is_disk_full();
+        self.writer.wait_applied(self.inherited.load(Ordering::Acquire), wait_max, should_give_up)
     }
 
     /// Whether the writer cannot apply the next entry because the disk is full.
@@ -228,8 +228,8 @@ impl SharedState {
         self.bytes_in_flight.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn set_matches_majority(&self, is_like: bool) {
-        self.matches_majority.store(is_like, Ordering::Relaxed);
+    pub(super) fn set_matches_majority(&self, matches: bool) {
+        self.matches_majority.store(matches, Ordering::Relaxed);
     }
 
     pub(super) fn matches_majority(&self) -> bool {
@@ -250,11 +250,11 @@ impl SharedState {
 
     /// Returns Unix time in milliseconds, using the peers' time if the local clock is wrong.
     pub(super) fn now(&self) -> i64 {
-        let own = clocks::own();
-        let corrected = self.clock.get().map_or(own, |reading| reading.correct(own));
+        let local = clocks::local_time();
+        let corrected = self.clock.get().map_or(local, |reading| reading.correct(local));
         // The current members decide, because peers may have joined since the last comparison.
         let is_alone = || self.consensus.with_raft(|view| view.membership.members.len() <= 1);
-        if corrected != own && is_alone() { self.trust_clock(own) } else { corrected }
+        if corrected != local && is_alone() { self.trust_clock(local) } else { corrected }
     }
 
     /// The time that SQL sees, in Unix milliseconds.
@@ -276,8 +276,8 @@ impl SharedState {
     pub(super) fn follow_time(&self, time: i64) {
         let is_set_back = lock(&self.sql_time).follow(time, os::now());
         // The leader's clock and this one were both corrected since the last comparison.
-        if is_set_back && clocks::agree(time, clocks::own()) {
-            self.trust_clock(clocks::own());
+        if is_set_back && clocks::agree(time, clocks::local_time()) {
+            self.trust_clock(clocks::local_time());
         }
     }
 
@@ -285,9 +285,9 @@ impl SharedState {
     /// are right. A step back since the last comparison with the peers is taken to be that
     /// correction. Returns by how many milliseconds the time was set back.
     pub(super) fn reset_time(&self) -> u64 {
-        let (own, now) = (clocks::own(), self.now());
-        let is_corrected = clocks::is_set_back(now, own) && !self.is_clock_wrong();
-        let now = if is_corrected { self.trust_clock(own) } else { now };
+        let (local, now) = (clocks::local_time(), self.now());
+        let is_corrected = clocks::is_set_back(now, local) && !self.is_clock_wrong();
+        let now = if is_corrected { self.trust_clock(local) } else { now };
         lock(&self.sql_time).set(now, os::now()).saturating_sub(now).max(0).unsigned_abs()
     }
 
@@ -296,9 +296,9 @@ impl SharedState {
     }
 
     /// Replaces the last clock comparison by one that accepts the local time. Returns that time.
-    fn trust_clock(&self, own: i64) -> i64 {
-        self.clock.set(Some(SkewReading::of(own, &[], own)));
-        own
+    fn trust_clock(&self, local: i64) -> i64 {
+        self.clock.set(Some(SkewReading::new(local, &[], local)));
+        local
     }
 
     /// Converts a read error, and records I/O errors and corruption for the operator.
@@ -350,7 +350,7 @@ impl SharedState {
     /// Records the last applied entry and the last log entry at startup.
     pub(super) fn set_start(&self, applied: EntryId, last: EntryId) {
         self.writer.update_disk(|disk| disk.applied = applied);
-        self.held_at_start.store(last.index, Ordering::Release);
+        self.last_index_at_start.store(last.index, Ordering::Release);
     }
 
     /// Waits until the database is as up to date as it was before the restart, unless the writer
@@ -359,8 +359,8 @@ impl SharedState {
         let end = self.writer.replay_end();
         if end > 0 {
             let wait_max = os::patience(wait_max.min(REPLAY_WAIT_MAX));
-            let is_in_vain = || self.is_stopping() || self.writer.fault.get().is_some();
-            if self.writer.wait_applied(end, wait_max, is_in_vain).is_ok() {
+            let should_give_up = || self.is_stopping() || self.writer.fault.get().is_some();
+            if self.writer.wait_applied(end, wait_max, should_give_up).is_ok() {
                 self.writer.set_replay_end(0);
             }
         }
@@ -369,7 +369,7 @@ impl SharedState {
     /// Counts the unapplied entries that have been in the log since startup.
     pub(super) fn unapplied_since_start(&self) -> u64 {
         let last = self.consensus.with_raft(|view| view.last.index);
-        let held = last.min(self.held_at_start.load(Ordering::Acquire));
+        let held = last.min(self.last_index_at_start.load(Ordering::Acquire));
         held.saturating_sub(self.writer.applied())
     }
 

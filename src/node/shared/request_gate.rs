@@ -101,11 +101,11 @@ impl RequestGate {
     /// previous generation is still held.
     pub(in crate::node) fn advance_generation(&self) -> bool {
         let mut state = lock(&self.state);
-        let are_back = state.previous.strong_count() == 0;
-        if are_back {
+        let are_released = state.previous.strong_count() == 0;
+        if are_released {
             state.previous = Arc::downgrade(&std::mem::take(&mut state.current));
         }
-        are_back
+        are_released
     }
 
     /// Whether no permit is held.
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_waits_only_for_the_passes_before_it() {
+    fn a_generation_waits_only_for_earlier_permits() {
         let request_gate = RequestGate::default();
         let old = request_gate.enter();
         assert!(request_gate.advance_generation());

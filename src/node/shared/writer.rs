@@ -52,7 +52,7 @@ pub(in crate::node) struct DiskView {
 
 impl DiskView {
     /// Copies the identity of the data and its settings from the applied state (`Standing`).
-    pub(in crate::node) fn follow(&mut self, standing: &Standing) {
+    pub(in crate::node) fn update_from(&mut self, standing: &Standing) {
         (self.changed, self.changed_seed) = (standing.changed, standing.changed_seed);
         self.chain = standing.chain;
         self.foreign_keys = standing.settings.foreign_keys;
@@ -89,7 +89,7 @@ pub(in crate::node) struct SharedWriter {
     pub(in crate::node) outbox: SharedValue<Option<Arc<Outbox>>>,
     pub(in crate::node) undo_log: SharedValue<Arc<UndoLog>>,
     /// The last change that the undo log (the record of old pages, for time travel) could not keep.
-    pub(in crate::node) last_unkept: AtomicU64,
+    pub(in crate::node) last_unrecorded: AtomicU64,
     /// The last entry that shrank the database substantially, which moved the freed pages into the
     /// undo log.
     pub(in crate::node) last_shrunk: AtomicU64,
@@ -99,7 +99,7 @@ pub(in crate::node) struct SharedWriter {
     pub(in crate::node) claimed_bytes: SharedValue<u64>,
     disk: Mutex<DiskView>,
     /// Signalled when `disk.applied` advances and a thread is waiting.
-    moved: Condvar,
+    advanced: Condvar,
     /// The number of threads that wait on `advanced`, so that the writer need not signal when there
     /// are none.
     waiting: AtomicU64,
@@ -121,7 +121,7 @@ pub(in crate::node) struct SharedWriter {
 
 impl SharedWriter {
     /// Returns the disk status as it would be if the undo log were deleted.
-    pub(in crate::node) fn disk_space_without_past(&self) -> DiskStatus {
+    pub(in crate::node) fn disk_space_without_undo(&self) -> DiskStatus {
         let space = self.disk_space();
         let free_bytes = space.free_bytes.saturating_add(self.undo_log.get().bytes());
         DiskStatus { free_bytes, ..space }
@@ -135,7 +135,7 @@ impl SharedWriter {
         if may_have_new_state {
             self.cluster_state.set(state_in(&disk.membership));
         }
-        self.cluster_state.note_applied(disk.applied);
+        self.cluster_state.record_applied(disk.applied);
         // A new cluster state counts as a change too, because a watched query may read the locks in
         // it.
         let has_changed = disk.changed != before || may_have_new_state;
@@ -144,7 +144,7 @@ impl SharedWriter {
             self.changes.add();
         }
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            self.moved.notify_all();
+            self.advanced.notify_all();
         }
     }
 
@@ -199,7 +199,7 @@ impl SharedWriter {
                 _ if is_stopping() => break Err(NotApplied::Stopping),
                 _ if left.is_zero() => break Err(NotApplied::TimedOut),
                 _ => {
-                    let waited = self.moved.wait_timeout(disk, left.min(STOP_CHECK_EVERY));
+                    let waited = self.advanced.wait_timeout(disk, left.min(STOP_CHECK_EVERY));
                     disk = waited.unwrap_or_else(PoisonError::into_inner).0;
                 }
             }
@@ -223,7 +223,7 @@ impl SharedWriter {
 
     /// Makes all waiting threads check whether the node is stopping.
     pub(in crate::node) fn wake_all(&self) {
-        self.moved.notify_all();
+        self.advanced.notify_all();
     }
 }
 
@@ -237,7 +237,7 @@ pub(crate) struct ChangeNotifier {
     is_ended: AtomicBool,
     /// The count at which all threads were last woken.
     notified: Mutex<u64>,
-    moved: Condvar,
+    changed: Condvar,
 }
 
 impl ChangeNotifier {
@@ -246,7 +246,7 @@ impl ChangeNotifier {
         if self.is_awaited.swap(false, Ordering::SeqCst) {
             // The thread that set the flag holds the lock until it sleeps.
             drop(lock(&self.notified));
-            self.moved.notify_one();
+            self.changed.notify_one();
         }
     }
 
@@ -259,14 +259,14 @@ impl ChangeNotifier {
         let mut notified = lock(&self.notified);
         self.is_awaited.store(true, Ordering::SeqCst);
         if self.count() == seen && !self.is_ended() {
-            let waited = self.moved.wait_timeout(notified, wait_max);
+            let waited = self.changed.wait_timeout(notified, wait_max);
             notified = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         let count = self.count();
-        let is_news = std::mem::replace(&mut *notified, count) != count;
+        let is_first_to_wake = std::mem::replace(&mut *notified, count) != count;
         drop(notified);
-        if is_news {
-            self.moved.notify_all();
+        if is_first_to_wake {
+            self.changed.notify_all();
         }
     }
 
@@ -274,7 +274,7 @@ impl ChangeNotifier {
     pub(crate) fn end(&self) {
         self.is_ended.store(true, Ordering::SeqCst);
         drop(lock(&self.notified));
-        self.moved.notify_all();
+        self.changed.notify_all();
     }
 
     pub(crate) fn is_ended(&self) -> bool {

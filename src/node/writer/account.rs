@@ -13,92 +13,95 @@ use crate::db::past::DiskCost;
 
 /// Less temporary data than this is always present. It is not worth waiting for, unless it covers
 /// the whole shortfall.
-const SCRATCH_BYTES_IGNORED: u64 = 1 << 20;
+const TEMP_BYTES_IGNORED: u64 = 1 << 20;
 
 /// The undo log may always grow to the available space divided by this number. Otherwise a nearly
 /// full disk would have no undo log.
-const PAST_SHARE: u64 = 4;
+const UNDO_SHARE: u64 = 4;
 
 /// A measurement of disk usage, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DiskAccount {
+pub(super) struct SpaceUsage {
     pub(super) free: u64,
     /// The bytes by which the next checkpoint will grow the main database file.
-    pub(super) owed: u64,
+    pub(super) pending: u64,
     /// Temporary data, which will be freed by itself.
-    pub(super) scratch: u64,
+    pub(super) temp: u64,
     /// The size of the undo log.
-    pub(super) past: u64,
+    pub(super) undo: u64,
 }
 
 /// Whether a write and its undo record fit on the disk, and what must be freed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RoomVerdict {
+pub(super) enum SpaceCheck {
     Fits,
     /// Temporary data must be freed before anything else is deleted.
-    Crowded,
+    FreeTempFirst,
     /// The write fits if the undo log is trimmed by this many bytes.
-    Shorten(u64),
+    TrimUndo(u64),
     /// The write fits only without its undo record. The undo log cannot have gaps, so all of it is
     /// discarded.
-    Unrecorded,
+    DiscardUndo,
     TooLarge,
 }
 
-impl DiskAccount {
+impl SpaceUsage {
     /// Checks whether a write fits, given its peak disk usage.
-    pub(super) fn judge(&self, cost: DiskCost) -> RoomVerdict {
-        let (for_write, for_both) = (self.lacking(cost.write), self.lacking(cost.total()));
+    pub(super) fn check(&self, cost: DiskCost) -> SpaceCheck {
+        let (for_write, for_both) = (self.shortfall(cost.write), self.shortfall(cost.total()));
         if for_both == 0 {
-            RoomVerdict::Fits
-        } else if for_write > self.past + self.scratch {
-            RoomVerdict::TooLarge
-        } else if self.scratch >= for_both.min(SCRATCH_BYTES_IGNORED) {
-            RoomVerdict::Crowded
-        } else if for_both <= self.past {
-            RoomVerdict::Shorten(for_both)
-        } else if for_write <= self.past {
-            RoomVerdict::Unrecorded
+            SpaceCheck::Fits
+        } else if for_write > self.undo + self.temp {
+            SpaceCheck::TooLarge
+        } else if self.temp >= for_both.min(TEMP_BYTES_IGNORED) {
+            SpaceCheck::FreeTempFirst
+        } else if for_both <= self.undo {
+            SpaceCheck::TrimUndo(for_both)
+        } else if for_write <= self.undo {
+            SpaceCheck::DiscardUndo
         } else {
-            RoomVerdict::TooLarge
+            SpaceCheck::TooLarge
         }
     }
 
     /// Returns how many of the `needed` bytes are not free now.
-    pub(super) fn lacking(&self, needed: u64) -> u64 {
-        needed.saturating_add(self.owed).saturating_sub(self.free)
+    pub(super) fn shortfall(&self, needed: u64) -> u64 {
+        needed.saturating_add(self.pending).saturating_sub(self.free)
     }
 
     /// Returns how many of the undo log's `ordinary` bytes (its size without the newest large
     /// changes) may be kept, so that `headroom` bytes are free once the temporary data is gone.
-    pub(super) fn granted(&self, ordinary: u64, headroom: u64) -> u64 {
-        let room = self.free.saturating_add(self.scratch + ordinary).saturating_sub(self.owed);
-        room.saturating_sub(headroom).max(room / PAST_SHARE).min(ordinary)
+    pub(super) fn undo_quota(&self, ordinary: u64, headroom: u64) -> u64 {
+        let available = self.free.saturating_add(self.temp + ordinary).saturating_sub(self.pending);
+        available.saturating_sub(headroom).max(available / UNDO_SHARE).min(ordinary)
     }
 
     /// Returns how many bytes to trim from the undo log so that `floor` bytes are free once the
     /// temporary data is gone. Returns 0 if deleting the whole undo log would not be enough.
-    pub(super) fn due_for(&self, floor: u64) -> u64 {
-        let lacking = self.lacking(floor).saturating_sub(self.scratch);
-        if lacking <= self.past { lacking } else { 0 }
+    pub(super) fn undo_to_trim(&self, floor: u64) -> u64 {
+        let shortfall = self.shortfall(floor).saturating_sub(self.temp);
+        if shortfall <= self.undo { shortfall } else { 0 }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::RoomVerdict::{Crowded, Fits, Shorten, TooLarge, Unrecorded};
+    use super::SpaceCheck::{DiscardUndo, Fits, FreeTempFirst, TooLarge, TrimUndo};
     use super::*;
 
     #[test]
-    fn the_past_pays_only_what_makes_a_write_fit() {
-        let judge = |scratch, write, record| {
-            DiskAccount { free: 12, owed: 2, scratch, past: 20 }.judge(DiskCost { write, record })
+    fn the_undo_log_is_trimmed_only_if_that_makes_a_write_fit() {
+        let check = |temp, write, record| {
+            SpaceUsage { free: 12, pending: 2, temp, undo: 20 }.check(DiskCost { write, record })
         };
-        assert_eq!([judge(9, 6, 4), judge(0, 7, 4), judge(1, 7, 4)], [Fits, Shorten(1), Crowded]);
-        assert_eq!([judge(0, 26, 4), judge(0, 30, 1)], [Shorten(20), Unrecorded]);
-        assert_eq!([judge(0, 31, 0), judge(5, 31, 0), judge(0, u64::MAX, 1)], [TooLarge; 3]);
-        let account = DiskAccount { free: 12, owed: 2, scratch: 5, past: 20 };
-        assert_eq!([15, 16, 35, 36].map(|floor| account.due_for(floor)), [0, 1, 20, 0]);
-        assert_eq!([15, 16, 99].map(|headroom| account.granted(20, headroom)), [20, 19, 8]);
+        assert_eq!(
+            [check(9, 6, 4), check(0, 7, 4), check(1, 7, 4)],
+            [Fits, TrimUndo(1), FreeTempFirst]
+        );
+        assert_eq!([check(0, 26, 4), check(0, 30, 1)], [TrimUndo(20), DiscardUndo]);
+        assert_eq!([check(0, 31, 0), check(5, 31, 0), check(0, u64::MAX, 1)], [TooLarge; 3]);
+        let usage = SpaceUsage { free: 12, pending: 2, temp: 5, undo: 20 };
+        assert_eq!([15, 16, 35, 36].map(|floor| usage.undo_to_trim(floor)), [0, 1, 20, 0]);
+        assert_eq!([15, 16, 99].map(|headroom| usage.undo_quota(20, headroom)), [20, 19, 8]);
     }
 }

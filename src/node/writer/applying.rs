@@ -69,7 +69,7 @@ struct AppliedRun {
 
 impl AppliedRun {
     /// The result of one entry.
-    fn one(outcomes: Vec<Outcome>, stamp: Option<Stamp>) -> Self {
+    fn single(outcomes: Vec<Outcome>, stamp: Option<Stamp>) -> Self {
         Self { outcomes: vec![outcomes], stamp }
     }
 }
@@ -78,7 +78,7 @@ impl Writer {
     /// Returns how much longer committed entries may wait, so that later ones can share their
     /// transaction.
     pub(super) fn apply_delay(&self) -> Duration {
-        if self.shared.consensus.is_leading() || !self.saver().database_orders.is_empty() {
+        if self.shared.consensus.is_leading() || !self.saver().database_messages.is_empty() {
             return Duration::ZERO;
         }
         FOLLOWER_APPLIES_EVERY.saturating_sub(os::since(self.applied_at))
@@ -110,7 +110,7 @@ impl Writer {
             }
             self.pin_due();
             match self.apply_next(next, entries_max.min(self.entries_before_pin())) {
-                Ok(()) => self.recover(),
+                Ok(()) => self.clear_fault(),
                 // Retry one by one, so that a failing entry does not block earlier ones.
                 Err(fault)
                     if entries_max > 1
@@ -119,8 +119,8 @@ impl Writer {
                 {
                     entries_max = 1;
                 }
-                Err(fault) if self.is_lasting(&fault) => match self.load_over_damage() {
-                    Ok(true) => self.recover(),
+                Err(fault) if self.is_permanent(&fault) => match self.skip_to_load() {
+                    Ok(true) => self.clear_fault(),
                     Ok(false) => return self.stall(&fault),
                     Err(other) => return self.stall(&other),
                 },
@@ -130,7 +130,7 @@ impl Writer {
     }
 
     /// Whether the node can get past this fault only by replacing its database.
-    fn is_lasting(&self, fault: &Fault) -> bool {
+    fn is_permanent(&self, fault: &Fault) -> bool {
         // If this is a retry, the first failure has already freed all the space that can be freed.
         let is_too_large = fault.kind == FaultKind::DiskFull && self.retry_at.is_some();
         fault.kind == FaultKind::Damaged || (is_too_large && !self.shared.consensus.is_leading())
@@ -143,13 +143,13 @@ impl Writer {
         let bodies = self.saver().bodies.bytes_in(..=next);
         self.machine.set_freeable_bytes(bodies + self.space.held_bytes());
         self.applied_at = os::now();
-        let done = self.watching_past(|writer| writer.apply_run(&run));
+        let result = self.with_undo_checks(|writer| writer.apply_run(&run));
         let spent = os::since(self.applied_at);
-        self.checkpoints.note_applying(spent);
+        self.checkpoints.add_apply_time(spent);
         stats::set_duration(Stat::ApplyDuration, spent);
-        let done = done.map(|done| self.finish(done, &mut run));
+        let result = result.map(|result| self.finish(result, &mut run));
         self.saver().pending.put_front(run);
-        done
+        result
     }
 
     fn apply_run(&mut self, run: &VecDeque<NewEntry>) -> Result<AppliedRun, Fault> {
@@ -161,12 +161,12 @@ impl Writer {
             if self.is_skipped(id.index, &command) || bytes > PAGES_BYTES_PER_TRANSACTION {
                 break;
             }
-            let begins = commands.first().is_none_or(|(_, first): &(_, Cow<'_, Command>)| {
+            let is_same_kind = commands.first().is_none_or(|(_, first): &(_, Cow<'_, Command>)| {
                 std::mem::discriminant(&first.work) == std::mem::discriminant(&command.work)
             });
             let shares = can_share(&command.work);
             let is_alone = commands.is_empty() && matches!(command.work, Work::Pages(_));
-            if !begins || !(shares || is_alone) {
+            if !is_same_kind || !(shares || is_alone) {
                 break;
             }
             bytes += if matches!(command.work, Work::Pages(_)) { new.entry.body.len() } else { 0 };
@@ -175,7 +175,7 @@ impl Writer {
                 break;
             }
         }
-        let entries = run.iter().zip(&commands).map(|(new, (_, it))| (&new.entry, &**it));
+        let entries = run.iter().zip(&commands).map(|(new, (_, command))| (&new.entry, &**command));
         self.publish_events(entries)?;
         match commands.first().map(|(_, first)| &first.work) {
             None => self.apply_single(&run[0]),
@@ -186,7 +186,7 @@ impl Writer {
 
     /// Whether the operator has listed the entry to be skipped.
     fn is_skipped(&self, index: Index, command: &Command) -> bool {
-        skipped::names(&self.skipped, index, &command.work)
+        skipped::should_skip(&self.skipped, index, &command.work)
     }
 
     /// Runs entries that hold SQL, the format of release 0.1.0.
@@ -201,7 +201,7 @@ impl Writer {
         }
         let applied = self.machine.apply(&tasks)?;
         let stamp = tasks[..applied.len()].last().map(|task| task.stamp);
-        let outcomes = applied.into_iter().map(|one| one.outcomes).collect();
+        let outcomes = applied.into_iter().map(|result| result.outcomes).collect();
         Ok(AppliedRun { outcomes, stamp })
     }
 
@@ -218,10 +218,10 @@ impl Writer {
         }
         let fitting = self.count_fitting(sources.iter().map(|(_, pages, ..)| *pages));
         if fitting == 0 {
-            return Err(self.found_different(Difference::Chain));
+            return Err(self.report_divergence(Difference::Chain));
         }
         sources.truncate(fitting);
-        let count = self.find_room(sources.iter_mut().map(|(changes, ..)| changes).collect())?;
+        let count = self.ensure_space(sources.iter_mut().map(|(changes, ..)| changes).collect())?;
         sources.truncate(count);
         let mut tasks = Vec::with_capacity(sources.len());
         for (changes, pages, stamp, id) in &mut sources {
@@ -234,7 +234,7 @@ impl Writer {
         // entries of one call together.
         let (limits, first) = (self.machine.undo_log().limits(), tasks[0].stamp.unix_milliseconds);
         let close =
-            tasks.iter().take_while(|it| limits.are_close(first, it.stamp.unix_milliseconds));
+            tasks.iter().take_while(|task| limits.are_close(first, task.stamp.unix_milliseconds));
         let bodies: Vec<&[u8]> = close.zip(run).map(|(_, new)| &*new.entry.body).collect();
         // A large entry is cheapest to write directly to the WAL, unless it would have to wait for
         // a running checkpoint. In that case, provide a second reader of its changes.
@@ -246,10 +246,10 @@ impl Writer {
         let before = self.machine.database_bytes();
         let written = self.machine.write_entries(&mut tasks[..bodies.len()], &bodies, second)?;
         if written == [Written::Differs] {
-            return Err(self.found_different(Difference::Pages));
+            return Err(self.report_divergence(Difference::Pages));
         }
         let entries = run.iter().zip(&tasks[..written.len()]);
-        self.note_size(before, entries.map(|(new, task)| (&new.entry, task.pages)));
+        self.record_size(before, entries.map(|(new, task)| (&new.entry, task.pages)));
         let stamp = tasks[..written.len()].last().map(|task| task.stamp);
         let outcomes = vec![Vec::new(); written.len()];
         Ok(AppliedRun { outcomes, stamp })
@@ -277,7 +277,9 @@ impl Writer {
         let Some(command) = command_of(new) else {
             if entry.kind == EntryKind::Membership {
                 let text = String::from_utf8_lossy(&entry.body).into_owned();
-                let voters = |text: &str| Membership::decode(text.as_bytes()).map(|it| it.voters());
+                let voters = |text: &str| {
+                    Membership::decode(text.as_bytes()).map(|members| members.voters())
+                };
                 let (old, new) = (voters(&self.machine.standing().membership), voters(&text));
                 if new == Some(1) && old > new {
                     alone::write(self.machine.folder(), id);
@@ -289,18 +291,18 @@ impl Writer {
                 self.machine.begin_leadership(id, leadership_in(&entry.body));
             }
             self.machine.skip(id, None);
-            return Ok(AppliedRun::one(Vec::new(), None));
+            return Ok(AppliedRun::single(Vec::new(), None));
         };
         if self.is_skipped(id.index, &command) {
             log::warn!("entry {} is skipped because {} lists it", id.index, skipped::NAME);
             self.machine.skip(id, None);
-            return Ok(AppliedRun::one(vec![failed(skipped::SKIPPED.to_owned())], None));
+            return Ok(AppliedRun::single(vec![failed(skipped::SKIPPED.to_owned())], None));
         }
         self.publish_events([(entry, &*command)])?;
         let stamp = command.stamp;
         let outcomes = match &command.work {
             Work::Read => {
-                self.machine.pass_read(id, stamp, &entry.body);
+                self.machine.apply_read(id, stamp, &entry.body);
                 if let Some(change) = Command::state_change(&entry.body) {
                     self.apply_state_change(change);
                 }
@@ -325,13 +327,13 @@ impl Writer {
                 if begun == Written::Differs {
                     // The leader compared its data with a majority before this entry, so the local
                     // data is the wrong one.
-                    return Err(self.found_different(Difference::Outvoted));
+                    return Err(self.report_divergence(Difference::Outvoted));
                 }
                 Vec::new()
             }
             Work::Pages(_) | Work::Batch(_) => unreachable!("these share a transaction"),
         };
-        Ok(AppliedRun::one(outcomes, Some(stamp)))
+        Ok(AppliedRun::single(outcomes, Some(stamp)))
     }
 
     /// Replaces the database with the file in a detached body. Returns no outcomes on success, and
@@ -362,7 +364,7 @@ impl Writer {
         let standing = self.machine.standing();
         self.shared.writer.update_disk(|disk| {
             disk.applied = applied;
-            disk.follow(standing);
+            disk.update_from(standing);
             if let Some(stamp) = stamp {
                 disk.applied_unix_milliseconds = stamp.unix_milliseconds;
             }
@@ -373,13 +375,13 @@ impl Writer {
         self.shared.catch_up(applied.index);
         let count = outcomes.len();
         for (outcomes, mut new) in outcomes.into_iter().zip(run.drain(..count)) {
-            let is_again = |waiting: &mut PendingReply| {
+            let must_rerun = |waiting: &mut PendingReply| {
                 matches!(&waiting.reply, ReplyTo::Each(batch) if batch.is_outdated)
                     && !planted(InjectedBug::AcknowledgesVoidEntry)
             };
-            let again = new.waiting.take_if(is_again);
+            let rerun = new.waiting.take_if(must_rerun);
             self.answer(new, outcomes);
-            if let Some(PendingReply { reply: ReplyTo::Each(runs), .. }) = again {
+            if let Some(PendingReply { reply: ReplyTo::Each(runs), .. }) = rerun {
                 self.run_again(runs);
             }
         }
@@ -417,9 +419,9 @@ impl Writer {
             self.machine.drop_draft();
             // The failed attempt has filled the disk with useless WAL frames.
             self.machine.trim_wal().ok();
-            self.met_full_disk();
-            if !is_first && !self.space.has_judged {
-                self.give_up_oldest();
+            self.handle_full_disk();
+            if !is_first && !self.space.failed_space_check {
+                self.trim_oldest_undo();
             }
         }
     }
@@ -433,7 +435,7 @@ impl Writer {
     }
 
     /// Clears the fault after an entry was applied successfully.
-    fn recover(&mut self) {
+    fn clear_fault(&mut self) {
         self.io_errors = 0;
         if self.retry_at.take().is_some() {
             log::info!("applying resumes at entry {}", self.machine.applied().index);

@@ -25,7 +25,7 @@ impl Writer {
     /// Applies a new value of the `cdc-config` setting. Undelivered events are kept for the next
     /// endpoint. `is_at_entry` means that the last applied entry changed the setting.
     pub(super) fn change_capture(&mut self, value: &Value, is_at_entry: bool) {
-        let Some(capture) = self.box_settings.capture_of.and_then(|read| read(value)) else {
+        let Some(capture) = self.host_settings.parse_capture.and_then(|read| read(value)) else {
             return self.end_capture();
         };
         let bytes_max = capture.wanted.bytes_max;
@@ -71,7 +71,7 @@ impl Writer {
         let mut chain = self.machine.standing().chain;
         for (entry, command) in entries {
             let index = entry.id.index;
-            let moment = (index, command.stamp.unix_milliseconds);
+            let origin = (index, command.stamp.unix_milliseconds);
             let push = |part, group| {
                 meanwhile::run();
                 outbox.push(Position { index, part }, group)
@@ -89,7 +89,7 @@ impl Writer {
                     let mut lines = self.changes_of(entry, pages)?;
                     let start = SeekFrom::End(bytes.cast_signed().saturating_neg());
                     lines.seek(start).map_err(|error| Fault::unreadable(&error))?;
-                    events::split(moment, &mut lines, push)
+                    events::split(origin, &mut lines, push)
                         .map_err(|error| Fault::unwritable(&error))?;
                     self.lacks_events = false;
                 }
@@ -99,12 +99,12 @@ impl Writer {
                     if !self.lacks_events =>
                 {
                     log::warn!("entry {index}: {NOT_CAPTURED}");
-                    let notice = events::notice(moment, NOT_CAPTURED);
+                    let notice = events::notice(origin, NOT_CAPTURED);
                     push(0, notice).map_err(|error| Fault::unwritable(&error))?;
                     self.lacks_events = true;
                 }
                 Work::Load { .. } if self.announces_loads => {
-                    push(0, events::notice(moment, LOADED))
+                    push(0, events::notice(origin, LOADED))
                         .map_err(|error| Fault::unwritable(&error))?;
                 }
                 _ => {}

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::Writer;
 use super::disk_space::SMALL_BYTES;
-use super::ration::FlushRation;
+use super::ration::FlushLimiter;
 use crate::db::WriteBackGoal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};
@@ -31,11 +31,11 @@ const WAL_BYTES_DUE_MIN: u64 = 64 << 20;
 const WAL_BYTES_DUE_MAX: u64 = 256 << 20;
 
 /// Log growth that triggers an immediate checkpoint, to bound the replay after a restart.
-const LOG_BYTES_AT_ONCE: u64 = 128 << 20;
+const LOG_GROWTH_MAX: u64 = 128 << 20;
 
 /// Total apply time that triggers an immediate checkpoint, because a restart would spend that time
 /// again.
-const APPLYING_AT_ONCE: Duration = Duration::from_secs(10);
+const APPLY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How long a change may go without a checkpoint. Until then, only the log is certain to contain
 /// it. A checkpoint of one row writes about 300 kB, so a shorter time would wear flash memory.
@@ -43,7 +43,7 @@ const UNCOVERED_MAX: Duration = Duration::from_hours(1);
 
 /// A checkpoint truncates a WAL file that is larger than this multiple of `wal_bytes_due`. A
 /// smaller file is kept for reuse by steady writes, unless it is larger than the free space.
-const DUES_IN_WAL_FILE_MAX: u64 = 2;
+const WAL_TRUNCATE_FACTOR: u64 = 2;
 
 /// WAL size at which a checkpoint waits for short, overlapping reads that prevent a WAL reset.
 const WAL_BYTES_BEFORE_WAITING: u64 = 4 * WAL_BYTES_DUE_MIN;
@@ -117,14 +117,14 @@ pub(super) struct Checkpoints {
     /// When the last checkpoint ended, if it was partial, failed or blocked writes.
     tried_at: Option<Instant>,
     /// The checkpoint that is running in slices.
-    begun: Option<RunningCheckpoint>,
+    running: Option<RunningCheckpoint>,
     /// The requests that are waiting for the next checkpoint.
     pub(super) requests: Vec<CheckpointRequest>,
     /// When the cache was last seen empty, or a flush began.
     flushed_at: Instant,
-    flushes: FlushRation,
+    flushes: FlushLimiter,
     /// When a flush last failed.
-    unflushed_at: Option<Instant>,
+    flush_failed_at: Option<Instant>,
     sliced_at: Instant,
     /// Whether requests were held back since the last `write_back`.
     has_delayed: bool,
@@ -145,18 +145,18 @@ impl Checkpoints {
             policy_checked_at: now,
             uncovered_at: None,
             tried_at: None,
-            begun: None,
+            running: None,
             requests: Vec::new(),
             flushed_at: now,
-            flushes: FlushRation::default(),
-            unflushed_at: None,
+            flushes: FlushLimiter::default(),
+            flush_failed_at: None,
             sliced_at: now,
             has_delayed: false,
             pause: None,
         }
     }
 
-    pub(super) fn note_applying(&mut self, time: Duration) {
+    pub(super) fn add_apply_time(&mut self, time: Duration) {
         self.applying += time;
     }
 }
@@ -218,15 +218,15 @@ impl Writer {
     /// Handles the result of a flush or a checkpoint that ran in slices, if it has ended.
     pub(super) fn collect_written_back(&mut self) {
         let Some(ended) = self.machine.take_written_back() else { return };
-        match self.checkpoints.begun.take() {
-            Some(begun) => {
-                let trailing = self.tail_for(&begun);
-                let ended = self.note_checkpoint(ended, begun.at, trailing);
-                self.end_checkpoint(begun, ended);
+        match self.checkpoints.running.take() {
+            Some(running) => {
+                let trailing = self.tail_for(&running);
+                let ended = self.after_checkpoint(ended, running.at, trailing);
+                self.end_checkpoint(running, ended);
             }
             None => {
                 if let Err(fault) = ended {
-                    self.note_failed_flush(&fault);
+                    self.handle_failed_flush(&fault);
                 }
             }
         }
@@ -262,23 +262,23 @@ impl Writer {
         self.start_checkpoint(RunningCheckpoint { at, is_for_wal: false, trailing, requests });
     }
 
-    fn start_checkpoint(&mut self, begun: RunningCheckpoint) {
+    fn start_checkpoint(&mut self, running: RunningCheckpoint) {
         if self.cache_bytes_max() == 0 {
             let wal = self.machine.wal().unwrap_or_default();
             let timeout =
                 if wal.bytes > WAL_BYTES_BEFORE_WAITING { READERS_TIMEOUT } else { Duration::ZERO };
-            let trailing = self.tail_for(&begun);
+            let trailing = self.tail_for(&running);
             let ended = self.checkpoint(trailing, timeout);
-            self.end_checkpoint(begun, ended);
+            self.end_checkpoint(running, ended);
             self.checkpoints.tried_at = Some(os::now());
             return;
         }
         stats::add(Stat::DbCheckpointAttempts, 1);
         match self.save_outbox().and_then(|()| self.begin_slices(WriteBackGoal::Checkpoint)) {
-            Ok(()) => self.checkpoints.begun = Some(begun),
+            Ok(()) => self.checkpoints.running = Some(running),
             Err(fault) => {
-                let ended = self.note_checkpoint(Err(fault), begun.at, 0);
-                self.end_checkpoint(begun, ended);
+                let ended = self.after_checkpoint(Err(fault), running.at, 0);
+                self.end_checkpoint(running, ended);
             }
         }
     }
@@ -294,14 +294,14 @@ impl Writer {
         } else if first <= covered {
             let last = covered.min(*entries.end());
             log::warn!("entry {first} cannot be read: the log now begins after entry {last}");
-            self.saver().compact_aside(last);
-            self.note_log_size();
+            self.saver().compact_in_background(last);
+            self.record_log_size();
         }
     }
 
     /// Returns how many applied entries stay in the log after this checkpoint.
-    fn tail_for(&mut self, begun: &RunningCheckpoint) -> u64 {
-        match begun.trailing {
+    fn tail_for(&mut self, running: &RunningCheckpoint) -> u64 {
+        match running.trailing {
             Some(trailing) => trailing.max(self.tail_for_snapshots()).max(self.tail_for_archive()),
             None => self.tail(),
         }
@@ -309,23 +309,24 @@ impl Writer {
 
     /// Replies to the requests for a checkpoint, and logs any failure. `ended` is `Ok(true)` if the
     /// whole WAL was copied.
-    fn end_checkpoint(&mut self, begun: RunningCheckpoint, ended: Result<bool, Fault>) {
+    fn end_checkpoint(&mut self, running: RunningCheckpoint, ended: Result<bool, Fault>) {
         self.checkpoints.tried_at = (ended != Ok(true)).then(os::now);
-        for (_, reply) in begun.requests {
+        for (_, reply) in running.requests {
             self.saver().finish_removing();
             drop(reply.send(ended.clone().map(|_| true)));
         }
         if let Err(fault) = ended {
-            stats::add(Stat::WalSnapshotsFailed, begun.is_for_wal.into());
-            let has_settings = self.checkpoints.settings_changed_at > self.machine.marked().index;
-            let what =
+            stats::add(Stat::WalSnapshotsFailed, running.is_for_wal.into());
+            let has_settings =
+                self.checkpoints.settings_changed_at > self.machine.checkpointed().index;
+            let operation =
                 if has_settings { "the checkpoint for the new settings" } else { "checkpoint" };
-            self.report_failure(what, &fault);
+            self.report_failure(operation, &fault);
         }
     }
 
     fn has_paused(&mut self) -> bool {
-        self.idle.time(self.machine.applied().index) >= FLUSH_AFTER_PAUSE
+        self.idle.idle_for(self.machine.applied().index) >= FLUSH_AFTER_PAUSE
     }
 
     fn flush_if_due(&mut self) {
@@ -345,10 +346,10 @@ impl Writer {
 
     /// Begins to flush the cache, unless a flush has just failed.
     fn begin_flush(&mut self) {
-        if !is_recent(self.checkpoints.unflushed_at)
+        if !is_recent(self.checkpoints.flush_failed_at)
             && let Err(fault) = self.begin_slices(WriteBackGoal::Flush)
         {
-            self.note_failed_flush(&fault);
+            self.handle_failed_flush(&fault);
         }
     }
 
@@ -360,16 +361,16 @@ impl Writer {
         Ok(())
     }
 
-    fn note_failed_flush(&mut self, fault: &Fault) {
+    fn handle_failed_flush(&mut self, fault: &Fault) {
         self.exit_if_fatal(fault);
-        self.checkpoints.unflushed_at = Some(os::now());
+        self.checkpoints.flush_failed_at = Some(os::now());
         self.report_failure("writing the WAL", fault);
     }
 
-    pub(super) fn report_failure(&mut self, what: &str, fault: &Fault) {
-        log::error!("{what} failed: {fault}; trying again");
+    pub(super) fn report_failure(&mut self, operation: &str, fault: &Fault) {
+        log::error!("{operation} failed: {fault}; trying again");
         if fault.kind == FaultKind::DiskFull {
-            self.met_full_disk();
+            self.handle_full_disk();
         }
     }
 
@@ -396,8 +397,8 @@ impl Writer {
         let share = (self.shared.writer.disk_space().free_bytes / 4).max(SMALL_BYTES);
         let is_large = to_copy > due.min(share) || self.machine.is_cache_full();
         if (is_large && !is_blocked)
-            || log_bytes > LOG_BYTES_AT_ONCE.min(share)
-            || state.applying > APPLYING_AT_ONCE
+            || log_bytes > LOG_GROWTH_MAX.min(share)
+            || state.applying > APPLY_TIME_MAX
             || state.settings_changed_at.max(state.voters_changed_at) > state.last.index
             || is_overdue
         {
@@ -437,14 +438,14 @@ impl Writer {
         };
         let saved = self.save_outbox();
         let done = saved.and_then(|()| self.machine.checkpoint_with(timeout, &mut on_marked));
-        let ended = self.note_checkpoint(done, began, trailing);
+        let ended = self.after_checkpoint(done, began, trailing);
         self.saver().finish_removing();
         ended
     }
 
     /// Updates the statistics after a checkpoint, compacts the log, and truncates an oversized WAL.
     /// Returns whether the whole WAL was copied.
-    fn note_checkpoint(
+    fn after_checkpoint(
         &mut self,
         done: Result<Checkpoint, Fault>,
         began: Instant,
@@ -468,7 +469,7 @@ impl Writer {
         self.io_errors = 0;
         let free_bytes = self.shared.writer.disk_space().free_bytes.max(2 * SMALL_BYTES);
         if self.machine.wal_file_bytes()
-            > (DUES_IN_WAL_FILE_MAX * self.wal_bytes_due()).min(free_bytes)
+            > (WAL_TRUNCATE_FACTOR * self.wal_bytes_due()).min(free_bytes)
         {
             self.machine.shrink_wal()?;
         }
@@ -488,12 +489,12 @@ impl Writer {
         self.checkpoints.applying = Duration::ZERO;
         self.checkpoints.uncovered_at = None;
         let last = self.machine.applied().index.saturating_sub(trailing);
-        self.saver().compact_aside(last.min(checkpoint.index));
-        self.note_log_size();
+        self.saver().compact_in_background(last.min(checkpoint.index));
+        self.record_log_size();
     }
 
     /// Records the log's current size as the baseline for measuring its growth.
-    pub(super) fn note_log_size(&mut self) {
+    pub(super) fn record_log_size(&mut self) {
         let log_bytes = self.saver().bytes();
         self.checkpoints.log_bytes = log_bytes;
         self.publish_state();

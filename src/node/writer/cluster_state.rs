@@ -27,7 +27,7 @@ impl Writer {
         let changes_settings = change.changes_settings();
         self.machine.change_cluster_state(change);
         if changes_settings {
-            self.follow_settings(true);
+            self.apply_settings(true);
         }
         if changes_settings && !planted(InjectedBug::SettingsOnlyInLog) {
             self.checkpoints.settings_changed_at = self.machine.applied().index;
@@ -47,8 +47,8 @@ impl Writer {
         let depends_on_state = self.has_proposed_state || state.has_begun();
         self.required_term = depends_on_state.then(|| self.machine.applied().term);
         let WriteJob::State(change) = &request.job else { return Some(request) };
-        if let Some(change) = change.moved_to(&state) {
-            let (command, body) = Command::of_state_change(&change);
+        if let Some(change) = change.rebase_onto(&state) {
+            let (command, body) = Command::for_state_change(&change);
             let ran = vec![ExecutedRequest { request, outcomes: Vec::new() }];
             self.propose(PreparedEntry { command, body, ran }, None);
         } else {

@@ -10,8 +10,8 @@ impl LogSaver {
     pub(super) fn restart_after(&mut self, last: EntryId) {
         or_die(self.log.reset(last));
         while let Some(new) = self.pending.pop_up_to(Index::MAX) {
-            let why = "this node fell too far behind the leader to see what became of it";
-            new.give_up(&self.shared, why);
+            let reason = "this node fell too far behind the leader to see what became of it";
+            new.give_up(&self.shared, reason);
         }
         self.commit = last.index;
         self.bodies.forget_from(0);
@@ -19,7 +19,7 @@ impl LogSaver {
 
     /// Drops the entries up to `last` and their bodies. A checkpoint must already cover them.
     pub(super) fn compact(&mut self, last: Index) {
-        self.compact_aside(last);
+        self.compact_in_background(last);
         self.finish_removing();
     }
 
@@ -28,7 +28,7 @@ impl LogSaver {
     }
 
     /// Like `compact`, but does not wait until the segment files are removed.
-    pub(super) fn compact_aside(&mut self, last: Index) {
+    pub(super) fn compact_in_background(&mut self, last: Index) {
         let start = self.log.start();
         let index = last.max(start.index);
         let term = self.log.term_at(index).unwrap_or(start.term);

@@ -22,32 +22,40 @@ use crate::os;
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// How often to check the peers' progress.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// An entry whose changes are being sent to the peers.
 pub(super) struct DetachedUpload {
-    pub(super) made: PreparedEntry,
+    pub(super) entry: PreparedEntry,
     pub(super) staged: Arc<StagedBody>,
     /// Receives the result of the transfer from the consensus thread.
     held: Receiver<Result<(), ProposeError>>,
     /// Body bytes sent to the peers, as of `progressed_at`.
-    taken: u64,
-    moved_at: Instant,
-    asked_at: Instant,
+    sent_bytes: u64,
+    progressed_at: Instant,
+    checked_at: Instant,
     /// The pending query for the peers' progress.
     peers: Option<oneshot::Receiver<Vec<PeerStatus>>>,
 }
 
 impl DetachedUpload {
     /// Starts sending an entry's changes. The entry is proposed once a majority holds them.
-    pub(super) fn start(made: PreparedEntry, staged: StagedBody, saver: &LogSaver) -> Self {
+    pub(super) fn start(entry: PreparedEntry, staged: StagedBody, saver: &LogSaver) -> Self {
         let (reply, held) = bounded(1);
         saver.send_event(ConsensusEvent::ReplicateBody {
             sha256: staged.sha256().to_owned(),
             reply,
         });
         let (staged, now) = (Arc::new(staged), os::now());
-        Self { made, staged, held, taken: 0, moved_at: now, asked_at: now, peers: None }
+        Self {
+            entry,
+            staged,
+            held,
+            sent_bytes: 0,
+            progressed_at: now,
+            checked_at: now,
+            peers: None,
+        }
     }
 
     /// Returns whether a majority holds the changes. An error ends the transfer.
@@ -70,20 +78,20 @@ impl DetachedUpload {
         if let Some(peers) = self.peers.take() {
             match peers.try_recv() {
                 Ok(peers) => {
-                    let taken = peers.iter().map(|peer| peer.link.body_bytes).sum();
-                    if taken > self.taken {
-                        (self.taken, self.moved_at) = (taken, os::now());
+                    let sent_bytes = peers.iter().map(|peer| peer.link.body_bytes).sum();
+                    if sent_bytes > self.sent_bytes {
+                        (self.sent_bytes, self.progressed_at) = (sent_bytes, os::now());
                     }
                 }
                 Err(oneshot::TryRecvError::Empty) => self.peers = Some(peers),
                 Err(oneshot::TryRecvError::Disconnected) => {}
             }
-        } else if os::since(self.asked_at) >= ASK_EVERY {
-            self.asked_at = os::now();
+        } else if os::since(self.checked_at) >= PROGRESS_CHECK_EVERY {
+            self.checked_at = os::now();
             let (reply, peers) = oneshot::channel();
             saver.send_event(ConsensusEvent::Peers { reply });
             self.peers = Some(peers);
         }
-        os::since(self.moved_at) >= BODY_STALL_MAX
+        os::since(self.progressed_at) >= BODY_STALL_MAX
     }
 }

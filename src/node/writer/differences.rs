@@ -55,22 +55,22 @@ impl Writer {
     /// Marks a diverged database as damaged, which stops reads, and returns the fault. A difference
     /// does not show which node is wrong, so the database is kept until a majority is known to have
     /// the other pages.
-    pub(super) fn found_different(&mut self, difference: Difference) -> Fault {
+    pub(super) fn report_divergence(&mut self, difference: Difference) -> Fault {
         let next: Index = self.machine.applied().index + 1;
-        let mut what = format!("its pages are not those that entry {next} was made from");
+        let mut message = format!("its pages are not those that entry {next} was made from");
         if difference != Difference::Outvoted {
-            what += ", though they pass their checksums; it keeps them until a majority of the \
+            message += ", though they pass their checksums; it keeps them until a majority of the \
                      voters has applied that entry, because the leader's may be the wrong ones; \
                      `quorlited rescue` copies them out of the stopped node";
         }
         if self.shared.damage().is_none() {
-            self.shared.set_damage(Some(what.clone()));
+            self.shared.set_damage(Some(message.clone()));
         }
-        self.maintenance.ask_for_repair(match difference {
+        self.maintenance.request_repair(match difference {
             Difference::Outvoted => Repair(None),
             Difference::Pages => Differs { index: next, is_forked: false },
             Difference::Chain => Differs { index: next, is_forked: true },
         });
-        Fault::damaged(&what)
+        Fault::damaged(&message)
     }
 }

@@ -26,8 +26,8 @@ use super::Writer;
 use super::saving::DiskShortage;
 use crate::db::fault::{Fault, FaultKind};
 use crate::node::settings::DiskLimits;
-use crate::node::status::{BYTES_EACH, DiskStatus};
-use crate::os::{self, PastUse};
+use crate::node::status::{DISK_BYTES_PER_BYTE, DiskStatus};
+use crate::os::{self, UndoTrimming};
 use crate::raft::Index;
 use crate::storage::LogError;
 use crate::storage::reserve::Reserve;
@@ -37,7 +37,7 @@ use crate::storage::reserve::Reserve;
 pub(super) const MARGIN_BYTES: u64 = 512 << 10;
 
 /// Interval between attempts to free space or to recreate the reserve.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
+const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// How long freeing space waits for readers. Writes are being refused anyway.
 const READERS_TIMEOUT: Duration = Duration::from_millis(200);
@@ -52,13 +52,13 @@ pub(super) const SMALL_BYTES: u64 = 4 << 20;
 
 /// The writer's view of the disk.
 pub(super) struct DiskSpace {
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     reserve: Reserve,
     status: DiskStatus,
     /// Bytes of the changes that were admitted or applied since the last measurement.
     admitted_bytes: u64,
     /// When the reserve was last released or could not be created.
-    given_up_at: Option<Instant>,
+    released_at: Option<Instant>,
     /// When freeing space was last attempted.
     tried_at: Option<Instant>,
     /// The applied index when freeing space last completed.
@@ -67,33 +67,33 @@ pub(super) struct DiskSpace {
     has_logged: bool,
     /// Whether the last disk-full fault came from the writer's own space check rather than from the
     /// disk.
-    pub(super) has_judged: bool,
+    pub(super) failed_space_check: bool,
     /// When a write last timed out while waiting for temporary data to be freed.
     pub(super) waited_at: Option<Instant>,
     /// The size that the undo log's ordinary records (all but the newest large changes) reached
     /// while the disk had enough space. They may keep this size.
-    pub(super) past_granted: Option<u64>,
+    pub(super) undo_quota: Option<u64>,
 }
 
 impl DiskSpace {
-    pub(super) fn new(folder: &Path, reserve: Reserve, limits: DiskLimits) -> Self {
+    pub(super) fn new(dir: &Path, reserve: Reserve, limits: DiskLimits) -> Self {
         let status = DiskStatus {
             free_bytes_min: limits.free_bytes_min,
             reserve_bytes: reserve.bytes(),
             ..DiskStatus::default()
         };
         Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             reserve,
             status,
             admitted_bytes: 0,
-            given_up_at: None,
+            released_at: None,
             tried_at: None,
             reclaimed_at: None,
             has_logged: false,
-            has_judged: false,
+            failed_space_check: false,
             waited_at: None,
-            past_granted: None,
+            undo_quota: None,
         }
     }
 
@@ -114,7 +114,7 @@ impl DiskSpace {
     }
 
     /// Whether the changes since the last measurement leave the disk far from the limit.
-    pub(super) fn is_roomy(&self) -> bool {
+    pub(super) fn has_ample_space(&self) -> bool {
         self.admitted_bytes + MARGIN_BYTES < self.status.free_bytes.saturating_sub(self.floor()) / 4
     }
 
@@ -122,7 +122,7 @@ impl DiskSpace {
     /// again.
     pub(super) fn admits_unmeasured(&mut self, bytes: u64) -> bool {
         self.admitted_bytes += bytes;
-        bytes < MARGIN_BYTES && self.is_roomy()
+        bytes < MARGIN_BYTES && self.has_ample_space()
     }
 
     /// Returns the bytes that releasing the reserve would free.
@@ -137,46 +137,46 @@ impl DiskSpace {
 
     /// Whether enough was appended to make the last measurement stale.
     fn is_stale(&self, unseen_bytes: u64) -> bool {
-        unseen_bytes.saturating_mul(BYTES_EACH) > self.status.free_bytes_min / 8
+        unseen_bytes.saturating_mul(DISK_BYTES_PER_BYTE) > self.status.free_bytes_min / 8
     }
 
     /// Measures free space. If that fails, space counts as unlimited.
     fn measure(
         &mut self,
-        (pending_bytes, past_bytes): (u64, u64),
+        (pending_bytes, undo_bytes): (u64, u64),
         spare_bytes: impl FnOnce() -> u64,
     ) {
-        let free_bytes = os::free_bytes(&self.folder).unwrap_or(u64::MAX);
+        let free_bytes = os::free_bytes(&self.dir).unwrap_or(u64::MAX);
         self.status.free_bytes = free_bytes.saturating_sub(pending_bytes);
         self.admitted_bytes = 0;
         let is_near = self.status.free_bytes < self.status.free_bytes_min.saturating_mul(2);
         self.status.spare_bytes = if is_near { spare_bytes() } else { 0 };
-        let free_bytes = free_bytes.saturating_add(past_bytes).saturating_sub(pending_bytes);
+        let free_bytes = free_bytes.saturating_add(undo_bytes).saturating_sub(pending_bytes);
         self.status.is_short = DiskStatus { free_bytes, ..self.status }.is_low();
         self.status.is_reserve_held = self.reserve.is_held();
     }
 
     /// Whether enough time has passed since the attempt at `at` to try again.
-    pub(super) fn is_time(at: Option<Instant>) -> bool {
-        at.is_none_or(|at| os::since(at) >= AGAIN_AFTER)
+    pub(super) fn may_retry(at: Option<Instant>) -> bool {
+        at.is_none_or(|at| os::since(at) >= RETRY_AFTER)
     }
 
     /// Creates the reserve, if that leaves enough space to avoid releasing it again immediately.
     fn keep_reserve(&mut self) {
         let DiskStatus { free_bytes, free_bytes_min, reserve_bytes, .. } = self.status;
         let enough = reserve_bytes.saturating_mul(2).saturating_add(free_bytes_min / 2 * 3);
-        if self.reserve.is_held() || free_bytes < enough || !Self::is_time(self.given_up_at) {
+        if self.reserve.is_held() || free_bytes < enough || !Self::may_retry(self.released_at) {
             return;
         }
         if let Err(error) = self.reserve.make() {
             log::warn!("cannot create the disk reserve: {error}");
-            self.given_up_at = Some(os::now());
+            self.released_at = Some(os::now());
         }
         self.status.is_reserve_held = self.reserve.is_held();
     }
 
     /// Releases the reserve. Returns whether this freed it.
-    pub(super) fn give_up_reserve(&mut self) -> bool {
+    pub(super) fn release_reserve(&mut self) -> bool {
         if !self.reserve.is_held() {
             return false;
         }
@@ -184,7 +184,7 @@ impl DiskSpace {
             Ok(()) => log::warn!("the disk is full: the reserve is given up to make room"),
             Err(error) => log::error!("the reserve cannot be given up: {error}"),
         }
-        self.given_up_at = Some(os::now());
+        self.released_at = Some(os::now());
         self.status.is_reserve_held = self.reserve.is_held();
         !self.reserve.is_held()
     }
@@ -194,7 +194,7 @@ impl Writer {
     /// Measures free space, then frees more or recreates the reserve as needed.
     pub(super) fn check_space(&mut self) {
         let was_short = self.space.status.is_short;
-        self.machine.expire_past();
+        self.machine.expire_undo_log();
         self.measure_space();
         let DiskStatus { free_bytes, free_bytes_min, is_short, .. } = self.space.status;
         if is_short && !was_short {
@@ -209,46 +209,46 @@ impl Writer {
         if is_short || self.shared.snapshot_transfers.refusal().is_some() {
             self.reclaim();
         } else if free_bytes < free_bytes_min && self.reclaimable_bytes() > free_bytes / 2 {
-            if DiskSpace::is_time(self.space.tried_at) {
-                self.reclaim_beside_archive();
+            if DiskSpace::may_retry(self.space.tried_at) {
+                self.reclaim_keeping_archive();
             }
         } else {
             self.space.keep_reserve();
         }
         self.publish_space();
-        self.saver().ask_again_if_room();
+        self.saver().request_resend_if_space();
     }
 
     /// Releases the reserve and frees space after a disk-full error. Returns whether the error is
     /// new and should be logged.
-    pub(super) fn met_full_disk(&mut self) -> bool {
-        let is_news = !std::mem::replace(&mut self.space.has_logged, true);
-        if self.space.give_up_reserve() {
+    pub(super) fn handle_full_disk(&mut self) -> bool {
+        let is_new = !std::mem::replace(&mut self.space.has_logged, true);
+        if self.space.release_reserve() {
             self.space.reclaimed_at = None;
             self.space.tried_at = None;
         }
         self.reclaim();
         self.check_space();
-        is_news
+        is_new
     }
 
     /// Handles any shortage of disk space that the last write to the log encountered.
-    pub(super) fn note_shortage(&mut self, shortage: DiskShortage) {
+    pub(super) fn handle_shortage(&mut self, shortage: DiskShortage) {
         if shortage.has_refused {
-            self.find_room_to_follow();
+            self.free_space_to_follow();
         }
-        if let Some(error) = shortage.is_full {
-            let (free_bytes, is_news) = (self.free_bytes(), self.met_full_disk());
-            if is_news {
+        if let Some(error) = shortage.full_error {
+            let (free_bytes, is_new) = (self.free_bytes(), self.handle_full_disk());
+            if is_new {
                 log::error!("{error}; nothing is lost, writing goes on when there is space");
             }
             match shortage.unsaved_bytes.map(|bytes| bytes + MARGIN_BYTES) {
-                Some(needed) if free_bytes >= needed && !is_news => self.give_up_oldest(),
-                Some(needed) => self.make_room(needed, PastUse::MayShorten),
+                Some(needed) if free_bytes >= needed && !is_new => self.trim_oldest_undo(),
+                Some(needed) => self.free_up_space(needed, UndoTrimming::MayShorten),
                 None => {}
             }
         } else if !shortage.has_refused {
-            let unseen_bytes = self.saver().unseen_bytes;
+            let unseen_bytes = self.saver().unmeasured_bytes;
             self.space.has_logged &= self.space.status.is_short || unseen_bytes == 0;
             if self.space.is_stale(unseen_bytes) {
                 self.check_space();
@@ -258,10 +258,10 @@ impl Writer {
 
     /// Measures and frees space after this follower has refused the leader's entries, because that
     /// refusal was based on an estimate.
-    fn find_room_to_follow(&mut self) {
+    fn free_space_to_follow(&mut self) {
         self.check_space();
         if self.saver().refused_bytes.is_some() && !self.is_checkpointed() {
-            self.reclaim_beside_archive();
+            self.reclaim_keeping_archive();
             self.check_space();
         }
         let is_refusing = self.saver().refused_bytes.is_some();
@@ -274,7 +274,7 @@ impl Writer {
     pub(super) fn open_reserve(&mut self) {
         self.check_space();
         if self.space.status.free_bytes < self.space.status.free_bytes_min / 2 {
-            self.space.give_up_reserve();
+            self.space.release_reserve();
             self.check_space();
         }
     }
@@ -286,9 +286,9 @@ impl Writer {
 
     /// Frees space as a precaution, before any write has failed. This keeps the reserve, and the
     /// entries that the archive (the log copy for point-in-time recovery) still needs.
-    pub(super) fn reclaim_beside_archive(&mut self) {
+    pub(super) fn reclaim_keeping_archive(&mut self) {
         self.space.tried_at = Some(os::now());
-        if let Err(fault) = self.try_reclaim(self.tail_beside_archive(), Duration::ZERO) {
+        if let Err(fault) = self.try_reclaim(self.tail_keeping_archive(), Duration::ZERO) {
             log::warn!("no room could be made: {fault}");
         }
         self.measure_space();
@@ -304,19 +304,19 @@ impl Writer {
     pub(super) fn reclaim(&mut self) {
         let applied = self.machine.applied().index;
         let is_done = self.space.reclaimed_at == Some(applied);
-        if is_done || !DiskSpace::is_time(self.space.tried_at) {
+        if is_done || !DiskSpace::may_retry(self.space.tried_at) {
             return;
         }
         self.space.tried_at = Some(os::now());
-        let made = self.try_reclaim(self.tail_when_short(), READERS_TIMEOUT);
-        let made = match made {
+        let result = self.try_reclaim(self.tail_when_short(), READERS_TIMEOUT);
+        let result = match result {
             Err(fault) if fault.kind == FaultKind::DiskFull => {
-                self.space.give_up_reserve();
+                self.space.release_reserve();
                 self.try_reclaim(0, READERS_TIMEOUT)
             }
-            made => made,
+            result => result,
         };
-        match made {
+        match result {
             Ok(true) => self.space.reclaimed_at = Some(applied),
             // A reader still needs the WAL.
             Ok(false) => {}
@@ -356,11 +356,11 @@ impl Writer {
     }
 
     fn measure_space(&mut self) {
-        self.saver().unseen_bytes = 0;
+        self.saver().unmeasured_bytes = 0;
         let machine = &mut self.machine;
         let pending_bytes = machine.pending_bytes().unwrap_or(0);
-        let past_bytes = machine.undo_log().bytes();
-        self.space.measure((pending_bytes, past_bytes), || machine.spare_bytes().unwrap_or(0));
+        let undo_bytes = machine.undo_log().bytes();
+        self.space.measure((pending_bytes, undo_bytes), || machine.spare_bytes().unwrap_or(0));
     }
 
     /// Makes one attempt to free space. Returns false if a reader still needs the WAL.
@@ -368,19 +368,19 @@ impl Writer {
         // These steps need no space, so they help even if a checkpoint does not fit yet.
         self.machine.trim_wal()?;
         let last = self.machine.applied().index.saturating_sub(trailing);
-        self.saver().compact(last.min(self.machine.marked().index));
+        self.saver().compact(last.min(self.machine.checkpointed().index));
         let is_complete = self.is_checkpointed() || self.checkpoint(trailing, timeout)?;
         if is_complete && self.machine.wal_file_bytes() > 0 {
             self.machine.shrink_wal()?;
         }
-        self.give_back_log().map(|()| is_complete)
+        self.shrink_log().map(|()| is_complete)
     }
 
     /// Returns the disk space of compacted log entries to the file system.
-    pub(super) fn give_back_log(&mut self) -> Result<(), Fault> {
-        let given_back = self.saver().log.give_back();
-        self.note_log_size();
-        match given_back {
+    pub(super) fn shrink_log(&mut self) -> Result<(), Fault> {
+        let result = self.saver().log.give_back();
+        self.record_log_size();
+        match result {
             Ok(()) => Ok(()),
             Err(error @ LogError::Full { .. }) => Err(Fault::disk_full(&error.to_string())),
             Err(error) => os::die_of_disk(&error.to_string()),
@@ -413,7 +413,7 @@ impl IdleTimer {
     }
 
     /// Returns the time since `applied` last changed, as far as earlier calls have observed.
-    pub(super) fn time(&mut self, applied: Index) -> Duration {
+    pub(super) fn idle_for(&mut self, applied: Index) -> Duration {
         if applied != self.applied {
             (self.applied, self.since) = (applied, os::now());
         }
@@ -422,7 +422,7 @@ impl IdleTimer {
 
     /// Whether another long pause has passed. If so, restarts the timer.
     fn take_pause(&mut self, applied: Index) -> bool {
-        let has_passed = self.time(applied) >= self.pause;
+        let has_passed = self.idle_for(applied) >= self.pause;
         if has_passed {
             self.since = os::now();
         }
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn being_short_ends_later_than_it_begins() {
+    fn the_low_space_state_has_hysteresis() {
         assert!(!status(MIN, false).is_low());
         assert!(status(MIN - 1, false).is_low());
         assert!(status(MIN + MIN / 4 - 1, true).is_low());
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn freed_pages_count_as_room_up_to_a_half() {
+    fn free_pages_count_as_space_up_to_half_the_limit() {
         assert!(!with_spare(status(MIN / 2, false), MIN).is_low());
         assert!(with_spare(status(MIN / 2 - 1, false), u64::MAX).is_low());
         assert!(
@@ -465,30 +465,32 @@ mod tests {
     }
 
     #[test]
-    fn enough_freed_pages_end_being_short() {
+    fn enough_free_pages_end_the_low_space_state() {
         assert!(!with_spare(status(MIN / 2, true), MIN).is_low());
     }
 
     #[test]
     fn a_refusal_asks_for_more_than_is_free() {
-        let why = status(MIN + 1, true).refusal(0).unwrap();
-        assert!(why.contains(&format!("writes need {}", MIN + MIN / 4)), "{why}");
+        let message = status(MIN + 1, true).refusal(0).unwrap();
+        assert!(message.contains(&format!("writes need {}", MIN + MIN / 4)), "{message}");
     }
 
     #[test]
-    fn what_is_written_to_freed_pages_is_let_in() {
+    fn a_write_that_fits_in_free_pages_is_admitted() {
         assert!(status(MIN / 2, false).refusal(100).is_some());
         assert_eq!(with_spare(status(MIN / 2 + 1000, false), MIN).refusal(100), None);
     }
 
     #[test]
-    fn what_waits_to_be_written_has_no_room_any_more() {
+    fn pending_bytes_count_against_the_free_space() {
         assert_eq!(status(MIN, false).refusal(0), None);
         assert!(status(MIN, false).refusal(1).is_some());
         assert!(status(4 * MIN, false).refusal(MIN + 1).is_some());
         assert_eq!(status(4 * MIN, false).refusal(MIN), None);
         assert!(
-            status(u64::MAX, true).refusal(0).is_some_and(|why| why.contains("-disk-free-min"))
+            status(u64::MAX, true)
+                .refusal(0)
+                .is_some_and(|message| message.contains("-disk-free-min"))
         );
     }
 }

@@ -45,8 +45,8 @@ pub(super) fn build_entry(
         WriteJob::Script(_) | WriteJob::Call(_) | WriteJob::State(_) => false,
     };
     let all = requests.iter().zip(&applied).zip(all_effects);
-    let asked: Vec<Asked> = all
-        .map(|((request, applied), effects)| asked(request, applied, effects.as_deref()))
+    let logged: Vec<Asked> = all
+        .map(|((request, applied), effects)| describe_request(request, applied, effects.as_deref()))
         .collect();
     let entry = PagesEntry {
         stamp: requests.last().map(|request| request.stamp).unwrap_or_default(),
@@ -59,21 +59,25 @@ pub(super) fn build_entry(
             ChangesLocation::Inline(changes) => Ok(changes),
             ChangesLocation::InBody(staged) => Err(staged.sha256()),
         },
-        requests: &asked,
+        requests: &logged,
     };
     let mut body = entry.encode();
     Command::set_has_records(&mut body);
     let command = Command::decode(&body).expect("it was just encoded");
-    let ran = requests.into_iter().zip(applied);
-    let ran = ran
+    let executed = requests.into_iter().zip(applied);
+    let executed = executed
         .map(|(request, applied)| ExecutedRequest { request, outcomes: applied.outcomes })
         .collect();
-    PreparedEntry { command, body, ran }
+    PreparedEntry { command, body, ran: executed }
 }
 
 /// Builds what the entry records about a request: its SQL, its row counts, its sender and its
 /// `RequestRecord`.
-fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEffects>) -> Asked {
+fn describe_request(
+    request: &WriterRequest,
+    applied: &Applied,
+    effects: Option<&RequestEffects>,
+) -> Asked {
     let rows = |outcome: &Outcome| match &outcome.result {
         StatementResult::Failed(_) => None,
         StatementResult::Written { rows_affected, .. } => Some(*rows_affected),
@@ -99,15 +103,18 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
         }
         WriteJob::Script(staged) => {
             let redact = if outcomes.contains(&None) { redact::no_op_sql } else { redact::script };
-            let (mut payload, is_script_cut) = beginning_of(staged, redact);
-            record =
-                RequestRecord { origin: WriteOrigin::Script, is_script_cut, ..Default::default() };
+            let (mut payload, is_script_cut) = script_excerpt(staged, redact);
+            record = RequestRecord {
+                origin: WriteOrigin::Script,
+                is_script_truncated: is_script_cut,
+                ..Default::default()
+            };
             if let Some(sender) = &request.options.upload_sender {
                 sender.append_to(&mut payload);
             }
             Asked { payload, outcomes }
         }
-        WriteJob::Call(session_request) => session_request.take_asked(),
+        WriteJob::Call(session_request) => session_request.take_logged_request(),
         WriteJob::State(_) => unreachable!("it has an entry of its own"),
     };
     let mut payload = redact::request(payload, effects);
@@ -118,20 +125,20 @@ fn asked(request: &WriterRequest, applied: &Applied, effects: Option<&RequestEff
 }
 
 /// Returns the redacted start of a script as a JSON array, and whether the script was truncated.
-fn beginning_of(staged: &StagedBody, redact: fn(&str) -> String) -> (Vec<u8>, bool) {
+fn script_excerpt(staged: &StagedBody, redact: fn(&str) -> String) -> (Vec<u8>, bool) {
     let mut beginning = Vec::new();
     let read = File::open(staged.path())
         .and_then(|file| file.take(SCRIPT_BYTES_SHOWN as u64 + 1).read_to_end(&mut beginning));
     if let Err(error) = &read {
         log::warn!("cannot read the script to quote it in its log entry: {error}");
     }
-    let is_cut = read.is_err() || beginning.len() > SCRIPT_BYTES_SHOWN;
+    let is_truncated = read.is_err() || beginning.len() > SCRIPT_BYTES_SHOWN;
     beginning.truncate(SCRIPT_BYTES_SHOWN);
     let sql = String::from_utf8_lossy(&beginning);
     let mut shown = redact(&sql);
     // Older releases recognise truncation by this suffix, or by the length.
-    if is_cut && shown.len() != sql.len() {
+    if is_truncated && shown.len() != sql.len() {
         shown.push_str(TRUNCATED);
     }
-    (json!([shown]).to_string().into_bytes(), is_cut)
+    (json!([shown]).to_string().into_bytes(), is_truncated)
 }

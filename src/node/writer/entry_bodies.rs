@@ -27,17 +27,17 @@ use crate::storage::durable;
 use crate::util::injected_bug::{InjectedBug, planted};
 
 /// Interval between requests for a missing body.
-const WANT_EVERY: Duration = Duration::from_secs(5);
+const FETCH_EVERY: Duration = Duration::from_secs(5);
 
 /// The bodies of the entries in the log.
 pub(super) struct EntryBodies {
     pub(super) body_refs: Arc<BodyRefs>,
     /// The index, body hash and body size of each entry that has a body. Each element holds one
     /// reference.
-    named: VecDeque<(Index, String, u64)>,
+    referenced: VecDeque<(Index, String, u64)>,
     /// The queue of the scrub thread, which fetches missing bodies.
     tasks: Sender<ScrubTask>,
-    wanted_at: Option<Instant>,
+    requested_at: Option<Instant>,
     /// The body that is becoming the database. No entry that is appended in the meantime may refer
     /// to it.
     consumed: Option<String>,
@@ -64,12 +64,17 @@ impl EntryBodies {
     /// acquired.
     pub(super) fn new(
         body_refs: Arc<BodyRefs>,
-        named: Vec<(Index, String)>,
+        bodies_by_index: Vec<(Index, String)>,
         tasks: Sender<ScrubTask>,
     ) -> Self {
-        let mut bodies =
-            Self { body_refs, named: VecDeque::new(), tasks, wanted_at: None, consumed: None };
-        bodies.name(named);
+        let mut bodies = Self {
+            body_refs,
+            referenced: VecDeque::new(),
+            tasks,
+            requested_at: None,
+            consumed: None,
+        };
+        bodies.register(bodies_by_index);
         bodies
     }
 
@@ -79,33 +84,48 @@ impl EntryBodies {
     }
 
     /// Records the already claimed bodies of newly appended entries.
-    pub(super) fn name(&mut self, named: Vec<(Index, String)>) {
-        for (index, sha256) in named {
-            let found = self.body_refs.path_of(&sha256).and_then(|path| fs::metadata(&path).ok());
-            self.named.push_back((index, sha256, found.map_or(0, |found| found.len())));
+    pub(super) fn register(&mut self, claimed: Vec<(Index, String)>) {
+        for (index, sha256) in claimed {
+            let metadata =
+                self.body_refs.path_of(&sha256).and_then(|path| fs::metadata(&path).ok());
+            self.referenced.push_back((
+                index,
+                sha256,
+                metadata.map_or(0, |metadata| metadata.len()),
+            ));
         }
     }
 
     /// Returns the total size of the bodies of the entries in `range`.
     pub(super) fn bytes_in(&self, range: impl RangeBounds<Index>) -> u64 {
-        self.named.iter().filter(|(index, ..)| range.contains(index)).map(|(.., bytes)| bytes).sum()
+        self.referenced
+            .iter()
+            .filter(|(index, ..)| range.contains(index))
+            .map(|(.., bytes)| bytes)
+            .sum()
     }
 
     /// Lists the entries in `range` that have a body.
-    pub(super) fn named_in(&self, range: RangeInclusive<Index>) -> Vec<Index> {
-        self.named.iter().map(|(index, ..)| *index).filter(|index| range.contains(index)).collect()
+    pub(super) fn entries_in(&self, range: RangeInclusive<Index>) -> Vec<Index> {
+        self.referenced
+            .iter()
+            .map(|(index, ..)| *index)
+            .filter(|index| range.contains(index))
+            .collect()
     }
 
     /// Releases the bodies of compacted entries up to `last`.
     pub(super) fn forget_up_to(&mut self, last: Index) {
-        while let Some((_, sha256, _)) = self.named.pop_front_if(|(index, ..)| *index <= last) {
+        while let Some((_, sha256, _)) = self.referenced.pop_front_if(|(index, ..)| *index <= last)
+        {
             self.body_refs.release(&sha256);
         }
     }
 
     /// Releases the bodies of truncated entries from `first` on.
     pub(super) fn forget_from(&mut self, first: Index) {
-        while let Some((_, sha256, _)) = self.named.pop_back_if(|(index, ..)| *index >= first) {
+        while let Some((_, sha256, _)) = self.referenced.pop_back_if(|(index, ..)| *index >= first)
+        {
             self.body_refs.release(&sha256);
         }
     }
@@ -117,7 +137,7 @@ impl EntryBodies {
         if let Some(path) = path.map_err(|error| Fault::unreadable(&error))? {
             return Ok(path);
         }
-        if is_due(&mut self.wanted_at, WANT_EVERY) {
+        if is_due(&mut self.requested_at, FETCH_EVERY) {
             // If the queue is full, a later attempt asks again.
             self.tasks.try_send(ScrubTask::FetchBody(sha256.to_owned())).ok();
         }
@@ -127,7 +147,7 @@ impl EntryBodies {
     /// Returns the file that entry `index` loads. Copies the body if a later entry needs it too.
     pub(super) fn consume(&mut self, sha256: &str, index: Index) -> Result<ConsumedFile, Fault> {
         let path = self.path(sha256)?;
-        if !self.named.iter().any(|(later, name, _)| *later > index && name == sha256) {
+        if !self.referenced.iter().any(|(later, name, _)| *later > index && name == sha256) {
             self.consumed = Some(sha256.to_owned());
             return Ok(ConsumedFile::Body(path));
         }
@@ -138,11 +158,11 @@ impl EntryBodies {
     }
 
     /// Cleans up after `consume`. `is_installed` is whether the file has become the database.
-    pub(super) fn end_use(&mut self, sha256: &str, used: &ConsumedFile, has_become: bool) {
+    pub(super) fn end_use(&mut self, sha256: &str, used: &ConsumedFile, is_installed: bool) {
         self.consumed = None;
         let removed = match used {
             ConsumedFile::Copy(copy) => durable::remove(copy),
-            ConsumedFile::Body(_) if has_become && !planted(InjectedBug::UsedFileStaysBody) => {
+            ConsumedFile::Body(_) if is_installed && !planted(InjectedBug::UsedFileStaysBody) => {
                 self.body_refs.consume(sha256)
             }
             ConsumedFile::Body(_) => Ok(()),
@@ -161,18 +181,18 @@ mod tests {
 
     #[test]
     fn no_entry_can_claim_a_body_while_it_becomes_the_database() {
-        let folder = tempfile::tempdir().unwrap();
-        let body_refs = Arc::new(BodyRefs::open(folder.path(), []).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let body_refs = Arc::new(BodyRefs::open(dir.path(), []).unwrap());
         let mut staging = body_refs.stage().unwrap();
         staging.write_all(b"pages").unwrap();
         let sha256 = body_refs.finish(staging).unwrap().sha256;
         let (tasks, _) = crossbeam_channel::bounded(1);
         let mut bodies = EntryBodies::new(body_refs, vec![(1, sha256.clone())], tasks);
-        for has_become in [false, true] {
+        for is_installed in [false, true] {
             let used = bodies.consume(&sha256, 1).unwrap();
             assert!(!bodies.claim(&sha256), "it is about to be deleted");
-            bodies.end_use(&sha256, &used, has_become);
-            assert_eq!(bodies.claim(&sha256), !has_become);
+            bodies.end_use(&sha256, &used, is_installed);
+            assert_eq!(bodies.claim(&sha256), !is_installed);
         }
     }
 }

@@ -25,15 +25,15 @@ impl Writer {
         let stamp = self.shared.next_stamp(&mut self.seed);
         self.shared.running.note_writing(crate::os::now());
         running::write_for(request.work.clone());
-        let ran = self.machine.run_lock_request(&state, batch, stamp);
+        let result = self.machine.run_lock_request(&state, batch, stamp);
         running::write_for(None);
-        match ran {
+        match result {
             Ok(None) => return Some(request),
             _ if !request.begin_commit() => request.refuse_killed(&self.shared),
             // Propose an entry even if nothing changed, because only its commit proves that the
             // request saw the current locks.
             Ok(Some((outcomes, after))) => {
-                let (command, body) = Command::of_state_change(&state.change_to(&after));
+                let (command, body) = Command::for_state_change(&state.change_to(&after));
                 let ran = vec![ExecutedRequest { request, outcomes }];
                 self.has_proposed_state = true;
                 self.propose(PreparedEntry { command, body, ran }, None);

@@ -14,7 +14,7 @@ use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::db::snapshot;
 use crate::node::bodies::discard;
 use crate::node::clocks::is_due;
-use crate::node::messages::{ScrubTask, WriterOrder};
+use crate::node::messages::{ScrubTask, WriterMessage};
 use crate::os;
 use crate::raft::{EntryId, Index};
 
@@ -27,7 +27,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// Reads that block a checkpoint are cancelled once the WAL reaches this multiple of the size that
 /// triggers a checkpoint.
-const DUES_BEFORE_READS_END: u64 = 8;
+const CANCEL_READS_FACTOR: u64 = 8;
 
 /// How often free memory is returned to the OS during writes. Doing so takes a few milliseconds.
 const RETURN_MEMORY_EVERY: Duration = Duration::from_secs(2);
@@ -74,14 +74,14 @@ impl Maintenance {
         }
     }
 
-    pub(super) fn ask_for_comparison(&mut self) {
+    pub(super) fn request_comparison(&mut self) {
         if is_due(&mut self.compared_at, COMPARE_EVERY) {
             self.tasks.try_send(ScrubTask::Compare).ok();
         }
     }
 
     /// Queues `task`, which may replace the database, at most once per `REPAIR_EVERY`.
-    pub(super) fn ask_for_repair(&mut self, task: ScrubTask) {
+    pub(super) fn request_repair(&mut self, task: ScrubTask) {
         if is_due(&mut self.repaired_at, REPAIR_EVERY) {
             // If the queue is full, a later call tries again.
             self.tasks.try_send(task).ok();
@@ -95,48 +95,48 @@ impl Maintenance {
 
 impl Writer {
     /// Handles a message that needs the database, and so must wait until no batch is running.
-    pub(super) fn handle_order(&mut self, order: WriterOrder) {
-        match order {
-            WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. } => self.pin(order),
-            WriterOrder::PinAt(pin) => {
+    pub(super) fn handle_message(&mut self, message: WriterMessage) {
+        match message {
+            WriterMessage::Pin { .. } | WriterMessage::PinSlice { .. } => self.pin(message),
+            WriterMessage::PinAt(pin) => {
                 self.pins_at.push(pin);
                 self.pin_due();
             }
-            WriterOrder::ApplyHold { hold, begun } => {
+            WriterMessage::ApplyHold { hold, begun } => {
                 // If the caller is gone, the hold ends soon.
                 begun.send(self.machine.applied()).ok();
                 self.apply_pause = Some(hold);
             }
-            WriterOrder::Repair(copy) => {
-                self.receive_snapshot(copy);
+            WriterMessage::Repair(snapshot) => {
+                self.receive_snapshot(snapshot);
                 self.apply_committed();
             }
-            WriterOrder::Resume => {
+            WriterMessage::Resume => {
                 self.resume();
                 self.apply_committed();
             }
-            WriterOrder::Checkpoint { trailing, reply } => {
+            WriterMessage::Checkpoint { trailing, reply } => {
                 self.checkpoints.requests.push((trailing, reply));
                 self.write_back();
             }
-            WriterOrder::OpenReserve { reply } => {
+            WriterMessage::OpenReserve { reply } => {
                 self.open_reserve();
                 // The caller may have timed out.
                 reply.send(()).ok();
             }
-            WriterOrder::MakeRoom { needed, past_use, reply } => {
-                self.make_room(needed, past_use);
+            WriterMessage::FreeDiskSpace { needed, undo_use: past_use, reply } => {
+                self.free_up_space(needed, past_use);
                 self.check_space();
                 reply.send(()).ok();
             }
-            WriterOrder::GiveUp => self.saver().give_up_waiting(),
-            WriterOrder::Discard(file) => {
+            WriterMessage::GiveUp => self.saver().give_up_waiting(),
+            WriterMessage::Discard(file) => {
                 self.shared.snapshot_transfers.end_incoming();
                 discard(&file);
             }
-            WriterOrder::HoldWrites(hold) => self.write_hold = Some(hold),
-            WriterOrder::Ping { reply } => drop(reply.try_send(())),
-            WriterOrder::AppendBatch(_) | WriterOrder::Run(_) | WriterOrder::Stop => {
+            WriterMessage::HoldWrites(hold) => self.write_hold = Some(hold),
+            WriterMessage::Ping { reply } => drop(reply.try_send(())),
+            WriterMessage::AppendBatch(_) | WriterMessage::Run(_) | WriterMessage::Stop => {
                 unreachable!("these are for the log alone")
             }
         }
@@ -156,14 +156,14 @@ impl Writer {
         self.shared.unarchived.expire(self.shared.consensus.is_leading());
         self.saver().bodies.body_refs.expire_peer_refs();
         if self.machine.take_alarm() {
-            self.shared.note_healed(self.machine.readers().healer().healed());
+            self.shared.record_healed(self.machine.readers().healer().healed());
             self.maintenance.tasks.try_send(ScrubTask::CorruptRead).ok();
         }
         self.check_space();
         if self.shared.writer.disk_space().is_short {
             // Drop the entries that were saved for the archive, because writes matter more than an
             // archive without gaps.
-            self.shared.unarchived.give_up(Index::MAX);
+            self.shared.unarchived.remove_up_to(Index::MAX);
         }
         // Shrink first, because a flush would put the WAL back into use.
         self.shrink_if_freed();
@@ -196,7 +196,7 @@ impl Writer {
         }
         let bytes = bytes + self.machine.spilled_bytes();
         // Cancelling reads is pointless while a snapshot for a member also pins the WAL.
-        if bytes > DUES_BEFORE_READS_END * self.wal_bytes_due()
+        if bytes > CANCEL_READS_FACTOR * self.wal_bytes_due()
             && !self.machine.pins().has_member_copy()
         {
             self.machine.readers().expel(READ_AGE_MIN);
@@ -259,7 +259,7 @@ impl Writer {
         };
         self.shared.writer.update_disk(|disk| {
             disk.applied = applied;
-            disk.follow(&standing);
+            disk.update_from(&standing);
             disk.applied_unix_milliseconds = disk.applied_unix_milliseconds.max(standing.clock);
             disk.checkpoint = self.checkpoints.last;
             disk.log_start = log_start;

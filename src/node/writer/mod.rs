@@ -70,10 +70,10 @@ use self::saving::LogSaver;
 use self::transactions::OpenTransaction;
 use super::consensus::ConsensusDriver;
 use super::directory::DataDirectory;
-use super::messages::{ApplyHold, NodeChannels, PinAt, WriteHoldOrder, WriterOrder};
+use super::messages::{ApplyHold, NodeChannels, PinAt, WriteHoldRequest, WriterMessage};
 use super::proposals::AnswerQueue;
 use super::sessions::table::Sessions;
-use super::settings::{BoxSettings, Settings};
+use super::settings::{HostSettings, Settings};
 use super::shared::SharedState;
 use crate::db::meanwhile::do_meanwhile;
 use crate::db::state_machine::StateMachine;
@@ -110,7 +110,7 @@ pub(super) struct Writer {
     skipped: BTreeSet<Index>,
     /// Each in-flight entry that this writer has proposed holds a clone, so the reference count
     /// counts those entries.
-    under_way: Arc<()>,
+    in_flight: Arc<()>,
     /// The last request taken from the queue changes the cluster state (users, settings and locks).
     has_proposed_state: bool,
     /// The term in which that request saw the cluster state. Its entry must be proposed in the same
@@ -124,7 +124,7 @@ pub(super) struct Writer {
     /// An entry whose changes are too large for the log, and are being sent to the peers before it
     /// is proposed.
     detaching: Option<DetachedUpload>,
-    write_hold: Option<WriteHoldOrder>,
+    write_hold: Option<WriteHoldRequest>,
     /// Set while a transaction is open in the draft.
     transaction: Option<OpenTransaction>,
     sessions: Arc<Sessions>,
@@ -134,7 +134,7 @@ pub(super) struct Writer {
     lacks_events: bool,
     announces_loads: bool,
     outbox_opener: OutboxOpener,
-    box_settings: BoxSettings,
+    host_settings: HostSettings,
 }
 
 impl Writer {
@@ -144,15 +144,15 @@ impl Writer {
         directory: DataDirectory,
         settings: &Settings,
         channels: &NodeChannels,
-        orders: Receiver<WriterOrder>,
+        messages: Receiver<WriterMessage>,
         consensus: ConsensusDriver,
     ) -> (Self, DirectoryLock) {
         let DataDirectory { lock, reserve, log, machine, skipped, outbox, .. } = directory;
-        let (body_refs, named_bodies) = (directory.body_refs, directory.named_bodies);
+        let (body_refs, named_bodies) = (directory.body_refs, directory.referenced_bodies);
         let applied = machine.applied();
         let bodies = EntryBodies::new(body_refs, named_bodies, channels.tasks.clone());
         let outputs = (consensus.sender(&channels.events), Arc::clone(&channels.shared));
-        let saver = LogSaver::new(log, directory.committed.index, bodies, orders, outputs);
+        let saver = LogSaver::new(log, directory.committed.index, bodies, messages, outputs);
         let policy = CheckpointThresholds {
             entries_max: settings.checkpoint_entries,
             wal_bytes_max: settings.checkpoint_wal_bytes,
@@ -180,7 +180,7 @@ impl Writer {
             pins_at: Vec::new(),
             apply_pause: None,
             skipped,
-            under_way: Arc::new(()),
+            in_flight: Arc::new(()),
             seed: os::random_u64(),
             consensus,
             detaching: None,
@@ -194,10 +194,10 @@ impl Writer {
             lacks_events: false,
             announces_loads: directory.announces_loads,
             outbox_opener: OutboxOpener::new(settings),
-            box_settings: directory.box_settings,
+            host_settings: directory.host_settings,
         };
         writer.machine.set_checkpoint_bytes_min(settings.checkpoint_wal_bytes);
-        writer.follow_settings(false);
+        writer.apply_settings(false);
         (writer, lock)
     }
 
@@ -236,19 +236,19 @@ impl Writer {
     pub(super) fn turn(&mut self, wait_max: Duration) -> bool {
         let wait_max = if self.can_apply() { wait_max.min(self.apply_delay()) } else { wait_max };
         let wait_max = wait_max.min(self.checkpoints.pause.unwrap_or(wait_max));
-        self.saver().await_orders(wait_max);
+        self.saver().await_messages(wait_max);
         self.save();
         if self.apply_delay().is_zero() {
             self.apply_committed();
         }
-        self.saver().take_orders();
+        self.saver().take_messages();
         self.run_requests();
         loop {
-            let database_order = self.saver().database_orders.pop_front();
-            let Some(database_order) = database_order else { break };
-            self.handle_order(database_order);
+            let message = self.saver().database_messages.pop_front();
+            let Some(message) = message else { break };
+            self.handle_message(message);
         }
-        self.saver().log.note_applied(self.machine.applied(), self.machine.standing().changed);
+        self.saver().log.record_applied(self.machine.applied(), self.machine.standing().changed);
         self.write_back();
         self.run_maintenance();
         self.saver().is_over()
@@ -275,7 +275,7 @@ impl Writer {
             self.install(install);
         }
         let shortage = std::mem::take(&mut self.saver().shortage);
-        self.note_shortage(shortage);
+        self.handle_shortage(shortage);
     }
 }
 
@@ -293,8 +293,8 @@ mod simulated {
             self.saver().save_meanwhile();
         }
 
-        pub(in crate::node) fn has_orders(&self) -> bool {
-            !self.saver().orders.is_empty()
+        pub(in crate::node) fn has_messages(&self) -> bool {
+            !self.saver().messages.is_empty()
         }
     }
 }

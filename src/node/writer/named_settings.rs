@@ -7,20 +7,20 @@
 use std::sync::Arc;
 
 use super::Writer;
-use crate::db::past::PastLimits;
+use crate::db::past::UndoLimits;
 use crate::db::{connection, redact};
 use crate::node::sessions::write_lease::SessionLimits;
 use crate::os;
-use crate::settings::{ForgottenPast, Setting, SettingValues};
+use crate::settings::{Setting, SettingValues, UndoLogCutoff};
 
 impl Writer {
     /// Sets the undo log's limits on age and size. Records up to the entry `forgotten` are
     /// discarded.
-    fn limit_past(&mut self, values: &SettingValues, forgotten: u64) {
+    fn limit_undo_log(&mut self, values: &SettingValues, forgotten: u64) {
         let number = |setting| values.get(setting).as_u64().unwrap_or(0);
         let percent = os::disk_bytes(self.machine.folder()) / 100;
         let share = percent.saturating_mul(number(Setting::PAST_DISK_PERCENT));
-        self.machine.limit_past(PastLimits {
+        self.machine.set_undo_limits(UndoLimits {
             keep: values.time(Setting::PAST_KEEP).unwrap_or_default(),
             bytes_max: number(Setting::PAST_BYTES).min(share),
             free_bytes_min: self.space.free_bytes_min(),
@@ -30,12 +30,12 @@ impl Writer {
 
     /// Applies the settings in the current cluster state. `is_at_entry` means that the last applied
     /// entry changed them, as opposed to a startup or a snapshot.
-    pub(super) fn follow_settings(&mut self, is_at_entry: bool) {
+    pub(super) fn apply_settings(&mut self, is_at_entry: bool) {
         let before = self.shared.writer.setting_values.get();
         let state = self.machine.standing().cluster_state();
-        let own = &self.box_settings;
-        let values = Arc::new(SettingValues::new(&own.flags, own.is_founder, &state));
-        self.limit_past(&values, ForgottenPast::entry_in(&state));
+        let host = &self.host_settings;
+        let values = Arc::new(SettingValues::new(&host.flags, host.is_founder, &state));
+        self.limit_undo_log(&values, UndoLogCutoff::entry_in(&state));
         if values == before {
             return;
         }
@@ -54,11 +54,13 @@ impl Writer {
             blocking_idle_max: values.time(Setting::BLOCKING_IDLE_TIMEOUT),
             blocking_max: values.time(Setting::BLOCKING_TIMEOUT),
         });
-        for (_, why) in values.overridden().filter(|it| before.overridden().all(|old| old != *it)) {
-            log::warn!("{why}");
+        for (_, warning) in
+            values.overridden().filter(|item| before.overridden().all(|old| old != *item))
+        {
+            log::warn!("{warning}");
         }
         self.shared.writer.setting_values.set(Arc::clone(&values));
-        if values.of_cluster(Setting::CDC) != before.of_cluster(Setting::CDC) {
+        if values.cluster_value(Setting::CDC) != before.cluster_value(Setting::CDC) {
             self.change_capture(&values.get(Setting::CDC), is_at_entry);
         }
     }

@@ -13,7 +13,7 @@ use crate::storage::durable;
 use crate::storage::outbox::{Opening, Outbox};
 
 pub(super) struct OutboxOpener {
-    folder: PathBuf,
+    dir: PathBuf,
     free_bytes_min: u64,
     /// The pending request, until the outbox is open. No write is applied in the meantime.
     due: Option<Opening>,
@@ -21,8 +21,8 @@ pub(super) struct OutboxOpener {
 
 impl OutboxOpener {
     pub(super) fn new(settings: &Settings) -> Self {
-        let (folder, free_bytes_min) = (settings.outbox_folder(), settings.outbox_free_bytes_min());
-        Self { folder, free_bytes_min, due: None }
+        let (dir, free_bytes_min) = (settings.outbox_dir(), settings.outbox_free_bytes_min());
+        Self { dir, free_bytes_min, due: None }
     }
 
     /// Requests an outbox that begins after `applied`. If a request is already pending, its start
@@ -41,7 +41,7 @@ impl OutboxOpener {
     /// index of the log.
     pub(super) fn open(&mut self, applied: Index, last: Index) -> Result<Option<Outbox>, Fault> {
         let Some(due) = self.due else { return Ok(None) };
-        let opened = Outbox::open(&self.folder, Opening { last, ..due });
+        let opened = Outbox::open(&self.dir, Opening { last, ..due });
         let outbox = opened.map_err(|error| Fault::unwritable(&error))?;
         // A snapshot may have been installed since the first attempt.
         outbox.jump_to(applied);
@@ -51,7 +51,7 @@ impl OutboxOpener {
 
     pub(super) fn remove(&mut self) {
         self.due = None;
-        if let Err(error) = durable::remove_folder(&self.folder) {
+        if let Err(error) = durable::remove_dir_tree(&self.dir) {
             log::warn!("old change events stay, and a later endpoint may get them: {error}");
         }
     }

@@ -54,10 +54,10 @@ impl LogSaver {
     }
 
     fn drop_all(&mut self, is_dropped: impl Fn(&WriteOptions) -> bool) {
-        let why = self.shared.running.with_blocker(OVERDUE);
+        let reason = self.shared.running.with_blocker(OVERDUE);
         for request in std::mem::take(&mut self.requests) {
             if is_dropped(&request.options) {
-                request.refuse(&self.shared, ProposeError::NotReady(why.clone()));
+                request.refuse(&self.shared, ProposeError::NotReady(reason.clone()));
             } else {
                 self.requests.push_back(request);
             }

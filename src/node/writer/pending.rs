@@ -28,7 +28,7 @@ impl UnappliedEntries {
     pub(super) fn push(&mut self, entries: Vec<NewEntry>) {
         self.bytes += bytes_of(&entries);
         self.entries.extend(entries);
-        if self.bytes > memory::scaled(BYTES_MAX) && self.entries.iter().all(|new| !new.is_own) {
+        if self.bytes > memory::scaled(BYTES_MAX) && self.entries.iter().all(|new| !new.is_local) {
             self.entries.clear();
             self.bytes = 0;
         }
@@ -44,7 +44,7 @@ impl UnappliedEntries {
         let first = self.entries.front().map_or(Index::MAX, |new| new.entry.id.index);
         for entry in entries.into_iter().rev().filter(|entry| entry.id.index < first) {
             self.bytes += entry.body.len();
-            self.entries.push_front(NewEntry { entry, is_own: false, waiting: None });
+            self.entries.push_front(NewEntry { entry, is_local: false, waiting: None });
         }
     }
 
@@ -87,7 +87,7 @@ impl UnappliedEntries {
     }
 
     /// Returns the entries after `index`.
-    pub(super) fn behind(&mut self, index: Index) -> impl Iterator<Item = &mut NewEntry> {
+    pub(super) fn entries_after(&mut self, index: Index) -> impl Iterator<Item = &mut NewEntry> {
         self.entries.iter_mut().filter(move |new| new.entry.id.index > index)
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn new(index: Index, bytes: usize) -> NewEntry {
-        NewEntry { entry: entry(index, bytes), is_own: false, waiting: None }
+        NewEntry { entry: entry(index, bytes), is_local: false, waiting: None }
     }
 
     /// Returns the indexes that `take_run` would yield.
@@ -121,7 +121,7 @@ mod tests {
     /// After startup, the log is read in parts while new entries arrive. The gap between them must
     /// not be skipped.
     #[test]
-    fn entries_are_given_out_without_gaps() {
+    fn entries_are_returned_without_gaps() {
         let mut pending = UnappliedEntries::default();
         assert!(pending.lacks(1));
         pending.push(vec![new(8, 1), new(9, 1)]);
@@ -144,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_keeps_no_more_than_a_limit_and_a_leader_all_that_is_its_own() {
+    fn the_size_limit_evicts_received_entries_but_not_own_proposals() {
         let mut pending = UnappliedEntries::default();
         pending.push(vec![new(1, BYTES_MAX), new(2, 1)]);
         assert!(pending.lacks(1) && pending.bytes == 0);
         pending.push(vec![new(3, 1)]);
         assert!(pending.lacks(1) && run(&mut pending, 1).is_empty());
-        let own = NewEntry { is_own: true, ..new(4, BYTES_MAX) };
-        pending.push(vec![own]);
+        let proposal = NewEntry { is_local: true, ..new(4, BYTES_MAX) };
+        pending.push(vec![proposal]);
         assert_eq!(run(&mut pending, 3), [3, 4]);
     }
 }

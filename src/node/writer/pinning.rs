@@ -11,16 +11,16 @@ use std::time::Duration;
 use super::Writer;
 use super::saving::LogSaver;
 use crate::db::state_machine::StateMachine;
-use crate::node::messages::{PinAt, WriterOrder};
+use crate::node::messages::{PinAt, WriterMessage};
 use crate::os;
 use crate::raft::Index;
 
 /// How often a running statement checks for pin requests. Ordinary writes finish sooner.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 impl Writer {
-    pub(super) fn pin(&mut self, order: WriterOrder) {
-        carry_out(&mut self.machine, order);
+    pub(super) fn pin(&mut self, message: WriterMessage) {
+        serve_pin(&mut self.machine, message);
     }
 
     /// Serves the pin requests whose index or deadline has been reached.
@@ -31,7 +31,7 @@ impl Writer {
         let (applied, now) = (self.machine.applied().index, os::now());
         let is_due = |pin: &mut PinAt| pin.index <= applied || pin.until <= now;
         for PinAt { connection, reply, .. } in self.pins_at.extract_if(.., is_due) {
-            carry_out(&mut self.machine, WriterOrder::Pin { connection, reply });
+            serve_pin(&mut self.machine, WriterMessage::Pin { connection, reply });
         }
     }
 
@@ -45,37 +45,37 @@ impl Writer {
 
 /// Returns the callback that runs periodically during a statement. Once per `CHECK_EVERY`, it calls
 /// `check` and serves the queued pin requests.
-pub(super) fn meanwhile(
+pub(super) fn statement_callback(
     saver: &Mutex<LogSaver>,
     mut check: impl FnMut(),
 ) -> impl FnMut(&mut StateMachine) {
-    let mut looked_at = os::now();
+    let mut checked_at = os::now();
     move |machine| {
-        if os::since(looked_at) < LOOK_EVERY {
+        if os::since(checked_at) < CHECK_EVERY {
             return;
         }
         check();
-        let is_pin = |order: &WriterOrder| {
-            matches!(order, WriterOrder::Pin { .. } | WriterOrder::PinSlice { .. })
+        let is_pin = |message: &WriterMessage| {
+            matches!(message, WriterMessage::Pin { .. } | WriterMessage::PinSlice { .. })
         };
         let pins = {
             let mut saver = os::lock(saver);
-            saver.take_orders();
-            let (pins, others) = saver.database_orders.drain(..).partition(is_pin);
-            saver.database_orders = others;
+            saver.take_messages();
+            let (pins, others) = saver.database_messages.drain(..).partition(is_pin);
+            saver.database_messages = others;
             pins
         };
-        for order in pins {
-            carry_out(machine, order);
+        for message in pins {
+            serve_pin(machine, message);
         }
-        looked_at = os::now();
+        checked_at = os::now();
     }
 }
 
-fn carry_out(machine: &mut StateMachine, order: WriterOrder) {
-    match order {
-        WriterOrder::Pin { connection, reply } => drop(reply.send(machine.pin(connection))),
-        WriterOrder::PinSlice { connection, reply } => {
+fn serve_pin(machine: &mut StateMachine, message: WriterMessage) {
+    match message {
+        WriterMessage::Pin { connection, reply } => drop(reply.send(machine.pin(connection))),
+        WriterMessage::PinSlice { connection, reply } => {
             drop(reply.send(machine.pin_slice(connection)));
         }
         _ => unreachable!("only pins come here"),

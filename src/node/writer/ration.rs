@@ -24,33 +24,33 @@ const SMALL_FLUSH_EVERY: Duration = Duration::from_hours(1);
 
 /// A token bucket that holds up to `BURST` tokens. The default value is full.
 #[derive(Default)]
-pub(super) struct WearRation {
+pub(super) struct TokenBucket {
     /// When the bucket will be full again.
     full_at: Option<Instant>,
 }
 
-impl WearRation {
+impl TokenBucket {
     /// Takes a token if one is available, and returns whether it did. One token is added per
     /// `every`.
     pub(super) fn take(&mut self, now: Instant, every: Duration) -> bool {
         let full_at = self.full_at.map_or(now, |at| at.max(now)) + every;
-        let is_left = full_at <= now + every * BURST;
-        if is_left {
+        let is_available = full_at <= now + every * BURST;
+        if is_available {
             self.full_at = Some(full_at);
         }
-        is_left
+        is_available
     }
 }
 
 /// Decides whether a flush of the page cache is worth its wear.
 #[derive(Default)]
-pub(super) struct FlushRation {
-    small: WearRation,
+pub(super) struct FlushLimiter {
+    small: TokenBucket,
     /// The last entry that is known to have been flushed.
     pub(super) flushed: Index,
 }
 
-impl FlushRation {
+impl FlushLimiter {
     /// Whether to flush a cache that holds `bytes`. `applied` is the last applied entry, and
     /// `applied_at` is when it was applied. A small flush consumes a token.
     pub(super) fn take(
@@ -76,7 +76,7 @@ pub(super) struct FreedSpace {
     /// When that checkpoint was last attempted. The wait after this time also lets other members
     /// receive the entry.
     pub(super) tried_at: Option<Instant>,
-    pub(super) checkpoints: WearRation,
+    pub(super) checkpoints: TokenBucket,
 }
 
 #[cfg(test)]
@@ -84,21 +84,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_passes_and_a_rest_saves_up_only_one() {
-        let (mut ration, start) = (WearRation::default(), Instant::now());
+    fn a_burst_is_allowed_and_idle_time_refills_only_one_burst() {
+        let (mut bucket, start) = (TokenBucket::default(), Instant::now());
         let every = Duration::from_mins(2);
         let taken = [0, 1, 2, 6, 600].map(|minutes| {
-            (0..99).take_while(|_| ration.take(start + Duration::from_mins(minutes), every)).count()
+            (0..99).take_while(|_| bucket.take(start + Duration::from_mins(minutes), every)).count()
         });
         assert_eq!(taken, [8, 0, 1, 2, 8]);
     }
 
     #[test]
-    fn only_small_and_frequent_flushes_are_rationed() {
-        let (mut ration, now) = (FlushRation::default(), Instant::now());
-        assert_eq!((0..99).filter(|_| ration.take(1, (1, now), now)).count(), 8);
-        assert!(ration.take(FLUSH_BYTES, (1, now), now));
-        assert!(ration.take(1, (FLUSH_ENTRIES, now), now));
-        assert!(ration.take(1, (1, now), now + FLUSH_PAUSE));
+    fn only_small_and_frequent_flushes_are_limited() {
+        let (mut limiter, now) = (FlushLimiter::default(), Instant::now());
+        assert_eq!((0..99).filter(|_| limiter.take(1, (1, now), now)).count(), 8);
+        assert!(limiter.take(FLUSH_BYTES, (1, now), now));
+        assert!(limiter.take(1, (FLUSH_ENTRIES, now), now));
+        assert!(limiter.take(1, (1, now), now + FLUSH_PAUSE));
     }
 }

@@ -27,7 +27,10 @@ use crate::storage::Entry;
 impl Writer {
     /// Installs the leader's snapshot and restarts the log after it. The checkpoint record (`Mark`)
     /// is written first and includes the log's new start, in case of a crash between the two steps.
-    pub(super) fn install(&mut self, LeaderSnapshot { file, standing }: LeaderSnapshot) {
+    pub(super) fn install(
+        &mut self,
+        LeaderSnapshot { file, applied_state: standing }: LeaderSnapshot,
+    ) {
         let last = standing.applied;
         // Hold the lock, because later appends must not reach the log before it is reset.
         let mut saver = os::lock(&self.saver);
@@ -43,7 +46,7 @@ impl Writer {
         self.machine.note_log_begun();
         discard(&file);
         log::info!("took over the leader's database as of entry {}", last.index);
-        self.after_snapshot(last, Self::note_log_size);
+        self.after_snapshot(last, Self::record_log_size);
     }
 
     /// Installs the repair's snapshot if its last entry is committed. Returns whether applying is
@@ -51,7 +54,7 @@ impl Writer {
     pub(super) fn is_paused(&mut self) -> bool {
         let commit = self.saver().commit;
         let is_committed =
-            |snapshot: &mut LeaderSnapshot| snapshot.standing.applied.index <= commit;
+            |snapshot: &mut LeaderSnapshot| snapshot.applied_state.applied.index <= commit;
         if let Some(snapshot) =
             self.apply_pause.as_mut().and_then(|pause| pause.snapshot.take_if(is_committed))
         {
@@ -83,7 +86,10 @@ impl Writer {
         }
     }
 
-    fn install_for_repair(&mut self, LeaderSnapshot { file, mut standing }: LeaderSnapshot) {
+    fn install_for_repair(
+        &mut self,
+        LeaderSnapshot { file, applied_state: mut standing }: LeaderSnapshot,
+    ) {
         let last = standing.applied;
         let applied = self.machine.applied();
         let term = self.saver().log.term_at(last.index);
@@ -116,7 +122,7 @@ impl Writer {
 
     /// Skips ahead to the first committed load and applies it. Returns false if there is no such
     /// load.
-    pub(super) fn load_over_damage(&mut self) -> Result<bool, Fault> {
+    pub(super) fn skip_to_load(&mut self) -> Result<bool, Fault> {
         let Some((entry, stamp, sha256)) = self.committed_load() else { return Ok(false) };
         let (id, applied) = (entry.id, self.machine.applied().index);
         let mut after = self.machine.standing().clone();
@@ -131,7 +137,7 @@ impl Writer {
         self.saver().bodies.end_use(&sha256, &file, matches!(replaced, Ok(Ok(()))));
         replaced?.map_err(|unusable| Fault::damaged(&unusable.to_string()))?;
         log::warn!("the load in entry {} has replaced the database that was stuck", id.index);
-        self.note_skipped_events();
+        self.after_skipped_entries();
         self.after_load(id);
         self.shared.set_damage(None);
         self.shared.writer.fault.set(None);
@@ -148,7 +154,7 @@ impl Writer {
 
     fn committed_load(&self) -> Option<(Entry, Stamp, String)> {
         let (commit, applied) = (self.saver().commit, self.machine.applied().index);
-        let with_bodies = self.saver().bodies.named_in(applied + 1..=commit);
+        let with_bodies = self.saver().bodies.entries_in(applied + 1..=commit);
         with_bodies.into_iter().map(|index| self.entry_at(index)).find_map(|entry| {
             match Command::decode(&entry.body).ok()? {
                 Command { stamp, work: Work::Load { sha256, only_if_empty: false } } => {
@@ -167,7 +173,7 @@ impl Writer {
     /// `publish` must publish the new state to other threads.
     fn after_snapshot(&mut self, last: EntryId, publish: fn(&mut Self)) {
         stats::add(Stat::NumRestores, 1);
-        self.note_skipped_events();
+        self.after_skipped_entries();
         self.shared.snapshot_transfers.end_incoming();
         self.shared.set_damage(None);
         self.checkpoints.last = last;
@@ -178,8 +184,8 @@ impl Writer {
 
     /// Updates the settings and the outbox of change events after entries were skipped, because
     /// those entries may have changed the settings.
-    fn note_skipped_events(&mut self) {
-        self.follow_settings(false);
+    fn after_skipped_entries(&mut self) {
+        self.apply_settings(false);
         if let Some(outbox) = &self.outbox {
             outbox.jump_to(self.machine.applied().index);
         }
@@ -203,7 +209,7 @@ fn carry_over(entry: &Entry, standing: &mut Standing) {
         // The lineage (the record of which terms changed the data) must be the same as on the nodes
         // that apply the entry.
         if pages.has_changes {
-            standing.note_change(entry.id, stamp.seed);
+            standing.record_change(entry.id, stamp.seed);
         }
     }
     standing.applied = entry.id;

@@ -57,14 +57,15 @@ impl Writer {
         if !needs.has_others {
             return self.tail_for_archive();
         }
-        let lacked =
-            self.lacked(needs.held_by_all, for_all).max(self.lacked(needs.held_by_live, for_live));
+        let missing = self
+            .missing_after(needs.held_by_all, for_all)
+            .max(self.missing_after(needs.held_by_live, for_live));
         let others = self.tail_for_snapshots().max(self.tail_for_archive());
-        self.entries_within(recent).max(lacked).max(others)
+        self.entries_within(recent).max(missing).max(others)
     }
 
     /// Returns how many applied entries come after `held`, or 0 if they exceed `bytes_max`.
-    fn lacked(&self, held: Option<Index>, bytes_max: u64) -> u64 {
+    fn missing_after(&self, held: Option<Index>, bytes_max: u64) -> u64 {
         let held = held.filter(|held| self.bytes_after(*held) <= bytes_max);
         held.map_or(0, |held| self.machine.applied().index.saturating_sub(held))
     }
@@ -107,7 +108,7 @@ impl Writer {
         let bodies = os::folder_bytes(self.saver().bodies.body_refs.bodies.folder());
         let (log, space) = (
             self.saver().log.bytes_on_disk(),
-            self.shared.writer.disk_space_without_past().free_bytes,
+            self.shared.writer.disk_space_without_undo().free_bytes,
         );
         // Also keep the last archived entry, with which the next leader verifies that its log
         // continues the archive.
@@ -121,10 +122,10 @@ impl Writer {
 
     /// Like `tail_when_short`, but also keeps what the archive and snapshot receivers need. Used
     /// while no write has failed for lack of space.
-    pub(super) fn tail_beside_archive(&self) -> u64 {
+    pub(super) fn tail_keeping_archive(&self) -> u64 {
         let archived = self.shared.unarchived.archived();
         let unarchived =
-            archived.map_or(0, |it| self.machine.applied().index.saturating_sub(it) + 1);
+            archived.map_or(0, |index| self.machine.applied().index.saturating_sub(index) + 1);
         self.tail_when_short().max(unarchived).max(self.tail_for_snapshots())
     }
 
@@ -137,6 +138,6 @@ impl Writer {
             return 0;
         }
         let recent = TAIL_BYTES_IDLE.min(self.shared.writer.disk_space().free_bytes / 4);
-        self.entries_within(recent).max(self.lacked(needs.held_by_live, u64::MAX))
+        self.entries_within(recent).max(self.missing_after(needs.held_by_live, u64::MAX))
     }
 }

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Writer;
-use super::account::{DiskAccount, RoomVerdict};
+use super::account::{SpaceCheck, SpaceUsage};
 use super::deposed::DraftError;
 use super::disk_space::{DiskSpace, MARGIN_BYTES, SMALL_BYTES};
 use crate::db::drafting::{Drafted, counting_spills};
@@ -30,7 +30,7 @@ use crate::db::meanwhile;
 use crate::db::past::{DiskCost, StepSizes};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::Allowance;
-use crate::os::{self, PastUse, fs};
+use crate::os::{self, UndoTrimming, fs};
 use crate::storage::durable;
 
 /// The free space that must remain when a change is applied. It is less than the margin at
@@ -46,7 +46,7 @@ const HEADROOM_MARGIN_BYTES: u64 = 64 << 20;
 
 /// Undo records of a large change are not deleted for a backup until they are this old. The change
 /// may be a mistake, which the backup would only preserve, so the user gets this long to revert it.
-const SPARED_FROM_BACKUPS: Duration = Duration::from_hours(24);
+const LARGE_CHANGE_GRACE: Duration = Duration::from_hours(24);
 
 /// The gain in free space that justifies running a request again. A smaller gain may come from
 /// other programs.
@@ -54,44 +54,44 @@ const GAIN_BYTES_MIN: u64 = 1 << 20;
 
 /// How long a write waits for temporary data to be freed. This exceeds the one-second interval at
 /// which a cached state from the archive is checked.
-const SCRATCH_WAIT_MAX: Duration = Duration::from_millis(1500);
-const SCRATCH_POLL_EVERY: Duration = Duration::from_millis(50);
+const TEMP_WAIT_MAX: Duration = Duration::from_millis(1500);
+const TEMP_POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Name prefixes of the temporary directories in the data directory.
-const SCRATCH_NAMES: [&str; 5] = ["scratch", "proof", "healing", "rebuilding", ".quorlite-"];
+const TEMP_PREFIXES: [&str; 5] = ["scratch", "proof", "healing", "rebuilding", ".quorlite-"];
 
 const FEWER_ROWS: &str = "change fewer rows at a time";
 const LATER: &str = "try again when the running backups, reverts and queries have ended";
-const KEEPS_PAST: &str = "enlarge that disk, and try again. The local past is unchanged";
+const KEEPS_UNDO_LOG: &str = "enlarge that disk, and try again. The local past is unchanged";
 
 impl Writer {
     /// Measures disk usage, except for temporary data, which is slower to measure.
-    fn quick_account(&mut self) -> DiskAccount {
-        DiskAccount {
+    fn quick_usage(&mut self) -> SpaceUsage {
+        SpaceUsage {
             free: self.free_bytes(),
-            owed: self.machine.pending_bytes().unwrap_or(0),
-            scratch: 0,
-            past: self.machine.undo_log().bytes(),
+            pending: self.machine.pending_bytes().unwrap_or(0),
+            temp: 0,
+            undo: self.machine.undo_log().bytes(),
         }
     }
 
     /// Measures disk usage for a write. `own_temp` is the size of the write's own temporary files,
     /// which count as free because they are deleted before it needs the space.
-    fn account(&mut self, own: u64) -> DiskAccount {
-        let quick = self.quick_account();
-        let unnamed = os::unnamed_bytes(&self.space.folder);
-        let others = unnamed.saturating_sub(own + self.machine.spilled_bytes());
-        let scratch = others + temporary_bytes(&self.space.folder) + self.machine.wal_file_bytes();
-        DiskAccount { free: quick.free.saturating_add(own), scratch, ..quick }
+    fn measure_usage(&mut self, own_temp: u64) -> SpaceUsage {
+        let quick = self.quick_usage();
+        let unnamed = os::unnamed_bytes(&self.space.dir);
+        let others = unnamed.saturating_sub(own_temp + self.machine.spilled_bytes());
+        let temp = others + temporary_bytes(&self.space.dir) + self.machine.wal_file_bytes();
+        SpaceUsage { free: quick.free.saturating_add(own_temp), temp, ..quick }
     }
 
     /// Measures long-term disk usage, in which the log, its detached bodies and the page cache's
     /// file also count as temporary.
-    fn lasting_account(&mut self) -> DiskAccount {
-        let (account, saver) = (self.account(0), self.saver());
+    fn long_term_usage(&mut self) -> SpaceUsage {
+        let (usage, saver) = (self.measure_usage(0), self.saver());
         let log =
             saver.log.bytes_on_disk() + os::folder_bytes(saver.bodies.body_refs.bodies.folder());
-        DiskAccount { scratch: account.scratch + log + self.machine.spilled_bytes(), ..account }
+        SpaceUsage { temp: usage.temp + log + self.machine.spilled_bytes(), ..usage }
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
@@ -100,46 +100,51 @@ impl Writer {
 
     /// Frees temporary data if a write of `cost` does not fit, and returns the disk usage
     /// afterwards.
-    fn clear_scratch(&mut self, cost: DiskCost, own: u64, past_use: PastUse) -> DiskAccount {
-        let quick = self.quick_account();
-        let quick = DiskAccount { free: quick.free.saturating_add(own), ..quick };
-        if quick.judge(cost) == RoomVerdict::Fits {
+    fn free_temp_space(
+        &mut self,
+        cost: DiskCost,
+        own_temp: u64,
+        undo_policy: UndoTrimming,
+    ) -> SpaceUsage {
+        let quick = self.quick_usage();
+        let quick = SpaceUsage { free: quick.free.saturating_add(own_temp), ..quick };
+        if quick.check(cost) == SpaceCheck::Fits {
             return quick;
         }
-        self.reclaim_beside_archive();
-        if self.account(own).judge(cost) != RoomVerdict::Fits {
+        self.reclaim_keeping_archive();
+        if self.measure_usage(own_temp).check(cost) != SpaceCheck::Fits {
             self.reclaim_now();
         }
-        let mut account = self.account(own);
-        let is_crowded = account.judge(cost) == RoomVerdict::Crowded;
-        if is_crowded && past_use == PastUse::MayShorten && !self.is_checkpointed() {
+        let mut usage = self.measure_usage(own_temp);
+        let has_temp = usage.check(cost) == SpaceCheck::FreeTempFirst;
+        if has_temp && undo_policy == UndoTrimming::MayShorten && !self.is_checkpointed() {
             // The WAL can be freed only after a checkpoint, which needs some space itself.
-            let scratch = account.scratch.saturating_sub(self.machine.wal_file_bytes());
-            let now = DiskAccount { scratch, ..self.quick_account() };
-            self.machine.undo_log().give_up(now.due_for(APPLY_MARGIN_BYTES));
+            let temp = usage.temp.saturating_sub(self.machine.wal_file_bytes());
+            let now = SpaceUsage { temp, ..self.quick_usage() };
+            self.machine.undo_log().free_space(now.undo_to_trim(APPLY_MARGIN_BYTES));
             self.reclaim_now();
-            account = self.account(own);
+            usage = self.measure_usage(own_temp);
         }
         // Do not wait for a revert, because that would cancel its own snapshot. Also do not wait
         // again soon after a wait has timed out.
-        if past_use == PastUse::Keep || !DiskSpace::is_time(self.space.waited_at) {
-            return account;
+        if undo_policy == UndoTrimming::Keep || !DiskSpace::may_retry(self.space.waited_at) {
+            return usage;
         }
         let began = os::now();
-        while account.judge(cost) == RoomVerdict::Crowded {
-            if os::since(began) >= os::patience(SCRATCH_WAIT_MAX) {
+        while usage.check(cost) == SpaceCheck::FreeTempFirst {
+            if os::since(began) >= os::patience(TEMP_WAIT_MAX) {
                 self.space.waited_at = Some(os::now());
                 break;
             }
             self.shared.writer.claimed_bytes.set(cost.total());
             self.machine.end_costly_backups(self.machine.wal_file_bytes());
-            std::thread::sleep(SCRATCH_POLL_EVERY);
+            std::thread::sleep(TEMP_POLL_EVERY);
             meanwhile::run();
             self.reclaim_now();
-            account = self.account(own);
+            usage = self.measure_usage(own_temp);
         }
         self.shared.writer.claimed_bytes.set(0);
-        account
+        usage
     }
 
     /// Refuses changes for which there is not enough space to log, apply and checkpoint them,
@@ -149,10 +154,10 @@ impl Writer {
         &mut self,
         drafted: &Drafted,
         (logged_bytes, body_bytes): (u64, u64),
-        past_use: PastUse,
+        undo_policy: UndoTrimming,
     ) -> Result<(), Fault> {
         let needed = peak_bytes(drafted, logged_bytes, body_bytes);
-        if past_use == PastUse::MayShorten && self.space.admits_unmeasured(needed) {
+        if undo_policy == UndoTrimming::MayShorten && self.space.admits_unmeasured(needed) {
             return Ok(());
         }
         let write = needed + self.shared.bytes_in_flight() + MARGIN_BYTES;
@@ -160,44 +165,50 @@ impl Writer {
         // Skip the exact calculation if there is ample space. No undo record is much larger than
         // the database.
         let plenty = write + floor + 2 * self.machine.database_bytes();
-        let quick = self.quick_account();
-        if quick.lacking(plenty) == 0 {
+        let quick = self.quick_usage();
+        if quick.shortfall(plenty) == 0 {
             return Ok(());
         }
         let mut record = self.machine.step_sizes(drafted.changes()).unwrap_or_default().record_max;
-        if quick.lacking(write.max(floor) + record) == 0 {
+        if quick.shortfall(write.max(floor) + record) == 0 {
             return Ok(());
         }
         record = self.machine.record_bytes(drafted.changes()).unwrap_or(record);
-        let (cost, own) =
+        let (cost, own_temp) =
             (DiskCost { write, record }, self.machine.draft_bytes() + drafted.disk_bytes());
-        let account = self.clear_scratch(cost, own, past_use);
-        let (lacking, way_out) = match (account.judge(cost), past_use) {
-            (RoomVerdict::Fits, PastUse::MayShorten) => return Ok(()),
-            (RoomVerdict::Fits, PastUse::Keep) => {
-                let before = self.lasting_account();
-                let after = DiskAccount { past: before.past + record, ..before };
-                match after.due_for(floor + record) {
+        let usage = self.free_temp_space(cost, own_temp, undo_policy);
+        let (shortfall, advice) = match (usage.check(cost), undo_policy) {
+            (SpaceCheck::Fits, UndoTrimming::MayShorten) => return Ok(()),
+            (SpaceCheck::Fits, UndoTrimming::Keep) => {
+                let before = self.long_term_usage();
+                let after = SpaceUsage { undo: before.undo + record, ..before };
+                match after.undo_to_trim(floor + record) {
                     0 => return Ok(()),
-                    due => (due, KEEPS_PAST),
+                    due => (due, KEEPS_UNDO_LOG),
                 }
             }
-            (_, PastUse::Keep | PastUse::ForBackup) => (account.lacking(cost.total()), KEEPS_PAST),
-            (RoomVerdict::Shorten(_) | RoomVerdict::Unrecorded, PastUse::MayShorten) => {
+            (_, UndoTrimming::Keep | UndoTrimming::ForBackup) => {
+                (usage.shortfall(cost.total()), KEEPS_UNDO_LOG)
+            }
+            (SpaceCheck::TrimUndo(_) | SpaceCheck::DiscardUndo, UndoTrimming::MayShorten) => {
                 // Trim only for the write itself. Space for its undo record is freed once the entry
                 // is committed.
-                self.machine.undo_log().give_up(account.lacking(write));
-                match self.account(own).lacking(write) {
+                self.machine.undo_log().free_space(usage.shortfall(write));
+                match self.measure_usage(own_temp).shortfall(write) {
                     0 => return Ok(()),
-                    lacking => (lacking, FEWER_ROWS),
+                    shortfall => (shortfall, FEWER_ROWS),
                 }
             }
-            (RoomVerdict::Crowded, PastUse::MayShorten) => (account.lacking(cost.total()), LATER),
-            (RoomVerdict::TooLarge, PastUse::MayShorten) => (account.lacking(write), FEWER_ROWS),
+            (SpaceCheck::FreeTempFirst, UndoTrimming::MayShorten) => {
+                (usage.shortfall(cost.total()), LATER)
+            }
+            (SpaceCheck::TooLarge, UndoTrimming::MayShorten) => {
+                (usage.shortfall(write), FEWER_ROWS)
+            }
         };
-        self.space.has_judged = true;
-        let way_out = os::room_advice(&self.space.folder, way_out);
-        Err(Fault::disk_full(&format!("{lacking} more bytes must be free for this. {way_out}")))
+        self.space.failed_space_check = true;
+        let advice = os::space_advice(&self.space.dir, advice);
+        Err(Fault::disk_full(&format!("{shortfall} more bytes must be free for this. {advice}")))
     }
 
     /// Frees space for a request that did not fit. Returns whether another attempt is worthwhile.
@@ -205,14 +216,14 @@ impl Writer {
     pub(super) fn gain_space(&mut self, request: &mut WriterRequest) -> bool {
         let before = self.free_bytes();
         self.reclaim_now();
-        let may_count = !std::mem::take(&mut self.space.has_judged)
-            && request.past_use == PastUse::MayShorten
+        let may_measure = !std::mem::take(&mut self.space.failed_space_check)
+            && request.undo_use == UndoTrimming::MayShorten
             && !request.continues()
             && self.machine.undo_log().bytes() > 0;
         let has_gained = self.free_bytes() >= before.saturating_add(GAIN_BYTES_MIN) || {
             let allowance = std::mem::replace(&mut request.allowance, Allowance::Usual);
-            let has_opened = allowance == Allowance::Reserve && self.space.give_up_reserve();
-            (may_count && self.make_room_for_draft(request, allowance)) || has_opened
+            let has_opened = allowance == Allowance::Reserve && self.space.release_reserve();
+            (may_measure && self.free_space_for_draft(request, allowance)) || has_opened
         };
         self.check_space();
         has_gained
@@ -223,15 +234,16 @@ impl Writer {
     ///
     /// The request runs again in a mode that only counts the bytes of its journal and its changes.
     /// Returns whether enough space was then freed.
-    fn make_room_for_draft(&mut self, request: &WriterRequest, allowance: Allowance) -> bool {
-        let before = self.quick_account();
-        let (counted, lacking) = counting_spills(|| self.draft(std::slice::from_ref(request)));
+    fn free_space_for_draft(&mut self, request: &WriterRequest, allowance: Allowance) -> bool {
+        let before = self.quick_usage();
+        let (counted, shortfall) = counting_spills(|| self.draft(std::slice::from_ref(request)));
         self.machine.drop_draft();
-        let drafted = counted.map(|(mut parts, _)| parts.pop().filter(|it| it.has_changes));
+        let drafted = counted.map(|(mut parts, _)| parts.pop().filter(|part| part.has_changes));
         let write = match drafted {
             Ok(Some(drafted)) => {
                 let bytes = drafted.bytes().unwrap_or(0);
-                let in_draft = if lacking > 0 { before.free.saturating_add(lacking) } else { 0 };
+                let in_draft =
+                    if shortfall > 0 { before.free.saturating_add(shortfall) } else { 0 };
                 peak_bytes(&drafted, bytes, bytes).max(in_draft).saturating_add(MARGIN_BYTES)
             }
             // The request failed even so, and needs more than twice the free space. It may use the
@@ -240,75 +252,78 @@ impl Writer {
             Err(DraftError::Fault(Fault { kind: FaultKind::DiskFull, .. }))
                 if allowance == Allowance::Reserve =>
             {
-                before.free.saturating_add(before.past.max(before.free))
+                before.free.saturating_add(before.undo.max(before.free))
             }
             Ok(None) | Err(_) => return false,
         };
-        self.make_room(write, PastUse::MayShorten);
-        before.lacking(write) > 0 && self.quick_account().lacking(write) == 0
+        self.free_up_space(write, UndoTrimming::MayShorten);
+        before.shortfall(write) > 0 && self.quick_usage().shortfall(write) == 0
     }
 
     /// Tries to free `needed` bytes for work that creates no undo record.
-    pub(super) fn make_room(&mut self, needed: u64, past_use: PastUse) {
+    pub(super) fn free_up_space(&mut self, needed: u64, undo_policy: UndoTrimming) {
         let cost = DiskCost { write: needed, record: 0 };
-        if past_use == PastUse::MayShorten {
-            if let RoomVerdict::Shorten(bytes) = self.clear_scratch(cost, 0, past_use).judge(cost) {
-                self.machine.undo_log().give_up(bytes);
+        if undo_policy == UndoTrimming::MayShorten {
+            if let SpaceCheck::TrimUndo(bytes) =
+                self.free_temp_space(cost, 0, undo_policy).check(cost)
+            {
+                self.machine.undo_log().free_space(bytes);
             }
             return;
         }
         // A whole checkpoint blocks writes, so make one only if it frees enough.
-        let account = self.quick_account();
-        if self.reclaimable_bytes() >= account.lacking(needed).min(account.free / 8) {
-            self.reclaim_beside_archive();
+        let usage = self.quick_usage();
+        if self.reclaimable_bytes() >= usage.shortfall(needed).min(usage.free / 8) {
+            self.reclaim_keeping_archive();
         }
-        if past_use == PastUse::ForBackup && self.free_bytes() < needed {
+        if undo_policy == UndoTrimming::ForBackup && self.free_bytes() < needed {
             // The WAL cannot be freed, because the backup's own snapshot pins it.
-            let account = self.account(0);
-            let scratch = account.scratch.saturating_sub(self.machine.wal_file_bytes());
-            let past = self.machine.undo_log().bytes_before_large(SPARED_FROM_BACKUPS);
-            if let RoomVerdict::Shorten(bytes) =
-                (DiskAccount { scratch, past, ..account }).judge(cost)
-            {
-                self.machine.undo_log().give_up(bytes);
+            let usage = self.measure_usage(0);
+            let temp = usage.temp.saturating_sub(self.machine.wal_file_bytes());
+            let undo = self.machine.undo_log().bytes_before_large(LARGE_CHANGE_GRACE);
+            if let SpaceCheck::TrimUndo(bytes) = (SpaceUsage { temp, undo, ..usage }).check(cost) {
+                self.machine.undo_log().free_space(bytes);
             }
         }
     }
 
     /// Runs `apply`, then enforces the undo log's space limits. If the undo log could not keep a
     /// change, publishes that before the change's caller gets its response.
-    pub(super) fn watching_past<T>(&mut self, apply: impl FnOnce(&mut Self) -> T) -> T {
+    pub(super) fn with_undo_checks<T>(&mut self, apply: impl FnOnce(&mut Self) -> T) -> T {
         let standing = self.machine.standing();
         let (before, had_pages) = (standing.changed, standing.chain.is_some());
         let first = standing.applied.index + 1;
-        self.space.has_judged = false;
-        let done = apply(self);
+        self.space.failed_space_check = false;
+        let result = apply(self);
         self.shared.writer.claimed_bytes.set(0);
         if self.machine.standing().changed == before {
-            return done;
+            return result;
         }
         // Skip the limits during the startup replay, because those entries were already given their
         // space.
         if self.shared.has_applied_all() {
             self.keep_headroom();
-            if !self.space.is_roomy() {
+            if !self.space.has_ample_space() {
                 self.keep_floor();
             }
         }
         let oldest = self.machine.undo_log().oldest();
         if let Some(oldest) = oldest.filter(|oldest| had_pages && oldest.entry >= first) {
-            let last = self.shared.writer.last_unkept.swap(oldest.entry, Ordering::AcqRel);
+            let last = self.shared.writer.last_unrecorded.swap(oldest.entry, Ordering::AcqRel);
             // Log a persistent error only once.
             if last < before.index.max(1) {
                 log::warn!("the local past could not keep a write, and now begins after {oldest}");
             }
         }
-        done
+        result
     }
 
     /// Ensures that there is space to apply the next entries, whose changes are `all`. Returns how
     /// many of them can be applied together.
-    pub(super) fn find_room(&mut self, mut all: Vec<impl BufRead + Seek>) -> Result<usize, Fault> {
+    pub(super) fn ensure_space(
+        &mut self,
+        mut all: Vec<impl BufRead + Seek>,
+    ) -> Result<usize, Fault> {
         if !self.machine.undo_log().limits().is_on() {
             return Ok(all.len());
         }
@@ -318,26 +333,26 @@ impl Writer {
             sizes.push(self.machine.step_sizes(&mut *changes).unwrap_or_default());
             changes.rewind().map_err(|error| Fault::unreadable(&error))?;
         }
-        if self.has_room_for(&sizes) {
+        if self.has_space_for(&sizes) {
             return Ok(all.len());
         }
         let record = self.machine.record_bytes(&mut all[0]).unwrap_or(sizes[0].record_max);
         all[0].rewind().map_err(|error| Fault::unreadable(&error))?;
-        self.make_room_to_apply(sizes[0], record).map(|()| 1)
+        self.free_space_to_apply(sizes[0], record).map(|()| 1)
     }
 
-    fn has_room_for(&mut self, all: &[StepSizes]) -> bool {
-        let bytes = all.iter().map(|it| it.wal + it.growth + it.record_max).sum();
+    fn has_space_for(&mut self, all: &[StepSizes]) -> bool {
+        let bytes = all.iter().map(|sizes| sizes.wal + sizes.growth + sizes.record_max).sum();
         if self.space.admits_unmeasured(bytes) {
             return true;
         }
         self.shared.writer.claimed_bytes.set(bytes);
-        self.quick_account().lacking(bytes + APPLY_MARGIN_BYTES) == 0
+        self.quick_usage().shortfall(bytes + APPLY_MARGIN_BYTES) == 0
     }
 
     /// Frees space for the next entry and its undo record of `record` bytes. The entry is
     /// committed, so it cannot be refused.
-    fn make_room_to_apply(&mut self, sizes: StepSizes, record: u64) -> Result<(), Fault> {
+    fn free_space_to_apply(&mut self, sizes: StepSizes, record: u64) -> Result<(), Fault> {
         let next = self.machine.applied().index + 1;
         // A checkpoint deletes the body before the main file grows.
         let growth = sizes.growth.saturating_sub(self.saver().bodies.bytes_in(next..=next));
@@ -345,23 +360,23 @@ impl Writer {
         if self.machine.draft_bytes() > 0 {
             self.machine.evict_draft();
         }
-        let account = self.clear_scratch(cost, 0, PastUse::MayShorten);
-        let mut verdict = DiskAccount { scratch: 0, ..account }.judge(cost);
+        let usage = self.free_temp_space(cost, 0, UndoTrimming::MayShorten);
+        let mut verdict = SpaceUsage { temp: 0, ..usage }.check(cost);
         // A small entry is attempted even if it seems not to fit. An attempt at a large one would
         // write its undo record to the full disk, and lose the whole undo log.
         let is_large = cost.total() > MARGIN_BYTES;
-        if verdict == RoomVerdict::TooLarge && is_large && self.space.give_up_reserve() {
-            verdict = self.quick_account().judge(cost);
+        if verdict == SpaceCheck::TooLarge && is_large && self.space.release_reserve() {
+            verdict = self.quick_usage().check(cost);
         }
         match verdict {
-            RoomVerdict::Shorten(bytes) => self.machine.undo_log().give_up(bytes),
-            RoomVerdict::Unrecorded => self.machine.give_up_past(),
-            RoomVerdict::TooLarge if is_large => {
-                self.space.has_judged = true;
-                let lacking = self.quick_account().lacking(cost.write);
-                return Err(Fault::disk_full(&format!("{lacking} more bytes must be free")));
+            SpaceCheck::TrimUndo(bytes) => self.machine.undo_log().free_space(bytes),
+            SpaceCheck::DiscardUndo => self.machine.discard_undo_log(),
+            SpaceCheck::TooLarge if is_large => {
+                self.space.failed_space_check = true;
+                let shortfall = self.quick_usage().shortfall(cost.write);
+                return Err(Fault::disk_full(&format!("{shortfall} more bytes must be free")));
             }
-            RoomVerdict::Fits | RoomVerdict::Crowded | RoomVerdict::TooLarge => {}
+            SpaceCheck::Fits | SpaceCheck::FreeTempFirst | SpaceCheck::TooLarge => {}
         }
         self.shared.writer.claimed_bytes.set(cost.total());
         Ok(())
@@ -369,11 +384,11 @@ impl Writer {
 
     /// Deletes the oldest part of the undo log after a write has failed again although the measured
     /// space was sufficient, as happens under a quota. Only retrying shows how much is needed.
-    pub(super) fn give_up_oldest(&mut self) {
-        match self.account(0) {
-            DiskAccount { past: 0, .. } => self.machine.give_up_past(),
-            DiskAccount { scratch: ..SMALL_BYTES, .. } => self.machine.undo_log().give_up(1),
-            DiskAccount { .. } => {}
+    pub(super) fn trim_oldest_undo(&mut self) {
+        match self.measure_usage(0) {
+            SpaceUsage { undo: 0, .. } => self.machine.discard_undo_log(),
+            SpaceUsage { temp: ..SMALL_BYTES, .. } => self.machine.undo_log().free_space(1),
+            SpaceUsage { .. } => {}
         }
     }
 
@@ -381,29 +396,29 @@ impl Writer {
     /// new records then replace the oldest ordinary ones (all but the newest large changes). The
     /// undo log does not shrink if something else takes that space.
     fn keep_headroom(&mut self) {
-        let past = self.machine.undo_log();
-        let ordinary = past.ordinary_bytes();
+        let undo_log = self.machine.undo_log();
+        let ordinary = undo_log.ordinary_bytes();
         // Start one segment below the current size. Otherwise each short run of the node would add
         // to the undo log.
-        let at_start = || ordinary.saturating_sub(past.limits().segment_bytes());
-        let mut granted = self.space.past_granted.unwrap_or_else(at_start).min(ordinary);
-        if past.replaceable_bytes(granted) > 0 {
-            let margin = os::margin(&self.space.folder, HEADROOM_MARGIN_BYTES);
+        let at_start = || ordinary.saturating_sub(undo_log.limits().segment_bytes());
+        let mut quota = self.space.undo_quota.unwrap_or_else(at_start).min(ordinary);
+        if undo_log.replaceable_bytes(quota) > 0 {
+            let margin = os::margin(&self.space.dir, HEADROOM_MARGIN_BYTES);
             let for_work = HEADROOM_COPIES * self.machine.database_bytes() + margin;
             let headroom = self.space.free_bytes_min().saturating_add(for_work);
-            granted = granted.max(self.lasting_account().granted(ordinary, headroom));
-            let past = self.machine.undo_log();
-            past.give_up(past.replaceable_bytes(granted));
+            quota = quota.max(self.long_term_usage().undo_quota(ordinary, headroom));
+            let undo_log = self.machine.undo_log();
+            undo_log.free_space(undo_log.replaceable_bytes(quota));
         }
-        self.space.past_granted = Some(granted);
+        self.space.undo_quota = Some(quota);
     }
 
     /// After a write, trims the undo log if it has taken space that the log and the WAL need.
     fn keep_floor(&mut self) {
-        let (floor, quick) = (self.space.floor(), self.quick_account());
-        if quick.past > 0 && quick.lacking(floor) > self.reclaimable_bytes() {
-            let due = self.lasting_account().due_for(floor);
-            self.machine.undo_log().give_up(due);
+        let (floor, quick) = (self.space.floor(), self.quick_usage());
+        if quick.undo > 0 && quick.shortfall(floor) > self.reclaimable_bytes() {
+            let due = self.long_term_usage().undo_to_trim(floor);
+            self.machine.undo_log().free_space(due);
         }
     }
 }
@@ -416,17 +431,17 @@ fn peak_bytes(drafted: &Drafted, logged_bytes: u64, body_bytes: u64) -> u64 {
 
 /// Returns the size of the temporary files and directories in the data directory and in its `db`
 /// subdirectory.
-fn temporary_bytes(folder: &Path) -> u64 {
+fn temporary_bytes(dir: &Path) -> u64 {
     let bytes = |path: &Path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let is_temporary = SCRATCH_NAMES.iter().any(|start| name.starts_with(start))
+        let is_temporary = TEMP_PREFIXES.iter().any(|start| name.starts_with(start))
             || path.extension().is_some_and(|ending| ending == durable::TEMPORARY);
         match is_temporary.then(|| fs::metadata(path)) {
-            Some(Ok(found)) if found.is_dir() => os::folder_bytes(path),
-            Some(Ok(found)) => found.len(),
+            Some(Ok(metadata)) if metadata.is_dir() => os::folder_bytes(path),
+            Some(Ok(metadata)) => metadata.len(),
             None if name == "db" => temporary_bytes(path),
             Some(Err(_)) | None => 0,
         }
     };
-    fs::read_dir(folder).into_iter().flatten().flatten().map(|it| bytes(&it.path())).sum()
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| bytes(&entry.path())).sum()
 }

@@ -33,7 +33,7 @@ use crate::node::proposals::{
 };
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::sessions::request::SessionRequest;
-use crate::os::PastUse;
+use crate::os::UndoTrimming;
 use crate::raft::EntryId;
 use crate::util::injected_bug::{InjectedBug, planted};
 use crate::{memory, os};
@@ -75,7 +75,7 @@ impl Writer {
         saver.drop_overdue();
         drop(saver);
         self.write_hold.take_if(|hold| hold.is_over());
-        if self.is_detaching() {
+        if self.poll_detached_body() {
             return;
         }
         if self.shared.consensus.is_leading() {
@@ -92,15 +92,20 @@ impl Writer {
             return;
         }
         let has_requests = !self.saver().requests.is_empty();
-        match legacy::route(&self.shared, self.machine.standing(), has_requests, self.is_free()) {
+        match legacy::route(
+            &self.shared,
+            self.machine.standing(),
+            has_requests,
+            self.is_ready_to_run(),
+        ) {
             WriteRoute::Run => self.run_queued(),
             WriteRoute::LogSql => self.log_sql(),
             WriteRoute::LogSqlAndCompare => {
-                self.maintenance.ask_for_comparison();
+                self.maintenance.request_comparison();
                 self.log_sql();
             }
             WriteRoute::BeginPages => match legacy::begin_entry(&mut self.machine) {
-                Ok(made) => self.propose(made, None),
+                Ok(prepared) => self.propose(prepared, None),
                 Err(fault) => {
                     let requests = std::mem::take(&mut self.saver().requests);
                     self.refuse_first(requests.into(), &fault);
@@ -145,34 +150,35 @@ impl Writer {
             (saver.requests.len(), saver.requests.front().and_then(WriterRequest::session_request));
         // Begin a new transaction immediately, so that its client's round trips overlap with the
         // sync of the last entry.
-        let is_urgent = is_cut_short || first.is_some_and(SessionRequest::opens);
+        let is_urgent = is_cut_short || first.is_some_and(SessionRequest::opens_transaction);
         let has_read = first.is_some_and(|session_request| session_request.read_at.is_some());
-        let is_of_locks = saver.requests.front().is_some_and(|it| it.options.is_lock_request);
+        let is_lock_request =
+            saver.requests.front().is_some_and(|request| request.options.is_lock_request);
         drop(saver);
-        if has_read || is_of_locks {
+        if has_read || is_lock_request {
             // A transaction that has read and a lock request both depend on the committed database,
             // so no entry may be in flight.
             self.drop_draft_if_orphaned();
-            return self.is_idle() && self.is_free();
+            return self.is_idle() && self.is_ready_to_run();
         }
         let waiting_min = if self.is_idle() || is_urgent { 1 } else { REQUESTS_AHEAD_MIN };
-        waiting >= waiting_min && self.is_free()
+        waiting >= waiting_min && self.is_ready_to_run()
     }
 
     /// Whether no entry that this writer proposed is in flight.
     pub(super) fn is_idle(&self) -> bool {
-        Arc::strong_count(&self.under_way) == 1
+        Arc::strong_count(&self.in_flight) == 1
     }
 
     /// Whether the writer may run a request now.
-    pub(super) fn is_free(&self) -> bool {
+    pub(super) fn is_ready_to_run(&self) -> bool {
         let commit = self.saver().commit;
-        let under_way = Arc::strong_count(&self.under_way) - 1;
+        let in_flight = Arc::strong_count(&self.in_flight) - 1;
         // A new draft starts from the database, so all proposed entries must be applied first.
         let is_ready = if self.machine.can_draft_ahead() {
-            under_way < memory::scaled(ENTRIES_AHEAD_MAX).max(ENTRIES_AHEAD_MIN)
+            in_flight < memory::scaled(ENTRIES_AHEAD_MAX).max(ENTRIES_AHEAD_MIN)
         } else {
-            under_way == 0 && self.machine.applied().index >= commit
+            in_flight == 0 && self.machine.applied().index >= commit
         };
         is_ready
             && self.has_applied_cluster_state()
@@ -184,14 +190,14 @@ impl Writer {
     fn next_requests(&self) -> Vec<WriterRequest> {
         let mut saver = self.saver();
         let mut recorded = 0;
-        let shares = |(place, request): &(usize, &WriterRequest)| {
+        let shares = |(position, request): &(usize, &WriterRequest)| {
             recorded += match &request.job {
                 WriteJob::Batch(_) if request.options.is_lock_request => return false,
                 WriteJob::Batch(batch) => {
                     Asked::bytes(request.payload.len(), batch.statements.len())
                 }
                 WriteJob::Call(session_request)
-                    if *place == 0 || session_request.read_at.is_none() =>
+                    if *position == 0 || session_request.read_at.is_none() =>
                 {
                     session_request.recorded_bytes
                 }
@@ -210,7 +216,9 @@ impl Writer {
     /// replicate pages yet.
     fn log_sql(&self) {
         let requests = std::mem::take(&mut self.saver().requests);
-        for proposal in requests.into_iter().filter_map(|it| legacy::sql_entry(it, &self.shared)) {
+        for proposal in
+            requests.into_iter().filter_map(|request| legacy::sql_entry(request, &self.shared))
+        {
             self.saver().send_event(ConsensusEvent::ProposeAsIs(proposal));
         }
     }
@@ -227,16 +235,16 @@ impl Writer {
         }
         let began = os::now();
         self.shared.running.note_writing(began);
-        self.space.has_judged = false;
+        self.space.failed_space_check = false;
         let drafted = self.draft(&requests).and_then(|(parts, count)| {
             let admitted = self.admit(&parts, &requests[..count]).map_err(DraftError::Fault);
             admitted.inspect_err(|_| self.machine.drop_draft()).map(|()| (parts, count))
         });
         running::write_for(None);
-        self.checkpoints.note_applying(os::since(began));
+        self.checkpoints.add_apply_time(os::since(began));
         let (parts, count) = match drafted {
             Ok((parts, count))
-                if requests[..logged(&parts)].iter().all(WriterRequest::begin_commit) =>
+                if requests[..request_count(&parts)].iter().all(WriterRequest::begin_commit) =>
             {
                 (parts, count)
             }
@@ -263,10 +271,10 @@ impl Writer {
         self.one_by_one = self.one_by_one.saturating_sub(1);
         let is_cut_short = count < requests.len();
         self.put_back(requests.split_off(count));
-        if logged(&parts) < count
+        if request_count(&parts) < count
             && let Some(unlogged) = requests.pop()
         {
-            self.note_unlogged(unlogged);
+            self.keep_transaction_open(unlogged);
         }
         self.propose_parts(requests, parts);
         is_cut_short
@@ -301,18 +309,19 @@ impl Writer {
             let requests = requests.drain(..before.applied.len()).collect();
             self.propose(build_entry(requests, before, &ChangesLocation::Inline(changes)), None);
         }
-        let mut made = build_entry(requests, drafted, &location);
+        let mut prepared = build_entry(requests, drafted, &location);
         if planted(InjectedBug::CommitAnsweredEarly) {
-            let commits = made.ran.extract_if(.., |ran| ran.request.continues());
+            let commits = prepared.ran.extract_if(.., |ran| ran.request.continues());
             commits.for_each(|ran| ran.request.answer_without_entry());
         }
         match location {
-            ChangesLocation::Inline(_) => self.propose(made, None),
+            ChangesLocation::Inline(_) => self.propose(prepared, None),
             ChangesLocation::InBody(staged) => {
                 // Make the requests killable again, because on a slow link the transfer blocks
                 // other writes for a long time.
-                made.ran.iter().for_each(|ran| ran.request.cancel_commit(WorkPhase::Writing));
-                self.detaching = Some(DetachedUpload::start(made, staged, &os::lock(&self.saver)));
+                prepared.ran.iter().for_each(|ran| ran.request.cancel_commit(WorkPhase::Writing));
+                self.detaching =
+                    Some(DetachedUpload::start(prepared, staged, &os::lock(&self.saver)));
             }
         }
     }
@@ -332,17 +341,18 @@ impl Writer {
         // A rolled-back statement leaves its rows in free pages, which are not worth trimming the
         // undo log for.
         let last = drafted.applied.last().and_then(|applied| applied.outcomes.last());
-        let has_failed = last.is_some_and(|it| matches!(it.result, StatementResult::Failed(_)));
-        let keeps = (has_failed && bytes > MARGIN_BYTES)
-            || requests.iter().any(|request| request.past_use == PastUse::Keep);
-        let past_use = if keeps { PastUse::Keep } else { PastUse::MayShorten };
-        self.check_space_for(drafted, (logged_bytes, body_bytes), past_use)
+        let has_failed =
+            last.is_some_and(|outcome| matches!(outcome.result, StatementResult::Failed(_)));
+        let keeps_undo = (has_failed && bytes > MARGIN_BYTES)
+            || requests.iter().any(|request| request.undo_use == UndoTrimming::Keep);
+        let undo_policy = if keeps_undo { UndoTrimming::Keep } else { UndoTrimming::MayShorten };
+        self.check_space_for(drafted, (logged_bytes, body_bytes), undo_policy)
     }
 
     fn store_changes(&self, drafted: &Drafted) -> io::Result<ChangesLocation> {
         if drafted.bytes()? > changes_in_entry_max() {
             let body_refs = Arc::clone(&self.saver().bodies.body_refs);
-            return StagedBody::of_changes(&body_refs, &mut drafted.changes())
+            return StagedBody::from_changes(&body_refs, &mut drafted.changes())
                 .map(ChangesLocation::InBody);
         }
         drafted.all_changes().map(ChangesLocation::Inline)
@@ -356,7 +366,8 @@ impl Writer {
     ) -> Result<(Vec<Drafted>, usize), Fault> {
         let has_begun = self.shared.writer.cluster_state.get().has_begun();
         let key_table = if has_begun { keys::HIDDEN } else { keys::PLAIN };
-        let pause = &mut pinning::meanwhile(&self.saver, watch_leadership(&self.shared));
+        let callback =
+            &mut pinning::statement_callback(&self.saver, watch_leadership(&self.shared));
         let mut all = Vec::with_capacity(requests.len());
         for &WriterRequest { stamp, ref job, ref options, ref work, .. } in requests {
             all.push(match job {
@@ -372,28 +383,28 @@ impl Writer {
                 }
                 WriteJob::Script(staged) => {
                     running::write_for(work.clone());
-                    let drafted = self.machine.draft_script_with(stamp, staged.path(), pause)?;
+                    let drafted = self.machine.draft_script_with(stamp, staged.path(), callback)?;
                     return Ok((vec![drafted], 1));
                 }
                 WriteJob::State(_) => unreachable!("it needs no draft"),
             });
         }
-        let (parts, called) = self.machine.draft_entries(&all, true, pause)?;
-        let logged = logged(&parts);
+        let (parts, results) = self.machine.draft_entries(&all, true, callback)?;
+        let logged = request_count(&parts);
         let logged_calls =
             requests[..logged].iter().filter_map(WriterRequest::session_request).count();
-        let count = logged + called.len() - logged_calls;
-        for (session_request, called) in
-            requests.iter().filter_map(WriterRequest::session_request).zip(called)
+        let count = logged + results.len() - logged_calls;
+        for (session_request, result) in
+            requests.iter().filter_map(WriterRequest::session_request).zip(results)
         {
-            *os::lock(&session_request.called) = Some(called);
+            *os::lock(&session_request.result) = Some(result);
         }
         Ok((parts, count))
     }
 
     /// Proposes a prepared entry. `staged` is its detached body, if it has one.
-    pub(super) fn propose(&mut self, made: PreparedEntry, staged: Option<Arc<StagedBody>>) {
-        let PreparedEntry { mut command, body, ran } = made;
+    pub(super) fn propose(&mut self, prepared: PreparedEntry, staged: Option<Arc<StagedBody>>) {
+        let PreparedEntry { mut command, body, ran } = prepared;
         // Use the current time, because no reader has seen these changes yet, and so the historical
         // state at an earlier time must not include them.
         command.stamp.unix_milliseconds = self.shared.next_stamp(&mut self.seed).unix_milliseconds;
@@ -401,12 +412,12 @@ impl Writer {
             self.shared.remove_in_flight(request.bytes);
         }
         let results = ran.iter().map(ExecutedRequest::bytes).sum();
-        let (_memory, under_way) = (memory::work().record(results), Arc::clone(&self.under_way));
+        let (_memory, in_flight) = (memory::work().record(results), Arc::clone(&self.in_flight));
         let ticket_terms = ran.iter().filter_map(|ran| ran.request.ticket_term());
         let required_term = ticket_terms.chain(self.required_term).min();
         let reply = ReplyTo::Each(ExecutedBatch {
             ran,
-            under_way: Some(under_way),
+            under_way: Some(in_flight),
             required_term,
             is_outdated: false,
             _memory,
@@ -420,30 +431,31 @@ impl Writer {
 
     /// Proposes or fails the entry whose detached body was being sent, if that transfer has ended.
     /// Returns true while it is still running.
-    fn is_detaching(&mut self) -> bool {
+    fn poll_detached_body(&mut self) -> bool {
         let Some(mut detaching) = self.detaching.take() else { return false };
         let is_held = detaching.is_held(&self.saver());
-        let mut requests = detaching.made.ran.iter().map(|ran| &ran.request);
-        if requests.any(|it| if is_held == Ok(true) { !it.begin_commit() } else { it.is_killed() })
-        {
+        let mut requests = detaching.entry.ran.iter().map(|ran| &ran.request);
+        if requests.any(|request| {
+            if is_held == Ok(true) { !request.begin_commit() } else { request.is_killed() }
+        }) {
             let sha256 = detaching.staged.sha256().to_owned();
             self.saver().send_event(ConsensusEvent::WithdrawBody { sha256 });
-            self.roll_back_killed(detaching.made.ran.into_iter().map(|ran| ran.request).collect());
+            self.roll_back_killed(detaching.entry.ran.into_iter().map(|ran| ran.request).collect());
             return false;
         }
         match is_held {
             Ok(false) => self.detaching = Some(detaching),
-            Ok(true) => self.propose(detaching.made, Some(detaching.staged)),
+            Ok(true) => self.propose(detaching.entry, Some(detaching.staged)),
             // Small writes may have shared the entry with the write that does not fit, so retry
             // them one by one.
-            Err(ProposeError::NoRoom(_)) if detaching.made.ran.len() > 1 => {
+            Err(ProposeError::NoRoom(_)) if detaching.entry.ran.len() > 1 => {
                 self.machine.drop_draft();
-                self.one_by_one = detaching.made.ran.len();
-                self.put_back(detaching.made.ran.into_iter().map(|ran| ran.request).collect());
+                self.one_by_one = detaching.entry.ran.len();
+                self.put_back(detaching.entry.ran.into_iter().map(|ran| ran.request).collect());
             }
             Err(error) => {
                 self.machine.drop_draft();
-                for ExecutedRequest { request, .. } in detaching.made.ran {
+                for ExecutedRequest { request, .. } in detaching.entry.ran {
                     request.refuse(&self.shared, error.clone());
                 }
             }
@@ -477,11 +489,11 @@ impl Writer {
         self.put_back(requests.split_off(requests.len().min(1)));
         let Some(mut request) = requests.pop() else { return };
         let is_full = fault.kind == FaultKind::DiskFull;
-        let lacks_advice = is_full && !self.space.has_judged;
+        let lacks_advice = is_full && !self.space.failed_space_check;
         if is_full && self.gain_space(&mut request) && !request.continues() {
             return self.put_back(vec![request]);
         }
-        let advice = lacks_advice.then(|| os::past_advice(&self.space.folder));
+        let advice = lacks_advice.then(|| os::undo_log_advice(&self.space.dir));
         let text = format!("nothing was written: {fault}{}", advice.unwrap_or_default());
         let error = match fault.kind {
             FaultKind::DiskFull => ProposeError::NoRoom(text),
@@ -493,7 +505,7 @@ impl Writer {
 }
 
 /// Returns how many requests the parts contain.
-fn logged(parts: &[Drafted]) -> usize {
+fn request_count(parts: &[Drafted]) -> usize {
     parts.iter().map(|part| part.applied.len()).sum()
 }
 

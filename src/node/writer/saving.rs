@@ -21,7 +21,7 @@ use super::sync_latency::SyncLatency;
 use crate::command::{Command, Work};
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
-use crate::node::messages::{AppendBatch, ConsensusEvent, LeaderSnapshot, WriterOrder};
+use crate::node::messages::{AppendBatch, ConsensusEvent, LeaderSnapshot, WriterMessage};
 use crate::node::proposals::{NewEntry, WriterRequest};
 use crate::node::shared::SharedState;
 use crate::raft::{EntryId, EntryKind, Index};
@@ -31,7 +31,7 @@ use crate::{memory, os};
 
 /// Limit on the messages received at a time. The consensus thread already combines proposals into
 /// few messages.
-const ORDERS_PER_TURN: usize = 64;
+const MESSAGES_PER_TURN: usize = 64;
 
 /// Bytes of entries read from the log at a time.
 const REPLAY_BYTES: usize = 4 << 20;
@@ -53,12 +53,12 @@ pub(super) struct LogSaver {
     pub(super) commit: Index,
     pub(super) bodies: EntryBodies,
     /// Bytes appended since free space was last measured.
-    pub(super) unseen_bytes: u64,
-    pub(super) orders: Receiver<WriterOrder>,
+    pub(super) unmeasured_bytes: u64,
+    pub(super) messages: Receiver<WriterMessage>,
     spin: os::SpinWait,
     unsaved: VecDeque<AppendBatch>,
     /// Messages that need the database.
-    pub(super) database_orders: VecDeque<WriterOrder>,
+    pub(super) database_messages: VecDeque<WriterMessage>,
     /// Client requests waiting to run.
     pub(super) requests: VecDeque<WriterRequest>,
     /// Calls that continue an open transaction. They run before `requests`.
@@ -87,7 +87,7 @@ pub(super) struct LogSaver {
 #[derive(Debug, Default)]
 pub(super) struct DiskShortage {
     /// The error from a log write that hit a full disk.
-    pub(super) is_full: Option<LogError>,
+    pub(super) full_error: Option<LogError>,
     /// The size of that write, unless it contained only strong reads.
     pub(super) unsaved_bytes: Option<u64>,
     /// A leader's entries were refused because space is low.
@@ -117,7 +117,7 @@ impl LogSaver {
         log: Log,
         commit: Index,
         bodies: EntryBodies,
-        orders: Receiver<WriterOrder>,
+        messages: Receiver<WriterMessage>,
         (events, shared): (EventSender, Arc<SharedState>),
     ) -> Self {
         Self {
@@ -125,11 +125,11 @@ impl LogSaver {
             pending: UnappliedEntries::default(),
             commit,
             bodies,
-            unseen_bytes: 0,
-            orders,
+            unmeasured_bytes: 0,
+            messages,
             spin: os::SpinWait::default(),
             unsaved: VecDeque::new(),
-            database_orders: VecDeque::new(),
+            database_messages: VecDeque::new(),
             requests: VecDeque::new(),
             continuing: VecDeque::new(),
             has_new_requests: false,
@@ -146,47 +146,47 @@ impl LogSaver {
     }
 
     fn has_taken_work(&self) -> bool {
-        !self.unsaved.is_empty() || !self.database_orders.is_empty() || self.has_new_requests
+        !self.unsaved.is_empty() || !self.database_messages.is_empty() || self.has_new_requests
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.has_taken_work() || !self.orders.is_empty()
+        self.has_taken_work() || !self.messages.is_empty()
     }
 
     /// Waits up to `wait_max` for a message, then receives any others that are queued.
-    pub(super) fn await_orders(&mut self, wait_max: Duration) {
+    pub(super) fn await_messages(&mut self, wait_max: Duration) {
         // Skip the call if there is no time to wait, because even then the channel would yield the
         // processor.
         if !self.has_taken_work() && !self.is_over && !wait_max.is_zero() {
-            match self.spin.receive(&self.orders, self.until_overdue().min(wait_max)) {
-                Ok(order) => self.enqueue(order),
+            match self.spin.receive(&self.messages, self.until_overdue().min(wait_max)) {
+                Ok(message) => self.enqueue(message),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => self.is_over = true,
             }
         }
-        self.take_orders();
+        self.take_messages();
     }
 
     /// Receives queued messages without blocking.
-    pub(super) fn take_orders(&mut self) {
-        for _ in 0..ORDERS_PER_TURN {
+    pub(super) fn take_messages(&mut self) {
+        for _ in 0..MESSAGES_PER_TURN {
             if self.is_over {
                 return;
             }
-            let Ok(order) = self.orders.try_recv() else { return };
-            self.enqueue(order);
+            let Ok(message) = self.messages.try_recv() else { return };
+            self.enqueue(message);
         }
     }
 
-    fn enqueue(&mut self, order: WriterOrder) {
-        match order {
-            WriterOrder::AppendBatch(append) => self.unsaved.push_back(append),
-            WriterOrder::Run(request) => {
+    fn enqueue(&mut self, message: WriterMessage) {
+        match message {
+            WriterMessage::AppendBatch(append) => self.unsaved.push_back(append),
+            WriterMessage::Run(request) => {
                 self.queue_of(&request).push_back(request);
                 self.has_new_requests = true;
             }
-            WriterOrder::Stop => self.is_over = true,
-            database_order => self.database_orders.push_back(database_order),
+            WriterMessage::Stop => self.is_over = true,
+            other => self.database_messages.push_back(other),
         }
     }
 
@@ -196,13 +196,13 @@ impl LogSaver {
 
     /// Whether all messages are handled and no more will arrive.
     pub(super) fn is_over(&self) -> bool {
-        self.is_over && self.unsaved.is_empty() && self.database_orders.is_empty()
+        self.is_over && self.unsaved.is_empty() && self.database_messages.is_empty()
     }
 
     /// Saves new entries while a statement runs. Called by SQLite.
     pub(super) fn save_meanwhile(&mut self) {
         if os::since(self.saved_at) >= SAVE_MEANWHILE_AFTER {
-            self.take_orders();
+            self.take_messages();
             self.save(false);
             self.drop_overdue();
         }
@@ -232,9 +232,10 @@ impl LogSaver {
                 self.drop_append(append, "the disk was full when this was to be written");
                 continue;
             }
-            let refused_bytes = foreign_bytes(&append).filter(|bytes| self.lacks_space_for(*bytes));
+            let refused_bytes =
+                received_bytes(&append).filter(|bytes| self.lacks_space_for(*bytes));
             let lacks_space = refused_bytes.is_some();
-            let (bodies, why) = if lacks_space {
+            let (bodies, reason) = if lacks_space {
                 (self.shortage.has_refused, self.refused_bytes) = (true, refused_bytes);
                 stats::add(Stat::LogRefusedForRoom, 1);
                 (None, "there is no room on the disk")
@@ -243,7 +244,7 @@ impl LogSaver {
             };
             let Some(bodies) = bodies else {
                 self.finish(batch);
-                self.refuse_append(append, why);
+                self.refuse_append(append, reason);
                 if !lacks_space {
                     // An earlier load of the same file has consumed the body.
                     self.send_event(ConsensusEvent::AppendWanted);
@@ -288,7 +289,7 @@ impl LogSaver {
             }
             self.log.append(&new.entry);
             // Wake the consensus thread only if the core or a peer waits for this entry.
-            batch.wakes_consensus |= !new.is_own
+            batch.wakes_consensus |= !new.is_local
                 || new.entry.kind != EntryKind::Command
                 || index > append.commit_once_durable;
             batch.entries.push(new);
@@ -310,7 +311,7 @@ impl LogSaver {
             new.give_up(&self.shared, "another leader took over; it may be done yet, or not");
         }
         self.bodies.forget_from(index);
-        for (_, sha256) in batch.bodies.extract_if(.., |(named_by, _)| *named_by >= index) {
+        for (_, sha256) in batch.bodies.extract_if(.., |(entry_index, _)| *entry_index >= index) {
             self.bodies.body_refs.release(&sha256);
         }
     }
@@ -322,7 +323,7 @@ impl LogSaver {
         let mut began = started;
         let mut on_step = || {
             let now = os::now();
-            sync_latency.note(now.saturating_duration_since(began), now);
+            sync_latency.record(now.saturating_duration_since(began), now);
             began = now;
         };
         let synced = self.log.sync_by_steps(&mut on_step);
@@ -344,8 +345,8 @@ impl LogSaver {
                 stats::add(Stat::LogSyncs, 1);
                 stats::add(Stat::LogEntries, batch.entries.len() as u64);
                 stats::add(Stat::LogBytes, bytes);
-                self.unseen_bytes += bytes;
-                self.bodies.name(batch.bodies);
+                self.unmeasured_bytes += bytes;
+                self.bodies.register(batch.bodies);
                 self.pending.push(batch.entries);
                 self.commit = batch.commit;
                 self.shared.writer.set_saved(batch.number);
@@ -372,7 +373,7 @@ impl LogSaver {
                 let index = batch.common;
                 let term = self.log.term_at(index).unwrap_or_default();
                 self.send_event(ConsensusEvent::AppendFailed { last: EntryId { term, index } });
-                self.shortage.is_full = Some(error);
+                self.shortage.full_error = Some(error);
             }
             Err(error) => os::die_of_disk(&format!("{error}; what the disk holds is unknown")),
         }
@@ -392,14 +393,14 @@ impl LogSaver {
 
     /// Returns an unknown outcome to the callers of all uncommitted entries.
     pub(super) fn give_up_waiting(&mut self) {
-        for new in self.pending.behind(self.commit) {
-            let why = "leadership was lost before it was committed; it may be done yet, or not";
-            new.stop_waiting(why);
+        for new in self.pending.entries_after(self.commit) {
+            let reason = "leadership was lost before it was committed; it may be done yet, or not";
+            new.stop_waiting(reason);
         }
     }
 
     /// Lets the leader resend the refused entries, if there is now space for them.
-    pub(super) fn ask_again_if_room(&mut self) {
+    pub(super) fn request_resend_if_space(&mut self) {
         if self.refused_bytes.is_some_and(|bytes| !self.lacks_space_for(bytes)) {
             self.refused_bytes = None;
             self.send_event(ConsensusEvent::AppendWanted);
@@ -409,8 +410,8 @@ impl LogSaver {
     fn lacks_space_for(&self, bytes: u64) -> bool {
         self.shared
             .writer
-            .disk_space_without_past()
-            .lacks_space_to_follow(bytes + self.unseen_bytes)
+            .disk_space_without_undo()
+            .lacks_space_to_follow(bytes + self.unmeasured_bytes)
     }
 
     /// Acquires references to the entries' detached bodies, so that their uploaders can release
@@ -422,10 +423,10 @@ impl LogSaver {
             if *kind != EntryKind::Command {
                 continue;
             }
-            let named = Command::body_named_by(body).unwrap_or_else(|error| {
+            let body_hash = Command::body_named_by(body).unwrap_or_else(|error| {
                 os::die(&format!("entry {} cannot be read: {error}", id.index))
             });
-            let Some(sha256) = named else { continue };
+            let Some(sha256) = body_hash else { continue };
             if !self.bodies.claim(&sha256) {
                 claimed.iter().for_each(|(_, sha256)| self.bodies.body_refs.release(sha256));
                 return None;
@@ -436,9 +437,9 @@ impl LogSaver {
     }
 
     /// Fails the entries of an append that will not be written, and deletes its snapshot.
-    fn drop_append(&self, append: AppendBatch, why: &str) {
+    fn drop_append(&self, append: AppendBatch, reason: &str) {
         for new in append.entries {
-            new.refuse(&self.shared, why);
+            new.refuse(&self.shared, reason);
         }
         if let Some(install) = append.install {
             discard(&install.file);
@@ -446,9 +447,9 @@ impl LogSaver {
     }
 
     /// Refuses an append as if the disk were full. The core is notified, and the sender retries.
-    fn refuse_append(&mut self, append: AppendBatch, why: &str) {
+    fn refuse_append(&mut self, append: AppendBatch, reason: &str) {
         self.failures += 1;
-        self.drop_append(append, why);
+        self.drop_append(append, reason);
         let last = self.log.last();
         self.send_event(ConsensusEvent::AppendFailed { last });
     }
@@ -461,9 +462,9 @@ impl LogSaver {
 /// Returns the size of the writes received from a leader, which are refused when disk space is low,
 /// or `None` if there are none. This node's own entries were already admitted, and votes, locks,
 /// settings and other entries are small and essential.
-fn foreign_bytes(append: &AppendBatch) -> Option<u64> {
-    let foreign = append.entries.iter().filter(|new| !new.is_own);
-    let commands = foreign.filter_map(|new| new.entry.command());
+fn received_bytes(append: &AppendBatch) -> Option<u64> {
+    let received = append.entries.iter().filter(|new| !new.is_local);
+    let commands = received.filter_map(|new| new.entry.command());
     let writes = commands.filter(|body| !Command::is_state_change(body));
     writes.map(|body| body.len() as u64).reduce(u64::saturating_add)
 }

@@ -27,11 +27,11 @@ const CHECKPOINT_EVERY: Duration = Duration::from_mins(2);
 
 /// A client whose write frees at least this much is notified that the undo log still occupies the
 /// space.
-const TOLD_BYTES_MIN: u64 = 1 << 20;
+const NOTICE_BYTES_MIN: u64 = 1 << 20;
 
 impl Writer {
     /// Records the change in size after `entries` were applied to a database of `before` bytes.
-    pub(super) fn note_size<'e>(
+    pub(super) fn record_size<'e>(
         &mut self,
         before: u64,
         entries: impl Iterator<Item = (&'e Entry, &'e Pages)>,
@@ -44,13 +44,13 @@ impl Writer {
             }
         }
         freed.bytes = (freed.bytes + before).saturating_sub(after);
-        let is_told = |bytes: u64| bytes + TOLD_BYTES_MIN <= before;
-        if !is_told(after) || self.machine.undo_log().bytes() < TOLD_BYTES_MIN {
+        let needs_notice = |bytes: u64| bytes + NOTICE_BYTES_MIN <= before;
+        if !needs_notice(after) || self.machine.undo_log().bytes() < NOTICE_BYTES_MIN {
             return;
         }
         for (entry, pages) in entries {
             let changes = self.changes_of(entry, pages).ok();
-            if changes.and_then(StateMachine::bytes_after).is_some_and(is_told) {
+            if changes.and_then(StateMachine::bytes_after).is_some_and(needs_notice) {
                 return self.shared.writer.last_shrunk.store(entry.id.index, Ordering::Release);
             }
         }
@@ -69,7 +69,7 @@ impl Writer {
         let is_blocked = !is_whole && self.machine.has_old_readers();
         if !is_blocked
             && !self.is_checkpointed()
-            && DiskSpace::is_time(self.freed.tried_at)
+            && DiskSpace::may_retry(self.freed.tried_at)
             && self.freed.checkpoints.take(os::now(), CHECKPOINT_EVERY)
         {
             self.freed.tried_at = Some(os::now());
@@ -82,7 +82,7 @@ impl Writer {
     fn shrink_wal_and_log(&mut self) {
         let (applied, trailing) = (self.machine.applied().index, self.tail_when_idle());
         self.saver().compact(applied.saturating_sub(trailing).min(self.checkpoints.last.index));
-        if let Err(fault) = self.machine.shrink_wal().and_then(|()| self.give_back_log()) {
+        if let Err(fault) = self.machine.shrink_wal().and_then(|()| self.shrink_log()) {
             log::warn!("cannot shrink the WAL and the log: {fault}");
         }
         if self.machine.wal_file_bytes() <= SMALL_BYTES {

@@ -23,7 +23,7 @@ pub(super) struct SyncLatency {
 
 impl SyncLatency {
     /// Records a sync, or one step of a long sync, that ended at `now`.
-    pub(super) fn note(&mut self, took: Duration, now: Instant) {
+    pub(super) fn record(&mut self, took: Duration, now: Instant) {
         self.usual = took.min(std::mem::replace(&mut self.last, took));
         while let Some(since) = self.since.filter(|since| now >= *since + HALF_LIFE) {
             self.longest /= 2;
@@ -43,17 +43,17 @@ mod tests {
     #[test]
     fn a_long_sync_counts_for_some_minutes() {
         let (begin, second) = (Instant::now(), Duration::from_secs(1));
-        let mut pace = SyncLatency::default();
-        pace.note(second / 100, begin);
-        pace.note(8 * second, begin + second);
-        assert_eq!(pace.usual, second / 100);
-        pace.note(7 * second, begin + 9 * second);
-        assert_eq!(pace.usual, 7 * second);
-        pace.note(second / 100, begin + 30 * second);
-        assert_eq!(pace.longest, 8 * second);
-        pace.note(second / 100, begin + 121 * second);
-        assert_eq!(pace.longest, 2 * second);
-        pace.note(second / 100, begin + 100_000 * second);
-        assert_eq!(pace.longest, second / 100);
+        let mut latency = SyncLatency::default();
+        latency.record(second / 100, begin);
+        latency.record(8 * second, begin + second);
+        assert_eq!(latency.usual, second / 100);
+        latency.record(7 * second, begin + 9 * second);
+        assert_eq!(latency.usual, 7 * second);
+        latency.record(second / 100, begin + 30 * second);
+        assert_eq!(latency.longest, 8 * second);
+        latency.record(second / 100, begin + 121 * second);
+        assert_eq!(latency.longest, 2 * second);
+        latency.record(second / 100, begin + 100_000 * second);
+        assert_eq!(latency.longest, second / 100);
     }
 }

@@ -46,11 +46,11 @@ pub(super) struct OpenTransaction {
     /// from entries in flight, so the response waits until they are applied.
     unanswered: Option<WriterRequest>,
     /// The number of waiting writes, as last published in the shared state.
-    shown: usize,
+    waiting: usize,
 }
 
 impl OpenTransaction {
-    fn is(&self, token: &Arc<TransactionToken>) -> bool {
+    fn has_token(&self, token: &Arc<TransactionToken>) -> bool {
         self.token.as_ptr() == Arc::as_ptr(token)
     }
 }
@@ -70,7 +70,7 @@ impl Writer {
                 break;
             };
             let token = &request.session_request().expect("only sessions continue").token;
-            if !self.transaction.as_ref().is_some_and(|open| open.is(token)) {
+            if !self.transaction.as_ref().is_some_and(|open| open.has_token(token)) {
                 request.refuse(&self.shared, ProposeError::Refused(DROPPED.to_owned()));
             } else if self.shows_only_committed() {
                 self.run_together(vec![request]);
@@ -88,28 +88,28 @@ impl Writer {
 
     /// Handles a session's call that has run but produced no entry, because its transaction is
     /// still open. The first such call acquires the write lease.
-    pub(super) fn note_unlogged(&mut self, request: WriterRequest) {
+    pub(super) fn keep_transaction_open(&mut self, request: WriterRequest) {
         let session_request =
             request.session_request().expect("only a session's call stays out of the entry");
         let now = os::now();
         if session_request.call.continues
             && let Some(open) = &mut self.transaction
         {
-            open.lease.note_answer(now);
+            open.lease.record_answer(now);
             return request.answer_without_entry();
         }
         let token = Arc::downgrade(&session_request.token);
         let (sender, since) = (session_request.token.sender.clone(), os::wall_clock());
-        let holding = LeaseHolder { sender, since, waiting: 0, waiters: Vec::new() };
-        self.shared.writer.lease_holder.set(Some(holding));
-        let shows_nothing =
+        let holder = LeaseHolder { sender, since, waiting: 0, waiters: Vec::new() };
+        self.shared.writer.lease_holder.set(Some(holder));
+        let reads_no_data =
             session_request.call.rest().iter().all(|step| step.class().is_control());
         let (term, lease) =
             (self.shared.consensus.with_raft(|view| view.term), WriteLease::new(now));
         let work = request.work.clone().inspect(|work| work.facts().holds_since = Some(now));
         let mut open =
-            OpenTransaction { token, work, term, lease, unanswered: Some(request), shown: 0 };
-        if shows_nothing && let Some(request) = open.unanswered.take() {
+            OpenTransaction { token, work, term, lease, unanswered: Some(request), waiting: 0 };
+        if reads_no_data && let Some(request) = open.unanswered.take() {
             request.answer_without_entry();
         }
         self.transaction = Some(open);
@@ -125,7 +125,7 @@ impl Writer {
         let is_killed = open.work.as_ref().is_some_and(|work| work.is_killed());
         let loss =
             if self.machine.is_in_transaction() && is_own_term && token.is_some() && !is_killed {
-                self.time(&mut open)
+                self.check_lease(&mut open)
             } else {
                 Some(lost(LOST, DROPPED))
             };
@@ -156,28 +156,28 @@ impl Writer {
 
     /// Sends any withheld response that is now safe, and publishes the waiting writes. Returns an
     /// error for the client if the transaction has exceeded a time limit.
-    fn time(&self, open: &mut OpenTransaction) -> Option<StepError> {
+    fn check_lease(&self, open: &mut OpenTransaction) -> Option<StepError> {
         let now = os::now();
         if open.unanswered.is_some()
             && self.shows_only_committed()
             && let Some(request) = open.unanswered.take()
         {
-            open.lease.note_answer(now);
+            open.lease.record_answer(now);
             request.answer_without_entry();
         }
         let saver = self.saver();
-        open.lease.note_waiters(!saver.requests.is_empty(), now);
-        if std::mem::replace(&mut open.shown, saver.requests.len()) != open.shown {
+        open.lease.record_waiters(!saver.requests.is_empty(), now);
+        if std::mem::replace(&mut open.waiting, saver.requests.len()) != open.waiting {
             let waiters =
                 saver.requests.iter().take(WAITERS_SHOWN).map(WriterRequest::user).collect();
-            if let Some(shown) = &mut *self.shared.writer.lease_holder.edit() {
-                (shown.waiting, shown.waiters) = (open.shown, waiters);
+            if let Some(holder) = &mut *self.shared.writer.lease_holder.edit() {
+                (holder.waiting, holder.waiters) = (open.waiting, waiters);
             }
         }
         let mut calls = saver.continuing.iter().filter_map(WriterRequest::session_request);
         let next = match calls
-            .find(|session_request| open.is(&session_request.token))
-            .map(|it| &it.call.rest()[0])
+            .find(|session_request| open.has_token(&session_request.token))
+            .map(|call| &call.call.rest()[0])
         {
             _ if open.unanswered.is_some() => return None,
             None => NextStatement::Nothing,
@@ -198,7 +198,7 @@ impl Writer {
     /// Whether any request is waiting for the open transaction, or belongs to it.
     pub(super) fn is_transaction_awaited(&self) -> bool {
         self.transaction.as_ref().is_some_and(|open| {
-            open.shown > 0 || open.unanswered.is_some() || !self.saver().continuing.is_empty()
+            open.waiting > 0 || open.unanswered.is_some() || !self.saver().continuing.is_empty()
         })
     }
 
@@ -206,23 +206,23 @@ impl Writer {
     /// Otherwise returns the request, which may run. No entry may be in flight.
     pub(super) fn refuse_if_stale(&mut self, request: WriterRequest) -> Option<WriterRequest> {
         let changed = self.machine.standing().changed;
-        let is_stale = |it: &&SessionRequest| {
-            it.read_at.is_some_and(|read_at| {
+        let is_stale = |session: &&SessionRequest| {
+            session.read_at.is_some_and(|read_at| {
                 let state = self.shared.writer.cluster_state.get();
-                read_at != changed || it.locks.is_outdated(&state, &mut self.machine)
+                read_at != changed || session.locks.is_outdated(&state, &mut self.machine)
             })
         };
         let stale = request.session_request().filter(is_stale);
-        let Some(SessionRequest { call, called, .. }) = stale else { return Some(request) };
+        let Some(SessionRequest { call, result, .. }) = stale else { return Some(request) };
         if planted(InjectedBug::WritesOnStaleRead) {
             return Some(request);
         }
-        *os::lock(called) = Some(CallResult {
+        *os::lock(result) = Some(CallResult {
             done: vec![SessionStepResult::Failed(StepError::new("SQLITE_BUSY", STALE))],
             context: call.context.after_failure(&call.rest()[0].statement.sql),
             results: call.results,
             end: CallEnd::Stale,
-            asked: Asked::default(),
+            recorded: Asked::default(),
         });
         request.answer_without_entry();
         None

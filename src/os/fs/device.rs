@@ -23,7 +23,7 @@ pub(super) enum ThreadState {
 }
 
 impl ThreadState {
-    pub(super) fn of(thread: u64) -> Self {
+    pub(super) fn for_thread(thread: u64) -> Self {
         let line = fs::read_to_string(format!("/proc/self/task/{thread}/stat"));
         Self::parse(&line.unwrap_or_default())
     }
@@ -48,7 +48,7 @@ pub(super) fn completed_requests(device: u64) -> Option<u64> {
 }
 
 fn sum_completed(line: &str) -> u64 {
-    let column = |at| line.split_whitespace().nth(at)?.parse::<u64>().ok();
+    let column = |index| line.split_whitespace().nth(index)?.parse::<u64>().ok();
     COMPLETED_COLUMNS.into_iter().filter_map(column).sum()
 }
 
@@ -58,12 +58,12 @@ mod tests {
     use crate::os;
 
     #[test]
-    fn the_kernels_lines_are_understood() {
+    fn parses_device_and_thread_stat_lines() {
         assert_eq!(sum_completed("  100 9 9 9  20 9 9 9 9 9 9  3 9 9 9 9 9\n"), 123);
         assert_eq!(ThreadState::parse("7 (a) R b) D 1"), ThreadState::WaitsForDevice);
         let state = os::spawn("background", || {
             os::yield_priority();
-            ThreadState::of(os::thread_id())
+            ThreadState::for_thread(os::thread_id())
         });
         assert_eq!(state.unwrap().join().unwrap(), ThreadState::WaitsForProcessor);
     }

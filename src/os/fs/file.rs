@@ -81,8 +81,8 @@ impl File {
         self.call(|file| file.set_modified(time))
     }
 
-    pub(crate) fn set_permissions(&self, rights: Permissions) -> io::Result<()> {
-        self.call(|file| file.set_permissions(rights))
+    pub(crate) fn set_permissions(&self, permissions: Permissions) -> io::Result<()> {
+        self.call(|file| file.set_permissions(permissions))
     }
 
     pub(crate) fn metadata(&self) -> io::Result<Metadata> {
@@ -90,9 +90,9 @@ impl File {
     }
 
     /// Whether `path` is known to refer to a different file now, or to no file.
-    pub(crate) fn has_left(&self, path: &Path) -> bool {
+    pub(crate) fn is_gone_from(&self, path: &Path) -> bool {
         match self.watch.call(|| fs::metadata(path)) {
-            Ok(found) => self.metadata().is_ok_and(|own| own.ino() != found.ino()),
+            Ok(current) => self.metadata().is_ok_and(|opened| opened.ino() != current.ino()),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         }
     }
@@ -105,8 +105,8 @@ impl File {
         }
         let mut copied = 0;
         loop {
-            let mut piece = (&self.inner).take(CALL_BYTES_MAX as u64);
-            match to.call(|mut to| io::copy(&mut piece, &mut to))? {
+            let mut chunk = (&self.inner).take(CALL_BYTES_MAX as u64);
+            match to.call(|mut to| io::copy(&mut chunk, &mut to))? {
                 0 => return Ok(copied),
                 bytes => copied += bytes,
             }
@@ -145,9 +145,9 @@ impl AsRawFd for File {
 }
 
 impl FileExt for File {
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        let length = into.len().min(CALL_BYTES_MAX);
-        self.call(|file| file.read_at(&mut into[..length], offset))
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let length = buffer.len().min(CALL_BYTES_MAX);
+        self.call(|file| file.read_at(&mut buffer[..length], offset))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
@@ -156,9 +156,9 @@ impl FileExt for File {
 }
 
 impl Read for &File {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let length = into.len().min(CALL_BYTES_MAX);
-        self.call(|mut file| file.read(&mut into[..length]))
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = buffer.len().min(CALL_BYTES_MAX);
+        self.call(|mut file| file.read(&mut buffer[..length]))
     }
 }
 
@@ -183,8 +183,8 @@ impl Seek for &File {
 }
 
 impl Read for File {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        (&*self).read(into)
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&*self).read(buffer)
     }
 }
 
@@ -252,7 +252,7 @@ impl OpenOptions {
 
     fn open_path(&self, path: &Path) -> io::Result<File> {
         super::confirm_directory(path);
-        let watch = Watch::of(path);
+        let watch = Watch::for_path(path);
         Ok(File::new(watch.call(|| self.0.open(path))?, watch))
     }
 }

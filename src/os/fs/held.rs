@@ -26,16 +26,16 @@ pub(crate) struct HeldDirectory(Arc<Directory>);
 #[derive(Debug)]
 struct Directory {
     /// The path as it was given and, if it differs, the canonical path, which SQLite uses.
-    names: Vec<PathBuf>,
+    paths: Vec<PathBuf>,
     /// The open directory. While it is open, no other directory can get its inode number.
-    own: RwLock<File>,
+    handle: RwLock<File>,
 }
 
 impl HeldDirectory {
     pub(crate) fn new(path: &Path) -> io::Result<Self> {
-        let mut names = vec![path.to_owned()];
-        names.extend(path.canonicalize().ok().filter(|real| real != path));
-        let directory = Arc::new(Directory { names, own: RwLock::new(open(path)?) });
+        let mut paths = vec![path.to_owned()];
+        paths.extend(path.canonicalize().ok().filter(|real| real != path));
+        let directory = Arc::new(Directory { paths, handle: RwLock::new(open(path)?) });
         lock(&HELD).push(Arc::clone(&directory));
         Ok(Self(directory))
     }
@@ -51,17 +51,25 @@ impl Directory {
     /// Ends the process if the directory was moved or replaced. Returns true if it was deleted and
     /// nothing has replaced it, and false if it is still at its path.
     fn confirm(&self) -> bool {
-        let own = self.own.read().unwrap_or_else(PoisonError::into_inner);
+        let handle = self.handle.read().unwrap_or_else(PoisonError::into_inner);
         let mut is_deleted = false;
-        for name in &self.names {
+        for dir_path in &self.paths {
             // Other errors are ignored, because the caller's own call will fail with them too.
-            match Watch::of(name).call(|| (fs::metadata(name), own.metadata())) {
-                (Ok(found), Ok(held)) if !is_same(&found, &held) => {
-                    stop(&format!("another directory is at {} now", name.display()), &own, &held);
+            match Watch::for_path(dir_path).call(|| (fs::metadata(dir_path), handle.metadata())) {
+                (Ok(current), Ok(held)) if !is_same(&current, &held) => {
+                    stop(
+                        &format!("another directory is at {} now", dir_path.display()),
+                        &handle,
+                        &held,
+                    );
                 }
                 (Err(error), Ok(held)) if error.kind() == io::ErrorKind::NotFound => {
                     if held.nlink() > 0 {
-                        stop(&format!("no directory is at {} now", name.display()), &own, &held);
+                        stop(
+                            &format!("no directory is at {} now", dir_path.display()),
+                            &handle,
+                            &held,
+                        );
                     }
                     is_deleted = true;
                 }
@@ -74,15 +82,15 @@ impl Directory {
 
 /// Ends the process if `path` is inside a held directory that is no longer at its path.
 pub(crate) fn confirm_directory(path: &Path) {
-    if let Some(directory) = holder_of(path) {
+    if let Some(directory) = enclosing_directory(path) {
         directory.confirm();
     }
 }
 
 /// Like [`confirm_directory`] for all held directories, for a caller that does not know the path.
 pub(crate) fn confirm_all_directories() {
-    let all = lock(&HELD).clone();
-    for directory in all {
+    let directories = lock(&HELD).clone();
+    for directory in directories {
         directory.confirm();
     }
 }
@@ -90,34 +98,36 @@ pub(crate) fn confirm_all_directories() {
 /// Runs a call that creates the directory `path`. If the call recreates a deleted data directory,
 /// the new directory is held from then on.
 pub(super) fn create(path: &Path, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    let Some(deleted) = holder_of(path).filter(|directory| directory.confirm()) else {
+    let Some(deleted) = enclosing_directory(path).filter(|directory| directory.confirm()) else {
         return super::on_path(path, call);
     };
-    let mut own = deleted.own.write().unwrap_or_else(PoisonError::into_inner);
+    let mut handle = deleted.handle.write().unwrap_or_else(PoisonError::into_inner);
     super::on_path(path, call)?;
-    if let Some(name) = deleted.names.first() {
-        *own = open(name)?;
+    if let Some(dir_path) = deleted.paths.first() {
+        *handle = open(dir_path)?;
     }
     Ok(())
 }
 
-fn holder_of(path: &Path) -> Option<Arc<Directory>> {
-    let holds = |it: &&Arc<Directory>| it.names.iter().any(|name| is_inside(path, name));
-    lock(&HELD).iter().rfind(holds).cloned()
+fn enclosing_directory(path: &Path) -> Option<Arc<Directory>> {
+    let encloses =
+        |held: &&Arc<Directory>| held.paths.iter().any(|dir_path| is_inside(path, dir_path));
+    lock(&HELD).iter().rfind(encloses).cloned()
 }
 
 fn open(directory: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_PATH).open(directory)
 }
 
-fn is_same(one: &Metadata, other: &Metadata) -> bool {
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
+fn is_same(first: &Metadata, second: &Metadata) -> bool {
+    (first.dev(), first.ino()) == (second.dev(), second.ino())
 }
 
-fn stop(what: &str, own: &File, held: &Metadata) -> ! {
-    let moved = fs::read_link(format!("/proc/self/fd/{}", own.as_raw_fd())).ok();
-    let moved = moved.filter(|path| fs::metadata(path).is_ok_and(|found| is_same(&found, held)));
-    let place = match moved {
+fn stop(problem: &str, handle: &File, held: &Metadata) -> ! {
+    let moved = fs::read_link(format!("/proc/self/fd/{}", handle.as_raw_fd())).ok();
+    let moved =
+        moved.filter(|path| fs::metadata(path).is_ok_and(|current| is_same(&current, held)));
+    let location = match moved {
         Some(path) => format!("is at {}. To go on with them, put it back", path.display()),
         None if held.nlink() == 0 => "is deleted. Only other members and backups have them".into(),
         None => "is hidden under a new mount, or is on a disk that was unmounted. To reach them, \
@@ -125,8 +135,8 @@ fn stop(what: &str, own: &File, held: &Metadata) -> ! {
             .into(),
     };
     die_of_directory(&format!(
-        "{what}: stopping, so that nothing is written there. The writes that this node has \
-         acknowledged went to its own directory, which {place}. To go on with what is at the path \
+        "{problem}: stopping, so that nothing is written there. The writes that this node has \
+         acknowledged went to its own directory, which {location}. To go on with what is at the path \
          instead, start this node again"
     ))
 }

@@ -59,7 +59,7 @@ impl DirBuilderExt for DirBuilder {
 
 /// Runs a system call on `path`, watching it if the path is in the data directory.
 pub(crate) fn on_path<T>(path: &Path, call: impl FnOnce() -> T) -> T {
-    Watch::of(path).call(call)
+    Watch::for_path(path).call(call)
 }
 
 /// Like `on_path`, for a call that changes `path`. First checks that the data directory has not
@@ -93,7 +93,7 @@ pub(crate) fn is_present(path: &Path) -> bool {
     apply(Path::exists, path)
 }
 
-pub(crate) fn is_folder(path: &Path) -> bool {
+pub(crate) fn is_dir(path: &Path) -> bool {
     apply(Path::is_dir, path)
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn read_link(path: impl AsRef<Path>) -> io::Result<PathBuf> {
 }
 
 pub(crate) fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
-    Ok(ReadDir(apply(std::fs::read_dir, path.as_ref())?, Watch::of(path.as_ref())))
+    Ok(ReadDir(apply(std::fs::read_dir, path.as_ref())?, Watch::for_path(path.as_ref())))
 }
 
 pub(crate) fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
@@ -143,8 +143,8 @@ pub(crate) fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Res
     change(to.as_ref(), || std::fs::hard_link(from.as_ref(), to.as_ref()))
 }
 
-pub(crate) fn set_permissions(path: impl AsRef<Path>, rights: Permissions) -> io::Result<()> {
-    change(path.as_ref(), || std::fs::set_permissions(path.as_ref(), rights))
+pub(crate) fn set_permissions(path: impl AsRef<Path>, permissions: Permissions) -> io::Result<()> {
+    change(path.as_ref(), || std::fs::set_permissions(path.as_ref(), permissions))
 }
 
 pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
@@ -182,17 +182,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_several_calls_is_written_copied_and_read_whole() {
-        let folder = tempfile::tempdir().unwrap();
-        let [first, second] = ["first", "second"].map(|name| folder.path().join(name));
+    fn file_larger_than_one_call_is_written_copied_and_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
         let bytes = b"seven b".repeat(file::CALL_BYTES_MAX / 3);
         write(&first, &bytes).unwrap();
         assert_eq!(copy(&first, &second).unwrap(), bytes.len() as u64);
         assert!(std::fs::read(&second).unwrap() == bytes && read(&second).unwrap() == bytes);
         let file = File::options().read(true).write(true).open(&first).unwrap();
-        let mut found = vec![0; bytes.len()];
+        let mut buffer = vec![0; bytes.len()];
         file.write_all_at(&bytes, 3).unwrap();
-        file.read_exact_at(&mut found, 3).unwrap();
-        assert!(found == bytes);
+        file.read_exact_at(&mut buffer, 3).unwrap();
+        assert!(buffer == bytes);
     }
 }

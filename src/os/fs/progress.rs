@@ -35,7 +35,7 @@ const THREAD_MASK: u64 = (1 << THREAD_BITS) - 1;
 
 /// The kernel is queried about a call only after this long, so that a healthy disk causes no
 /// queries.
-const ASK_AFTER_MILLISECONDS: u64 = 250;
+const QUERY_AFTER_MILLISECONDS: u64 = 250;
 
 static DISK: DiskProgress = DiskProgress::new();
 
@@ -57,7 +57,7 @@ pub(crate) enum Watch {
 }
 
 impl Watch {
-    pub(crate) fn of(path: &Path) -> Self {
+    pub(crate) fn for_path(path: &Path) -> Self {
         let directories = DIRECTORIES.read().unwrap_or_else(PoisonError::into_inner);
         let is_watched = directories.iter().any(|directory| is_inside(path, directory));
         if is_watched { Self::DataDirectory } else { Self::Elsewhere }
@@ -74,7 +74,7 @@ impl Watch {
     pub(crate) fn sync<T>(self, call: impl FnOnce() -> T) -> T {
         let result = self.call(call);
         if self == Self::DataDirectory {
-            DISK.note_progress(milliseconds());
+            DISK.record_progress(milliseconds());
         }
         result
     }
@@ -119,11 +119,11 @@ impl DiskProgress {
     fn begin(&self, thread: u64, now: u64) -> Option<RunningCall<'_>> {
         let first = usize::try_from(thread).unwrap_or(0) * SLOT_STRIDE;
         let call = (now << THREAD_BITS) | thread;
-        let mut slots = (first..first + CALLS_MAX).map(|at| &self.calls[at % CALLS_MAX]);
+        let mut slots = (first..first + CALLS_MAX).map(|index| &self.calls[index % CALLS_MAX]);
         slots.find(|slot| slot.compare_exchange(0, call, Relaxed, Relaxed).is_ok()).map(RunningCall)
     }
 
-    fn note_progress(&self, now: u64) {
+    fn record_progress(&self, now: u64) {
         self.progressed_at.fetch_max(now, Relaxed);
     }
 
@@ -139,7 +139,7 @@ impl DiskProgress {
         let (mut longest, mut is_in_kernel) = (0, false);
         for call in self.calls.iter().map(|slot| slot.load(Relaxed)).filter(|call| *call != 0) {
             let waited = now.saturating_sub(progressed_at.max(call >> THREAD_BITS));
-            if waited >= ASK_AFTER_MILLISECONDS {
+            if waited >= QUERY_AFTER_MILLISECONDS {
                 match state_of(call & THREAD_MASK) {
                     ThreadState::WaitsForProcessor => continue,
                     ThreadState::WaitsForDevice => is_in_kernel = true,
@@ -152,7 +152,7 @@ impl DiskProgress {
             && let Some(count) = completed()
             && self.completed.swap(count, Relaxed) != count
         {
-            self.note_progress(now);
+            self.record_progress(now);
             return 0;
         }
         longest
@@ -165,7 +165,7 @@ pub(crate) fn watch_directory(directory: &Path) {
     if crate::os::simulated::is_set() {
         return;
     }
-    DEVICE.store(directory.metadata().map_or(0, |found| found.dev()), Relaxed);
+    DEVICE.store(directory.metadata().map_or(0, |metadata| metadata.dev()), Relaxed);
     let names = [directory.canonicalize().ok(), Some(directory.to_owned())];
     let mut directories = DIRECTORIES.write().unwrap_or_else(PoisonError::into_inner);
     for name in names.into_iter().flatten() {
@@ -183,7 +183,7 @@ pub(crate) fn stalled_for() -> Duration {
         return crate::os::simulated::DISK_STALL.get();
     }
     let completed = || device::completed_requests(DEVICE.load(Relaxed));
-    Duration::from_millis(DISK.stalled_for(milliseconds(), ThreadState::of, completed))
+    Duration::from_millis(DISK.stalled_for(milliseconds(), ThreadState::for_thread, completed))
 }
 
 /// The time since the disk last made progress, or zero while a call is running.
@@ -210,14 +210,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_is_progress_and_a_cached_read_is_none() {
+    fn sync_counts_as_progress_but_cached_read_does_not() {
         let disk = DiskProgress::new();
         let stalled = |now| disk.stalled_for(now, |_| ThreadState::Other, || Some(now));
         assert_eq!(stalled(900), 0, "an idle disk");
         let hung = disk.begin(7, 1000);
         drop(disk.begin(7, 2000));
         assert_eq!(stalled(5000), 4000);
-        disk.note_progress(4500);
+        disk.record_progress(4500);
         assert_eq!(stalled(5000), 500);
         drop(hung);
         assert_eq!(stalled(9000), 0);

@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_adds_one_period_at_most() {
-        for (what, readings, expected) in [
+        for (case, readings, expected) in [
             ("steady", [10, 20, 31, 40], 40),
             ("ahead for good", [10, 9010, 9020, 9030], 40),
             ("ahead for a while", [9000, 0, 10, 20], 30),
@@ -52,7 +52,7 @@ mod tests {
         ] {
             let mut age = CountedAge::new(0);
             readings.into_iter().for_each(|now| age.advance(now, 10));
-            assert_eq!(age.ms, expected, "{what}");
+            assert_eq!(age.ms, expected, "{case}");
         }
     }
 }

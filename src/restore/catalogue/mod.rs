@@ -69,10 +69,15 @@ pub(crate) struct BackupRecord {
     /// One more than the highest earlier sequence number.
     pub(crate) sequence: u64,
     /// Whether the upload has completed.
-    #[serde(rename = "state", default, deserialize_with = "read_state", serialize_with = "state")]
+    #[serde(
+        rename = "state",
+        default,
+        deserialize_with = "read_state",
+        serialize_with = "write_state"
+    )]
     pub(crate) is_taken: bool,
     /// Wall-clock time in milliseconds since 1970.
-    #[serde(default, deserialize_with = "read_time", serialize_with = "time")]
+    #[serde(default, deserialize_with = "read_time", serialize_with = "write_time")]
     pub(crate) taken_at: i64,
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) index: u64,
@@ -159,7 +164,7 @@ impl BackupRecord {
     pub(crate) fn data_version(&self) -> DataVersion {
         let applied =
             || DataVersion::at("", EntryId { term: self.term, index: self.index }, &self.lineage);
-        DataVersion::of(&self.tag, &self.lineage).unwrap_or_else(applied)
+        DataVersion::from_tag(&self.tag, &self.lineage).unwrap_or_else(applied)
     }
 
     /// Returns the backup's timeline and its record for that timeline's index, if an archive
@@ -212,7 +217,7 @@ pub(crate) enum CatalogueError {
 
 impl Catalogue {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, CatalogueError> {
-        let damaged = |why: &str| CatalogueError::Damaged(why.to_owned());
+        let damaged = |reason: &str| CatalogueError::Damaged(reason.to_owned());
         let value: Value =
             serde_json::from_slice(bytes).map_err(|error| damaged(&error.to_string()))?;
         match value["version"].as_u64() {
@@ -225,10 +230,10 @@ impl Catalogue {
         }
         let CatalogueFile { sequence, copies, place, .. } = serde_json::from_value(value)
             .map_err(|_| damaged("a backup in it lacks its name or number"))?;
-        Ok(Self { place, ..Self::of(sequence, copies) })
+        Ok(Self { place, ..Self::from_records(sequence, copies) })
     }
 
-    fn of(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
+    fn from_records(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
         sort::by_key(&mut records, |record| record.sequence);
         let highest = records.last().map_or(0, |record| record.sequence);
         Self { sequence: sequence.max(highest), records, ..Self::default() }
@@ -250,11 +255,11 @@ impl Catalogue {
     }
 
     /// Moves the records of backups that the state `current` does not descend from to `others`.
-    pub(crate) fn of_timeline(mut self, own: &DataVersion) -> Self {
-        for record in self.records.iter_mut().filter(|record| record.cluster() == own.cluster) {
-            record.is_left = !own.continues(&record.data_version(), record.is_left);
+    pub(crate) fn for_timeline(mut self, current: &DataVersion) -> Self {
+        for record in self.records.iter_mut().filter(|record| record.cluster() == current.cluster) {
+            record.is_left = !current.continues(&record.data_version(), record.is_left);
         }
-        let is_own = |record: &BackupRecord| record.cluster() == own.cluster && !record.is_left;
+        let is_own = |record: &BackupRecord| record.cluster() == current.cluster && !record.is_left;
         let (records, others) = self.records.into_iter().partition(is_own);
         Self { records, others, ..self }
     }
@@ -383,8 +388,8 @@ fn row_counts<'de, D: Deserializer<'de>>(field: D) -> Result<BTreeMap<String, u6
 }
 
 /// Serialises `is_taken` as the word `taken` or `begun`.
-fn state<S: Serializer>(is_taken: &bool, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(if *is_taken { "taken" } else { "begun" })
+fn write_state<S: Serializer>(is_taken: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(if *is_taken { "taken" } else { "begun" })
 }
 
 fn read_state<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
@@ -392,8 +397,8 @@ fn read_state<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
 }
 
 /// Serialises a time as RFC 3339.
-fn time<S: Serializer>(time: &i64, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&rfc3339(*time))
+fn write_time<S: Serializer>(time: &i64, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&rfc3339(*time))
 }
 
 fn read_time<'de, D: Deserializer<'de>>(field: D) -> Result<i64, D::Error> {

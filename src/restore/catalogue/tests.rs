@@ -27,7 +27,7 @@ fn a_field_that_is_absent_or_of_another_type_has_its_default() {
         for odd in [json!(null), json!(-1.5), json!([1]), json!({"t": "3"})] {
             let mut backup = json!({key: odd});
             (backup["name"], backup["sequence"]) = (json!("a"), json!(1));
-            assert_eq!(read(&backup), Catalogue::of(0, vec![bare.clone()]), "{backup}");
+            assert_eq!(read(&backup), Catalogue::from_records(0, vec![bare.clone()]), "{backup}");
         }
     }
     let backup = json!({
@@ -39,7 +39,7 @@ fn a_field_that_is_absent_or_of_another_type_has_its_default() {
 }
 
 #[test]
-fn what_is_written_is_read_again() {
+fn a_catalogue_round_trips() {
     let mut catalogue = Catalogue::default();
     let first = BackupRecord { name: "a".to_owned(), sequence: 1, ..BackupRecord::default() };
     catalogue.begin(first.clone());
@@ -62,7 +62,7 @@ fn what_is_written_is_read_again() {
 }
 
 #[test]
-fn clusters_leave_each_other_s_copies_alone() {
+fn clusters_preserve_the_backups_of_other_clusters() {
     let backup = |cluster: &str, sequence: u64, name: &str| BackupRecord {
         name: name.to_owned(),
         sequence,
@@ -73,15 +73,15 @@ fn clusters_leave_each_other_s_copies_alone() {
     let names = |records: &[BackupRecord]| -> Vec<String> {
         records.iter().map(|record| record.name.clone()).collect()
     };
-    let mut place = Catalogue::default();
-    place.finish(backup("a-b", 1, "a1"));
-    place.finish(backup("c", 2, "same"));
-    let seen_by = |cluster: &str, place: &Catalogue| {
-        Catalogue::parse(&place.to_bytes())
-            .unwrap()
-            .of_timeline(&DataVersion::of(&format!("{cluster}-2-99"), &Lineage::default()).unwrap())
+    let mut stored = Catalogue::default();
+    stored.finish(backup("a-b", 1, "a1"));
+    stored.finish(backup("c", 2, "same"));
+    let seen_by = |cluster: &str, stored: &Catalogue| {
+        Catalogue::parse(&stored.to_bytes()).unwrap().for_timeline(
+            &DataVersion::from_tag(&format!("{cluster}-2-99"), &Lineage::default()).unwrap(),
+        )
     };
-    let mut first = seen_by("a-b", &place);
+    let mut first = seen_by("a-b", &stored);
     assert_eq!(
         (names(&first.records), names(&first.others)),
         (vec!["a1".into()], vec!["same".into()])
@@ -101,7 +101,7 @@ fn clusters_leave_each_other_s_copies_alone() {
 }
 
 #[test]
-fn what_cannot_be_understood_is_refused() {
+fn a_malformed_or_newer_catalogue_is_rejected() {
     for text in ["", "{}", "{\"version\":1}", "{\"version\":1,\"copies\":[{}]}"] {
         Catalogue::parse(text.as_bytes()).unwrap_err();
     }
@@ -115,8 +115,8 @@ fn a_file_that_may_have_been_replaced_has_no_known_digest() {
             {"name": "a", "sequence": 1, "state": "taken", "verified": true, "stored_sha256": "1"},
             {"name": "b", "sequence": 2, "state": "taken", "verified": true, "stored_sha256": "2"},
             {"name": "b", "sequence": 3, "state": "begun"}]}"#;
-    let found = Catalogue::parse(text).unwrap().files();
-    let digests: Vec<_> = found.iter().map(|backup| backup.stored_sha256.as_deref()).collect();
+    let files = Catalogue::parse(text).unwrap().files();
+    let digests: Vec<_> = files.iter().map(|backup| backup.stored_sha256.as_deref()).collect();
     assert_eq!(digests, [Some("1"), None]);
 }
 
@@ -126,22 +126,22 @@ fn a_begun_replacement_does_not_make_the_old_file_look_newer() {
         let name = "b".to_owned();
         BackupRecord { name, sequence: index, index, is_taken, ..BackupRecord::default() }
     };
-    let catalogue = Catalogue::of(9, vec![record(5, true), record(9, false)]);
+    let catalogue = Catalogue::from_records(9, vec![record(5, true), record(9, false)]);
     assert_eq!(catalogue.files()[0].index, 5);
 }
 
 #[test]
-fn a_copy_that_was_left_behind_stays_so_when_the_lineage_has_forgotten_it() {
+fn an_abandoned_backup_stays_abandoned_after_the_lineage_is_truncated() {
     let backup = BackupRecord {
         tag: "c-2-9".into(),
         lineage: Lineage::parse("2:a:9"),
         ..BackupRecord::default()
     };
     let seen_from = |tag, lineage, catalogue: &Catalogue| {
-        let own = DataVersion::of(tag, &Lineage::parse(lineage)).unwrap();
-        Catalogue::parse(&catalogue.to_bytes()).unwrap().of_timeline(&own)
+        let current = DataVersion::from_tag(tag, &Lineage::parse(lineage)).unwrap();
+        Catalogue::parse(&catalogue.to_bytes()).unwrap().for_timeline(&current)
     };
-    let stored = Catalogue::of(1, vec![backup]);
+    let stored = Catalogue::from_records(1, vec![backup]);
     assert_eq!(seen_from("c-70-900", "70:f:900", &stored).records.len(), 1);
     let set_back = seen_from("c-3-20", "2:a:5,3:b:20", &stored);
     assert_eq!(seen_from("c-70-900", "70:f:900", &set_back).others.len(), 1);

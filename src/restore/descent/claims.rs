@@ -25,7 +25,7 @@ impl StoredState {
         let head = old.head();
         let cluster = &head.data_version.cluster;
         let (mut term_ranges, mut alive_at, mut loaded_at) = (Vec::new(), 0, None);
-        for ancestor in self.ancestors().filter(|it| !it.is_takeover()) {
+        for ancestor in self.ancestors().filter(|ancestor| !ancestor.is_takeover()) {
             match ancestor {
                 Ancestor::TermRange(name, range) if name == cluster => term_ranges.push(*range),
                 Ancestor::Alive(name, time) if name == cluster => alive_at = alive_at.max(*time),
@@ -35,10 +35,10 @@ impl StoredState {
                 Ancestor::TermRange(..) | Ancestor::Alive(..) | Ancestor::File(..) => {}
             }
         }
-        let is_doubted = head.backup.is_left || head.is_stored_after(self);
+        let needs_ids = head.backup.is_left || head.is_stored_after(self);
         let end = head.data_version.term_range();
-        if CopyVerdict::of(end, &term_ranges, is_doubted) == CopyVerdict::Ancestor
-            || self.has_taken_over(cluster, end, is_doubted)
+        if CopyVerdict::evaluate(end, &term_ranges, needs_ids) == CopyVerdict::Ancestor
+            || self.has_taken_over(cluster, end, needs_ids)
         {
             return loaded_at.max(Some(alive_at));
         }
@@ -48,20 +48,20 @@ impl StoredState {
     /// Whether a takeover from `cluster` has kept that cluster's writes up to `end`. The surviving
     /// node continues with the same term ranges under a new cluster name. With `needs_ids`, entry
     /// numbers that merely fit are not enough evidence.
-    fn has_taken_over(&self, cluster: &str, end: TermRange, is_doubted: bool) -> bool {
-        if self.backup.replaces.iter().any(|it| it == cluster) {
-            return self.data_version.includes(end, is_doubted);
+    fn has_taken_over(&self, cluster: &str, end: TermRange, needs_ids: bool) -> bool {
+        if self.backup.replaces.iter().any(|name| name == cluster) {
+            return self.data_version.includes(end, needs_ids);
         }
         end.id != 0
-            && self.ancestors().any(|it| matches!(it, Ancestor::TermRange(_, range) if range.id == end.id && range.has(&end)))
-            && self.ancestors().any(|it| *it == Ancestor::takeover(cluster))
+            && self.ancestors().any(|ancestor| matches!(ancestor, Ancestor::TermRange(_, range) if range.id == end.id && range.has(&end)))
+            && self.ancestors().any(|ancestor| *ancestor == Ancestor::takeover(cluster))
     }
 
     /// Whether the file that was loaded under this name at this time had all changes of `old`. The
     /// name is a prefix of the file's SHA-256, or the name of its cluster.
     fn has_loaded_file(&self, old: &TimelineStates<'_>, name: &str, time: i64) -> bool {
         let head = old.head();
-        if let Some(file) = old.file(name) {
+        if let Some(file) = old.backup_by_sha256(name) {
             return file.data_version.changed >= head.data_version.changed;
         }
         // A client of release 0.4.0 records only the cluster of its backups.
@@ -72,7 +72,7 @@ impl StoredState {
 
     /// Whether this state's cluster was rolled back from the state `later`, and the user has
     /// abandoned that state.
-    pub(super) fn gives_up_later(&self, later: &Self) -> bool {
+    pub(super) fn has_abandoned(&self, later: &Self) -> bool {
         later.data_version.changed > self.data_version.changed
             && later.is_claimed_by(&self.backup.claims.ancestors)
     }
@@ -80,7 +80,7 @@ impl StoredState {
     /// Whether one of `claims` covers this state's last write, or a later write of the same term.
     pub(crate) fn is_claimed_by(&self, claims: &[Ancestor]) -> bool {
         let (cluster, end) = (&self.data_version.cluster, self.data_version.term_range());
-        claims.iter().any(|it| matches!(it, Ancestor::TermRange(name, range) if name == cluster && range.has(&end)))
+        claims.iter().any(|ancestor| matches!(ancestor, Ancestor::TermRange(name, range) if name == cluster && range.has(&end)))
     }
 
     /// Whether this state received all writes of `old` through a restore or a takeover.
@@ -135,7 +135,7 @@ pub(crate) fn next_alive_at(
     others: &[BackupRecord],
     now: u64,
 ) -> Option<u64> {
-    let newest = StoredState::of(0, newest.clone());
-    let others: Vec<_> = others.iter().map(|backup| StoredState::of(0, backup.clone())).collect();
+    let newest = StoredState::new(0, newest.clone());
+    let others: Vec<_> = others.iter().map(|backup| StoredState::new(0, backup.clone())).collect();
     TimelineStates(vec![&newest]).next_alive_at(&TimelineStates(others.iter().collect()), now)
 }

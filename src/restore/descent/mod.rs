@@ -67,7 +67,7 @@ struct StateOrder {
 }
 
 impl StoredState {
-    pub(crate) fn of(target: usize, backup: BackupRecord) -> Self {
+    pub(crate) fn new(target: usize, backup: BackupRecord) -> Self {
         let data_version = backup.data_version();
         Self {
             target,
@@ -82,8 +82,8 @@ impl StoredState {
 
     /// The name of the archive that ends with this state, or that continues this backup.
     pub(crate) fn timeline(&self) -> Option<&str> {
-        let own = self.is_log.then_some(&self.backup.name);
-        own.or(self.backup.log.as_ref().map(|log| &log.timeline)).map(String::as_str)
+        let log_name = self.is_log.then_some(&self.backup.name);
+        log_name.or(self.backup.log.as_ref().map(|log| &log.timeline)).map(String::as_str)
     }
 
     /// The ancestors of a database that is restored from this state. The last term range comes
@@ -94,14 +94,17 @@ impl StoredState {
         if !cluster.is_empty() {
             term_ranges.extend(self.data_version.term_ranges());
         }
-        let mut own = term_ranges
+        let mut ranges = term_ranges
             .into_iter()
             .map(|term_range| Ancestor::TermRange(cluster.clone(), term_range));
-        let replaced = self.backup.replaces.iter().map(|it| Ancestor::takeover(it));
+        let replaced = self.backup.replaces.iter().map(|cluster| Ancestor::takeover(cluster));
         // A lineage that is too long is truncated at its end. Takeovers (manual failovers) go near
         // the front, because they matter more than old term ranges.
-        let first = own.next().into_iter().chain(replaced);
-        first.chain(own).chain(self.ancestors().filter(|it| !it.is_note()).cloned()).collect()
+        let first = ranges.next().into_iter().chain(replaced);
+        first
+            .chain(ranges)
+            .chain(self.ancestors().filter(|ancestor| !ancestor.is_note()).cloned())
+            .collect()
     }
 
     /// The states that the cluster has loaded or declared abandoned.
@@ -162,9 +165,9 @@ impl StoredState {
     /// archive.
     fn continues(&self, old: &Self) -> bool {
         let is_one_log = self.target == old.target
-            && self.timeline().is_some_and(|it| old.timeline() == Some(it));
-        let is_doubted = old.backup.is_left && !self.backup.is_left || old.is_stored_after(self);
-        self.data_version.continues(&old.data_version, is_doubted) || is_one_log
+            && self.timeline().is_some_and(|name| old.timeline() == Some(name));
+        let needs_ids = old.backup.is_left && !self.backup.is_left || old.is_stored_after(self);
+        self.data_version.continues(&old.data_version, needs_ids) || is_one_log
     }
 }
 
@@ -175,10 +178,9 @@ impl<'s> TimelineStates<'s> {
         sort::by_key(&mut states, |state| Reverse(state.order()));
         let mut all: Vec<Self> = Vec::new();
         for state in states {
-            match all
-                .iter_mut()
-                .find(|it| it.leads_back_to(state) && !state.gives_up_later(it.head()))
-            {
+            match all.iter_mut().find(|timeline| {
+                timeline.descends_from(state) && !state.has_abandoned(timeline.head())
+            }) {
                 Some(timeline) => timeline.0.push(state),
                 None => all.push(Self(vec![state])),
             }
@@ -189,8 +191,9 @@ impl<'s> TimelineStates<'s> {
 
     /// Whether this timeline descends from `old`. It asks the state closest to `old`, because a
     /// lineage has a limited length and later states may no longer record `old`.
-    fn leads_back_to(&self, old: &StoredState) -> bool {
-        let is_later = |it: &&&StoredState| it.data_version.changed >= old.data_version.changed;
+    fn descends_from(&self, old: &StoredState) -> bool {
+        let is_later =
+            |state: &&&StoredState| state.data_version.changed >= old.data_version.changed;
         self.0.iter().rfind(is_later).is_some_and(|closest| closest.continues(old))
     }
 
@@ -218,30 +221,33 @@ impl<'s> TimelineStates<'s> {
     /// diverged timelines.
     pub(crate) fn named(name: &str, states: &'s [StoredState]) -> Option<Self> {
         let all = Self::all(states);
-        let had_name = |it: &&StoredState| it.timeline() == Some(name) || short_name(it) == name;
+        let had_name =
+            |state: &&StoredState| state.timeline() == Some(name) || short_name(state) == name;
         let exact = all.iter().find(|timeline| timeline.name() == name);
         // Diverged timelines share the earlier states that had this name, so the last such state
         // decides.
         let last = states.iter().filter(had_name).max_by_key(|state| state.order());
-        let found = exact.or_else(|| {
-            all.iter().find(|timeline| last.is_some_and(|it| timeline.0.contains(&it)))
+        let matching = exact.or_else(|| {
+            all.iter().find(|timeline| last.is_some_and(|state| timeline.0.contains(&state)))
         })?;
-        let own = states.iter().filter(|it| found.0.contains(it) || found.leads_back_to(it));
-        Self::all(own).into_iter().find(|timeline| timeline.head() == found.head())
+        let members = states
+            .iter()
+            .filter(|state| matching.0.contains(state) || matching.descends_from(state));
+        Self::all(members).into_iter().find(|timeline| timeline.head() == matching.head())
     }
 
     /// Whether this timeline contains all writes of `old`, or `old` was abandoned in its favour.
     pub(crate) fn outranks(&self, old: &Self) -> bool {
-        let (head, own) = (old.head(), self.head());
-        if own.has_data() != head.has_data() {
-            return own.has_data();
+        let (head, new) = (old.head(), self.head());
+        if new.has_data() != head.has_data() {
+            return new.has_data();
         }
         // Without data or without a cluster name, descent is unknown, so compare the times.
-        if !own.has_data()
-            || own.data_version.cluster.is_empty()
+        if !new.has_data()
+            || new.data_version.cluster.is_empty()
             || head.data_version.cluster.is_empty()
         {
-            return own.is_taken_after(head);
+            return new.is_taken_after(head);
         }
         match self.claim_on(old) {
             Some(time) => time >= old.alive_at(),
@@ -250,8 +256,9 @@ impl<'s> TimelineStates<'s> {
     }
 
     /// Returns the timeline's backup whose SHA-256 has this prefix.
-    fn file(&self, sha256: &str) -> Option<&'s StoredState> {
-        self.backups().find(|state| state.backup.sha256.iter().any(|own| own.starts_with(sha256)))
+    fn backup_by_sha256(&self, sha256: &str) -> Option<&'s StoredState> {
+        self.backups()
+            .find(|state| state.backup.sha256.iter().any(|digest| digest.starts_with(sha256)))
     }
 
     /// Guesses whether this timeline was restored from `old`, because releases up to 0.3.0 did not

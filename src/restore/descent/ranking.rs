@@ -23,7 +23,7 @@ struct TimelineRanking<'s> {
 }
 
 impl<'s> TimelineRanking<'s> {
-    fn of(states: impl IntoIterator<Item = &'s StoredState>) -> Self {
+    fn new(states: impl IntoIterator<Item = &'s StoredState>) -> Self {
         let all = TimelineStates::all(states);
         let (mut beats, mut idle) = (Vec::new(), Vec::new());
         for (number, new) in all.iter().enumerate() {
@@ -76,7 +76,10 @@ impl<'s> TimelineRanking<'s> {
                 }
             }
         }
-        (0..count).filter(|it| !is_below[*it]).map(|it| self.all[it].clone()).collect()
+        (0..count)
+            .filter(|number| !is_below[*number])
+            .map(|number| self.all[number].clone())
+            .collect()
     }
 }
 
@@ -99,9 +102,9 @@ fn is_idle_restore(new: &TimelineStates<'_>, source: &TimelineStates<'_>) -> boo
         Some(Ancestor::TermRange(name, loaded)) => {
             name == cluster && positions.any(|position| position.includes(*loaded, false))
         }
-        Some(Ancestor::File(name, _)) => source
-            .file(name)
-            .is_some_and(|file| positions.any(|it| it.changed >= file.data_version.changed)),
+        Some(Ancestor::File(name, _)) => source.backup_by_sha256(name).is_some_and(|file| {
+            positions.any(|version| version.changed >= file.data_version.changed)
+        }),
         Some(Ancestor::Alive(..)) | None => false,
     }
 }
@@ -109,12 +112,12 @@ fn is_idle_restore(new: &TimelineStates<'_>, source: &TimelineStates<'_>) -> boo
 /// Returns the timelines that no other outranks, the most recently stored first. If there are
 /// several, they have diverged.
 pub(crate) fn top_ranked(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
-    let listed = TimelineRanking::of(states).best();
+    let listed = TimelineRanking::new(states).best();
     if listed.len() <= 1 {
         return listed;
     }
     // A user who has deleted the backups of a diverged timeline has chosen against it.
-    let present = TimelineRanking::of(states.iter().filter(|state| !state.is_missing)).best();
+    let present = TimelineRanking::new(states.iter().filter(|state| !state.is_missing)).best();
     if present.is_empty() { listed } else { present }
 }
 
@@ -122,10 +125,10 @@ pub(crate) fn top_ranked(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
 /// them as the error, unless `accepts_any` is set.
 pub(crate) fn newest(
     states: &[StoredState],
-    takes_any: bool,
+    accepts_any: bool,
 ) -> Result<Option<TimelineStates<'_>>, Vec<TimelineStates<'_>>> {
     let best = top_ranked(states);
-    if best.len() > 1 && !takes_any {
+    if best.len() > 1 && !accepts_any {
         return Err(best);
     }
     Ok(best.into_iter().next())
@@ -133,7 +136,7 @@ pub(crate) fn newest(
 
 /// Returns the idle restores that another timeline ranks above.
 pub(crate) fn idle_restores(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
-    let ranking = TimelineRanking::of(states);
+    let ranking = TimelineRanking::new(states);
     let beaten = ranking.idle.iter().filter(|(idle, _)| ranking.is_beaten(*idle));
     beaten.map(|(idle, _)| ranking.all[*idle].clone()).collect()
 }
@@ -142,17 +145,23 @@ pub(crate) fn idle_restores(states: &[StoredState]) -> Vec<TimelineStates<'_>> {
 /// cluster whose start was configured with the same name counts even if its claim to replace that
 /// timeline is void.
 pub(crate) fn continuations<'s>(name: &str, states: &'s [StoredState]) -> Vec<TimelineStates<'s>> {
-    let (named, choice) =
-        (TimelineStates::named(name, states).map(|it| it.head()), Ancestor::choice(name));
-    let (mut line, mut rest): (Vec<_>, Vec<_>) =
-        TimelineStates::all(states).into_iter().partition(|it| {
-            Some(it.head()) == named
-                || it.0.iter().flat_map(|it| it.ancestors()).any(|it| *it == choice)
+    let (named_head, choice) = (
+        TimelineStates::named(name, states).map(|timeline| timeline.head()),
+        Ancestor::choice(name),
+    );
+    let (mut chain, mut rest): (Vec<_>, Vec<_>) =
+        TimelineStates::all(states).into_iter().partition(|timeline| {
+            Some(timeline.head()) == named_head
+                || timeline
+                    .0
+                    .iter()
+                    .flat_map(|state| state.ancestors())
+                    .any(|ancestor| *ancestor == choice)
         });
-    while let Some(at) = rest.iter().position(|new| line.iter().any(|old| new.continues(old))) {
-        line.push(rest.remove(at));
+    while let Some(at) = rest.iter().position(|new| chain.iter().any(|old| new.continues(old))) {
+        chain.push(rest.remove(at));
     }
-    TimelineRanking::of(line.into_iter().flat_map(|timeline| timeline.0)).best()
+    TimelineRanking::new(chain.into_iter().flat_map(|timeline| timeline.0)).best()
 }
 
 impl TimelineStates<'_> {

@@ -18,7 +18,7 @@ fn stored(backups: &[(&str, &str)]) -> Vec<StoredState> {
         sha256: Some(format!("f{sequence}")),
         ..BackupRecord::default()
     };
-    (1..).zip(backups).map(|it| StoredState::of(0, backup(it))).collect()
+    (1..).zip(backups).map(|numbered| StoredState::new(0, backup(numbered))).collect()
 }
 
 /// Concatenates the names of the newest state of each top-ranked timeline. So "2" means that state
@@ -52,7 +52,7 @@ fn only_a_descendant_outranks() {
 }
 
 #[test]
-fn copies_of_older_releases_are_ordered_by_what_they_show() {
+fn backups_without_a_lineage_are_ranked_by_entries_size_and_rows() {
     assert_eq!(heads(&stored(&[("a-2-5", ""), ("a-3-30", "")])), "2");
     assert_eq!(heads(&stored(&[("a-3-30", ""), ("a-3-8", "")])), "21", "it was set back");
     assert_eq!(heads(&stored(&[("a-3-30", ""), ("b-2-4", ""), ("a-3-40", "")])), "32", "both live");
@@ -87,21 +87,21 @@ fn a_takeover_replaces_only_what_it_has_of_a_cluster_that_has_ended() {
 }
 
 #[test]
-fn a_claim_gives_up_nothing_beyond_its_entry() {
-    for (own, claims, expected) in [
+fn a_claim_abandons_nothing_beyond_its_entry() {
+    for (backup, claims, expected) in [
         (("b-2-4", "born,2:7:4"), "a:3:2:30", "2"),
         (("b-2-4", "born,2:7:4"), "a:3:2:29", "21"),
         (("a-2-5", "born,2:1:5"), "a:3:2:30", "2"),
         (("a-2-5", "born,2:1:5"), "a:3:2:29", "1"),
     ] {
-        let mut states = stored(&[PRODUCTION, own]);
+        let mut states = stored(&[PRODUCTION, backup]);
         states[1].backup.claims = Lineage::parse(claims);
-        assert_eq!(heads(&states), expected, "{own:?} {claims}");
+        assert_eq!(heads(&states), expected, "{backup:?} {claims}");
     }
 }
 
 #[test]
-fn a_name_for_a_start_leads_to_what_continues_it() {
+fn a_configured_timeline_resolves_to_its_continuations() {
     for (ancestors, expected, case) in [
         ("a:3:2:30,from-a:3:2:30", "2", "it was loaded"),
         ("z:2:1:4,a:3:2:30", "1", "it was only given up"),
@@ -109,9 +109,12 @@ fn a_name_for_a_start_leads_to_what_continues_it() {
         ("a:3:2:20,chosen-a-000002:0:0:0", "21", "it went on after an earlier start"),
     ] {
         let states = stored(&[PRODUCTION, ("b-2-4", &format!("born,2:7:4,{ancestors}"))]);
-        let found = continuations("a-000002", &states);
+        let timelines = continuations("a-000002", &states);
         assert_eq!(
-            found.iter().map(|it| it.head().backup.name.as_str()).collect::<String>(),
+            timelines
+                .iter()
+                .map(|timeline| timeline.head().backup.name.as_str())
+                .collect::<String>(),
             expected,
             "{case}"
         );
@@ -119,13 +122,13 @@ fn a_name_for_a_start_leads_to_what_continues_it() {
 }
 
 #[test]
-fn a_rival_ends_with_its_files_and_a_name_gives_the_shared_states_too() {
+fn a_named_timeline_includes_shared_states_and_deleted_files_end_a_divergence() {
     let mut states =
         stored(&[("a-2-5", "2:1:5"), ("a-3-30", "2:1:5,3:2:30"), ("a-3-8", "2:1:5,3:9:8")]);
     for (name, expected) in [("a-000002", "21"), ("a-000009", "31")] {
         let timeline = TimelineStates::named(name, &states).unwrap();
         assert_eq!(
-            timeline.backups().map(|it| it.backup.name.as_str()).collect::<String>(),
+            timeline.backups().map(|state| state.backup.name.as_str()).collect::<String>(),
             expected
         );
     }
@@ -137,7 +140,7 @@ fn a_rival_ends_with_its_files_and_a_name_gives_the_shared_states_too() {
 const PRODUCTION: (&str, &str) = ("a-3-30", "born,0:0:0,2:1:5,3:2:30");
 
 #[test]
-fn a_restore_that_wrote_nothing_is_no_rival() {
+fn a_restore_that_wrote_nothing_has_not_diverged() {
     let behind = ("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:20");
     let level = ("b-2-3", "born,loaded-3,0:0:0,2:7:3,a:3:2:30");
     for (others, expected, case) in [
@@ -176,7 +179,7 @@ fn a_restored_cluster_does_not_outrank_one_that_was_seen_alive_afterwards() {
 }
 
 #[test]
-fn histories_that_outrank_each_other_stay_rivals_of_a_third() {
+fn timelines_that_outrank_each_other_still_diverge_from_a_third() {
     let circle = [("a-2-4", "born,2:1:4,b:2:2:4"), ("b-2-4", "born,2:2:4,a:2:1:4")];
     assert_eq!(heads(&stored(&[circle[0], circle[1], ("c-2-4", "born,2:3:4")])), "321");
 }

@@ -57,7 +57,7 @@ pub(super) fn best_of<'a>(
         refuse_disagreement(archives, moment)?;
     }
     let mut ranked = archives.to_vec();
-    sort::by_key(&mut ranked, |archive| Reverse(SourceRank::of(archive, &setbacks)));
+    sort::by_key(&mut ranked, |archive| Reverse(SourceRank::new(archive, &setbacks)));
     let (best, others) = (ranked[0], &ranked[1..]);
     if moment == Moment::Latest
         && let Some(plan) = damaged_but_later(best, others)
@@ -128,10 +128,10 @@ fn search_of<'f>(archive: &'f ArchiveFacts<'_>) -> &'f LogSearch {
 }
 
 impl SourceRank {
-    fn of(archive: &ArchiveFacts<'_>, setbacks: &BTreeSet<ClockSetback>) -> Self {
+    fn new(archive: &ArchiveFacts<'_>, setbacks: &BTreeSet<ClockSetback>) -> Self {
         match search_of(archive).outcome {
-            SearchOutcome::Reaches(state) => Self::Reaches(Recency::of(state, setbacks)),
-            SearchOutcome::EndsAt(state) => Self::EndsAt(Recency::of(state, setbacks)),
+            SearchOutcome::Reaches(state) => Self::Reaches(Recency::new(state, setbacks)),
+            SearchOutcome::EndsAt(state) => Self::EndsAt(Recency::new(state, setbacks)),
             SearchOutcome::Fails { .. } => {
                 Self::Fails { last_time: archive.last_time.clone().unwrap_or(0) }
             }
@@ -140,7 +140,7 @@ impl SourceRank {
 }
 
 impl Recency {
-    fn of(state: Point, setbacks: &BTreeSet<ClockSetback>) -> Self {
+    fn new(state: Point, setbacks: &BTreeSet<ClockSetback>) -> Self {
         let mut monotonic_time = state.time;
         for step in setbacks.iter().filter(|step| step.entry <= state.entry) {
             monotonic_time = monotonic_time.saturating_add(step.from.saturating_sub(step.to));

@@ -34,7 +34,7 @@ pub(super) struct PlanInput<'a> {
     pub(super) named_by: NamedBy<'a>,
     /// If timelines have diverged, use the one that was stored last. Also use the end of its log
     /// even if a backup is newer.
-    pub(super) takes_any: bool,
+    pub(super) accepts_any: bool,
     /// The backups and the ends of the logs. Empty if the catalogues were not read.
     pub(super) states: &'a [StoredState],
     /// Sorted by target, and within a target by age, oldest timeline first. There is at least one.
@@ -151,7 +151,7 @@ pub(super) fn plan_restore<'a>(input: &PlanInput<'a>) -> Result<RestorePlan, Pla
     if let Moment::At(time) = input.moment {
         let source = &input.archives[plan.source];
         plan.is_complete =
-            times::RankedTimelines::new(input).rests_until(time, source, &input.archives);
+            times::RankedTimelines::new(input).is_unchanged_until(time, source, &input.archives);
     }
     Ok(plan)
 }

@@ -40,7 +40,7 @@ pub(in crate::restore) fn shortlist<'i, 'a>(
     // Apply this across all targets, because a replaced cluster may write to a target that its
     // successor never reached.
     apply_takeovers(&mut archives, input.moment, &ranked)?;
-    let by_target = archives.chunk_by(|one, next| one.target == next.target);
+    let by_target = archives.chunk_by(|previous, next| previous.target == next.target);
     by_target.map(|at_target| pick_by_time(at_target, input.moment, &ranked)).collect()
 }
 
@@ -56,7 +56,7 @@ fn keep_newest<'a>(
     archives: &mut Vec<&ArchiveFacts<'_>>,
     input: &PlanInput<'a>,
 ) -> Result<(), PlanRefusal<'a>> {
-    let newest = descent::newest(input.states, input.takes_any).map_err(PlanRefusal::Diverged)?;
+    let newest = descent::newest(input.states, input.accepts_any).map_err(PlanRefusal::Diverged)?;
     let Some(newest) = newest else { return Ok(()) };
     refuse_later_backup(&newest, input)?;
     let mut targets = BTreeSet::new();
@@ -71,7 +71,7 @@ fn refuse_later_backup<'a>(
     timeline: &TimelineStates<'a>,
     input: &PlanInput<'a>,
 ) -> Result<(), PlanRefusal<'a>> {
-    if input.takes_any {
+    if input.accepts_any {
         return Ok(());
     }
     let head = timeline.head();
@@ -100,25 +100,23 @@ fn leave_out_drills<'a>(
     if matches!(input.moment, Moment::At(_)) {
         // A cluster that only passed the data from one cluster on to the next was in use at its
         // time, so it is not a drill.
-        idle.retain(|own| {
-            !(ranked.all.iter().any(|old| own.continues(old))
-                && ranked.all.iter().any(|new| new.continues(own)))
+        idle.retain(|timeline| {
+            !(ranked.all.iter().any(|old| timeline.continues(old))
+                && ranked.all.iter().any(|new| new.continues(timeline)))
         });
     }
     prefer(archives, |archive| !idle.iter().any(|drill| archive.belongs_to(drill)));
     let Moment::At(time) = input.moment else { return Ok(()) };
-    for archive in archives.clone().into_iter().filter(|it| it.first_time() <= time) {
-        let Some(own) = ranked.of(archive) else { continue };
+    for archive in archives.clone().into_iter().filter(|archive| archive.first_time() <= time) {
+        let Some(timeline) = ranked.timeline_of(archive) else { continue };
         if !ranked.is_earlier(archive) {
-            if ranked
-                .top
-                .iter()
-                .any(|original| original.head() != own.head() && own.is_outlived_by(original))
-            {
+            if ranked.top.iter().any(|original| {
+                original.head() != timeline.head() && timeline.is_outlived_by(original)
+            }) {
                 return Err(PlanRefusal::Diverged(ranked.top.clone()));
             }
-        } else if ranked.all.iter().any(|original| own.is_outlived_by(original))
-            && !ranked.all.iter().any(|later| later.continues(own))
+        } else if ranked.all.iter().any(|original| timeline.is_outlived_by(original))
+            && !ranked.all.iter().any(|later| later.continues(timeline))
         {
             prefer(archives, |other| other.id != archive.id);
         }
@@ -150,7 +148,7 @@ fn apply_takeovers(
         let is_replaced = begun
             .iter()
             .any(|new| new.index.replaces(old.index) && ranked.outranks(new, old) != Some(false));
-        !is_replaced && begun.iter().any(|it| it.id == old.id)
+        !is_replaced && begun.iter().any(|archive| archive.id == old.id)
     });
     Ok(())
 }

@@ -5,7 +5,7 @@
 //! change the result, and otherwise defers to the leader. For a state that is too old, the leader
 //! first copies older undo records from other members, and only then uses the archive.
 
-use crate::db::past::{PastError, PastPoint};
+use crate::db::past::{UndoError, UndoPoint};
 use crate::restore::moment::{Moment, Point};
 
 /// What a node knows after it has searched its own undo log.
@@ -13,11 +13,11 @@ use crate::restore::moment::{Moment, Point};
 pub(crate) struct SourceFacts<'a> {
     pub(crate) moment: Moment,
     /// The node's newest state if its undo log has the requested point in time, or else the error.
-    pub(crate) local: Result<Point, &'a PastError>,
+    pub(crate) local: Result<Point, &'a UndoError>,
     /// Whether the node leads, and has applied all that was committed before the request.
     pub(crate) is_current: bool,
     /// Whether the node has already asked the other members for older undo records.
-    pub(crate) has_asked: bool,
+    pub(crate) has_asked_members: bool,
     /// Whether there is an archive, and the request may use it.
     pub(crate) has_archive: bool,
 }
@@ -34,7 +34,7 @@ pub(crate) enum SourceChoice {
 }
 
 pub(crate) fn choose_source(facts: &SourceFacts<'_>) -> SourceChoice {
-    use PastError::{Damaged, NotYet, TooOld, UnclearTime};
+    use UndoError::{Damaged, NotYet, TooOld, UnclearTime};
     match (facts.local, facts.moment) {
         (Ok(_), Moment::Before(_)) => SourceChoice::Local,
         // Only a later entry shows that the node has every write from before that time.
@@ -43,14 +43,14 @@ pub(crate) fn choose_source(facts: &SourceFacts<'_>) -> SourceChoice {
         // A restore of the latest state means the end of the archive, not the live database.
         (_, Moment::Latest) if facts.has_archive => SourceChoice::Archive,
         (Ok(_) | Err(NotYet { .. } | UnclearTime(_)), _) => SourceChoice::Local,
-        (Err(TooOld { .. } | Damaged(_)), _) if !facts.has_asked => SourceChoice::Members,
+        (Err(TooOld { .. } | Damaged(_)), _) if !facts.has_asked_members => SourceChoice::Members,
         (Err(_), _) if facts.has_archive => SourceChoice::Archive,
         (Err(_), _) => SourceChoice::Local,
     }
 }
 
-impl From<PastPoint> for Point {
-    fn from(PastPoint { entry, time }: PastPoint) -> Self {
+impl From<UndoPoint> for Point {
+    fn from(UndoPoint { entry, time }: UndoPoint) -> Self {
         Self { entry, time }
     }
 }
@@ -64,7 +64,7 @@ mod tests {
         moment: Moment::Before(3),
         local: Ok(Point { entry: 9, time: 900 }),
         is_current: false,
-        has_asked: false,
+        has_asked_members: false,
         has_archive: true,
     };
 
@@ -79,12 +79,13 @@ mod tests {
     }
 
     #[test]
-    fn an_old_moment_goes_to_the_leader_the_members_and_the_archive() {
-        let error = PastError::TooOld { oldest: PastPoint { entry: 5, time: 500 } };
+    fn an_old_state_is_sought_at_the_leader_then_members_then_the_archive() {
+        let error = UndoError::TooOld { oldest: UndoPoint { entry: 5, time: 500 } };
         let follower = SourceFacts { local: Err(&error), ..FOLLOWER };
         let leader = SourceFacts { is_current: true, ..follower };
-        let asked = SourceFacts { has_asked: true, ..leader };
-        let steps = [follower, leader, asked, SourceFacts { has_archive: false, ..asked }];
+        let after_members = SourceFacts { has_asked_members: true, ..leader };
+        let steps =
+            [follower, leader, after_members, SourceFacts { has_archive: false, ..after_members }];
         assert_eq!(steps.each_ref().map(choose_source), [Leader, Members, Archive, Local]);
     }
 }

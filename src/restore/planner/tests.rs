@@ -17,7 +17,7 @@ fn index(timeline: &str, time: i64) -> ArchiveIndex {
 
 fn backup(name: &str, tag: &str) -> StoredState {
     let lineage = Lineage::parse("born");
-    StoredState::of(
+    StoredState::new(
         0,
         BackupRecord { name: name.into(), tag: tag.into(), lineage, ..BackupRecord::default() },
     )
@@ -38,7 +38,7 @@ fn one_target(indexes: &[ArchiveIndex], moment: Moment) -> PlanInput<'_> {
         shared_with_parent: Ok(None),
     });
     let archives = archives.collect();
-    PlanInput { moment, named_by: NamedBy::Nobody, takes_any: false, states: &[], archives }
+    PlanInput { moment, named_by: NamedBy::Nobody, accepts_any: false, states: &[], archives }
 }
 
 /// Builds an input with one archive per target, and the given outcomes of searching their logs.
@@ -150,7 +150,7 @@ fn an_intact_target_does_not_hide_the_later_writes_of_a_damaged_one() {
 }
 
 #[test]
-fn a_parent_timeline_stands_in_only_for_shared_entries() {
+fn a_parent_timeline_is_used_only_for_shared_entries() {
     let indexes = [index("b-1", 0)];
     let mut input = one_target(&indexes, Moment::Before(6));
     input.archives[0].shared_with_parent = Ok(Some(5));

@@ -22,18 +22,18 @@ impl<'a> RankedTimelines<'a> {
         Self { all: TimelineStates::all(input.states), top: descent::top_ranked(input.states) }
     }
 
-    pub(super) fn of(&self, archive: &ArchiveFacts<'_>) -> Option<&TimelineStates<'a>> {
+    pub(super) fn timeline_of(&self, archive: &ArchiveFacts<'_>) -> Option<&TimelineStates<'a>> {
         self.all.iter().find(|timeline| archive.belongs_to(timeline))
     }
 
     /// Whether the archive's timeline is known to be neither the newest nor a diverged one.
     pub(super) fn is_earlier(&self, archive: &ArchiveFacts<'_>) -> bool {
-        self.of(archive).is_some() && !self.top.iter().any(|top| archive.belongs_to(top))
+        self.timeline_of(archive).is_some() && !self.top.iter().any(|top| archive.belongs_to(top))
     }
 
     /// Whether the timeline of `new` outranks that of `old`; `None` if either timeline is unknown.
     pub(super) fn outranks(&self, new: &ArchiveFacts<'_>, old: &ArchiveFacts<'_>) -> Option<bool> {
-        Some(self.of(new)?.outranks(self.of(old)?))
+        Some(self.timeline_of(new)?.outranks(self.timeline_of(old)?))
     }
 
     /// Returns those `archives` of one target whose cluster may have been serving at this time.
@@ -65,35 +65,39 @@ impl<'a> RankedTimelines<'a> {
     fn outlasts(&self, new: &ArchiveFacts<'_>, old: &ArchiveFacts<'_>) -> bool {
         let (Ok(new_end), Ok(old_end)) = (&new.last_time, &old.last_time) else { return false };
         // The newest cluster may be idle, and so may a cluster that has abandoned a later one.
-        let has_given_up = new.id < old.id && self.outranks(new, old) == Some(true);
-        (has_given_up || new_end > old_end || *new_end >= old.first_time() && !self.is_earlier(new))
+        let has_abandoned = new.id < old.id && self.outranks(new, old) == Some(true);
+        (has_abandoned
+            || new_end > old_end
+            || *new_end >= old.first_time() && !self.is_earlier(new))
             && self.is_earlier(old)
             && self.outranks(old, new) == Some(false)
     }
 
     /// Whether the end of `source` is still the state at the later `time`. That is known if a
     /// cluster that began after `time` continued from that end.
-    pub(super) fn rests_until(
+    pub(super) fn is_unchanged_until(
         &self,
         time: i64,
         source: &ArchiveFacts<'_>,
         all: &[ArchiveFacts<'_>],
     ) -> bool {
-        if all.iter().any(|it| it.first_time() <= time && !it.has_ended(time)) {
+        if all.iter().any(|other| other.first_time() <= time && !other.has_ended(time)) {
             return false;
         }
-        let is_last = |own: &&TimelineStates<'a>| {
-            own.logs().any(|end| {
-                source.ends_with(end) && end.data_version.changed == own.head().data_version.changed
+        let is_last = |timeline: &&TimelineStates<'a>| {
+            timeline.logs().any(|end| {
+                source.ends_with(end)
+                    && end.data_version.changed == timeline.head().data_version.changed
             })
         };
         // A host may boot several times without a write, so follow the chain of restores that wrote
         // nothing.
-        let mut same_data = Vec::from_iter(self.of(source).filter(is_last));
-        for (archive, new) in all.iter().filter_map(|it| Some((it, self.of(it)?))) {
+        let mut same_data = Vec::from_iter(self.timeline_of(source).filter(is_last));
+        for (archive, new) in all.iter().filter_map(|other| Some((other, self.timeline_of(other)?)))
+        {
             if archive.first_time() > time && same_data.iter().any(|old| new.continues(old)) {
                 return has_plausible_start(archive, all)
-                    && all.iter().all(|it| !it.belongs_to(new) || it.first_time() > time);
+                    && all.iter().all(|other| !other.belongs_to(new) || other.first_time() > time);
             }
             if same_data.iter().any(|old| new.is_idle_restore_of(old) && new.continues(old)) {
                 same_data.push(new);

@@ -26,13 +26,13 @@ const SORTED_ROWS_PER_WRITE: u64 = 5;
 impl RevertScript<'_> {
     /// Whether the script neither sets any of these quoted columns nor adds or removes a row of
     /// `table`.
-    pub(super) fn spares(&self, table: &str, columns: &[String]) -> bool {
+    pub(super) fn preserves_columns(&self, table: &str, columns: &[String]) -> bool {
         let counts = self.preview.counts(table);
-        let mut all = self.entry.iter().flat_map(|entry| &entry.table_changes);
-        let changes = all.find(|it| it.table.eq_ignore_ascii_case(table));
+        let mut tables = self.entry.iter().flat_map(|entry| &entry.table_changes);
+        let changes = tables.find(|changes| changes.table.eq_ignore_ascii_case(table));
         counts.added.rows + counts.removed.rows == 0
             && !self.options.new_ids
-            && changes.is_some_and(|it| it.spares(columns))
+            && changes.is_some_and(|changes| changes.preserves_columns(columns))
     }
 }
 
@@ -53,17 +53,18 @@ impl TableScript<'_> {
         let key: Vec<_> = shape.key.iter().map(|part| part.column.clone()).collect();
         let can_update = !key.is_empty()
             && self.keeps_definition()
-            && self.script.spares(self.table, &table.unique)
+            && self.script.preserves_columns(self.table, &table.unique)
             && self.script.running_triggers.is_empty()
-            && self.script.indexes_around(self.table).is_empty()
-            && derived_columns.iter().all(|it| it.target != object.owner)
+            && self.script.related_indexes(self.table).is_empty()
+            && derived_columns.iter().all(|derived| derived.target != object.owner)
             && entry.later.reuse(object, &key, &[seen, live]) == KeyReuse::None;
-        let readers = derived_columns.iter().filter(|it| it.trigger.owner == object.owner);
+        let readers =
+            derived_columns.iter().filter(|derived| derived.trigger.owner == object.owner);
         let mut narrow = shape.clone();
         narrow.columns.retain(|column| {
             key.contains(column)
-                || !self.script.spares(self.table, std::slice::from_ref(column))
-                || readers.clone().any(|it| it.inputs.contains(column))
+                || !self.script.preserves_columns(self.table, std::slice::from_ref(column))
+                || readers.clone().any(|derived| derived.inputs.contains(column))
         });
         Ok(can_update.then_some(narrow))
     }
@@ -89,7 +90,7 @@ impl TableScript<'_> {
         let values: Vec<_> = gone.values().iter().map(|value| format!("+{value}")).collect();
         let (mut sets, mut tests) = (Vec::new(), Vec::new());
         for (column, value) in shape.columns.iter().zip(&values) {
-            if !self.script.spares(self.table, std::slice::from_ref(column)) {
+            if !self.script.preserves_columns(self.table, std::slice::from_ref(column)) {
                 sets.push(format!("{column}={value}"));
                 tests.push(differs(value, &format!("l.{column}")));
             }
@@ -110,30 +111,33 @@ impl TableScript<'_> {
     /// that recreate them. With `only_updates`, indexes on unchanged columns are kept.
     pub(super) fn drop_indexes(&mut self, only_updates: bool) -> Result<String, DiffError> {
         let RevertScript { preview, live, running_triggers, .. } = self.script;
-        let (rows, mut again) = (preview.counts(self.table).total(), String::new());
+        let (rows, mut recreate_sql) = (preview.counts(self.table).total(), String::new());
         if rows < MANY_ROWS
             || !running_triggers.is_empty()
             || rows * SORTED_ROWS_PER_WRITE < live.number(&count_sql(self.table))?.unsigned_abs()
         {
-            return Ok(again);
+            return Ok(recreate_sql);
         }
-        let own = live.objects.iter().filter(|it| it.owner.eq_ignore_ascii_case(self.table));
-        for index in own.filter(|it| it.kind == "index" && !it.has_word("unique")) {
+        let objects =
+            live.objects.iter().filter(|object| object.owner.eq_ignore_ascii_case(self.table));
+        for index in objects.filter(|object| object.kind == "index" && !object.has_word("unique")) {
             let (name, text) = (quote_name(&index.name), literal_of(index.name.as_str()));
             let indexed = format!("name IN (SELECT name FROM pragma_index_info({text}))");
             if preview.replaces("index", &index.name)
                 || only_updates
-                    && self.script.spares(self.table, &live.columns(self.table, &indexed)?)
+                    && self
+                        .script
+                        .preserves_columns(self.table, &live.columns(self.table, &indexed)?)
             {
                 continue;
             }
             writeln!(self.out, "DROP INDEX main.{name};")?;
-            again += &format!("{};\n", index.sql);
+            recreate_sql += &format!("{};\n", index.sql);
             // Dropping an index also deletes its statistics.
             if live.number(&format!("SELECT 1 FROM main.sqlite_stat1 WHERE idx={text}")).is_ok() {
-                again += &format!("ANALYZE main.{name};\n");
+                recreate_sql += &format!("ANALYZE main.{name};\n");
             }
         }
-        Ok(again)
+        Ok(recreate_sql)
     }
 }

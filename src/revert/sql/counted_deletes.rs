@@ -26,7 +26,7 @@ pub(super) fn without_counted_deletes(
         for ExecutedStatement { sql, outcome, rows } in change.statements() {
             let tokens: Vec<_> =
                 lexer::non_blank(sql).filter(|token| !token.is_sign(";")).collect();
-            let deletes = WriteStatement::of(&tokens)
+            let deletes = WriteStatement::parse(&tokens)
                 .is_some_and(|write| write.verb == WriteVerb::Delete && write.target == table);
             match outcome {
                 StatementOutcome::Changed if deletes => deleted += rows?,

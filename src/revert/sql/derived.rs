@@ -68,59 +68,92 @@ pub(super) enum MergeRule {
 impl<'s> DerivedColumn<'s> {
     /// Returns everything that `trigger` maintains, or nothing if the object is not a trigger.
     pub(super) fn all(schema: &'s FileSchema, trigger: &'s SchemaObject) -> Vec<Self> {
-        let Some(Trigger { event, condition, steps, .. }) = Trigger::of(trigger) else {
+        let Some(Trigger { event, condition, steps, .. }) = Trigger::parse(trigger) else {
             return Vec::new();
         };
-        let own = schema.columns(&trigger.owner, "1").unwrap_or_default();
+        let owner_columns = schema.columns(&trigger.owner, "1").unwrap_or_default();
         let inputs = |parts: &[&[Token<'_>]]| -> Vec<String> {
             let tokens = parts.iter().copied().flatten().chain(&condition);
-            let names: BTreeSet<_> = tokens.filter_map(name_of).map(|it| quote_name(&it)).collect();
-            own.iter().filter(|it| names.contains(&it.to_ascii_lowercase())).cloned().collect()
+            let names: BTreeSet<_> =
+                tokens.filter_map(name_of).map(|name| quote_name(&name)).collect();
+            owner_columns
+                .iter()
+                .filter(|column| names.contains(&column.to_ascii_lowercase()))
+                .cloned()
+                .collect()
         };
-        let (mut all, condition) = (Vec::new(), &condition[..]);
+        let (mut derived, condition) = (Vec::new(), &condition[..]);
         let mut add = |step: &WriteStatement<'_>, column, formula, inputs, link, stays_in_row| {
             let target = step.target.clone();
-            all.push(Self { trigger, event, target, column, formula, inputs, link, stays_in_row });
+            derived.push(Self {
+                trigger,
+                event,
+                target,
+                column,
+                formula,
+                inputs,
+                link,
+                stays_in_row,
+            });
         };
         for step in &steps {
             // A write to a view is carried out by the view's triggers, for an unknown set of rows.
             let is_view = schema.find("view", &step.target).is_some();
-            let inner: Vec<_> =
-                schema.triggers().filter(|it| is_view && it.object.owner == step.target).collect();
-            let inner = inner.iter().filter(|it| it.event == step.verb).flat_map(|it| &it.steps);
-            for own in inner.chain([step]) {
-                if schema.find("table", &own.target).is_none_or(|table| table.module.is_some()) {
+            let inner: Vec<_> = schema
+                .triggers()
+                .filter(|nested| is_view && nested.object.owner == step.target)
+                .collect();
+            let inner = inner
+                .iter()
+                .filter(|nested| nested.event == step.verb)
+                .flat_map(|nested| &nested.steps);
+            for statement in inner.chain([step]) {
+                if schema
+                    .find("table", &statement.target)
+                    .is_none_or(|table| table.module.is_some())
+                {
                     continue;
                 }
-                let is_own = own.target == trigger.owner;
+                let is_own = statement.target == trigger.owner;
                 let scope = TriggerScope { condition, is_on_target: is_own };
-                let feeders: Vec<_> = schema.triggers_writing_to(&own.target).collect();
-                let others = || feeders.iter().flat_map(|it| it.steps_to(&own.target));
-                let kept: Vec<_> =
-                    others().flat_map(WriteStatement::assignments).map(|it| it.column).collect();
-                for one in own.assignments() {
-                    let read =
-                        if is_view { [&step.rest[..], &[]] } else { [one.value, one.filter] };
-                    let (column, mut inputs) = (quote_name(&one.column), inputs(&read));
+                let feeders: Vec<_> = schema.triggers_writing_to(&statement.target).collect();
+                let others =
+                    || feeders.iter().flat_map(|nested| nested.steps_to(&statement.target));
+                let maintained: Vec<_> = others()
+                    .flat_map(WriteStatement::assignments)
+                    .map(|assigned| assigned.column)
+                    .collect();
+                for assignment in statement.assignments() {
+                    let read = if is_view {
+                        [&step.rest[..], &[]]
+                    } else {
+                        [assignment.value, assignment.filter]
+                    };
+                    let (column, mut inputs) = (quote_name(&assignment.column), inputs(&read));
                     inputs.retain(|input| !(is_own && input.eq_ignore_ascii_case(&column)));
-                    let link = if is_view { None } else { one.link() };
+                    let link = if is_view { None } else { assignment.link() };
                     let is_link =
                         |name: &String| link.iter().any(|link| link.target_column == *name);
-                    let mut formula = one.formula_in(scope);
+                    let mut formula = assignment.formula_in(scope);
                     // The value depends on a column that another trigger statement maintains.
-                    let is_kept = |it| it != one.column && !is_link(&it) && kept.contains(&it);
-                    if formula != Formula::Clock && one.reads().any(is_kept) {
+                    let is_maintained = |read| {
+                        read != assignment.column && !is_link(&read) && maintained.contains(&read)
+                    };
+                    if formula != Formula::Clock && assignment.reads().any(is_maintained) {
                         formula = Formula::OldValue;
                     }
-                    let stays_in_row =
-                        is_own && schema.identifies_row(&own.target, &shared_columns(&one));
+                    let stays_in_row = is_own
+                        && schema.identifies_row(&statement.target, &shared_columns(&assignment));
                     // The statement closes the other rows that are still open, as in
                     // `WHERE until IS NULL`.
-                    if is_own && !stays_in_row && one.reads().any(|it| it == one.column) {
+                    if is_own
+                        && !stays_in_row
+                        && assignment.reads().any(|read| read == assignment.column)
+                    {
                         formula = formula.max(Formula::Query);
                     }
                     add(
-                        own,
+                        statement,
                         Some(column),
                         formula,
                         inputs,
@@ -128,17 +161,17 @@ impl<'s> DerivedColumn<'s> {
                         stays_in_row,
                     );
                 }
-                if let Some(formula) = formula_of_rows(own, others()) {
-                    add(own, None, formula, inputs(&[&step.rest]), None, false);
+                if let Some(formula) = formula_of_rows(statement, others()) {
+                    add(statement, None, formula, inputs(&[&step.rest]), None, false);
                 }
             }
         }
-        all
+        derived
     }
 
     pub(super) fn maintains(&self, table: &str, column: &str) -> bool {
         self.target.eq_ignore_ascii_case(table)
-            && self.column.as_ref().is_none_or(|own| own.eq_ignore_ascii_case(column))
+            && self.column.as_ref().is_none_or(|name| name.eq_ignore_ascii_case(column))
     }
 
     /// Whether the derived value depends on other rows.
@@ -181,7 +214,7 @@ impl<'s> DerivedColumn<'s> {
 
     /// Returns the message that the derived data would be wrong, with advice.
     pub(super) fn conflict_message(&self) -> String {
-        let column = self.column.as_ref().map(|it| format!(".{}", it.trim_matches('"')));
+        let column = self.column.as_ref().map(|name| format!(".{}", name.trim_matches('"')));
         format!(
             "the trigger {} keeps {}{}, which would be wrong; drop that trigger and its like, try \
              again, and then correct the data and create them anew",
@@ -193,8 +226,9 @@ impl<'s> DerivedColumn<'s> {
 }
 
 /// The columns that every updated row must share with the row that fires the trigger.
-fn shared_columns(one: &Assignment<'_, '_>) -> Vec<String> {
-    let (Some(_), Some((first, rest))) = (one.link(), one.filter.split_first()) else {
+fn shared_columns(assignment: &Assignment<'_, '_>) -> Vec<String> {
+    let (Some(_), Some((first, rest))) = (assignment.link(), assignment.filter.split_first())
+    else {
         return Vec::new();
     };
     let link = |test: &[Token<'_>]| {
@@ -202,7 +236,10 @@ fn shared_columns(one: &Assignment<'_, '_>) -> Vec<String> {
         Assignment { column: String::new(), value: &[], filter: &filter }.link()
     };
     let links = rest.split(|token| token.is_word("AND")).filter_map(link);
-    links.filter(|it| it.target_column == it.trigger_column).map(|it| it.target_column).collect()
+    links
+        .filter(|link| link.target_column == link.trigger_column)
+        .map(|link| link.target_column)
+        .collect()
 }
 
 fn quoted(link: &RowLink) -> RowLink {
@@ -216,21 +253,22 @@ fn quoted(link: &RowLink) -> RowLink {
 /// table. Returns `None` for other statements, and for a log table, which only grows or is trimmed
 /// by age.
 fn formula_of_rows<'s>(
-    own: &WriteStatement<'_>,
-    mut all: impl Iterator<Item = &'s WriteStatement<'s>>,
+    step: &WriteStatement<'_>,
+    mut writers: impl Iterator<Item = &'s WriteStatement<'s>>,
 ) -> Option<Formula> {
-    if own.verb != WriteVerb::Insert {
+    if step.verb != WriteVerb::Insert {
         return None;
     }
-    if own.ignores || own.has_word("NOTHING") || own.has_word("EXISTS") {
+    if step.ignores || step.has_word("NOTHING") || step.has_word("EXISTS") {
         return Some(Formula::Input);
     }
-    let is_mirror =
-        all.any(|it| it.verb == WriteVerb::Delete && (it.has_word("old") || it.has_word("new")));
-    if !is_mirror && !own.replaces {
+    let is_mirror = writers.any(|writer| {
+        writer.verb == WriteVerb::Delete && (writer.has_word("old") || writer.has_word("new"))
+    });
+    if !is_mirror && !step.replaces {
         return None;
     }
-    Some(if own.has_word("SELECT") { Formula::Query } else { Formula::Copy })
+    Some(if step.has_word("SELECT") { Formula::Query } else { Formula::Copy })
 }
 
 /// Counts the rows of a table that differ between two states, comparing only `columns`.
@@ -240,7 +278,7 @@ pub(super) fn count_in(
     columns: &[String],
 ) -> Result<Counts, DiffError> {
     let [mut old, mut new] = [old.table(table)?, new.table(table)?];
-    let is_counted = |own: &String| columns.iter().any(|it| it.eq_ignore_ascii_case(own));
+    let is_counted = |column: &String| columns.iter().any(|name| name.eq_ignore_ascii_case(column));
     old.iter_mut().chain(&mut new).for_each(|side| side.columns.retain(is_counted));
     rows::count(old.as_ref(), new.as_ref())
 }
@@ -252,25 +290,25 @@ impl RevertScript<'_> {
         let Some(entry) = self.entry else {
             return MergeRule::Ask { origins: Origins::Set, has_sums: false };
         };
-        let kept: BTreeSet<Formula> =
+        let trigger_formulas: BTreeSet<Formula> =
             derived_columns.clone().map(|derived| derived.formula).collect();
-        let is_gone = |it: &&SchemaObject| self.resulting("trigger", &it.name).is_none();
-        let gone = self
+        let is_gone = |object: &&SchemaObject| self.resulting("trigger", &object.name).is_none();
+        let dropped = self
             .seen
             .objects
             .iter()
             .filter(is_gone)
-            .flat_map(|it| DerivedColumn::all(self.seen, it));
-        let gone: Vec<_> = gone.filter(|derived| derived.maintains(table, column)).collect();
+            .flat_map(|object| DerivedColumn::all(self.seen, object));
+        let dropped: Vec<_> = dropped.filter(|derived| derived.maintains(table, column)).collect();
         let key = self.seen.columns(table, "pk").unwrap_or_default();
-        let (later, is_whole) = entry.later.formulas(table, column, &key);
-        let mut all = &later | &kept;
-        all.extend(gone.iter().map(|derived| derived.formula));
+        let (later, is_complete) = entry.later.formulas(table, column, &key);
+        let mut formulas = &later | &trigger_formulas;
+        formulas.extend(dropped.iter().map(|derived| derived.formula));
         let is_copied = self.is_copied(table, column);
         let reads_old = later.contains(&Formula::Sum) || later.contains(&Formula::OldValue);
         let is_only_time =
-            all == [Formula::Clock].into() && !entry.has_fed_clock_value(table, column);
-        if is_whole && all == [Formula::Sum].into() && !is_copied {
+            formulas == [Formula::Clock].into() && !entry.has_fed_clock_value(table, column);
+        if is_complete && formulas == [Formula::Sum].into() && !is_copied {
             let (table, column) = (table.to_owned(), column.to_owned());
             entry.assumed.borrow_mut().push(Assumption::Sum { table, column, key });
             MergeRule::Add
@@ -278,14 +316,14 @@ impl RevertScript<'_> {
             MergeRule::Refuse(derived.conflict_message())
         } else if derived_columns.clone().any(DerivedColumn::is_update_timestamp) {
             MergeRule::Timestamp
-        } else if kept.contains(&Formula::Clock) && !reads_old
-            || is_whole && (is_only_time || !kept.is_empty() && later.is_empty())
+        } else if trigger_formulas.contains(&Formula::Clock) && !reads_old
+            || is_complete && (is_only_time || !trigger_formulas.is_empty() && later.is_empty())
         {
             MergeRule::Latest
         } else {
-            let is_traced = !is_copied && gone.is_empty() && !self.has_newer_trigger_to(table);
+            let is_traced = !is_copied && dropped.is_empty() && !self.has_newer_trigger_to(table);
             let origins = match entry.origins(table, column, &key) {
-                _ if gone.iter().any(DerivedColumn::is_shared) => Origins::Unknown,
+                _ if dropped.iter().any(DerivedColumn::is_shared) => Origins::Unknown,
                 Origins::ByRow(_) if !is_traced => Origins::Unknown,
                 origins => origins,
             };
@@ -306,26 +344,27 @@ impl RevertScript<'_> {
                     origins,
                 });
             }
-            MergeRule::Ask { origins, has_sums: all.contains(&Formula::Sum) }
+            MergeRule::Ask { origins, has_sums: formulas.contains(&Formula::Sum) }
         }
     }
 
     /// Whether a trigger copies later values of a column. Such a copy would miss the correction of
     /// a sum.
     fn is_copied(&self, table: &str, column: &str) -> bool {
-        let is_it = |name: &String| name.eq_ignore_ascii_case(column);
-        let copies = |it: &DerivedColumn<'_>| {
-            (it.formula, it.event) == (Formula::Copy, WriteVerb::Update)
-                && it.trigger.owner.eq_ignore_ascii_case(table)
-                && it.inputs.iter().any(is_it)
+        let is_column = |name: &String| name.eq_ignore_ascii_case(column);
+        let copies = |derived: &DerivedColumn<'_>| {
+            (derived.formula, derived.event) == (Formula::Copy, WriteVerb::Update)
+                && derived.trigger.owner.eq_ignore_ascii_case(table)
+                && derived.inputs.iter().any(is_column)
         };
         let is_fed = |index: &&str| {
             let feeders: Vec<_> = self.live.triggers_writing_to(index).collect();
-            let updates = feeders.iter().filter(|it| it.event == WriteVerb::Update);
-            let tokens = updates.flat_map(|it| it.steps_to(index)).flat_map(|step| &step.rest);
-            tokens.filter_map(name_of).any(|name| is_it(&quote_name(&name)))
+            let updates = feeders.iter().filter(|trigger| trigger.event == WriteVerb::Update);
+            let tokens =
+                updates.flat_map(|trigger| trigger.steps_to(index)).flat_map(|step| &step.rest);
+            tokens.filter_map(name_of).any(|name| is_column(&quote_name(&name)))
         };
-        self.derived_columns.iter().any(copies) || self.indexes_around(table).iter().any(is_fed)
+        self.derived_columns.iter().any(copies) || self.related_indexes(table).iter().any(is_fed)
     }
 
     /// Whether a trigger that was created or changed after the entry writes to `table`. The module
@@ -333,18 +372,18 @@ impl RevertScript<'_> {
     fn has_newer_trigger_to(&self, table: &str) -> bool {
         self.derived_columns.iter().any(|DerivedColumn { target, trigger, .. }| {
             target.eq_ignore_ascii_case(table)
-                && self.seen.find("trigger", &trigger.name).is_none_or(|it| it.sql != trigger.sql)
+                && self.seen.find("trigger", &trigger.name).is_none_or(|old| old.sql != trigger.sql)
         })
     }
 
     /// Records a conflict for each trigger whose data would be wrong, although no row conflicts.
     pub(super) fn refuse_stale_data(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let (preview, is_replaced) =
-            (self.preview, |it: &&SchemaObject| self.preview.replaces("trigger", &it.name));
-        let going = self.live.objects.iter().filter(is_replaced);
-        let going: Vec<_> =
-            going.flat_map(|trigger| DerivedColumn::all(self.live, trigger)).collect();
-        for (number, derived) in self.derived_columns.iter().chain(&going).enumerate() {
+            (self.preview, |object: &&SchemaObject| self.preview.replaces("trigger", &object.name));
+        let replaced = self.live.objects.iter().filter(is_replaced);
+        let replaced: Vec<_> =
+            replaced.flat_map(|trigger| DerivedColumn::all(self.live, trigger)).collect();
+        for (number, derived) in self.derived_columns.iter().chain(&replaced).enumerate() {
             let (trigger, source) = (derived.trigger, &derived.trigger.owner);
             let is_idle = derived.formula == Formula::Clock
                 || derived.stays_in_row && derived.formula == Formula::Sum;
@@ -352,9 +391,9 @@ impl RevertScript<'_> {
                 continue;
             }
             let mut counts = Counts::default();
-            let then = self.seen.find("trigger", &trigger.name);
-            let is_old_sum =
-                derived.formula == Formula::Sum && then.is_some_and(|it| it.sql == trigger.sql);
+            let old_trigger = self.seen.find("trigger", &trigger.name);
+            let is_old_sum = derived.formula == Formula::Sum
+                && old_trigger.is_some_and(|old| old.sql == trigger.sql);
             // Counting reads all changed rows, and is unnecessary for a sum whose trigger is
             // unchanged, which is correct whichever rows have changed.
             if preview.find("table", source).is_some() && !is_old_sum {
@@ -364,12 +403,13 @@ impl RevertScript<'_> {
                 (counts != Counts::default(), preview.counts(&derived.target).added.rows > 0);
             let keys = if is_replaced(&trigger) {
                 None
-            } else if then.is_none_or(|it| it.sql != trigger.sql) {
-                let only_go = derived.stays_in_row && counts.added.rows + counts.changed.rows == 0;
-                if (moves || returns) && !only_go {
-                    let why =
+            } else if old_trigger.is_none_or(|old| old.sql != trigger.sql) {
+                let only_deletes =
+                    derived.stays_in_row && counts.added.rows + counts.changed.rows == 0;
+                if (moves || returns) && !only_deletes {
+                    let reason =
                         format!("it is newer than the entry, and {}", derived.conflict_message());
-                    refuse(&trigger.name, &why, "1", out)?;
+                    refuse(&trigger.name, &reason, "1", out)?;
                 }
                 continue;
             } else if derived.is_shared() && !derived.stays_in_row {
@@ -395,13 +435,18 @@ impl RevertScript<'_> {
                 if !moves && !returns && !is_masked && !resets {
                     continue;
                 }
-                self.keys_of(derived, moves, if resets { reset } else { &[] })
+                self.affected_keys(derived, moves, if resets { reset } else { &[] })
             } else {
                 continue;
             };
-            let (stage, why) = (format!("quorlite_kept_{number}"), derived.conflict_message());
+            let (stage, reason) = (format!("quorlite_kept_{number}"), derived.conflict_message());
             let test = self.has_later_writes(&stage, (source, &derived.inputs), keys, out)?;
-            refuse(&trigger.name, &format!("{source} was written since, and {why}"), &test, out)?;
+            refuse(
+                &trigger.name,
+                &format!("{source} was written since, and {reason}"),
+                &test,
+                out,
+            )?;
         }
         Ok(())
     }
@@ -427,23 +472,23 @@ impl RevertScript<'_> {
     /// whose target rows the revert reinserts or resets in the columns `reset`. With `moves`, the
     /// query also returns the values in the source rows that the entry changed. `None` means that
     /// all rows are affected.
-    fn keys_of<'k>(
+    fn affected_keys<'k>(
         &self,
         derived: &'k DerivedColumn<'_>,
         moves: bool,
         reset: &[String],
     ) -> Option<(&'k str, String)> {
         let RowLink { target_column: to, trigger_column: from } = derived.link.as_ref()?;
-        let only = |list: &str, table: &str, [one, other]: [&str; 2]| {
+        let only = |list: &str, table: &str, [first, other]: [&str; 2]| {
             let among = self.seen.changed.condition(table, "");
             let rows = format!("{} WHERE {among}", quote_name(table));
-            format!("(SELECT {list} FROM {one}.{rows} EXCEPT SELECT {list} FROM {other}.{rows})")
+            format!("(SELECT {list} FROM {first}.{rows} EXCEPT SELECT {list} FROM {other}.{rows})")
         };
         let (source, list) =
             (&derived.trigger.owner, [&derived.inputs[..], std::slice::from_ref(from)].concat());
         let key = self.seen.columns(&derived.target, "pk").ok()?;
-        let own = [&[format!("{to} quorlite_link")], &key[..], reset].concat().join(",");
-        let rows = only(&own, &derived.target, ["other", "main"]);
+        let target_columns = [&[format!("{to} quorlite_link")], &key[..], reset].concat().join(",");
+        let rows = only(&target_columns, &derived.target, ["other", "main"]);
         let mut query = format!("SELECT quorlite_link FROM {rows}");
         query += &self
             .select_masked_sums(derived, to)
@@ -470,15 +515,19 @@ impl RevertScript<'_> {
         out: &mut dyn Write,
     ) -> Result<String, DiffError> {
         let has = |schema: &FileSchema, columns: &[String]| {
-            schema.find("table", table).is_some_and(|it| it.storage() == RowStorage::Own)
+            schema
+                .find("table", table)
+                .is_some_and(|object| object.storage() == RowStorage::Internal)
                 && schema.has(table, columns)
         };
         if !has(self.seen, &[]) || !has(self.live, &[]) {
             return Ok("0".to_owned());
         }
-        let is_shared =
-            |it: &&String| [self.seen, self.live].iter().all(|side| has(side, &[(*it).clone()]));
-        let list = columns.iter().filter(is_shared).map(|it| format!("+{it} COLLATE BINARY"));
+        let is_shared = |column: &&String| {
+            [self.seen, self.live].iter().all(|side| has(side, &[(*column).clone()]))
+        };
+        let list =
+            columns.iter().filter(is_shared).map(|column| format!("+{column} COLLATE BINARY"));
         let list: Vec<String> = list.chain(["NULL".to_owned()]).collect();
         let (names, list) = (staged("", list.len() + 1).join(","), list.join(","));
         let rows = format!("SELECT {list},count(*) FROM main.{}", quote_name(table));
@@ -494,7 +543,7 @@ impl RevertScript<'_> {
         let then = format!("SELECT * FROM {stage}");
         let mut shared = columns.iter().filter(is_shared).enumerate();
         if let Some((at, link)) =
-            keys.and_then(|(link, _)| shared.find(|it| it.1.eq_ignore_ascii_case(link)))
+            keys.and_then(|(link, _)| shared.find(|pair| pair.1.eq_ignore_ascii_case(link)))
         {
             let both = format!(
                 "SELECT * FROM ({then} EXCEPT {now}) UNION ALL SELECT * FROM ({now} EXCEPT {then})"

@@ -30,13 +30,13 @@ impl RevertScript<'_> {
         out: &mut dyn io::Write,
     ) -> io::Result<()> {
         let Some(earlier) = entry.later.earlier_revert else { return Ok(()) };
-        let why = format!(
+        let reason = format!(
             "its rows may come back with the values of {earlier}, which was reverted without \
              them; --keep-computed accepts that, and you must then correct them"
         );
         for table in self.preview.tables() {
             if self.preview.counts(&table.name).added.rows > 0 && !self.options.keep_computed {
-                refuse(&table.name, &why, "1", out)?;
+                refuse(&table.name, &reason, "1", out)?;
             }
         }
         Ok(())
@@ -46,7 +46,7 @@ impl RevertScript<'_> {
 impl TableScript<'_> {
     /// Like [`Self::merge`], but also handles ended rows and edits to inserted rows. The SQL
     /// condition `has_values` holds if `l` has a value in a column added after the entry.
-    pub(super) fn merge_and_settle(
+    pub(super) fn merge_with_ended_rows(
         &mut self,
         entry: &RevertedEntry,
         [made, gone]: [&StagingTable; 2],
@@ -64,15 +64,19 @@ impl TableScript<'_> {
             }
         }
         self.merge(made, gone)?;
-        if entry.table_changes.iter().any(|it| it.table == table && it.has_new_rows()) {
+        if entry
+            .table_changes
+            .iter()
+            .any(|changes| changes.table == table && changes.has_new_rows())
+        {
             let old = gone.shape.key_of(&staged("g.", gone.shape.columns.len()));
             let parts =
-                old.iter().zip(&gone.shape.key).map(|(it, part)| it.clone() + &part.collate);
-            let (its, own) = (parts.collect::<Vec<_>>().join(","), key.join(","));
-            let pair = format!("SELECT 1 FROM {} g WHERE ({its})=({own})", gone.name);
-            self.settle_inserted(entry, made, &format!("NOT EXISTS({pair})"), has_values)?;
+                old.iter().zip(&gone.shape.key).map(|(value, part)| value.clone() + &part.collate);
+            let (gone_key, made_key) = (parts.collect::<Vec<_>>().join(","), key.join(","));
+            let pair = format!("SELECT 1 FROM {} g WHERE ({gone_key})=({made_key})", gone.name);
+            self.handle_edited_inserts(entry, made, &format!("NOT EXISTS({pair})"), has_values)?;
             let removed = format!("NOT EXISTS({pair} AND {})", same(&old, &key));
-            self.note_count("removed", made, &format!("{} s WHERE {removed}", made.name))?;
+            self.record_count("removed", made, &format!("{} s WHERE {removed}", made.name))?;
         }
         Ok(())
     }
@@ -86,7 +90,7 @@ impl TableScript<'_> {
             {
                 return Ok(true);
             }
-            for child in schema.objects.iter().filter(|one| one.kind == "table") {
+            for child in schema.objects.iter().filter(|object| object.kind == "table") {
                 let mut links = schema.foreign_keys(&child.name)?;
                 links.retain(|link| link.parent.eq_ignore_ascii_case(table) && !link.to.is_empty());
                 if links.iter().any(|link| !is_primary_key(schema, table, &link.to)) {
@@ -94,12 +98,12 @@ impl TableScript<'_> {
                 }
             }
         }
-        Ok(!self.script.indexes_around(self.table).is_empty())
+        Ok(!self.script.related_indexes(self.table).is_empty())
     }
 
     /// Handles the rows that the entry inserted and that were edited since. A row whose key may
     /// have been reused remains a conflict, whatever the options.
-    fn settle_inserted(
+    fn handle_edited_inserts(
         &mut self,
         entry: &RevertedEntry,
         made: &StagingTable,
@@ -126,7 +130,7 @@ impl TableScript<'_> {
             }
             test += &format!(" AND {was_deleted} ISNULL");
             Assumption::Reused { table: table.clone(), keys: keys.clone() }
-        } else if reuse.spares(object) {
+        } else if reuse.is_ruled_out(object) {
             Assumption::Keys { table: object.clone(), key, reuse }
         } else {
             return Ok(());

@@ -25,13 +25,13 @@ use crate::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::compare::{self, Change, Comparison, Difference};
 use crate::db::dump::RowStorage;
 use crate::db::history::LoggedStatement;
-use crate::db::past::LocalPast;
+use crate::db::past::UndoReader;
 use crate::util::advice::advice;
 
-const REVERT: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
+const REVERT_ADVICE: &str = "Revert the later entries first, or move what is in the way. Unless the entry \
     is taken back already, quorlite query --before ENTRY SQL shows the old rows";
 
-const RESTORE: &str = "Name the tables that belong together with --table, or change what is in the \
+const RESTORE_ADVICE: &str = "Name the tables that belong together with --table, or change what is in the \
     way: a newer row that has taken a key can move with its children to a free one. quorlite query \
     --in FILE SQL shows the rows of a file";
 
@@ -45,7 +45,7 @@ const NAME_REUSED: &str = "Move the newer table or column aside, rename the old 
 impl RevertPlan {
     /// Compares the states before and after an entry, or one of its requests. The files must not
     /// change while the plan exists.
-    pub(crate) fn of_entry(
+    pub(crate) fn for_entry(
         (number, request): (u64, Option<usize>),
         [before, after]: [&Path; 2],
         options: RevertOptions,
@@ -91,20 +91,20 @@ impl RevertPlan {
 
     /// Gives the next [`Self::read_later`] the undo log, so that it can see which rows the entries
     /// up to `up_to` have changed. The entries in `undone` had no lasting effect.
-    pub(crate) fn use_past(
+    pub(crate) fn use_undo_log(
         &mut self,
-        past: Option<LocalPast>,
+        undo_log: Option<UndoReader>,
         up_to: u64,
         undone: &[RangeInclusive<u64>],
     ) {
         let Some(RevertedEntry { number, request, rows, matched, .. }) = &mut self.entry else {
             return;
         };
-        matched.past.clone_from(&past);
+        matched.undo_log.clone_from(&undo_log);
         rows.undone = undone.to_vec();
         // The undo log has no states between the requests of one entry.
         if request.is_none() {
-            (rows.past, rows.after, rows.up_to) = (past, *number, up_to);
+            (rows.undo_log, rows.after, rows.up_to) = (undo_log, *number, up_to);
         }
     }
 
@@ -115,35 +115,38 @@ impl RevertPlan {
     /// history. It must run after the live database was copied. `temp_file` may be overwritten.
     pub(crate) fn read_later<E>(
         &mut self,
-        scratch: &Path,
+        temp_file: &Path,
         read: impl FnOnce(&mut dyn FnMut(&LoggedStatement)) -> Result<(), E>,
     ) -> Result<Result<bool, RevertError>, E> {
         let Some(entry) = &mut self.entry else { return Ok(Ok(true)) };
-        let own = entry.target();
+        let target = entry.target();
         let RevertedEntry { later, table_changes, matched, .. } = &mut *entry;
         *later = LaterWrites::default();
-        later.is_whole = true;
+        later.is_complete = true;
         let mut candidates =
             ReplayCandidates::new(&self.preview, table_changes, matched, self.options.new_ids);
         read(&mut |change| {
             for change in summarized(change).as_deref().unwrap_or(std::slice::from_ref(change)) {
-                later.note(own, change);
-                candidates.note(change, later);
+                later.record(target, change);
+                candidates.record(change, later);
             }
         })?;
-        Ok(HiddenWrites::find(candidates, later, (&self.preview, &self.states), scratch).map(
-            |mut found| {
+        Ok(HiddenWrites::find(candidates, later, (&self.preview, &self.states), temp_file).map(
+            |mut analysis| {
                 if self.options.reset_columns {
-                    found.keep_nothing();
+                    analysis.keep_nothing();
                 }
                 entry.find_reused_keys(&self.preview.old);
-                let earlier = std::mem::replace(&mut entry.hidden, found);
+                let earlier = std::mem::replace(&mut entry.hidden, analysis);
                 let RevertedEntry { later, hidden, assumed, .. } = &*entry;
                 let is_listed = self.options.conflicts && hidden.uncertain == earlier.uncertain;
                 !later.is_reverted
                     && hidden.keeps_the_same(&earlier)
                     && (hidden.uncertain.is_empty() || self.options.skip_statements || is_listed)
-                    && assumed.borrow().iter().all(|it| entry.confirms(it, &self.preview.old))
+                    && assumed
+                        .borrow()
+                        .iter()
+                        .all(|assumption| entry.confirms(assumption, &self.preview.old))
             },
         ))
     }
@@ -186,8 +189,9 @@ impl RevertPlan {
         let sides = [&self.preview.new, &self.preview.old].map(|schema| schema.find(kind, name));
         let lower = name.to_ascii_lowercase();
         // The shadow tables of an extension look like ordinary ones.
-        let is_shadow = |of: &SchemaObject| {
-            of.storage() == RowStorage::Unknown && lower.starts_with(&format!("{}_", of.owner))
+        let is_shadow = |table: &SchemaObject| {
+            table.storage() == RowStorage::Unknown
+                && lower.starts_with(&format!("{}_", table.owner))
         };
         let is_opaque = |side: &&SchemaObject| {
             matches!(side.storage(), RowStorage::Contentless | RowStorage::Unknown)
@@ -208,8 +212,8 @@ impl RevertPlan {
             (before.key, after.key) = (Vec::new(), Vec::new());
         }
         Ok(counter.new > counter.old
-            || before.has_own_rows(&self.preview.new)?
-            || after.has_own_rows(&self.preview.old)?)
+            || before.has_differing_rows(&self.preview.new)?
+            || after.has_differing_rows(&self.preview.old)?)
     }
 }
 
@@ -217,9 +221,9 @@ impl RevertScript<'_> {
     /// Returns the advice to print with the conflicts that the script finds.
     pub(super) fn advice(&self) -> rusqlite::Result<&'static str> {
         Ok(match self.entry {
-            None => RESTORE,
+            None => RESTORE_ADVICE,
             Some(_) if self.may_rename()? => RENAMED,
-            Some(_) => REVERT,
+            Some(_) => REVERT_ADVICE,
         })
     }
 
@@ -232,16 +236,16 @@ impl RevertScript<'_> {
                 return Ok(true);
             }
         }
-        let has = |way| self.preview.tables().any(|it| it.change() == way);
+        let has = |change| self.preview.tables().any(|table| table.change() == change);
         Ok(has(Change::Added) && has(Change::Removed))
     }
 
     /// Fails with a list of conflicts if the schema has changed incompatibly since the entry.
     pub(super) fn check_schema(&self) -> Result<(), RevertError> {
         let Some(entry) = self.entry else { return Ok(()) };
-        let (mut first, mut way) = (Vec::new(), None);
-        let mut note = |name: &str, why: String| {
-            first.push(RevertConflict { name: name.to_owned(), row: None, why });
+        let (mut first, mut advice) = (Vec::new(), None);
+        let mut add_conflict = |name: &str, reason: String| {
+            first.push(RevertConflict { name: name.to_owned(), row: None, why: reason });
         };
         for difference in &self.preview.differences {
             let Difference { kind, name, old_sql, new_sql, .. } = difference;
@@ -250,13 +254,13 @@ impl RevertScript<'_> {
             if kind == "table"
                 && is_kept
                 && let Some(now) = now
-                && let Some(why) = self.find_reused_name(now, entry)?
+                && let Some(reason) = self.find_reused_name(now, entry)?
             {
-                note(name, why);
-                way = Some(NAME_REUSED.to_owned());
+                add_conflict(name, reason);
+                advice = Some(NAME_REUSED.to_owned());
                 continue;
             }
-            let why = match (old_sql, now) {
+            let reason = match (old_sql, now) {
                 (None, None) => continue,
                 (Some(sql), Some(now)) if *sql == now.sql => continue,
                 (_, Some(now)) if is_kept && self.fits(now)? => continue,
@@ -267,9 +271,9 @@ impl RevertScript<'_> {
                 (Some(_), None) => "has been dropped or renamed",
                 (Some(_), Some(_)) => "has another definition now",
             };
-            note(name, format!("the {kind} {why}"));
-            if kind == "table" && way.is_none() {
-                way = Some(match old_sql {
+            add_conflict(name, format!("the {kind} {reason}"));
+            if kind == "table" && advice.is_none() {
+                advice = Some(match old_sql {
                     _ if self.may_rename()? => RENAMED.to_owned(),
                     Some(_) => RENAME_BACK.to_owned(),
                     None => format!(
@@ -283,17 +287,22 @@ impl RevertScript<'_> {
                 });
             }
         }
-        for (_, one) in self.result().filter(|(_, one)| self.relation(&one.owner).is_none()) {
-            note(&one.name, format!("the {} would be left without {}", one.kind, one.owner));
+        for (_, object) in
+            self.result().filter(|(_, object)| self.relation(&object.owner).is_none())
+        {
+            add_conflict(
+                &object.name,
+                format!("the {} would be left without {}", object.kind, object.owner),
+            );
         }
-        for trigger in self.live.objects.iter().filter(|one| self.feeds_new_index(one)) {
-            let why =
+        for trigger in self.live.objects.iter().filter(|object| self.feeds_new_index(object)) {
+            let reason =
                 "the trigger is newer and fills a virtual table, which would miss the changes";
-            note(&trigger.name, why.to_owned());
+            add_conflict(&trigger.name, reason.to_owned());
         }
         let count = first.len() as u64;
         first.truncate(LISTED_MAX);
-        let way = way.unwrap_or_else(|| REVERT.to_owned());
+        let way = advice.unwrap_or_else(|| REVERT_ADVICE.to_owned());
         if count == 0 { Ok(()) } else { Err(RevertError::Conflicts { count, first, way }) }
     }
 
@@ -311,9 +320,9 @@ impl RevertScript<'_> {
         let Some(then) = after.find("table", &now.name) else {
             return Ok(None);
         };
-        let passed = entry.later.reused_name(now, [after, self.live])?;
-        if passed.is_some() || then.sql == now.sql || !self.fits(now)? {
-            return Ok(passed);
+        let reused = entry.later.reused_name(now, [after, self.live])?;
+        if reused.is_some() || then.sql == now.sql || !self.fits(now)? {
+            return Ok(reused);
         }
         let moved = TableMigration::read([(after, then), (self.live, now)])?.moved()?;
         Ok(moved.map(|column| format!("{column} may be another column now")))
@@ -324,11 +333,11 @@ impl RevertScript<'_> {
     fn feeds_new_index(&self, trigger: &SchemaObject) -> bool {
         let is_fed = |index: &SchemaObject| {
             index.module.is_some()
-                && matches!(index.storage(), RowStorage::Own | RowStorage::Contentless)
+                && matches!(index.storage(), RowStorage::Internal | RowStorage::Contentless)
                 && self
                     .live
                     .triggers_writing_to(&index.owner)
-                    .any(|it| it.object.name == trigger.name)
+                    .any(|writer| writer.object.name == trigger.name)
         };
         trigger.kind == "trigger"
             && self.preview.find("table", &trigger.owner).is_some()
@@ -348,7 +357,7 @@ impl RevertScript<'_> {
         let (old, new) = (columns(self.seen)?, columns(self.live)?);
         let (few, many) = if old.len() < new.len() { (old, new) } else { (new, old) };
         let shared = many.iter().filter(|column| column.1 || few.contains(column));
-        let is_plain = |one: &SchemaObject| one.module.is_none();
+        let is_plain = |object: &SchemaObject| object.module.is_none();
         let was_plain = self.seen.find("table", &now.name).is_some_and(is_plain);
         Ok(was_plain && is_plain(now) && shared.eq(&few))
     }

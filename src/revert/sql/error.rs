@@ -20,12 +20,12 @@ pub(super) const CONFLICTS: &str = "conflicts of a revert: ";
 pub(super) const OUTDATED: &str = "the schema has changed since the preview; try again";
 
 /// The suffix of the conflict reason if the same entry has already been reverted.
-pub(crate) const TAKEN_BACK: &str = "is taken back already";
+pub(crate) const ALREADY_REVERTED: &str = "is taken back already";
 
 /// The suffix of the conflict reason for a row whose key has certainly been reused.
 pub(super) const REUSED: &str = "it has been deleted, and a newer row has its key";
 
-pub(super) const TAKEN: &str = "another row has taken its key";
+pub(super) const KEY_TAKEN: &str = "another row has taken its key";
 
 pub(super) const RENAMED: &str = "If the entry renamed a table or a column, rename it back with ALTER TABLE, \
     which keeps the later writes. If not, revert the later entries first";
@@ -37,7 +37,7 @@ const SHOWN_MAX: usize = 5;
 /// The options with which the user asserts facts that the history cannot show. If no row is
 /// conflict-free, the other options often change nothing, so `remedy` suggests them only after a
 /// successful dry run.
-const STATING_FACTS: [&str; 4] =
+const ASSERTION_OPTIONS: [&str; 4] =
     ["--keep-computed", "--reset-columns", "--same-rows", "--skip-statements"];
 
 /// The maximum number of conflicts listed in a refusal, so that they fit on a screen.
@@ -100,13 +100,13 @@ pub(crate) struct RevertConflict {
 /// The numbers of conflict-free rows (`proved`), conflicting rows (`in_doubt`), and later
 /// statements that may need repeating. The field names are JSON keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DoubtCounts {
+pub(crate) struct ConflictCounts {
     pub(crate) proved: u64,
     pub(crate) in_doubt: u64,
     pub(crate) statements: u64,
 }
 
-impl std::fmt::Display for DoubtCounts {
+impl std::fmt::Display for ConflictCounts {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { proved, in_doubt, statements } = *self;
         let plural = |count| if count == 1 { "" } else { "s" };
@@ -125,7 +125,7 @@ impl std::fmt::Display for DoubtCounts {
 impl RevertConflict {
     /// Returns the conflict without the advice on options for a row. Advice about a schema object
     /// is kept.
-    fn in_short(&self) -> Self {
+    fn abbreviated(&self) -> Self {
         let end = self.row.as_ref().and(self.why.find("; ")).unwrap_or(self.why.len());
         Self { why: self.why[..end].to_owned(), ..self.clone() }
     }
@@ -134,29 +134,38 @@ impl RevertConflict {
 impl RevertError {
     /// Formats the refusal with `counts`, for a user who is then offered `--conflicts` or another
     /// remedy. Mentions `--same-rows` only if `may_be_same_rows`.
-    pub(crate) fn beside(&self, counts: DoubtCounts, may_be_same_rows: bool) -> String {
+    pub(crate) fn explain_with_counts(
+        &self,
+        counts: ConflictCounts,
+        may_be_same_rows: bool,
+    ) -> String {
         let (lines, mut options) = match self {
             Self::Conflicts { count, first, .. }
                 if counts.proved > 0
-                    || first.iter().all(|it| it.row.is_some()) && !self.advises_rename() =>
+                    || first.iter().all(|conflict| conflict.row.is_some())
+                        && !self.advises_rename() =>
             {
                 let shown: Vec<_> =
-                    first.iter().take(SHOWN_MAX).map(RevertConflict::in_short).collect();
-                let mut options = self.named_options();
-                if first.iter().any(|it| it.why.contains(REUSED) || it.why.starts_with(TAKEN)) {
+                    first.iter().take(SHOWN_MAX).map(RevertConflict::abbreviated).collect();
+                let mut options = self.mentioned_options();
+                if first.iter().any(|conflict| {
+                    conflict.why.contains(REUSED) || conflict.why.starts_with(KEY_TAKEN)
+                }) {
                     options.remove("--same-rows");
                 }
                 (list(&shown, *count), options)
             }
-            Self::Hidden(all) => (list_some(all, SHOWN_MAX), ["--skip-statements"].into()),
-            Self::Refused(why) if why.contains("--same-rows") => {
+            Self::Hidden(statements) => {
+                (list_some(statements, SHOWN_MAX), ["--skip-statements"].into())
+            }
+            Self::Refused(message) if message.contains("--same-rows") => {
                 (format!("  {}\n", self.first_reason()), ["--same-rows"].into())
             }
             _ => return format!("{self}\n{counts}."),
         };
-        options.retain(|it| may_be_same_rows || *it != "--same-rows");
+        options.retain(|option| may_be_same_rows || *option != "--same-rows");
         if counts.proved == 0 {
-            options.retain(|option| STATING_FACTS.contains(option));
+            options.retain(|option| ASSERTION_OPTIONS.contains(option));
         }
         let mut text = format!("{counts}:\n{}", lines.trim_end());
         if !options.is_empty() {
@@ -169,11 +178,11 @@ impl RevertError {
     }
 
     /// Returns the command-line options that the listed conflicts mention.
-    pub(super) fn named_options(&self) -> BTreeSet<&str> {
+    pub(super) fn mentioned_options(&self) -> BTreeSet<&str> {
         self.conflicts().iter().flat_map(|conflict| options_in(&conflict.why)).collect()
     }
 
-    pub(super) fn names_table(&self, table: &str) -> bool {
+    pub(super) fn mentions_table(&self, table: &str) -> bool {
         self.conflicts().iter().any(|conflict| conflict.name.eq_ignore_ascii_case(table))
     }
 
@@ -185,7 +194,7 @@ impl RevertError {
     /// regenerated.
     pub(crate) fn may_be_outdated(&self) -> bool {
         matches!(self, Self::Conflicts { .. } | Self::Refused(_))
-            || matches!(self, Self::Failed(why) if !Self::lacks_means(why))
+            || matches!(self, Self::Failed(message) if !Self::is_resource_failure(message))
     }
 
     fn advises_rename(&self) -> bool {
@@ -196,7 +205,7 @@ impl RevertError {
     pub(super) fn first_reason(&self) -> String {
         let text = match self {
             Self::Conflicts { first, .. } => list(first, 0),
-            Self::Failed(why) => why.clone(),
+            Self::Failed(message) => message.clone(),
             _ => self.to_string(),
         };
         text.split(['\n', ';']).next().unwrap_or_default().trim().to_owned()
@@ -204,43 +213,43 @@ impl RevertError {
 
     /// Whether `message` reports a missing resource (an extension, disk space or memory) rather
     /// than a problem with the rows.
-    pub(super) fn lacks_means(why: &str) -> bool {
+    pub(super) fn is_resource_failure(message: &str) -> bool {
         matches!(
-            SqlCause::of(None, why),
+            SqlCause::classify(None, message),
             Some(SqlCause::NoExtension | SqlCause::Full | SqlCause::MemoryLimit)
         )
     }
 
     /// Parses the error of a script that failed on the cluster after its dry run had succeeded.
     pub(crate) fn since_preview(message: &str) -> Self {
-        Self::of_script(message, "The database has changed since the preview, so try again")
+        Self::from_script_error(message, "The database has changed since the preview, so try again")
     }
 
     /// Parses the error message of a script. `advice` is shown with any conflicts.
-    pub(super) fn of_script(message: &str, way: &str) -> Self {
+    pub(super) fn from_script_error(message: &str, advice: &str) -> Self {
         // The user never sees the script, so the statement number would be meaningless.
-        let message = message.rsplit_once(" (statement ").map_or(message, |(why, _)| why);
-        let conflict = |one: &Value| {
-            let text = |at: usize| one[at].as_str().map(str::to_owned);
+        let message = message.rsplit_once(" (statement ").map_or(message, |(reason, _)| reason);
+        let conflict = |fields: &Value| {
+            let text = |at: usize| fields[at].as_str().map(str::to_owned);
             Some(RevertConflict { name: text(0)?, row: text(1), why: text(2)? })
         };
         let conflicts = || {
             let (count, list) = message.strip_prefix(CONFLICTS)?.split_once(' ')?;
             let list: Vec<Value> = serde_json::from_str(list).ok()?;
             let first = list.iter().filter_map(conflict).collect();
-            Some(Self::Conflicts { count: count.parse().ok()?, first, way: way.to_owned() })
+            Some(Self::Conflicts { count: count.parse().ok()?, first, way: advice.to_owned() })
         };
         conflicts().unwrap_or_else(|| Self::Failed(message.to_owned()))
     }
 
     /// Whether `--new-ids` resolves one of the conflicts.
-    pub(crate) fn yields_to_new_ids(&self) -> bool {
+    pub(crate) fn is_fixed_by_new_ids(&self) -> bool {
         self.conflicts().iter().any(|conflict| conflict.why.ends_with(NEW_IDS_HELP))
     }
 
     /// Whether a script that failed with `message` may succeed where an extension is loaded.
-    pub(crate) fn needs_extension(why: &str) -> bool {
-        SqlCause::of(None, why) == Some(SqlCause::NoExtension)
+    pub(crate) fn needs_extension(message: &str) -> bool {
+        SqlCause::classify(None, message) == Some(SqlCause::NoExtension)
     }
 }
 
@@ -252,9 +261,9 @@ impl<E: Into<DiffError>> From<E> for RevertError {
 
 /// Returns one line for each of the `first` conflicts, and one line with the number of the rest.
 fn list(first: &[RevertConflict], count: u64) -> String {
-    let line = |RevertConflict { name, row, why }: &RevertConflict| match row {
-        Some(row) => format!("  {name}, row {row}: {why}\n"),
-        None => format!("  {name}: {why}\n"),
+    let line = |RevertConflict { name, row, why: reason }: &RevertConflict| match row {
+        Some(row) => format!("  {name}, row {row}: {reason}\n"),
+        None => format!("  {name}: {reason}\n"),
     };
     let more = count.saturating_sub(first.len() as u64);
     first.iter().map(line).chain((more > 0).then(|| format!("  and {more} more\n"))).collect()
@@ -262,29 +271,30 @@ fn list(first: &[RevertConflict], count: u64) -> String {
 
 /// Returns one indented line for each of the first statements, and one line with the number of the
 /// rest.
-pub(crate) fn list_statements(all: &[String]) -> String {
-    list_some(all, LISTED_MAX)
+pub(crate) fn list_statements(statements: &[String]) -> String {
+    list_some(statements, LISTED_MAX)
 }
 
-fn list_some(all: &[String], count: usize) -> String {
-    let more = all.len().saturating_sub(count);
+fn list_some(statements: &[String], count: usize) -> String {
+    let more = statements.len().saturating_sub(count);
     let rest = (more > 0).then(|| format!("  and {more} more, which --json lists\n"));
-    all.iter().take(count).map(|line| format!("  {line}\n")).chain(rest).collect()
+    statements.iter().take(count).map(|line| format!("  {line}\n")).chain(rest).collect()
 }
 
-fn options_in(why: &str) -> impl Iterator<Item = &str> {
-    why.split([' ', ';'])
+fn options_in(message: &str) -> impl Iterator<Item = &str> {
+    message
+        .split([' ', ';'])
         .filter(|word| word.starts_with("--") && *word != "--table" && *word != "--before")
 }
 
-fn explain(why: &str) -> String {
-    match why {
-        OUTDATED => why.to_owned(),
+fn explain(message: &str) -> String {
+    match message {
+        OUTDATED => message.to_owned(),
         "constraint failed" => {
             "an index that a trigger fills has a row already; name it too with --table".to_owned()
         }
         _ => format!(
-            "the result would not be valid: {why}. Bring back what it needs, or change the later \
+            "the result would not be valid: {message}. Bring back what it needs, or change the later \
              rows, indexes, views or triggers that this names, and try again"
         ),
     }
@@ -351,14 +361,14 @@ pub(super) enum TableRestoreRefusal {
 pub(super) enum IndexAdvice {
     /// Restore the index from the backup by also specifying these tables.
     #[error("add --table {}", .0.join(" --table "))]
-    Name(Vec<String>),
+    AddTables(Vec<String>),
     /// The same, but without `--only-missing`.
     #[error("leave out --only-missing, and restore --table {}", .0.join(" --table "))]
-    NameWhole(Vec<String>),
+    RestoreWhole(Vec<String>),
     /// Drop the index, because the backup does not have it.
     #[error("drop it and its triggers, and build it afterwards")]
     Drop,
     /// Drop this table first, because it must get the backup's definition and row ids.
     #[error("drop {0} first to get the file's")]
-    Anew(String),
+    RecreateTable(String),
 }

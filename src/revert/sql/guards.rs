@@ -41,7 +41,7 @@ impl RevertScript<'_> {
             let find = |name: &str| Some((before, before.find("table", name)?));
             // A file may hold only some tables of a database.
             let has_parents =
-                before.foreign_keys(&child.name)?.iter().all(|it| find(&it.parent).is_some());
+                before.foreign_keys(&child.name)?.iter().all(|link| find(&link.parent).is_some());
             let queries = self.orphans(before, child, &find)?;
             if !has_parents && self.entry.is_none() {
                 continue;
@@ -101,16 +101,17 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
         let (shape, mut queries) = (TableShape::read(schema, child)?, Vec::new());
         for foreign_key in schema.foreign_keys(&child.name)? {
             let parent = &foreign_key.parent.to_ascii_lowercase();
-            if !self.changes_rows(&child.name, &foreign_key.from, |it| &it.added)
-                && !self.changes_rows(parent, &foreign_key.to, |it| &it.removed)
+            if !self.changes_rows(&child.name, &foreign_key.from, |counts| &counts.added)
+                && !self.changes_rows(parent, &foreign_key.to, |counts| &counts.removed)
             {
                 continue;
             }
-            let from: Vec<String> = foreign_key.from.iter().map(|it| format!("s.{it}")).collect();
+            let from: Vec<String> =
+                foreign_key.from.iter().map(|column| format!("s.{column}")).collect();
             let mut tests: Vec<String> =
-                from.iter().map(|it| format!("{it} IS NOT NULL")).collect();
+                from.iter().map(|column| format!("{column} IS NOT NULL")).collect();
             if let Some(to) =
-                find(parent).map(|(it, _)| it.key_of(&foreign_key)).transpose()?.flatten()
+                find(parent).map(|(state, _)| state.key_of(&foreign_key)).transpose()?.flatten()
             {
                 // The parent's affinity and collation decide (SQLite: foreignkeys.html).
                 let pairs = to.iter().zip(&from).map(|(to, from)| format!("l.{to}=+{from}"));
@@ -136,7 +137,7 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
             {
                 let used = filters.iter().filter(|filter| !filter.is_empty());
                 queries.extend(used.map(|filter| {
-                    (format!("{query} AND {}", filter.on("s.")), foreign_key.clone())
+                    (format!("{query} AND {}", filter.condition("s.")), foreign_key.clone())
                 }));
             } else {
                 queries.push((query, foreign_key));
@@ -148,7 +149,7 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
     /// Whether the script redefines the table, may set these columns in it, or has rows of the kind
     /// that `tally` selects (added or removed).
     fn changes_rows(&self, table: &str, columns: &[String], tally: fn(&Counts) -> &Tally) -> bool {
-        !self.spares(table, columns)
+        !self.preserves_columns(table, columns)
             && self.preview.find("table", table).is_some_and(|table| {
                 table.change() != Change::Changed
                     || table.rows.iter().any(|rows| rows.changed.rows + tally(rows).rows > 0)
@@ -158,19 +159,20 @@ INSERT OR IGNORE INTO quorlite_conflicts SELECT child,label,{lacks};"
     /// Lists the statements that use each view and trigger, except those that already fail to
     /// compile.
     pub(super) fn compile_checks(&self) -> CompileChecks {
-        let mut all = CompileChecks::of(self.result().map(|(_, object)| object));
-        let is_back = |owner: &str| {
+        let mut checks = CompileChecks::for_objects(self.result().map(|(_, object)| object));
+        let is_restored = |owner: &str| {
             self.entry.is_some()
-                || self.preview.differences.iter().any(|it| self.preview.owns(owner, it))
+                || self.preview.differences.iter().any(|diff| self.preview.owns(owner, diff))
         };
         for (schema, is_live) in [(self.live, true), (self.wanted, false)] {
-            for used in CompileChecks::of(schema.objects.iter()).0.into_keys() {
-                if (is_live || is_back(&used.0)) && compile(&schema.connection, &used).is_err() {
-                    all.0.remove(&used);
+            for used in CompileChecks::for_objects(schema.objects.iter()).0.into_keys() {
+                if (is_live || is_restored(&used.0)) && compile(&schema.connection, &used).is_err()
+                {
+                    checks.0.remove(&used);
                 }
             }
         }
-        all
+        checks
     }
 }
 
@@ -182,10 +184,10 @@ type CompileCheck = (String, &'static str);
 pub(super) struct CompileChecks(BTreeMap<CompileCheck, Vec<String>>);
 
 impl CompileChecks {
-    fn of<'e>(elements: impl Iterator<Item = &'e SchemaObject>) -> Self {
+    fn for_objects<'e>(objects: impl Iterator<Item = &'e SchemaObject>) -> Self {
         let mut compile_checks = BTreeMap::<CompileCheck, Vec<String>>::new();
-        for object in elements {
-            let verb = match Trigger::of(object) {
+        for object in objects {
+            let verb = match Trigger::parse(object) {
                 Some(trigger) => trigger.event.keyword(),
                 None if object.kind == "view" => "SELECT",
                 None => continue,
@@ -202,8 +204,8 @@ impl CompileChecks {
         extensions::add_to(&connection)?;
         self.0.iter().try_for_each(|(used, names)| {
             let failed =
-                |why| format!("{} would fail: {}", names.join(" or "), fault::message(&why));
-            compile(&connection, used).map_err(|why| RevertError::Failed(failed(why)))
+                |error| format!("{} would fail: {}", names.join(" or "), fault::message(&error));
+            compile(&connection, used).map_err(|error| RevertError::Failed(failed(error)))
         })
     }
 }

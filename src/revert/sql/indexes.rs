@@ -58,7 +58,7 @@ impl<'p> RevertScript<'p> {
                 }
                 IndexAction::TestAndRebuild => {
                     let name = quote_name(&index.name);
-                    let module = if index.is_of_module("fts5") {
+                    let module = if index.uses_module("fts5") {
                         format!("fts5vocab(main,{name},col)")
                     } else {
                         format!("fts4aux(main,{name})")
@@ -71,7 +71,7 @@ impl<'p> RevertScript<'p> {
                     rebuild(index, out)?;
                     writeln!(out, "CREATE TEMP TABLE {prefix} AS SELECT {};", differs(&prefix))?;
                 }
-                IndexAction::Refuse(why) => refuse(&index.name, why, "1", out)?,
+                IndexAction::Refuse(reason) => refuse(&index.name, reason, "1", out)?,
                 IndexAction::Nothing | IndexAction::Rebuild | IndexAction::Follow => {}
             }
         }
@@ -97,7 +97,7 @@ impl<'p> RevertScript<'p> {
     /// statements that are needed.
     pub(super) fn find_running_triggers(&self) -> Vec<(&'p SchemaObject, String)> {
         let indexes = self.indexes.iter().filter(|(_, choice)| *choice == IndexAction::Follow);
-        let mut followed = self.preview.restore.followed.clone();
+        let mut followed = self.preview.restore.maintained.clone();
         followed.extend(indexes.map(|(index, _)| index.owner.clone()));
         let running = |trigger: Trigger<'p>| {
             let (object, owner) = (trigger.object, &trigger.object.owner);
@@ -105,7 +105,7 @@ impl<'p> RevertScript<'p> {
                 step.target != *owner && followed.contains(&step.target)
             };
             let stays =
-                self.preview.find("table", owner).is_some_and(|it| it.old_sql == it.new_sql);
+                self.preview.find("table", owner).is_some_and(|diff| diff.old_sql == diff.new_sql);
             (stays && trigger.steps.iter().any(runs)).then(|| (object, trigger.reduced(runs)))
         };
         self.live.triggers().filter_map(running).collect()
@@ -118,19 +118,19 @@ impl<'p> RevertScript<'p> {
             return IndexAction::Nothing;
         }
         let Some((_, source)) = self.relation(&content) else { return IndexAction::Nothing };
-        if plan.restore.followed.contains(index) {
+        if plan.restore.maintained.contains(index) {
             return IndexAction::Follow;
         }
-        let (is_back, is_plain) = (plan.replaces("table", index), self.is_fed_plainly(index));
+        let (is_restored, is_plain) = (plan.replaces("table", index), self.is_fed_plainly(index));
         let mut changed = &self.wanted.sources_of(index) | &self.live.sources_of(index);
         changed.retain(|table| plan.find("table", table).is_some());
-        let is_touched = is_back || !changed.is_empty() || self.reads_changes(source);
+        let is_touched = is_restored || !changed.is_empty() || self.reads_changes(source);
         if is_mirror(object, &[self.wanted, self.seen, self.live]) {
-            return if is_back || self.restored_triggers(index).next().is_some() {
+            return if is_restored || self.restored_triggers(index).next().is_some() {
                 IndexAction::Rebuild
             } else if !is_touched {
                 IndexAction::Nothing
-            } else if self.can_spare_rebuild(object, &source.owner, &changed) {
+            } else if self.can_skip_rebuild(object, &source.owner, &changed) {
                 IndexAction::Follow
             } else {
                 IndexAction::Rebuild
@@ -142,17 +142,17 @@ impl<'p> RevertScript<'p> {
         let is_partial = !is_plain || lacks_rows(self.wanted, index, &content);
         // No trigger fills the index and it is the same in both states, so it can remain unchanged.
         // A revert still tests a complete index, because the application may have rebuilt it since.
-        let is_apart = changed.is_empty()
-            && !is_back
+        let is_unaffected = changed.is_empty()
+            && !is_restored
             && (is_partial || self.entry.is_none())
-            && plan.shadows_differ(object).is_ok_and(|it| !it);
-        if is_apart {
+            && plan.shadows_differ(object).is_ok_and(|has_changed| !has_changed);
+        if is_unaffected {
             IndexAction::Nothing
-        } else if !is_back && !changed.is_empty() && self.can_follow(&changed, index) {
+        } else if !is_restored && !changed.is_empty() && self.can_follow(&changed, index) {
             IndexAction::Follow
         } else if is_partial {
-            IndexAction::Refuse(if is_back { LOST } else { NO_MIRROR })
-        } else if is_back || plan.replaces("table", &content) {
+            IndexAction::Refuse(if is_restored { LOST } else { NO_MIRROR })
+        } else if is_restored || plan.replaces("table", &content) {
             IndexAction::Rebuild
         } else {
             IndexAction::TestAndRebuild
@@ -162,28 +162,32 @@ impl<'p> RevertScript<'p> {
     /// Whether a large index can follow its triggers instead of being rebuilt, because only they
     /// carried the entry's changes into it. Its row count reveals a REPLACE, which fires no DELETE
     /// trigger.
-    fn can_spare_rebuild(
+    fn can_skip_rebuild(
         &self,
         object: &SchemaObject,
         content: &str,
         changed: &BTreeSet<String>,
     ) -> bool {
         let (index, counts) = (&object.owner, self.preview.counts(content));
-        let [Some(before), Some(after)] = [self.wanted, self.seen].map(|it| fts5_rows(it, object))
+        let [Some(before), Some(after)] =
+            [self.wanted, self.seen].map(|schema| fts5_rows(schema, object))
         else {
             return false;
         };
         let feeders: Vec<_> = self.seen.triggers_writing_to(index).collect();
         let may_update = counts.changed.rows > 0 || counts.added.rows.min(counts.removed.rows) > 0;
-        let sees_all =
-            |it: &Trigger<'_>| it.event == WriteVerb::Update && !it.object.has_word("of");
+        let sees_all = |trigger: &Trigger<'_>| {
+            trigger.event == WriteVerb::Update && !trigger.object.has_word("of")
+        };
         self.entry.is_some()
             && !self.options.new_ids
             && !self.options.rebuilds_indexes
             && after > REBUILT_ROWS_MAX
             && self.seen.changed.get(content).is_some()
             && after + counts.added.rows == before + counts.removed.rows
-            && feeders.iter().all(|it| it.condition.is_empty() && it.object.owner == content)
+            && feeders
+                .iter()
+                .all(|trigger| trigger.condition.is_empty() && trigger.object.owner == content)
             && (!may_update || feeders.iter().any(sees_all))
             && changed.contains(content)
             && self.can_follow(changed, index)
@@ -201,30 +205,33 @@ impl<'p> RevertScript<'p> {
 
     /// Returns the trigger-fed indexes with their own storage that `table` feeds, including `table`
     /// itself if it is one.
-    pub(super) fn indexes_around(&self, table: &str) -> Vec<&str> {
+    pub(super) fn related_indexes(&self, table: &str) -> Vec<&str> {
         let table = table.to_ascii_lowercase();
-        let has_rows = |one: &&SchemaObject| {
-            one.module.is_some()
-                && matches!(one.storage(), RowStorage::Own | RowStorage::Contentless)
+        let has_rows = |object: &&SchemaObject| {
+            object.module.is_some()
+                && matches!(object.storage(), RowStorage::Internal | RowStorage::Contentless)
         };
-        let is_around = |index: &&str| {
+        let is_related = |index: &&str| {
             let sources = self.live.sources_of(index);
             sources.contains(&table) || (*index == table && !sources.is_empty())
         };
-        let indexes = self.live.objects.iter().filter(has_rows).map(|one| one.owner.as_str());
-        indexes.filter(is_around).collect()
+        let indexes = self.live.objects.iter().filter(has_rows).map(|object| object.owner.as_str());
+        indexes.filter(is_related).collect()
     }
 
     /// Whether the script changes the table or view `source`, or anything that `source` may read.
     fn reads_changes(&self, source: &SchemaObject) -> bool {
         let (mut seen, mut open) = (BTreeSet::from([&source.owner]), vec![source]);
-        while let Some(one) = open.pop() {
-            if self.preview.find(&one.kind, &one.name).is_some() {
+        while let Some(object) = open.pop() {
+            if self.preview.find(&object.kind, &object.name).is_some() {
                 return true;
             }
-            if one.kind == "view" {
-                let named = Tokens::of(&one.sql).filter_map(|token| self.relation(token.name()?));
-                open.extend(named.map(|(_, it)| it).filter(|it| seen.insert(&it.owner)));
+            if object.kind == "view" {
+                let relations =
+                    Tokens::of(&object.sql).filter_map(|token| self.relation(token.name()?));
+                open.extend(
+                    relations.map(|(_, object)| object).filter(|object| seen.insert(&object.owner)),
+                );
             }
         }
         false
@@ -235,7 +242,7 @@ impl<'p> RevertScript<'p> {
         let texts = |schema: &FileSchema| -> BTreeSet<String> {
             schema
                 .triggers_writing_to(index)
-                .map(|it| it.reduced(|step| step.target == index))
+                .map(|trigger| trigger.reduced(|step| step.target == index))
                 .collect()
         };
         let can_follow = |table: &String| self.preview.can_follow(table, index);
@@ -251,23 +258,24 @@ impl<'p> RevertScript<'p> {
     ) -> Result<(), DiffError> {
         let (plan, name) = (self.preview, &index.owner);
         for (number, table) in self.wanted.sources_of(name).iter().enumerate() {
-            let feeds = |it: &SchemaObject| {
-                it.owner == *table || self.wanted.find("view", &it.owner).is_some()
+            let feeds = |trigger: &SchemaObject| {
+                trigger.owner == *table || self.wanted.find("view", &trigger.owner).is_some()
             };
-            let was_cut = plan.replaces("table", name) || self.restored_triggers(name).any(feeds);
+            let was_dropped =
+                plan.replaces("table", name) || self.restored_triggers(name).any(feeds);
             let Some(then) = self.seen.table(table)? else { continue };
-            if !was_cut {
+            if !was_dropped {
                 continue;
             }
             let id = if then.key.is_empty() { then.rowid.map(str::to_owned) } else { None };
             let columns = [Vec::from_iter(id), then.columns].concat();
             let test =
                 self.has_later_writes(&format!("{prefix}_{number}"), (table, &columns), None, out)?;
-            let why = format!(
+            let reason = format!(
                 "the index would miss what was written to {table} since; revert those writes \
                  first, or create what was dropped yourself and fill the index again"
             );
-            refuse(&index.name, &why, &test, out)?;
+            refuse(&index.name, &reason, &test, out)?;
         }
         Ok(())
     }
@@ -276,24 +284,27 @@ impl<'p> RevertScript<'p> {
 fn is_fed_plainly(index: &str, schemas: &[&FileSchema]) -> bool {
     let feeders = schemas.iter().flat_map(|schema| schema.triggers_writing_to(index));
     let mut inserting = feeders.filter(|trigger| trigger.event == WriteVerb::Insert);
-    inserting.all(|it| it.condition.is_empty() && it.steps_to(index).all(WriteStatement::is_plain))
+    inserting.all(|trigger| {
+        trigger.condition.is_empty() && trigger.steps_to(index).all(WriteStatement::is_plain)
+    })
 }
 
 /// Whether triggers copy every row of the `content` table into the index unmodified.
 pub(super) fn is_mirror(index: &SchemaObject, schemas: &[&FileSchema]) -> bool {
     let RowStorage::External(content) = index.storage() else { return false };
-    let copies = |one: Trigger<'_>| {
-        one.event == WriteVerb::Insert && one.object.owner.eq_ignore_ascii_case(&content)
+    let copies = |trigger: Trigger<'_>| {
+        trigger.event == WriteVerb::Insert && trigger.object.owner.eq_ignore_ascii_case(&content)
     };
-    let is_fed = |it: &&FileSchema| {
-        it.find("table", &content).is_some() && it.triggers_writing_to(&index.owner).any(copies)
+    let is_fed = |schema: &&FileSchema| {
+        schema.find("table", &content).is_some()
+            && schema.triggers_writing_to(&index.owner).any(copies)
     };
     is_fed_plainly(&index.owner, schemas) && schemas.iter().any(is_fed)
 }
 
 /// Returns the row count that an FTS5 index stores in its averages record.
 fn fts5_rows(schema: &FileSchema, index: &SchemaObject) -> Option<u64> {
-    if !index.is_of_module("fts5") {
+    if !index.uses_module("fts5") {
         return None;
     }
     let data = quote_name(&format!("{}_data", index.name));

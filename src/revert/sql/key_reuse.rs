@@ -58,7 +58,7 @@ impl TableScript<'_> {
         let key: Vec<String> = shape.key.iter().map(|part| part.column.clone()).collect();
         let id = then.key.first().map(|part| part.column.as_str()).or(then.rowid);
         let is_id = then.is_numbered
-            && matches!(&key[..], [only] if id.is_some_and(|it| it.eq_ignore_ascii_case(only)));
+            && matches!(&key[..], [only] if id.is_some_and(|name| name.eq_ignore_ascii_case(only)));
         let tables = [seen, live].map(|side| side.find("table", self.table).expect("it was read"));
         if is_id
             && tables.iter().all(|table| table.has_word("autoincrement"))
@@ -131,16 +131,16 @@ impl TableScript<'_> {
         &mut self,
         stage: &StagingTable,
         children: (&str, &[String]),
-        why: &str,
+        reason: &str,
         test: &str,
     ) -> io::Result<()> {
-        self.refuse_staged(stage, why, test)?;
-        let why =
+        self.refuse_staged(stage, reason, test)?;
+        let reason =
             literal_of(format!("its parent in {} may be another row now", self.table).as_str());
         let label = stage.shape.label(&stage.values());
         RowVersion::Old.suspect(
             children,
-            &format!("SELECT {label},{why} FROM {} s WHERE {test}", stage.name),
+            &format!("SELECT {label},{reason} FROM {} s WHERE {test}", stage.name),
             self.out,
         )
     }
@@ -152,7 +152,7 @@ impl RevertScript<'_> {
     pub(super) fn refuse_new_parents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         for (number, (child, foreign_key)) in self.foreign_keys()?.iter().enumerate() {
             if self.preview.find("table", child).is_some()
-                && !self.spares(child, &foreign_key.from)
+                && !self.preserves_columns(child, &foreign_key.from)
                 && self.wanted.has(child, &foreign_key.from)
                 && self.live.has(&foreign_key.parent, &foreign_key.to)
                 && !self.is_restored(&foreign_key.parent)
@@ -175,7 +175,7 @@ impl RevertScript<'_> {
             let is_overwritten = self.is_restored(&foreign_key.parent);
             if (counts.added.rows + counts.changed.rows > 0 || is_overwritten)
                 && !self.is_restored(child)
-                && !self.spares(&foreign_key.parent, &foreign_key.to)
+                && !self.preserves_columns(&foreign_key.parent, &foreign_key.to)
                 && (is_overwritten || self.may_bring_keys_back(foreign_key)?)
             {
                 self.guard_live_children(
@@ -203,14 +203,14 @@ impl RevertScript<'_> {
     fn is_restored(&self, table: &str) -> bool {
         let (is_whole, table) =
             (self.preview.purpose == Purpose::Restore, self.preview.find("table", table));
-        table.is_some_and(|it| is_whole || it.old_sql.is_none() || it.new_sql.is_none())
+        table.is_some_and(|diff| is_whole || diff.old_sql.is_none() || diff.new_sql.is_none())
     }
 
     /// Returns the foreign keys that exist after the script, each with its child table. Omits the
     /// parents that `--same-rows` covers.
     fn foreign_keys(&self) -> Result<Vec<(&str, ForeignKey)>, DiffError> {
         let mut links = Vec::new();
-        for (schema, child) in self.result().filter(|(_, one)| one.kind == "table") {
+        for (schema, child) in self.result().filter(|(_, object)| object.kind == "table") {
             for foreign_key in schema.foreign_keys(&child.name)? {
                 if let Some((schema, _)) = self.resulting("table", &foreign_key.parent)
                     && !self.options.trusts(&foreign_key.parent)
@@ -276,8 +276,8 @@ impl RevertScript<'_> {
             if key.contains(&ValueRef::Null) || std::mem::replace(&mut last, text) == last {
                 return Ok(());
             }
-            let mut found = lookup.as_mut().map(|lookup| find(lookup, &key)).transpose()?;
-            Ok(match found.as_mut().map(rusqlite::Rows::next).transpose()?.flatten() {
+            let mut matches = lookup.as_mut().map(|lookup| find(lookup, &key)).transpose()?;
+            Ok(match matches.as_mut().map(rusqlite::Rows::next).transpose()?.flatten() {
                 Some(parent) => batches[1].push_row(ValueRef::Null, &values(parent), work.out),
                 None => batches[0].push_row(ValueRef::Null, &key, work.out),
             }?)
@@ -286,13 +286,13 @@ impl RevertScript<'_> {
         let mut differs = exists(&known, &format!("NOT {} AND {may_be_new}", is_same(&known)));
         let children = (child, &foreign_key.from[..]);
         if let Some(is_reused) = work.reused_parents(&known, &foreign_key.to)? {
-            let why = format!("a row of {child} would get the wrong parent, because {REUSED}");
-            work.refuse_parents(&known, children, &why, &exists(&known, &is_reused))?;
+            let reason = format!("a row of {child} would get the wrong parent, because {REUSED}");
+            work.refuse_parents(&known, children, &reason, &exists(&known, &is_reused))?;
             differs = format!("NOT {is_reused} AND {differs}");
         }
         work.refuse_parents(&known, children, &conflict_message(child, CHANGED), &differs)?;
-        let why = conflict_message(child, UNKNOWN);
-        Ok(work.refuse_parents(&unknown, children, &why, &exists(&unknown, "1"))?)
+        let reason = conflict_message(child, UNKNOWN);
+        Ok(work.refuse_parents(&unknown, children, &reason, &exists(&unknown, "1"))?)
     }
 
     fn guard_live_children(
@@ -315,13 +315,15 @@ impl RevertScript<'_> {
             return Ok(());
         }
         let comparable = Self::comparable([wanted, seen], foreign_key)?;
-        let is_blind = overwrites && comparable.is_none() && seen.find("table", parent).is_some();
+        let is_incomparable =
+            overwrites && comparable.is_none() && seen.find("table", parent).is_some();
         let compared = match comparable {
             Some(columns) if overwrites => columns,
             Some(_) | None => to.clone(),
         };
-        let mut lookup =
-            (has_keys && !is_blind).then(|| lookup(seen, foreign_key, &compared)).transpose()?;
+        let mut lookup = (has_keys && !is_incomparable)
+            .then(|| lookup(seen, foreign_key, &compared))
+            .transpose()?;
         let shared = self.child_columns(child, foreign_key)?;
         let query = self.select_parents_with_children(child, foreign_key, &compared, &shared);
         let (names, key) = (staged("", shared.len()), staged("", to.len()));
@@ -335,12 +337,14 @@ impl RevertScript<'_> {
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
             let row = values(row);
-            let (own, child) = row.split_at(compared.len());
-            let mut found =
-                lookup.as_mut().map(|lookup| find(lookup, &own[..to.len()])).transpose()?;
-            let found = found.as_mut().map(rusqlite::Rows::next).transpose()?.flatten();
-            if found.is_none_or(|found| overwrites && values(found) != own) {
-                batches[0].push(&own[..to.len()], out)?;
+            let (parent_values, child) = row.split_at(compared.len());
+            let mut matches = lookup
+                .as_mut()
+                .map(|lookup| find(lookup, &parent_values[..to.len()]))
+                .transpose()?;
+            let seen_row = matches.as_mut().map(rusqlite::Rows::next).transpose()?.flatten();
+            if seen_row.is_none_or(|seen_row| overwrites && values(seen_row) != parent_values) {
+                batches[0].push(&parent_values[..to.len()], out)?;
                 if !child.is_empty() {
                     batches[1].push(child, out)?;
                 }
@@ -348,12 +352,12 @@ impl RevertScript<'_> {
         }
         batches.into_iter().try_for_each(|batch| batch.finish(out))?;
         if let Some(borrowed) = borrowed {
-            let own = staged(&format!("{name}_keys."), to.len());
-            let is_borrowed = borrowed.write(&format!("{name}_borrowed"), &own, out)?;
+            let key_columns = staged(&format!("{name}_keys."), to.len());
+            let is_borrowed = borrowed.write(&format!("{name}_borrowed"), &key_columns, out)?;
             writeln!(out, "DELETE FROM {name}_keys WHERE {is_borrowed} ISNULL;")?;
         }
-        let why = conflict_message(child, if is_blind { UNKNOWN } else { RETURNS });
-        Ok(refuse_changed_children((child, foreign_key, &shared), name, &why, out)?)
+        let reason = conflict_message(child, if is_incomparable { UNKNOWN } else { RETURNS });
+        Ok(refuse_changed_children((child, foreign_key, &shared), name, &reason, out)?)
     }
 
     /// Returns the reinserted parent keys that a newer row has *borrowed*, that is, taken and
@@ -418,35 +422,36 @@ impl RevertScript<'_> {
 fn refuse_changed_children(
     (child, foreign_key, columns): (&str, &ForeignKey, &[String]),
     name: &str,
-    why: &str,
+    reason: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let ForeignKey { from, parent, to } = foreign_key;
-    let (names, why) = (staged("", columns.len()), literal_of(why));
+    let (names, reason) = (staged("", columns.len()), literal_of(reason));
     let parent_name = literal_of(parent.as_str());
     writeln!(
         out,
         "WITH quorlite_newer({}) AS (SELECT {} FROM main.{} c
            WHERE ({}) IN {name}_keys EXCEPT SELECT * FROM {name})
-         INSERT OR IGNORE INTO quorlite_conflicts SELECT {parent_name},{},{why} FROM quorlite_newer;",
+         INSERT OR IGNORE INTO quorlite_conflicts SELECT {parent_name},{},{reason} FROM quorlite_newer;",
         names.join(","),
         qualified("c", columns),
         quote_name(child),
         qualified("c", from),
         listed(&names[..to.len()]),
     )?;
-    let found =
-        format!("SELECT label,why FROM quorlite_conflicts WHERE why={why} AND name={parent_name}");
-    RowVersion::Old.suspect((parent, to), &found, out)
+    let query = format!(
+        "SELECT label,why FROM quorlite_conflicts WHERE why={reason} AND name={parent_name}"
+    );
+    RowVersion::Old.suspect((parent, to), &query, out)
 }
 
 fn qualified(alias: &str, columns: &[String]) -> String {
     columns.iter().map(|column| format!("{alias}.{column}")).collect::<Vec<_>>().join(",")
 }
 
-fn conflict_message(child: &str, why: &str) -> String {
+fn conflict_message(child: &str, reason: &str) -> String {
     format!(
-        "a row of {child} may get the wrong parent, because this one {why}; if no key was reused, \
+        "a row of {child} may get the wrong parent, because this one {reason}; if no key was reused, \
          give --same-rows"
     )
 }
@@ -457,10 +462,12 @@ fn lookup<'s>(
     foreign_key: &ForeignKey,
     columns: &[String],
 ) -> rusqlite::Result<Statement<'s>> {
-    let (list, to, marks) =
+    let (list, to, placeholders) =
         (columns.join(","), foreign_key.to.join(","), vec!["?"; foreign_key.to.len()].join(","));
     let parent = quote_name(&foreign_key.parent);
-    schema.connection.prepare(&format!("SELECT {list} FROM main.{parent} WHERE ({to})=({marks})"))
+    schema
+        .connection
+        .prepare(&format!("SELECT {list} FROM main.{parent} WHERE ({to})=({placeholders})"))
 }
 
 fn find<'s>(

@@ -26,7 +26,7 @@ use crate::db::class::StatementClass;
 use crate::db::dump::literal::literal_of;
 use crate::db::history::LoggedStatement;
 use crate::db::lexer;
-use crate::db::past::{LocalPast, PastKind, PastStep};
+use crate::db::past::{UndoKind, UndoReader, UndoStep};
 use crate::db::splitter::Splitter;
 use crate::db::state_pages::StatePages;
 use crate::db::virtual_file::VirtualDatabase;
@@ -51,7 +51,7 @@ const STATES_MAX: usize = 1000;
 /// statements alone, which leads to more refusals.
 #[derive(Default)]
 pub(super) struct LaterRows {
-    pub(super) past: Option<LocalPast>,
+    pub(super) undo_log: Option<UndoReader>,
     pub(super) after: u64,
     pub(super) up_to: u64,
     /// Ranges of entries without lasting effect. Each begins with a restore of the whole database
@@ -96,45 +96,48 @@ pub(crate) type ReusedParents = BTreeMap<String, ReusedKeys>;
 /// Returns those of `tables` and of their parents in which no key was reused between two states, so
 /// that `--same-rows` is safe. Also returns the reused keys of the other parents, where known.
 pub(crate) fn tables_with_same_rows(
-    past: &LocalPast,
+    undo_log: &UndoReader,
     (after, up_to): (u64, u64),
     tables: &[String],
 ) -> Option<(BTreeSet<String>, ReusedParents)> {
-    let (then, up_to) = (open_state(past.state(after).ok()?)?, up_to.min(past.newest().entry));
-    let named: BTreeSet<_> = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
-    let (mut found, mut with_other_key) = (named.clone(), BTreeSet::new());
-    for schema in [&then, &open_state(past.state(up_to).ok()?)?] {
-        for child in schema.objects.iter().filter(|one| one.kind == "table") {
+    let (then, up_to) =
+        (open_state(undo_log.state(after).ok()?)?, up_to.min(undo_log.newest().entry));
+    let requested: BTreeSet<_> = tables.iter().map(|name| name.to_ascii_lowercase()).collect();
+    let (mut same_rows, mut with_other_key) = (requested.clone(), BTreeSet::new());
+    for schema in [&then, &open_state(undo_log.state(up_to).ok()?)?] {
+        for child in schema.objects.iter().filter(|object| object.kind == "table") {
             for link in schema.foreign_keys(&child.name).ok()? {
                 let parent = link.parent.to_ascii_lowercase();
                 if !link.to.is_empty() && !is_primary_key(schema, &parent, &link.to) {
                     with_other_key.insert(parent);
-                } else if named.contains(&child.owner) {
-                    found.insert(parent);
+                } else if requested.contains(&child.owner) {
+                    same_rows.insert(parent);
                 }
             }
         }
     }
     let mut reused = ReusedParents::new();
-    found.retain(|name| !with_other_key.contains(name));
-    found.retain(|name| {
-        let rows = LaterRows { past: Some(past.clone()), after, up_to, ..LaterRows::default() };
+    same_rows.retain(|name| !with_other_key.contains(name));
+    same_rows.retain(|name| {
+        let rows =
+            LaterRows { undo_log: Some(undo_log.clone()), after, up_to, ..LaterRows::default() };
         let is_same = rows.has_same_rows(&then, name);
-        if !is_same && !named.contains(name) {
+        if !is_same && !requested.contains(name) {
             reused.extend(rows.reused_keys(&then, name, "1").map(|keys| (name.clone(), keys)));
         }
         is_same
     });
-    Some((found, reused))
+    Some((same_rows, reused))
 }
 
 /// Whether an entry changed rows of `table`, whose name is in lower case. `None` if the undo log
 /// cannot show that.
-pub(super) fn has_changed(past: &LocalPast, entry: u64, table: &str) -> Option<bool> {
-    let step = past.walk(entry.checked_sub(1)?, entry).ok()?.next()?.ok()?;
+pub(super) fn has_changed(undo_log: &UndoReader, entry: u64, table: &str) -> Option<bool> {
+    let step = undo_log.walk(entry.checked_sub(1)?, entry).ok()?.next()?.ok()?;
     let (states, pages) = ([&step.after, &step.before], BTreeSet::from_iter(step.pages?));
-    let changed = RowFinder::default().compare(states, &pages, &|it| it == table).ok()?;
-    Some(!matches!(changed.of(table), TableRows::Only(rows) if rows.is_empty()))
+    let changed =
+        RowFinder::default().compare(states, &pages, &|table_name| table_name == table).ok()?;
+    Some(!matches!(changed.for_table(table), TableRows::Only(rows) if rows.is_empty()))
 }
 
 /// Whether the quoted `columns` are exactly the primary key of `table`.
@@ -158,13 +161,13 @@ fn may_borrow_key(
     has_feeders: bool,
 ) -> bool {
     // The script of a revert or a restore writes only the rows that remain.
-    if changes.iter().all(|change| change.own_comment().is_some()) {
+    if changes.iter().all(|change| change.script_comment().is_some()) {
         return false;
     }
-    let writes = LaterWrites::of_entry(changes);
+    let writes = LaterWrites::for_entry(changes);
     let reuse = |table| writes.reuse(table, key, &[schema]);
     let statements = || changes.iter().flat_map(|change| Splitter::pieces(&change.sql)).count();
-    (has_feeders || !writes.is_whole || writes.has_written(name) && statements() > 1)
+    (has_feeders || !writes.is_complete || writes.has_written(name) && statements() > 1)
         && schema.find("table", name).map(reuse) != Some(KeyReuse::None)
 }
 
@@ -176,7 +179,7 @@ impl LaterRows {
     /// Whether no key of the state `then` was reused. In a table without a key, no row may have
     /// been updated.
     pub(super) fn has_same_rows(&self, then: &FileSchema, name: &str) -> bool {
-        let answer = self.ask(then, name, |table, history| {
+        let answer = self.with_history(then, name, |table, history| {
             if table.key.is_empty() {
                 return Some(!history.has_updates);
             }
@@ -193,7 +196,7 @@ impl LaterRows {
         name: &str,
         filter: &str,
     ) -> Option<ReusedKeys> {
-        self.ask(then, name, |table, history| {
+        self.with_history(then, name, |table, history| {
             // The caller evaluates values using only the triggers that it knows.
             if table.key.is_empty() || history.has_other_triggers {
                 return None;
@@ -205,7 +208,7 @@ impl LaterRows {
     /// Returns the borrowed keys among those that are missing from the state `then` but present in
     /// the state attached to it as `other`.
     pub(super) fn borrowed_keys(&self, then: &FileSchema, name: &str) -> Option<ReusedKeys> {
-        self.ask(then, name, |table, history| {
+        self.with_history(then, name, |table, history| {
             if table.key.is_empty() || history.has_other_triggers || history.may_hide_rows {
                 return None;
             }
@@ -249,9 +252,9 @@ impl LaterRows {
             history.rows.get(&RowKey::Rowid(*id)).is_some_and(|fate| fate.is_taken)
         };
         let losses: Vec<_> = history.losses.iter().filter(is_newer).collect();
-        for (number, rows) in losses.chunk_by(|one, other| one.0 == other.0).enumerate() {
-            let past = self.past.as_ref().filter(|_| number < STATES_MAX)?;
-            let before = open_state(past.state(rows[0].0 - 1).ok()?)?;
+        for (number, rows) in losses.chunk_by(|first, other| first.0 == other.0).enumerate() {
+            let undo_log = self.undo_log.as_ref().filter(|_| number < STATES_MAX)?;
+            let before = open_state(undo_log.state(rows[0].0 - 1).ok()?)?;
             let sql = format!("SELECT {key} FROM main.{} WHERE {}=?", table.name, table.rowid?);
             for (_, id) in rows {
                 keys.insert(before.connection.query_row(&sql, [id], literals).ok()?);
@@ -262,22 +265,22 @@ impl LaterRows {
 
     /// Calls `answer` with the table's history, after reading any entries that are new since the
     /// last call for this table.
-    fn ask<T>(
+    fn with_history<T>(
         &self,
         then: &FileSchema,
         name: &str,
         answer: impl FnOnce(&TableInfo<'_>, &TableHistory) -> Option<T>,
     ) -> Option<T> {
-        let (past, name) = (self.past.as_ref()?, name.to_ascii_lowercase());
+        let (undo_log, name) = (self.undo_log.as_ref()?, name.to_ascii_lowercase());
         let (table, mut tables) = (then.table(&name).ok()??, self.tables.borrow_mut());
         let empty =
             TableHistory { after: self.after, up_to: self.after, ..TableHistory::default() };
-        let known = tables.entry(name.clone()).or_insert(Some(empty));
-        let mut history = known.take()?;
+        let cached = tables.entry(name.clone()).or_insert(Some(empty));
+        let mut history = cached.take()?;
         if history.up_to < self.up_to {
-            history.read(past, self, &name, &table)?;
+            history.read(undo_log, self, &name, &table)?;
         }
-        answer(&table, known.insert(history))
+        answer(&table, cached.insert(history))
     }
 
     fn reused(
@@ -286,7 +289,7 @@ impl LaterRows {
         history: &TableHistory,
         filter: &str,
     ) -> Option<ReusedKeys> {
-        let now = open_state(self.past.as_ref()?.state(self.up_to).ok()?)?;
+        let now = open_state(self.undo_log.as_ref()?.state(self.up_to).ok()?)?;
         let key = table.key.iter().map(|part| format!("s.{}{}", part.column, part.collate));
         let key = key.collect::<Vec<_>>().join(",");
         let select = format!("SELECT {key} FROM main.{} s WHERE", table.name);
@@ -296,7 +299,7 @@ impl LaterRows {
         let mut by_id = table.connection.prepare(&by_id).ok()?;
         // Unless the key is the row id, a row that was inserted and deleted again may have had any
         // key.
-        let has_passing = history.rows.values().any(|fate| fate.is_taken && fate.is_freed);
+        let has_transient_rows = history.rows.values().any(|fate| fate.is_taken && fate.is_freed);
         let mut reused = ReusedKeys::default();
         for (row, fate) in &history.rows {
             let old = match row {
@@ -311,7 +314,7 @@ impl LaterRows {
             let is_reused = if table.is_numbered {
                 fate.is_taken
             } else {
-                has_passing || now.connection.prepare(&by_key(&old)).ok()?.exists([]).ok()?
+                has_transient_rows || now.connection.prepare(&by_key(&old)).ok()?.exists([]).ok()?
             };
             if is_reused {
                 reused.0.insert((old, table.is_numbered && !fate.may_be_replaced));
@@ -324,33 +327,36 @@ impl LaterRows {
 impl TableHistory {
     fn read(
         &mut self,
-        past: &LocalPast,
+        undo_log: &UndoReader,
         &LaterRows { up_to, ref undone, .. }: &LaterRows,
         name: &str,
         table: &TableInfo<'_>,
     ) -> Option<()> {
-        let (mut finder, mut schema) = (RowFinder::default(), open_state(past.state(up_to).ok()?)?);
+        let (mut finder, mut schema) =
+            (RowFinder::default(), open_state(undo_log.state(up_to).ok()?)?);
         let key: Vec<_> = table.key.iter().map(|part| part.column.clone()).collect();
         let has_feeders = schema.triggers_writing_to(name).next().is_some();
-        for step in past.walk(self.up_to, up_to).ok()? {
-            let PastStep { entry, pages, before, after } = step.ok()?;
-            if matches!(entry.kind, PastKind::Unchanged)
-                || undone.iter().any(|it| it.contains(&entry.id.index))
+        for step in undo_log.walk(self.up_to, up_to).ok()? {
+            let UndoStep { entry, pages, before, after } = step.ok()?;
+            if matches!(entry.kind, UndoKind::Unchanged)
+                || undone.iter().any(|range| range.contains(&entry.id.index))
             {
                 continue;
             }
             let pages = BTreeSet::from_iter(pages?);
-            let changed = finder.compare([&after, &before], &pages, &|it| it == name).ok()?;
+            let changed =
+                finder.compare([&after, &before], &pages, &|table_name| table_name == name).ok()?;
             if changed.is_schema_changed {
                 let newer = std::mem::replace(&mut schema, open_state(before)?);
-                let [old, new] = [&schema, &newer].map(|it| it.triggers().map(|it| &it.object.sql));
+                let [old, new] = [&schema, &newer]
+                    .map(|state| state.triggers().map(|trigger| &trigger.object.sql));
                 self.has_other_triggers |= !old.eq(new);
             }
             let changes = entry.requests().concat();
             self.may_hide_rows =
                 self.may_hide_rows || may_borrow_key(&changes, &schema, (name, &key), has_feeders);
-            let effect = || EntryEffect::of(&changes, &schema, name, &key);
-            let TableRows::Only(rows) = changed.of(name) else {
+            let effect = || EntryEffect::new(&changes, &schema, name, &key);
+            let TableRows::Only(rows) = changed.for_table(name) else {
                 match effect() {
                     EntryEffect::AddsColumns => continue,
                     // Any reuse becomes visible in the later entry that takes the freed row id.
@@ -366,7 +372,7 @@ impl TableHistory {
             let keeps_keys = || {
                 let lost = rows.iter().filter(|row| matches!(row.presence, Presence::Second));
                 without_counted_deletes(&changes, name, lost.count()).is_some_and(|others| {
-                    EntryEffect::of(&others, &schema, name, &key) != EntryEffect::MayReplace
+                    EntryEffect::new(&others, &schema, name, &key) != EntryEffect::MayReplace
                 })
             };
             let may_replace = has_updates
@@ -411,7 +417,8 @@ impl TableHistory {
         let fate = self.rows.entry(key.clone()).or_insert_with(|| {
             self.bytes += ROW_BYTES;
             if let RowKey::Primary(values) = key {
-                self.bytes += values.iter().map(|it| size_of::<String>() + it.len()).sum::<usize>();
+                self.bytes +=
+                    values.iter().map(|value| size_of::<String>() + value.len()).sum::<usize>();
             }
             RowFate::default()
         });
@@ -429,15 +436,15 @@ enum EntryEffect {
 }
 
 impl EntryEffect {
-    fn of(changes: &[LoggedStatement], schema: &FileSchema, name: &str, key: &[String]) -> Self {
+    fn new(changes: &[LoggedStatement], schema: &FileSchema, name: &str, key: &[String]) -> Self {
         let texts = changes.iter().map(|change| change.sql.as_str());
-        let reuse = |table| LaterWrites::of_entry(changes).reuse(table, key, &[schema]);
+        let reuse = |table| LaterWrites::for_entry(changes).reuse(table, key, &[schema]);
         if changes.iter().any(LoggedStatement::is_partial)
             || schema.find("table", name).map(reuse) != Some(KeyReuse::None)
         {
             return Self::MayReplace;
         }
-        let effect = |sql: &str| match StatementClass::of(sql) {
+        let effect = |sql: &str| match StatementClass::from_sql(sql) {
             class if class.is_control() => None,
             StatementClass::Blank | StatementClass::Query | StatementClass::Pragma => None,
             StatementClass::Alter => {

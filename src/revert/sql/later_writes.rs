@@ -32,7 +32,7 @@ pub(super) struct LaterWrites {
     /// The triggers that were dropped.
     dropped: BTreeSet<String>,
     /// Whether the statements have been read, and the history has the full text of each.
-    pub(super) is_whole: bool,
+    pub(super) is_complete: bool,
     /// Whether another entry was reverted. A revert moves rows, but keeps sums correct.
     has_revert: bool,
     /// Whether the entry itself has already been reverted.
@@ -43,7 +43,7 @@ pub(super) struct LaterWrites {
     pub(super) earlier_revert: Option<RevertTarget>,
     writes: BTreeMap<String, TableWrites>,
     /// The tables in which the undo log shows that no row of the entry was replaced.
-    pub(super) spared: BTreeSet<String>,
+    pub(super) unreplaced: BTreeSet<String>,
 }
 
 /// What statements have done to one table.
@@ -56,7 +56,7 @@ struct TableWrites {
     given: BTreeSet<String>,
     /// Like `given`, but without a first column that only got NULL. If that INSERT lists no
     /// columns, [`ALL_BUT_FIRST`] stands for the others.
-    named: BTreeSet<String>,
+    given_explicitly: BTreeSet<String>,
     /// How each quoted column was set.
     sets: BTreeMap<String, BTreeSet<Formula>>,
     /// For each quoted column that was set from the clock, the quoted names that those expressions
@@ -88,7 +88,7 @@ pub(super) struct AlterTable {
 /// summary shows that they only wrote rows. Their values, order and number are unknown.
 pub(super) fn summarized(change: &LoggedStatement) -> Option<Vec<LoggedStatement>> {
     let statement = |sql: &String| {
-        let class = StatementClass::of(sql);
+        let class = StatementClass::from_sql(sql);
         let is_idle = class.begins() || class.commits() || class == StatementClass::Query;
         (is_idle || class.changes_rows()).then(|| LoggedStatement {
             entry: change.entry,
@@ -103,7 +103,7 @@ pub(super) fn summarized(change: &LoggedStatement) -> Option<Vec<LoggedStatement
 
 impl KeyReuse {
     /// Whether no key of `table` can have been reused by another row.
-    pub(super) fn spares(self, table: &SchemaObject) -> bool {
+    pub(super) fn is_ruled_out(self, table: &SchemaObject) -> bool {
         match self {
             Self::None => true,
             Self::Highest => table.has_word("autoincrement"),
@@ -138,12 +138,14 @@ impl TableWrites {
         self.given.contains("") || columns.any(|column| self.given.contains(&column))
     }
 
-    fn note(&mut self, step: &WriteStatement<'_>) {
+    fn record(&mut self, step: &WriteStatement<'_>) {
         self.is_replaced |= step.replaces;
         self.removes |= step.verb == WriteVerb::Delete;
         if step.verb == WriteVerb::Insert {
             self.adds = true;
-            let given = step.columns().map(|all| all.iter().map(|it| quote_name(it)).collect());
+            let given = step
+                .columns()
+                .map(|columns| columns.iter().map(|column| quote_name(column)).collect());
             let mut given: Vec<String> = given.unwrap_or_else(|| vec![String::new()]);
             self.given.extend(given.clone());
             match given.first_mut() {
@@ -152,12 +154,13 @@ impl TableWrites {
                 Some(_) => drop(given.remove(0)),
                 None => {}
             }
-            self.named.extend(given);
+            self.given_explicitly.extend(given);
         }
-        for one in step.assignments() {
-            let (column, formula) = (quote_name(&one.column), one.formula());
+        for assignment in step.assignments() {
+            let (column, formula) = (quote_name(&assignment.column), assignment.formula());
             if formula == Formula::Clock {
-                let names = one.value.iter().filter_map(name_of).map(|name| quote_name(&name));
+                let names =
+                    assignment.value.iter().filter_map(name_of).map(|name| quote_name(&name));
                 self.clock_inputs.entry(column.clone()).or_default().extend(names);
             }
             self.sets.entry(column).or_default().insert(formula);
@@ -167,36 +170,39 @@ impl TableWrites {
 
 impl LaterWrites {
     /// Summarises the statements of a single entry, given oldest first.
-    pub(super) fn of_entry(changes: &[LoggedStatement]) -> Self {
-        let mut own = Self { is_whole: true, ..Self::default() };
+    pub(super) fn for_entry(changes: &[LoggedStatement]) -> Self {
+        let mut writes = Self { is_complete: true, ..Self::default() };
         // With a target beyond all entries, any revert among the statements counts as having moved
         // rows.
         let none = RevertTarget::entry(u64::MAX, None);
-        changes.iter().rev().for_each(|change| own.note(none, change));
-        own
+        changes.iter().rev().for_each(|change| writes.record(none, change));
+        writes
     }
 
     /// Adds a statement that came after `target`, as listed in the history. Statements must be
     /// added newest first.
-    pub(super) fn note(&mut self, own: RevertTarget, change: &LoggedStatement) {
+    pub(super) fn record(&mut self, target: RevertTarget, change: &LoggedStatement) {
         if self.is_undone(change) || !change.may_have_changed() {
             return;
         }
         match RevertTarget::reverted_by(change) {
-            Some((other, false)) if other.first > own.last && other.request.is_none() => {
+            Some((other, false)) if other.first > target.last && other.request.is_none() => {
                 self.reverted.push(other);
             }
-            Some((other, _)) if other.overlaps(own) => {
+            Some((other, _)) if other.overlaps(target) => {
                 self.is_reverted = true;
-                if other == own
+                if other == target
                     && change
-                        .own_comment()
+                        .script_comment()
                         .is_some_and(|comment| comment.contains(RevertTarget::WITH_FILE))
                 {
                     // If that revert was itself reverted, its file would not have the rows that are
                     // wrong again.
                     let is_intact = |entry: &u64| {
-                        !self.partly_reverted.iter().any(|it| it.entries().contains(entry))
+                        !self
+                            .partly_reverted
+                            .iter()
+                            .any(|reverted| reverted.entries().contains(entry))
                     };
                     self.reverted_with_file = Some(change.entry).filter(is_intact);
                 }
@@ -204,17 +210,17 @@ impl LaterWrites {
             Some((other, _)) => {
                 self.has_revert = true;
                 self.partly_reverted.push(other);
-                if other.last <= own.first {
+                if other.last <= target.first {
                     self.earlier_revert =
                         RevertTarget::except_deleted(change).or(self.earlier_revert);
                 }
             }
             None => {
-                self.is_whole &= !change.is_partial();
+                self.is_complete &= !change.is_partial();
                 for statement in change.statements().iter().rev() {
                     if statement.outcome.may_have_changed() {
                         let tokens = lexer::non_blank(statement.sql);
-                        self.note_statement(&Vec::from_iter(
+                        self.record_statement(&Vec::from_iter(
                             tokens.filter(|token| !token.is_sign(";")),
                         ));
                     }
@@ -228,9 +234,9 @@ impl LaterWrites {
     }
 
     /// Whether no statement or trigger has written to a table. A foreign key action still may have.
-    pub(super) fn spares(&self, table: &str, schema: &FileSchema) -> bool {
+    pub(super) fn is_untouched(&self, table: &str, schema: &FileSchema) -> bool {
         let table = table.to_ascii_lowercase();
-        self.is_whole
+        self.is_complete
             && !self.is_reverted
             && !self.has_revert
             && self.alters.is_empty()
@@ -239,13 +245,14 @@ impl LaterWrites {
     }
 
     pub(super) fn is_undone(&self, change: &LoggedStatement) -> bool {
-        change.is_rolled_back || self.reverted.iter().any(|it| it.entries().contains(&change.entry))
+        change.is_rolled_back
+            || self.reverted.iter().any(|reverted| reverted.entries().contains(&change.entry))
     }
 
-    fn note_statement(&mut self, tokens: &[Token<'_>]) {
+    fn record_statement(&mut self, tokens: &[Token<'_>]) {
         let mut replaced = Vec::new();
-        if let Some(step) = WriteStatement::of(tokens) {
-            self.writes.entry(step.target.clone()).or_default().note(&step);
+        if let Some(step) = WriteStatement::parse(tokens) {
+            self.writes.entry(step.target.clone()).or_default().record(&step);
         } else if let Some(alter) = AlterTable::parse(tokens) {
             replaced.extend(alter.to.iter().flat_map(|to| [to.clone(), alter.table.clone()]));
             self.alters.push(alter);
@@ -260,10 +267,10 @@ impl LaterWrites {
         }
         // It is unknown what a trigger did if it was created and dropped again.
         let head = tokens.iter().take_while(|token| !token.is_word("ON"));
-        if tokens.first().is_some_and(|it| it.is_word("create"))
-            && head.clone().any(|it| it.is_word("trigger"))
+        if tokens.first().is_some_and(|token| token.is_word("create"))
+            && head.clone().any(|token| token.is_word("trigger"))
         {
-            self.is_whole &= !head.filter_map(name_of).any(|name| self.dropped.contains(&name));
+            self.is_complete &= !head.filter_map(name_of).any(|name| self.dropped.contains(&name));
         }
         for table in replaced {
             self.writes.entry(table).or_default().is_replaced = true;
@@ -282,13 +289,13 @@ impl LaterWrites {
         let mut formulas =
             writes.sets.get(&column.to_ascii_lowercase()).cloned().unwrap_or_default();
         let is_put_back =
-            writes.removes && writes.gives(key.iter().map(|it| it.to_ascii_lowercase()));
-        if self.spared.contains(&table.to_ascii_lowercase()) {
+            writes.removes && writes.gives(key.iter().map(|name| name.to_ascii_lowercase()));
+        if self.unreplaced.contains(&table.to_ascii_lowercase()) {
             // A REPLACE may have set a row to the values that it already had.
             formulas.extend(writes.is_replaced.then_some(Formula::Input));
             return (formulas, true);
         }
-        (formulas, self.is_whole && !writes.is_replaced && !is_put_back)
+        (formulas, self.is_complete && !writes.is_replaced && !is_put_back)
     }
 
     /// Returns the quoted names that statements read while setting a quoted column from the clock.
@@ -309,17 +316,20 @@ impl LaterWrites {
     ) -> KeyReuse {
         let mut writes = self.writes.get(&table.owner).cloned().unwrap_or_default();
         let triggers: Vec<_> = schemas.iter().flat_map(|schema| schema.triggers()).collect();
-        triggers.iter().flat_map(|it| it.steps_to(&table.owner)).for_each(|it| writes.note(it));
+        triggers
+            .iter()
+            .flat_map(|trigger| trigger.steps_to(&table.owner))
+            .for_each(|step| writes.record(step));
         let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
         let key = key.iter().chain(&aliases).map(|column| column.to_ascii_lowercase());
-        let is_removing = |it: &TableWrites| it.removes || it.is_replaced;
+        let is_removing = |writes: &TableWrites| writes.removes || writes.is_replaced;
         let cascades = table.has_word("cascade")
             && (self.writes.values().any(is_removing)
                 || triggers
                     .iter()
-                    .flat_map(|it| &it.steps)
+                    .flat_map(|trigger| &trigger.steps)
                     .any(|step| step.verb == WriteVerb::Delete));
-        if !self.is_whole
+        if !self.is_complete
             || self.has_revert
             || writes.is_replaced
             || table.has_word("replace")
@@ -343,12 +353,12 @@ impl LaterWrites {
         let mut key = schema.columns(table, "pk")?;
         key.extend(["rowid", "oid", "_rowid_"].map(quote_name));
         let is_key_set = key.iter().any(|column| set.contains(&column.to_ascii_lowercase()));
-        Ok(!self.is_whole || writes.is_replaced || is_key_set)
+        Ok(!self.is_complete || writes.is_replaced || is_key_set)
     }
 
     /// Whether a row may have an id that SQLite did not choose. `id` is quoted, and `is_first` is
     /// true if it is the table's first column.
-    pub(super) fn may_name_id(
+    pub(super) fn may_specify_id(
         &self,
         table: &str,
         id: &str,
@@ -357,12 +367,17 @@ impl LaterWrites {
     ) -> bool {
         let mut writes = self.writes.get(table).cloned().unwrap_or_default();
         let triggers: Vec<_> = schema.triggers().collect();
-        triggers.iter().flat_map(|it| it.steps_to(table)).for_each(|it| writes.note(it));
+        triggers
+            .iter()
+            .flat_map(|trigger| trigger.steps_to(table))
+            .for_each(|trigger| writes.record(trigger));
         let aliases = ["rowid", "oid", "_rowid_"].map(quote_name);
         let mut names = aliases.iter().map(String::as_str).chain([id, ""]);
-        !self.is_whole
-            || !is_first && writes.named.contains(ALL_BUT_FIRST)
-            || names.any(|name| writes.named.contains(name) || writes.sets.contains_key(name))
+        !self.is_complete
+            || !is_first && writes.given_explicitly.contains(ALL_BUT_FIRST)
+            || names.any(|name| {
+                writes.given_explicitly.contains(name) || writes.sets.contains_key(name)
+            })
     }
 
     /// Returns the quoted columns of `table` that a foreign key action may have set.
@@ -381,8 +396,10 @@ impl LaterWrites {
             let mut key = schema.columns(&parent, "pk")?;
             key.extend(to.as_deref().map(quote_name));
             // The parent's key may itself be a foreign key.
-            let mut own = schema.foreign_keys(&parent)?.into_iter().flat_map(|link| link.from);
-            let follows = own.any(|from| key.iter().any(|it| it.eq_ignore_ascii_case(&from)));
+            let mut referring =
+                schema.foreign_keys(&parent)?.into_iter().flat_map(|link| link.from);
+            let follows =
+                referring.any(|from| key.iter().any(|name| name.eq_ignore_ascii_case(&from)));
             let may_move = |parent| self.reuse(parent, &key, &[schema]) == KeyReuse::Any;
             if is_set_on_delete || follows || schema.find("table", &parent).is_none_or(may_move) {
                 columns.insert(quote_name(&from));
@@ -403,7 +420,7 @@ impl LaterWrites {
             schema.connection.prepare(sql)?.query_map([&now.name], |row| row.get(0))?.collect()
         };
         let (old, new, mut table) = (names(seen)?, names(live)?, &now.owner);
-        let mut called: Vec<_> = old.iter().map(Some).collect();
+        let mut current_names: Vec<_> = old.iter().map(Some).collect();
         for alter in self.alters.iter().rev() {
             if alter.table != *table {
                 continue;
@@ -411,17 +428,20 @@ impl LaterWrites {
             match (&alter.column, &alter.to) {
                 (None, to) => table = to.as_ref().unwrap_or(table),
                 (Some(column), to) => {
-                    called.iter_mut().filter(|it| **it == Some(column)).for_each(|it| {
-                        *it = to.as_ref();
-                    });
+                    current_names.iter_mut().filter(|name| **name == Some(column)).for_each(
+                        |name| {
+                            *name = to.as_ref();
+                        },
+                    );
                 }
             }
         }
         if *table != now.owner && live.find("table", table).is_some() {
             return Ok(Some(format!("the table was renamed to {table}, and another has its name")));
         }
-        let passed = old.iter().zip(called).find(|(old, to)| *to != Some(old) && new.contains(old));
-        Ok(passed.map(|(old, to)| {
+        let reused =
+            old.iter().zip(current_names).find(|(old, to)| *to != Some(old) && new.contains(old));
+        Ok(reused.map(|(old, to)| {
             let fate = to.map_or("dropped".to_owned(), |to| format!("renamed to {to}"));
             format!("column {old} was {fate}, and another has its name")
         }))

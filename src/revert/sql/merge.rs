@@ -110,23 +110,23 @@ impl TableScript<'_> {
         made: &StagingTable,
         gone: &StagingTable,
     ) -> Result<(), DiffError> {
-        let (script, indexes) = (self.script, self.script.indexes_around(self.table));
+        let (script, indexes) = (self.script, self.script.related_indexes(self.table));
         // A full-text index can be merged like its table only if it copies the columns unmodified.
         if !indexes.iter().all(|index| script.is_fed_plainly(index)) {
             return Ok(());
         }
-        let (pairs, is_anew) =
+        let (pairs, is_recreated) =
             (self.pair(made, gone)?, script.preview.replaces("table", self.table));
         let deleted = format!("{} WHERE NOT {}", pairs.rows, exists(made, "1"));
         // For such a row, the entry changed only the table's definition.
         let is_intact =
-            format!("NOT {}", pairs.any(|it| it.old.is_some(), MergeColumn::was_changed));
+            format!("NOT {}", pairs.any(|column| column.old.is_some(), MergeColumn::was_changed));
         self.skip(&pairs, &format!("{deleted} AND {is_intact}"))?;
         let lost = format!("{deleted} AND NOT {is_intact}");
         self.conflict(&pairs, "it has been deleted", &lost, true)?;
         // A row skipped in the table would have to be skipped in the full-text index too, where it
         // may not conflict.
-        let can_skip = indexes.is_empty() && !is_anew;
+        let can_skip = indexes.is_empty() && !is_recreated;
         let is_index = indexes.iter().any(|index| index.eq_ignore_ascii_case(self.table));
         if !script.options.trusts(self.table) && !is_index {
             self.refuse_new_rows(&pairs, can_skip)?;
@@ -134,16 +134,16 @@ impl TableScript<'_> {
         let readers = script
             .derived_columns
             .iter()
-            .filter(|it| it.trigger.owner.eq_ignore_ascii_case(self.table));
-        for derived in readers.filter(|it| it.formula > Formula::Copy) {
+            .filter(|derived| derived.trigger.owner.eq_ignore_ascii_case(self.table));
+        for derived in readers.filter(|derived| derived.formula > Formula::Copy) {
             let reads = |column: &MergeColumn<'_>| derived.inputs.contains(column.name);
             let both = [
                 pairs.any(reads, MergeColumn::was_changed),
-                pairs.any(reads, |it| it.differs(&it.now)),
+                pairs.any(reads, |column| column.differs(&column.now)),
             ];
-            let why = format!("it has been changed again, and {}", derived.conflict_message());
+            let reason = format!("it has been changed again, and {}", derived.conflict_message());
             let rows = format!("{} WHERE {}", pairs.live, both.join(" AND "));
-            self.conflict(&pairs, &why, &rows, false)?;
+            self.conflict(&pairs, &reason, &rows, false)?;
         }
         let mut merged = staged("g.", gone.shape.columns.len());
         for column in &pairs.columns {
@@ -167,8 +167,8 @@ impl TableScript<'_> {
                 pairs.name
             )?;
         }
-        if !is_anew {
-            self.note_changed(made, &pairs.all)?;
+        if !is_recreated {
+            self.record_changed(made, &pairs.all)?;
         }
         Ok(())
     }
@@ -206,7 +206,7 @@ impl TableScript<'_> {
             MergeRule::Timestamp => return Ok(now.clone()),
             MergeRule::Latest => return Ok(value),
             MergeRule::Add => {
-                if self.keeper_of(column).is_none() {
+                if self.maintainer_of(column).is_none() {
                     self.refuse_hidden_sums(pairs, column, "1")?;
                 }
                 return self.add(pairs, column, "1");
@@ -271,17 +271,18 @@ impl TableScript<'_> {
         let (MergeColumn { new, now, .. }, twice) = (column, column.is_changed_twice());
         let old = column.old.as_deref().unwrap_or("NULL");
         let sum = format!("{old}+({now}-{new})");
-        let is_number = [old, new, now].map(|it| format!("typeof({it}) IN ('integer','real')"));
+        let is_number =
+            [old, new, now].map(|value| format!("typeof({value}) IN ('integer','real')"));
         let is_rounded =
             format!("typeof({now})='real' AND abs({now})>{PRECISE_MAX}+1000*abs({sum})");
         let is_exact = format!("({} AND NOT ({is_rounded}))", is_number.join(" AND "));
         let has_none = format!("{test} AND {twice} AND NOT {is_exact}");
-        match self.keeper_of(column).map(DerivedColumn::conflict_message) {
-            Some(way) => {
+        match self.maintainer_of(column).map(DerivedColumn::conflict_message) {
+            Some(advice) => {
                 self.changed_again(
                     pairs,
                     column,
-                    &format!("{NO_SUM}, and {way}"),
+                    &format!("{NO_SUM}, and {advice}"),
                     &has_none,
                     false,
                 )?;
@@ -292,8 +293,11 @@ impl TableScript<'_> {
     }
 
     /// Returns the trigger statement that maintains the column, if any.
-    fn keeper_of(&self, column: &MergeColumn<'_>) -> Option<&DerivedColumn<'_>> {
-        self.script.derived_columns.iter().find(|it| it.maintains(self.table, column.name))
+    fn maintainer_of(&self, column: &MergeColumn<'_>) -> Option<&DerivedColumn<'_>> {
+        self.script
+            .derived_columns
+            .iter()
+            .find(|derived| derived.maintains(self.table, column.name))
     }
 
     /// Records a conflict for each row that passes `test` and in which the entry left NULL or a
@@ -321,13 +325,13 @@ impl TableScript<'_> {
         &mut self,
         pairs: &MergeRows<'_>,
         column: &MergeColumn<'_>,
-        why: &str,
+        reason: &str,
         test: &str,
     ) -> io::Result<()> {
         if self.script.options.keep_computed {
             return Ok(());
         }
-        let (advice, test) = (format!("{why}; {CORRECT}"), format!("{test} AND NOT p.skips"));
+        let (advice, test) = (format!("{reason}; {CORRECT}"), format!("{test} AND NOT p.skips"));
         self.changed_again(pairs, column, &advice, &test, false)
     }
 
@@ -339,8 +343,8 @@ impl TableScript<'_> {
         test: &str,
         can_skip: bool,
     ) -> io::Result<()> {
-        let why = format!("it has been changed again in {}; {advice}", column.name);
-        self.conflict(pairs, &why, &format!("{} WHERE {test}", pairs.live), can_skip)
+        let reason = format!("it has been changed again in {}; {advice}", column.name);
+        self.conflict(pairs, &reason, &format!("{} WHERE {test}", pairs.live), can_skip)
     }
 
     fn pair<'p>(
@@ -351,20 +355,22 @@ impl TableScript<'_> {
         let (shape, name, new) = (&made.shape, format!("{}_pairs", self.prefix), made.values());
         let key = |stage: &StagingTable, alias: &str| {
             let values = stage.shape.key_of(&staged(alias, stage.shape.columns.len()));
-            let parts = values.iter().zip(&shape.key).map(|(it, part)| it.clone() + &part.collate);
+            let parts =
+                values.iter().zip(&shape.key).map(|(value, part)| value.clone() + &part.collate);
             parts.collect::<Vec<_>>().join(",")
         };
         // A write to a column added since the entry has also set the timestamp, even if it came
         // within the same second.
-        let mut stamps = self.script.derived_columns.iter().filter(|it| it.is_update_timestamp());
-        let has_stamp = stamps.any(|it| it.target.eq_ignore_ascii_case(self.table));
+        let mut stamps =
+            self.script.derived_columns.iter().filter(|derived| derived.is_update_timestamp());
+        let has_stamp = stamps.any(|derived| derived.target.eq_ignore_ascii_case(self.table));
         let is_touched = if has_stamp { self.has_values_outside(shape)? } else { "0".to_owned() };
-        let (own, its, theirs) = (key(gone, ""), key(gone, "g."), key(made, "s."));
+        let (index_key, gone_key, made_key) = (key(gone, ""), key(gone, "g."), key(made, "s."));
         writeln!(
             self.out,
-            "CREATE INDEX temp.{0}_key ON {0}({own});
+            "CREATE INDEX temp.{0}_key ON {0}({index_key});
              CREATE TEMP TABLE {name} AS SELECT s.rowid made,g.rowid gone,0 skips
-               FROM {1} s CROSS JOIN {0} g ON ({its})=({theirs}) WHERE NOT {2};",
+               FROM {1} s CROSS JOIN {0} g ON ({gone_key})=({made_key}) WHERE NOT {2};",
             gone.name,
             made.name,
             exists(made, &format!("{} AND NOT ({is_touched})", is_same(made)))
@@ -379,21 +385,23 @@ impl TableScript<'_> {
             MergeColumn { name, old, new, now: format!("l.{name}") }
         };
         let columns = shape.columns.iter().zip(new).map(column).collect();
-        let all = format!("{} s CROSS JOIN {} g ON ({its})=({theirs})", made.name, gone.name);
+        let all =
+            format!("{} s CROSS JOIN {} g ON ({gone_key})=({made_key})", made.name, gone.name);
         let mut pairs =
             MergeRows { name, rows, live, all, columns, made, blocker: "NULL".to_owned() };
-        for derived in self.script.derived_columns.iter().filter(|it| it.formula != Formula::Clock)
+        for derived in
+            self.script.derived_columns.iter().filter(|derived| derived.formula != Formula::Clock)
         {
             let is_read = derived.trigger.owner.eq_ignore_ascii_case(self.table);
-            let is_bound = |it: &MergeColumn<'_>| {
+            let is_bound = |column: &MergeColumn<'_>| {
                 !derived.stays_in_row
-                    && (derived.maintains(self.table, it.name)
-                        || is_read && derived.inputs.contains(it.name))
+                    && (derived.maintains(self.table, column.name)
+                        || is_read && derived.inputs.contains(column.name))
             };
             if pairs.columns.iter().any(is_bound) {
-                let why = literal_of(format!("; {}", derived.conflict_message()).as_str());
+                let reason = literal_of(format!("; {}", derived.conflict_message()).as_str());
                 let was_changed = pairs.any(is_bound, MergeColumn::was_changed);
-                pairs.blocker = format!("iif({was_changed},{why},{})", pairs.blocker);
+                pairs.blocker = format!("iif({was_changed},{reason},{})", pairs.blocker);
             }
         }
         Ok(pairs)
@@ -403,19 +411,19 @@ impl TableScript<'_> {
     fn conflict(
         &mut self,
         pairs: &MergeRows<'_>,
-        why: &str,
+        reason: &str,
         rows: &str,
         can_skip: bool,
     ) -> io::Result<()> {
-        let (mut why, mut rows, blocker) = (literal_of(why), rows.to_owned(), &pairs.blocker);
+        let (mut reason, mut rows, blocker) = (literal_of(reason), rows.to_owned(), &pairs.blocker);
         if can_skip {
-            why += &format!("||coalesce({blocker},'; --skip-rows leaves the row as it is')");
+            reason += &format!("||coalesce({blocker},'; --skip-rows leaves the row as it is')");
         }
         if can_skip && self.script.options.skip_rows {
             self.skip(pairs, &format!("{rows} AND {blocker} IS NULL"))?;
             rows += &format!(" AND {blocker} IS NOT NULL");
         }
-        self.record(&pairs.made.shape.label(&pairs.made.values()), &why, &rows)
+        self.record(&pairs.made.shape.label(&pairs.made.values()), &reason, &rows)
     }
 
     fn skip(&mut self, pairs: &MergeRows<'_>, rows: &str) -> io::Result<()> {

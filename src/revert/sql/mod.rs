@@ -90,8 +90,8 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use doubts::RevertDoubts;
-pub(crate) use error::{DoubtCounts, RevertError, TAKEN_BACK, list_statements};
+pub(crate) use doubts::ConflictTracker;
+pub(crate) use error::{ALREADY_REVERTED, ConflictCounts, RevertError, list_statements};
 pub(crate) use later_rows::{ReusedParents, tables_with_same_rows};
 pub(crate) use plan::RevertPlan;
 pub(crate) use remedy::{Remedy, RemedySearch};

@@ -33,7 +33,8 @@ pub(super) fn find(
     link: &ForeignKey,
 ) -> Result<Option<Vec<RowFilter>>, DiffError> {
     let is_stable = |table: &str| {
-        let [then, now] = [&preview.old, live].map(|it| it.find("table", table).map(|it| &it.sql));
+        let [then, now] = [&preview.old, live]
+            .map(|schema| schema.find("table", table).map(|object| &object.sql));
         preview.old.changed.get(table).is_some() && then == now
     };
     if !is_stable(child) || !is_stable(&link.parent) {
@@ -67,9 +68,10 @@ fn written_children(preview: &Comparison, child: &str) -> Result<Option<RowFilte
     if seen.key.is_empty() || wanted.key.is_empty() {
         return Ok(None);
     }
-    let key: Vec<_> = wanted.key.iter().map(|it| (it.column.clone(), it.collate.clone())).collect();
+    let key: Vec<_> =
+        wanted.key.iter().map(|part| (part.column.clone(), part.collate.clone())).collect();
     let names: Vec<_> = key.iter().map(|(name, _)| name.clone()).collect();
-    Ok(own_values(&wanted, &seen, &names)?.map(|rows| RowFilter::new(&key, &rows)))
+    Ok(differing_values(&wanted, &seen, &names)?.map(|rows| RowFilter::new(&key, &rows)))
 }
 
 fn children_of_removed(
@@ -85,7 +87,8 @@ fn children_of_removed(
     let (Some(mut seen), Some(wanted)) = preview.pair(&link.parent)? else { return Ok(None) };
     // A merged row may lose values that only the live database has. The same applies to a row that
     // counts as removed and added because the bytes of its key differ.
-    let is_in_key = |it: &String| seen.key.iter().any(|part| part.column.eq_ignore_ascii_case(it));
+    let is_in_key =
+        |column: &String| seen.key.iter().any(|part| part.column.eq_ignore_ascii_case(column));
     if counts.changed.rows > 0 || counts.added.rows > 0 && !to.iter().all(is_in_key) {
         return Ok(None);
     }
@@ -93,35 +96,38 @@ fn children_of_removed(
     for (from, to) in link.from.iter().zip(&to) {
         // The parent's affinity and collation decide (SQLite: foreignkeys.html).
         let (affinity, collation) = comparison_of(&preview.old, &link.parent, to)?;
-        let (own_affinity, own) = comparison_of(&preview.old, child, from)?;
-        if own_affinity != affinity {
+        let (child_affinity, child_collation) = comparison_of(&preview.old, child, from)?;
+        if child_affinity != affinity {
             return Ok(None);
         }
-        let collate =
-            if own == collation { String::new() } else { format!(" COLLATE {collation}") };
+        let collate = if child_collation == collation {
+            String::new()
+        } else {
+            format!(" COLLATE {collation}")
+        };
         columns.push((from.clone(), collate));
     }
     seen.columns.clear();
-    Ok(own_values(&seen, &wanted, &to)?.map(|rows| RowFilter::new(&columns, &rows)))
+    Ok(differing_values(&seen, &wanted, &to)?.map(|rows| RowFilter::new(&columns, &rows)))
 }
 
 /// Returns the values of `list` as literals for each row of `table` that is missing or different in
 /// `other`, or `None` if there are too many.
-fn own_values(
+fn differing_values(
     table: &TableInfo<'_>,
     other: &TableInfo<'_>,
     list: &[String],
 ) -> Result<Option<Vec<String>>, DiffError> {
-    let (mut all, mut bytes) = (Vec::new(), 0);
+    let (mut literals, mut bytes) = (Vec::new(), 0);
     rows::visit(table, Some(other), list, |values, _| {
         if bytes <= LIST_BYTES_MAX && !values.contains(&ValueRef::Null) {
             let row = values.into_iter().map(literal_of).collect::<Vec<_>>().join(",");
             bytes += row.len();
-            all.push(row);
+            literals.push(row);
         }
         Ok(())
     })?;
-    Ok((bytes <= LIST_BYTES_MAX).then_some(all))
+    Ok((bytes <= LIST_BYTES_MAX).then_some(literals))
 }
 
 /// Returns the affinity and the quoted collation of a quoted column.
@@ -132,12 +138,15 @@ fn comparison_of(
 ) -> rusqlite::Result<(AffinityClass, String)> {
     let sql = format!("SELECT {column} FROM main.{}", quote_name(table));
     let select = schema.connection.prepare(&sql)?;
-    let (declared, collation) = select.column_metadata(0)?.map_or((None, None), |it| (it.3, it.4));
+    let (declared, collation) =
+        select.column_metadata(0)?.map_or((None, None), |meta| (meta.3, meta.4));
     let declared = declared.unwrap_or_default().to_string_lossy().to_ascii_uppercase();
     let sql = "SELECT 1 FROM pragma_table_list(?1) WHERE schema = 'main' AND strict";
     let affinity = match declared.as_str() {
         name if name.contains("INT") => AffinityClass::Number,
-        name if ["CHAR", "CLOB", "TEXT"].iter().any(|it| name.contains(it)) => AffinityClass::Text,
+        name if ["CHAR", "CLOB", "TEXT"].iter().any(|word| name.contains(word)) => {
+            AffinityClass::Text
+        }
         name if name.is_empty() || name.contains("BLOB") => AffinityClass::Blob,
         "ANY" if schema.connection.prepare(sql)?.exists([table])? => AffinityClass::Blob,
         _ => AffinityClass::Number,

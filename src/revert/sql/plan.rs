@@ -65,15 +65,16 @@ impl RevertPlan {
     pub(crate) fn renew(&mut self) -> Result<(), RevertError> {
         let ([wanted, seen], options) = (&self.states, self.options.clone());
         let Some(entry) = &mut self.entry else {
-            *self = Self::of_tables([seen, wanted], &self.tables, self.preview.purpose, options)?;
+            *self = Self::for_tables([seen, wanted], &self.tables, self.preview.purpose, options)?;
             return Ok(());
         };
-        match Self::of_entry((entry.number, entry.request), [wanted, seen], options) {
+        match Self::for_entry((entry.number, entry.request), [wanted, seen], options) {
             Err(RevertError::Nothing) => self.clear(),
             renewed => {
                 let mut renewed = renewed?;
-                if let Some(own) = &mut renewed.entry {
-                    (own.first, own.rows) = (entry.first, std::mem::take(&mut entry.rows));
+                if let Some(renewed_entry) = &mut renewed.entry {
+                    (renewed_entry.first, renewed_entry.rows) =
+                        (entry.first, std::mem::take(&mut entry.rows));
                 }
                 *self = renewed;
             }
@@ -97,15 +98,15 @@ impl RevertPlan {
 
     /// Returns the number of rows that the plan changes.
     pub(crate) fn rows(&self) -> u64 {
-        self.preview.tables().flat_map(|it| &it.rows).map(compare::Counts::total).sum()
+        self.preview.tables().flat_map(|diff| &diff.rows).map(compare::Counts::total).sum()
     }
 
     pub(crate) fn writes_conflicts(&self) -> bool {
         self.options.conflicts
     }
 
-    pub(super) fn is_taken_back(&self) -> bool {
-        self.entry.as_ref().is_some_and(|it| it.later.is_reverted)
+    pub(super) fn is_already_reverted(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.later.is_reverted)
     }
 
     /// Returns the entry of an earlier revert of the same target that wrote a conflicts file.
@@ -114,15 +115,17 @@ impl RevertPlan {
     }
 
     /// Whether excluding rows from the plan can fix this failure of a dry run.
-    pub(crate) fn can_settle(&self, failure: &RevertError) -> bool {
+    pub(crate) fn can_exclude_rows(&self, failure: &RevertError) -> bool {
         match failure {
-            _ if self.is_taken_back() => false,
+            _ if self.is_already_reverted() => false,
             RevertError::Conflicts { .. } | RevertError::Hidden(_) | RevertError::Refused(_) => {
                 true
             }
             // Not for a restore, which dry-runs on its seen state, because the script may have run
             // to its end and modified that state.
-            RevertError::Failed(why) => self.entry.is_some() && !RevertError::lacks_means(why),
+            RevertError::Failed(reason) => {
+                self.entry.is_some() && !RevertError::is_resource_failure(reason)
+            }
             _ => false,
         }
     }
@@ -134,8 +137,9 @@ impl RevertPlan {
         let (Some(entry), preview) = (&self.entry, &self.preview) else { return false };
         self.rows() >= MANY_ROWS
             && entry.hidden.uncertain.is_empty()
-            && preview.differences.iter().all(|it| {
-                it.change() == Change::Changed && entry.later.spares(&it.name, &preview.old)
+            && preview.differences.iter().all(|diff| {
+                diff.change() == Change::Changed
+                    && entry.later.is_untouched(&diff.name, &preview.old)
             })
     }
 
@@ -147,9 +151,9 @@ impl RevertPlan {
     /// Writes the script into the file `script`, and runs it on `copy`, a disposable copy of the
     /// live database. The caller must discard all the copy's [`rehearse::files`] afterwards.
     pub(crate) fn dry_run(&self, copy: &Path, script: &Path) -> Result<(), RevertError> {
-        let (checks, way, beginning) = self.write(copy, script)?;
-        let found = SuspectList::new(script.parent().unwrap_or(script));
-        self.suspects.set(Some(found.clone()));
+        let (checks, advice, beginning) = self.write(copy, script)?;
+        let suspect_list = SuspectList::new(script.parent().unwrap_or(script));
+        self.suspects.set(Some(suspect_list.clone()));
         let mut rest = CheckedFile::find(script).expect("the plan keeps its script").reader();
         rest.read_exact(&mut vec![0; beginning.len()])?;
         let end = if self.entry.is_some() { recount::SAVE } else { "" };
@@ -158,9 +162,13 @@ impl RevertPlan {
             .chain(suspects::EXPORT.as_bytes())
             .chain(rest)
             .chain(end.as_bytes());
-        match rehearse::rehearse_prepared(&mut text, copy, &|it| found.collect_from(it)) {
+        match rehearse::rehearse_prepared(&mut text, copy, &|connection| {
+            suspect_list.collect_from(connection)
+        }) {
             Ok(()) => checks.check(copy).and_then(|()| self.check_hidden()),
-            Err(RehearsalError::Failed(why)) => Err(RevertError::of_script(&why, way)),
+            Err(RehearsalError::Failed(reason)) => {
+                Err(RevertError::from_script_error(&reason, advice))
+            }
             Err(RehearsalError::Fault(fault)) => {
                 let kind = if fault.kind == FaultKind::DiskFull {
                     io::ErrorKind::StorageFull
@@ -185,8 +193,8 @@ impl RevertPlan {
         script: &Path,
     ) -> Result<(CompileChecks, &'static str, String), RevertError> {
         self.suspects.take();
-        if let Some(why) = self.refusal() {
-            return Err(RevertError::Refused(why.to_owned()));
+        if let Some(reason) = self.refusal() {
+            return Err(RevertError::Refused(reason.to_owned()));
         }
         let mut live = compare::open(copy)?;
         live.keyed.clone_from(&self.preview.old.keyed);
@@ -215,7 +223,7 @@ impl Comparison {
         if purpose == Purpose::Exact {
             return Self::exact(files, tables);
         }
-        Ok(RevertPlan::of_tables(files, tables, purpose, RevertOptions::default())?.preview)
+        Ok(RevertPlan::for_tables(files, tables, purpose, RevertOptions::default())?.preview)
     }
 
     /// Writes the SQL that turns the first file into the second. After an error, the output has
@@ -225,7 +233,7 @@ impl Comparison {
             return self.write_exact(out);
         }
         match &self.restore.refusal {
-            Some(why) => Err(DiffError::Unreadable(why.clone())),
+            Some(reason) => Err(DiffError::Unreadable(reason.clone())),
             None => RevertScript::new(self, &self.old, None, &RevertOptions::default())?.write(out),
         }
     }

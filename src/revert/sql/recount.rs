@@ -28,18 +28,18 @@ pub(super) const SAVE: &str =
 impl TableScript<'_> {
     /// Records the count of updated rows. `pairs` joins each merged row `s` of `made` with the row
     /// `g` that replaces it.
-    pub(super) fn note_changed(&mut self, made: &StagingTable, pairs: &str) -> io::Result<()> {
+    pub(super) fn record_changed(&mut self, made: &StagingTable, pairs: &str) -> io::Result<()> {
         let (shape, now) = (&made.shape, made.values());
         let merged = staged("g.", now.len());
         // A row whose key changes its bytes counts as removed and added.
         let has_key = same(&shape.key_of(&now), &shape.key_of(&merged));
         let rows = format!("{pairs} WHERE {has_key} AND NOT {}", same(&now, &merged));
-        self.note_count("changed", made, &rows)
+        self.record_count("changed", made, &rows)
     }
 
     /// Records the count of the rows `s` of `made` that the FROM clause `rows` selects. `kind` is
     /// "changed" or "removed".
-    pub(super) fn note_count(
+    pub(super) fn record_count(
         &mut self,
         kind: &str,
         made: &StagingTable,
@@ -59,22 +59,23 @@ impl TableScript<'_> {
 impl Comparison {
     /// Removes the unchanged rows from the preview. The script must have succeeded on `copy`.
     pub(crate) fn recount(&mut self, copy: &Path) -> Result<(), RevertError> {
-        let (connection, all) = (Connection::open(copy)?, &mut self.differences);
+        let (connection, differences) = (Connection::open(copy)?, &mut self.differences);
         let mut select = connection.prepare("SELECT * FROM quorlite_recount")?;
         for row in select.query_map([], |row| row.try_into())? {
             let (name, kind, count, keys): (String, String, i64, String) = row?;
-            let table = all.iter_mut().find(|it| it.kind == "table" && it.name == name);
-            let Some(counts) = table.and_then(|it| it.rows.as_mut()) else { continue };
+            let table =
+                differences.iter_mut().find(|diff| diff.kind == "table" && diff.name == name);
+            let Some(counts) = table.and_then(|diff| diff.rows.as_mut()) else { continue };
             let tally = if kind == "removed" { &mut counts.removed } else { &mut counts.changed };
             if tally.rows != count.unsigned_abs() {
                 tally.rows = count.unsigned_abs();
                 tally.keys = serde_json::from_str(&keys).map_err(io::Error::other)?;
             }
         }
-        all.retain(|it| {
-            it.change() != Change::Changed
-                || it.rows != Some(Counts::default())
-                || it.counter.old != it.counter.new
+        differences.retain(|diff| {
+            diff.change() != Change::Changed
+                || diff.rows != Some(Counts::default())
+                || diff.counter.old != diff.counter.new
         });
         Ok(())
     }

@@ -42,9 +42,9 @@ pub(crate) struct RemedySearch {
 
 impl RemedySearch {
     pub(crate) fn new(plan: &RevertPlan, refusal: &RevertError) -> Self {
-        let (mut options, named) = (plan.options.clone(), refusal.named_options());
+        let (mut options, mentioned) = (plan.options.clone(), refusal.mentioned_options());
         // The later write may merely have written the wrong value back.
-        let may_keep_mistake = named.contains("--reset-columns");
+        let may_keep_mistake = mentioned.contains("--reset-columns");
         let candidates = [
             ("new_ids", &mut options.new_ids, "the newer rows may get other ids"),
             ("drop_edits", &mut options.drop_edits, "the inserted rows may go with their edits"),
@@ -52,7 +52,8 @@ impl RemedySearch {
         ];
         let (mut names, mut conditions) = (Vec::new(), Vec::new());
         for (name, is_set, condition) in candidates {
-            if !may_keep_mistake && named.contains(format!("--{}", name.replace('_', "-")).as_str())
+            if !may_keep_mistake
+                && mentioned.contains(format!("--{}", name.replace('_', "-")).as_str())
             {
                 *is_set = true;
                 names.push(name.to_owned());
@@ -60,7 +61,7 @@ impl RemedySearch {
             }
         }
         let old_tables = || plan.preview.tables().filter(|table| table.new_sql.is_some());
-        let table = old_tables().find(|table| refusal.names_table(&table.name));
+        let table = old_tables().find(|table| refusal.mentions_table(&table.name));
         let table = table.or_else(|| old_tables().next()).map(|table| table.name.clone());
         let remedy = Remedy { options: names, condition: conditions.join(" and "), table };
         Self { states: plan.states.clone(), options, remedy }

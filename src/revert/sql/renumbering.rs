@@ -24,9 +24,9 @@ const BY_HAND: &str = "give the newer rows free ids yourself, and revert without
 
 const ALTERED: &str = "it had children of the deleted rows, and was altered";
 
-const OVERTAKEN: &str = "a row has just taken one of the new ids; pause its writer";
+const NEW_ID_TAKEN: &str = "a row has just taken one of the new ids; pause its writer";
 
-const NAMED: &str = "a later statement may have named the id of a deleted row, to save that row \
+const EXPLICIT_ID: &str = "a later statement may have named the id of a deleted row, to save that row \
     again; if so, delete it, revert, and save it once more. If the rows under these ids are other \
     rows, add --skip-statements";
 
@@ -40,7 +40,7 @@ impl RevertScript<'_> {
     pub(super) fn renumber(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let columns = || self.taken_ids.iter().flat_map(|taken| &taken.columns);
         let mut triggers: Vec<_> = self.live.triggers().map(|trigger| trigger.object).collect();
-        triggers.retain(|trigger| columns().any(|it| it.table == trigger.owner));
+        triggers.retain(|trigger| columns().any(|id_column| id_column.table == trigger.owner));
         for trigger in &triggers {
             writeln!(out, "DROP TRIGGER main.{};", quote_name(&trigger.name))?;
         }
@@ -66,11 +66,11 @@ impl RevertScript<'_> {
             format!("EXISTS(SELECT 1 FROM main.{} h WHERE h.{column}=p.new)", quote_name(table))
         };
         let test = format!("SELECT 1 FROM {pairs} p WHERE {}", has_new(&taken.columns[0]));
-        refuse(&taken.table, OVERTAKEN, &test, out)?;
+        refuse(&taken.table, NEW_ID_TAKEN, &test, out)?;
         self.refuse_renamed_children(taken, out)?;
         let Some(entry) = self.entry else { return Ok(()) };
-        if !self.options.skip_statements && taken.may_be_named(entry, self.live)? {
-            refuse(&taken.table, NAMED, "1", out)?;
+        if !self.options.skip_statements && taken.may_be_explicit(entry, self.live)? {
+            refuse(&taken.table, EXPLICIT_ID, "1", out)?;
         }
         fail_on_conflicts(out)?;
         let free = if taken.columns.len() > 1 { taken.last_free(&entry.rows) } else { None };
@@ -133,7 +133,7 @@ impl RevertScript<'_> {
             }
             Ok(())
         };
-        match free.zip(self.entry.and_then(|entry| entry.rows.past.as_ref())) {
+        match free.zip(self.entry.and_then(|entry| entry.rows.undo_log.as_ref())) {
             Some((free, past)) => {
                 for (entry, ids) in free {
                     let then = open_state(past.state(*entry).map_err(io::Error::other)?);
@@ -145,9 +145,10 @@ impl RevertScript<'_> {
         }
         let was_orphan = format!("EXISTS(SELECT 1 FROM {stage} WHERE {})", same(&names, &values));
         if !has_key {
-            let why = format!("without a key, its old rows cannot be told from newer; {BY_HAND}");
-            let found = format!("SELECT count(*) FROM {rows} AND {was_orphan}");
-            refuse(table, &why, &format!("SELECT count(*)<>({found}) FROM {stage}"), out)?;
+            let reason =
+                format!("without a key, its old rows cannot be told from newer; {BY_HAND}");
+            let remaining = format!("SELECT count(*) FROM {rows} AND {was_orphan}");
+            refuse(table, &reason, &format!("SELECT count(*)<>({remaining}) FROM {stage}"), out)?;
         }
         Ok(was_orphan)
     }
@@ -164,8 +165,8 @@ impl RevertScript<'_> {
             if !taken.columns.iter().any(|now| now.is(&then.table, &then.column))
                 && self.seen.connection.prepare(&orphans)?.exists([])?
             {
-                let why = format!("{ALTERED}; {BY_HAND}");
-                refuse(&then.table, &why, "1", out)?;
+                let reason = format!("{ALTERED}; {BY_HAND}");
+                refuse(&then.table, &reason, "1", out)?;
             }
         }
         Ok(())
@@ -184,19 +185,22 @@ impl RevertScript<'_> {
         let is_row_id = matches!(&key[..], [only] if only.eq_ignore_ascii_case(&holder.column));
         let is_id = |token: &Token<'_>| {
             name_of(token).is_some_and(|name| quote_name(&name) == holder.column)
-                || is_row_id && ["rowid", "oid", "_rowid_"].iter().any(|it| token.is_word(it))
+                || is_row_id && ["rowid", "oid", "_rowid_"].iter().any(|alias| token.is_word(alias))
         };
         let mut copies = Vec::new();
-        for trigger in self.live.triggers().filter(|it| it.object.owner == holder.table) {
+        for trigger in self.live.triggers().filter(|trigger| trigger.object.owner == holder.table) {
             for step in &trigger.steps {
                 if step.verb == WriteVerb::Insert && step.rest.iter().any(is_id) {
-                    if !taken.columns.iter().any(|it| it.table == step.target) {
+                    if !taken.columns.iter().any(|id_column| id_column.table == step.target) {
                         copies.push(step.target.clone());
                     }
-                } else if step.assignments().iter().any(|one| {
-                    let column = quote_name(&one.column);
-                    matches!(one.value, [row, _, name] if row.is_word("new") && is_id(name))
-                        && !taken.columns.iter().any(|it| it.is(&step.target, &column))
+                } else if step.assignments().iter().any(|assignment| {
+                    let column = quote_name(&assignment.column);
+                    matches!(assignment.value, [row, _, name] if row.is_word("new") && is_id(name))
+                        && !taken
+                            .columns
+                            .iter()
+                            .any(|id_column| id_column.is(&step.target, &column))
                 }) {
                     copies.push(step.target.clone());
                 }
@@ -212,7 +216,7 @@ impl RevertScript<'_> {
                 copies.push(index.owner.clone());
             }
         }
-        let why = format!("it holds ids of {} without a foreign key; {BY_HAND}", taken.table);
-        copies.iter().try_for_each(|table| refuse(table, &why, moves, out))
+        let reason = format!("it holds ids of {} without a foreign key; {BY_HAND}", taken.table);
+        copies.iter().try_for_each(|table| refuse(table, &reason, moves, out))
     }
 }

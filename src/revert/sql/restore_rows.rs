@@ -22,7 +22,7 @@ impl TableScript<'_> {
         let (Some(old), Some(new)) = preview.pair(self.table)? else { return self.copy_index() };
         let (key, is_whole) = (old.key_towards(&new), preview.purpose != Purpose::Missing);
         let Some(first) = key.first() else {
-            self.guard_answer(&count_sql(self.table))?;
+            self.guard_result(&count_sql(self.table))?;
             writeln!(self.out, "DELETE FROM main.{};", old.name)?;
             return copy_table(self.script.wanted, &new, self.out);
         };
@@ -48,7 +48,7 @@ impl TableScript<'_> {
         }
         rows::visit(&new, Some(&old), &list, |values, pair| {
             let id = values[0];
-            let (batch, own) = match pair {
+            let (batch, first_column) = match pair {
                 Some(_) if !is_whole => return Ok(()),
                 None if old.row_pairs.is_some() => (&mut batches[2], 1),
                 _ => (&mut batches[1], usize::from(by_id.is_none())),
@@ -59,7 +59,7 @@ impl TableScript<'_> {
             {
                 values[0] = pair.get_ref(0)?;
             }
-            Ok(batch.push_row(id, &values[own..], self.out)?)
+            Ok(batch.push_row(id, &values[first_column..], self.out)?)
         })?;
         batches.into_iter().try_for_each(|batch| batch.finish(self.out))?;
         self.guard_copies(&back, &old)?;

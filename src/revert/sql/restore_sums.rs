@@ -27,7 +27,7 @@ use crate::db::dump::literal::quote_name;
 use crate::db::untrusted::harden;
 
 /// The columns to compare in a table that triggers maintain. Column names are quoted.
-struct KeptTable<'t> {
+struct MaintainedTable<'t> {
     name: &'t str,
     /// The columns that identify a row.
     key: Vec<String>,
@@ -39,8 +39,9 @@ impl TableRestorePlanner<'_> {
     /// Determines why `target` differs from the file. If the replay fails, the difference is
     /// unexplained.
     pub(super) fn explain_difference(&self, target: &str) -> SumDifference {
-        let checked = self.find_kept(target).and_then(|kept| {
-            kept.map_or(Ok(SumDifference::FromTriggers), |kept| self.replay(&kept))
+        let checked = self.find_maintained(target).and_then(|maintained| {
+            maintained
+                .map_or(Ok(SumDifference::FromTriggers), |maintained| self.replay(&maintained))
         });
         checked.unwrap_or(SumDifference::Unexplained)
     }
@@ -48,12 +49,13 @@ impl TableRestorePlanner<'_> {
     /// Whether the schema versions rule out that a table or trigger was dropped and
     /// created again. That takes two increments, and each new object takes at least one.
     fn has_only_gained_objects(&self) -> Result<bool, DiffError> {
-        let (live, file) = (&self.all.old, &self.all.new);
+        let (live, file) = (&self.comparison.old, &self.comparison.new);
         let version = |connection: &Connection| {
             connection.pragma_query_value(None, "schema_version", |row| row.get::<_, i64>(0))
         };
         let increments = version(&live.connection)? - version(&file.connection)?;
-        let added = live.objects.iter().filter(|one| file.find(&one.kind, &one.name).is_none());
+        let added =
+            live.objects.iter().filter(|object| file.find(&object.kind, &object.name).is_none());
         let unaccounted = increments - i64::try_from(added.count()).unwrap_or(i64::MAX);
         // A vacuumed backup is one schema version ahead of its database.
         Ok(matches!(unaccounted, -1 | 0))
@@ -61,29 +63,33 @@ impl TableRestorePlanner<'_> {
 
     /// Returns the columns to compare, or `None` if the file has nothing in this table that could
     /// count twice.
-    fn find_kept<'t>(&self, name: &'t str) -> Result<Option<KeptTable<'t>>, DiffError> {
-        let (live, file) = (&self.all.old, &self.all.new);
+    fn find_maintained<'t>(&self, name: &'t str) -> Result<Option<MaintainedTable<'t>>, DiffError> {
+        let (live, file) = (&self.comparison.old, &self.comparison.new);
         let triggers: Vec<_> = live.triggers_writing_to(name).collect();
-        let derived = triggers.iter().flat_map(|it| DerivedColumn::all(live, it.object));
-        let derived: Vec<_> = derived.filter(|it| it.target == name).collect();
+        let derived = triggers.iter().flat_map(|trigger| DerivedColumn::all(live, trigger.object));
+        let derived: Vec<_> = derived.filter(|rule| rule.target == name).collect();
         let terms = |event, column: &str| -> BTreeSet<String> {
-            let steps =
-                triggers.iter().filter(|it| it.event == event).flat_map(|it| it.steps_to(name));
-            let own = steps.flat_map(WriteStatement::assignments);
-            own.filter(|it| quote_name(&it.column) == column)
-                .map(|it| it.value.iter().map(|token| token.text).collect())
+            let steps = triggers
+                .iter()
+                .filter(|trigger| trigger.event == event)
+                .flat_map(|trigger| trigger.steps_to(name));
+            let assignments = steps.flat_map(WriteStatement::assignments);
+            assignments
+                .filter(|assignment| quote_name(&assignment.column) == column)
+                .map(|assignment| assignment.value.iter().map(|token| token.text).collect())
                 .collect()
         };
         // A number that every write increases, such as a version, is not a sum of rows.
         let is_sum = |column: &String| {
-            let [adds, takes] = [WriteVerb::Insert, WriteVerb::Delete].map(|it| terms(it, column));
-            !adds.is_empty() && !takes.is_empty() && adds != takes
+            let [adds, subtracts] =
+                [WriteVerb::Insert, WriteVerb::Delete].map(|event| terms(event, column));
+            !adds.is_empty() && !subtracts.is_empty() && adds != subtracts
         };
         let is_in_file = |column: &String| file.has(name, std::slice::from_ref(column));
-        let sums = derived.iter().filter(|it| it.formula == Formula::Sum);
+        let sums = derived.iter().filter(|rule| rule.formula == Formula::Sum);
         let sums: BTreeSet<_> =
-            sums.filter_map(|it| it.column.clone()).filter(is_sum).filter(is_in_file).collect();
-        let is_mirror = derived.iter().any(|it| it.column.is_none());
+            sums.filter_map(|rule| rule.column.clone()).filter(is_sum).filter(is_in_file).collect();
+        let is_mirror = derived.iter().any(|rule| rule.column.is_none());
         if sums.is_empty() && !is_mirror || !file.has(name, &[]) {
             return Ok(None);
         }
@@ -91,31 +97,37 @@ impl TableRestorePlanner<'_> {
         if key.is_empty() || sums.is_empty() {
             key = live.columns(name, "1")?;
             key.retain(|column| {
-                !derived.iter().any(|it| it.column.is_some() && it.maintains(name, column))
+                !derived.iter().any(|rule| rule.column.is_some() && rule.maintains(name, column))
             });
         }
         key.retain(is_in_file);
         key.push("NULL".to_owned());
-        Ok(Some(KeptTable { name, key, sums: sums.into_iter().collect() }))
+        Ok(Some(MaintainedTable { name, key, sums: sums.into_iter().collect() }))
     }
 
-    fn replay(&self, kept: &KeptTable<'_>) -> Result<SumDifference, DiffError> {
-        let (scratch, table) = (self.copy_from_file(kept.name)?, quote_name(kept.name));
-        let (key, sums) = (staged("", kept.key.len()).join(","), &kept.sums);
-        let named = kept.key.iter().enumerate().map(|(at, column)| format!("{column} c{at}"));
-        let list: Vec<_> = named.chain(sums.iter().map(|it| format!("{it} AS {it}"))).collect();
+    fn replay(&self, maintained: &MaintainedTable<'_>) -> Result<SumDifference, DiffError> {
+        let (temp_db, table) = (self.copy_from_file(maintained.name)?, quote_name(maintained.name));
+        let (key, sums) = (staged("", maintained.key.len()).join(","), &maintained.sums);
+        let key_list =
+            maintained.key.iter().enumerate().map(|(at, column)| format!("{column} c{at}"));
+        let list: Vec<_> =
+            key_list.chain(sums.iter().map(|sum| format!("{sum} AS {sum}"))).collect();
         let rows = |schema: &str| format!("SELECT {} FROM {schema}.{table}", list.join(","));
         let [live, file, replayed] = ["live", "file", "main"].map(rows);
-        let is_whole = self.all.purpose == Purpose::Restore && !sums.is_empty();
+        let is_whole = self.comparison.purpose == Purpose::Restore && !sums.is_empty();
         let is_undone =
             |source: &str, is_lost: bool| self.tables.contains(source) && (is_lost || is_whole);
-        self.fire(&scratch, kept.name, |source, is_lost| is_lost && is_undone(source, is_lost))?;
-        scratch.execute_batch(&format!("CREATE TEMP TABLE quorlite_after_loss AS {replayed}"))?;
-        self.fire(&scratch, kept.name, |source, is_lost| !is_lost && is_undone(source, is_lost))?;
-        scratch.execute_batch(&format!(
+        self.fire(&temp_db, maintained.name, |source, is_lost| {
+            is_lost && is_undone(source, is_lost)
+        })?;
+        temp_db.execute_batch(&format!("CREATE TEMP TABLE quorlite_after_loss AS {replayed}"))?;
+        self.fire(&temp_db, maintained.name, |source, is_lost| {
+            !is_lost && is_undone(source, is_lost)
+        })?;
+        temp_db.execute_batch(&format!(
             "CREATE TEMP TABLE quorlite_reached AS {file} EXCEPT {replayed}"
         ))?;
-        self.fire(&scratch, kept.name, |source, is_lost| !is_undone(source, is_lost))?;
+        self.fire(&temp_db, maintained.name, |source, is_lost| !is_undone(source, is_lost))?;
         // Builds a condition for whether a row's sums differ between the states that `weight` adds
         // and subtracts.
         let differs = |weight: &str| {
@@ -147,7 +159,7 @@ impl TableRestorePlanner<'_> {
                  AND (total({unexplained})>0 OR {}))",
             differs(&unexplained)
         );
-        Ok(match scratch.query_row(&sql, [], |row| row.get(0))? {
+        Ok(match temp_db.query_row(&sql, [], |row| row.get(0))? {
             None => SumDifference::FromTriggers,
             Some(true) if self.has_only_gained_objects()? => SumDifference::AlsoChangedDirectly,
             Some(_) => SumDifference::Unexplained,
@@ -157,24 +169,24 @@ impl TableRestorePlanner<'_> {
     /// Opens a temporary database with the live definition of a table and the rows from the file.
     /// Triggers read all other tables from the live state.
     fn copy_from_file(&self, name: &str) -> Result<Connection, DiffError> {
-        let scratch = harden(Connection::open("")?)?;
-        scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
-        scratch.execute_batch("PRAGMA foreign_keys=OFF")?;
+        let temp_db = harden(Connection::open("")?)?;
+        temp_db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
+        temp_db.execute_batch("PRAGMA foreign_keys=OFF")?;
         for (path, schema) in self.files.into_iter().zip(["live", "file"]) {
-            compare::attach(&scratch, path, schema)?;
+            compare::attach(&temp_db, path, schema)?;
         }
-        scratch.execute_batch("BEGIN")?;
-        let own = self.all.old.objects.iter().filter(|it| it.owner == name);
-        for object in own.filter(|it| it.kind != "trigger") {
-            scratch.execute_batch(&object.sql)?;
+        temp_db.execute_batch("BEGIN")?;
+        let objects = self.comparison.old.objects.iter().filter(|object| object.owner == name);
+        for object in objects.filter(|object| object.kind != "trigger") {
+            temp_db.execute_batch(&object.sql)?;
         }
-        if let (Some(live), Some(file)) = self.all.pair(name)? {
+        if let (Some(live), Some(file)) = self.comparison.pair(name)? {
             let (table, list) = (&live.name, live.shared_with(&file).join(","));
-            scratch.execute_batch(&format!(
+            temp_db.execute_batch(&format!(
                 "INSERT INTO main.{table}({list}) SELECT {list} FROM file.{table}"
             ))?;
         }
-        Ok(scratch)
+        Ok(temp_db)
     }
 
     /// Fires the triggers that write to `target`, as if the differing rows were deleted and
@@ -182,35 +194,40 @@ impl TableRestorePlanner<'_> {
     /// its key.
     fn fire(
         &self,
-        scratch: &Connection,
+        temp_db: &Connection,
         target: &str,
-        takes: impl Fn(&str, bool) -> bool,
+        includes: impl Fn(&str, bool) -> bool,
     ) -> Result<(), DiffError> {
-        let (live, sources) = (&self.all.old, self.all.old.sources_of(target));
-        for source in sources.iter().filter(|it| *it != target) {
+        let (live, sources) = (&self.comparison.old, self.comparison.old.sources_of(target));
+        for source in sources.iter().filter(|source| *source != target) {
             let triggers = live.triggers_writing_to(target);
-            let triggers: Vec<_> = triggers.filter(|it| it.object.owner == *source).collect();
+            let triggers: Vec<_> =
+                triggers.filter(|trigger| trigger.object.owner == *source).collect();
             let mut inputs = live.columns(source, "1")?;
             inputs.push(quote_name("rowid"));
             inputs.retain(|column| {
                 let name = column.trim_matches('"').to_ascii_lowercase();
-                triggers.iter().any(|it| it.mentions(target, &name))
+                triggers.iter().any(|trigger| trigger.mentions(target, &name))
             });
-            let (mut now, mut then) = self.all.pair(source)?;
+            let (mut now, mut then) = self.comparison.pair(source)?;
             for side in now.iter_mut().chain(&mut then) {
-                side.columns.retain(|own| inputs.iter().any(|it| it.eq_ignore_ascii_case(own)));
+                side.columns
+                    .retain(|column| inputs.iter().any(|input| input.eq_ignore_ascii_case(column)));
             }
-            let named: String = inputs.iter().map(|it| format!(",{it} AS {it}")).collect();
-            for (event, own, other) in
+            let select_list: String =
+                inputs.iter().map(|input| format!(",{input} AS {input}")).collect();
+            for (event, side, other) in
                 [(WriteVerb::Delete, &then, &now), (WriteVerb::Insert, &now, &then)]
             {
-                let Some(own) = own else { continue };
-                scratch.execute_batch(&format!(
-                    "CREATE TEMP TABLE quorlite_rows AS SELECT 0{named} FROM live.{} LIMIT 0",
-                    own.name
+                let Some(side) = side else { continue };
+                temp_db.execute_batch(&format!(
+                    "CREATE TEMP TABLE quorlite_rows AS SELECT 0{select_list} FROM live.{} LIMIT 0",
+                    side.name
                 ))?;
-                for (at, trigger) in triggers.iter().enumerate().filter(|it| it.1.event == event) {
-                    scratch.execute_batch(&format!(
+                for (at, trigger) in
+                    triggers.iter().enumerate().filter(|numbered| numbered.1.event == event)
+                {
+                    temp_db.execute_batch(&format!(
                         "CREATE TEMP TRIGGER quorlite_{at} AFTER {} ON quorlite_rows {}",
                         event.keyword(),
                         trigger.action_on(target)
@@ -218,16 +235,16 @@ impl TableRestorePlanner<'_> {
                 }
                 let values = ",?".repeat(inputs.len());
                 let mut insert =
-                    scratch.prepare(&format!("INSERT INTO quorlite_rows VALUES(0{values})"))?;
-                rows::visit(own, other.as_ref(), &inputs, |values, pair| {
-                    if takes(source, event == WriteVerb::Delete && pair.is_none()) {
+                    temp_db.prepare(&format!("INSERT INTO quorlite_rows VALUES(0{values})"))?;
+                rows::visit(side, other.as_ref(), &inputs, |values, pair| {
+                    if includes(source, event == WriteVerb::Delete && pair.is_none()) {
                         insert.execute(params_from_iter(
                             values.into_iter().map(ToSqlOutput::Borrowed),
                         ))?;
                     }
                     Ok(())
                 })?;
-                scratch.execute_batch("DELETE FROM quorlite_rows; DROP TABLE quorlite_rows")?;
+                temp_db.execute_batch("DELETE FROM quorlite_rows; DROP TABLE quorlite_rows")?;
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use crate::db::dump::RowStorage;
 
 /// The state of a restore while it is being planned. All names are in lower case.
 pub(super) struct TableRestorePlanner<'r> {
-    pub(super) all: Comparison,
+    pub(super) comparison: Comparison,
     /// The copy of the live database, and the file.
     pub(super) files: [&'r Path; 2],
     options: &'r RevertOptions,
@@ -34,26 +34,26 @@ pub(super) struct TableRestorePlanner<'r> {
 impl RevertPlan {
     /// Plans a restore by comparing `tables`, or all tables if that is empty. `files` are a copy of
     /// the live database and the backup.
-    pub(crate) fn of_tables(
+    pub(crate) fn for_tables(
         files: [&Path; 2],
         tables: &[String],
         purpose: Purpose,
         options: RevertOptions,
     ) -> Result<Self, DiffError> {
-        let all = Comparison::open(files, tables, purpose)?;
-        let is_known = |name: &&String| all.sides("table", name).iter().any(Option::is_some);
+        let comparison = Comparison::open(files, tables, purpose)?;
+        let is_known = |name: &&String| comparison.sides("table", name).iter().any(Option::is_some);
         if let Some(name) = options.trusted.iter().find(|name| !is_known(name)) {
             return Err(DiffError::NoTable(name.clone()));
         }
-        let named = tables.to_vec();
+        let selected = tables.to_vec();
         let tables = if tables.is_empty() {
-            let both = all.old.objects.iter().chain(&all.new.objects);
-            both.map(|one| one.owner.to_ascii_lowercase()).collect()
+            let both = comparison.old.objects.iter().chain(&comparison.new.objects);
+            both.map(|object| object.owner.to_ascii_lowercase()).collect()
         } else {
             tables.iter().map(|name| name.to_ascii_lowercase()).collect()
         };
         let mut restore = TableRestorePlanner {
-            all,
+            comparison,
             files,
             options: &options,
             explained: options.explained.clone(),
@@ -62,14 +62,14 @@ impl RevertPlan {
             refusal: None,
         };
         restore.plan()?;
-        restore.all.restore.refusal = restore.refusal.as_ref().map(ToString::to_string);
+        restore.comparison.restore.refusal = restore.refusal.as_ref().map(ToString::to_string);
         let reused_from = match restore.refusal {
             Some(TableRestoreRefusal::KeyReused { table, key }) => Some((table, key)),
             _ => None,
         };
-        let TableRestorePlanner { all, explained, .. } = restore;
+        let TableRestorePlanner { comparison: all, explained, .. } = restore;
         let options = RevertOptions { explained, ..options };
-        Ok(Self { tables: named, reused_from, ..Self::new(all, [files[1], files[0]], options) })
+        Ok(Self { tables: selected, reused_from, ..Self::new(all, [files[1], files[0]], options) })
     }
 
     /// Returns the reason why the restore must not run, if any.
@@ -80,7 +80,7 @@ impl RevertPlan {
     /// Returns the tables whose sums are updated for the restored rows, although they were also
     /// changed directly.
     pub(crate) fn directly_changed_sums(&self) -> impl Iterator<Item = &String> {
-        self.preview.restore.followed.iter().filter(|table| {
+        self.preview.restore.maintained.iter().filter(|table| {
             self.options.explained.get(*table) == Some(&SumDifference::AlsoChangedDirectly)
         })
     }
@@ -93,21 +93,21 @@ impl RevertPlan {
         let mut cascades = self.preview.new.connection.prepare(sql)?;
         let adds = |rows: &Option<Counts>| rows.iter().any(|rows| rows.added.rows > 0);
         let mut parents: Vec<_> =
-            self.preview.tables().filter(|one| adds(&one.rows)).map(|one| &one.name).collect();
-        let mut found = Vec::new();
+            self.preview.tables().filter(|diff| adds(&diff.rows)).map(|diff| &diff.name).collect();
+        let mut tables = Vec::new();
         while let Some(parent) = parents.pop() {
-            for child in self.preview.new.objects.iter().filter(|one| one.kind == "table") {
+            for child in self.preview.new.objects.iter().filter(|object| object.kind == "table") {
                 if self.preview.find("table", &child.name).is_none()
-                    && !found.contains(&child.name)
+                    && !tables.contains(&child.name)
                     && cascades.exists([&child.name, parent])?
                     && adds(&self.preview.count(self.preview.sides("table", &child.name))?)
                 {
-                    found.push(child.name.clone());
+                    tables.push(child.name.clone());
                     parents.push(&child.name);
                 }
             }
         }
-        Ok(found)
+        Ok(tables)
     }
 }
 
@@ -120,12 +120,13 @@ impl TableRestorePlanner<'_> {
     /// columns, may now refer to something else.
     fn find_reused_name(&self, name: &str) -> Result<Option<TableRestoreRefusal>, DiffError> {
         let ([Some(now), Some(then)], Some(_)) =
-            (self.all.sides("table", name), self.all.find("table", name))
+            (self.comparison.sides("table", name), self.comparison.find("table", name))
         else {
             return Ok(None);
         };
-        let migration = TableMigration::read([(&self.all.new, then), (&self.all.old, now)])?;
-        let (table, only_adds) = (name.to_owned(), self.all.purpose == Purpose::Missing);
+        let migration =
+            TableMigration::read([(&self.comparison.new, then), (&self.comparison.old, now)])?;
+        let (table, only_adds) = (name.to_owned(), self.comparison.purpose == Purpose::Missing);
         if only_adds && let Some(heir) = self.find_renamed_table(then, now)? {
             return Ok(Some(TableRestoreRefusal::Replaced { table, heir }));
         }
@@ -142,17 +143,20 @@ impl TableRestorePlanner<'_> {
         then: &SchemaObject,
         now: &SchemaObject,
     ) -> Result<Option<String>, DiffError> {
-        let file = TableInfo::read(&self.all.new, then)?;
-        let lacks = |table: &SchemaObject| -> Result<u64, DiffError> {
-            let counts = rows::count(Some(&TableInfo::read(&self.all.old, table)?), Some(&file))?;
+        let file = TableInfo::read(&self.comparison.new, then)?;
+        let count_missing = |table: &SchemaObject| -> Result<u64, DiffError> {
+            let counts =
+                rows::count(Some(&TableInfo::read(&self.comparison.old, table)?), Some(&file))?;
             Ok(counts.added.rows + counts.changed.rows)
         };
-        let is_newer = |one: &&SchemaObject| {
-            one.storage() == RowStorage::Own && self.all.new.find("table", &one.name).is_none()
+        let is_newer = |object: &&SchemaObject| {
+            object.storage() == RowStorage::Internal
+                && self.comparison.new.find("table", &object.name).is_none()
         };
-        for other in self.all.old.objects.iter().filter(is_newer) {
-            if TableMigration::read([(&self.all.new, then), (&self.all.old, other)])?.keeps_all()
-                && lacks(other)? < lacks(now)?
+        for other in self.comparison.old.objects.iter().filter(is_newer) {
+            if TableMigration::read([(&self.comparison.new, then), (&self.comparison.old, other)])?
+                .keeps_all()
+                && count_missing(other)? < count_missing(now)?
             {
                 return Ok(Some(other.name.clone()));
             }
@@ -163,7 +167,7 @@ impl TableRestorePlanner<'_> {
     /// Finds the differences that the restore removes.
     fn plan(&mut self) -> Result<(), DiffError> {
         for table in self.tables.clone() {
-            self.plan_table(&table).map_err(|error| error.at(&table))?;
+            self.plan_table(&table).map_err(|error| error.in_table(&table))?;
         }
         self.keep_newer_index_triggers();
         self.find_changes()?;
@@ -172,12 +176,13 @@ impl TableRestorePlanner<'_> {
         }
         for table in self.merged.intersection(&self.tables).cloned().collect::<Vec<_>>() {
             if !self.options.same_columns
-                && let Some(doubt) = self.find_reused_name(&table)?
+                && let Some(refusal) = self.find_reused_name(&table)?
             {
                 // Moved columns make rows differ anyway, so this refusal replaces one about reused
                 // keys.
-                self.refusal.take_if(|it| matches!(it, TableRestoreRefusal::KeyReused { .. }));
-                self.refuse(doubt);
+                self.refusal
+                    .take_if(|earlier| matches!(earlier, TableRestoreRefusal::KeyReused { .. }));
+                self.refuse(refusal);
             }
             if let Some(key) = self.find_reused_key(&table)? {
                 self.refuse(TableRestoreRefusal::KeyReused { table, key });
@@ -187,29 +192,35 @@ impl TableRestorePlanner<'_> {
     }
 
     fn find_changes(&mut self) -> Result<(), DiffError> {
-        self.all.differences = self.all.compare_elements(&Vec::from_iter(self.tables.clone()))?;
-        if self.all.purpose != Purpose::Missing {
+        self.comparison.differences =
+            self.comparison.compare_elements(&Vec::from_iter(self.tables.clone()))?;
+        if self.comparison.purpose != Purpose::Missing {
             return Ok(());
         }
-        self.all.spared_rows = 0;
-        for rows in self.all.differences.iter_mut().filter_map(|one| one.rows.as_mut()) {
-            self.all.spared_rows += rows.changed.rows;
+        self.comparison.spared_rows = 0;
+        for rows in self.comparison.differences.iter_mut().filter_map(|diff| diff.rows.as_mut()) {
+            self.comparison.spared_rows += rows.changed.rows;
             *rows = Counts { added: rows.added.clone(), ..Counts::default() };
         }
-        let adds_rows = |one: &Difference| one.rows.iter().any(|rows| rows.added.rows > 0);
-        self.all.differences.retain(|one| one.change() == Change::Added || adds_rows(one));
+        let adds_rows = |diff: &Difference| diff.rows.iter().any(|rows| rows.added.rows > 0);
+        self.comparison
+            .differences
+            .retain(|diff| diff.change() == Change::Added || adds_rows(diff));
         Ok(())
     }
 
     /// Lets a table keep its live definition if only missing rows are restored, or if it has only
     /// gained columns.
     fn plan_table(&mut self, name: &str) -> Result<(), DiffError> {
-        let (old, new) = (self.all.old.find("table", name), self.all.new.find("table", name));
+        let (old, new) =
+            (self.comparison.old.find("table", name), self.comparison.new.find("table", name));
         let (Some(old), Some(new)) = (old, new) else { return Ok(()) };
-        let (table, is_whole) = (name.to_owned(), self.all.purpose != Purpose::Missing);
-        if old.storage() == RowStorage::Own && new.storage() == RowStorage::Own {
-            let (live, file) =
-                (TableInfo::read(&self.all.old, old)?, TableInfo::read(&self.all.new, new)?);
+        let (table, is_whole) = (name.to_owned(), self.comparison.purpose != Purpose::Missing);
+        if old.storage() == RowStorage::Internal && new.storage() == RowStorage::Internal {
+            let (live, file) = (
+                TableInfo::read(&self.comparison.old, old)?,
+                TableInfo::read(&self.comparison.new, new)?,
+            );
             let gained = live.columns.iter().find(|column| !file.has(column));
             let lost = file.columns.iter().find(|column| !live.has(column));
             if is_whole && (gained.is_none() || lost.is_some()) {
@@ -221,24 +232,30 @@ impl TableRestorePlanner<'_> {
             } else if key.is_empty() {
                 self.refuse(TableRestoreRefusal::NoPairs { table: table.clone() });
             } else if old.module.is_none() && file.rowid == Some(&key[0].column) {
-                let row_pairs = RowPairs::of([&live, &file])?;
+                let row_pairs = RowPairs::new([&live, &file])?;
                 if row_pairs.is_ambiguous()? && !self.options.trusts(name) {
                     self.refuse(TableRestoreRefusal::NewOrChanged { table: table.clone() });
                 }
-                self.all.restore.row_pairs.insert(table.clone(), row_pairs);
+                self.comparison.restore.row_pairs.insert(table.clone(), row_pairs);
             }
             self.merged.insert(table);
         } else if is_whole {
             return Ok(());
         }
-        let own = || self.all.old.objects.iter().filter(|one| one.owner == name);
-        let is_in_file = |one: &SchemaObject| {
-            self.all.new.find(&one.kind, &one.name).is_some_and(|it| it.sql == one.sql)
+        let live_objects =
+            || self.comparison.old.objects.iter().filter(|object| object.owner == name);
+        let is_in_file = |object: &SchemaObject| {
+            self.comparison
+                .new
+                .find(&object.kind, &object.name)
+                .is_some_and(|in_file| in_file.sql == object.sql)
         };
         // After a migration, a missing index or trigger may have a successor, so the live objects
         // are kept.
-        if !own().all(is_in_file) {
-            self.all.new.replace(|one| one.owner == name, own().cloned().collect());
+        if !live_objects().all(is_in_file) {
+            self.comparison
+                .new
+                .replace(|object| object.owner == name, live_objects().cloned().collect());
         }
         Ok(())
     }
@@ -246,13 +263,13 @@ impl TableRestorePlanner<'_> {
     /// Returns the lowest key that may have been reused. SQLite reuses a key only after all higher
     /// keys are gone, so the suspect rows are the changed rows above the last unchanged row.
     fn find_reused_key(&self, name: &str) -> Result<Option<String>, DiffError> {
-        let new = self.all.new.find("table", name);
-        let (Some(live), Some(file)) = self.all.pair(name)? else { return Ok(None) };
-        let counts_on = new.is_some_and(|new| new.has_word("autoincrement"))
-            && self.all.old.counter(name)? >= self.all.new.counter(name)?;
-        if !file.is_numbered || counts_on || self.options.trusts(name) {
+        let new = self.comparison.new.find("table", name);
+        let (Some(live), Some(file)) = self.comparison.pair(name)? else { return Ok(None) };
+        let never_reuses_ids = new.is_some_and(|new| new.has_word("autoincrement"))
+            && self.comparison.old.counter(name)? >= self.comparison.new.counter(name)?;
+        if !file.is_numbered || never_reuses_ids || self.options.trusts(name) {
             return Ok(None);
         }
-        rows::first_of_last_changes(&live, &file)
+        rows::first_trailing_change(&live, &file)
     }
 }

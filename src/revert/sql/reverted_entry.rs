@@ -58,8 +58,8 @@ impl RevertedEntry {
     pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
         match assumed {
             Assumption::Sum { table, column, key } => {
-                let (formulas, is_whole) = self.later.formulas(table, column, key);
-                is_whole && formulas.iter().all(|formula| *formula == Formula::Sum)
+                let (formulas, is_complete) = self.later.formulas(table, column, key);
+                is_complete && formulas.iter().all(|formula| *formula == Formula::Sum)
             }
             Assumption::Origins { table, column, key, origins } => {
                 self.origins(table, column, key) == *origins
@@ -109,18 +109,18 @@ impl RevertedEntry {
     /// Returns where the later values of a column come from, considering only statements and not
     /// triggers. `column` and `key` are quoted.
     pub(super) fn origins(&self, table: &str, column: &str, key: &[String]) -> Origins {
-        let (formulas, is_whole) = self.later.formulas(table, column, key);
+        let (formulas, is_complete) = self.later.formulas(table, column, key);
         let name = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
         let replayed = self.hidden.replayed.get(&name);
         let may_depend = formulas.contains(&Formula::Sum)
             || formulas.contains(&Formula::OldValue)
-            || replayed.is_some_and(|it| it.depends_on_entry);
-        let changes = self.table_changes.iter().find(|it| it.table == name.0);
-        if !may_depend || changes.is_some_and(|it| !it.changed.contains(&name.1)) {
+            || replayed.is_some_and(|replay| replay.depends_on_entry);
+        let changes = self.table_changes.iter().find(|changes| changes.table == name.0);
+        if !may_depend || changes.is_some_and(|changes| !changes.changed.contains(&name.1)) {
             return Origins::Set;
         }
-        match replayed.and_then(|it| it.rows.clone()) {
-            Some(rows) if is_whole => Origins::ByRow(rows),
+        match replayed.and_then(|replay| replay.rows.clone()) {
+            Some(rows) if is_complete => Origins::ByRow(rows),
             Some(_) | None => Origins::Unknown,
         }
     }
@@ -132,7 +132,9 @@ impl RevertedEntry {
         for changes in &self.table_changes {
             let TableChanges { table, shape, changed, can_replay, .. } = changes;
             let key: Vec<_> = shape.key.iter().map(|part| part.column.clone()).collect();
-            let is_clear = |it: &SchemaObject| self.later.reuse(it, &key, &[seen]).spares(it);
+            let is_clear = |object: &SchemaObject| {
+                self.later.reuse(object, &key, &[seen]).is_ruled_out(object)
+            };
             let has_rows = !changed.is_empty() || changes.has_new_rows();
             if !has_rows || !can_replay || seen.find("table", table).is_none_or(is_clear) {
                 continue;
@@ -145,7 +147,7 @@ impl RevertedEntry {
                 same(&values, &shape.values("l"))
             );
             if let Some(keys) = self.rows.reused_keys(seen, table, &is_own) {
-                self.later.spared.extend(keys.is_empty().then(|| table.clone()));
+                self.later.unreplaced.extend(keys.is_empty().then(|| table.clone()));
                 self.reused.insert(table.clone(), keys);
             }
         }

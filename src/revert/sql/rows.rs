@@ -10,7 +10,7 @@
 
 use std::io::{self, Write};
 
-use super::error::{NEW_IDS_HELP, TAKEN};
+use super::error::{KEY_TAKEN, NEW_IDS_HELP};
 use super::script::{RevertScript, refuse};
 use super::staging::{StagedRows, StagingTable, TableShape, copy_table, portions, same, staged};
 use super::taken_ids::IdColumn;
@@ -63,22 +63,22 @@ impl TableScript<'_> {
         let (has_values, updated) = (self.has_values_outside(&shape)?, self.updated_shape(&shape)?);
         let shape = updated.as_ref().unwrap_or(&shape);
         let (made, gone) = (self.stage("made", shape)?, self.stage("gone", shape)?);
-        let has_made = made.fill(seen, StagedRows::Own, self.out)?;
-        gone.fill(wanted, StagedRows::Own, self.out)?;
+        let has_made = made.fill(seen, StagedRows::Differing, self.out)?;
+        gone.fill(wanted, StagedRows::Differing, self.out)?;
         let indexes = self.drop_indexes(updated.is_some())?;
         if shape.key.is_empty() {
-            let why = "it is back already, or equal rows have come or gone";
-            self.count_equal(&gone, "other", why)?;
+            let reason = "it is back already, or equal rows have come or gone";
+            self.count_equal(&gone, "other", reason)?;
             self.remove_by_value(&made, &has_values)?;
         } else if has_made {
             for (column, was_saved) in entry.hidden.keep(self.table, &gone, self.out)? {
                 if !self.script.options.keep_columns && !self.script.options.skip_rows {
-                    let why =
+                    let reason =
                         format!("a later statement has saved it with the wrong {column}; {SAVED}");
-                    self.refuse_staged(&gone, &why, &was_saved)?;
+                    self.refuse_staged(&gone, &reason, &was_saved)?;
                 }
             }
-            self.merge_and_settle(entry, [&made, &gone], &has_values)?;
+            self.merge_with_ended_rows(entry, [&made, &gone], &has_values)?;
             if !self.script.options.skip_statements
                 && let Some(was_deleted) = entry.hidden.was_deleted(self.table, &made, self.out)?
             {
@@ -99,7 +99,7 @@ impl TableScript<'_> {
 
     /// Records a conflict unless the query `sql` gives the same result in the live database as in
     /// the seen state.
-    pub(super) fn guard_answer(&mut self, sql: &str) -> Result<(), DiffError> {
+    pub(super) fn guard_result(&mut self, sql: &str) -> Result<(), DiffError> {
         let seen =
             self.script.seen.connection.query_row(sql, [], |row| row.get_ref(0).map(literal_of))?;
         Ok(refuse(self.table, CHANGED, &format!("({sql}) IS NOT {seen}"), self.out)?)
@@ -118,14 +118,14 @@ impl TableScript<'_> {
         // Every write changes the structure record in FTS5 and the segment directory in FTS4, so
         // these reveal a concurrent write.
         let [data, directory] =
-            ["data", "segdir"].map(|it| quote_name(&format!("{}_{it}", index.name)));
+            ["data", "segdir"].map(|suffix| quote_name(&format!("{}_{suffix}", index.name)));
         if !preview.replaces("table", self.table) {
-            let query = if index.is_of_module("fts5") {
+            let query = if index.uses_module("fts5") {
                 format!("SELECT block FROM {data} WHERE id=10")
             } else {
                 format!("SELECT group_concat(hex(root) ORDER BY level, idx) FROM {directory}")
             };
-            self.guard_answer(&query)?;
+            self.guard_result(&query)?;
         }
         for shadow in index.shadows() {
             writeln!(self.out, "DELETE FROM {};", quote_name(&shadow.name))?;
@@ -145,8 +145,9 @@ impl TableScript<'_> {
                 if let Some(before) = &before {
                     let gone = self.stage("gone", before)?;
                     gone.fill(wanted, StagedRows::All, self.out)?;
-                    let names =
-                        |it: &TableShape| Vec::from_iter(it.key.iter().map(|it| it.column.clone()));
+                    let names = |shape: &TableShape| {
+                        Vec::from_iter(shape.key.iter().map(|part| part.column.clone()))
+                    };
                     if !after.key.is_empty() && names(before) == names(&after) {
                         self.merge(&made, &gone)?;
                     }
@@ -160,7 +161,7 @@ impl TableScript<'_> {
                 stages.extend(self.save_later_rows(&after, before.as_ref())?);
             }
             // Dropping the table would also delete any rows that the preview did not show.
-            Some(_) => self.guard_answer(&count_sql(self.table))?,
+            Some(_) => self.guard_result(&count_sql(self.table))?,
             None => {}
         }
         if live.find("table", self.table).is_some() {
@@ -178,7 +179,7 @@ impl TableScript<'_> {
 
     /// Returns `None` if the schema has no such table that stores its own rows.
     fn shape(&self, schema: &FileSchema) -> rusqlite::Result<Option<TableShape>> {
-        let has_rows = |object: &&SchemaObject| object.storage() == RowStorage::Own;
+        let has_rows = |object: &&SchemaObject| object.storage() == RowStorage::Internal;
         let object = schema.find("table", self.table).filter(has_rows);
         object.map(|object| TableShape::read(schema, object)).transpose()
     }
@@ -218,27 +219,27 @@ impl TableScript<'_> {
     }
 
     /// Records a conflict for each row that the FROM clause `rows` selects.
-    fn refuse(&mut self, label: &str, why: &str, rows: &str) -> io::Result<()> {
-        self.record(label, &literal_of(why), rows)
+    fn refuse(&mut self, label: &str, reason: &str, rows: &str) -> io::Result<()> {
+        self.record(label, &literal_of(reason), rows)
     }
 
     /// Like [`Self::refuse`], but `reason` is an SQL expression.
-    pub(super) fn record(&mut self, label: &str, why: &str, rows: &str) -> io::Result<()> {
+    pub(super) fn record(&mut self, label: &str, reason: &str, rows: &str) -> io::Result<()> {
         let table = literal_of(self.table);
         writeln!(
             self.out,
-            "INSERT OR IGNORE INTO quorlite_conflicts SELECT {table},{label},{why} FROM {rows};"
+            "INSERT OR IGNORE INTO quorlite_conflicts SELECT {table},{label},{reason} FROM {rows};"
         )
     }
 
     pub(super) fn refuse_staged(
         &mut self,
         stage: &StagingTable,
-        why: &str,
+        reason: &str,
         test: &str,
     ) -> io::Result<()> {
         let rows = format!("{} s WHERE {test}", stage.name);
-        self.refuse(&stage.shape.label(&stage.values()), why, &rows)
+        self.refuse(&stage.shape.label(&stage.values()), reason, &rows)
     }
 
     /// Moves the updated rows from `gone` into a new staging table, in which they keep their live
@@ -277,14 +278,15 @@ impl TableScript<'_> {
         let TableShape { name, key, .. } = &made.shape;
         self.refuse_staged(made, "it has been deleted", &format!("NOT {}", exists(made, "1")))?;
         self.refuse_staged(made, CHANGED, &format!("NOT {}", exists(made, &is_same(made))))?;
-        let key: Vec<_> = key.iter().map(|it| (it.column.clone(), it.collate.clone())).collect();
+        let key: Vec<_> =
+            key.iter().map(|part| (part.column.clone(), part.collate.clone())).collect();
         let is_in = |stage: &StagingTable, among: &str| {
             let mut staged = stage.shape.key_of(&stage.values());
             if let Some(first) = staged.first_mut() {
                 *first += " column1";
             }
             let query = format!("SELECT {} FROM {} s WHERE {among}", staged.join(","), stage.name);
-            RowFilter::of_query(&key, query).on("l.")
+            RowFilter::from_query(&key, query).condition("l.")
         };
         if let Some(kept) = kept {
             let loses = format!("({has_values}) AND NOT {}", is_in(kept, "1"));
@@ -301,7 +303,7 @@ impl TableScript<'_> {
         &mut self,
         stage: &StagingTable,
         expected: &str,
-        why: &str,
+        reason: &str,
     ) -> Result<(), DiffError> {
         let StagingTable { name, shape } = stage;
         let hidden = "its columns hide every name of the row id";
@@ -316,7 +318,7 @@ impl TableScript<'_> {
             shape.name
         )?;
         let count = format!("(SELECT count(*) FROM {name}_equal WHERE staged=s.rowid)");
-        Ok(self.refuse_staged(stage, why, &format!("s.n=1 AND s.{expected}<>{count}"))?)
+        Ok(self.refuse_staged(stage, reason, &format!("s.n=1 AND s.{expected}<>{count}"))?)
     }
 
     fn remove_by_value(&mut self, made: &StagingTable, has_values: &str) -> Result<(), DiffError> {
@@ -352,9 +354,11 @@ impl TableScript<'_> {
         if let Some(shared) = &mut shared {
             shared.columns.retain(|column| now.position(column).is_some());
         }
-        let has_key =
-            |it: &TableShape| it.key.iter().all(|part| it.position(&part.column).is_some());
-        let Some(shared) = shared.filter(|it| !it.columns.is_empty() && has_key(it)) else {
+        let has_key = |shape: &TableShape| {
+            shape.key.iter().all(|part| shape.position(&part.column).is_some())
+        };
+        let Some(shared) = shared.filter(|shape| !shape.columns.is_empty() && has_key(shape))
+        else {
             self.refuse(&label, "it was added later, and would go with the table", &rows)?;
             return Ok(None);
         };
@@ -377,13 +381,13 @@ impl TableScript<'_> {
             let can_move = entry.is_some()
                 && !options.new_ids
                 && !preview.replaces("table", self.table)
-                && matches!(IdColumn::of(live, self.table), Ok(Some(_)));
-            let way = if can_move { NEW_IDS_HELP } else { "" };
+                && matches!(IdColumn::for_table(live, self.table), Ok(Some(_)));
+            let advice = if can_move { NEW_IDS_HELP } else { "" };
             // This reason is more informative than a conflict of the same row as a parent, so it
             // replaces that conflict.
             writeln!(
                 self.out,
-                "REPLACE INTO quorlite_conflicts SELECT {0},{1},'{TAKEN}{way}'
+                "REPLACE INTO quorlite_conflicts SELECT {0},{1},'{KEY_TAKEN}{advice}'
                    FROM {name} s WHERE {2} AND NOT EXISTS(SELECT 1 FROM quorlite_conflicts
                      WHERE name={0} AND label={1} AND why NOT LIKE '%wrong parent%');",
                 literal_of(self.table),
@@ -414,10 +418,14 @@ impl TableScript<'_> {
             .script
             .running_triggers
             .iter()
-            .any(|(it, _)| it.owner.eq_ignore_ascii_case(self.table))
+            .any(|(trigger, _)| trigger.owner.eq_ignore_ascii_case(self.table))
         {
             let table = self.script.live.find("table", self.table);
-            verb = if table.is_some_and(|it| it.has_word("conflict")) { "OR ABORT" } else { "" };
+            verb = if table.is_some_and(|object| object.has_word("conflict")) {
+                "OR ABORT"
+            } else {
+                ""
+            };
             rows += &format!(" WHERE NOT {}", exists(stage, "1"));
         }
         writeln!(
@@ -439,12 +447,12 @@ impl TableScript<'_> {
 /// key) and passes `test`.
 pub(super) fn exists(stage: &StagingTable, test: &str) -> String {
     let shape = &stage.shape;
-    let found = if shape.key.is_empty() {
+    let key_match = if shape.key.is_empty() {
         format!("{}=s.id", shape.id("l"))
     } else {
         shape.has_key(&stage.values())
     };
-    format!("EXISTS(SELECT 1 FROM main.{} l WHERE {found} AND {test})", shape.name)
+    format!("EXISTS(SELECT 1 FROM main.{} l WHERE {key_match} AND {test})", shape.name)
 }
 
 /// Returns an SQL condition that holds if `l` has the values of `s` after type affinity is applied:

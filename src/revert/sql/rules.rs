@@ -46,8 +46,8 @@ impl RevertScript<'_> {
             writeln!(out, "CREATE TEMP TABLE {stage}({columns});")?;
             self.stage_passing(&rule, &stage, out)?;
             let staged_rows = |row: &str| {
-                let found = rule.has_key(row, &staged("s.", rule.key.len()));
-                format!("{stage} s CROSS JOIN main.{table} {row} ON {found}")
+                let key_match = rule.has_key(row, &staged("s.", rule.key.len()));
+                format!("{stage} s CROSS JOIN main.{table} {row} ON {key_match}")
             };
             let rows = if rule.event == WriteVerb::Insert {
                 format!("{} WHERE 1", staged_rows("new"))
@@ -56,16 +56,18 @@ impl RevertScript<'_> {
                 writeln!(out, "CREATE TEMP TABLE {stage}_old AS SELECT {list} FROM {rows};")?;
                 rule.fired_rows(&format!("{stage}_old"))
             };
-            let why = format!(
+            let reason = format!(
                 "the trigger {} forbids it because of later writes; if it is right, drop that \
                  trigger, try again, and create it anew",
                 trigger.object.name
             );
             checks += &format!(
                 "INSERT OR IGNORE INTO quorlite_conflicts SELECT {},{},{} FROM {rows} AND {};\n",
-                literal_of(self.live.find("table", rule.owner).map_or(rule.owner, |it| &it.name)),
+                literal_of(
+                    self.live.find("table", rule.owner).map_or(rule.owner, |table| &table.name)
+                ),
                 rule.shape.label(&rule.shape.values(rule.row())),
-                literal_of(why.as_str()),
+                literal_of(reason.as_str()),
                 rule.is_broken
             );
         }
@@ -76,8 +78,9 @@ impl RevertScript<'_> {
     fn rule_of<'r>(&self, trigger: &Trigger<'r>) -> Result<Option<TriggerRule<'r>>, DiffError> {
         let (preview, event, object) = (self.preview, trigger.event, trigger.object);
         let only_adds = preview.purpose == Purpose::Missing && event == WriteVerb::Insert;
-        let is_in_place =
-            preview.find("table", &object.owner).is_some_and(|it| it.change() == Change::Changed);
+        let is_in_place = preview
+            .find("table", &object.owner)
+            .is_some_and(|diff| diff.change() == Change::Changed);
         let (Some(raises), Some(table)) =
             (trigger.raises(), self.live.find("table", &object.owner))
         else {
@@ -98,9 +101,11 @@ impl RevertScript<'_> {
         let mut watched = trigger.watched_columns().unwrap_or_else(|| shape.columns.clone());
         watched.retain(|column| {
             let column = std::slice::from_ref(column);
-            [self.wanted, self.seen, self.live].iter().all(|it| it.has(&object.owner, column))
+            [self.wanted, self.seen, self.live]
+                .iter()
+                .all(|schema| schema.has(&object.owner, column))
         });
-        let changes = watched.iter().map(|it| format!(" OR new.{it} IS NOT old.{it}"));
+        let changes = watched.iter().map(|column| format!(" OR new.{column} IS NOT old.{column}"));
         let is_fired = format!("(0{})", changes.collect::<String>());
         let (owner, is_broken) = (object.owner.as_str(), raises);
         let mut rule = TriggerRule { owner, event, shape, key, list, is_fired, is_broken };
@@ -140,7 +145,7 @@ impl RevertScript<'_> {
         // A rule that reads columns added since did not forbid anything in the wanted state.
         let queries = [rule.is_broken.as_str(), "0"]
             .map(|is_broken| format!("SELECT {key} FROM {rows} AND NOT {is_broken}"));
-        let Some(query) = queries.iter().find(|it| wanted.connection.prepare(it).is_ok()) else {
+        let Some(query) = queries.iter().find(|sql| wanted.connection.prepare(sql).is_ok()) else {
             return Ok(());
         };
         if self.entry.is_some() {

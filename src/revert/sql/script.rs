@@ -16,7 +16,7 @@ use std::io::{self, Write};
 use rusqlite::config::DbConfig;
 
 use super::derived::DerivedColumn;
-use super::error::{CONFLICTS, LISTED_MAX, OUTDATED, TAKEN_BACK};
+use super::error::{ALREADY_REVERTED, CONFLICTS, LISTED_MAX, OUTDATED};
 use super::indexes::IndexAction;
 use super::later_rows::ReusedParents;
 use super::recount;
@@ -83,7 +83,7 @@ pub(crate) struct RevertOptions {
     /// command which changed nothing then do not have to stay in effect.
     pub(crate) whole_command: bool,
     /// Set internally: some conflicting rows have been excluded from the plan.
-    pub(crate) leaves_rows: bool,
+    pub(crate) excludes_rows: bool,
     /// Set internally: a full-text index must be rebuilt even if its triggers could update it.
     /// While a trigger runs, a row that violates a constraint would abort the script instead of
     /// being listed.
@@ -149,12 +149,12 @@ pub(super) struct RevertScript<'p> {
 }
 
 /// Records a conflict for a whole table or trigger if the SQL condition `test` holds.
-pub(super) fn refuse(name: &str, why: &str, test: &str, out: &mut dyn Write) -> io::Result<()> {
-    let (name, why) = (literal_of(name), literal_of(why));
+pub(super) fn refuse(name: &str, reason: &str, test: &str, out: &mut dyn Write) -> io::Result<()> {
+    let (name, reason) = (literal_of(name), literal_of(reason));
     writeln!(
         out,
-        "INSERT INTO quorlite_conflicts SELECT {name},NULL,{why} WHERE ({test})
-           AND NOT EXISTS(SELECT 1 FROM quorlite_conflicts WHERE name={name} AND why={why});"
+        "INSERT INTO quorlite_conflicts SELECT {name},NULL,{reason} WHERE ({test})
+           AND NOT EXISTS(SELECT 1 FROM quorlite_conflicts WHERE name={name} AND why={reason});"
     )
 }
 
@@ -183,7 +183,7 @@ impl<'p> RevertScript<'p> {
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
         }
         let (derived_columns, indexes, running_triggers) = (Vec::new(), Vec::new(), Vec::new());
-        let mut own = Self {
+        let mut script = Self {
             preview,
             wanted,
             seen,
@@ -195,12 +195,15 @@ impl<'p> RevertScript<'p> {
             running_triggers,
             taken_ids: Vec::new(),
         };
-        own.derived_columns =
-            own.result().flat_map(|(schema, one)| DerivedColumn::all(schema, one)).collect();
-        let indexes = own.result().map(|(_, one)| one).filter(|one| one.module.is_some());
-        own.indexes = indexes.map(|index| (index, own.index_action(index))).collect();
-        own.running_triggers = own.find_running_triggers();
-        Ok(own)
+        script.derived_columns = script
+            .result()
+            .flat_map(|(schema, object)| DerivedColumn::all(schema, object))
+            .collect();
+        let indexes =
+            script.result().map(|(_, object)| object).filter(|object| object.module.is_some());
+        script.indexes = indexes.map(|index| (index, script.index_action(index))).collect();
+        script.running_triggers = script.find_running_triggers();
+        Ok(script)
     }
 
     /// Returns an object as it exists after the script, and the schema that it comes from.
@@ -218,10 +221,14 @@ impl<'p> RevertScript<'p> {
         &self,
     ) -> impl Iterator<Item = (&'p FileSchema, &'p SchemaObject)> + use<'p> {
         let Self { preview, wanted, live, .. } = *self;
-        let is_replaced = move |one: &&SchemaObject| preview.replaces(&one.kind, &one.name);
-        let back = wanted.objects.iter().filter(is_replaced).map(move |one| (wanted, one));
+        let is_replaced =
+            move |object: &&SchemaObject| preview.replaces(&object.kind, &object.name);
+        let back = wanted.objects.iter().filter(is_replaced).map(move |object| (wanted, object));
         back.chain(
-            live.objects.iter().filter(move |one| !is_replaced(one)).map(move |one| (live, one)),
+            live.objects
+                .iter()
+                .filter(move |object| !is_replaced(object))
+                .map(move |object| (live, object)),
         )
     }
 
@@ -236,15 +243,15 @@ impl<'p> RevertScript<'p> {
         let Some(target) = entry.map(RevertedEntry::target) else {
             return RESTORE_COMMENT.to_owned();
         };
-        let request = target.request.map(|it| format!("request {it} ")).unwrap_or_default();
+        let request = target.request.map(|number| format!("request {number} ")).unwrap_or_default();
         let is_partial = options.skip_rows || options.keep_columns || options.keep_computed;
         let ids = if options.new_ids { "with new ids " } else { "" };
         let part = if is_partial { "in part " } else { "" };
         let has_ended = entry.is_some_and(|entry| entry.hidden.has_ended_rows());
         let ended = if has_ended { RevertTarget::EXCEPT_DELETED } else { "" };
-        let has_doubts =
-            options.leaves_rows || entry.is_some_and(|it| !it.hidden.uncertain.is_empty());
-        let file = if options.conflicts && has_doubts { RevertTarget::WITH_FILE } else { "" };
+        let has_conflicts =
+            options.excludes_rows || entry.is_some_and(|entry| !entry.hidden.uncertain.is_empty());
+        let file = if options.conflicts && has_conflicts { RevertTarget::WITH_FILE } else { "" };
         format!("{REVERT_COMMENT}{} {request}{part}{ids}{file}{ended}*/", target.numbers())
     }
 
@@ -255,7 +262,7 @@ impl<'p> RevertScript<'p> {
     }
 
     pub(super) fn write(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        let schema = format!("{SCHEMA} AND {}", crate::db::keys::is_of_user_sql());
+        let schema = format!("{SCHEMA} AND {}", crate::db::keys::user_objects_sql());
         let seen =
             self.live.connection.query_row(&schema, [], |row| row.get_ref(0).map(literal_of))?;
         writeln!(
@@ -274,7 +281,7 @@ impl<'p> RevertScript<'p> {
             let test = if entry.later.is_reverted { "1" } else { "0" };
             let target = entry.target();
             let what = if target.is_range() { "all or a part of it" } else { "it" };
-            refuse(&target.to_string(), &format!("{what} {TAKEN_BACK}"), test, out)?;
+            refuse(&target.to_string(), &format!("{what} {ALREADY_REVERTED}"), test, out)?;
             self.refuse_reverted_values(entry, out)?;
             self.refuse_stale_data(out)?;
             writeln!(out, "{}", recount::CREATE)?;
@@ -283,10 +290,13 @@ impl<'p> RevertScript<'p> {
         self.check_indexes(out)?;
         let rule_checks = self.stage_rules(out)?;
         for kind in ["trigger", "view", "index"] {
-            for one in
-                self.live.objects.iter().filter(|one| one.kind == kind && self.recreates(one))
+            for object in self
+                .live
+                .objects
+                .iter()
+                .filter(|object| object.kind == kind && self.recreates(object))
             {
-                writeln!(out, "DROP {kind} main.{};", quote_name(&one.name))?;
+                writeln!(out, "DROP {kind} main.{};", quote_name(&object.name))?;
             }
         }
         self.running_triggers.iter().try_for_each(|(_, sql)| writeln!(out, "{sql};"))?;
@@ -319,41 +329,47 @@ impl<'p> RevertScript<'p> {
         let (plan, owner) = (self.preview, &object.owner);
         // A restored trigger must get its old position among the table's other triggers, so those
         // are recreated too.
-        let is_back = |one: &SchemaObject| {
-            one.kind == "trigger" && one.owner == *owner && plan.replaces("trigger", &one.name)
+        let is_restored = |object: &SchemaObject| {
+            object.kind == "trigger"
+                && object.owner == *owner
+                && plan.replaces("trigger", &object.name)
         };
         plan.replaces(&object.kind, &object.name)
             || plan.replaces("table", owner)
             || plan.replaces("view", owner)
             || (object.kind == "trigger" && plan.find("table", owner).is_some())
-            || (object.kind == "trigger" && self.wanted.objects.iter().any(is_back))
+            || (object.kind == "trigger" && self.wanted.objects.iter().any(is_restored))
     }
 
     fn write_tables(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         // Source tables come first, because a reinserted row already has the backup's sums and no
         // trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
-        sort::by_key(&mut tables, |it| self.preview.feeders(&it.name.to_ascii_lowercase()).len());
+        sort::by_key(&mut tables, |table| {
+            self.preview.feeders(&table.name.to_ascii_lowercase()).len()
+        });
         for (number, table) in tables.into_iter().enumerate() {
             let (prefix, name) = (format!("quorlite_{number}"), literal_of(table.name.as_str()));
-            let counts =
-                |one: Option<&SchemaObject>| one.is_some_and(|it| it.has_word("autoincrement"));
-            let own = format!("FROM main.sqlite_sequence WHERE name={name} COLLATE NOCASE");
+            let has_counter = |object: Option<&SchemaObject>| {
+                object.is_some_and(|table| table.has_word("autoincrement"))
+            };
+            let sequence_row =
+                format!("FROM main.sqlite_sequence WHERE name={name} COLLATE NOCASE");
             // Dropping the table deletes its AUTOINCREMENT counter, which must never decrease.
             let counter = self.wanted.counter(&table.name)?;
             writeln!(out, "CREATE TEMP TABLE {prefix}_counter AS SELECT {counter} seq;")?;
-            let save = format!("INSERT INTO {prefix}_counter SELECT seq {own};");
-            if counts(self.live.find("table", &table.name)) {
+            let save = format!("INSERT INTO {prefix}_counter SELECT seq {sequence_row};");
+            if has_counter(self.live.find("table", &table.name)) {
                 writeln!(out, "{save}")?;
             }
             let mut work =
                 TableScript { script: self, table: &table.name, prefix: prefix.clone(), out };
             if table.change() == Change::Changed { work.in_place() } else { work.recreate() }
-                .map_err(|error| error.at(&table.name))?;
-            if counts(self.resulting("table", &table.name).map(|(_, object)| object)) {
+                .map_err(|error| error.in_table(&table.name))?;
+            if has_counter(self.resulting("table", &table.name).map(|(_, object)| object)) {
                 writeln!(
                     out,
-                    "{save} DELETE {own};
+                    "{save} DELETE {sequence_row};
                      INSERT INTO main.sqlite_sequence SELECT {name},max(seq) FROM {prefix}_counter
                        HAVING max(seq)>0;"
                 )?;
@@ -363,28 +379,29 @@ impl<'p> RevertScript<'p> {
     }
 
     fn write_dependents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
-        let place = |schema: &FileSchema, one: &SchemaObject| {
-            schema.objects.iter().position(|old| old.kind == one.kind && old.sql == one.sql)
+        let position = |schema: &FileSchema, object: &SchemaObject| {
+            schema.objects.iter().position(|old| old.kind == object.kind && old.sql == object.sql)
         };
         // The firing order of triggers depends on the order of their creation. A trigger that is
         // out of its old order was created since, and so were all that follow it.
-        let (mut last, mut elements) = (BTreeMap::new(), Vec::new());
-        for (_, one) in self.result().filter(|(_, one)| one.kind != "table" && self.recreates(one))
+        let (mut last, mut objects) = (BTreeMap::new(), Vec::new());
+        for (_, object) in
+            self.result().filter(|(_, object)| object.kind != "table" && self.recreates(object))
         {
-            let mut rank = place(self.wanted, one);
-            if !self.preview.replaces(&one.kind, &one.name) {
-                let last = last.entry((&one.kind, &one.owner)).or_insert(0);
-                *last = place(self.seen, one).filter(|at| at >= last).unwrap_or(usize::MAX);
+            let mut rank = position(self.wanted, object);
+            if !self.preview.replaces(&object.kind, &object.name) {
+                let last = last.entry((&object.kind, &object.owner)).or_insert(0);
+                *last = position(self.seen, object).filter(|at| at >= last).unwrap_or(usize::MAX);
                 if *last == usize::MAX {
                     rank = None;
                 }
             }
-            elements.push((rank.unwrap_or(usize::MAX), one));
+            objects.push((rank.unwrap_or(usize::MAX), object));
         }
-        sort::by_key(&mut elements, |(rank, _)| *rank);
+        sort::by_key(&mut objects, |(rank, _)| *rank);
         for kind in ["index", "view", "trigger"] {
-            for (_, one) in elements.iter().filter(|(_, one)| one.kind == kind) {
-                writeln!(out, "{};", one.sql)?;
+            for (_, object) in objects.iter().filter(|(_, object)| object.kind == kind) {
+                writeln!(out, "{};", object.sql)?;
             }
         }
         Ok(())

@@ -20,14 +20,14 @@ use crate::db::history::{ExecutedStatement, LEFT_OUT, LoggedStatement};
 use crate::db::outcome::StatementResult;
 use crate::db::rehearse;
 use crate::db::unless_files_fail;
-use crate::db::virtual_file::ScratchCopy;
+use crate::db::virtual_file::TempCopy;
 use crate::db::{lexer, redact};
 use crate::raft::EntryId;
 
 /// The clock offset of the second replay: a year, a day, an hour, a minute and a second.
 const SHIFT_MS: i64 = 31_626_061_001;
 
-const CUT: &str = "the log keeps only a part of one";
+const TRUNCATED: &str = "the log keeps only a part of one";
 
 const DIFFERENT: &str =
     "they give other rows when they run again, as with random numbers or clocks";
@@ -56,7 +56,7 @@ impl CheckedTable {
     fn only_in(&self, schemas: [&str; 2], among: &str) -> String {
         let Self { name, columns, .. } = self;
         schemas
-            .map(|it| format!("SELECT {columns} FROM {it}.{name} WHERE {among}"))
+            .map(|schema| format!("SELECT {columns} FROM {schema}.{name} WHERE {among}"))
             .join(" EXCEPT ")
     }
 }
@@ -67,16 +67,16 @@ impl SharedEntry {
     /// The third file is for the checks.
     pub(crate) fn separate(
         &self,
-        place: usize,
+        index: usize,
         states: [&Path; 2],
         files: &[PathBuf; 3],
-    ) -> Result<[ScratchCopy; 2], RevertError> {
+    ) -> Result<[TempCopy; 2], RevertError> {
         // The entry has the time at which it ended, and the request may have run in the previous
         // second.
         let time = self.stamp.unix_milliseconds;
-        match self.separate_at(time, place, states, files) {
+        match self.separate_at(time, index, states, files) {
             Err(RevertError::Inseparable(DIFFERENT)) => {
-                self.separate_at(time - time % 1000 - 1, place, states, files)
+                self.separate_at(time - time % 1000 - 1, index, states, files)
             }
             done => done,
         }
@@ -85,11 +85,11 @@ impl SharedEntry {
     fn separate_at(
         &self,
         time: i64,
-        place: usize,
+        index: usize,
         [before, after]: [&Path; 2],
         [wanted, seen, spare]: &[PathBuf; 3],
-    ) -> Result<[ScratchCopy; 2], RevertError> {
-        let (earlier, rest) = self.requests.split_at(place);
+    ) -> Result<[TempCopy; 2], RevertError> {
+        let (earlier, rest) = self.requests.split_at(index);
         let wanted = self.run(earlier, [before, wanted], time)?;
         let seen = self.run(&rest[..1], [wanted.path(), seen], time)?;
         let changes = Comparison::exact([seen.path(), wanted.path()], &[])?;
@@ -122,11 +122,11 @@ impl SharedEntry {
         requests: &[Vec<LoggedStatement>],
         [from, to]: [&Path; 2],
         time: i64,
-    ) -> Result<ScratchCopy, RevertError> {
-        let copy = ScratchCopy::of(from, to)?;
+    ) -> Result<TempCopy, RevertError> {
+        let copy = TempCopy::new(from, to)?;
         let failed = |fault: &dyn ToString| std::io::Error::other(fault.to_string());
-        let mut applier =
-            rehearse::open_scratch(copy.path(), self.foreign_keys).map_err(|it| failed(&it))?;
+        let mut applier = rehearse::open_temp_database(copy.path(), self.foreign_keys)
+            .map_err(|fault| failed(&fault))?;
         for request in requests {
             let (mut texts, mut counts) = (Vec::new(), Vec::new());
             for change in request {
@@ -141,8 +141,9 @@ impl SharedEntry {
                 Stamp { unix_milliseconds: time, seed: crate::os::random_u64(), ..self.stamp };
             let batch = &Batch { statements, ..Batch::default() };
             let task = Task { id: EntryId::default(), stamp, batch };
-            let applied = unless_files_fail(|| applier.apply(&[task])).map_err(|it| failed(&it))?;
-            for (outcome, count) in applied.iter().flat_map(|it| &it.outcomes).zip(counts) {
+            let applied =
+                unless_files_fail(|| applier.apply(&[task])).map_err(|fault| failed(&fault))?;
+            for (outcome, count) in applied.iter().flat_map(|result| &result.outcomes).zip(counts) {
                 if let StatementResult::Written { rows_affected, .. } = outcome.result
                     && count.is_some_and(|count| count != rows_affected)
                 {
@@ -177,11 +178,11 @@ fn to_replay(change: &LoggedStatement) -> Result<Option<ReplayedText>, RevertErr
         if outcome == StatementOutcome::Changed && !lacks_values() {
             committed += sql;
         } else if outcome.may_have_changed() {
-            return Err(RevertError::Inseparable(CUT));
+            return Err(RevertError::Inseparable(TRUNCATED));
         }
     }
     if change.is_partial() {
-        return Err(RevertError::Inseparable(CUT));
+        return Err(RevertError::Inseparable(TRUNCATED));
     }
     Ok(Some((vec![json!(committed)], None)))
 }
@@ -202,7 +203,7 @@ fn check(
     for difference in changes.tables() {
         let Some(table) = schema.table(&difference.name)? else { continue };
         let key: Vec<_> = table.key.iter().map(|part| part.column.as_str()).collect();
-        let list = table.columns.iter().map(|it| format!("{it} COLLATE BINARY {it}"));
+        let list = table.columns.iter().map(|column| format!("{column} COLLATE BINARY {column}"));
         let sql = test(&CheckedTable {
             columns: list.collect::<Vec<_>>().join(","),
             key: if key.is_empty() { table.columns.join(",") } else { key.join(",") },

@@ -50,7 +50,7 @@ pub(super) struct TableShape {
 pub(super) enum StagedRows {
     All,
     /// The rows that the other state does not have.
-    Own,
+    Differing,
 }
 
 /// A temporary table of the script that holds rows of `shape`.
@@ -81,7 +81,7 @@ impl TableShape {
     }
 
     pub(super) fn position(&self, column: &str) -> Option<usize> {
-        self.columns.iter().position(|own| own.eq_ignore_ascii_case(column))
+        self.columns.iter().position(|name| name.eq_ignore_ascii_case(column))
     }
 
     pub(super) fn values(&self, alias: &str) -> Vec<String> {
@@ -103,8 +103,8 @@ impl TableShape {
     }
 
     pub(super) fn key_of(&self, values: &[String]) -> Vec<String> {
-        let places = self.key.iter().filter_map(|part| self.position(&part.column));
-        places.map(|at| values[at].clone()).collect()
+        let positions = self.key.iter().filter_map(|part| self.position(&part.column));
+        positions.map(|at| values[at].clone()).collect()
     }
 
     /// Returns an SQL expression that identifies the row with `values` in messages.
@@ -119,7 +119,7 @@ impl TableShape {
     /// Returns an SQL condition that holds at least for the rows `s` that differ between the two
     /// states.
     pub(super) fn may_differ(&self) -> String {
-        self.changed.as_ref().map_or_else(|| "1".to_owned(), |filter| filter.on("s."))
+        self.changed.as_ref().map_or_else(|| "1".to_owned(), |filter| filter.condition("s."))
     }
 
     /// Returns the clause to put after the table name in a query for the differing rows. A scan in
@@ -143,36 +143,36 @@ impl TableShape {
         )
     }
 
-    pub(super) fn has_own_rows(&self, schema: &FileSchema) -> rusqlite::Result<bool> {
-        let sql = self.select_among(StagedRows::Own, &self.may_differ(), ["main", "other"]);
+    pub(super) fn has_differing_rows(&self, schema: &FileSchema) -> rusqlite::Result<bool> {
+        let sql = self.select_among(StagedRows::Differing, &self.may_differ(), ["main", "other"]);
         schema.connection.prepare(&sql)?.exists([])
     }
 
     /// Returns the query whose rows fill a staging table.
-    pub(super) fn select(&self, taken: StagedRows) -> String {
-        match taken {
-            StagedRows::All => self.select_among(taken, "1", ["main", "other"]),
-            StagedRows::Own => self.select_own(["main", "other"]),
+    pub(super) fn select(&self, selection: StagedRows) -> String {
+        match selection {
+            StagedRows::All => self.select_among(selection, "1", ["main", "other"]),
+            StagedRows::Differing => self.select_differing(["main", "other"]),
         }
     }
 
     /// Returns the staging query for the rows that only the first of two schemas has.
-    pub(super) fn select_own(&self, schemas: [&str; 2]) -> String {
+    pub(super) fn select_differing(&self, schemas: [&str; 2]) -> String {
         let among = if self.key.is_empty() {
             self.may_equal_changed(schemas[0])
         } else {
             self.may_differ()
         };
-        self.select_among(StagedRows::Own, &among, schemas)
+        self.select_among(StagedRows::Differing, &among, schemas)
     }
 
-    fn select_among(&self, taken: StagedRows, among: &str, [main, other]: [&str; 2]) -> String {
+    fn select_among(&self, selection: StagedRows, among: &str, [main, other]: [&str; 2]) -> String {
         let (name, id, values) = (&self.name, self.id("s"), self.values("s"));
         let is_same = same(&values, &self.values("l"));
-        let in_other = |found: String| match taken {
+        let in_other = |row_match: String| match selection {
             StagedRows::All => "0".to_owned(),
-            StagedRows::Own => {
-                format!("EXISTS(SELECT 1 FROM {other}.{name} l WHERE {found} AND {is_same})")
+            StagedRows::Differing => {
+                format!("EXISTS(SELECT 1 FROM {other}.{name} l WHERE {row_match} AND {is_same})")
             }
         };
         if !self.key.is_empty() {
@@ -183,13 +183,13 @@ impl TableShape {
             );
         }
         let staged = staged("", values.len());
-        let named = values.iter().zip(&staged).map(|(value, name)| format!("+{value} {name}"));
-        let list = named.collect::<Vec<_>>().join(",");
+        let aliased = values.iter().zip(&staged).map(|(value, name)| format!("+{value} {name}"));
+        let list = aliased.collect::<Vec<_>>().join(",");
         let stays = self.rowid.map_or("0".to_owned(), |rowid| in_other(format!("l.{rowid}={id}")));
         let mut both = format!(
             "SELECT 0 side,{stays} stays,{id} id,{list} FROM {main}.{name} s WHERE {among}"
         );
-        if taken == StagedRows::Own {
+        if selection == StagedRows::Differing {
             both +=
                 &format!(" UNION ALL SELECT 1,0,NULL,{list} FROM {other}.{name} s WHERE {among}");
         }
@@ -221,7 +221,7 @@ impl StagingTable {
     pub(super) fn fill(
         &self,
         schema: &FileSchema,
-        taken: StagedRows,
+        selection: StagedRows,
         out: &mut dyn Write,
     ) -> Result<bool, DiffError> {
         let Self { name, shape } = self;
@@ -231,7 +231,7 @@ impl StagingTable {
             (_, Some(_)) => format!("id,{columns}"),
             (_, None) => columns.clone(),
         };
-        let all = format!("WITH {name}(id,n,own,other,{columns}) AS ({})", shape.select(taken));
+        let all = format!("WITH {name}(id,n,own,other,{columns}) AS ({})", shape.select(selection));
         let mut statement =
             schema.connection.prepare(&format!("{all} SELECT {used} FROM {name}"))?;
         let (mut rows, mut has_rows) = (statement.query([])?, false);
@@ -368,8 +368,10 @@ pub(super) fn listed(values: &[String]) -> String {
 
 /// Lists each value with its type, because 1 equals 1.0. `atan2` distinguishes 0.0 from -0.0.
 fn exact(values: &[String], sign: &str) -> String {
-    let pair = |it: &String| {
-        format!("{sign}{it} COLLATE BINARY,iif(typeof({it})='real',atan2({it},-1)>0,typeof({it}))")
+    let pair = |value: &String| {
+        format!(
+            "{sign}{value} COLLATE BINARY,iif(typeof({value})='real',atan2({value},-1)>0,typeof({value}))"
+        )
     };
     values.iter().map(pair).collect::<Vec<_>>().join(",")
 }

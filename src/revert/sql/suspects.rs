@@ -63,8 +63,8 @@ impl RowVersion {
 pub(super) struct SuspectList(Arc<Mutex<SpooledFile>>);
 
 impl SuspectList {
-    pub(super) fn new(folder: &Path) -> Self {
-        Self(Arc::new(Mutex::new(SpooledFile::new(folder))))
+    pub(super) fn new(dir: &Path) -> Self {
+        Self(Arc::new(Mutex::new(SpooledFile::new(dir))))
     }
 
     /// Registers the SQL function that [`EXPORT`] calls on `connection`.
@@ -77,7 +77,7 @@ impl SuspectList {
             move |call| {
                 let line = [call.get_raw(0).as_bytes().unwrap_or_default(), b"\n"].concat();
                 let written = os::lock(&file).write_all(&line).map(|()| true);
-                written.map_err(|why| rusqlite::Error::UserFunctionError(why.into()))
+                written.map_err(|error| rusqlite::Error::UserFunctionError(error.into()))
             },
         )
     }

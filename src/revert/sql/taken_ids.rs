@@ -52,13 +52,13 @@ pub(super) struct TakenIds {
 impl IdColumn {
     /// Returns the id column of a table, if SQLite chooses its values and it is not also a foreign
     /// key.
-    pub(super) fn of(schema: &FileSchema, table: &str) -> Result<Option<Self>> {
-        let is_plain = schema.find("table", table).is_some_and(|it| it.module.is_none());
+    pub(super) fn for_table(schema: &FileSchema, table: &str) -> Result<Option<Self>> {
+        let is_plain = schema.find("table", table).is_some_and(|object| object.module.is_none());
         let column = match schema.table(table)? {
             Some(info) if is_plain && info.is_numbered => info.key[0].column.to_ascii_lowercase(),
             Some(_) | None => return Ok(None),
         };
-        let mut referring = schema.foreign_keys(table)?.into_iter().flat_map(|it| it.from);
+        let mut referring = schema.foreign_keys(table)?.into_iter().flat_map(|link| link.from);
         let is_own = !referring.any(|from| from.eq_ignore_ascii_case(&column));
         Ok(is_own.then(|| Self { table: table.to_ascii_lowercase(), column, parent: None }))
     }
@@ -66,9 +66,9 @@ impl IdColumn {
     /// Returns the id column of a table, followed by each column that refers to an earlier column
     /// in the list.
     pub(super) fn all(schema: &FileSchema, table: &str) -> Result<Vec<Self>> {
-        let (mut all, mut next) = (Vec::from_iter(Self::of(schema, table)?), 0);
+        let (mut all, mut next) = (Vec::from_iter(Self::for_table(schema, table)?), 0);
         while let Some(parent) = all.get(next).cloned() {
-            for child in schema.objects.iter().filter(|one| one.kind == "table") {
+            for child in schema.objects.iter().filter(|object| object.kind == "table") {
                 for foreign_key in schema.foreign_keys(&child.name)? {
                     let to = schema.key_of(&foreign_key)?.unwrap_or_default();
                     for (from, to) in foreign_key.from.iter().zip(&to) {
@@ -116,11 +116,11 @@ impl IdColumn {
 impl TakenIds {
     pub(super) fn find(preview: &Comparison, live: &FileSchema) -> Result<Vec<Self>, DiffError> {
         let mut all = Vec::new();
-        for table in preview.tables().filter(|it| it.change() == Change::Changed) {
-            all.extend(Self::of(&table.name, preview, live)?);
+        for table in preview.tables().filter(|diff| diff.change() == Change::Changed) {
+            all.extend(Self::for_table(&table.name, preview, live)?);
         }
         while Self::add_equal_children(&mut all, live)? {}
-        all.retain(|it| !it.newer.is_empty());
+        all.retain(|taken| !taken.newer.is_empty());
         for taken in &mut all {
             // A new id must not be one that an orphan refers to, or the orphan would gain a parent.
             for schema in [live, &preview.new] {
@@ -134,7 +134,11 @@ impl TakenIds {
         Ok(all)
     }
 
-    fn of(table: &str, preview: &Comparison, live: &FileSchema) -> Result<Option<Self>, DiffError> {
+    fn for_table(
+        table: &str,
+        preview: &Comparison,
+        live: &FileSchema,
+    ) -> Result<Option<Self>, DiffError> {
         let columns = IdColumn::all(live, table)?;
         let ((Some(seen), Some(wanted)), Some(now), Some(id)) =
             (preview.pair(table)?, live.table(table)?, columns.first())
@@ -142,8 +146,8 @@ impl TakenIds {
             return Ok(None);
         };
         let list = [vec![id.column.clone()], wanted.shared_with(&now)].concat();
-        let marks: Vec<_> = (1..=list.len()).map(|number| format!("?{number}")).collect();
-        let is_equal = same(&list, &marks);
+        let placeholders: Vec<_> = (1..=list.len()).map(|number| format!("?{number}")).collect();
+        let is_equal = same(&list, &placeholders);
         let sql = format!("SELECT {is_equal} FROM main.{} WHERE {}=?1", now.name, id.column);
         let mut lookup = live.connection.prepare(&sql)?;
         let (mut newer, mut equal) = (BTreeSet::new(), Vec::new());
@@ -168,9 +172,9 @@ impl TakenIds {
         for parent in 0..all.len() {
             let (ids, columns) = (all[parent].newer.clone(), all[parent].columns.clone());
             for column in &columns[1..] {
-                for child in all.iter_mut().filter(|it| it.columns[0].table == column.table) {
-                    let found = column.select(&child.columns[0].column, &ids, live)?;
-                    for id in child.equal.extract_if(.., |id| found.contains(id)) {
+                for child in all.iter_mut().filter(|taken| taken.columns[0].table == column.table) {
+                    let child_ids = column.select(&child.columns[0].column, &ids, live)?;
+                    for id in child.equal.extract_if(.., |id| child_ids.contains(id)) {
                         has_added |= child.newer.insert(id);
                     }
                 }

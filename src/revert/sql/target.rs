@@ -31,7 +31,11 @@ impl RevertTarget {
     /// Returns the target that `script` reverted, if its comment ends with `EXCEPT_DELETED`.
     pub(super) fn except_deleted(script: &LoggedStatement) -> Option<Self> {
         let (target, _) = Self::reverted_by(script)?;
-        script.own_comment()?.strip_suffix("*/")?.ends_with(Self::EXCEPT_DELETED).then_some(target)
+        script
+            .script_comment()?
+            .strip_suffix("*/")?
+            .ends_with(Self::EXCEPT_DELETED)
+            .then_some(target)
     }
 
     pub(crate) fn entry(entry: u64, request: Option<usize>) -> Self {
@@ -53,7 +57,7 @@ impl RevertTarget {
     /// rows. Returns `None` if `script` is not a revert.
     pub(crate) fn reverted_by(script: &LoggedStatement) -> Option<(Self, bool)> {
         let (entries, mut rest) =
-            script.own_comment()?.strip_prefix(REVERT_COMMENT)?.split_once(' ')?;
+            script.script_comment()?.strip_prefix(REVERT_COMMENT)?.split_once(' ')?;
         let mut target = Self::parse(entries)?;
         if let Some(numbered) = rest.strip_prefix("request ") {
             let number;
@@ -81,7 +85,7 @@ impl RevertTarget {
     pub(crate) fn overlaps(self, other: Self) -> bool {
         self.first <= other.last
             && other.first <= self.last
-            && self.request.zip(other.request).is_none_or(|(own, other)| own == other)
+            && self.request.zip(other.request).is_none_or(|(request, other)| request == other)
     }
 }
 

@@ -79,13 +79,13 @@ impl<'a> BoltFile<'a> {
     fn open(file: &'a File) -> Option<Self> {
         let log = Self { file, page_bytes: 0, root: 0 };
         let page_bytes = log.number(24, 4).filter(|bytes| *bytes > 0)?;
-        let head = |at: u64| {
+        let meta_page = |at: u64| {
             let fnv = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
             let sum = log.read(at + 16, 56)?.iter().fold(0xcbf2_9ce4_8422_2325, fnv);
             (sum == log.number(at + 72, 8)?)
                 .then_some((log.number(at + 64, 8)?, log.number(at + 32, 8)?))
         };
-        let (_, root) = head(0)?.max(head(page_bytes)?);
+        let (_, root) = meta_page(0)?.max(meta_page(page_bytes)?);
         Some(Self { file, page_bytes, root })
     }
 

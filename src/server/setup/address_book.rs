@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{SetupError, SetupFolder};
+use super::{SetupDir, SetupError};
 use crate::config::Config;
 use crate::node::PeerRoute;
 use crate::os::network::{self, LocalAddress};
@@ -39,7 +39,7 @@ pub(super) struct KnownPeer {
     pub(super) all: Vec<AddressPair>,
 }
 
-impl SetupFolder {
+impl SetupDir {
     pub(super) fn address_book(&self) -> AddressBook {
         serde_json::from_str(&self.read(ADDRESSES).unwrap_or_default()).unwrap_or_default()
     }
@@ -59,17 +59,20 @@ impl SetupFolder {
 
     /// Chooses the IP address to advertise, preferring the one that has worked before.
     pub(super) fn own_address(&self, given: &Config) -> IpAddr {
-        let (own, worked) = (LocalAddress::all(), self.address_book().own);
+        let (local, worked) = (LocalAddress::all(), self.address_book().own);
         let members = given.cluster.join.iter().filter_map(|to| to.host.parse().ok());
-        let members: Vec<_> = members.filter(|to| own.iter().all(|it| it.ip != *to)).collect();
-        let guess = || network::routed(&own, &members);
+        let members: Vec<_> =
+            members.filter(|to| local.iter().all(|address| address.ip != *to)).collect();
+        let guess = || network::routed_address(&local, &members);
         match worked {
-            Some(worked) if let Some(kept) = same_or_renewed(&own, worked) => kept,
+            Some(worked) if let Some(kept) = same_or_renewed(&local, worked) => kept,
             Some(worked) if given.cluster.join.is_empty() => guess().unwrap_or(worked),
             Some(worked) => {
-                members.iter().find_map(|member| same_or_renewed(&own, *member)).unwrap_or(worked)
+                members.iter().find_map(|member| same_or_renewed(&local, *member)).unwrap_or(worked)
             }
-            None => guess().or(own.first().map(|it| it.ip)).unwrap_or(Ipv4Addr::LOCALHOST.into()),
+            None => guess()
+                .or(local.first().map(|address| address.ip))
+                .unwrap_or(Ipv4Addr::LOCALHOST.into()),
         }
     }
 
@@ -78,16 +81,16 @@ impl SetupFolder {
     pub(super) fn token_addresses(
         &self,
         given: &Config,
-        told: Option<Vec<AddressPair>>,
+        reported: Option<Vec<AddressPair>>,
     ) -> Vec<String> {
         let mut all = Vec::new();
-        if told.is_none() {
+        if reported.is_none() {
             all.push(self.advertising(given).http_advertised.to_string());
             all.extend(
-                self.members().lines().filter_map(|it| Some(it.split_once(' ')?.1.to_owned())),
+                self.members().lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned())),
             );
         }
-        for (_, http) in told.unwrap_or_else(|| self.all_addresses(given)) {
+        for (_, http) in reported.unwrap_or_else(|| self.all_addresses(given)) {
             if !all.contains(&http) {
                 all.push(http);
             }
@@ -104,9 +107,9 @@ impl SetupFolder {
 
 /// Returns `worked` if the host still has that address, or else another of its addresses in the
 /// same subnet, such as a new DHCP lease.
-pub(super) fn same_or_renewed(own: &[LocalAddress], worked: IpAddr) -> Option<IpAddr> {
-    let same = own.iter().find(|it| it.ip == worked);
-    Some(same.or_else(|| own.iter().find(|it| it.shares_subnet(worked)))?.ip)
+pub(super) fn same_or_renewed(local: &[LocalAddress], worked: IpAddr) -> Option<IpAddr> {
+    let same = local.iter().find(|address| address.ip == worked);
+    Some(same.or_else(|| local.iter().find(|address| address.shares_subnet(worked)))?.ip)
 }
 
 /// The addresses that this host offers to its peers. The list is empty if a flag specifies the
@@ -116,12 +119,13 @@ pub(super) fn offered(given: &Config) -> Vec<LocalAddress> {
         return Vec::new();
     }
     let all = LocalAddress::all();
-    let first = |is_v6| all.iter().filter(move |it| it.ip.is_ipv6() == is_v6).take(ADDRESSES_MAX);
+    let first =
+        |is_v6| all.iter().filter(move |address| address.ip.is_ipv6() == is_v6).take(ADDRESSES_MAX);
     first(false).chain(first(true)).copied().collect()
 }
 
 pub(super) fn own_pairs(given: &Config) -> Vec<AddressPair> {
-    offered(given).iter().map(|it| pair_at(given, it.ip)).collect()
+    offered(given).iter().map(|address| pair_at(given, address.ip)).collect()
 }
 
 pub(super) fn pair_at(given: &Config, ip: IpAddr) -> AddressPair {

@@ -28,7 +28,7 @@ use super::requests;
 use super::token::{JoinToken, TOKEN_NAME, TokenSecret, digest};
 use super::{
     AUTHORITY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS, NODE_NAME,
-    OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupError, SetupFolder, USERS,
+    OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupDir, SetupError, USERS,
 };
 use crate::config::extras::ExtraConfig;
 use crate::config::{self, Config, Parsed, remembered};
@@ -58,7 +58,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// restart.
 const GONE_AFTER: Duration = Duration::from_secs(15);
 
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// Size limit of a token file, far more than the token of a hundred members needs.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
@@ -79,8 +79,8 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
     let is_directory = |word: &OsString| {
         config::is_path(word) && JoinToken::parse(&word.to_string_lossy()).is_err()
     };
-    if let Some(Err(why)) = words.last().map(|last| refuse_missing_disk(Path::new(last))) {
-        return (1, format!("{why}\n"));
+    if let Some(Err(error)) = words.last().map(|last| refuse_missing_disk(Path::new(last))) {
+        return (1, format!("{error}\n"));
     }
     let done = match words.as_slice() {
         [directory] if is_init && is_directory(directory) => {
@@ -91,7 +91,7 @@ pub(in crate::server) fn set_up(command: &OsStr, arguments: &[OsString]) -> (u8,
         }
         _ => return (2, USAGE.to_owned()),
     };
-    done.map_or_else(|why| (1, format!("{why}\n")), |text| (0, text))
+    done.map_or_else(|error| (1, format!("{error}\n")), |text| (0, text))
 }
 
 /// Runs `rekey`. Returns the exit code and the text for standard error.
@@ -102,21 +102,21 @@ pub(in crate::server) fn rekey(arguments: &[OsString]) -> (u8, String) {
         [ref flags @ .., _] => KeptIds::parse(flags),
         [] => None,
     };
-    let Some((kept, directory)) = kept.zip(arguments.last().filter(|it| config::is_path(it)))
+    let Some((kept, directory)) = kept.zip(arguments.last().filter(|word| config::is_path(word)))
     else {
         return (2, USAGE.to_owned());
     };
     umask(Mode::RWXG | Mode::RWXO);
     let run = || -> Result<String, RekeyError> {
         let directory = SetupJob::begin(Path::new(directory), &[])?.directory;
-        let setup = SetupFolder::of(&directory).ok_or(SetupError::NotSetUp(directory.clone()))?;
+        let setup = SetupDir::find(&directory).ok_or(SetupError::NotSetUp(directory.clone()))?;
         let text = replace_keys(&setup, &kept)?;
         Ok(match init(&directory, &[], false) {
             Ok(_) => text,
-            Err(why) => format!("{text}warning: run quorlited init DIR for the token: {why}\n"),
+            Err(error) => format!("{text}warning: run quorlited init DIR for the token: {error}\n"),
         })
     };
-    run().map_or_else(|why| (1, format!("{why}\n")), |text| (0, text))
+    run().map_or_else(|error| (1, format!("{error}\n")), |text| (0, text))
 }
 
 /// Runs `init`: prints the token on stdout and returns the remaining text. `renews` is set by
@@ -124,14 +124,14 @@ pub(in crate::server) fn rekey(arguments: &[OsString]) -> (u8, String) {
 fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, SetupError> {
     let job = SetupJob::begin(directory, flags)?;
     install_if_stopped(&job.directory)?;
-    let is_new = SetupFolder::of(&job.directory).is_none();
+    let is_new = SetupDir::find(&job.directory).is_none();
     if renews && is_new {
         return Err(SetupError::NotSetUp(job.directory));
     }
     if renews && lock_holder(&job.directory).is_none() {
         return Err(SetupError::NotRunning(job.directory));
     }
-    if is_new && DirectoryContents::of(&job.directory)?.has_peers {
+    if is_new && DirectoryContents::read(&job.directory)?.has_peers {
         return Err(SetupError::HasPeers(job.directory));
     }
     let setup = job.write(|| new_files([&os::random_name(), &os::random_name()], None), None)?;
@@ -141,25 +141,25 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
         // A refusal, like a successful response, shows that the node is serving with the setup.
         let answer = job.await_node(&setup, |answer| match answer {
             Ok(_) | Err(SetupError::Refused(_) | SetupError::Removed) => Ok(answer),
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         })?;
-        match if renews { requests::own_node(&setup, NEW_TOKEN_PATH) } else { answer } {
+        match if renews { requests::call_local_node(&setup, NEW_TOKEN_PATH) } else { answer } {
             Ok(answer) => {
                 notes += &pending_notes(&answer, flags)?;
                 grant = Some(answer);
             }
-            Err(why @ SetupError::Removed) => return Err(why),
-            Err(why) if renews => return Err(SetupError::NotReplaced(Box::new(why))),
-            Err(why) => {
+            Err(error @ SetupError::Removed) => return Err(error),
+            Err(error) if renews => return Err(SetupError::NotReplaced(Box::new(error))),
+            Err(error) => {
                 notes += &format!(
-                    "warning: this token may be out of date: {why}\n\
+                    "warning: this token may be out of date: {error}\n\
                      warning: the node has not confirmed its settings; repeat this command then\n"
                 );
             }
         }
     }
-    let told = grant.map(|it| [it.members, it.further].concat());
-    let addresses = setup.token_addresses(&job.config, told);
+    let reported = grant.map(|grant| [grant.members, grant.further].concat());
+    let addresses = setup.token_addresses(&job.config, reported);
     let secret = TokenSecret::parse(&setup.read(SECRET)?);
     let secret = secret.ok_or_else(|| SetupError::Damaged(setup.0.join(SECRET)))?.bytes;
     let token = JoinToken { authority: digest(&setup.read(AUTHORITY)?), secret, addresses };
@@ -183,13 +183,14 @@ fn init(directory: &Path, flags: &[String], renews: bool) -> Result<String, Setu
 fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, SetupError> {
     let token = read_token(token)?;
     let job = SetupJob::begin(directory, flags)?;
-    if job.config.auto_restore.is_some() && flags.iter().any(|it| it.starts_with("-auto-restore="))
+    if job.config.auto_restore.is_some()
+        && flags.iter().any(|flag| flag.starts_with("-auto-restore="))
     {
         return Err(SetupError::Reserved("-auto-restore".to_owned()));
     }
-    let contents = DirectoryContents::of(&job.directory)?;
+    let contents = DirectoryContents::read(&job.directory)?;
     let is_used = contents.has_data || contents.has_peers;
-    match SetupFolder::of(&job.directory) {
+    match SetupDir::find(&job.directory) {
         Some(setup) if setup.has_retired(&token.authority) => {
             return Err(SetupError::RetiredToken);
         }
@@ -202,7 +203,7 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
     }
     let grant = requests::request_join(&token)?;
     let is_member = contents::is_member(&job.directory, grant.nodes.as_deref());
-    if is_used && !is_member && SetupFolder::of(&job.directory).is_none() {
+    if is_used && !is_member && SetupDir::find(&job.directory).is_none() {
         return Err(SetupError::HasData(job.directory));
     }
     readmit(&job.directory, &contents, &grant)?;
@@ -213,8 +214,9 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
     let mut notes = job.repair_note();
     if lock_holder(&job.directory).is_some() {
         let has_joined = |grant: SetupGrant| (grant.members.len() > 1).then_some(grant);
-        let own = job.await_node(&setup, |answer| has_joined(answer?).ok_or(SetupError::Alone))?;
-        notes += &pending_notes(&own, flags)?;
+        let own_grant =
+            job.await_node(&setup, |answer| has_joined(answer?).ok_or(SetupError::Alone))?;
+        notes += &pending_notes(&own_grant, flags)?;
     }
     Ok(notes + &job.report(&setup))
 }
@@ -223,12 +225,13 @@ fn join(token: &OsStr, directory: &Path, flags: &[String]) -> Result<String, Set
 /// was given its keys, so the member that has admitted it, the first of `members`, must be its own
 /// node or a clone.
 fn check_not_cloned(directory: &Path, members: &[(String, String)]) -> Result<(), SetupError> {
-    let Some(setup) = SetupFolder::of(directory) else { return Ok(()) };
-    if !SetupFolder::is_founder(directory) || !setup.members().is_empty() {
+    let Some(setup) = SetupDir::find(directory) else { return Ok(()) };
+    if !SetupDir::is_founder(directory) || !setup.members().is_empty() {
         return Ok(());
     }
     let is_itself = lock_holder(directory).is_some()
-        && requests::own_node(&setup, TOKEN_PATH).is_ok_and(|own| own.members == members);
+        && requests::call_local_node(&setup, TOKEN_PATH)
+            .is_ok_and(|grant| grant.members == members);
     Err(if is_itself { SetupError::OwnToken } else { SetupError::Cloned(directory.to_owned()) })
 }
 
@@ -236,23 +239,24 @@ fn check_not_cloned(directory: &Path, members: &[(String, String)]) -> Result<()
 /// keys that it has lost, or has missed in a `rekey`.
 fn readmit(
     directory: &Path,
-    found: &DirectoryContents,
+    existing: &DirectoryContents,
     grant: &SetupGrant,
 ) -> Result<(), SetupError> {
-    let Some(setup) = SetupFolder::of(directory) else { return Ok(()) };
-    let (own, has_loss) = (setup.read(AUTHORITY).unwrap_or_default(), setup.loss().is_some());
-    let is_proven = has_loss && contents::is_member(directory, grant.nodes.as_deref());
-    let is_stale = grant.files.get(RETIRED).is_some_and(|all| all.contains(&retired_line(&own)));
-    if !is_stale && !is_proven && grant.files.get(AUTHORITY) != Some(&own) {
+    let Some(setup) = SetupDir::find(directory) else { return Ok(()) };
+    let (own_ca, has_lost_file) =
+        (setup.read(AUTHORITY).unwrap_or_default(), setup.lost_file_error().is_some());
+    let is_known_member = has_lost_file && contents::is_member(directory, grant.nodes.as_deref());
+    let is_stale = grant.files.get(RETIRED).is_some_and(|all| all.contains(&retired_line(&own_ca)));
+    if !is_stale && !is_known_member && grant.files.get(AUTHORITY) != Some(&own_ca) {
         return Err(SetupError::OtherCluster(directory.to_owned()));
     }
-    if !(found.has_peers || (is_proven && grant.members.len() > 1)) {
+    if !(existing.has_peers || (is_known_member && grant.members.len() > 1)) {
         check_not_cloned(directory, &grant.members)?;
     }
     if grant.nodes.as_ref().is_some_and(|nodes| contents::is_removed(directory, nodes)) {
         return Err(SetupError::Removed);
     }
-    if is_stale || has_loss {
+    if is_stale || has_lost_file {
         setup.store_next_keys(&grant.files)?;
     }
     install_if_stopped(directory)
@@ -261,20 +265,20 @@ fn readmit(
 /// Installs pending keys unless a node is running. A running node restarts by itself to install
 /// them.
 fn install_if_stopped(directory: &Path) -> Result<(), SetupError> {
-    if lock_holder(directory).is_some() { Ok(()) } else { SetupFolder::install_keys(directory) }
+    if lock_holder(directory).is_some() { Ok(()) } else { SetupDir::install_keys(directory) }
 }
 
 /// Fails if the running node has not applied one of the `given` flags. Otherwise returns warnings
 /// about any other settings that are not in effect.
-fn pending_notes(own: &SetupGrant, given: &[String]) -> Result<String, SetupError> {
-    let Some(pending) = &own.pending else {
+fn pending_notes(grant: &SetupGrant, given: &[String]) -> Result<String, SetupError> {
+    let Some(pending) = &grant.pending else {
         let note = "warning: the node runs an older release, which reads an edited file of \
                     -auto-backup only at its start: restart it\n";
         return Ok(note.to_owned());
     };
     match given.iter().find_map(|line| pending.get(remembered::name_of(line))) {
-        Some(why) => Err(SetupError::NotInEffect(why.clone())),
-        None => Ok(pending.values().flat_map(|why| ["warning: ", why, "\n"]).collect()),
+        Some(reason) => Err(SetupError::NotInEffect(reason.clone())),
+        None => Ok(pending.values().flat_map(|reason| ["warning: ", reason, "\n"]).collect()),
     }
 }
 
@@ -301,8 +305,9 @@ fn read_token(word: &OsStr) -> Result<JoinToken, SetupError> {
 /// host has their addresses.
 fn check_start(config: &Config) -> Result<(), SetupError> {
     https::check_names(config)?;
-    Components::check(config.clone()).map_err(|why| SetupError::NoStart(why.to_string()))?;
-    let hosts = [&config.http_address, &config.raft_address].map(|it| it.host.parse::<IpAddr>());
+    Components::check(config.clone()).map_err(|error| SetupError::NoStart(error.to_string()))?;
+    let hosts =
+        [&config.http_address, &config.raft_address].map(|address| address.host.parse::<IpAddr>());
     hosts.into_iter().flatten().try_for_each(|host| {
         let refused = |error| SetupError::NoStart(format!("cannot listen on {host}: {error}"));
         UdpSocket::bind((host, 0)).map(drop).map_err(refused)
@@ -311,7 +316,7 @@ fn check_start(config: &Config) -> Result<(), SetupError> {
 
 /// The flags of a new setup. The node tries to join for an hour, because a host may boot long
 /// before the others.
-fn first_flags() -> String {
+fn default_flags() -> String {
     format!(
         "# The flags of this node, one -name=value a line. Those of the command line override them.\n\
          -http-addr=:4001\n-raft-addr=:4002\n-auth={USERS}\n-join-as=node\n-join-attempts=1200\n\
@@ -348,23 +353,23 @@ impl SetupJob {
         let directory = std::path::absolute(directory)?;
         // As root, become the directory's owner. The node must be able to read the files, and root
         // must not follow that user's symlinks.
-        if let Ok(found) = fs::metadata(&directory)
+        if let Ok(metadata) = fs::metadata(&directory)
             && geteuid().is_root()
-            && found.uid() != 0
+            && metadata.uid() != 0
         {
-            os::become_user(found.uid(), found.gid())?;
+            os::become_user(metadata.uid(), metadata.gid())?;
         }
         let name = |line: &str| format!("-{}", remembered::name_of(line));
         let is_reserved = |line: &str| RESERVED.split(' ').any(|flag| flag == name(line));
         let path = directory.join(SETUP).join(FLAGS);
         path.try_exists().map_err(|error| durable::at(&path, &error))?;
-        SetupFolder::of(&directory).map(|setup| setup.restore_damaged()).transpose()?;
+        SetupDir::find(&directory).map(|setup| setup.restore_damaged()).transpose()?;
         let old_flags =
-            if SetupFolder::of(&directory).is_some() { Some(read_damaged(&path)?) } else { None };
-        let repaired = old_flags.as_ref().map(|old| remembered::repaired(old, &first_flags()));
-        let mut flags = repaired.unwrap_or_else(first_flags);
+            if SetupDir::find(&directory).is_some() { Some(read_damaged(&path)?) } else { None };
+        let repaired = old_flags.as_ref().map(|old| remembered::repaired(old, &default_flags()));
+        let mut flags = repaired.unwrap_or_else(default_flags);
         for new in given {
-            let new = &https::or_issued(new);
+            let new = &https::default_to_issued(new);
             if is_reserved(new) {
                 return Err(SetupError::Reserved(name(new)));
             } else if new.contains(['\n', '\r']) {
@@ -374,7 +379,7 @@ impl SetupJob {
             }
         }
         let is_checked = |line: &&str| {
-            !is_reserved(line) && !https::names_issued(line) && name(line) != "-node-verify-client"
+            !is_reserved(line) && !https::uses_issued(line) && name(line) != "-node-verify-client"
         };
         let checked = remembered::lines(&flags).filter(is_checked);
         let checked = checked.map(|line| remembered::anchored(line, &directory.join(SETUP)));
@@ -401,33 +406,33 @@ impl SetupJob {
         &self,
         shared: impl FnOnce() -> Result<SetupFiles, SetupError>,
         members: Option<&str>,
-    ) -> Result<SetupFolder, SetupError> {
+    ) -> Result<SetupDir, SetupError> {
         durable::create_folder(&self.directory)?;
-        let old = SetupFolder::of(&self.directory);
+        let old = SetupDir::find(&self.directory);
         // Concurrent commands each build their own staging directory, and only one rename succeeds.
-        let draft = SetupFolder(self.directory.join(format!("{SETUP}.{}.new", std::process::id())));
+        let staging = SetupDir(self.directory.join(format!("{SETUP}.{}.new", std::process::id())));
         if old.is_none() {
-            durable::create_folder(&draft.0)?;
+            durable::create_folder(&staging.0)?;
             let files = shared()?;
             for name in SHARED {
-                draft.write(name, files.get(name).ok_or(SetupError::NotAMember)?)?;
+                staging.write(name, files.get(name).ok_or(SetupError::NotAMember)?)?;
             }
             for name in [OWNER_PASSWORD, RETIRED] {
-                files.get(name).map(|text| draft.write(name, text)).transpose()?;
+                files.get(name).map(|text| staging.write(name, text)).transpose()?;
             }
-            draft.certify(&[])?;
-            draft.write(FRESH, "")?;
+            staging.certify(&[])?;
+            staging.write(FRESH, "")?;
             if members.is_none() {
-                draft.write(FOUNDER, "")?;
-                draft.write(FOUNDING, "")?;
+                staging.write(FOUNDER, "")?;
+                staging.write(FOUNDING, "")?;
             }
         }
-        let written = old.as_ref().unwrap_or(&draft);
+        let written = old.as_ref().unwrap_or(&staging);
         members.map(|lines| written.write(MEMBERS, lines)).transpose()?;
         written.write(FLAGS, &self.flags)?;
-        let setup = SetupFolder(self.directory.join(SETUP));
+        let setup = SetupDir(self.directory.join(SETUP));
         if old.is_none() {
-            durable::rename(&draft.0, &setup.0)?;
+            durable::rename(&staging.0, &setup.0)?;
         }
         // Remove the staging directories of killed commands, because they contain keys.
         for entry in fs::read_dir(&self.directory)?.flatten() {
@@ -449,37 +454,42 @@ impl SetupJob {
     /// If the node cannot start with the new flags, restores the old ones.
     fn await_node<T>(
         &self,
-        setup: &SetupFolder,
-        judge: impl Fn(Result<SetupGrant, SetupError>) -> Result<T, SetupError>,
+        setup: &SetupDir,
+        evaluate: impl Fn(Result<SetupGrant, SetupError>) -> Result<T, SetupError>,
     ) -> Result<T, SetupError> {
         if let Some(process) = lock_holder(&self.directory) {
             // If we may not send the signal, the wait below times out with advice to restart the
             // node.
             kill_process(process, Signal::HUP).ok();
         }
-        let (began, mut seen) = (Instant::now(), Instant::now());
-        let why = loop {
-            std::thread::sleep(ASK_EVERY);
+        let (began, mut last_seen) = (Instant::now(), Instant::now());
+        let error = loop {
+            std::thread::sleep(POLL_EVERY);
             if lock_holder(&self.directory).is_some() {
-                seen = Instant::now();
+                last_seen = Instant::now();
             }
-            match judge(requests::own_node(setup, TOKEN_PATH)) {
+            match evaluate(requests::call_local_node(setup, TOKEN_PATH)) {
                 Ok(accepted) => return Ok(accepted),
-                Err(_) if began.elapsed() < RESTART_TIMEOUT && seen.elapsed() < GONE_AFTER => {}
-                Err(why) => break why,
+                Err(_) if began.elapsed() < RESTART_TIMEOUT && last_seen.elapsed() < GONE_AFTER => {
+                }
+                Err(error) => break error,
             }
         };
         let has_failed =
-            matches!(why, SetupError::OldFlags) || lock_holder(&self.directory).is_none();
+            matches!(error, SetupError::OldFlags) || lock_holder(&self.directory).is_none();
         if let Some(old) = self.old_flags.as_ref().filter(|old| has_failed && **old != self.flags) {
             setup.write(FLAGS, old)?;
             return Err(SetupError::FlagsRolledBack(self.directory.clone()));
         }
-        Err(SetupError::NotApplied(self.directory.clone(), Box::new(why)))
+        Err(SetupError::NotApplied(self.directory.clone(), Box::new(error)))
     }
 
     fn repair_note(&self) -> String {
-        if self.old_flags.as_ref().is_none_or(|old| remembered::lacking(old).is_empty()) {
+        if self
+            .old_flags
+            .as_ref()
+            .is_none_or(|old| remembered::missing_security_flags(old).is_empty())
+        {
             return String::new();
         }
         format!(
@@ -488,7 +498,7 @@ impl SetupJob {
         )
     }
 
-    fn report(&self, setup: &SetupFolder) -> String {
+    fn report(&self, setup: &SetupDir) -> String {
         let directory = self.directory.display();
         let client =
             advice!("QUORLITE_CONFIG={} quorlite nodes", self.directory.join(CLIENT).display());

@@ -19,7 +19,7 @@ use super::secret::SecretRegister;
 use super::token::{TokenSecret, digest};
 use super::{
     ADMIN, AUTHORITY, AUTHORITY_KEY, FLAGS, FOUNDER, FOUNDING, MEMBERS, OWNER_PASSWORD, SHARED,
-    SetupError, SetupFolder,
+    SetupDir, SetupError,
 };
 use crate::api::Api;
 use crate::config::Config;
@@ -62,11 +62,11 @@ pub(super) struct SetupGrant {
 /// Wraps the API of a node that `init` or `join` has set up. It handles `/setup/*` and passes all
 /// other requests to the API.
 pub(in crate::server) struct SetupHandler {
-    setup: SetupFolder,
+    setup: SetupDir,
     node: Handle,
     api: Arc<Api>,
     /// This node's advertised Raft and HTTP addresses.
-    own: (String, String),
+    advertised: (String, String),
     pub(in crate::server) locator: Option<Arc<Locator>>,
     /// The contents of `setup/flags` at startup.
     flags: String,
@@ -106,25 +106,25 @@ impl Handler for SetupHandler {
                 text(200, &answer)
             }
             Ok(answer) => text(200, &answer),
-            Err(why @ SetupError::WrongSecret) => text(403, &why.to_string()),
-            Err(why @ SetupError::OldFlags) => text(409, &why.to_string()),
-            Err(why @ SetupError::Removed) => text(410, &why.to_string()),
-            Err(why) => text(503, &why.to_string()),
+            Err(error @ SetupError::WrongSecret) => text(403, &error.to_string()),
+            Err(error @ SetupError::OldFlags) => text(409, &error.to_string()),
+            Err(error @ SetupError::Removed) => text(410, &error.to_string()),
+            Err(error) => text(503, &error.to_string()),
         }
     }
 }
 
 impl SetupHandler {
     /// Returns `None` unless `init` or `join` has set up the data directory.
-    pub(in crate::server) fn of(
+    pub(in crate::server) fn new(
         config: &Config,
         node: Handle,
         api: &Arc<Api>,
         pending: &Arc<PendingSettings>,
         locator: Option<Arc<Locator>>,
     ) -> Option<Self> {
-        let own = (config.raft_advertised.to_string(), config.http_advertised.to_string());
-        let (setup, api) = (SetupFolder::of(&config.folder)?, Arc::clone(api));
+        let advertised = (config.raft_advertised.to_string(), config.http_advertised.to_string());
+        let (setup, api) = (SetupDir::find(&config.folder)?, Arc::clone(api));
         let flags = setup.read(FLAGS).unwrap_or_default();
         let pending = Arc::clone(pending);
         if let Ok(password) = setup.owner_password() {
@@ -133,7 +133,18 @@ impl SetupHandler {
         let secret = SecretRegister::new(setup.clone(), node.clone(), Arc::clone(&api));
         let keys = KeySteps::new(config, setup.clone(), node.clone(), Arc::clone(&api));
         let has_owner_login = Mutex::default();
-        Some(Self { locator, setup, node, api, own, flags, pending, secret, keys, has_owner_login })
+        Some(Self {
+            locator,
+            setup,
+            node,
+            api,
+            advertised,
+            flags,
+            pending,
+            secret,
+            keys,
+            has_owner_login,
+        })
     }
 
     /// Switches `client.conf` to the owner password, which still works after the admin's password
@@ -177,27 +188,28 @@ impl SetupHandler {
             pending = self.pending.after_reload();
             pending.extend(self.node.setting_values().overridden());
             if self.flags.lines().any(|line| line == "-fk=false") && self.node.has_foreign_keys() {
-                let why = "the cluster still enforces foreign keys, because -fk=false only leaves \
+                let reason = "the cluster still enforces foreign keys, because -fk=false only leaves \
                            them as they are: run quorlite execute 'PRAGMA foreign_keys=OFF'";
-                pending.insert("fk".to_owned(), why.to_owned());
+                pending.insert("fk".to_owned(), reason.to_owned());
             }
             let old = self.secret.sync()?;
-            pending.extend(self.api.follow_founder().map(|why| (FOUNDER.to_owned(), why)));
+            pending.extend(self.api.follow_founder().map(|reason| (FOUNDER.to_owned(), reason)));
             if path == NEW_TOKEN_PATH {
-                self.secret.store(Some(TokenSecret::after(Some(old))))?;
+                self.secret.store(Some(TokenSecret::superseding(Some(old))))?;
                 self.secret.sync()?;
             }
         }
         self.finish_founding();
-        let others = self.others().into_iter().map(|it| (it.raft_address, it.http_address));
+        let others =
+            self.others().into_iter().map(|member| (member.raft_address, member.http_address));
         let files = SHARED.iter().map(|name| Ok(((*name).to_owned(), self.setup.read(name)?)));
         let mut files = files.collect::<Result<SetupFiles, SetupError>>()?;
         for name in [OWNER_PASSWORD, RETIRED] {
             files.extend(self.setup.read(name).map(|text| (name.to_owned(), text)));
         }
         let nodes = Some(self.node.raft_ids());
-        let members = [self.own.clone()].into_iter().chain(others).collect();
-        let further = self.locator.iter().flat_map(|it| it.all_addresses()).collect();
+        let members = [self.advertised.clone()].into_iter().chain(others).collect();
+        let further = self.locator.iter().flat_map(|locator| locator.all_addresses()).collect();
         Ok(json!(SetupGrant { members, further, files, nodes, pending: Some(pending) }).to_string())
     }
 
@@ -215,9 +227,10 @@ impl SetupHandler {
         self.finish_founding();
         let warned = Once::new();
         Box::new(move || {
-            if let Err(why) = self.setup.keep_spare() {
-                warned
-                    .call_once(|| log::warn!("the files of the set-up have no spare copy: {why}"));
+            if let Err(error) = self.setup.update_spare() {
+                warned.call_once(|| {
+                    log::warn!("the files of the set-up have no spare copy: {error}")
+                });
             }
             self.finish_founding();
             self.api.follow_founder();
@@ -238,6 +251,6 @@ impl SetupHandler {
 }
 
 /// Compares a proof with the expected value in constant time.
-fn check(proof: &[u8], right: &[u8]) -> Result<(), SetupError> {
-    if bool::from(right.ct_eq(proof)) { Ok(()) } else { Err(SetupError::WrongSecret) }
+fn check(proof: &[u8], expected: &[u8]) -> Result<(), SetupError> {
+    if bool::from(expected.ct_eq(proof)) { Ok(()) } else { Err(SetupError::WrongSecret) }
 }

@@ -9,7 +9,7 @@
 use std::path::PathBuf;
 
 use super::token::digest;
-use super::{AUTHORITY_KEY, CERTIFICATE, NODE_NAME, SetupError, SetupFolder};
+use super::{AUTHORITY_KEY, CERTIFICATE, NODE_NAME, SetupDir, SetupError};
 use crate::config::{Config, remembered};
 use crate::util::hex;
 use crate::{os, tls};
@@ -19,7 +19,7 @@ const LAN_CERTIFICATE: &str = "lan.pem";
 
 const IDENTITY_FLAGS: [&str; 2] = ["http-cert", "http-key"];
 
-impl SetupFolder {
+impl SetupDir {
     /// The files with this host's certificates and their keys, the most restricted first.
     pub(in crate::server) fn certificates(&self) -> Vec<PathBuf> {
         [LAN_CERTIFICATE, CERTIFICATE].map(|name| self.0.join(name)).into()
@@ -60,7 +60,7 @@ impl SetupFolder {
 }
 
 /// The names of `-http-allow-host` that a certificate can hold.
-pub(super) fn further_names(config: &Config) -> impl Iterator<Item = String> {
+pub(super) fn extra_host_names(config: &Config) -> impl Iterator<Item = String> {
     config.allowed_hosts.iter().filter_map(|host| tls::certifiable_name(host))
 }
 
@@ -73,12 +73,12 @@ pub(super) fn check_names(config: &Config) -> Result<(), SetupError> {
 
 /// Completes a flag line with an empty `-http-cert` or `-http-key` with the node's issued
 /// certificate, because `join` needs HTTPS. Other lines are returned unchanged.
-pub(super) fn or_issued(line: &str) -> String {
+pub(super) fn default_to_issued(line: &str) -> String {
     if sets_identity(line, "") { format!("{line}{CERTIFICATE}") } else { line.to_owned() }
 }
 
 /// Whether a flag line refers to the node's issued certificate, which may not exist yet.
-pub(super) fn names_issued(line: &str) -> bool {
+pub(super) fn uses_issued(line: &str) -> bool {
     sets_identity(line, CERTIFICATE)
 }
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{FIRST_USERS, SetupFiles};
-use super::{AUTHORITY, SetupError, SetupFolder};
+use super::{AUTHORITY, SetupDir, SetupError};
 use crate::api::Api;
 use crate::auth::ClusterUser;
 use crate::backup::ClusterTarget;
@@ -30,10 +30,7 @@ pub(super) enum KeyStep {
     Take(SetupFiles),
     /// The leader removes all but the `kept` members, and sets the password hashes of
     /// [`FIRST_USERS`].
-    Finish {
-        kept: Vec<String>,
-        hashes: [String; 2],
-    },
+    Finish { kept: Vec<String>, hashes: [String; 2] },
 }
 
 /// The response to each step. It contains no secret.
@@ -53,37 +50,38 @@ pub(super) struct KeyReport {
 
 /// Carries out the steps on this node.
 pub(super) struct KeySteps {
-    setup: SetupFolder,
+    setup: SetupDir,
     node: Handle,
     api: Arc<Api>,
     is_guarded: bool,
-    secrets_of_flags: BTreeSet<String>,
+    flag_secrets: BTreeSet<String>,
     /// Held during each step, so that only one of two concurrent commands stores its keys.
     storing: Mutex<()>,
 }
 
 impl KeySteps {
-    pub(super) fn new(config: &Config, setup: SetupFolder, node: Handle, api: Arc<Api>) -> Self {
+    pub(super) fn new(config: &Config, setup: SetupDir, node: Handle, api: Arc<Api>) -> Self {
         let tls = &config.node_tls;
         let is_guarded = tls.verifies_clients
             && !tls.trusts_any_server
             && tls.authorities == Some(setup.0.join(AUTHORITY));
-        let is_own =
-            |path: Option<&PathBuf>, name| path.is_some_and(|it| *it != setup.0.join(name));
-        let has_key =
-            |tls: &Tls| is_own(tls.identity.as_ref().map(|it| &it.key), super::CERTIFICATE);
+        let is_custom =
+            |path: Option<&PathBuf>, name| path.is_some_and(|path| *path != setup.0.join(name));
+        let has_key = |tls: &Tls| {
+            is_custom(tls.identity.as_ref().map(|identity| &identity.key), super::CERTIFICATE)
+        };
         let flags = [
-            ("-auth", is_own(config.users.file.as_ref(), super::USERS)),
+            ("-auth", is_custom(config.users.file.as_ref(), super::USERS)),
             ("-auto-backup", config.auto_backup.is_some()),
             ("-auto-restore", config.auto_restore.is_some()),
             ("-cluster-secret", config.cluster.secret.is_some()),
             ("-disco-config", config.cluster.discovery.is_some()),
             ("-http-key", has_key(&config.http_tls)),
-            ("-otlp-key", config.otlp.iter().flat_map(|it| &it.tls).any(has_key)),
+            ("-otlp-key", config.otlp.iter().flat_map(|otlp| &otlp.tls).any(has_key)),
         ];
         let line = |(flag, _)| format!("the secrets of {flag}, if the lost box had that flag too");
-        let secrets_of_flags = flags.into_iter().filter(|(_, has)| *has).map(line).collect();
-        Self { setup, node, api, is_guarded, secrets_of_flags, storing: Mutex::default() }
+        let flag_secrets = flags.into_iter().filter(|(_, has)| *has).map(line).collect();
+        Self { setup, node, api, is_guarded, flag_secrets, storing: Mutex::default() }
     }
 
     pub(super) fn answer(&self, step: &KeyStep) -> Result<KeyReport, SetupError> {
@@ -105,7 +103,7 @@ impl KeySteps {
     }
 
     fn obstacle(&self) -> Option<String> {
-        let unwritable = self.setup.check_room_for_keys().err().map(|why| why.to_string());
+        let unwritable = self.setup.check_space_for_keys().err().map(|error| error.to_string());
         unwritable.or_else(|| Some(self.node.monitor().restart_error()?.trim_end().to_owned()))
     }
 
@@ -131,7 +129,7 @@ impl KeySteps {
                 return Ok(false);
             }
             for id in others.keys() {
-                self.node.remove(id).map_err(|why| SetupError::Refused(why.to_string()))?;
+                self.node.remove(id).map_err(|error| SetupError::Refused(error.to_string()))?;
             }
         }
         let state = self.node.cluster_state().get();
@@ -142,7 +140,7 @@ impl KeySteps {
     }
 
     fn other_secrets(&self) -> BTreeSet<String> {
-        let mut lines = self.secrets_of_flags.clone();
+        let mut lines = self.flag_secrets.clone();
         for user in self.api.all_users.listing().users {
             let name = user.username.as_str();
             if name != crate::auth::EVERYBODY && !FIRST_USERS.contains(&name) {
@@ -157,8 +155,11 @@ impl KeySteps {
             }
         }
         let targets = ClusterTarget::all_in(&self.node.cluster_state().get());
-        lines.extend(targets.iter().filter(|it| it.has_secret()).map(|it| {
-            format!("the keys of the target {}: revoke them, then quorlite backups add", it.place())
+        lines.extend(targets.iter().filter(|target| target.has_secret()).map(|target| {
+            format!(
+                "the keys of the target {}: revoke them, then quorlite backups add",
+                target.place()
+            )
         }));
         if self.node.setting_values().get(Setting::CDC) != CDC_OFF {
             lines.insert("the login at the endpoint of cdc-config".to_owned());

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread::JoinHandle;
 
 use super::token::digest;
-use super::{AUTHORITY, SetupFolder, requests};
+use super::{AUTHORITY, SetupDir, requests};
 use crate::node::{Cluster, Handle};
 use crate::os;
 use crate::server::services::PollTask;
@@ -27,7 +27,7 @@ pub(in crate::server) fn watch_keys(
     node: Handle,
     restart: impl Fn() + Send + 'static,
 ) -> Option<PollTask> {
-    let setup = SetupFolder::of(directory)?;
+    let setup = SetupDir::find(directory)?;
     let state = Mutex::new((0, None::<JoinHandle<()>>));
     Some(Box::new(move || {
         if setup.has_next_keys() {
@@ -50,13 +50,14 @@ pub(in crate::server) fn watch_keys(
 
 /// Logs and returns advice if a peer presents an unknown CA. Nothing else is done, because anyone
 /// can present a CA certificate.
-fn advise(setup: &SetupFolder, cluster: &Cluster) -> Option<String> {
-    let own = setup.read(AUTHORITY).ok()?;
+fn advise(setup: &SetupDir, cluster: &Cluster) -> Option<String> {
+    let own_ca = setup.read(AUTHORITY).ok()?;
     let is_unknown = |pem: String| {
-        pem.starts_with("-----BEGIN") && pem != own && !setup.has_retired(&digest(&pem))
+        pem.starts_with("-----BEGIN") && pem != own_ca && !setup.has_retired(&digest(&pem))
     };
-    let mut others = cluster.members.values().filter(|it| it.id != cluster.id);
-    let other = others.find(|it| requests::authority_at(&it.http_address).is_ok_and(is_unknown))?;
+    let mut others = cluster.members.values().filter(|member| member.id != cluster.id);
+    let other =
+        others.find(|member| requests::authority_at(&member.http_address).is_ok_and(is_unknown))?;
     let advice = format!(
         "the box at {} has other keys. If this one has missed quorlited rekey, print the new token \
          there with quorlited init DIR, and run here: quorlited join TOKEN DIR. If that box has \

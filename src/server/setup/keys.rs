@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::token::{TokenSecret, digest};
 use super::{
     ADMIN, AUTHORITY, AUTHORITY_KEY, CERTIFICATE, NODE_NAME, OWNER_PASSWORD, PASSWORD, SECRET,
-    SHARED, SetupError, SetupFolder, USERS,
+    SHARED, SetupDir, SetupError, USERS,
 };
 use crate::storage::durable;
 use crate::storage::lock::DirectoryLock;
@@ -51,7 +51,7 @@ pub(super) fn new_files(
         (AUTHORITY_KEY, key),
         (USERS, users),
         (PASSWORD, format!("{admin}\n")),
-        (SECRET, TokenSecret::after(old).text()),
+        (SECRET, TokenSecret::superseding(old).text()),
     ];
     Ok(files.map(|(name, text)| (name.to_owned(), text)).into())
 }
@@ -61,7 +61,7 @@ pub(super) fn retired_line(authority: &str) -> String {
     hex::encode(&digest(authority)) + "\n"
 }
 
-impl SetupFolder {
+impl SetupDir {
     pub(super) fn has_retired(&self, authority: &[u8; 32]) -> bool {
         self.read(RETIRED).is_ok_and(|all| all.contains(&hex::encode(authority)))
     }
@@ -71,7 +71,7 @@ impl SetupFolder {
     }
 
     /// Fails if the disk is too full for new keys, or read-only.
-    pub(super) fn check_room_for_keys(&self) -> std::io::Result<()> {
+    pub(super) fn check_space_for_keys(&self) -> std::io::Result<()> {
         let trial = durable::TemporaryPath::new(durable::temporary_path(&self.0.join(NEXT_KEYS)));
         os::fs::write(&*trial, vec![0; KEYS_BYTES_MAX]).map_err(|error| durable::at(&trial, &error))
     }
@@ -84,8 +84,8 @@ impl SetupFolder {
             next.insert(name.to_owned(), given.get(name).ok_or(SetupError::NotAMember)?.clone());
         }
         let users = match self.read(USERS) {
-            Ok(own) if !own.is_empty() => with_passwords_of(&own, &next[USERS]),
-            Err(why @ SetupError::Denied(_)) => return Err(why),
+            Ok(local) if !local.is_empty() => with_passwords_of(&local, &next[USERS]),
+            Err(error @ SetupError::Denied(_)) => return Err(error),
             Ok(_) | Err(_) => next.remove(USERS),
         };
         next.insert(USERS.into(), users.ok_or_else(|| SetupError::BadUsers(self.0.join(USERS)))?);
@@ -98,7 +98,7 @@ impl SetupFolder {
 
     /// Installs the staged keys, if any. Fails while a node runs in the directory.
     pub(in crate::server) fn install_keys(directory: &Path) -> Result<(), SetupError> {
-        let Some(setup) = Self::of(directory).filter(Self::has_next_keys) else { return Ok(()) };
+        let Some(setup) = Self::find(directory).filter(Self::has_next_keys) else { return Ok(()) };
         let _lock = DirectoryLock::take(directory).map_err(std::io::Error::other)?;
         let path = setup.0.join(NEXT_KEYS);
         let Some(bytes) = durable::read(&path)? else { return Ok(()) };
@@ -122,7 +122,7 @@ impl SetupFolder {
 
 /// Returns the users file `local`, with the passwords of [`FIRST_USERS`] taken from the file `new`;
 /// `None` if either file is invalid.
-fn with_passwords_of(own: &str, new: &str) -> Option<String> {
+fn with_passwords_of(local: &str, new: &str) -> Option<String> {
     let read = |text: &str| {
         let users: Vec<Map<String, Value>> =
             serde_json::from_str(text.trim_start_matches('\u{feff}')).ok()?;
@@ -130,17 +130,19 @@ fn with_passwords_of(own: &str, new: &str) -> Option<String> {
         Some(
             users
                 .into_iter()
-                .map(|it| it.into_iter().map(lower).collect::<Value>())
+                .map(|fields| fields.into_iter().map(lower).collect::<Value>())
                 .collect::<Vec<Value>>(),
         )
     };
-    let (mut own, new) = (read(own)?, read(new)?);
-    for user in own.iter_mut().filter(|it| FIRST_USERS.iter().any(|name| it["username"] == *name)) {
-        let same = new.iter().find(|it| it["username"] == user["username"]);
+    let (mut local, new) = (read(local)?, read(new)?);
+    for user in
+        local.iter_mut().filter(|entry| FIRST_USERS.iter().any(|name| entry["username"] == *name))
+    {
+        let same = new.iter().find(|entry| entry["username"] == user["username"]);
         user["password"] =
-            same.map_or_else(|| os::random_name().into(), |it| it["password"].clone());
+            same.map_or_else(|| os::random_name().into(), |entry| entry["password"].clone());
     }
-    Some(format!("{:#}\n", Value::Array(own)))
+    Some(format!("{:#}\n", Value::Array(local)))
 }
 
 #[cfg(test)]
@@ -149,9 +151,9 @@ mod tests {
 
     #[test]
     fn only_the_first_users_lose_their_passwords() {
-        let own = r#"[{"Username":"admin","PASSWORD":"old","perms":["query"]},
+        let local = r#"[{"Username":"admin","PASSWORD":"old","perms":["query"]},
             {"username":"app","password":"kept"}, {"username":"node","password":"old"}]"#;
-        let text = with_passwords_of(own, r#"[{"username":"admin","password":"new"}]"#).unwrap();
+        let text = with_passwords_of(local, r#"[{"username":"admin","password":"new"}]"#).unwrap();
         let users: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(users[0], json!({"username": "admin", "password": "new", "perms": ["query"]}));
         assert!(users[1]["password"] == "kept" && !text.contains("old"), "{text}");

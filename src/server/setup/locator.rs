@@ -20,8 +20,8 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::address_book::{self, AddressBook, AddressPair, offered, own_pairs, pair_at};
-use super::sightings::{self, BoxAddresses, FIELD, Sighting, reached_from};
-use super::{AUTHORITY_KEY, SetupFolder};
+use super::sightings::{self, FIELD, HostAddresses, Sighting, reached_from};
+use super::{AUTHORITY_KEY, SetupDir};
 use crate::config::Config;
 use crate::discovery::{Lan, LanLink};
 use crate::node::{ClusterSettings, Handle, List as _, PeerContact, PeerRoutes};
@@ -51,7 +51,7 @@ const CALLERS_MAX: usize = 64;
 
 /// The state that the thread shares with the request handlers.
 pub(in crate::server) struct Locator {
-    setup: SetupFolder,
+    setup: SetupDir,
     /// The configuration before its wildcard addresses are resolved.
     given: Config,
     /// The IP address that was chosen at startup; `None` if a flag specifies it.
@@ -59,7 +59,7 @@ pub(in crate::server) struct Locator {
     settings: ClusterSettings,
     node: Handle,
     /// The addresses that other nodes have reported in their calls, by node id.
-    callers: Mutex<BTreeMap<String, BoxAddresses>>,
+    callers: Mutex<BTreeMap<String, HostAddresses>>,
 }
 
 /// The state of the thread.
@@ -69,9 +69,9 @@ struct Search {
     book: AddressBook,
     /// This and the next two fields hold the inputs of the last search. A change in any of them
     /// starts a new search.
-    own: Vec<LocalAddress>,
+    local: Vec<LocalAddress>,
     contact: PeerContact,
-    callers: BTreeMap<String, BoxAddresses>,
+    callers: BTreeMap<String, HostAddresses>,
     /// A random number that changes with `local` or `contact`. It is sent to the peers, so that
     /// they search too.
     change: u64,
@@ -84,7 +84,7 @@ struct Search {
 
 impl Locator {
     /// Returns `None` for a node that was not set up, or that no other host can reach.
-    pub(in crate::server) fn of(
+    pub(in crate::server) fn new(
         given: &Config,
         settings: &crate::node::Settings,
         node: Handle,
@@ -95,9 +95,9 @@ impl Locator {
         let advertised = settings.raft_address.parse::<std::net::SocketAddr>().ok();
         let chosen = given.raft_advertised.is_wildcard().then_some(advertised).flatten();
         let locator = Self {
-            setup: SetupFolder::of(&given.folder)?,
+            setup: SetupDir::find(&given.folder)?,
             given: given.clone(),
-            chosen: chosen.map(|it| it.ip()),
+            chosen: chosen.map(|socket| socket.ip()),
             settings: settings.cluster.clone(),
             node,
             callers: Mutex::default(),
@@ -124,15 +124,15 @@ impl Locator {
         // A host that has lost the CA key still serves, and finds the other members at their known
         // addresses.
         let secret = self.setup.read(AUTHORITY_KEY).unwrap_or_else(|_| os::random_name());
-        let lan = Lan::on(Arc::new(links), &[secret.trim().as_bytes()], "setup")?;
+        let lan = Lan::start_on(Arc::new(links), &[secret.trim().as_bytes()], "setup")?;
         let (book, due) = (self.setup.address_book(), Instant::now());
-        let (own, contact, callers, change, moves_at, is_restarting) = Default::default();
+        let (local, contact, callers, change, moves_at, is_restarting) = Default::default();
         let (locator, changed_at) = (Arc::clone(&self), due);
         let mut search = Search {
             locator,
             lan,
             book,
-            own,
+            local,
             contact,
             callers,
             change,
@@ -154,11 +154,11 @@ impl Locator {
         let certified = RefCell::new(Vec::new());
         Ok(Box::new(move || {
             worker.wake();
-            let own = LocalAddress::all();
-            if certified.replace(own.clone()) != own
-                && let Err(why) = self.setup.refresh(&self.setup.advertising(&self.given))
+            let local = LocalAddress::all();
+            if certified.replace(local.clone()) != local
+                && let Err(error) = self.setup.refresh(&self.setup.advertising(&self.given))
             {
-                log::warn!("the certificate may name old addresses: {why}");
+                log::warn!("the certificate may name old addresses: {error}");
             }
         }))
     }
@@ -166,7 +166,7 @@ impl Locator {
     /// Records the caller's addresses from a call to `/node/info`, and adds this host's addresses
     /// to the response.
     pub(in crate::server) fn exchange(&self, question: &Value, answer: &mut Value) {
-        let Ok(caller) = BoxAddresses::deserialize(&question[FIELD]) else { return };
+        let Ok(caller) = HostAddresses::deserialize(&question[FIELD]) else { return };
         answer[FIELD] = json!(self.introduction(0));
         let mut callers = os::lock(&self.callers);
         if callers.len() >= CALLERS_MAX {
@@ -179,19 +179,20 @@ impl Locator {
         self.setup.all_addresses(&self.given)
     }
 
-    fn introduction(&self, change: u64) -> BoxAddresses {
+    fn introduction(&self, change: u64) -> HostAddresses {
         let (node, all) = (self.node.raft_id(), own_pairs(&self.given));
-        BoxAddresses { node, all, lacks_advertised: self.lacks_advertised(), change }
+        HostAddresses { node, all, lacks_advertised: self.lacks_advertised(), change }
     }
 
     /// Whether the host no longer has the address that the node advertises.
     fn lacks_advertised(&self) -> bool {
-        self.chosen.is_some_and(|chosen| LocalAddress::all().iter().all(|it| it.ip != chosen))
+        self.chosen.is_some_and(|chosen| LocalAddress::all().iter().all(|local| local.ip != chosen))
     }
 
     /// Passes the working address of each peer to the node.
     fn publish(&self, book: &AddressBook) {
-        let by_node = book.peers.iter().map(|(id, it)| (id.clone(), it.route.clone())).collect();
+        let by_node =
+            book.peers.iter().map(|(id, peer)| (id.clone(), peer.route.clone())).collect();
         self.node.set_routes(PeerRoutes { by_node, lacks_own_address: self.lacks_advertised() });
     }
 }
@@ -200,34 +201,34 @@ impl Search {
     /// Records what has changed since the last call, and returns whether a search is due.
     fn is_due(&mut self) -> bool {
         let Locator { node, callers, .. } = &*self.locator;
-        let (own, contact) = (LocalAddress::all(), node.peer_contact());
-        if own != self.own {
+        let (local, contact) = (LocalAddress::all(), node.peer_contact());
+        if local != self.local {
             self.locator.publish(&self.book);
         }
         let (callers, now) = (os::lock(callers).clone(), Instant::now());
-        if own != self.own || contact != self.contact {
+        if local != self.local || contact != self.contact {
             (self.change, self.changed_at, self.due) = (os::random_u64(), now, now);
         }
         let is_due = now >= self.due || callers != self.callers;
-        (self.own, self.contact, self.callers) = (own, contact, callers);
+        (self.local, self.contact, self.callers) = (local, contact, callers);
         is_due
     }
 
     /// Searches once. Returns true if the node is to restart with another address.
     fn run(&mut self) -> bool {
         let is_alone = self.contact.listed.keys().eq([&self.locator.node.raft_id()]);
-        let found = if is_alone { Vec::new() } else { self.ask_around() };
-        self.record(&found);
-        let own = if is_alone { self.address_alone() } else { self.address_among(&found) };
-        self.book.own = own.or(self.book.own);
+        let seen = if is_alone { Vec::new() } else { self.probe_peers() };
+        self.record(&seen);
+        let best = if is_alone { self.address_alone() } else { self.address_with_peers(&seen) };
+        self.book.own = best.or(self.book.own);
         let Locator { setup, given, chosen, node, .. } = &*self.locator;
         // On a full disk, the next search tries again.
         setup.store_address_book(&self.book).ok();
         self.locator.publish(&self.book);
-        self.due = Instant::now() + self.pause(&found);
+        self.due = Instant::now() + self.pause(&seen);
         let Some(old) = *chosen else { return false };
         let (new, is_lost) = (setup.own_address(given), self.locator.lacks_advertised());
-        if new == old || new.is_loopback() || !(own == Some(new) || (is_alone && is_lost)) {
+        if new == old || new.is_loopback() || !(best == Some(new) || (is_alone && is_lost)) {
             return false;
         }
         if std::mem::replace(&mut self.is_restarting, true) {
@@ -243,18 +244,18 @@ impl Search {
 
     /// Calls the known addresses, then those from LAN discovery if needed, then any new addresses
     /// in the responses.
-    fn ask_around(&self) -> Vec<Sighting> {
+    fn probe_peers(&self) -> Vec<Sighting> {
         let Locator { settings, node, .. } = &*self.locator;
         let way = Way { secret: settings.secret.as_ref(), tls: settings.tls.as_ref(), user: None };
         let introduction = self.locator.introduction(self.change);
         let question = json!({ FIELD: introduction });
         let raft = |pair: &AddressPair| pair.0.clone();
-        let mut asked: BTreeSet<String> = introduction.all.iter().map(raft).collect();
+        let mut tried: BTreeSet<String> = introduction.all.iter().map(raft).collect();
         let mut ask = |mut addresses: Vec<String>| {
-            addresses.retain(|address| asked.insert(address.clone()));
-            let mut found = sightings::ask_all(&addresses, &question, way);
-            found.retain(|it| it.node != node.raft_id());
-            found
+            addresses.retain(|address| tried.insert(address.clone()));
+            let mut seen = sightings::probe_all(&addresses, &question, way);
+            seen.retain(|peer| peer.node != node.raft_id());
+            seen
         };
         let mut known = Vec::from_iter(self.contact.listed.values().cloned());
         if self.contact.leader.is_none() {
@@ -263,18 +264,18 @@ impl Search {
         for peer in self.book.peers.values() {
             known.extend(peer.all.iter().map(raft).chain([peer.route.working.clone()]));
         }
-        known.extend(self.callers.values().flat_map(|it| &it.all).map(raft));
-        let mut found = ask(known);
-        if !self.is_complete(&found) {
-            found.extend(ask(self.lan.addresses().unwrap_or_default()));
+        known.extend(self.callers.values().flat_map(|caller| &caller.all).map(raft));
+        let mut seen = ask(known);
+        if !self.is_complete(&seen) {
+            seen.extend(ask(self.lan.addresses().unwrap_or_default()));
         }
-        found.extend(ask(found.iter().flat_map(|it| &it.all).map(raft).collect()));
-        found
+        seen.extend(ask(seen.iter().flat_map(|peer| &peer.all).map(raft).collect()));
+        seen
     }
 
-    fn is_complete(&self, found: &[Sighting]) -> bool {
+    fn is_complete(&self, seen: &[Sighting]) -> bool {
         let is_found = |id: &String| {
-            *id == self.locator.node.raft_id() || found.iter().any(|it| it.node == *id)
+            *id == self.locator.node.raft_id() || seen.iter().any(|peer| peer.node == *id)
         };
         !self.contact.listed.is_empty() && self.contact.listed.keys().all(is_found)
     }
@@ -282,13 +283,13 @@ impl Search {
     /// Updates the address book. A member that has not responded keeps its addresses. Non-members
     /// are recorded only while no leader is known, because they may have joined while this node was
     /// off.
-    fn record(&mut self, found: &[Sighting]) {
+    fn record(&mut self, seen: &[Sighting]) {
         let PeerContact { listed, leader, .. } = &self.contact;
         self.book.peers.retain(|id, _| listed.contains_key(id));
-        let nodes = found.iter().map(|it| &it.node);
+        let nodes = seen.iter().map(|peer| &peer.node);
         for id in nodes.filter(|id| listed.contains_key(*id) || leader.is_none()) {
             let peer = self.book.peers.entry(id.clone()).or_default();
-            let Some(best) = sightings::best(found, id, listed.get(id), &peer.route) else {
+            let Some(best) = sightings::best(seen, id, listed.get(id), &peer.route) else {
                 continue;
             };
             if best.route.working != peer.route.working {
@@ -301,25 +302,29 @@ impl Search {
     /// The address to advertise in a single-node cluster. No peer can confirm an address, so the
     /// old one is kept if possible, or else the default route decides.
     fn address_alone(&self) -> Option<IpAddr> {
-        let kept = self.book.own.and_then(|old| address_book::same_or_renewed(&self.own, old));
-        kept.or_else(|| network::routed(&self.own, &[]))
+        let kept = self.book.own.and_then(|old| address_book::same_or_renewed(&self.local, old));
+        kept.or_else(|| network::routed_address(&self.local, &[]))
     }
 
     /// The address to advertise, or `None` if no local address has reached a peer. Of two addresses
     /// that reach equally many members, IPv4 is preferred, because more clients can follow a
     /// redirect to it.
-    fn address_among(&mut self, found: &[Sighting]) -> Option<IpAddr> {
+    fn address_with_peers(&mut self, seen: &[Sighting]) -> Option<IpAddr> {
         let (chosen, moves_at) = (self.locator.chosen?, self.moves_at.take());
-        let working = Vec::from_iter(self.own.iter().filter(|it| reached_from(found, it) > 0));
-        let rank = |it: &LocalAddress| (reached_from(found, it), it.ip.is_ipv4(), it.ip == chosen);
-        let best = working.iter().max_by_key(|it| rank(it))?.ip;
-        let has_worked = self.book.own == Some(chosen) || working.iter().any(|it| it.ip == chosen);
+        let working =
+            Vec::from_iter(self.local.iter().filter(|local| reached_from(seen, local) > 0));
+        let rank = |local: &LocalAddress| {
+            (reached_from(seen, local), local.ip.is_ipv4(), local.ip == chosen)
+        };
+        let best = working.iter().max_by_key(|local| rank(local))?.ip;
+        let has_worked =
+            self.book.own == Some(chosen) || working.iter().any(|local| local.ip == chosen);
         if best == chosen || !has_worked || self.locator.lacks_advertised() {
             return Some(best);
         }
         // Schedule a switch only while all members respond, because otherwise a restart could cost
         // the majority.
-        if self.is_complete(found) {
+        if self.is_complete(seen) {
             let seconds = BETTER_FOR_SECONDS + os::random_u64() % (2 * BETTER_FOR_SECONDS);
             self.moves_at = moves_at.or(Some(Instant::now() + Duration::from_secs(seconds)));
         }
@@ -327,10 +332,10 @@ impl Search {
     }
 
     /// The pause before the next search. It grows with the time since the last change.
-    fn pause(&self, found: &[Sighting]) -> Duration {
+    fn pause(&self, seen: &[Sighting]) -> Duration {
         let longest = if self.contact.leader.is_none() || self.moves_at.is_some() {
             PAUSE_WITHOUT_LEADER
-        } else if self.contact.has_silent_peer || !self.is_complete(found) {
+        } else if self.contact.has_silent_peer || !self.is_complete(seen) {
             PAUSE_WITH_LEADER
         } else {
             PAUSE_AT_REST

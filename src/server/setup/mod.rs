@@ -89,16 +89,16 @@ const NODE_NAME: &str = "node.quorlite.internal";
 
 /// The directory `setup` inside a data directory.
 #[derive(Clone)]
-pub(super) struct SetupFolder(PathBuf);
+pub(super) struct SetupDir(PathBuf);
 
-impl SetupFolder {
+impl SetupDir {
     /// Returns `None` unless `init` or `join` has run on this data directory.
-    pub(super) fn of(directory: &Path) -> Option<Self> {
-        let folder = directory.join(SETUP);
+    pub(super) fn find(directory: &Path) -> Option<Self> {
+        let dir = directory.join(SETUP);
         [FLAGS, AUTHORITY_KEY, SECRET]
             .iter()
-            .any(|name| folder.join(name).exists())
-            .then_some(Self(folder))
+            .any(|name| dir.join(name).exists())
+            .then_some(Self(dir))
     }
 
     pub(super) fn is_founder(directory: &Path) -> bool {
@@ -107,7 +107,7 @@ impl SetupFolder {
 
     /// The remembered flags as they are stored now.
     pub(super) fn flags_in(directory: &Path) -> Option<String> {
-        Self::of(directory)?.read(FLAGS).ok()
+        Self::find(directory)?.read(FLAGS).ok()
     }
 
     /// At the first start with this setup, moves aside the data of a single-node cluster that was
@@ -115,7 +115,7 @@ impl SetupFolder {
     /// unreachable, and a founder would skip `-auto-restore` because of it.
     pub(super) fn set_unused_data_aside(directory: &Path) -> Result<(), SetupError> {
         let fresh = directory.join(SETUP).join(FRESH);
-        if Self::of(directory).is_none() || !fresh.exists() {
+        if Self::find(directory).is_none() || !fresh.exists() {
             return Ok(());
         }
         if contents::is_unused(directory)? {
@@ -127,8 +127,9 @@ impl SetupFolder {
 
     /// Updates the node's certificate and `client.conf` for the node's current addresses.
     pub(super) fn refresh(&self, config: &Config) -> Result<(), SetupError> {
-        let hosts = [&config.http_address, &config.http_advertised].map(|it| it.host.clone());
-        self.certify(&https::further_names(config).chain(hosts).collect::<Vec<_>>())?;
+        let hosts =
+            [&config.http_address, &config.http_advertised].map(|address| address.host.clone());
+        self.certify(&https::extra_host_names(config).chain(hosts).collect::<Vec<_>>())?;
         self.write_client_config(&config.http_address)
     }
 
@@ -139,7 +140,12 @@ impl SetupFolder {
         let fixed = [NODE_NAME, "localhost", "127.0.0.1", "::1", &host, &format!("{host}.local")];
         let mut names: BTreeSet<String> = fixed.map(str::to_owned).into();
         names.extend(hosts.iter().cloned());
-        names.extend(if_addrs::get_if_addrs().into_iter().flatten().map(|it| it.ip().to_string()));
+        names.extend(
+            if_addrs::get_if_addrs()
+                .into_iter()
+                .flatten()
+                .map(|interface| interface.ip().to_string()),
+        );
         let is_name = |name: &String| name.is_ascii() && !name.is_empty() && !name.starts_with('.');
         let names: Vec<String> = names.into_iter().filter(is_name).collect();
         let head = format!("# For {}\n", names.join(" "));
@@ -229,14 +235,16 @@ impl SetupFolder {
 
     /// Returns an error if a file that the node needs is damaged or missing, so that only `join`
     /// can restore it.
-    pub(super) fn loss(&self) -> Option<SetupError> {
+    pub(super) fn lost_file_error(&self) -> Option<SetupError> {
         let names_users = |line: &str| normalised(line.trim()).contains(&format!("={USERS}"));
-        let has_own_users = self.read(FLAGS).is_ok_and(|it| !it.lines().any(names_users));
+        let has_own_users = self.read(FLAGS).is_ok_and(|flags| !flags.lines().any(names_users));
         let is_lost = |name: &&str| match self.read(name) {
             Err(SetupError::Damaged(_)) => true,
             _ if [PASSWORD, SECRET].contains(name) || (*name == USERS && has_own_users) => false,
             Ok(text) => text.is_empty(),
-            Err(why) => matches!(why, SetupError::Io(it) if it.kind() == io::ErrorKind::NotFound),
+            Err(error) => {
+                matches!(error, SetupError::Io(io_error) if io_error.kind() == io::ErrorKind::NotFound)
+            }
         };
         SHARED.into_iter().find(is_lost).map(|name| SetupError::Damaged(self.0.join(name)))
     }

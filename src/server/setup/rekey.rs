@@ -25,7 +25,7 @@ use super::key_steps::{KeyReport, KeyStep};
 use super::keys::{RETIRED, SetupFiles, new_files, retired_line};
 use super::requests::OwnerLogin;
 use super::token::TokenSecret;
-use super::{AUTHORITY, AUTHORITY_KEY, PASSWORD, SECRET, SetupError, SetupFolder};
+use super::{AUTHORITY, AUTHORITY_KEY, PASSWORD, SECRET, SetupDir, SetupError};
 use crate::auth::NewSecret;
 use crate::node::Member;
 use crate::storage::durable;
@@ -42,7 +42,7 @@ const FINISH_MAX: Duration = Duration::from_mins(3);
 /// run.
 const RESTART_MAX: Duration = Duration::from_secs(30);
 
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RekeyError {
@@ -122,35 +122,39 @@ struct KeptMember {
 }
 
 /// Replaces the keys, and returns the text for the operator.
-pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String, RekeyError> {
+pub(super) fn replace_keys(setup: &SetupDir, kept: &KeptIds) -> Result<String, RekeyError> {
     let path = setup.0.join(LOGINS);
     let mut logins: Vec<OwnerLogin> = match durable::read(&path).map_err(SetupError::from)? {
         Some(bytes) => serde_json::from_slice(&bytes).or(Err(RekeyError::Damaged(path.clone())))?,
         None => Vec::new(),
     };
-    let patience = if logins.is_empty() { Duration::ZERO } else { RESTART_MAX };
+    let timeout = if logins.is_empty() { Duration::ZERO } else { RESTART_MAX };
     logins.push(OwnerLogin::new(&setup.read(AUTHORITY)?, &setup.read(AUTHORITY_KEY)?));
-    let find = |address: &str| retry(patience, || KeptMember::at(address, &logins));
-    let own = find(&setup.local_address().unwrap_or_default()).map_err(RekeyError::OwnNode)?;
-    let (found, absent) = survey(&own, kept, &find)?;
-    let removed = own.report.members.iter().filter(|it| !kept.all.contains(&it.id));
+    let find = |address: &str| retry(timeout, || KeptMember::connect(address, &logins));
+    let local = find(&setup.local_address().unwrap_or_default()).map_err(RekeyError::OwnNode)?;
+    let (reachable, absent) = survey(&local, kept, &find)?;
+    let removed = local.report.members.iter().filter(|member| !kept.all.contains(&member.id));
     let removed: String = removed.map(member_line).collect();
     announce_removal(&removed);
-    let unwritten = drain_queues(&found)?;
+    let unwritten = drain_queues(&reachable)?;
 
     let [admin, node] = [NewSecret::password(), NewSecret::password()];
     let mut files = new_files([&admin.text, &node.text], TokenSecret::parse(&setup.read(SECRET)?))?;
-    files.insert(RETIRED.into(), logins.iter().map(|it| retired_line(&it.authority)).collect());
+    files.insert(
+        RETIRED.into(),
+        logins.iter().map(|login| retired_line(&login.authority)).collect(),
+    );
     let login = OwnerLogin::new(&files[AUTHORITY], &files[AUTHORITY_KEY]);
     logins.push(login.clone());
     durable::replace(&path, json!(logins).to_string().as_bytes()).map_err(SetupError::from)?;
-    deliver(&found, files)?;
+    deliver(&reachable, files)?;
     let step = KeyStep::Finish { kept: kept.all.clone(), hashes: [admin.hash, node.hash] };
-    let secrets = retry(FINISH_MAX, || finish(&found, &login, &step))?;
+    let secrets = retry(FINISH_MAX, || finish(&reachable, &login, &step))?;
     durable::remove(&path).map_err(SetupError::from)?;
 
-    let renewed = found.iter().map(|it| format!("  {} at {}\n", it.report.id, it.address));
-    let folder = setup.0.display();
+    let renewed =
+        reachable.iter().map(|member| format!("  {} at {}\n", member.report.id, member.address));
+    let dir = setup.0.display();
     let sections = [
         ("These members have a new authority, token and passwords:", renewed.collect()),
         ("These are removed:", removed),
@@ -163,8 +167,8 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String
         (
             "Clients must renew:",
             format!(
-                "  the authority: {folder}/{AUTHORITY}, or lan-ca.pem. Delete the old one \
-                 everywhere\n  the password of admin: {folder}/{PASSWORD}\n"
+                "  the authority: {dir}/{AUTHORITY}, or lan-ca.pem. Delete the old one \
+                 everywhere\n  the password of admin: {dir}/{PASSWORD}\n"
             ),
         ),
         ("The lost card also holds these secrets, which are not replaced:", secrets),
@@ -177,56 +181,66 @@ pub(super) fn replace_keys(setup: &SetupFolder, kept: &KeptIds) -> Result<String
 /// Contacts the kept members. Returns those that respond, and a line of text for each that does
 /// not. Fails unless they are a majority and all can restart.
 fn survey(
-    own: &KeptMember,
+    local: &KeptMember,
     KeptIds { all: kept, off }: &KeptIds,
     find: &dyn Fn(&str) -> Result<KeptMember, SetupError>,
 ) -> Result<(Vec<KeptMember>, String), RekeyError> {
-    let KeyReport { id: own_id, members, .. } = &own.report;
-    let are_members = kept.iter().all(|id| members.iter().any(|it| it.id == *id));
+    let KeyReport { id: own_id, members, .. } = &local.report;
+    let are_members = kept.iter().all(|id| members.iter().any(|member| member.id == *id));
     if !kept.contains(own_id) || off.contains(own_id) || !are_members {
         let members: String = members.iter().map(member_line).collect();
         return Err(RekeyError::Kept { own: own_id.clone(), members: members.trim_end().into() });
     }
-    let (mut found, mut absent) = (Vec::new(), String::new());
-    for Member { id, http_address, .. } in members.iter().filter(|it| kept.contains(&it.id)) {
+    let (mut reachable, mut absent) = (Vec::new(), String::new());
+    for Member { id, http_address, .. } in members.iter().filter(|member| kept.contains(&member.id))
+    {
         if off.contains(id) {
             absent += &format!("  {id} at {http_address}: it is named in -off\n");
             continue;
         }
         // Skip a member that shares its address with another, because a load balancer could pass
         // the keys to the lost host.
-        let is_shared = members.iter().any(|it| it.id != *id && it.http_address == *http_address);
-        let why = match find(if id == own_id { &own.address } else { http_address }) {
+        let is_shared =
+            members.iter().any(|member| member.id != *id && member.http_address == *http_address);
+        let reason = match find(if id == own_id { &local.address } else { http_address }) {
             _ if is_shared && id != own_id => "another member has the same address".to_owned(),
-            Ok(it) if it.report.id != *id => format!("node {} answers there", it.report.id),
-            Ok(it) if !it.report.is_guarded => return Err(RekeyError::Unguarded(id.clone())),
-            Ok(KeptMember { report: KeyReport { obstacle: Some(why), .. }, .. }) => {
-                return Err(RekeyError::NoRestart(id.clone(), why));
+            Ok(member) if member.report.id != *id => {
+                format!("node {} answers there", member.report.id)
             }
-            Ok(it) => {
-                found.push(it);
+            Ok(member) if !member.report.is_guarded => {
+                return Err(RekeyError::Unguarded(id.clone()));
+            }
+            Ok(KeptMember { report: KeyReport { obstacle: Some(reason), .. }, .. }) => {
+                return Err(RekeyError::NoRestart(id.clone(), reason));
+            }
+            Ok(member) => {
+                reachable.push(member);
                 continue;
             }
             Err(SetupError::OlderRelease) => return Err(RekeyError::Older(id.clone())),
             Err(SetupError::NotAMember) => "it has other keys".to_owned(),
-            Err(why) => why.to_string(),
+            Err(error) => error.to_string(),
         };
-        absent += &format!("  {id} at {http_address}: {why}\n");
+        absent += &format!("  {id} at {http_address}: {reason}\n");
     }
     // Require a majority of every member's view of the membership, because this node may have
     // missed a change.
     let has_majority = |member: &KeptMember| {
-        let voters = member.report.members.iter().filter(|it| it.is_voter);
-        let present = voters.clone().filter(|it| found.iter().any(|one| one.report.id == it.id));
+        let voters = member.report.members.iter().filter(|member| member.is_voter);
+        let present = voters
+            .clone()
+            .filter(|voter| reachable.iter().any(|other| other.report.id == voter.id));
         present.count() * 2 > voters.count()
     };
-    if !found.iter().chain([own]).all(has_majority) {
-        for Member { id, http_address, .. } in members.iter().filter(|it| !kept.contains(&it.id)) {
+    if !reachable.iter().chain([local]).all(has_majority) {
+        for Member { id, http_address, .. } in
+            members.iter().filter(|member| !kept.contains(&member.id))
+        {
             absent += &format!("  {id} at {http_address}: it is not named in -keep\n");
         }
         return Err(RekeyError::NoMajority(absent));
     }
-    Ok((found, absent))
+    Ok((reachable, absent))
 }
 
 /// Prints the members that will be removed, because a read replica is easily forgotten. It does not
@@ -257,14 +271,14 @@ fn drain_queues(members: &[KeptMember]) -> Result<String, RekeyError> {
 /// commands fails at the first member.
 fn deliver(members: &[KeptMember], files: SetupFiles) -> Result<(), RekeyError> {
     let step = KeyStep::Take(files);
-    members.iter().try_for_each(|it| it.ask(&it.login, &step).map(drop))
+    members.iter().try_for_each(|member| member.ask(&member.login, &step).map(drop))
 }
 
 /// Sends the final step to all members, and succeeds if all have completed it. Returns the lines
 /// that describe the secrets that were not replaced.
 fn finish(all: &[KeptMember], login: &OwnerLogin, step: &KeyStep) -> Result<String, RekeyError> {
     // Send to all members before checking any result, because any of them may be the leader.
-    let reports: Vec<_> = all.iter().map(|it| it.ask(login, step)).collect();
+    let reports: Vec<_> = all.iter().map(|member| member.ask(login, step)).collect();
     let mut secrets = BTreeSet::new();
     for report in reports {
         let KeyReport { id, is_finished, other_secrets, .. } = report?;
@@ -278,7 +292,7 @@ fn finish(all: &[KeptMember], login: &OwnerLogin, step: &KeyStep) -> Result<Stri
 
 impl KeptMember {
     /// Tries each login at `address`, until one matches the member's CA.
-    fn at(address: &str, logins: &[OwnerLogin]) -> Result<Self, SetupError> {
+    fn connect(address: &str, logins: &[OwnerLogin]) -> Result<Self, SetupError> {
         for login in logins {
             match login.key_step(address, &KeyStep::Report) {
                 Err(SetupError::NotAMember) => {}
@@ -292,7 +306,7 @@ impl KeptMember {
     }
 
     fn ask(&self, login: &OwnerLogin, step: &KeyStep) -> Result<KeyReport, RekeyError> {
-        let failed = |why| RekeyError::Unfinished(self.report.id.clone(), why);
+        let failed = |error| RekeyError::Unfinished(self.report.id.clone(), error);
         login.key_step(&self.address, step).map_err(failed)
     }
 }
@@ -302,11 +316,11 @@ fn member_line(member: &Member) -> String {
     format!("  {} at {}{role}\n", member.id, member.http_address)
 }
 
-fn retry<T, E>(patience: Duration, attempt: impl Fn() -> Result<T, E>) -> Result<T, E> {
+fn retry<T, E>(timeout: Duration, attempt: impl Fn() -> Result<T, E>) -> Result<T, E> {
     let began = Instant::now();
     loop {
         match attempt() {
-            Err(_) if began.elapsed() < patience => std::thread::sleep(ASK_EVERY),
+            Err(_) if began.elapsed() < timeout => std::thread::sleep(POLL_EVERY),
             result => return result,
         }
     }

@@ -17,7 +17,7 @@ use serde_json::json;
 use super::handler::{AUTHORITY_PATH, JOIN_PATH, KEYS_PATH, SetupGrant};
 use super::key_steps::{KeyReport, KeyStep};
 use super::token::{JoinToken, digest};
-use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupError, SetupFolder};
+use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupDir, SetupError};
 use crate::os::fs::File;
 use crate::outbound;
 use crate::tls::Trust;
@@ -50,7 +50,7 @@ pub(super) fn request_join(token: &JoinToken) -> Result<SetupGrant, SetupError> 
                 grant.further.retain(|pair| pair.1 == address && !grant.members.contains(pair));
                 return Ok(grant);
             }
-            Err(why) => refusals.push(format!("  {address}: {why}")),
+            Err(error) => refusals.push(format!("  {address}: {error}")),
         }
     }
     Err(SetupError::NotAdmitted(refusals.join("\n")))
@@ -94,7 +94,7 @@ impl OwnerLogin {
 }
 
 /// Sends a request to the node on this host.
-pub(super) fn own_node(setup: &SetupFolder, path: &str) -> Result<SetupGrant, SetupError> {
+pub(super) fn call_local_node(setup: &SetupDir, path: &str) -> Result<SetupGrant, SetupError> {
     let login = OwnerLogin::new(&setup.read(AUTHORITY)?, &setup.read(AUTHORITY_KEY)?);
     ask(&setup.local_address().unwrap_or_default(), path, &login.proof, &login.authority)
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cut_and_every_wrong_letter_is_noticed() {
+    fn truncated_and_mistyped_tokens_are_rejected() {
         let addresses = vec!["10.0.0.1:4001".to_owned(), "[::1]:1".to_owned()];
         let text = JoinToken { authority: [1; 32], secret: [2; 16], addresses }.text();
         let folded = format!(" {}\n{}\r\n", &text[..40], &text[40..]);

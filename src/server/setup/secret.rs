@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::token::TokenSecret;
-use super::{SECRET, SetupError, SetupFolder};
+use super::{SECRET, SetupDir, SetupError};
 use crate::api::Api;
 use crate::api::forward::NodeCallError;
 use crate::node::{Handle, Member};
@@ -43,7 +43,7 @@ enum SecretAnswer {
 }
 
 pub(in crate::server) struct SecretRegister {
-    setup: SetupFolder,
+    setup: SetupDir,
     node: Handle,
     api: Arc<Api>,
     /// Held while the file of the secret is compared and replaced.
@@ -51,7 +51,7 @@ pub(in crate::server) struct SecretRegister {
 }
 
 impl SecretRegister {
-    pub(super) fn new(setup: SetupFolder, node: Handle, api: Arc<Api>) -> Self {
+    pub(super) fn new(setup: SetupDir, node: Handle, api: Arc<Api>) -> Self {
         Self { setup, node, api, storing: Mutex::default() }
     }
 
@@ -62,15 +62,17 @@ impl SecretRegister {
         let offer = &SecretOffer { node, members, secret: self.store(None)?.text() };
         let cluster = self.node.cluster();
         let answers: Vec<_> = std::thread::scope(|scope| {
-            let asked: Vec<_> = cluster
+            let threads: Vec<_> = cluster
                 .members
                 .values()
-                .map(|it| scope.spawn(move || self.ask(it, offer).zip(Some(it.is_voter))))
+                .map(|member| {
+                    scope.spawn(move || self.ask(member, offer).zip(Some(member.is_voter)))
+                })
                 .collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
+            threads.into_iter().filter_map(|thread| thread.join().ok()?).collect()
         });
         let answered =
-            answers.iter().filter(|it| matches!(it, (SecretAnswer::Stored(_), true))).count();
+            answers.iter().filter(|reply| matches!(reply, (SecretAnswer::Stored(_), true))).count();
         let voters = cluster.members.values().filter(|member| member.is_voter).count();
         if voters == 0 {
             return Err(SetupError::Alone);

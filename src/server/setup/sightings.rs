@@ -34,7 +34,7 @@ const PARALLEL_MAX: usize = 16;
 
 /// What a host reports about its addresses. Release 0.4.0 does not send this.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BoxAddresses {
+pub(super) struct HostAddresses {
     pub(super) node: String,
     pub(super) all: Vec<AddressPair>,
     /// Whether the host no longer has the address that its node advertises.
@@ -53,24 +53,27 @@ pub(super) struct Sighting {
     source: IpAddr,
 }
 
-pub(super) fn ask_all(addresses: &[String], question: &Value, way: Way<'_>) -> Vec<Sighting> {
-    let mut found = Vec::new();
-    for some in addresses.chunks(PARALLEL_MAX) {
+pub(super) fn probe_all(addresses: &[String], question: &Value, way: Way<'_>) -> Vec<Sighting> {
+    let mut sightings = Vec::new();
+    for batch in addresses.chunks(PARALLEL_MAX) {
         std::thread::scope(|scope| {
-            let asked = some.iter().map(|it| scope.spawn(move || ask(it, question, way)));
-            found.extend(Vec::from_iter(asked).into_iter().filter_map(|it| it.join().ok()?));
+            let threads =
+                batch.iter().map(|address| scope.spawn(move || probe(address, question, way)));
+            sightings.extend(
+                Vec::from_iter(threads).into_iter().filter_map(|thread| thread.join().ok()?),
+            );
         });
     }
-    found
+    sightings
 }
 
-fn ask(address: &str, question: &Value, way: Way<'_>) -> Option<Sighting> {
+fn probe(address: &str, question: &Value, way: Way<'_>) -> Option<Sighting> {
     let connect = |to| TcpStream::connect_timeout(&to, CONNECT_MAX).ok()?.local_addr().ok();
     let source = outbound::resolve(address, CONNECT_MAX).ok()?.into_iter().find_map(connect)?.ip();
     let info = transport::call(address, "info", question, way, ANSWER_MAX).ok()?;
     let member = Member::deserialize(&info["member"]).ok()?;
-    let BoxAddresses { all, lacks_advertised, .. } =
-        BoxAddresses::deserialize(&info[FIELD]).unwrap_or_default();
+    let HostAddresses { all, lacks_advertised, .. } =
+        HostAddresses::deserialize(&info[FIELD]).unwrap_or_default();
     let node = member.node_id();
     let advertised = (!lacks_advertised).then_some(member.raft_address);
     Some(Sighting {
@@ -90,15 +93,15 @@ pub(super) fn best<'a>(
     listed: Option<&String>,
     in_use: &PeerRoute,
 ) -> Option<&'a Sighting> {
-    all.iter().filter(|it| it.node == node).max_by_key(|it| {
-        let (advertised, working) = (it.route.advertised.as_ref(), &it.route.working);
+    all.iter().filter(|seen| seen.node == node).max_by_key(|seen| {
+        let (advertised, working) = (seen.route.advertised.as_ref(), &seen.route.working);
         let is_in_use = *working == in_use.working;
-        (advertised == listed, advertised == Some(working), is_in_use, it.source.is_ipv4())
+        (advertised == listed, advertised == Some(working), is_in_use, seen.source.is_ipv4())
     })
 }
 
 /// The number of nodes that were reached from this local address.
-pub(super) fn reached_from(all: &[Sighting], own: &LocalAddress) -> usize {
-    let reached = all.iter().filter(|it| own.stands_for(it.source));
-    reached.map(|it| &it.node).collect::<BTreeSet<_>>().len()
+pub(super) fn reached_from(all: &[Sighting], local: &LocalAddress) -> usize {
+    let reached = all.iter().filter(|seen| local.matches_source(seen.source));
+    reached.map(|seen| &seen.node).collect::<BTreeSet<_>>().len()
 }

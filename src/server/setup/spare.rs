@@ -17,7 +17,7 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use serde::{Deserialize, Serialize};
 
-use super::SetupFolder;
+use super::SetupDir;
 use crate::os;
 use crate::os::fs::{self, File, Metadata};
 use crate::storage::durable;
@@ -52,7 +52,7 @@ struct SpareFile {
     changed: Option<(i64, i64)>,
 }
 
-impl SetupFolder {
+impl SetupDir {
     /// Restores damaged files from the spare. Returns a warning for each.
     pub(in crate::server) fn restore_damaged(&self) -> io::Result<Vec<String>> {
         let _lock = self.lock()?;
@@ -60,7 +60,7 @@ impl SetupFolder {
     }
 
     /// Like [`Self::restore_damaged`], but logs the warnings, and then brings the spare up to date.
-    pub(super) fn keep_spare(&self) -> io::Result<()> {
+    pub(super) fn update_spare(&self) -> io::Result<()> {
         let (_lock, copies) = (self.lock()?, self.read_spare());
         let (files, warnings) = self.restore(&copies)?;
         warnings.iter().for_each(|warning| log::warn!("{warning}"));
@@ -80,10 +80,10 @@ impl SetupFolder {
     /// Locks the setup directory, because a command may change the files while the node copies
     /// them.
     fn lock(&self) -> io::Result<File> {
-        let folder = File::open(&self.0).map_err(|error| durable::at(&self.0, &error))?;
+        let dir = File::open(&self.0).map_err(|error| durable::at(&self.0, &error))?;
         // NFS cannot lock a directory. The next poll then corrects the copy.
-        flock(&folder, FlockOperation::LockExclusive).ok();
-        Ok(folder)
+        flock(&dir, FlockOperation::LockExclusive).ok();
+        Ok(dir)
     }
 
     /// Restores damaged files. Returns all files that are now intact, and a warning for each
@@ -93,19 +93,19 @@ impl SetupFolder {
         for entry in fs::read_dir(&self.0)? {
             let Ok(name) = entry?.file_name().into_string() else { continue };
             let path = self.0.join(&name);
-            let Some((bytes, found)) = read_if_copied(&name, &path) else { continue };
-            let changed = Some((found.ctime(), found.ctime_nsec()));
+            let Some((bytes, metadata)) = read_if_copied(&name, &path) else { continue };
+            let changed = Some((metadata.ctime(), metadata.ctime_nsec()));
             let copy = copies.iter().flatten().find_map(|files| files.get(&name));
             if let Some(copy) = copy.filter(|copy| copy.shows_damage(bytes.as_deref(), changed)) {
-                put_back(&path, &copy.text, &found)?;
-                let doubt = if copy.changed == changed { "" } else { ": repeat any later edit" };
+                replace_file(&path, &copy.text, &metadata)?;
+                let caveat = if copy.changed == changed { "" } else { ": repeat any later edit" };
                 let path = path.display();
                 warnings.push(format!(
-                    "{path} was damaged, and is restored as this node last saw it{doubt}"
+                    "{path} was damaged, and is restored as this node last saw it{caveat}"
                 ));
                 files.insert(name, SpareFile { text: copy.text.clone(), changed: None });
             } else if let Some(text) = bytes.and_then(text_of) {
-                let age = os::wall_clock().as_secs().abs_diff(found.ctime().unsigned_abs());
+                let age = os::wall_clock().as_secs().abs_diff(metadata.ctime().unsigned_abs());
                 let changed = if age > TIMESTAMP_SECONDS { changed } else { None };
                 files.insert(name, SpareFile { text, changed });
             }
@@ -148,7 +148,7 @@ impl SpareFile {
     /// than edited.
     fn shows_damage(&self, bytes: Option<&[u8]>, changed: Option<(i64, i64)>) -> bool {
         let is_erased =
-            |sector: &[u8]| [0, 0xff].iter().any(|fill| sector.iter().all(|it| it == fill));
+            |sector: &[u8]| [0, 0xff].iter().any(|fill| sector.iter().all(|byte| byte == fill));
         bytes.is_none_or(|bytes| {
             bytes != self.text.as_bytes()
                 && (changed == self.changed || bytes.chunks(SECTOR_BYTES).any(is_erased))
@@ -166,8 +166,13 @@ pub(super) fn text_of(bytes: Vec<u8>) -> Option<String> {
 /// that is excluded from the spare, or is being written.
 fn read_if_copied(name: &str, path: &Path) -> Option<(Option<Vec<u8>>, Metadata)> {
     let before = fs::symlink_metadata(path).ok()?;
-    let is_own = name == NAME || path.extension().is_some_and(|it| it == durable::TEMPORARY);
-    if is_own || NOT_COPIED.contains(&name) || !before.is_file() || before.len() > FILE_BYTES_MAX {
+    let is_internal =
+        name == NAME || path.extension().is_some_and(|extension| extension == durable::TEMPORARY);
+    if is_internal
+        || NOT_COPIED.contains(&name)
+        || !before.is_file()
+        || before.len() > FILE_BYTES_MAX
+    {
         return None;
     }
     let bytes = match fs::read(path) {
@@ -175,12 +180,12 @@ fn read_if_copied(name: &str, path: &Path) -> Option<(Option<Vec<u8>>, Metadata)
         read => Some(read.ok()?),
     };
     let after = fs::symlink_metadata(path).ok()?;
-    let stamp = |it: &Metadata| (it.ctime(), it.ctime_nsec(), it.len());
+    let stamp = |file: &Metadata| (file.ctime(), file.ctime_nsec(), file.len());
     (stamp(&before) == stamp(&after)).then_some((bytes, after))
 }
 
 /// Atomically replaces a file, keeping its mode if the group stays the same.
-fn put_back(path: &Path, text: &str, old: &Metadata) -> io::Result<()> {
+fn replace_file(path: &Path, text: &str, old: &Metadata) -> io::Result<()> {
     let new = durable::TemporaryPath::new(durable::temporary_path(path));
     durable::unlink(&new)?;
     let file = create_private(&new)?;
@@ -206,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_text_is_damage_only_without_a_write() {
+    fn changed_text_is_damage_only_if_the_ctime_is_unchanged() {
         let copy = SpareFile { text: "a".to_owned(), changed: Some((1, 1)) };
         let (same, later) = (copy.changed, Some((1, 2)));
         assert!(copy.shows_damage(Some(b"b"), same) && copy.shows_damage(None, later));
@@ -214,19 +219,19 @@ mod tests {
     }
 
     #[test]
-    fn edits_and_removals_stay_and_leave_no_old_text() {
-        let folder = tempfile::tempdir().unwrap();
-        let (setup, path) = (SetupFolder(folder.path().into()), |name| folder.path().join(name));
+    fn edits_and_removals_are_kept_and_purged_from_the_spare() {
+        let dir = tempfile::tempdir().unwrap();
+        let (setup, path) = (SetupDir(dir.path().into()), |name| dir.path().join(name));
         let holds = |word| fs::read_to_string(path(NAME)).is_ok_and(|all| all.contains(word));
         for name in ["edited", "emptied", "removed", "keys.next"] {
             setup.write(name, "first").unwrap();
         }
-        setup.keep_spare().unwrap();
+        setup.update_spare().unwrap();
         fs::write(path("edited"), "other").unwrap();
         fs::write(path("emptied"), "").unwrap();
         fs::remove_file(path("removed")).unwrap();
         assert!(holds("first") && setup.restore_damaged().unwrap().is_empty());
-        setup.keep_spare().unwrap();
+        setup.update_spare().unwrap();
         assert!(holds("other") && !holds("first") && !path("removed").exists());
         setup.write("edited", "third").unwrap();
         assert!(!holds("other"));

@@ -45,8 +45,8 @@ impl JoinToken {
         // A terminal or an email may have wrapped the line.
         let text: String = text.split_whitespace().collect();
         let (version, rest) = text.split_once('.').ok_or(SetupError::MalformedToken)?;
-        let number = version.strip_prefix(TOKEN_NAME).and_then(|it| it.parse::<u8>().ok());
-        if number.is_some_and(|it| it > 1) {
+        let number = version.strip_prefix(TOKEN_NAME).and_then(|digits| digits.parse::<u8>().ok());
+        if number.is_some_and(|number| number > 1) {
             return Err(SetupError::Newer);
         }
         if !text.starts_with(PREFIX) {
@@ -67,7 +67,7 @@ impl JoinToken {
 
 impl TokenSecret {
     /// Returns a random secret that supersedes `old`.
-    pub(super) fn after(old: Option<Self>) -> Self {
+    pub(super) fn superseding(old: Option<Self>) -> Self {
         let mut bytes = [0; SECRET_BYTES];
         os::fill_random(&mut bytes);
         Self { generation: old.map_or(1, |old| old.generation.saturating_add(1)), bytes }

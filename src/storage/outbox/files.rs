@@ -146,8 +146,8 @@ impl OutboxFiles {
         {
             return Ok(Some((covered, gaps)));
         }
-        let why = "it is damaged or from a newer version; remove this file to go on";
-        Err(durable::at(&path, &io::Error::other(why)))
+        let reason = "it is damaged or from a newer version; remove this file to go on";
+        Err(durable::at(&path, &io::Error::other(reason)))
     }
 
     pub(super) fn write_state(&self, covered: Position, gaps: &[Gap]) -> io::Result<()> {
@@ -227,13 +227,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_is_written_as_release_0_5_0_does() {
-        let folder = tempfile::tempdir().unwrap();
-        let (files, at) = (OutboxFiles(folder.path().into()), |index| Position { index, part: 0 });
+    fn the_state_file_has_the_format_of_release_0_5_0() {
+        let dir = tempfile::tempdir().unwrap();
+        let (files, at) = (OutboxFiles(dir.path().into()), |index| Position { index, part: 0 });
         let gaps = vec![Gap { after: at(1), last: at(6), is_loss: true }];
         files.write_state(at(9), &gaps).unwrap();
         let text = r#"{"covered":"9.0","gaps":[["1.0","6.0",true]],"version":1}"#;
-        assert_eq!(fs::read_to_string(folder.path().join("state")).unwrap(), text);
+        assert_eq!(fs::read_to_string(dir.path().join("state")).unwrap(), text);
         assert_eq!(files.read_state().unwrap(), Some((at(9), gaps)));
     }
 }

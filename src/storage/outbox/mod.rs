@@ -113,11 +113,11 @@ struct Undelivered {
 
 impl Outbox {
     /// Opens or creates the outbox.
-    pub fn open(folder: &Path, opening: Opening) -> io::Result<Self> {
+    pub fn open(dir: &Path, opening: Opening) -> io::Result<Self> {
         let Opening { applied, last, had_events, bytes_max, free_bytes_min } = opening;
-        durable::create_folder(folder)?;
-        durable::sweep(folder)?;
-        let files = OutboxFiles(folder.to_owned());
+        durable::create_folder(dir)?;
+        durable::sweep(dir)?;
+        let files = OutboxFiles(dir.to_owned());
         // Positions beyond the end of the log come from lost entries, and new entries will reuse
         // them.
         let end = Position::end_of(last);
@@ -290,7 +290,7 @@ impl Outbox {
     fn evict_oldest(&self, state: &mut Undelivered) -> io::Result<()> {
         let mut bytes = state.disk_bytes();
         let free = os::free_bytes(&self.files.0).unwrap_or(u64::MAX);
-        let space = free.saturating_add(bytes + os::past_bytes(&self.files.0));
+        let space = free.saturating_add(bytes + os::undo_log_bytes(&self.files.0));
         let share = space.saturating_sub(self.free_bytes_min) / 2;
         let bytes_max = self.bytes_max.load(Ordering::Relaxed).min(share.max(DISK_BYTES_MIN));
         for segment in &mut state.segments {

@@ -3,8 +3,8 @@
 use super::*;
 use crate::chance::Random;
 
-fn open_at(folder: &Path, applied: Index, last: Index, bytes_max: u64) -> Outbox {
-    Outbox::open(folder, Opening { applied, last, bytes_max, ..Opening::default() }).unwrap()
+fn open_at(dir: &Path, applied: Index, last: Index, bytes_max: u64) -> Outbox {
+    Outbox::open(dir, Opening { applied, last, bytes_max, ..Opening::default() }).unwrap()
 }
 
 fn apply(outbox: &Outbox, index: Index) {
@@ -29,9 +29,9 @@ fn drain(outbox: &Outbox) -> Vec<String> {
 
 #[test]
 fn crashes_repeat_groups_and_lose_none() {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
-    let open = |mark, last| open_at(folder.path(), mark, last, u64::MAX);
-    let (mut outbox, mut mark, mut last, mut newest) = (open(0, 0), 0, 0, 0);
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
+    let open = |saved, last| open_at(dir.path(), saved, last, u64::MAX);
+    let (mut outbox, mut saved, mut last, mut newest) = (open(0, 0), 0, 0, 0);
     let mut receive = |text: &str| {
         for index in text.split_whitespace().map(|index| index.parse::<Index>().unwrap()) {
             assert!(index <= newest + 1, "{index} follows {newest}");
@@ -40,12 +40,12 @@ fn crashes_repeat_groups_and_lose_none() {
     };
     for _ in 0..1000 {
         match random.below(16) {
-            0 => mark = outbox.save().map(|()| last).unwrap(),
+            0 => saved = outbox.save().map(|()| last).unwrap(),
             1 => outbox.save().unwrap(),
             2 => outbox.save_delivered().unwrap(),
             3 => {
-                outbox = open(mark, last);
-                (mark + 1..=last).for_each(|index| apply(&outbox, index));
+                outbox = open(saved, last);
+                (saved + 1..=last).for_each(|index| apply(&outbox, index));
             }
             4..8 => receive(&deliver(&outbox)),
             _ => {
@@ -61,48 +61,48 @@ fn crashes_repeat_groups_and_lose_none() {
 
 #[test]
 fn missed_entries_and_damaged_files_are_gaps() {
-    let folder = tempfile::tempdir().unwrap();
-    let outbox = open_at(folder.path(), 4, 4, u64::MAX);
+    let dir = tempfile::tempdir().unwrap();
+    let outbox = open_at(dir.path(), 4, 4, u64::MAX);
     apply(&outbox, 5);
     outbox.jump_to(8);
     for index in 9..=11 {
         apply(&outbox, index);
         outbox.save().unwrap();
     }
-    fs::write(folder.path().join("10.0.zst"), "").unwrap();
-    let outbox = open_at(folder.path(), 20, 20, u64::MAX);
+    fs::write(dir.path().join("10.0.zst"), "").unwrap();
+    let outbox = open_at(dir.path(), 20, 20, u64::MAX);
     let wanted = ["gap 4 false", "5", "gap 8 true", "9", "gap 10 true", "11", "gap 20 true"];
     assert_eq!(drain(&outbox), wanted);
 }
 
 #[test]
-fn the_oldest_groups_make_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let outbox = open_at(folder.path(), 0, 0, 45);
+fn the_oldest_groups_are_evicted_at_the_size_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let outbox = open_at(dir.path(), 0, 0, 45);
     for index in 1..=5 {
         apply(&outbox, index);
         outbox.save().unwrap();
     }
-    let outbox = open_at(folder.path(), 5, 5, 45);
+    let outbox = open_at(dir.path(), 5, 5, 45);
     assert_eq!(drain(&outbox), ["gap 3 true", "4", "5"]);
 }
 
 #[test]
 fn entries_that_replace_lost_ones_are_delivered() {
-    let folder = tempfile::tempdir().unwrap();
-    let outbox = open_at(folder.path(), 9, 9, u64::MAX);
+    let dir = tempfile::tempdir().unwrap();
+    let outbox = open_at(dir.path(), 9, 9, u64::MAX);
     drain(&outbox);
     outbox.save().unwrap();
-    let outbox = open_at(folder.path(), 0, 0, u64::MAX);
+    let outbox = open_at(dir.path(), 0, 0, u64::MAX);
     apply(&outbox, 1);
     assert_eq!(drain(&outbox), ["1"]);
 }
 
 #[test]
-fn the_outbox_gives_way_to_the_database() {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
+fn the_outbox_leaves_free_space_for_the_database() {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), Random::new(1));
     let opening = Opening { bytes_max: u64::MAX, free_bytes_min: u64::MAX, ..Opening::default() };
-    let outbox = Outbox::open(folder.path(), opening).unwrap();
+    let outbox = Outbox::open(dir.path(), opening).unwrap();
     for index in 1..=8 {
         let noise = (0..50_000).map(|_| random.next().to_string()).collect();
         outbox.push(Position { index, part: 0 }, noise).unwrap();

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::durable::{self, remove_folder};
+use super::durable::{self, remove_dir_tree};
 use super::index::{Entry, bytes_in_memory};
 use super::log::Log;
 use super::options::Options;
@@ -85,16 +85,16 @@ pub(crate) struct Salvage {
 impl Salvage {
     /// Starts rebuilding the log in `dir`. The caller must finish by calling [`replace`], or by
     /// removing [`REBUILDING`].
-    pub(crate) fn begin(folder: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
-        remove_folder(&folder.join(REBUILDING))?;
-        Self::read(folder, &folder.join(REBUILDING), checkpoint)
+    pub(crate) fn begin(dir: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
+        remove_dir_tree(&dir.join(REBUILDING))?;
+        Self::read(dir, &dir.join(REBUILDING), checkpoint)
     }
 
     /// Reads the log in `dir`, and writes the entries after `checkpoint` to a new log in `into`.
-    pub(crate) fn read(folder: &Path, into: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
-        let segments = match folder.join(REBUILT) {
+    pub(crate) fn read(dir: &Path, into: &Path, checkpoint: EntryId) -> Result<Self, OpenError> {
+        let segments = match dir.join(REBUILT) {
             rebuilt if fs::is_present(&rebuilt) => vec![(1, rebuilt)],
-            _ if fs::is_folder(folder) => segment::list(folder)?,
+            _ if fs::is_dir(dir) => segment::list(dir)?,
             _ => Vec::new(),
         };
         let (mut log, _) = Log::open(into, ONE_SEGMENT)?;
@@ -117,40 +117,40 @@ impl Salvage {
             chain: None,
             unsynced_bytes: 0,
         };
-        for (place, (sequence, path)) in segments.iter().enumerate() {
+        for (number, (sequence, path)) in segments.iter().enumerate() {
             salvage.reached = SegmentOffset { sequence: *sequence, offset: 0 };
-            salvage.read_segment(path, place + 1 == segments.len())?;
+            salvage.read_segment(path, number + 1 == segments.len())?;
         }
         let (end, at) = (salvage.end, checkpoint.index);
         if segments.is_empty() {
-            salvage.note_loss(format!("{} holds no log", folder.display()));
+            salvage.record_loss(format!("{} holds no log", dir.display()));
         } else if salvage.misses_checkpoint() {
-            salvage.note_loss(format!(
+            salvage.record_loss(format!(
                 "the log in {} ends at entry {end}, and does not hold entry {at} of term {}, at \
                  which the database stands",
-                folder.display(),
+                dir.display(),
                 checkpoint.term
             ));
         }
         // If `REBUILT` exists, the watermark belongs to the old segments and does not apply.
-        if !fs::is_present(&folder.join(REBUILT)) {
-            let last = segments.last().map_or(folder, |(_, path)| path);
-            salvage.compare(StoredWatermark::read(folder)?, last);
+        if !fs::is_present(&dir.join(REBUILT)) {
+            let last = segments.last().map_or(dir, |(_, path)| path);
+            salvage.compare(StoredWatermark::read(dir)?, last);
         }
-        salvage.note_term(checkpoint.term);
+        salvage.record_term(checkpoint.term);
         salvage.log.sync().map_err(io::Error::other)?;
         Ok(salvage)
     }
 
     /// Returns, for each segment in `dir` whose head is readable, the entry after which it begins.
-    pub(crate) fn starts(folder: &Path) -> Vec<EntryId> {
+    pub(crate) fn starts(dir: &Path) -> Vec<EntryId> {
         let start = |(_, path): (_, PathBuf)| {
             let file = File::open(path).ok()?;
             let length = file.metadata().ok()?.len();
-            let mut window = SegmentWindow::new(file, length, WINDOW_BYTES).past_bad_blocks();
+            let mut window = SegmentWindow::new(file, length, WINDOW_BYTES).tolerating_bad_blocks();
             Some(window.head().ok()?.ok()?.header.id)
         };
-        segment::list(folder).unwrap_or_default().into_iter().filter_map(start).collect()
+        segment::list(dir).unwrap_or_default().into_iter().filter_map(start).collect()
     }
 
     /// Compares the end of the old log with its watermark, the separately stored position up to
@@ -162,7 +162,7 @@ impl Salvage {
             StoredWatermark::Unknown => return,
             StoredWatermark::Erased if self.has_broken_end => {
                 (self.known_end, self.is_vote_known) = (Some(self.end), false);
-                self.note_loss(format!(
+                self.record_loss(format!(
                     "{path} is damaged at byte {offset}, and its watermark is erased"
                 ));
                 return;
@@ -177,13 +177,13 @@ impl Salvage {
             return;
         }
         self.known_end = Some(self.end.max(watermark.last));
-        self.note_term(watermark.term);
+        self.record_term(watermark.term);
         self.is_vote_known = false;
-        let place = format!("{path} is damaged at byte {offset}: synced records are missing");
+        let message = format!("{path} is damaged at byte {offset}: synced records are missing");
         if self.log.last().index < watermark.last {
-            self.note_loss(format!("{place}, up to entry {}", watermark.last));
+            self.record_loss(format!("{message}, up to entry {}", watermark.last));
         } else {
-            self.damage.get_or_insert(place);
+            self.damage.get_or_insert(message);
         }
     }
 
@@ -196,7 +196,7 @@ impl Salvage {
         let at = |error| OpenError::Io(durable::at(path, &error));
         let file = File::open(path).map_err(at)?;
         let length = file.metadata().map_err(at)?.len();
-        let mut window = SegmentWindow::new(file, length, WINDOW_BYTES).past_bad_blocks();
+        let mut window = SegmentWindow::new(file, length, WINDOW_BYTES).tolerating_bad_blocks();
         let salt = match window.head().map_err(at)? {
             Ok(head) if head.version > VERSION => {
                 return Err(OpenError::Version { path: path.to_owned(), version: head.version });
@@ -208,7 +208,7 @@ impl Salvage {
             }
             Err(flaw) => {
                 self.chain = None;
-                self.note_damage(path, 0, flaw);
+                self.record_damage(path, 0, flaw);
                 // The file name contains the index at which the segment begins, but not the term.
                 let index = segment::index_before(path).unwrap_or(Index::MAX);
                 self.end_at(EntryId { term: self.log.term_at(index).unwrap_or(0), index }, path, 0);
@@ -240,7 +240,7 @@ impl Salvage {
             // that the header's synced offset is plausible here.
             let is_in_place = |header: &Header| (synced..=offset).contains(&header.synced);
             let header =
-                header.and_then(|it| if is_in_place(&it) { Ok(it) } else { Err(Flaw::Order) });
+                header.and_then(|h| if is_in_place(&h) { Ok(h) } else { Err(Flaw::Order) });
             let body = match &header {
                 Ok(header) => window.body(offset, header)?,
                 Err(flaw) => Err(*flaw),
@@ -255,9 +255,9 @@ impl Salvage {
                     && self.end >= self.checkpoint.index
                     && (flaw == Flaw::Blank || !window.has_bad_block_from(offset));
                 if may_be_torn && !window.was_synced(offset, salt)? {
-                    let is_garbled = !window.lacks_sector(offset, salt)?;
+                    let is_garbled = !window.is_missing_sector(offset, salt)?;
                     self.has_broken_end = true;
-                    self.garbled = is_garbled.then(|| place(path, offset, flaw));
+                    self.garbled = is_garbled.then(|| describe_damage(path, offset, flaw));
                     return Ok(());
                 }
             }
@@ -296,9 +296,9 @@ impl Salvage {
         offset: u64,
     ) -> io::Result<()> {
         let id = header.id;
-        self.note_term(id.term);
+        self.record_term(id.term);
         if let Err(flaw) = body {
-            self.note_damage(path, offset, flaw);
+            self.record_damage(path, offset, flaw);
         }
         match (header.kind, body) {
             (Kind::HardState, body) => {
@@ -317,8 +317,8 @@ impl Salvage {
                 match entry {
                     _ if id.index <= self.checkpoint.index => self.end_at(id, path, offset),
                     Ok(entry) if self.is_next(id) => self.append(&entry)?,
-                    Ok(_) => self.note_loss(place(path, offset, Flaw::Order)),
-                    Err(flaw) => self.note_loss(place(path, offset, flaw)),
+                    Ok(_) => self.record_loss(describe_damage(path, offset, Flaw::Order)),
+                    Err(flaw) => self.record_loss(describe_damage(path, offset, flaw)),
                 }
                 self.end = id.index;
             }
@@ -362,13 +362,13 @@ impl Salvage {
         if id.index <= checkpoint.index {
             self.is_foreign = id.index == checkpoint.index && id.term != checkpoint.term;
         } else if self.log.term_at(id.index) != Some(id.term) {
-            return self.note_loss(place(path, offset, Flaw::Gap));
+            return self.record_loss(describe_damage(path, offset, Flaw::Gap));
         }
         self.loss = None;
         self.log.truncate_from(id.index.max(checkpoint.index) + 1);
     }
 
-    fn note_term(&mut self, term: Term) {
+    fn record_term(&mut self, term: Term) {
         if term > self.hard_state.term {
             self.hard_state = HardState { term, vote: None };
             self.is_vote_known = false;
@@ -379,57 +379,57 @@ impl Salvage {
     fn skip(&mut self, path: &Path, offset: u64, flaw: Flaw) {
         self.chain = None;
         self.is_vote_known = false;
-        self.note_loss(place(path, offset, flaw));
+        self.record_loss(describe_damage(path, offset, flaw));
     }
 
-    fn note_loss(&mut self, place: String) {
-        self.damage.get_or_insert_with(|| place.clone());
-        self.loss.get_or_insert(place);
+    fn record_loss(&mut self, message: String) {
+        self.damage.get_or_insert_with(|| message.clone());
+        self.loss.get_or_insert(message);
     }
 
-    fn note_damage(&mut self, path: &Path, offset: u64, flaw: Flaw) {
-        self.damage.get_or_insert_with(|| place(path, offset, flaw));
+    fn record_damage(&mut self, path: &Path, offset: u64, flaw: Flaw) {
+        self.damage.get_or_insert_with(|| describe_damage(path, offset, flaw));
     }
 }
 
-fn place(path: &Path, offset: u64, flaw: Flaw) -> String {
+fn describe_damage(path: &Path, offset: u64, flaw: Flaw) -> String {
     format!("{} is damaged at byte {offset}: {flaw}", path.display())
 }
 
 /// Replaces the log in `dir` with the new log from [`Salvage::begin`].
-pub(crate) fn replace(folder: &Path, mut new: Log) -> io::Result<()> {
+pub(crate) fn replace(dir: &Path, mut new: Log) -> io::Result<()> {
     new.sync().map_err(io::Error::other)?;
-    let segments = segment::list(&folder.join(REBUILDING))?;
+    let segments = segment::list(&dir.join(REBUILDING))?;
     let [(_, only)] = &segments[..] else {
         return Err(io::Error::other("there is no room on the disk to mend the log"));
     };
-    remove_folder(&folder.join(DAMAGED))?;
-    durable::rename(only, &folder.join(REBUILT))?;
-    finish(folder)
+    remove_dir_tree(&dir.join(DAMAGED))?;
+    durable::rename(only, &dir.join(REBUILT))?;
+    finish(dir)
 }
 
 /// Completes a replacement, if a committed new segment exists: moves the old segments aside and
 /// gives the new one its regular name. Also called at startup.
-pub(crate) fn finish(folder: &Path) -> io::Result<()> {
-    let (rebuilt, aside) = (folder.join(REBUILT), folder.join(DAMAGED));
+pub(crate) fn finish(dir: &Path) -> io::Result<()> {
+    let (rebuilt, aside) = (dir.join(REBUILT), dir.join(DAMAGED));
     if fs::is_present(&rebuilt) {
         durable::create_folder(&aside)?;
-        for (_, path) in segment::list(folder)? {
+        for (_, path) in segment::list(dir)? {
             durable::rename(&path, &aside.join(path.file_name().unwrap_or_default()))?;
         }
-        durable::unlink(&folder.join(watermark::NAME))?;
-        durable::sync_folder(folder)?;
-        durable::rename(&rebuilt, &first_segment(folder, &rebuilt)?)?;
+        durable::unlink(&dir.join(watermark::NAME))?;
+        durable::sync_folder(dir)?;
+        durable::rename(&rebuilt, &first_segment(dir, &rebuilt)?)?;
     }
-    remove_folder(&folder.join(REBUILDING))
+    remove_dir_tree(&dir.join(REBUILDING))
 }
 
 /// Returns the path that the segment at `path` must have as the first segment of the log in `dir`.
-fn first_segment(folder: &Path, path: &Path) -> io::Result<PathBuf> {
+fn first_segment(dir: &Path, path: &Path) -> io::Result<PathBuf> {
     let file = File::open(path).map_err(|error| durable::at(path, &error))?;
     let head = SegmentWindow::new(file, HEAD_BYTES, WINDOW_BYTES).head()?;
-    let head = head.map_err(|flaw| io::Error::other(place(path, 0, flaw)))?;
-    Ok(folder.join(segment::file_name(1, head.header.id.index + 1)))
+    let head = head.map_err(|flaw| io::Error::other(describe_damage(path, 0, flaw)))?;
+    Ok(dir.join(segment::file_name(1, head.header.id.index + 1)))
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::encrypted::{files_in, keygen, with};
+use super::encrypted::{archive_fields_with, files_in, keygen};
 use super::{
-    applied, archiving, assert_refused, await_archived, await_copy, client, contents, fill_file,
-    restored,
+    applied_index, assert_refused, await_archived, await_backup_at, client, contents,
+    fill_log_file, restored, start_archiving,
 };
 use crate::backups::bucket::Bucket;
 use crate::backups::test_target::{TestTarget, status};
@@ -22,13 +22,13 @@ use crate::support::server::{Options, Server};
 const LATEST: [&str; 2] = ["--at", "latest"];
 
 #[derive(Clone, Copy, Debug)]
-enum Harm {
+enum Damage {
     Emptied,
     Removed,
     Flipped,
 }
 
-const HARMS: [Harm; 3] = [Harm::Emptied, Harm::Removed, Harm::Flipped];
+const DAMAGE_KINDS: [Damage; 3] = [Damage::Emptied, Damage::Removed, Damage::Flipped];
 
 struct KnownState {
     timeline: String,
@@ -40,7 +40,7 @@ struct KnownState {
 
 /// A target with two timelines. The first has three backups, a load, merged archive log files and
 /// two leaders.
-struct WrittenTarget {
+struct PopulatedTarget {
     target: TestTarget,
     folder: PathBuf,
     states: Vec<KnownState>,
@@ -52,10 +52,10 @@ fn write(server: &Server) -> u64 {
 }
 
 /// Requests a backup, and returns its name and entry.
-fn newest_backup(server: &Server) -> (String, u64) {
-    let entry = applied(server);
+fn take_backup(server: &Server) -> (String, u64) {
+    let entry = applied_index(server);
     assert_eq!(server.post_bytes("/backups", b"").status(), 200);
-    await_copy(server, entry);
+    await_backup_at(server, entry);
     (status(server)["last_name"].as_str().unwrap().to_owned(), entry)
 }
 
@@ -70,7 +70,7 @@ fn name_of(file: &Path) -> &str {
 }
 
 fn is_cache(file: &Path) -> bool {
-    [".index", "timelines", "catalogue", "METADATA"].iter().any(|it| name_of(file).contains(it))
+    [".index", "timelines", "catalogue", "METADATA"].iter().any(|part| name_of(file).contains(part))
 }
 
 /// The entries of this timeline that a log file or a body holds.
@@ -96,14 +96,15 @@ fn entries_in(name: &str, bytes: &[u8], timeline: &str) -> Option<RangeInclusive
 impl KnownState {
     /// Whether every way of restoring this state needs the file `name`, which contains `bytes`.
     fn needs(&self, name: &str, bytes: &[u8]) -> bool {
-        let held = entries_in(name, bytes, &self.timeline);
+        let entries = entries_in(name, bytes, &self.timeline);
         self.backups.iter().all(|(backup, entry)| {
-            backup == name || held.iter().any(|it| it.end() > entry && *it.start() <= self.entry)
+            backup == name
+                || entries.iter().any(|range| range.end() > entry && *range.start() <= self.entry)
         })
     }
 }
 
-impl WrittenTarget {
+impl PopulatedTarget {
     fn new(mut more: Value) -> Self {
         let target = TestTarget::new();
         if more["encrypt"] == true {
@@ -111,27 +112,27 @@ impl WrittenTarget {
             more["encrypt"] = json!({ "recipients": [public], "identity_file": secret });
         }
         more["prove"] = json!(false);
-        let config = target.config(&with(&more));
-        let mut server = archiving(&config);
-        let mut backups = vec![newest_backup(&server)];
+        let config = target.config(&archive_fields_with(&more));
+        let mut server = start_archiving(&config);
+        let mut backups = vec![take_backup(&server)];
         let mut states = vec![next_state(&server, &backups)];
         assert_eq!(server.post_bytes("/db/load", &server.get("/db/backup").body).status(), 200);
-        backups = vec![newest_backup(&server)];
-        fill_file(&server);
+        backups = vec![take_backup(&server)];
+        fill_log_file(&server);
         states.push(next_state(&server, &backups));
-        backups.push(newest_backup(&server));
+        backups.push(take_backup(&server));
         server.restart();
         states.push(next_state(&server, &backups));
         server.terminate(Signal::TERM);
         let flags = ["-auto-backup", &config, "-auto-restore", &config];
         let mut server = Options::default().flags(&flags).start();
-        await_copy(&server, 0);
+        await_backup_at(&server, 0);
         write(&server);
-        backups = vec![newest_backup(&server)];
+        backups = vec![take_backup(&server)];
         write(&server);
         states.push(next_state(&server, &backups));
         server.terminate(Signal::TERM);
-        Self { folder: target.folder(), target, states }
+        Self { folder: target.dir(), target, states }
     }
 
     fn latest(&self) -> &KnownState {
@@ -141,7 +142,7 @@ impl WrittenTarget {
     fn assert_restores(&self, what: &str, may_refuse: impl Fn(&KnownState) -> bool) {
         let check = |state: &KnownState, words: &[&str]| match restored(&self.target, words) {
             Ok(rows) => assert_eq!(rows, state.rows, "{what}: {words:?}"),
-            Err(why) => assert!(may_refuse(state), "{what}: {words:?}: {why:?}"),
+            Err(error) => assert!(may_refuse(state), "{what}: {words:?}: {error:?}"),
         };
         for state in &self.states {
             let before = (state.entry + 1).to_string();
@@ -151,24 +152,24 @@ impl WrittenTarget {
     }
 
     /// Applies every kind of damage to each metadata file, and `count` kinds to each other file.
-    fn harm_each_file(&self, count: usize) {
+    fn damage_each_file(&self, count: usize) {
         let (mut random, mut files) = (Random(74), files_in(&self.folder));
         files.sort();
         for (number, file) in files.iter().enumerate() {
-            let (name, whole) = (name_of(file), fs::read(file).unwrap());
-            let count = if is_cache(file) { HARMS.len() } else { count };
-            for harm in HARMS.iter().cycle().skip(number).take(count) {
-                let (mut flipped, at) = (whole.clone(), random.place(whole.len()));
+            let (name, original) = (name_of(file), fs::read(file).unwrap());
+            let count = if is_cache(file) { DAMAGE_KINDS.len() } else { count };
+            for damage in DAMAGE_KINDS.iter().cycle().skip(number).take(count) {
+                let (mut flipped, at) = (original.clone(), random.index(original.len()));
                 flipped[at] ^= 1;
-                match harm {
-                    Harm::Emptied => fs::write(file, "").unwrap(),
-                    Harm::Removed => fs::remove_file(file).unwrap(),
-                    Harm::Flipped => fs::write(file, flipped).unwrap(),
+                match damage {
+                    Damage::Emptied => fs::write(file, "").unwrap(),
+                    Damage::Removed => fs::remove_file(file).unwrap(),
+                    Damage::Flipped => fs::write(file, flipped).unwrap(),
                 }
-                self.assert_restores(&format!("{name} {harm:?} at {at}"), |it| {
-                    it.needs(name, &whole)
+                self.assert_restores(&format!("{name} {damage:?} at {at}"), |state| {
+                    state.needs(name, &original)
                 });
-                fs::write(file, &whole).unwrap();
+                fs::write(file, &original).unwrap();
             }
         }
     }
@@ -180,50 +181,51 @@ impl WrittenTarget {
     }
 
     fn output(&self, words: &[&str]) -> String {
-        let (code, output, said) = client(&self.target, words);
-        assert_eq!(code, 0, "{words:?}: {said}");
+        let (code, output, stderr) = client(&self.target, words);
+        assert_eq!(code, 0, "{words:?}: {stderr}");
         output
     }
 
     /// The output of the commands that read the archive.
-    fn answers(&self) -> Value {
-        let from = self.target.beside("backup.json").display().to_string();
+    fn command_outputs(&self) -> Value {
+        let from = self.target.sibling("backup.json").display().to_string();
         let old = &self.states[0].timeline;
         let history = self.output(&["history", "--json", "--from", &from, "--timeline", old]);
         let last: Value = serde_json::from_str(history.lines().next().unwrap()).unwrap();
         let time = last["unix_ms"].as_i64().unwrap() - 1;
         let at = format!("@{}.{:03}", time / 1000, time % 1000);
         let rows = self.output(&["query", "--from", &from, "--at", &at, "SELECT * FROM t"]);
-        fs::remove_dir_all(self.target.beside("cache")).ok();
+        fs::remove_dir_all(self.target.sibling("cache")).ok();
         self.output(&["verify"]);
         let listed: Value = serde_json::from_str(&self.output(&["backups", "--json"])).unwrap();
         let all = listed["targets"][0]["histories"].as_array().unwrap().iter();
-        let spans: Vec<_> = all.map(|it| [&it["name"], &it["rank"], &it["log"]]).collect();
+        let spans: Vec<_> =
+            all.map(|timeline| [&timeline["name"], &timeline["rank"], &timeline["log"]]).collect();
         json!([history, rows, spans, self.output(&["history", "--from", &from])])
     }
 
     fn lose_all_caches(&self) {
-        let answers = self.answers();
+        let outputs = self.command_outputs();
         self.remove(is_cache);
         self.assert_restores("no cache", |_| false);
-        assert_eq!(self.answers(), answers);
+        assert_eq!(self.command_outputs(), outputs);
         assert!(client(&self.target, &["verify"]).2.contains(".index is missing"));
-        let config = self.target.beside("backup.json").display().to_string();
+        let config = self.target.sibling("backup.json").display().to_string();
         let flags = ["-auto-backup", &config, "-auto-restore", &config];
         let server = Options::default().flags(&flags).start();
         assert_eq!(contents(&server), self.latest().rows);
-        await_copy(&server, 0);
+        await_backup_at(&server, 0);
         write(&server);
         assert_eq!(restored(&self.target, &LATEST), Ok(contents(&server)));
     }
 }
 
 #[test]
-fn each_file_of_a_plain_or_encrypted_target_costs_only_its_own_data() {
+fn a_damaged_file_loses_only_its_own_data_with_or_without_encryption() {
     for more in [json!({}), json!({ "encrypt": true })] {
-        let written = WrittenTarget::new(more);
-        written.harm_each_file(1);
-        written.lose_all_caches();
+        let populated = PopulatedTarget::new(more);
+        populated.damage_each_file(1);
+        populated.lose_all_caches();
     }
 }
 
@@ -237,47 +239,47 @@ fn every_harm_of_every_kind_of_target_costs_only_its_own_data() {
         json!({ "compress": "none" }),
         json!({ "append_only": true }),
     ] {
-        WrittenTarget::new(more).harm_each_file(HARMS.len());
+        PopulatedTarget::new(more).damage_each_file(DAMAGE_KINDS.len());
     }
 }
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn each_file_of_a_bucket_costs_only_its_own_data() {
+fn a_damaged_file_in_a_bucket_loses_only_its_own_data() {
     let bucket = Bucket::start();
-    let mut written = WrittenTarget::new(json!({ "type": "s3", "sub": bucket.sub("x/b.gz") }));
-    written.folder = bucket.file("x");
-    written.harm_each_file(1);
-    written.lose_all_caches();
+    let mut populated = PopulatedTarget::new(json!({ "type": "s3", "sub": bucket.sub("x/b.gz") }));
+    populated.folder = bucket.file("x");
+    populated.damage_each_file(1);
+    populated.lose_all_caches();
 }
 
 #[test]
-fn an_append_only_target_with_zstd_needs_no_list() {
-    WrittenTarget::new(json!({ "append_only": true, "compress": "zstd" })).lose_all_caches();
+fn an_append_only_target_with_zstd_is_restored_without_its_metadata() {
+    PopulatedTarget::new(json!({ "append_only": true, "compress": "zstd" })).lose_all_caches();
 }
 
 #[test]
 fn a_timeline_whose_backups_have_no_label_does_not_lose_to_an_older_one() {
-    let written = WrittenTarget::new(json!({ "compress": "none" }));
-    written.remove(|file| is_cache(file) && name_of(file).contains(&written.latest().timeline));
-    written.remove(|file| file.ends_with("timelines"));
-    written.assert_restores("only the catalogue", |_| false);
-    written.remove(|file| name_of(file).contains("catalogue"));
-    assert_refused(restored(&written.target, &LATEST), 7, &["--newest-copy"]);
-    restored(&written.target, &["--newest-copy"]).unwrap();
+    let populated = PopulatedTarget::new(json!({ "compress": "none" }));
+    populated.remove(|file| is_cache(file) && name_of(file).contains(&populated.latest().timeline));
+    populated.remove(|file| file.ends_with("timelines"));
+    populated.assert_restores("only the catalogue", |_| false);
+    populated.remove(|file| name_of(file).contains("catalogue"));
+    assert_refused(restored(&populated.target, &LATEST), 7, &["--newest-copy"]);
+    restored(&populated.target, &["--newest-copy"]).unwrap();
 }
 
 #[test]
 fn a_timeline_without_its_index_can_be_removed() {
-    let written = WrittenTarget::new(json!({}));
-    let old = &written.states[0].timeline;
-    written.remove(|file| is_cache(file) && name_of(file).contains(old));
-    written.output(&["prune", "--timeline", old]);
+    let populated = PopulatedTarget::new(json!({}));
+    let old = &populated.states[0].timeline;
+    populated.remove(|file| is_cache(file) && name_of(file).contains(old));
+    populated.output(&["prune", "--timeline", old]);
     let suffix = old.rsplit('-').next().unwrap();
-    assert!(files_in(&written.folder).iter().all(|file| !name_of(file).contains(suffix)));
-    written.assert_restores("pruned", |state| state.timeline == *old);
+    assert!(files_in(&populated.folder).iter().all(|file| !name_of(file).contains(suffix)));
+    populated.assert_restores("pruned", |state| state.timeline == *old);
     assert_refused(
-        restored(&written.target, &["--at", "latest", "--timeline", old]),
+        restored(&populated.target, &["--at", "latest", "--timeline", old]),
         2,
         &["has no timeline"],
     );

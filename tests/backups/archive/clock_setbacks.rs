@@ -5,8 +5,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::encrypted::{keygen, with};
-use super::{assert_refused, await_archived, await_copy, contents, restored};
+use super::encrypted::{archive_fields_with, keygen};
+use super::{assert_refused, await_archived, await_backup_at, contents, restored};
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::eventually;
 use crate::support::faults::{Fault, Faults};
@@ -20,7 +20,7 @@ fn start(config: &str, faults: &Faults) -> Server {
     faults.begin("one", Fault::Clock(-10 * HOUR));
     let server = options.flags(&["-auto-backup", config]).start();
     server.execute(&["CREATE TABLE t(hours)"]);
-    await_copy(&server, 0);
+    await_backup_at(&server, 0);
     server
 }
 
@@ -36,7 +36,7 @@ fn write(server: &Server, faults: &Faults, hours: i32) -> (Vec<String>, String) 
 
 /// Like [`write`], but restarts the server first, so that the server treats a later clock as
 /// elapsed time.
-fn boot(server: &mut Server, faults: &Faults, hours: i32) -> (Vec<String>, String) {
+fn restart_and_write(server: &mut Server, faults: &Faults, hours: i32) -> (Vec<String>, String) {
     server.terminate(rustix::process::Signal::TERM);
     faults.begin("one", Fault::Clock(hours * HOUR));
     server.start();
@@ -49,22 +49,23 @@ fn a_time_that_occurred_twice_is_refused() {
         let (test_target, faults) = (TestTarget::new(), Faults::prepare());
         let (public, secret) = keygen(&test_target, "key");
         let keys = json!({ "encrypt": { "recipients": [public], "identity_file": secret } });
-        let config = test_target.config(&with(&if is_encrypted { keys } else { json!({}) }));
+        let config =
+            test_target.config(&archive_fields_with(&if is_encrypted { keys } else { json!({}) }));
         let mut server = start(&config, &faults);
-        let before = boot(&mut server, &faults, -9);
-        let first_time = boot(&mut server, &faults, -7);
-        boot(&mut server, &faults, -6);
+        let before = restart_and_write(&mut server, &faults, -9);
+        let first_time = restart_and_write(&mut server, &faults, -7);
+        restart_and_write(&mut server, &faults, -6);
         // The new leader must find the last timestamp even if the newest archive log file has none.
         for _ in 0..2 {
             server.restart();
             await_archived(&server);
         }
-        let second_time = boot(&mut server, &faults, -8);
-        let after = boot(&mut server, &faults, -5);
-        boot(&mut server, &faults, -4);
-        let running = boot(&mut server, &faults, -5);
-        let later = boot(&mut server, &faults, -3);
-        boot(&mut server, &faults, -2);
+        let second_time = restart_and_write(&mut server, &faults, -8);
+        let after = restart_and_write(&mut server, &faults, -5);
+        restart_and_write(&mut server, &faults, -4);
+        let running = restart_and_write(&mut server, &faults, -5);
+        let later = restart_and_write(&mut server, &faults, -3);
+        restart_and_write(&mut server, &faults, -2);
         for (state, time) in [before, later] {
             assert_eq!(restored(&test_target, &["--at", &time]), Ok(state));
         }
@@ -81,32 +82,32 @@ fn a_time_that_occurred_twice_is_refused() {
 #[test]
 fn a_write_under_a_clock_of_next_year_leaves_later_times_exact() {
     let (test_target, faults) = (TestTarget::new(), Faults::prepare());
-    let mut server = start(&test_target.config(&with(&json!({}))), &faults);
-    let (_, unknown) = boot(&mut server, &faults, -9);
-    boot(&mut server, &faults, 365 * 24);
-    let (state, time) = boot(&mut server, &faults, -8);
-    boot(&mut server, &faults, -7);
+    let mut server = start(&test_target.config(&archive_fields_with(&json!({}))), &faults);
+    let (_, unknown) = restart_and_write(&mut server, &faults, -9);
+    restart_and_write(&mut server, &faults, 365 * 24);
+    let (state, time) = restart_and_write(&mut server, &faults, -8);
+    restart_and_write(&mut server, &faults, -7);
     assert_eq!(restored(&test_target, &["--at", &time]), Ok(state));
     assert_refused(restored(&test_target, &["--at", &unknown]), 2, &["dated in the future"]);
 }
 
 #[test]
-fn a_target_that_ends_before_the_step_does_not_win() {
+fn a_target_that_ends_before_the_clock_step_is_not_preferred() {
     let (test_target, old, faults) = (TestTarget::new(), TestTarget::new(), Faults::prepare());
     let target = |test_target: &TestTarget, name: &str| -> Value {
-        let text =
-            fs::read(test_target.config(&with(&json!({ "label": name })))).expect("it is there");
+        let text = fs::read(test_target.config(&archive_fields_with(&json!({ "label": name }))))
+            .expect("it is there");
         serde_json::from_slice(&text).expect("it is JSON")
     };
     let both = json!([target(&old, "old"), target(&test_target, "new")]).to_string();
-    let mut server = start(&old.config(&with(&json!({}))), &faults);
-    let (_, twice) = boot(&mut server, &faults, -7);
-    server.change_flags(&["-auto-backup", &test_target.config(&with(&json!({})))]);
-    boot(&mut server, &faults, -6);
-    await_copy(&server, 0);
-    let (latest, _) = boot(&mut server, &faults, -8);
+    let mut server = start(&old.config(&archive_fields_with(&json!({}))), &faults);
+    let (_, twice) = restart_and_write(&mut server, &faults, -7);
+    server.change_flags(&["-auto-backup", &test_target.config(&archive_fields_with(&json!({})))]);
+    restart_and_write(&mut server, &faults, -6);
+    await_backup_at(&server, 0);
+    let (latest, _) = restart_and_write(&mut server, &faults, -8);
     drop(server);
-    fs::write(test_target.beside("backup.json"), both).expect("it is written");
+    fs::write(test_target.sibling("backup.json"), both).expect("it is written");
     assert_eq!(restored(&test_target, &["--at", "latest"]), Ok(latest));
     assert_refused(restored(&test_target, &["--at", &twice]), 2, &["occurred twice"]);
 }
@@ -114,11 +115,11 @@ fn a_target_that_ends_before_the_step_does_not_win() {
 #[test]
 fn the_idle_time_before_a_step_back_is_refused_too() {
     let (test_target, faults) = (TestTarget::new(), Faults::prepare());
-    let mut server = start(&test_target.config(&with(&json!({}))), &faults);
+    let mut server = start(&test_target.config(&archive_fields_with(&json!({}))), &faults);
     let now = || server.value("SELECT unixepoch()").as_i64().expect("it is a number");
     let idle = now() + 2;
     eventually("the time passes", WAIT_MAX, || (now() > idle + 1).then_some(()));
     write(&server, &faults, -11);
-    boot(&mut server, &faults, -9);
+    restart_and_write(&mut server, &faults, -9);
     assert_refused(restored(&test_target, &["--at", &format!("@{idle}")]), 2, &["occurred twice"]);
 }

@@ -10,7 +10,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    archiving, assert_refused, await_archived, client, commands, contents, fields, restored,
+    archive_fields, assert_refused, await_archived, backend_commands, client, contents, restored,
+    start_archiving,
 };
 use crate::backups::restore::flags;
 use crate::backups::test_target::TestTarget;
@@ -19,17 +20,17 @@ use crate::support::server::{Options, Server, run};
 pub(super) const LATEST: [&str; 2] = ["--at", "latest"];
 
 /// Runs the client against `server`, asserts that it succeeds, and returns its standard output.
-pub(super) fn on(server: &Server, test_target: &TestTarget, words: &[&str]) -> String {
-    let (status, output, said) =
+pub(super) fn run_client_on(server: &Server, test_target: &TestTarget, words: &[&str]) -> String {
+    let (status, output, stderr) =
         client(test_target, &[&["-H", &server.http().to_string()], words].concat());
-    assert_eq!(status, 0, "{words:?}: {said}");
+    assert_eq!(status, 0, "{words:?}: {stderr}");
     output
 }
 
 /// Adds a row, runs `backups now`, and returns the database's contents.
-pub(super) fn write(server: &Server, test_target: &TestTarget) -> Vec<String> {
+pub(super) fn write_and_back_up(server: &Server, test_target: &TestTarget) -> Vec<String> {
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    on(server, test_target, &["backups", "now"]);
+    run_client_on(server, test_target, &["backups", "now"]);
     contents(server)
 }
 
@@ -38,37 +39,36 @@ fn listed(test_target: &TestTarget) -> Value {
 }
 
 /// The timelines that a refused restore offers to choose from, the most recently stored first.
-pub(super) fn names(question: &str) -> Vec<&str> {
+pub(super) fn offered_timelines(question: &str) -> Vec<&str> {
     question.split_whitespace().filter_map(|word| word.strip_prefix("--timeline=")).collect()
 }
 
 /// Archives a cluster and then destroys it. Returns its contents, and a new cluster that has an
 /// empty table and the same target.
 fn after_empty_restart(test_target: &TestTarget) -> (Vec<String>, Server) {
-    let config = test_target.config(&fields());
-    let old = archiving(&config);
+    let config = test_target.config(&archive_fields());
+    let old = start_archiving(&config);
     old.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&old);
     let lost = contents(&old);
     drop(old);
-    (lost, archiving(&config))
+    (lost, start_archiving(&config))
 }
 
 /// Writes an `-auto-restore` file for the target, and returns the flag and its value.
-pub(super) fn restore_file(test_target: &TestTarget, more: &Value) -> [String; 2] {
-    let mut config =
-        json!({ "type": "file", "sub": { "dir": test_target.folder(), "name": "b.gz" } });
+pub(super) fn auto_restore_flags(test_target: &TestTarget, more: &Value) -> [String; 2] {
+    let mut config = json!({ "type": "file", "sub": { "dir": test_target.dir(), "name": "b.gz" } });
     config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    flags(&test_target.beside(""), &config)
+    flags(&test_target.sibling(""), &config)
 }
 
-pub(super) fn copy_folder(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     fs::remove_dir_all(to).ok();
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 #[test]
-fn after_an_empty_restart_the_printed_command_brings_the_rows_back_and_ends_the_question() {
+fn after_an_empty_restart_the_printed_command_restores_the_rows_and_the_timeline() {
     let test_target = TestTarget::new();
     let (lost, new) = after_empty_restart(&test_target);
     assert_refused(
@@ -76,18 +76,18 @@ fn after_an_empty_restart_the_printed_command_brings_the_rows_back_and_ends_the_
         2,
         &["--timeline=", "quorlite backups"],
     );
-    let (status, _, said) = client(&test_target, &["verify"]);
-    assert!(status == 0 && said.contains("a restore would ask"), "{said}");
+    let (status, _, stderr) = client(&test_target, &["verify"]);
+    assert!(status == 0 && stderr.contains("a restore would ask"), "{stderr}");
     assert_eq!(listed(&test_target)["has_rivals"], true);
     let host = new.http().to_string();
     let (status, _, question) =
         client(&test_target, &["-H", &host, "restore", "--at", "latest", "--yes"]);
     let command = question.lines().rfind(|line| line.contains("--timeline=")).unwrap();
-    assert!(status == 2 && names(&question).len() == 2, "{question}");
+    assert!(status == 2 && offered_timelines(&question).len() == 2, "{question}");
     let words: Vec<&str> = command.split_whitespace().collect();
     assert_eq!((words[0], client(&test_target, &words[1..]).0), ("quorlite", 0));
     assert_eq!(contents(&new), lost);
-    let now = write(&new, &test_target);
+    let now = write_and_back_up(&new, &test_target);
     assert_eq!(restored(&test_target, &LATEST), Ok(now.clone()));
     assert_eq!(restored(&test_target, &["--newest-copy"]), Ok(now));
     let histories = listed(&test_target)["targets"][0]["histories"].take();
@@ -95,55 +95,57 @@ fn after_an_empty_restart_the_printed_command_brings_the_rows_back_and_ends_the_
 }
 
 #[test]
-fn a_question_shows_no_password() {
+fn the_offered_commands_show_no_password() {
     let test_target = TestTarget::new();
     drop(after_empty_restart(&test_target));
     for login in [&["-u", "ann:s3cret"][..], &["--user=ann:s3cret"], &["-quann:s3cret"]] {
-        let (_, said) = restored(&test_target, &[login, &LATEST].concat()).unwrap_err();
-        assert!(said.contains("--timeline=") && !said.contains("s3cret"), "{said}");
+        let (_, stderr) = restored(&test_target, &[login, &LATEST].concat()).unwrap_err();
+        assert!(stderr.contains("--timeline=") && !stderr.contains("s3cret"), "{stderr}");
     }
 }
 
 #[test]
-fn auto_restore_stops_at_rivals_but_a_member_with_a_new_disk_joins() {
+fn auto_restore_refuses_diverged_timelines_but_a_member_with_a_new_disk_joins() {
     let test_target = TestTarget::new();
     let (lost, new) = after_empty_restart(&test_target);
     let mut question = String::new();
     for more in [json!({ "continue_on_failure": true }), json!({ "at": "latest" })] {
-        let ([flag, file], folder) =
-            (restore_file(&test_target, &more), test_target.beside("node"));
+        let ([flag, file], dir) =
+            (auto_restore_flags(&test_target, &more), test_target.sibling("node"));
         let addresses = ["-http-addr", "127.0.0.1:0", "-raft-addr", "localhost:0"];
-        let (status, _, said) =
-            run(&[&addresses[..], &[&flag, &file, folder.to_str().unwrap()]].concat());
-        assert!(status == Some(1) && said.contains("quorlite backups --from"), "{said}");
-        question = said;
+        let (status, _, stderr) =
+            run(&[&addresses[..], &[&flag, &file, dir.to_str().unwrap()]].concat());
+        assert!(status == Some(1) && stderr.contains("quorlite backups --from"), "{stderr}");
+        question = stderr;
     }
-    let ([flag, file], join) = (restore_file(&test_target, &json!({})), new.raft().to_string());
+    let ([flag, file], join) =
+        (auto_restore_flags(&test_target, &json!({})), new.raft().to_string());
     let joining = ["-node-id", "2", "-bootstrap-expect", "2", "-join", &join, &flag, &file];
     drop(Options::default().flags(&joining).start());
     drop(new);
     let name = question.rsplit_once("\"timeline\": \"").unwrap().1.split('"').next().unwrap();
-    let [flag, file] = restore_file(&test_target, &json!({ "at": "latest", "timeline": name }));
+    let [flag, file] =
+        auto_restore_flags(&test_target, &json!({ "at": "latest", "timeline": name }));
     let third = Options::default()
-        .flags(&[&flag, &file, "-auto-backup", &test_target.config(&fields())])
+        .flags(&[&flag, &file, "-auto-backup", &test_target.config(&archive_fields())])
         .start();
     assert_eq!(contents(&third), lost);
-    let now = write(&third, &test_target);
+    let now = write_and_back_up(&third, &test_target);
     assert_eq!(restored(&test_target, &LATEST), Ok(now));
 }
 
 #[test]
 fn each_way_of_restoring_makes_a_descendant_and_an_unknown_file_does_not() {
     let test_target = TestTarget::new();
-    let config = test_target.config(&fields());
-    let (written, saved) = (test_target.beside("written.db"), test_target.beside("saved.db"));
+    let config = test_target.config(&archive_fields());
+    let (written, saved) = (test_target.sibling("written.db"), test_target.sibling("saved.db"));
     let (written, saved) = (written.to_str().unwrap(), saved.to_str().unwrap());
-    let mut server = archiving(&config);
-    write(&server, &test_target);
+    let mut server = start_archiving(&config);
+    write_and_back_up(&server, &test_target);
     for way in ["auto", "auto latest", "latest", "newest copy", "copy", "client's backup", "-o"] {
-        on(&server, &test_target, &["backup", "-o", saved]);
+        run_client_on(&server, &test_target, &["backup", "-o", saved]);
         drop(server);
-        let [flag, file] = restore_file(
+        let [flag, file] = auto_restore_flags(
             &test_target,
             &if way == "auto" { json!({}) } else { json!({ "at": "latest" }) },
         );
@@ -151,40 +153,42 @@ fn each_way_of_restoring_makes_a_descendant_and_an_unknown_file_does_not() {
         server =
             Options::default().flags(&all[..if way.starts_with("auto") { 4 } else { 2 }]).start();
         let newest = listed(&test_target)["targets"][0]["histories"][0]["copies"][0]["name"].take();
-        let newest = test_target.folder().join(newest.as_str().unwrap());
+        let newest = test_target.dir().join(newest.as_str().unwrap());
         match way {
-            "latest" => on(&server, &test_target, &["restore", "--at", "latest"]),
-            "newest copy" => on(&server, &test_target, &["restore", "--newest-copy", "--delta"]),
+            "latest" => run_client_on(&server, &test_target, &["restore", "--at", "latest"]),
+            "newest copy" => {
+                run_client_on(&server, &test_target, &["restore", "--newest-copy", "--delta"])
+            }
             "copy" => server.post_bytes("/db/load", &fs::read(newest).unwrap()).text(),
-            "client's backup" => on(&server, &test_target, &["boot", saved]),
+            "client's backup" => run_client_on(&server, &test_target, &["boot", saved]),
             "-o" => {
-                on(&server, &test_target, &["restore", "--at", "latest", "-o", written]);
+                run_client_on(&server, &test_target, &["restore", "--at", "latest", "-o", written]);
                 if rustix::fs::setxattr(saved, "user.test", b"", rustix::fs::XattrFlags::empty())
                     .is_err()
                 {
                     eprintln!("this file system has no extended attributes");
                     return;
                 }
-                on(&server, &test_target, &["restore", written])
+                run_client_on(&server, &test_target, &["restore", written])
             }
             _ => String::new(),
         };
-        let now = write(&server, &test_target);
+        let now = write_and_back_up(&server, &test_target);
         assert_eq!(restored(&test_target, &LATEST), Ok(now), "{way}");
     }
     drop(server);
     let server = Options::default().flags(&["-auto-backup", &config]).start();
-    server.post_bytes("/db/load", &crate::backups::restore::database(&test_target.beside("")));
-    write(&server, &test_target);
+    server.post_bytes("/db/load", &crate::backups::restore::database(&test_target.sibling("")));
+    write_and_back_up(&server, &test_target);
     assert_refused(restored(&test_target, &LATEST), 2, &["--timeline="]);
 }
 
 #[test]
-fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
+fn a_restored_disk_image_neither_overwrites_nor_outranks_later_backups() {
     for more in [
         json!({ "interval": "1000h" }),
         json!({ "interval": "1000h", "timestamp": true, "keep": 1 }),
-        fields(),
+        archive_fields(),
     ] {
         let (test_target, moment) = (
             TestTarget::new(),
@@ -193,24 +197,24 @@ fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
         let mut server =
             Options::default().flags(&["-auto-backup", &test_target.config(&more)]).start();
         server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
-        write(&server, &test_target);
+        write_and_back_up(&server, &test_target);
         server.terminate(Signal::TERM);
-        copy_folder(server.directory(), &test_target.beside("image"));
+        copy_dir(server.directory(), &test_target.sibling("image"));
         server.start();
-        let last_night = write(&server, &test_target);
+        let last_night = write_and_back_up(&server, &test_target);
         server.kill9();
-        copy_folder(&test_target.beside("image"), server.directory());
+        copy_dir(&test_target.sibling("image"), server.directory());
         server.start();
-        on(&server, &test_target, &["backups", "now"]);
+        run_client_on(&server, &test_target, &["backups", "now"]);
         assert_eq!(restored(&test_target, moment), Ok(last_night.clone()), "{more}");
         // Write until the entry numbers exceed those of the abandoned timeline.
-        (0..4).for_each(|_| drop(write(&server, &test_target)));
-        let now = write(&server, &test_target);
+        (0..4).for_each(|_| drop(write_and_back_up(&server, &test_target)));
+        let now = write_and_back_up(&server, &test_target);
         let (_, question) = restored(&test_target, moment).unwrap_err();
         let by_name =
             |name| restored(&test_target, &[moment, &["--timeline", name]].concat()).unwrap();
         assert_eq!(
-            names(&question).into_iter().map(by_name).collect::<Vec<_>>(),
+            offered_timelines(&question).into_iter().map(by_name).collect::<Vec<_>>(),
             [now, last_night]
         );
         assert!(server.get("/status").text().contains("the data was set back"), "{more}");
@@ -218,68 +222,76 @@ fn an_image_that_is_put_back_replaces_and_outranks_nothing() {
 }
 
 #[test]
-fn backups_now_tells_how_each_target_has_fared_and_the_list_is_the_same_without_a_node() {
+fn backups_now_reports_each_target_and_the_list_is_the_same_without_a_node() {
     let test_target = TestTarget::new();
-    let target = |label, folder: &Path| {
+    let target = |label, dir: &Path| {
         json!({
             "label": label, "type": "file", "schedule": "15 3 29 2 *", "timestamp": true, "log": "1h",
-            "min_free": 0, "sub": { "dir": folder, "name": "b.gz" },
+            "min_free": 0, "sub": { "dir": dir, "name": "b.gz" },
         })
     };
-    let (away, config) = (test_target.beside("away"), test_target.beside("backup.json"));
+    let (away, config) = (test_target.sibling("away"), test_target.sibling("backup.json"));
     fs::write(
         &config,
-        json!([target("usb", &test_target.folder()), target("nas", &away)]).to_string(),
+        json!([target("usb", &test_target.dir()), target("nas", &away)]).to_string(),
     )
     .unwrap();
-    let server = archiving(config.to_str().unwrap());
+    let server = start_archiving(config.to_str().unwrap());
     let follower = Options::default()
         .flags(&["-node-id", "2", "-raft-non-voter", "-join", &server.raft().to_string()])
         .start();
     server.execute(&["INSERT INTO t VALUES(1, 1), (2, 2)"]);
-    assert_eq!(on(&follower, &test_target, &["backups", "now"]).matches(": taken, 2").count(), 2);
-    assert_eq!(on(&server, &test_target, &["backups", "now"]).matches(": unchanged, 2").count(), 2);
-    let found = listed(&test_target);
-    assert_eq!(found, follower.get("/backups").json());
-    let history = &found["targets"][1]["histories"][0];
+    assert_eq!(
+        run_client_on(&follower, &test_target, &["backups", "now"]).matches(": taken, 2").count(),
+        2
+    );
+    assert_eq!(
+        run_client_on(&server, &test_target, &["backups", "now"]).matches(": unchanged, 2").count(),
+        2
+    );
+    let listing = listed(&test_target);
+    assert_eq!(listing, follower.get("/backups").json());
+    let history = &listing["targets"][1]["histories"][0];
     assert_eq!(
         [&history["copies"][0]["rows"], &history["copies"][0]["health"]],
         [&json!(2), &json!("verified")]
     );
-    assert_eq!(history["log"][0]["last_entry"], super::applied(&server));
+    assert_eq!(history["log"][0]["last_entry"], super::applied_index(&server));
     let newest = away.join(history["copies"][0]["name"].as_str().unwrap());
     fs::write(&newest, "cut").unwrap();
     assert!(client(&test_target, &["backups"]).1.contains(" broken "));
     fs::remove_file(&newest).unwrap();
     assert!(client(&test_target, &["backups"]).1.contains(" missing "));
-    fs::rename(&away, test_target.beside("gone")).unwrap();
-    let (status, output, said) =
+    fs::rename(&away, test_target.sibling("gone")).unwrap();
+    let (status, output, stderr) =
         client(&test_target, &["-H", &server.http().to_string(), "backups", "now"]);
     assert!(
-        status == 1 && output.starts_with("target usb") && said.contains("target nas: the folder"),
-        "{said}"
+        status == 1
+            && output.starts_with("target usb")
+            && stderr.contains("target nas: the folder"),
+        "{stderr}"
     );
 }
 
 #[test]
-fn keep_leaves_the_copy_that_the_log_of_a_rival_begins_with() {
+fn keep_retains_the_base_backup_of_a_diverged_timeline() {
     let test_target = TestTarget::new();
     let more = json!({ "interval": "1000h", "timestamp": true, "keep": 2, "log": "50ms" });
-    let mut server = archiving(&test_target.config(&more));
-    write(&server, &test_target);
+    let mut server = start_archiving(&test_target.config(&more));
+    write_and_back_up(&server, &test_target);
     server.terminate(Signal::TERM);
-    copy_folder(server.directory(), &test_target.beside("image"));
+    copy_dir(server.directory(), &test_target.sibling("image"));
     server.start();
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&server);
     let lost = contents(&server);
     server.kill9();
-    copy_folder(&test_target.beside("image"), server.directory());
+    copy_dir(&test_target.sibling("image"), server.directory());
     server.start();
-    (0..4).for_each(|_| drop(write(&server, &test_target)));
+    (0..4).for_each(|_| drop(write_and_back_up(&server, &test_target)));
     let (_, question) = restored(&test_target, &LATEST).unwrap_err();
     assert_eq!(
-        restored(&test_target, &["--at", "latest", "--timeline", names(&question)[1]]),
+        restored(&test_target, &["--at", "latest", "--timeline", offered_timelines(&question)[1]]),
         Ok(lost)
     );
 }
@@ -289,15 +301,15 @@ fn a_leader_that_died_before_it_recorded_its_term_has_diverged_only_from_an_imag
     for (is_set_back, writes) in [(true, 1), (true, 3), (false, 3)] {
         let test_target = TestTarget::new();
         let more = json!({ "interval": "1000h", "timestamp": true, "keep": 2, "log": "50ms" });
-        let mut server = archiving(&test_target.config(&more));
-        write(&server, &test_target);
+        let mut server = start_archiving(&test_target.config(&more));
+        write_and_back_up(&server, &test_target);
         server.terminate(Signal::TERM);
-        copy_folder(server.directory(), &test_target.beside("image"));
+        copy_dir(server.directory(), &test_target.sibling("image"));
         server.start();
         await_archived(&server);
         let timeline = super::status(&server)["log"]["timeline"].take();
         let name = format!("b.gz.log/{}.index", timeline.as_str().unwrap());
-        let index = test_target.folder().join(name);
+        let index = test_target.dir().join(name);
         let without_the_term = fs::read(&index).unwrap();
         for _ in 0..writes {
             server.execute(&["INSERT INTO t DEFAULT VALUES"]);
@@ -307,14 +319,14 @@ fn a_leader_that_died_before_it_recorded_its_term_has_diverged_only_from_an_imag
         server.kill9();
         fs::write(&index, &without_the_term).unwrap();
         if is_set_back {
-            copy_folder(&test_target.beside("image"), server.directory());
+            copy_dir(&test_target.sibling("image"), server.directory());
         }
         server.start();
-        (0..4).for_each(|_| drop(write(&server, &test_target)));
+        (0..4).for_each(|_| drop(write_and_back_up(&server, &test_target)));
         if is_set_back {
             let (_, question) = restored(&test_target, &LATEST).unwrap_err();
-            let named = ["--at", "latest", "--timeline", names(&question)[1]];
-            assert_eq!(restored(&test_target, &named), Ok(lost));
+            let args = ["--at", "latest", "--timeline", offered_timelines(&question)[1]];
+            assert_eq!(restored(&test_target, &args), Ok(lost));
         } else {
             assert_eq!(restored(&test_target, &LATEST), Ok(contents(&server)));
         }
@@ -323,56 +335,56 @@ fn a_leader_that_died_before_it_recorded_its_term_has_diverged_only_from_an_imag
 
 #[test]
 fn a_command_with_fetch_keeps_the_file_of_a_lost_cluster() {
-    for pack in ["gzip", "zstd"] {
+    for compression in ["gzip", "zstd"] {
         let test_target = TestTarget::new();
-        let more = json!({ "interval": "1000h", "compress": pack });
-        let config = test_target.exec_config(&commands(&test_target), &more);
+        let more = json!({ "interval": "1000h", "compress": compression });
+        let config = test_target.exec_config(&backend_commands(&test_target), &more);
         let mut old = Options::default().flags(&["-auto-backup", &config]).start();
         old.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v DEFAULT (random()))"]);
-        write(&old, &test_target);
+        write_and_back_up(&old, &test_target);
         old.restart();
-        write(&old, &test_target);
+        write_and_back_up(&old, &test_target);
         let [name] = &test_target.backups()[..] else { panic!("{:?}", test_target.backups()) };
-        let only = fs::read(test_target.folder().join(name)).unwrap();
+        let only = fs::read(test_target.dir().join(name)).unwrap();
         drop(old);
         let new = Options::default().flags(&["-auto-backup", &config]).start();
         new.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY)"]);
-        write(&new, &test_target);
-        write(&new, &test_target);
+        write_and_back_up(&new, &test_target);
+        write_and_back_up(&new, &test_target);
         let [kept, _] = &test_target.backups()[..] else { panic!("{:?}", test_target.backups()) };
-        assert!(fs::read(test_target.folder().join(kept)).unwrap() == only, "{pack}");
+        assert!(fs::read(test_target.dir().join(kept)).unwrap() == only, "{compression}");
     }
 }
 
 #[test]
-fn the_name_of_a_history_gives_no_log_that_ends_before_its_last_copy() {
+fn a_named_timeline_is_not_restored_from_an_archive_older_than_its_last_backup() {
     let test_target = TestTarget::new();
     let target = |label: &str, mut more: Value| {
         (more["type"], more["label"]) = (json!("file"), json!(label));
         (more["interval"], more["timestamp"]) = (json!("1000h"), json!(true));
-        more["sub"] = json!({ "dir": test_target.beside(label), "name": "b.gz" });
+        more["sub"] = json!({ "dir": test_target.sibling(label), "name": "b.gz" });
         more
     };
     let (usb, nas) = (target("usb", json!({ "log": "50ms" })), target("nas", json!({})));
-    let path = test_target.beside("backup.json");
+    let path = test_target.sibling("backup.json");
     let configure = |targets: Value| fs::write(&path, targets.to_string()).unwrap();
     configure(json!([usb, nas]));
     let mut server = Options::default().flags(&["-auto-backup", path.to_str().unwrap()]).start();
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY)"]);
-    write(&server, &test_target);
+    write_and_back_up(&server, &test_target);
     configure(json!([nas]));
     server.restart();
-    let last = write(&server, &test_target);
+    let last = write_and_back_up(&server, &test_target);
     configure(json!([usb, nas]));
     let name = |at: usize| listed(&test_target)["targets"][at]["histories"][0]["name"].take();
     let latest = ["--at", "latest", "--timeline", name(0).as_str().unwrap()].map(str::to_owned);
     let latest: Vec<&str> = latest.iter().map(String::as_str).collect();
     assert_refused(restored(&test_target, &latest), 2, &["is later", "--newest-copy"]);
-    let own = name(1);
-    fs::remove_dir_all(test_target.beside("usb")).unwrap();
+    let nas_timeline = name(1);
+    fs::remove_dir_all(test_target.sibling("usb")).unwrap();
     assert_eq!(client(&test_target, &["backups"]).0, 3);
     assert_eq!(
-        restored(&test_target, &["--newest-copy", "--timeline", own.as_str().unwrap()]),
+        restored(&test_target, &["--newest-copy", "--timeline", nas_timeline.as_str().unwrap()]),
         Ok(last)
     );
 }

@@ -5,7 +5,10 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::{archiving, await_archived, await_copy, client, contents, fields, fill_file};
+use super::{
+    archive_fields, await_archived, await_backup_at, client, contents, fill_log_file,
+    start_archiving,
+};
 use crate::backups::bucket::Bucket;
 use crate::backups::test_target::TestTarget;
 use crate::support::programs::client_program;
@@ -15,11 +18,11 @@ use crate::support::server::Options;
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn no_command_downloads_a_file_twice() {
     let (target, bucket) = (TestTarget::new(), Bucket::start());
-    let mut config = fields();
+    let mut config = archive_fields();
     (config["type"], config["sub"]) = (json!("s3"), bucket.sub("b.gz"));
     let config = target.config(&config);
-    let mut server = archiving(&config);
-    fill_file(&server);
+    let mut server = start_archiving(&config);
+    fill_log_file(&server);
     let insert = |_| {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server).to_string()
@@ -31,13 +34,14 @@ fn no_command_downloads_a_file_twice() {
         let count = |name: &String| bucket.proxy.count(&["GET ", &format!("/{name}?")]);
         let before: Vec<usize> = names.iter().map(count).collect();
         work();
-        let counts: Vec<_> = names.iter().zip(before).map(|(it, n)| (count(it) - n, it)).collect();
-        assert_eq!(counts.iter().map(|it| it.0).max(), Some(1), "{what}: {counts:?}");
+        let counts: Vec<_> =
+            names.iter().zip(before).map(|(name, n)| (count(name) - n, name)).collect();
+        assert_eq!(counts.iter().map(|pair| pair.0).max(), Some(1), "{what}: {counts:?}");
     };
     let run = |words: &[&str]| {
-        std::fs::remove_dir_all(target.beside("cache")).ok();
-        let (status, _, said) = client(&target, words);
-        assert_eq!(status, 0, "{words:?}: {said}");
+        std::fs::remove_dir_all(target.sibling("cache")).ok();
+        let (status, _, stderr) = client(&target, words);
+        assert_eq!(status, 0, "{words:?}: {stderr}");
     };
     let host = server.http().to_string();
     // The leader reads the lists too.
@@ -47,7 +51,8 @@ fn no_command_downloads_a_file_twice() {
     let expected = contents(&server);
     server.kill9();
 
-    let [latest, copy] = ["latest.db", "copy.db"].map(|it| target.beside(it).display().to_string());
+    let [latest, copy] =
+        ["latest.db", "copy.db"].map(|name| target.sibling(name).display().to_string());
     for words in [
         &["restore", "--at", "latest", "-o", &latest][..],
         &["restore", "--newest-copy", "-o", &copy],
@@ -58,7 +63,7 @@ fn no_command_downloads_a_file_twice() {
     ] {
         assert_once(&words.join(" "), &[], &|| run(&[words, &["--from", &config]].concat()));
     }
-    let file = target.beside("restore.json");
+    let file = target.sibling("restore.json");
     let restore = json!({ "type": "s3", "sub": bucket.sub("b.gz"), "at": "latest" });
     std::fs::write(&file, restore.to_string()).unwrap();
     assert_once("-auto-restore", &[], &|| {
@@ -68,16 +73,16 @@ fn no_command_downloads_a_file_twice() {
 }
 
 #[test]
-fn a_lack_of_room_names_the_folder_and_the_way_to_another() {
+fn a_lack_of_space_reports_the_directory_and_how_to_choose_another() {
     let target = TestTarget::new();
-    let config = target.config(&fields());
-    let server = archiving(&config);
-    let entry = fill_file(&server);
+    let config = target.config(&archive_fields());
+    let server = start_archiving(&config);
+    let entry = fill_log_file(&server);
     assert_eq!(client(&target, &["-H", &server.http().to_string(), "backups", "now"]).0, 0);
-    await_copy(&server, entry);
-    let folder = target.beside("small");
-    std::fs::create_dir(&folder).unwrap();
-    for (words, way) in [
+    await_backup_at(&server, entry);
+    let dir = target.sibling("small");
+    std::fs::create_dir(&dir).unwrap();
+    for (words, remedy) in [
         ("restore --at latest -o out.db", " -o"),
         ("restore --newest-copy -o out.db", " -o"),
         ("query --at latest 'SELECT 1'", "XDG_CACHE_HOME"),
@@ -85,12 +90,13 @@ fn a_lack_of_room_names_the_folder_and_the_way_to_another() {
     ] {
         let script = format!("ulimit -f 100; exec \"$0\" {words} --from {config}");
         let mut command = Command::new("sh");
-        command.args(["-c", &script, client_program()]).current_dir(&folder);
+        command.args(["-c", &script, client_program()]).current_dir(&dir);
         command.env("QUORLITE_HOST", server.http().to_string());
-        let ran = command.env("TMPDIR", &folder).env("XDG_CACHE_HOME", &folder).output().unwrap();
-        let said = String::from_utf8_lossy(&ran.stderr);
-        let is_helpful = said.contains(&format!(" in {}", folder.display())) && said.contains(way);
-        assert!(ran.status.code() == Some(8) && is_helpful, "{words}: {said}");
+        let output = command.env("TMPDIR", &dir).env("XDG_CACHE_HOME", &dir).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let is_helpful =
+            stderr.contains(&format!(" in {}", dir.display())) && stderr.contains(remedy);
+        assert!(output.status.code() == Some(8) && is_helpful, "{words}: {stderr}");
     }
 }
 

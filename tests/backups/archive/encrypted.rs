@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    after, archiving, assert_refused, await_archived, await_copy, await_log, client, commands,
-    contents, fields, log_files, restored,
+    archive_fields, assert_refused, await_archive_status, await_archived, await_backup_at,
+    backend_commands, client, contents, log_files, restored, restored_after, start_archiving,
 };
 use crate::backups::test_target::{TestTarget, WAIT_MAX, status};
 use crate::support::server::{Options, Server};
@@ -18,72 +18,75 @@ use crate::support::{database, eventually, skipping};
 
 /// Generates a key pair next to the target. Returns the public key and the path of the secret key.
 pub(super) fn keygen(target: &TestTarget, name: &str) -> (String, String) {
-    let file = target.beside(name).display().to_string();
-    let (code, public, said) = client(target, &["keygen", "-o", &file]);
-    assert_eq!(code, 0, "{said}");
+    let file = target.sibling(name).display().to_string();
+    let (code, public, stderr) = client(target, &["keygen", "-o", &file]);
+    assert_eq!(code, 0, "{stderr}");
     (public.trim().to_owned(), file)
 }
 
 /// The fields that turn the archive on, extended or overridden by `more`.
-pub(super) fn with(more: &Value) -> Value {
-    let mut all = fields();
+pub(super) fn archive_fields_with(more: &Value) -> Value {
+    let mut all = archive_fields();
     all.as_object_mut().expect("fields").extend(more.as_object().expect("fields").clone());
     all
 }
 
-pub(super) fn files_in(folder: &Path) -> Vec<std::path::PathBuf> {
-    let found = fs::read_dir(folder).expect("it is a folder").flatten().map(|it| it.path());
-    found.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
+pub(super) fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
+    let paths = fs::read_dir(dir).expect("it is a folder").flatten().map(|entry| entry.path());
+    paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 
-fn restore_file(target: &TestTarget, more: &Value) -> String {
-    let mut config = json!({ "type": "file", "sub": { "dir": target.folder(), "name": "b.gz" } });
+fn write_restore_config(target: &TestTarget, more: &Value) -> String {
+    let mut config = json!({ "type": "file", "sub": { "dir": target.dir(), "name": "b.gz" } });
     config.as_object_mut().expect("fields").extend(more.as_object().expect("fields").clone());
-    fs::write(target.beside("restore.json"), config.to_string()).expect("it is written");
-    target.beside("restore.json").display().to_string()
+    fs::write(target.sibling("restore.json"), config.to_string()).expect("it is written");
+    target.sibling("restore.json").display().to_string()
 }
 
-fn refusal(flag: &str, file: &str) -> String {
+fn log_of_refused_start(flag: &str, file: &str) -> String {
     let mut server = Options::default().flags(&[flag, file]).build();
-    assert!(!server.start_or_end(), "it has started");
+    assert!(!server.start_or_exit(), "it has started");
     server.log()
 }
 
-fn await_copies(server: &Server, count: u64) {
+fn await_backup_count(server: &Server, count: u64) {
     eventually("the copies", WAIT_MAX, || (status(server)["kept"] == count).then_some(()));
     await_archived(server);
 }
 
 #[test]
-fn a_node_with_only_the_public_key_leaves_nothing_in_clear() {
+fn a_node_with_only_the_public_key_stores_no_data_unencrypted() {
     let target = TestTarget::new();
     let (public, key) = keygen(&target, "key");
     let more = json!({ "encrypt": { "recipients": [public] }, "interval": "300ms", "keep": 50 });
-    let mut server = archiving(&target.config(&with(&more)));
+    let mut server = start_archiving(&target.config(&archive_fields_with(&more)));
     server.post("/settings", &json!({ "name": "past-keep", "value": "0" }));
     server.execute(&["CREATE TABLE hidden_name (v)", "INSERT INTO hidden_name VALUES('hidden')"]);
     let (first, state) = (await_archived(&server), contents(&server));
-    await_copy(&server, first);
+    await_backup_at(&server, first);
     // This change is too large for an entry, so it gets a file of its own.
     server.execute(&["INSERT INTO hidden_name VALUES('hidden' || hex(randomblob(6000000)))"]);
     await_archived(&server);
     let timeline = status(&server)["log"]["timeline"].take();
     server.restart();
     server.execute(&["DELETE FROM hidden_name"]);
-    await_copy(&server, await_archived(&server));
-    let seen = status(&server);
-    assert_eq!((&seen["log"]["timeline"], &seen["log"]["gaps"]), (&timeline, &json!([])));
-    assert!(seen["encrypt"]["off_without_identity"].as_str().unwrap().contains("proof"));
+    await_backup_at(&server, await_archived(&server));
+    let backup_status = status(&server);
+    assert_eq!(
+        (&backup_status["log"]["timeline"], &backup_status["log"]["gaps"]),
+        (&timeline, &json!([]))
+    );
+    assert!(backup_status["encrypt"]["off_without_identity"].as_str().unwrap().contains("proof"));
     assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 200);
     assert_eq!(server.post_bytes(&format!("/db/archive/state?before={first}"), b"").status(), 409);
 
-    for path in files_in(&target.folder()) {
+    for path in files_in(&target.dir()) {
         let bytes = fs::read(&path).unwrap_or_default();
         let has = |word: &[u8]| memchr::memmem::find(&bytes, word).is_some();
         let is_list = bytes.len() < 100_000 && std::str::from_utf8(&bytes).is_ok();
         assert!(!has(b"hidden") && (is_list || has(b"age-encryption.org/v1")), "{path:?}");
     }
-    assert_refused(after(&target, first), 2, &["is encrypted", "--identity"]);
+    assert_refused(restored_after(&target, first), 2, &["is encrypted", "--identity"]);
     let (before, host) = ((first + 1).to_string(), server.http().to_string());
     let other = keygen(&target, "other").1;
     assert_refused(
@@ -92,25 +95,26 @@ fn a_node_with_only_the_public_key_leaves_nothing_in_clear() {
         &["another key"],
     );
     assert_eq!(restored(&target, &["--before", &before, "--identity", &key]), Ok(state.clone()));
-    let (code, said, _) = client(&target, &["verify", "--identity", &key, "--max-age", "1h"]);
-    assert!(code == 0 && said.contains("give the same pages"), "{said}");
+    let (code, stdout, _) = client(&target, &["verify", "--identity", &key, "--max-age", "1h"]);
+    assert!(code == 0 && stdout.contains("give the same pages"), "{stdout}");
 
-    let file = restore_file(&target, &json!({ "before": first + 1, "continue_on_failure": true }));
-    assert!(refusal("-auto-restore", &file).contains("\"identity_file\""));
-    let file = restore_file(&target, &json!({ "before": first + 1, "identity_file": key }));
+    let file =
+        write_restore_config(&target, &json!({ "before": first + 1, "continue_on_failure": true }));
+    assert!(log_of_refused_start("-auto-restore", &file).contains("\"identity_file\""));
+    let file = write_restore_config(&target, &json!({ "before": first + 1, "identity_file": key }));
     let mut empty = Options::default().flags(&["-auto-restore", &file]).start();
     assert_eq!(contents(&empty), state);
     let words = ["restore", "--yes", "--before", &before, "--identity", &key, "-H", &host];
     assert_eq!(client(&target, &words).0, 0);
     assert_eq!(contents(&server), state);
-    assert!(!target.beside("cache").exists());
+    assert!(!target.sibling("cache").exists());
     // The secret key can be removed from the host once the node has restored its data.
     fs::remove_file(key).unwrap();
     empty.restart();
 }
 
 #[test]
-fn stock_programs_open_a_scheduled_copy() {
+fn age_and_gunzip_open_a_scheduled_backup() {
     if Command::new("age").arg("--version").output().is_err() {
         return skipping::skip("age is not installed");
     }
@@ -119,29 +123,30 @@ fn stock_programs_open_a_scheduled_copy() {
     let more = json!({ "encrypt": { "recipients": public } });
     let server = crate::backups::test_target::server(&target.config(&more));
     crate::backups::test_target::await_backup(&server);
-    let (copy, clear) = (target.folder().join("b.gz"), target.beside("clear.db"));
-    let line = format!("age -d -i {key} {} | gunzip > {}", copy.display(), clear.display());
+    let (copy, decrypted) = (target.dir().join("b.gz"), target.sibling("clear.db"));
+    let line = format!("age -d -i {key} {} | gunzip > {}", copy.display(), decrypted.display());
     assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
-    assert_eq!(database::contents(&clear), contents(&server));
+    assert_eq!(database::contents(&decrypted), contents(&server));
 }
 
 #[test]
-fn keys_can_change_and_clear_files_never_follow_by_mistake() {
+fn keys_can_change_and_encryption_is_never_dropped_by_mistake() {
     let target = TestTarget::new();
     let ((old, old_key), (new, new_key)) = (keygen(&target, "old"), keygen(&target, "new"));
-    let mut server = archiving(&target.config(&fields()));
+    let mut server = start_archiving(&target.config(&archive_fields()));
     let mut states = Vec::new();
     for (count, public, key) in [(2, old, &old_key), (3, new, &new_key)] {
-        target
-            .config(&with(&json!({ "encrypt": { "recipients": [public], "identity_file": key } })));
+        target.config(&archive_fields_with(
+            &json!({ "encrypt": { "recipients": [public], "identity_file": key } }),
+        ));
         server.restart();
-        await_copies(&server, count);
+        await_backup_count(&server, count);
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         states.push(((await_archived(&server) + 1).to_string(), contents(&server), key));
     }
     assert!(status(&server)["warning"].as_str().unwrap().contains("not encrypted"));
-    await_log(&server, "a proof that lacks the old key", |log| {
-        log["not_proven_because"].as_str().is_some_and(|why| why.contains("lacks"))
+    await_archive_status(&server, "a proof that lacks the old key", |log| {
+        log["not_proven_because"].as_str().is_some_and(|reason| reason.contains("lacks"))
     });
     for (before, state, key) in &states {
         assert_eq!(restored(&target, &["--before", before, "--identity", key]).as_ref(), Ok(state));
@@ -149,15 +154,17 @@ fn keys_can_change_and_clear_files_never_follow_by_mistake() {
 
     assert_eq!(client(&target, &["verify", "--identity", &new_key]).0, 0);
 
-    target.config(&fields());
+    target.config(&archive_fields());
     server.restart();
     let files = log_files(&target);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    await_log(&server, "a refusal", |log| log["alarm"].to_string().contains("nothing is sent in"));
+    await_archive_status(&server, "a refusal", |log| {
+        log["alarm"].to_string().contains("nothing is sent in")
+    });
     assert_eq!((log_files(&target), target.catalogue()["sequence"].take()), (files, json!(3)));
-    target.config(&with(&json!({ "encrypt": false })));
+    target.config(&archive_fields_with(&json!({ "encrypt": false })));
     server.restart();
-    await_copies(&server, 4);
+    await_backup_count(&server, 4);
 }
 
 #[test]
@@ -165,23 +172,22 @@ fn a_damaged_or_renamed_file_never_gives_a_wrong_state() {
     let target = TestTarget::new();
     let (public, key) = keygen(&target, "key");
     let more = json!({ "encrypt": { "recipients": [public] }, "interval": "200ms" });
-    let mut server = archiving(&target.config(&with(&more)));
+    let mut server = start_archiving(&target.config(&archive_fields_with(&more)));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     // The first backup may already contain the table, and the test needs two archive log files.
     await_archived(&server);
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    await_copy(&server, await_archived(&server));
+    await_backup_at(&server, await_archived(&server));
     let state = contents(&server);
     server.terminate(Signal::TERM);
     let mut copies = target.backups();
     copies.retain(|name| name.ends_with("_b.gz"));
-    copies
-        .sort_by_key(|name| fs::metadata(target.folder().join(name)).unwrap().modified().unwrap());
+    copies.sort_by_key(|name| fs::metadata(target.dir().join(name)).unwrap().modified().unwrap());
     let [.., older, newest] = &copies[..] else { panic!("{copies:?}") };
-    let (older, newest) = (target.folder().join(older), target.folder().join(newest));
-    let sound = fs::read(&newest).unwrap();
-    let flipped = |at: usize| [&sound[..at], &[sound[at] ^ 1], &sound[at + 1..]].concat();
-    let (cut, end) = (sound[..sound.len() - 20].to_vec(), sound.len() - 1);
+    let (older, newest) = (target.dir().join(older), target.dir().join(newest));
+    let intact = fs::read(&newest).unwrap();
+    let flipped = |at: usize| [&intact[..at], &[intact[at] ^ 1], &intact[at + 1..]].concat();
+    let (cut, end) = (intact[..intact.len() - 20].to_vec(), intact.len() - 1);
     for bad in [cut, flipped(3), flipped(40), flipped(end), fs::read(older).unwrap()] {
         fs::write(&newest, bad).unwrap();
         assert_eq!(restored(&target, &["--at", "latest", "--identity", &key]), Ok(state.clone()));
@@ -212,21 +218,25 @@ fn a_node_does_not_start_with_unusable_keys() {
         (json!({ "recipients": [public], "identity_file": other }), "belongs to"),
         (json!({ "recipients": [public], "identity_file": "/no/key" }), "cannot read"),
     ] {
-        let said = refusal("-auto-backup", &target.config(&json!({ "encrypt": encrypt })));
-        assert!(said.contains(words) && !said.contains("AGE-SECRET-KEY-1"), "{said}");
+        let log =
+            log_of_refused_start("-auto-backup", &target.config(&json!({ "encrypt": encrypt })));
+        assert!(log.contains(words) && !log.contains("AGE-SECRET-KEY-1"), "{log}");
     }
 }
 
 #[test]
 fn a_fetch_that_does_not_undo_the_command_stops_the_archive() {
     let target = TestTarget::new();
-    let mut sub = commands(&target);
+    let mut sub = backend_commands(&target);
     sub["command"] = json!(sub["command"].as_str().unwrap().replace("cat >", "gzip >"));
-    let server = Options::default().flags(&["-auto-backup", &target.exec_config(&sub, &fields())]);
+    let server =
+        Options::default().flags(&["-auto-backup", &target.exec_config(&sub, &archive_fields())]);
     let server = server.start();
     for _ in 0..10 {
         server.execute(&["CREATE TABLE IF NOT EXISTS t (v)", "INSERT INTO t VALUES(1)"]);
-        await_log(&server, "an alarm", |log| log["alarm"].to_string().contains("must undo that"));
+        await_archive_status(&server, "an alarm", |log| {
+            log["alarm"].to_string().contains("must undo that")
+        });
         assert_eq!(server.get("/readyz?backup_max_age=1h").status(), 503);
         std::thread::sleep(std::time::Duration::from_millis(60));
     }

@@ -14,13 +14,13 @@ use rusqlite::Connection;
 use serde_json::json;
 
 use super::oracle::{self, State, TABLES, WORDS};
-use super::{applied, await_archived, await_copy, client, fields};
+use super::{applied_index, archive_fields, await_archived, await_backup_at, client};
 use crate::backups::test_target::TestTarget;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database, environment_number};
 
-const QUESTIONS: usize = 10;
+const REQUESTS_PER_SEED: usize = 10;
 
 /// A schema consists of one randomly chosen alternative from each group.
 const SCHEMAS: &[&[&str]] = &[
@@ -118,20 +118,22 @@ fn every_way_back_is_exact_or_changes_nothing() {
     let mut tally = Tally::new();
     for seed in first..first + count {
         let mut history = History::begin(seed);
-        for _ in 0..QUESTIONS {
-            history.go_on();
+        for _ in 0..REQUESTS_PER_SEED {
+            history.write_more();
             history.ask(&mut tally);
         }
     }
-    say(&format!("{count} histories from {first}, (exact, refused): {tally:?}"));
-    let (exact, refused) = tally.values().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+    print_stderr(&format!("{count} histories from {first}, (exact, refused): {tally:?}"));
+    let (exact, refused) =
+        tally.values().fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1));
     assert!(exact > refused || count == 1, "{tally:?}");
 }
 
 impl History {
     fn begin(seed: u64) -> Self {
         let target = TestTarget::new();
-        let server = Options::default().flags(&["-auto-backup", &target.config(&fields())]).start();
+        let server =
+            Options::default().flags(&["-auto-backup", &target.config(&archive_fields())]).start();
         let mut history = Self {
             random: Random(seed),
             plain: Connection::open_in_memory().unwrap(),
@@ -148,7 +150,7 @@ impl History {
             history.write(sql, 0);
         }
         INSERTS.iter().for_each(|sql| history.write(sql, 0));
-        await_copy(&history.server, 0);
+        await_backup_at(&history.server, 0);
         history.write(INSERTS[0], 0);
         history.entries.clear();
         history.file = history.backup();
@@ -160,11 +162,11 @@ impl History {
     }
 
     /// Runs a few random writes, sometimes while the target is unavailable, and sometimes a load.
-    fn go_on(&mut self) {
-        let (folder, away) = (self.target.folder(), self.target.beside("away"));
+    fn write_more(&mut self) {
+        let (dir, away) = (self.target.dir(), self.target.sibling("away"));
         let is_away = self.random.below(12) == 0;
         if is_away {
-            fs::rename(&folder, &away).unwrap();
+            fs::rename(&dir, &away).unwrap();
         }
         for _ in 0..2 + self.random.below(4) {
             let kind = self.pick(&[INSERTS, CHANGES]);
@@ -172,7 +174,7 @@ impl History {
             self.write(sql, others);
         }
         if is_away {
-            fs::rename(&away, &folder).unwrap();
+            fs::rename(&away, &dir).unwrap();
         }
         if self.random.below(15) == 0 {
             let backup = self.backup();
@@ -180,7 +182,7 @@ impl History {
             assert_eq!(self.server.post_bytes("/db/load", &file).status(), 200);
             self.scenario.push("a load".to_owned());
             self.adopt(&file);
-            await_copy(&self.server, applied(&self.server));
+            await_backup_at(&self.server, applied_index(&self.server));
         }
     }
 
@@ -196,7 +198,7 @@ impl History {
                 other => sql.push(other),
             }
         }
-        let other = |place| format!("INSERT INTO event VALUES({})", self.serial + place);
+        let other = |offset| format!("INSERT INTO event VALUES({})", self.serial + offset);
         let all: Vec<String> = [sql].into_iter().chain((0..others).map(other)).collect();
         let send = |sql: &String| {
             let reply = self.server.post("/db/execute?raft_index", &json!([sql])).json();
@@ -212,13 +214,13 @@ impl History {
         in_order.sort();
         for ((entry, is_done), sql) in in_order {
             assert_eq!(self.plain.execute_batch(sql).is_ok(), *is_done, "{sql}");
-            self.states.insert(*entry, State::of(&self.plain));
+            self.states.insert(*entry, State::from_connection(&self.plain));
             self.scenario.push(format!("{entry}: {sql}"));
         }
         // Times have whole milliseconds.
         std::thread::sleep(Duration::from_millis(2));
         let time = format!("{:.3}", jiff::Timestamp::now());
-        self.entries.push((done[0].0, time, State::of(&self.plain)));
+        self.entries.push((done[0].0, time, State::from_connection(&self.plain)));
         std::thread::sleep(Duration::from_millis(2));
     }
 
@@ -227,7 +229,7 @@ impl History {
     }
 
     fn open(&self, file: &[u8]) -> Connection {
-        let path = self.target.beside("live.db");
+        let path = self.target.sibling("live.db");
         fs::remove_file(&path).ok();
         fs::write(&path, file).unwrap();
         database::open(&path)
@@ -239,7 +241,7 @@ impl History {
         let copy = rusqlite::backup::Backup::new(&source, &mut self.plain).unwrap();
         copy.step(-1).unwrap();
         drop(copy);
-        self.states.insert(applied(&self.server), State::of(&self.plain));
+        self.states.insert(applied_index(&self.server), State::from_connection(&self.plain));
     }
 
     fn before(&self, entry: u64) -> &State {
@@ -251,11 +253,11 @@ impl History {
         await_archived(&self.server);
         let question = self.pick(&[Moment, Tables, Missing, Revert, Revert]);
         let back = self.pick(&[3, 3, 6, self.entries.len()]).min(self.entries.len());
-        let place = self.pick(&Vec::from_iter(self.entries.len() - back..self.entries.len()));
+        let position = self.pick(&Vec::from_iter(self.entries.len() - back..self.entries.len()));
         let is_exact = if question == Moment {
-            self.ask_moment(place)
+            self.ask_moment(position)
         } else {
-            self.ask_change(question, place)
+            self.ask_change(question, position)
         };
         let counts = tally.entry(question).or_default();
         *counts = (counts.0 + u32::from(is_exact), counts.1 + u32::from(!is_exact));
@@ -264,42 +266,42 @@ impl History {
     /// Runs the client. Returns `true` if it succeeded, and `false` if it refused.
     fn run(&mut self, words: &[&str]) -> bool {
         let port = self.server.http().port().to_string();
-        let (status, shown, said) = client(&self.target, &[&["-p", &port], words].concat());
-        self.scenario.push(format!("{words:?}: status {status}\n{shown}{said}"));
+        let (status, stdout, stderr) = client(&self.target, &[&["-p", &port], words].concat());
+        self.scenario.push(format!("{words:?}: status {status}\n{stdout}{stderr}"));
         assert!([0, 1, 2, 7].contains(&status));
         status == 0
     }
 
-    fn ask_moment(&mut self, place: usize) -> bool {
-        let (entry, time, then) = self.entries[place].clone();
+    fn ask_moment(&mut self, position: usize) -> bool {
+        let (entry, time, then) = self.entries[position].clone();
         // Only a later entry shows that the archive is complete up to a time.
-        let (moment, expected) = if place + 1 < self.entries.len() && self.random.below(2) == 0 {
+        let (moment, expected) = if position + 1 < self.entries.len() && self.random.below(2) == 0 {
             (["--at".to_owned(), time], then)
         } else {
             (["--before".to_owned(), entry.to_string()], self.before(entry).clone())
         };
-        let path = self.target.beside("moment.db");
+        let path = self.target.sibling("moment.db");
         fs::remove_file(&path).ok();
-        let config = self.target.beside("backup.json");
+        let config = self.target.sibling("backup.json");
         let mut words = vec!["restore", "-o", path.to_str().unwrap(), &moment[0], &moment[1]];
         // Without `--from`, the state comes from the node's undo log.
-        if place.is_multiple_of(2) {
+        if position.is_multiple_of(2) {
             words.extend(["--from", config.to_str().unwrap()]);
         }
         let is_done = self.run(&words);
         assert!(is_done, "the archive has every moment");
-        assert_eq!(State::of(&database::open(&path)), expected);
+        assert_eq!(State::from_connection(&database::open(&path)), expected);
         is_done
     }
 
     /// Requests a restore of tables or a revert, and checks the result. Returns `false` if the
     /// client refused.
-    fn ask_change(&mut self, question: Question, place: usize) -> bool {
-        let entry = self.entries[place].0;
+    fn ask_change(&mut self, question: Question, position: usize) -> bool {
+        let entry = self.entries[position].0;
         let (live, old, number) =
-            (State::of(&self.plain), self.before(entry).clone(), entry.to_string());
-        let one = [self.pick(&TABLES).0];
-        let tables = self.pick(&[&one[..], &["customer", "sale"], &["customer"]]);
+            (State::from_connection(&self.plain), self.before(entry).clone(), entry.to_string());
+        let single_table = [self.pick(&TABLES).0];
+        let tables = self.pick(&[&single_table[..], &["customer", "sale"], &["customer"]]);
         let mut words = vec!["restore", "--before", &number];
         words.extend(tables.iter().flat_map(|table| ["--table", table]));
         let expected = match question {
@@ -316,13 +318,13 @@ impl History {
         let is_done = self.run(&[&words[..], &["--yes"]].concat());
         let file = self.backup();
         let result = self.open(&file);
-        let found = State::of(&result);
+        let actual = State::from_connection(&result);
         if !is_done {
-            assert_eq!(found, live, "the refusal has changed something");
+            assert_eq!(actual, live, "the refusal has changed something");
             return false;
         }
         let expected = expected.expect("later writes conflict, so it must refuse");
-        assert!(found.is(&expected), "found {found:?}\nexpected {expected:?}");
+        assert!(actual.matches(&expected), "found {actual:?}\nexpected {expected:?}");
         oracle::assert_usable(&result, "afterwards");
         let is_enforced = database::rows(&self.plain, "PRAGMA foreign_keys") == ["Integer(1)"];
         assert!(!is_enforced || oracle::orphans(&result).is_empty(), "a sale has no customer");
@@ -334,8 +336,11 @@ impl History {
         }
         if question != Question::Tables {
             let (known, earlier) = (live.misplaced_sales(), old.misplaced_sales());
-            let mut misplaced = found.misplaced_sales().into_iter();
-            assert!(!is_enforced || misplaced.all(|it| known.contains(it) || earlier.contains(it)));
+            let mut misplaced = actual.misplaced_sales().into_iter();
+            assert!(
+                !is_enforced
+                    || misplaced.all(|sale| known.contains(sale) || earlier.contains(sale))
+            );
         }
         self.adopt(&file);
         true
@@ -345,7 +350,7 @@ impl History {
 impl Drop for History {
     fn drop(&mut self) {
         if std::thread::panicking() || std::env::var_os("HISTORY_SHOW").is_some() {
-            say(&self.scenario.join("\n"));
+            print_stderr(&self.scenario.join("\n"));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use rusqlite::Connection;
 use serde_json::json;
 
-use super::applied;
+use super::applied_index;
 use crate::support::hrana::Stream;
 use crate::support::programs::client_program;
 use crate::support::server::{Options, Server};
@@ -28,10 +28,10 @@ const BY_NAME: &str = "UPDATE t SET n = 0 WHERE id IN
     (SELECT u.id FROM t u JOIN p ON p.id = u.p WHERE name = 'a')";
 
 /// Runs `start`, then `mistake`, then the `later` statements. Returns the entry of the mistake.
-fn play(server: &Server, start: &str, mistake: &str, later: &[&str]) -> String {
+fn make_mistake(server: &Server, start: &str, mistake: &str, later: &[&str]) -> String {
     server.execute(&[start]);
     server.execute(&[mistake]);
-    let entry = applied(server).to_string();
+    let entry = applied_index(server).to_string();
     for sql in later {
         server.execute(&[sql]);
     }
@@ -44,11 +44,11 @@ fn play(server: &Server, start: &str, mistake: &str, later: &[&str]) -> String {
 fn run(server: &Server, words: &[&str], refusal: &str) {
     let mut command = Command::new(client_program());
     command.args(["-H", &server.http().to_string()]).args(words).env_remove("QUORLITE_ARCHIVE");
-    command.env("XDG_CACHE_HOME", server.scratch());
-    let ran = command.stdin(Stdio::null()).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stderr);
-    assert_eq!(ran.status.code(), Some(i32::from(!refusal.is_empty())), "{words:?}: {said}");
-    assert!(said.contains(refusal), "{said}");
+    command.env("XDG_CACHE_HOME", server.temp_dir());
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(i32::from(!refusal.is_empty())), "{words:?}: {stderr}");
+    assert!(stderr.contains(refusal), "{stderr}");
 }
 
 #[track_caller]
@@ -60,7 +60,7 @@ fn assert_as_without_mistake(server: &Server, start: &str, later: &[&str]) {
 }
 
 #[test]
-fn what_became_of_other_rows_is_no_conflict() {
+fn later_changes_to_other_rows_are_no_conflict() {
     let server = Options::default().start();
     let with_text_keys = START.replace("INTEGER", "TEXT");
     for start in [START, &with_text_keys, &with_text_keys.replace("n);", "n) WITHOUT ROWID;")] {
@@ -72,7 +72,7 @@ fn what_became_of_other_rows_is_no_conflict() {
             (DELETE, &[BY_NAME]),
             (DELETE, &["DELETE FROM t WHERE p = 1"]),
         ] {
-            run(&server, &["revert", &play(&server, start, mistake, later)], "");
+            run(&server, &["revert", &make_mistake(&server, start, mistake, later)], "");
             assert_as_without_mistake(&server, start, later);
         }
     }
@@ -82,11 +82,15 @@ fn what_became_of_other_rows_is_no_conflict() {
 fn a_new_row_never_gets_the_values_of_the_one_whose_key_it_took() {
     let server = Options::default().start();
     let later = ["DELETE FROM t WHERE id = 3", "INSERT INTO t(p, n) VALUES(1, 0)"];
-    let entry = play(&server, START, ZERO, &later);
+    let entry = make_mistake(&server, START, ZERO, &later);
     run(&server, &["revert", &entry], "row 3: it has been deleted, and a newer row has its key");
     run(&server, &["revert", &entry, "--skip-rows"], "");
     assert_as_without_mistake(&server, START, &later);
-    run(&server, &["revert", &play(&server, START, ZERO, &[&later.join(";")])], "--same-rows");
+    run(
+        &server,
+        &["revert", &make_mistake(&server, START, ZERO, &[&later.join(";")])],
+        "--same-rows",
+    );
 }
 
 #[test]
@@ -95,7 +99,7 @@ fn a_write_to_a_newer_row_by_its_id_moves_with_that_row() {
     let add = ADD.replace('3', "2");
     for (write, refusal) in [("UPDATE t SET n = 7 WHERE id IN (2, 3)", "n = 7"), (&add, "")] {
         let later = ["INSERT INTO t VALUES(NULL, 1, 5)", write];
-        let entry = play(&server, START, "DELETE FROM t WHERE id > 1", &later);
+        let entry = make_mistake(&server, START, "DELETE FROM t WHERE id > 1", &later);
         run(&server, &["revert", &entry, "--new-ids"], refusal);
     }
     assert_eq!(server.value(ROWS), "[1,1,10],[2,2,20],[3,2,30],[4,1,6]");
@@ -110,7 +114,7 @@ fn a_row_that_was_saved_again_under_its_id_is_not_doubled() {
         &["INSERT INTO t VALUES(NULL, 1, 1), (3, 2, 35) ON CONFLICT DO UPDATE SET n = 35"],
         &["UPDATE t SET id = 3 WHERE id = 1"],
     ] {
-        let entry = play(&server, START, "DELETE FROM t WHERE id = 3", later);
+        let entry = make_mistake(&server, START, "DELETE FROM t WHERE id = 3", later);
         run(&server, &["revert", &entry, "--new-ids"], "may have named the id");
     }
 }
@@ -123,7 +127,7 @@ fn a_child_that_is_older_than_the_newer_parent_stays_with_the_old_one() {
         "INSERT INTO p(id, name) VALUES(NULL, 'c')",
         "INSERT INTO t SELECT 5, max(id), 50 FROM p",
     ];
-    let entry = play(&server, START, "DELETE FROM p WHERE id = 2", &later);
+    let entry = make_mistake(&server, START, "DELETE FROM p WHERE id = 2", &later);
     run(&server, &["revert", &entry, "--new-ids", "--same-rows"], "");
     assert_as_without_mistake(&server, START, &later);
 }
@@ -149,7 +153,7 @@ fn a_deleted_parent_comes_back_to_edited_children_unless_its_key_was_used_again(
             (&[&in_one_entry], refusal),
             (&moved, refusal),
         ] {
-            run(&server, &["revert", &play(&server, start, mistake, later)], refusal);
+            run(&server, &["revert", &make_mistake(&server, start, mistake, later)], refusal);
             if refusal.is_empty() {
                 assert_as_without_mistake(&server, start, later);
                 assert_eq!(server.value("SELECT name FROM p WHERE id = 2"), "b");
@@ -159,10 +163,10 @@ fn a_deleted_parent_comes_back_to_edited_children_unless_its_key_was_used_again(
 }
 
 #[test]
-fn a_deleted_row_does_not_bring_a_reverted_value_back_unasked() {
+fn restoring_a_deleted_row_with_a_reverted_value_needs_an_option() {
     let server = Options::default().start();
-    let mistake = play(&server, START, ZERO, &[DELETE]);
-    let deletion = applied(&server).to_string();
+    let mistake = make_mistake(&server, START, ZERO, &[DELETE]);
+    let deletion = applied_index(&server).to_string();
     run(&server, &["revert", &mistake], "");
     run(&server, &["revert", &deletion], "--keep-computed accepts that");
     run(&server, &["revert", &deletion, "--keep-computed"], "");
@@ -170,12 +174,12 @@ fn a_deleted_row_does_not_bring_a_reverted_value_back_unasked() {
 }
 
 #[test]
-fn a_subquery_that_the_entry_has_misled_is_named() {
+fn a_subquery_that_the_entry_affected_is_reported() {
     let server = Options::default().start();
     for (mistake, later) in
         [(DELETE, BY_NAME.replace("'a'", "'b'")), (ZERO, BY_NAME.replace("'a'", "'a' OR n > 25"))]
     {
-        run(&server, &["revert", &play(&server, START, mistake, &[&later])], "JOIN p");
+        run(&server, &["revert", &make_mistake(&server, START, mistake, &[&later])], "JOIN p");
     }
 }
 
@@ -184,7 +188,7 @@ fn a_subquery_runs_again_only_if_it_does_not_read_the_clock() {
     let server = Options::default().start();
     for (date, refusal) in [("date('2020-01-01')", ""), ("date()", "JOIN p")] {
         let later = BY_NAME.replace("'a'", &format!("'a' AND {date} > '2000'"));
-        run(&server, &["revert", &play(&server, START, ZERO, &[&later])], refusal);
+        run(&server, &["revert", &make_mistake(&server, START, ZERO, &[&later])], refusal);
         if refusal.is_empty() {
             assert_as_without_mistake(&server, START, &[&later]);
         }
@@ -192,7 +196,7 @@ fn a_subquery_runs_again_only_if_it_does_not_read_the_clock() {
 }
 
 #[test]
-fn a_trigger_that_stores_the_time_does_not_make_a_later_addition_doubtful() {
+fn a_trigger_that_stores_the_time_does_not_make_a_later_addition_conflict() {
     let server = Options::default().start();
     for time in ["CURRENT_TIMESTAMP", "datetime()", "julianday()", "strftime('%s')"] {
         let start = format!(
@@ -201,7 +205,7 @@ fn a_trigger_that_stores_the_time_does_not_make_a_later_addition_doubtful() {
              BEGIN UPDATE t SET updated_at = {time} WHERE id = new.id; END"
         );
         // Without options, the revert succeeds only if no statement needs to be repeated.
-        run(&server, &["revert", &play(&server, &start, ZERO, &[ADD])], "");
+        run(&server, &["revert", &make_mistake(&server, &start, ZERO, &[ADD])], "");
         assert_as_without_mistake(&server, &start, &[ADD]);
         assert_eq!(server.value("SELECT group_concat(id) FROM t WHERE updated_at NOTNULL"), "3");
     }
@@ -212,9 +216,10 @@ fn a_long_request_counts_only_if_it_may_concern_the_rows() {
     let server = Options::default().start();
     let long = format!("INSERT INTO p(name) VALUES('{}')", "x".repeat(70_000));
     for (last, refusal) in [(ADD, ""), ("UPDATE t SET n = 0 WHERE id = 2", "n = ? WHERE id = ?")] {
-        let entry = play(&server, START, ZERO, &[&format!("{long}; {last}")]);
+        let entry = make_mistake(&server, START, ZERO, &[&format!("{long}; {last}")]);
         run(&server, &["revert", &entry], refusal);
-        let (entry, mut stream) = (play(&server, START, ZERO, &[]), Stream::to(server.http()));
+        let (entry, mut stream) =
+            (make_mistake(&server, START, ZERO, &[]), Stream::to(server.http()));
         for sql in ["BEGIN", &long, last, "COMMIT"] {
             stream.send(&[json!({ "type": "execute", "stmt": { "sql": sql } })]).unwrap();
         }
@@ -226,14 +231,14 @@ fn a_long_request_counts_only_if_it_may_concern_the_rows() {
 }
 
 #[test]
-fn a_restore_of_a_table_asks_only_if_a_key_was_used_again() {
+fn a_table_restore_is_refused_only_if_a_key_was_reused() {
     let server = Options::default().start();
     for (later, refusal) in [
         (&[ADD, "ALTER TABLE p ADD more", "UPDATE p SET name = 'x'"][..], ""),
         (&["DELETE FROM t WHERE id = 3", "INSERT INTO t(p) VALUES(1)"], "differs from the file"),
         (&["DELETE FROM p WHERE id = 2", "INSERT INTO p(name) VALUES('c')"], "the wrong parent"),
     ] {
-        let entry = play(&server, START, DELETE, later);
+        let entry = make_mistake(&server, START, DELETE, later);
         run(&server, &["restore", "--before", &entry, "--table", "t", "--only-missing"], refusal);
         if refusal.is_empty() {
             assert_as_without_mistake(&server, START, later);
@@ -242,10 +247,10 @@ fn a_restore_of_a_table_asks_only_if_a_key_was_used_again() {
 }
 
 #[test]
-fn what_a_restore_has_taken_back_is_not_reverted_again() {
+fn an_entry_that_a_restore_has_undone_is_not_reverted_again() {
     let server = Options::default().start();
     for (table, refusal) in [("t", "a restore, which may have taken it back"), ("p", "")] {
-        let entry = play(&server, START, ADD, &["INSERT INTO p VALUES(3, 'c')"]);
+        let entry = make_mistake(&server, START, ADD, &["INSERT INTO p VALUES(3, 'c')"]);
         run(&server, &["restore", "--before", &entry, "--table", table], "");
         server.execute(&[ADD]);
         run(&server, &["revert", &entry], refusal);
@@ -254,10 +259,10 @@ fn what_a_restore_has_taken_back_is_not_reverted_again() {
 }
 
 #[test]
-fn neither_a_revert_nor_a_filled_column_makes_a_restore_ask() {
+fn neither_a_revert_nor_a_filled_column_blocks_a_restore() {
     let server = Options::default().start();
-    let entry = play(&server, START, DELETE, &[ZERO, ADD]);
-    run(&server, &["revert", &applied(&server).to_string()], "");
+    let entry = make_mistake(&server, START, DELETE, &[ZERO, ADD]);
+    run(&server, &["revert", &applied_index(&server).to_string()], "");
     run(&server, &["restore", "--before", &entry, "--table", "t", "--only-missing"], "");
     assert_eq!(server.value(ROWS), "[1,1,0],[2,2,20],[3,2,0]");
 }
@@ -282,7 +287,7 @@ fn a_row_that_would_be_gone_without_the_entry_too_is_no_conflict() {
         (START, "UPDATE t SET id = 5 WHERE id = 1", &[last], deleted),
         (logged.as_str(), ZERO, &[DELETE], deleted),
     ] {
-        run(&server, &["revert", &play(&server, start, mistake, later)], refusal);
+        run(&server, &["revert", &make_mistake(&server, start, mistake, later)], refusal);
         if refusal.is_empty() {
             assert_as_without_mistake(&server, start, later);
         }
@@ -290,11 +295,11 @@ fn a_row_that_would_be_gone_without_the_entry_too_is_no_conflict() {
 }
 
 #[test]
-fn an_edit_of_an_inserted_row_goes_only_with_its_own_option() {
+fn an_edit_of_an_inserted_row_is_dropped_only_with_drop_edits() {
     let server = Options::default().start();
     for start in [START, &START.replace("INTEGER", "TEXT")] {
         let later = [EDIT, ADD, DELETE, "INSERT INTO t VALUES(6, 1, 60)"];
-        let entry = play(&server, start, INSERT, &later);
+        let entry = make_mistake(&server, start, INSERT, &later);
         let others = ["revert", &entry, "--same-rows", "--skip-rows", "--keep-columns"];
         run(&server, &others, "see --drop-edits in");
         run(&server, &["revert", &entry, "--drop-edits"], "");
@@ -306,7 +311,7 @@ fn an_edit_of_an_inserted_row_goes_only_with_its_own_option() {
         (INSERT, "INSERT INTO t(id) VALUES(5) ON CONFLICT DO UPDATE SET n = 1", changed),
         (parent, "UPDATE p SET name = 'x'; INSERT INTO t(p) VALUES(3)", "no parent 3"),
     ] {
-        let entry = play(&server, START, mistake, &[later]);
+        let entry = make_mistake(&server, START, mistake, &[later]);
         run(&server, &["revert", &entry, "--drop-edits"], refusal);
     }
 }

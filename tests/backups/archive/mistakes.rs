@@ -11,9 +11,9 @@ use std::fs;
 use rusqlite::Connection;
 
 use super::sample_apps::{SAMPLE_APPS, SampleApp};
-use super::{applied, await_archived, await_copy, client, fields, run_client};
+use super::{applied_index, archive_fields, await_archived, await_backup_at, client, run_client};
 use crate::backups::test_target::TestTarget;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::{Options, Server};
 use crate::support::{Random, database, environment_number};
 
@@ -43,31 +43,35 @@ struct Trial {
     target: TestTarget,
     server: Server,
     /// Plain SQLite with the mistake (`with_mistake`) and without it (`without_mistake`).
-    real: Connection,
-    truth: Connection,
+    with_mistake: Connection,
+    without_mistake: Connection,
     serial: u64,
     /// Whether the client reads the archive itself, instead of asking the node.
-    gives_from: bool,
+    passes_from_flag: bool,
     scenario: Vec<String>,
 }
 
 #[test]
-fn a_mistake_is_taken_back_as_if_it_had_never_happened() {
+fn a_mistake_is_reverted_as_if_it_had_never_happened() {
     let first = environment_number("MISTAKE_FIRST", 0);
     let mut tally = BTreeMap::<String, BTreeMap<Outcome, u32>>::new();
     for seed in first..first + environment_number("MISTAKE_SEEDS", 16) {
-        let (place, mut trial) = (usize::try_from(seed).unwrap(), Trial::begin(seed));
-        let (app, round) = (&SAMPLE_APPS[place % SAMPLE_APPS.len()], place / SAMPLE_APPS.len());
-        let (kind, outcome) = trial.play(app, app.mistakes[round % app.mistakes.len()]);
+        let (position, mut trial) = (usize::try_from(seed).unwrap(), Trial::begin(seed));
+        let (app, round) =
+            (&SAMPLE_APPS[position % SAMPLE_APPS.len()], position / SAMPLE_APPS.len());
+        let (kind, outcome) = trial.run_scenario(app, app.mistakes[round % app.mistakes.len()]);
         *tally.entry(format!("{kind} in {}", app.name)).or_default().entry(outcome).or_default() +=
             1;
         if outcome == Outcome::Wrong
             || outcome != Outcome::AtOnce && std::env::var_os("MISTAKE_SHOW").is_some()
         {
-            say(&format!("MISTAKE_FIRST={seed}: {outcome:?}\n{}", trial.scenario.join("\n")));
+            print_stderr(&format!(
+                "MISTAKE_FIRST={seed}: {outcome:?}\n{}",
+                trial.scenario.join("\n")
+            ));
         }
     }
-    tally.iter().for_each(|(kind, counts)| say(&format!("{kind}: {counts:?}")));
+    tally.iter().for_each(|(kind, counts)| print_stderr(&format!("{kind}: {counts:?}")));
     let count = |outcome| tally.values().filter_map(|counts| counts.get(&outcome)).sum::<u32>();
     assert!(count(Outcome::Wrong) == 0 && count(Outcome::AtOnce) > count(Outcome::Refused));
 }
@@ -75,21 +79,23 @@ fn a_mistake_is_taken_back_as_if_it_had_never_happened() {
 impl Trial {
     fn begin(seed: u64) -> Self {
         let target = TestTarget::new();
-        let server =
-            Options::default().flags(&["-fk", "-auto-backup", &target.config(&fields())]).start();
-        let [real, truth] = [(); 2].map(|()| Connection::open_in_memory().unwrap());
-        for plain in [&real, &truth] {
+        let server = Options::default()
+            .flags(&["-fk", "-auto-backup", &target.config(&archive_fields())])
+            .start();
+        let [with_mistake, without_mistake] =
+            [(); 2].map(|()| Connection::open_in_memory().unwrap());
+        for plain in [&with_mistake, &without_mistake] {
             plain.execute_batch("PRAGMA foreign_keys=ON").unwrap();
         }
         Self {
             random: Random(seed),
             target,
             server,
-            real,
-            truth,
+            with_mistake,
+            without_mistake,
             serial: 100,
             // True for half of the seeds, independently of which application the seed selects.
-            gives_from: seed.count_ones() % 2 == 1,
+            passes_from_flag: seed.count_ones() % 2 == 1,
             scenario: Vec::new(),
         }
     }
@@ -107,42 +113,43 @@ impl Trial {
     /// Runs a write on the node and on both plain databases, unless it fails or depends on the
     /// mistake. Returns whether the write was run.
     fn write(&mut self, sql: &str) -> bool {
-        let effects = [&self.real, &self.truth].map(|plain| {
+        let effects = [&self.with_mistake, &self.without_mistake].map(|plain| {
             plain.execute_batch("SAVEPOINT write").unwrap();
             let done = plain.execute_batch(sql).ok();
             let id =
                 sql.starts_with("INSERT") && !sql.contains("payment") && !sql.contains("listed");
             done.map(|()| (plain.changes(), id.then(|| plain.last_insert_rowid())))
         });
-        let is_apart = effects[0].is_some() && (effects[0] == effects[1] || sql.contains(';'));
-        for plain in [&self.real, &self.truth] {
-            plain.execute_batch(if is_apart { "RELEASE write" } else { "ROLLBACK" }).unwrap();
+        let is_independent =
+            effects[0].is_some() && (effects[0] == effects[1] || sql.contains(';'));
+        for plain in [&self.with_mistake, &self.without_mistake] {
+            plain.execute_batch(if is_independent { "RELEASE write" } else { "ROLLBACK" }).unwrap();
         }
-        if is_apart {
+        if is_independent {
             self.server.execute(&[sql]);
             self.scenario.push(sql.to_owned());
         }
-        is_apart
+        is_independent
     }
 
     /// Makes the mistake, runs the later writes, and tries to undo the mistake. Returns the kind of
     /// command that was used, and its outcome.
-    fn play(&mut self, app: &SampleApp, mistake: &str) -> (&'static str, Outcome) {
-        await_copy(&self.server, 0);
+    fn run_scenario(&mut self, app: &SampleApp, mistake: &str) -> (&'static str, Outcome) {
+        await_backup_at(&self.server, 0);
         assert!(self.write(&expanded(app.schema)));
         self.scenario.clear();
         let (mistake, sizes) = (self.fill(mistake), self.sizes());
-        self.real.execute_batch(&mistake).unwrap();
+        self.with_mistake.execute_batch(&mistake).unwrap();
         self.server.execute(&[&mistake]);
-        let entry = applied(&self.server).to_string();
+        let entry = applied_index(&self.server).to_string();
         let mut shrunk = self.sizes();
         shrunk.retain(|table, rows| *rows < sizes[table]);
         let restores = mistake.starts_with("DELETE") && self.random.below(2) == 0;
         self.scenario.push(format!("the mistake: {mistake}"));
         let migrates = self.random.below(6) == 0 && !restores && self.write(app.migration);
         while self.scenario.len() <= LATER_WRITES {
-            let place = usize::try_from(self.random.below(app.writes.len() as u64)).unwrap();
-            let sql = self.fill(app.writes[place]);
+            let position = usize::try_from(self.random.below(app.writes.len() as u64)).unwrap();
+            let sql = self.fill(app.writes[position]);
             // A restore cannot tell a later deletion from the mistake.
             if !(restores && sql.starts_with("DELETE")) {
                 self.write(&sql);
@@ -151,51 +158,55 @@ impl Trial {
         await_archived(&self.server);
         if !restores {
             let kind = if migrates { "revert after a migration" } else { "revert" };
-            return (kind, self.ask(vec!["revert", &entry], false));
+            return (kind, self.run_with_advice(vec!["revert", &entry], false));
         }
         let mut words = vec!["restore", "--before", &entry, "--only-missing"];
         words.extend(shrunk.keys().flat_map(|table| ["--table", table]));
-        ("restore", self.ask(words, true))
+        ("restore", self.run_with_advice(words, true))
     }
 
     fn sizes(&self) -> BTreeMap<String, i64> {
         let count = |table: &str| {
-            self.real.query_row(&format!("SELECT count(*) FROM {table}"), [], |it| it.get(0))
+            self.with_mistake
+                .query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0))
         };
-        tables(&self.real)
+        tables(&self.with_mistake)
             .into_iter()
             .map(|table| (table.clone(), count(&table).unwrap()))
             .collect()
     }
 
     /// Runs a client command, and repeats it with each option that a refusal advises.
-    fn ask(&mut self, words: Vec<&str>, is_restore: bool) -> Outcome {
+    fn run_with_advice(&mut self, words: Vec<&str>, is_restore: bool) -> Outcome {
         let (host, mut outcome) = (self.server.http().to_string(), Outcome::AtOnce);
         let mut words: Vec<String> =
             ["-H", &host].into_iter().chain(words).chain(["--yes"]).map(Into::into).collect();
-        if self.gives_from {
-            words.push(format!("--from={}", self.target.beside("backup.json").display()));
+        if self.passes_from_flag {
+            words.push(format!("--from={}", self.target.sibling("backup.json").display()));
         }
         loop {
             let given: Vec<&str> = words.iter().map(String::as_str).collect();
-            let (status, _, said) = match std::env::var("MISTAKE_CLIENT") {
+            let (status, _, stderr) = match std::env::var("MISTAKE_CLIENT") {
                 Ok(program) => run_client(&program, &self.target, &given),
                 Err(_) => client(&self.target, &given),
             };
-            self.scenario.push(format!("{:?}: {said}", &words[2..]));
-            let path = self.target.beside("live.db");
+            self.scenario.push(format!("{:?}: {stderr}", &words[2..]));
+            let path = self.target.sibling("live.db");
             fs::write(&path, self.server.get("/db/backup?fmt=delete").body).unwrap();
-            let found = rows(&database::open(&path), is_restore);
-            let expected = rows(if status == 0 { &self.truth } else { &self.real }, is_restore);
-            if found != expected || status > 1 {
+            let actual = rows(&database::open(&path), is_restore);
+            let expected = rows(
+                if status == 0 { &self.without_mistake } else { &self.with_mistake },
+                is_restore,
+            );
+            if actual != expected || status > 1 {
                 self.scenario.push(format!(
                     "{:#?}",
-                    Vec::from_iter(found.symmetric_difference(&expected).take(8))
+                    Vec::from_iter(actual.symmetric_difference(&expected).take(8))
                 ));
                 return Outcome::Wrong;
             }
             let advice = |option: &&str| {
-                let (_, rest) = said.split_once(option)?;
+                let (_, rest) = stderr.split_once(option)?;
                 let table =
                     rest.split([' ', ';', '\n']).nth(1).filter(|_| *option == "--trust-keys");
                 Some(table.map_or(option.to_string(), |table| format!("{option}={table}")))
@@ -251,11 +262,11 @@ fn rows(file: &Connection, is_restore: bool) -> BTreeSet<String> {
         };
         let all = file.prepare(&format!("SELECT * FROM {table}")).unwrap();
         let list = all.column_names().map(column).collect::<Vec<_>>().join(",");
-        let places =
+        let positions =
             (1..=all.column_count()).map(|at| (at + 2).to_string()).collect::<Vec<_>>().join(",");
         lines.extend(database::rows(
             file,
-            &format!("SELECT '{table}', count(*), {list} FROM {table} GROUP BY {places}"),
+            &format!("SELECT '{table}', count(*), {list} FROM {table} GROUP BY {positions}"),
         ));
     }
     lines.into_iter().collect()

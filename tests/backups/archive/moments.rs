@@ -6,8 +6,8 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::{
-    after, applied, archiving, assert_refused, await_archived, await_copy, client, contents,
-    fields, restored,
+    applied_index, archive_fields, assert_refused, await_archived, await_backup_at, client,
+    contents, restored, restored_after, start_archiving,
 };
 use crate::backups::bucket::Bucket;
 use crate::backups::gcs::Mock;
@@ -19,7 +19,7 @@ use crate::support::{Random, environment_number};
 #[test]
 fn every_entry_of_a_mixed_workload_is_restored_as_it_was() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     server.execute(&[
         "CREATE VIRTUAL TABLE f USING fts5(v)",
         "CREATE TRIGGER a AFTER INSERT ON t BEGIN INSERT INTO f VALUES(datetime('subsec')); END",
@@ -40,52 +40,52 @@ fn every_entry_of_a_mixed_workload_is_restored_as_it_was() {
             5 | 8 => {
                 let old = std::mem::replace(&mut file, server.get("/db/backup").body);
                 assert_eq!(server.post_bytes("/db/load", &old).status(), 200);
-                let loaded = applied(&server);
+                let loaded = applied_index(&server);
                 states.push((loaded, contents(&server)));
                 server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-                await_copy(&server, loaded);
+                await_backup_at(&server, loaded);
             }
             6 => drop(server.post_bytes("/db/load", b"INSERT INTO t DEFAULT VALUES;")),
             7 => drop(server.post_bytes("/snapshot", b"")),
             9 => server.execute(&["DELETE FROM t WHERE random() > 0"]),
             _ => server.execute(&["INSERT INTO t DEFAULT VALUES"]),
         }
-        states.push((applied(&server), contents(&server)));
+        states.push((applied_index(&server), contents(&server)));
     }
     await_archived(&server);
     for (entry, state) in states {
-        assert_eq!(after(&target, entry), Ok(state), "entry {entry}");
+        assert_eq!(restored_after(&target, entry), Ok(state), "entry {entry}");
     }
 }
 
 #[test]
-fn a_delete_is_found_looked_behind_and_taken_back() {
+fn a_delete_is_found_in_the_history_inspected_and_undone() {
     let target = TestTarget::new();
-    let (config, users) = (target.config(&fields()), target.beside("users.json"));
+    let (config, users) = (target.config(&archive_fields()), target.sibling("users.json"));
     fs::write(&users, r#"[{"username": "ann", "password": "p", "perms": ["all"]}]"#).unwrap();
     let flags = ["-auto-backup", &config, "-auth", users.to_str().unwrap()];
     let server = Options::default().flags(&flags).login("ann", "p").start();
     server.execute(&["CREATE TABLE t AS SELECT 'fiona' v", "CREATE TABLE other(a)"]);
-    await_copy(&server, 0);
+    await_backup_at(&server, 0);
     let before = contents(&server);
     server.execute(&["DELETE FROM t"]);
     server.execute(&["INSERT INTO other VALUES(1)"]);
     await_archived(&server);
     let host = server.http().to_string();
     let run = |words: &[&str]| {
-        let (status, output, said) =
+        let (status, output, stderr) =
             client(&target, &[words, &["-H", &host, "-u", "ann:p"]].concat());
-        assert_eq!(status, 0, "{words:?}: {said}");
+        assert_eq!(status, 0, "{words:?}: {stderr}");
         output
     };
-    let found = run(&["history", "--json", "--grep", "delete", "--since", "1h"]);
-    assert_eq!(found, run(&["history", "--json", "--table", "t", "-n", "1", "--from", &config]));
-    let found: Value = serde_json::from_str(&found).unwrap();
+    let output = run(&["history", "--json", "--grep", "delete", "--since", "1h"]);
+    assert_eq!(output, run(&["history", "--json", "--table", "t", "-n", "1", "--from", &config]));
+    let change: Value = serde_json::from_str(&output).unwrap();
     assert_eq!(
-        json!([found["sql"], found["user"], found["rows"]]),
+        json!([change["sql"], change["user"], change["rows"]]),
         json!(["DELETE FROM t", "ann", 1])
     );
-    let (entry, time) = (&found["entry"].to_string(), found["time"].as_str().unwrap());
+    let (entry, time) = (&change["entry"].to_string(), change["time"].as_str().unwrap());
     assert!(run(&["query", "--before", entry, "SELECT v FROM t"]).contains("fiona"));
     assert!(!run(&["query", "--at", time, "SELECT v FROM t"]).contains("fiona"));
     assert!(run(&["diff", "--sql", "live", &format!("before:{entry}")]).contains("fiona"));
@@ -99,33 +99,33 @@ fn a_delete_is_found_looked_behind_and_taken_back() {
 }
 
 /// Archives some writes at a backend of type `kind`, and restores a new cluster from that archive.
-fn go_through(kind: &str, sub: &Value) {
-    let (target, mut more) = (TestTarget::new(), fields());
+fn check_round_trip(kind: &str, sub: &Value) {
+    let (target, mut more) = (TestTarget::new(), archive_fields());
     (more["type"], more["sub"]) = (json!(kind), sub.clone());
-    let server = archiving(&target.config(&more));
+    let server = start_archiving(&target.config(&more));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     let (entry, state) = (await_archived(&server), contents(&server));
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&server);
     assert_eq!(restored(&target, &["--at", "latest"]), Ok(contents(&server)), "{kind}");
-    assert_refused(after(&target, 999), 2, &["the archive ends at"]);
+    assert_refused(restored_after(&target, 999), 2, &["the archive ends at"]);
     let config = json!({ "type": kind, "sub": sub, "before": entry + 1 });
-    let [flag, path] = restore::flags(server.scratch(), &config);
+    let [flag, path] = restore::flags(server.temp_dir(), &config);
     assert_eq!(contents(&Options::default().flags(&[&flag, &path]).start()), state, "{kind}");
 }
 
 #[test]
 fn a_bucket_at_google_holds_an_archive() {
     let mock = Mock::start();
-    go_through("gcs", &mock.sub("a/db.gz"));
+    check_round_trip("gcs", &mock.sub("a/db.gz"));
 }
 
 #[test]
 fn commands_hold_an_archive() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = format!("{}/$QUORLITE_BACKUP_NAME", folder.path().display());
+    let dir = tempfile::tempdir().unwrap();
+    let file = format!("{}/$QUORLITE_BACKUP_NAME", dir.path().display());
     let command = format!("cat > {file}.part && mv {file}.part {file}");
-    go_through(
+    check_round_trip(
         "exec",
         &json!({ "command": command, "fetch": format!("[ ! -e {file} ] || cat {file}") }),
     );
@@ -135,10 +135,10 @@ fn commands_hold_an_archive() {
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn a_bucket_holds_an_archive_with_one_request_for_a_write() {
     let bucket = Bucket::start();
-    go_through("s3", &bucket.sub("a/db.gz"));
-    let (target, mut more) = (TestTarget::new(), fields());
+    check_round_trip("s3", &bucket.sub("a/db.gz"));
+    let (target, mut more) = (TestTarget::new(), archive_fields());
     (more["type"], more["sub"]) = (json!("s3"), bucket.sub("counted.gz"));
-    let server = archiving(&target.config(&more));
+    let server = start_archiving(&target.config(&more));
     let requests = [(); 4].map(|()| {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server);

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::{applied, await_archived, await_copy, client, fields};
+use super::{applied_index, archive_fields, await_archived, await_backup_at, client};
 use crate::backups::test_target::TestTarget;
 use crate::support::hrana::Stream;
 use crate::support::server::{Options, Server};
@@ -20,30 +20,30 @@ struct Incident {
 }
 
 impl Incident {
-    fn of(mistake: &str, flags: &[&str]) -> Self {
+    fn new(mistake: &str, flags: &[&str]) -> Self {
         let target = TestTarget::new();
-        let config = target.config(&fields());
+        let config = target.config(&archive_fields());
         let server =
             Options::default().flags(&[flags, &["-auto-backup", &config]].concat()).start();
         server.execute(&[
             "CREATE TABLE users(id INTEGER PRIMARY KEY, active)",
             "INSERT INTO users SELECT value, 1 FROM generate_series(1, 9)",
         ]);
-        await_copy(&server, 0);
+        await_backup_at(&server, 0);
         server.execute(&[mistake]);
-        Self { entry: applied(&server).to_string(), server, target }
+        Self { entry: applied_index(&server).to_string(), server, target }
     }
 
     fn run(&self, words: &[&str]) -> (i32, String) {
         let host = self.server.http().to_string();
-        let (code, shown, said) = client(&self.target, &[&["-H", &host], words].concat());
-        (code, shown + &said)
+        let (code, stdout, stderr) = client(&self.target, &[&["-H", &host], words].concat());
+        (code, stdout + &stderr)
     }
 
     #[track_caller]
     fn revert(&self, options: &[&str], status: i32, text: &str) {
-        let (code, said) = self.run(&[&["revert", &self.entry], options].concat());
-        assert!(code == status && said.contains(text), "{code}: {said}");
+        let (code, output) = self.run(&[&["revert", &self.entry], options].concat());
+        assert!(code == status && output.contains(text), "{code}: {output}");
     }
 
     fn active(&self) -> Value {
@@ -52,8 +52,8 @@ impl Incident {
 }
 
 #[test]
-fn the_intended_update_stays_whichever_way_it_came() {
-    let incident = Incident::of(LOCK_ALL, &[]);
+fn the_intended_update_is_kept_whichever_api_sent_it() {
+    let incident = Incident::new(LOCK_ALL, &[]);
     let (server, lock) = (&incident.server, |id: &str| LOCK.replace('?', id));
     server.execute(&[&lock("1")]);
     server.post("/db/request", &json!([[LOCK, 2]]));
@@ -70,22 +70,22 @@ fn the_intended_update_stays_whichever_way_it_came() {
     server.post("/db/execute?transaction", &json!([[LOCK, 8], "nonsense"]));
     server.post("/db/execute", &json!([[LOCK, 99]]));
     await_archived(server);
-    let config = incident.target.beside("backup.json");
+    let config = incident.target.sibling("backup.json");
     for words in [&["history"][..], &["history", "--from", config.to_str().unwrap()]] {
         let (_, listed) = incident.run(words);
         assert!(listed.contains("WHERE id = 1  -- changed nothing"), "{listed}");
     }
     incident.revert(&[], 0, "WHERE id = ? [5]");
     assert_eq!(incident.active(), "789");
-    assert_eq!(incident.run(&["revert", &applied(server).to_string()]).0, 0);
+    assert_eq!(incident.run(&["revert", &applied_index(server).to_string()]).0, 0);
     incident.revert(&["--reset-columns"], 0, "");
     assert_eq!(incident.active(), "123456789");
 }
 
 #[test]
-fn the_intended_delete_is_named_once_and_the_advice_leads_to_the_right_rows() {
+fn the_intended_delete_is_reported_once_and_the_advice_leads_to_the_right_rows() {
     let (incident, meant) =
-        (Incident::of("DELETE FROM users", &[]), "DELETE FROM users WHERE id = 7");
+        (Incident::new("DELETE FROM users", &[]), "DELETE FROM users WHERE id = 7");
     (0..3).for_each(|_| incident.server.execute(&[meant]));
     assert_eq!(incident.run(&["history"]).1.matches("WHERE id = ?").count(), 1);
     incident.revert(
@@ -100,8 +100,8 @@ fn the_intended_delete_is_named_once_and_the_advice_leads_to_the_right_rows() {
 }
 
 #[test]
-fn the_routes_keep_what_is_certain_and_name_what_the_log_lacks() {
-    let incident = Incident::of(LOCK_ALL, &["-history-no-parameters"]);
+fn the_routes_keep_fully_logged_statements_and_report_the_others() {
+    let incident = Incident::new(LOCK_ALL, &["-history-no-parameters"]);
     let Incident { server, entry, .. } = &incident;
     server.post("/db/execute", &json!([LOCK.replace('?', "1"), [LOCK, 2]]));
     let long = format!("/* {} */ {}", "x".repeat(5000), LOCK.replace('?', "3"));
@@ -119,7 +119,7 @@ fn the_routes_keep_what_is_certain_and_name_what_the_log_lacks() {
 }
 
 #[test]
-fn a_write_under_another_name_is_named() {
+fn a_write_to_a_renamed_table_or_column_is_reported() {
     for [rename, write, back] in [
         [
             "ALTER TABLE users RENAME active TO en",
@@ -137,7 +137,7 @@ fn a_write_under_another_name_is_named() {
             "ALTER TABLE f RENAME TO users; ALTER TABLE users RENAME en TO active",
         ],
     ] {
-        let incident = Incident::of(LOCK_ALL, &[]);
+        let incident = Incident::new(LOCK_ALL, &[]);
         incident.server.execute(&[rename, back]);
         incident.revert(&["--dry-run"], 0, "");
         incident.server.execute(&[rename]);
@@ -153,24 +153,25 @@ fn a_write_under_another_name_is_named() {
 
 #[test]
 fn a_wrong_value_that_was_saved_again_can_be_reset_after_the_revert() {
-    let incident = Incident::of(LOCK_ALL, &[]);
+    let incident = Incident::new(LOCK_ALL, &[]);
     incident.server.post("/db/execute", &json!([[LOCK, 2]]));
     incident.revert(&["-y"], 0, "own entry, which quorlite history --grep revert lists");
     assert_eq!(incident.active(), "13456789");
-    let own = applied(&incident.server).to_string();
+    let revert_entry = applied_index(&incident.server).to_string();
     let (_, listed) = incident.run(&["history", "--grep", "revert"]);
     assert!(
-        listed.contains("revert of entry") && listed.split_whitespace().any(|it| it == own),
+        listed.contains("revert of entry")
+            && listed.split_whitespace().any(|word| word == revert_entry),
         "{listed}"
     );
-    assert_eq!(incident.run(&["revert", &own]).0, 0);
+    assert_eq!(incident.run(&["revert", &revert_entry]).0, 0);
     incident.revert(&["--reset-columns"], 0, "");
     assert_eq!(incident.active(), "123456789");
 }
 
 #[test]
-fn a_statement_that_cannot_run_again_leaves_the_others_certain() {
-    let incident = Incident::of("DELETE FROM users WHERE id = 2", &[]);
+fn a_statement_that_cannot_run_again_does_not_affect_the_others() {
+    let incident = Incident::new("DELETE FROM users WHERE id = 2", &[]);
     incident.server.execute(&[
         "ALTER TABLE users ADD z",
         "UPDATE users SET z = 1 WHERE id = 3",
@@ -180,18 +181,18 @@ fn a_statement_that_cannot_run_again_leaves_the_others_certain() {
     for (option, status, advice) in
         [("-y", 1, "may need repeating"), ("--skip-statements", 0, "already run on the others")]
     {
-        let (code, said) = incident.run(&["revert", &incident.entry, option]);
-        assert!(code == status && !said.contains("active - 10"), "{said}");
+        let (code, output) = incident.run(&["revert", &incident.entry, option]);
+        assert!(code == status && !output.contains("active - 10"), "{output}");
         for text in ["z = 1", "active = 5", advice] {
-            assert!(said.contains(text), "{said}");
+            assert!(output.contains(text), "{output}");
         }
     }
 }
 
 #[test]
-fn a_row_that_was_added_to_is_corrected_beside_one_that_was_set() {
+fn an_incremented_row_is_corrected_even_if_another_was_overwritten() {
     for option in ["--keep-columns", "--skip-rows"] {
-        let incident = Incident::of("UPDATE users SET active = 100 WHERE id < 5", &[]);
+        let incident = Incident::new("UPDATE users SET active = 100 WHERE id < 5", &[]);
         for (value, id) in [("active + 8", 2), ("50", 3), ("100", 4)] {
             incident
                 .server

@@ -30,7 +30,7 @@ type Row = BTreeMap<String, String>;
 pub(super) struct State(BTreeMap<&'static str, Vec<Row>>);
 
 impl State {
-    pub(super) fn of(connection: &Connection) -> Self {
+    pub(super) fn from_connection(connection: &Connection) -> Self {
         let rows = |table: &str| {
             let mut select = connection.prepare(&format!("SELECT * FROM {table}")).ok()?;
             let columns: Vec<String> = select.column_names().map(Into::into).collect();
@@ -62,7 +62,7 @@ impl State {
         for table in tables {
             let mut missing = old.rows(table).to_vec();
             for live in self.rows(table) {
-                take(&mut missing, |row| is_same_row(table, row, live));
+                remove_first(&mut missing, |row| is_same_row(table, row, live));
             }
             state.0.entry(table).or_default().extend(missing);
         }
@@ -76,16 +76,16 @@ impl State {
         for (table, _) in TABLES {
             let (mut removed, mut added) =
                 (before.rows(table).to_vec(), after.rows(table).to_vec());
-            added.retain(|new| take(&mut removed, |old| agree(old, new)).is_none());
+            added.retain(|new| remove_first(&mut removed, |old| agree(old, new)).is_none());
             let was_dropped = before.0.contains_key(table) && !after.0.contains_key(table);
             if !was_dropped && removed.is_empty() && added.is_empty() {
                 continue;
             }
             let rows = state.0.entry(table).or_default();
             for new in &added {
-                let live = take(rows, |live| is_same_row(table, live, new));
-                match (take(&mut removed, |old| is_same_row(table, old, new)), live) {
-                    (Some(old), Some(live)) => rows.push(changed_back(live, &old, new)?),
+                let live = remove_first(rows, |live| is_same_row(table, live, new));
+                match (remove_first(&mut removed, |old| is_same_row(table, old, new)), live) {
+                    (Some(old), Some(live)) => rows.push(revert_columns(live, &old, new)?),
                     (Some(_), None) => return None,
                     (None, live) => live.is_none_or(|live| agree(&live, new)).then_some(())?,
                 }
@@ -105,14 +105,16 @@ impl State {
     }
 
     /// Whether these are the expected rows. A column that only one side has is ignored.
-    pub(super) fn is(&self, expected: &Self) -> bool {
+    pub(super) fn matches(&self, expected: &Self) -> bool {
         TABLES.iter().all(|(table, _)| {
-            let (mut found, mut expected) =
+            let (mut actual, mut expected) =
                 (self.rows(table).to_vec(), expected.rows(table).to_vec());
             // A row with more columns matches fewer rows, so pair those rows first.
             expected.sort_by_key(|row| usize::MAX - row.len());
-            found.len() == expected.len()
-                && expected.iter().all(|row| take(&mut found, |one| agree(one, row)).is_some())
+            actual.len() == expected.len()
+                && expected.iter().all(|row| {
+                    remove_first(&mut actual, |candidate| agree(candidate, row)).is_some()
+                })
         })
     }
 
@@ -120,7 +122,9 @@ impl State {
     pub(super) fn misplaced_sales(&self) -> BTreeSet<&String> {
         let is_misplaced = |sale: &&Row| {
             let mut customers = self.rows("customer").iter();
-            customers.any(|one| one["id"] == sale["customer"] && one["serial"] != sale["buyer"])
+            customers.any(|customer| {
+                customer["id"] == sale["customer"] && customer["serial"] != sale["buyer"]
+            })
         };
         self.rows("sale").iter().filter(is_misplaced).map(|sale| &sale["serial"]).collect()
     }
@@ -151,15 +155,15 @@ pub(super) fn assert_usable(connection: &Connection, what: &str) {
         return;
     }
     for word in WORDS {
-        let found = rows(&format!("SELECT rowid FROM find('{word}') ORDER BY 1"));
-        let named = rows(&format!("SELECT id FROM customer WHERE name = '{word}' ORDER BY 1"));
-        assert_eq!(found, named, "{what}: the search for {word}");
+        let actual = rows(&format!("SELECT rowid FROM find('{word}') ORDER BY 1"));
+        let expected = rows(&format!("SELECT id FROM customer WHERE name = '{word}' ORDER BY 1"));
+        assert_eq!(actual, expected, "{what}: the search for {word}");
     }
 }
 
 /// Reverts, in `live`, the columns that differ between `old` and `new`. Returns `None` if one of
 /// them has changed again since.
-fn changed_back(mut live: Row, old: &Row, new: &Row) -> Option<Row> {
+fn revert_columns(mut live: Row, old: &Row, new: &Row) -> Option<Row> {
     for (column, value) in old.iter().filter(|(column, value)| new.get(*column) != Some(value)) {
         let now = live.insert(column.clone(), value.clone());
         (now.as_ref() == new.get(column) || now.as_ref() == Some(value)).then_some(())?;
@@ -171,15 +175,16 @@ fn key_of(table: &str) -> Option<&'static str> {
     TABLES.iter().find(|(name, _)| *name == table)?.1
 }
 
-fn is_same_row(table: &str, one: &Row, other: &Row) -> bool {
-    key_of(table).map_or_else(|| agree(one, other), |key| one[key] == other[key])
+fn is_same_row(table: &str, row: &Row, other: &Row) -> bool {
+    key_of(table).map_or_else(|| agree(row, other), |key| row[key] == other[key])
 }
 
 /// Whether two rows are equal in the columns that both have.
-fn agree(one: &Row, other: &Row) -> bool {
-    one.iter().all(|(column, value)| other.get(column).is_none_or(|its| its == value))
+fn agree(row: &Row, other: &Row) -> bool {
+    row.iter()
+        .all(|(column, value)| other.get(column).is_none_or(|other_value| other_value == value))
 }
 
-fn take(rows: &mut Vec<Row>, is_it: impl Fn(&Row) -> bool) -> Option<Row> {
-    rows.iter().position(is_it).map(|at| rows.remove(at))
+fn remove_first(rows: &mut Vec<Row>, predicate: impl Fn(&Row) -> bool) -> Option<Row> {
+    rows.iter().position(predicate).map(|at| rows.remove(at))
 }

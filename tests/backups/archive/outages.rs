@@ -7,7 +7,8 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{
-    after, applied, archiving, await_archived, await_copy, await_log, commands, contents, fields,
+    applied_index, archive_fields, await_archive_status, await_archived, await_backup_at,
+    backend_commands, contents, restored_after, start_archiving,
 };
 use crate::backups::bucket::{Bucket, Fault};
 use crate::backups::gcs::Mock;
@@ -25,26 +26,26 @@ fn text(value: &Value) -> String {
 /// is false.
 fn unmount(target: &TestTarget, is_away: bool) {
     if is_away {
-        fs::rename(target.folder(), target.beside("away")).expect("it can be moved");
-        fs::create_dir(target.folder()).expect("it can be made");
+        fs::rename(target.dir(), target.sibling("away")).expect("it can be moved");
+        fs::create_dir(target.dir()).expect("it can be made");
     } else {
-        fs::rename(target.folder(), target.beside("bare")).expect("it can be moved");
-        fs::rename(target.beside("away"), target.folder()).expect("it can be moved");
+        fs::rename(target.dir(), target.sibling("bare")).expect("it can be moved");
+        fs::rename(target.sibling("away"), target.dir()).expect("it can be moved");
     }
 }
 
 /// Restarts a leader while the target is unavailable, and then deletes the only backup. Checks that
 /// the archive continues on the same timeline, and that the backup is replaced.
-fn rehearse(target: &TestTarget, config: &str, set_away: &dyn Fn(bool), delete: &dyn Fn(&str)) {
-    let mut server = archiving(config);
+fn check_outage(target: &TestTarget, config: &str, set_away: &dyn Fn(bool), delete: &dyn Fn(&str)) {
+    let mut server = start_archiving(config);
     await_archived(&server);
     let (timeline, copy) = (status(&server)["log"]["timeline"].take(), newest(&server));
     server.kill9();
     set_away(true);
     server.start();
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
-    let (entry, state) = (applied(&server), contents(&server));
-    let log = await_log(&server, "an alarm", |log| log["alarm"].is_string());
+    let (entry, state) = (applied_index(&server), contents(&server));
+    let log = await_archive_status(&server, "an alarm", |log| log["alarm"].is_string());
     assert_eq!((&log["timeline"], server.get(PROBE).status()), (&Value::Null, 503), "{log}");
     server.kill9();
     set_away(false);
@@ -52,16 +53,16 @@ fn rehearse(target: &TestTarget, config: &str, set_away: &dyn Fn(bool), delete: 
     await_archived(&server);
     let log = status(&server)["log"].take();
     assert_eq!((&log["timeline"], &log["gaps"]), (&timeline, &json!([])));
-    assert_eq!(after(target, entry), Ok(state));
+    assert_eq!(restored_after(target, entry), Ok(state));
 
-    await_copy(&server, 0);
+    await_backup_at(&server, 0);
     assert_eq!(newest(&server), copy);
     delete(&copy);
     eventually("the loss is made up for", WAIT_MAX, || {
         (server.get(PROBE).status() == 200 && newest(&server) != copy).then_some(())
     });
-    await_copy(&server, entry);
-    assert_eq!(after(target, await_archived(&server)), Ok(contents(&server)));
+    await_backup_at(&server, entry);
+    assert_eq!(restored_after(target, await_archived(&server)), Ok(contents(&server)));
     assert_eq!(status(&server)["log"]["timeline"], timeline);
 }
 
@@ -74,26 +75,27 @@ fn delete(path: &Path) {
 }
 
 fn set_flag(target: &TestTarget, name: &str, is_set: bool) {
-    let path = target.beside(name);
+    let path = target.sibling(name);
     if is_set { fs::write(path, "") } else { fs::remove_file(path) }.expect("it can be changed");
 }
 
 #[test]
-fn a_folder_that_looks_empty_keeps_its_timeline() {
+fn a_directory_that_looks_empty_keeps_its_timeline() {
     let target = TestTarget::new();
-    let (config, lose) = (target.config(&fields()), |it: &str| delete(&target.folder().join(it)));
-    rehearse(&target, &config, &|is_away| unmount(&target, is_away), &lose);
+    let (config, lose) =
+        (target.config(&archive_fields()), |name: &str| delete(&target.dir().join(name)));
+    check_outage(&target, &config, &|is_away| unmount(&target, is_away), &lose);
 }
 
 #[test]
 fn commands_that_see_nothing_or_fail_keep_their_timeline() {
     for fails in [false, true] {
         let target = TestTarget::new();
-        let config = target.exec_config(&commands(&target), &fields());
+        let config = target.exec_config(&backend_commands(&target), &archive_fields());
         let set_away = |is_away| {
             if fails { set_flag(&target, "fails", is_away) } else { unmount(&target, is_away) }
         };
-        rehearse(&target, &config, &set_away, &|it| delete(&target.folder().join(it)));
+        check_outage(&target, &config, &set_away, &|name| delete(&target.dir().join(name)));
     }
 }
 
@@ -101,36 +103,38 @@ fn commands_that_see_nothing_or_fail_keep_their_timeline() {
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
 fn an_s3_bucket_that_answers_503_or_404_keeps_its_timeline() {
     for status in [503, 404] {
-        let (target, bucket, mut more) = (TestTarget::new(), Bucket::start(), fields());
+        let (target, bucket, mut more) = (TestTarget::new(), Bucket::start(), archive_fields());
         (more["type"], more["sub"]) = (json!("s3"), bucket.sub("db"));
         let set_away = |is_away| {
-            bucket.proxy.mend();
+            bucket.proxy.clear_faults();
             let times = if is_away { u32::MAX } else { 0 };
-            bucket.proxy.spoil(&["GET "], times, Fault::Answer(status, String::new()));
+            bucket.proxy.inject(&["GET "], times, Fault::Answer(status, String::new()));
         };
-        rehearse(&target, &target.config(&more), &set_away, &|it| delete(&bucket.file(it)));
+        check_outage(&target, &target.config(&more), &set_away, &|name| delete(&bucket.file(name)));
     }
 }
 
 #[test]
 fn a_google_bucket_that_answers_503_or_404_keeps_its_timeline() {
     for status in [503, 404] {
-        let (target, mock, mut more) = (TestTarget::new(), Mock::start(), fields());
+        let (target, mock, mut more) = (TestTarget::new(), Mock::start(), archive_fields());
         (more["type"], more["sub"]) = (json!("gcs"), mock.sub("db"));
         let set_away = |is_away: bool| mock.refuse_reads(is_away.then_some(status));
-        rehearse(&target, &target.config(&more), &set_away, &|it| mock.delete(it));
+        check_outage(&target, &target.config(&more), &set_away, &|name| mock.delete(name));
     }
 }
 
 #[test]
 fn a_new_leader_knows_the_timeline_and_an_operator_can_end_its_wait() {
     let target = TestTarget::new();
-    let config = target.config(&fields());
-    let first = archiving(&config);
+    let config = target.config(&archive_fields());
+    let first = start_archiving(&config);
     let flags = ["-node-id", "2", "-join", &first.raft().to_string(), "-auto-backup", &config];
     let second = Options::default().flags(&flags).start();
     let entry = await_archived(&first);
-    await_log(&second, "it has asked the leader", |log| log["last_entry"].as_u64() >= Some(entry));
+    await_archive_status(&second, "it has asked the leader", |log| {
+        log["last_entry"].as_u64() >= Some(entry)
+    });
     unmount(&target, true);
     eventually("the second leads", WAIT_MAX, || {
         first.post("/leader", &json!({"id": "2"}));
@@ -139,34 +143,34 @@ fn a_new_leader_knows_the_timeline_and_an_operator_can_end_its_wait() {
     let accept = ["-H", &first.http().to_string(), "backups", "accept", "1"];
     let (exit_status, _, errors) = super::client(&target, &accept);
     assert_eq!(exit_status, 0, "{errors}");
-    await_copy(&second, entry);
-    assert_eq!(after(&target, await_archived(&second)), Ok(contents(&second)));
+    await_backup_at(&second, entry);
+    assert_eq!(restored_after(&target, await_archived(&second)), Ok(contents(&second)));
 }
 
 #[test]
-fn a_probe_fails_while_the_only_copy_is_gone() {
+fn a_probe_fails_while_the_only_backup_is_missing() {
     let target = TestTarget::new();
-    let mut server = server(&target.exec_config(&commands(&target), &json!({})));
-    let copy = target.folder().join(text(&await_backup(&server)["last_name"]));
-    target.exec_config(&commands(&target), &json!({ "interval": "1000h" }));
+    let mut server = server(&target.exec_config(&backend_commands(&target), &json!({})));
+    let copy = target.dir().join(text(&await_backup(&server)["last_name"]));
+    target.exec_config(&backend_commands(&target), &json!({ "interval": "1000h" }));
     server.restart();
     eventually("the copy counts", WAIT_MAX, || (server.get(PROBE).status() == 200).then_some(()));
     set_flag(&target, "waits", true);
     delete(&copy);
-    let says = |words: &str| server.get(PROBE).text().contains(words).then_some(());
-    eventually("the loss is noticed", WAIT_MAX, || says("was removed or changed"));
+    let probe_contains = |words: &str| server.get(PROBE).text().contains(words).then_some(());
+    eventually("the loss is noticed", WAIT_MAX, || probe_contains("was removed or changed"));
     set_flag(&target, "waits", false);
-    eventually("it is made up for", WAIT_MAX, || says("backup ok"));
+    eventually("it is made up for", WAIT_MAX, || probe_contains("backup ok"));
     assert!(copy.exists());
 }
 
 #[test]
-fn nothing_is_removed_while_the_copies_cannot_be_seen() {
+fn nothing_is_removed_while_the_backups_cannot_be_seen() {
     let target = TestTarget::new();
     let more = json!({ "timestamp": true, "keep": 2 });
     // The target becomes available again just after `fetch` has reported a certain backup as
     // missing. The file `returns` contains the name of that backup.
-    let mut commands = commands(&target);
+    let mut commands = backend_commands(&target);
     let returns = r#"[ "$f" != "$(cat ../returns 2>/dev/null)" ] || rm -f ../hides"#;
     commands["fetch"] = json!(format!("{} && {{ {returns}; }}", text(&commands["fetch"])));
     let server = server(&target.exec_config(&commands, &more));
@@ -177,8 +181,10 @@ fn nothing_is_removed_while_the_copies_cannot_be_seen() {
         (status(&server)["sequence"].as_u64() > Some(sequence + 3)).then_some(())
     });
     assert!(target.backups().contains(&copy));
-    fs::write(target.beside("returns"), &copy).unwrap();
-    eventually("the target returns", WAIT_MAX, || (!target.beside("hides").exists()).then_some(()));
+    fs::write(target.sibling("returns"), &copy).unwrap();
+    eventually("the target returns", WAIT_MAX, || {
+        (!target.sibling("hides").exists()).then_some(())
+    });
     server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     eventually("none was forgotten", WAIT_MAX, || (target.backups().len() == 2).then_some(()));
 }

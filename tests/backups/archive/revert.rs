@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 
-use super::{applied, archiving, await_archived, client, contents, fields};
+use super::{applied_index, archive_fields, await_archived, client, contents, start_archiving};
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::client::program::quorlite;
 use crate::support::eventually;
@@ -24,7 +24,7 @@ fn mistake(server: &Server) -> String {
         "INSERT INTO customers VALUES (1, 'fiona'), (2, 'declan')",
     ]);
     server.execute(&["DELETE FROM customers"]);
-    applied(server).to_string()
+    applied_index(server).to_string()
 }
 
 fn revert(target: &TestTarget, server: &Server, words: &[&str]) -> (i32, String, String) {
@@ -38,41 +38,41 @@ fn count(server: &Server, table: &str) -> Value {
 #[test]
 fn the_customers_come_back_while_others_write() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     let (entry, is_done) = (mistake(&server), AtomicBool::new(false));
     let write = || {
         let rounds = (0..ROWS_MAX).take_while(|_| !is_done.load(Ordering::Relaxed));
         rounds.map(|_| server.execute(&["INSERT INTO t DEFAULT VALUES"])).count()
     };
-    let ((status, shown, said), written) = std::thread::scope(|scope| {
+    let ((status, stdout, stderr), written) = std::thread::scope(|scope| {
         let writers = [(); WRITERS].map(|()| scope.spawn(write));
-        let ran = revert(&target, &server, &[&entry]);
+        let result = revert(&target, &server, &[&entry]);
         is_done.store(true, Ordering::Relaxed);
-        (ran, writers.map(|writer| writer.join().unwrap()).iter().sum::<usize>())
+        (result, writers.map(|writer| writer.join().unwrap()).iter().sum::<usize>())
     });
-    assert!(status == 0 && shown.contains("2 rows added: 1, 2"), "{shown}{said}");
+    assert!(status == 0 && stdout.contains("2 rows added: 1, 2"), "{stdout}{stderr}");
     assert_eq!(["customers", "notes", "t"].map(|table| count(&server, table)), [2, 0, written]);
-    let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && said.contains("it is taken back already"), "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&entry]);
+    assert!(status == 1 && stderr.contains("it is taken back already"), "{stderr}");
 }
 
 #[test]
 fn a_dry_run_and_a_refusal_change_nothing() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     let entry = mistake(&server);
     assert_eq!(revert(&target, &server, &[&entry, "--dry-run"]).0, 0);
     assert_eq!(revert(&target, &server, &["99999"]).0, 2);
     server.execute(&["INSERT INTO customers(name) VALUES ('ann')"]);
     let expected = contents(&server);
-    let (status, shown, _) = revert(&target, &server, &[&entry, "--json"]);
-    let report: Value = serde_json::from_str(&shown).unwrap();
+    let (status, stdout, _) = revert(&target, &server, &[&entry, "--json"]);
+    let report: Value = serde_json::from_str(&stdout).unwrap();
     assert!(status == 1 && report["conflicts"][0]["row"] == "1", "{report}");
     assert_eq!(contents(&server), expected);
 
     server.execute(&["DELETE FROM customers"]);
     let entry = await_archived(&server).to_string();
-    let copy = target.beside("copy.db");
+    let copy = target.sibling("copy.db");
     std::fs::write(&copy, server.get("/db/backup").body).unwrap();
     // A restore that changes no row does not block a revert, so add a row for it to remove.
     server.execute(&["INSERT INTO customers(name) VALUES ('bo')"]);
@@ -80,34 +80,34 @@ fn a_dry_run_and_a_refusal_change_nothing() {
         client(&target, &["-H", &server.http().to_string(), "restore", copy.to_str().unwrap()]).0,
         0
     );
-    let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && said.contains("has replaced the whole database since"), "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&entry]);
+    assert!(status == 1 && stderr.contains("has replaced the whole database since"), "{stderr}");
 }
 
 #[test]
-fn the_history_shows_that_a_column_is_another_one() {
+fn a_column_that_was_dropped_and_added_again_blocks_the_revert() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     server.execute(&[
         "CREATE TABLE goods (id INTEGER PRIMARY KEY, price)",
         "INSERT INTO goods VALUES (1, 1), (2, 2)",
     ]);
     server.execute(&["DELETE FROM goods WHERE id = 2"]);
-    let entry = applied(&server).to_string();
+    let entry = applied_index(&server).to_string();
     server.execute(&["ALTER TABLE goods DROP price", "ALTER TABLE goods ADD price"]);
-    let migration = applied(&server).to_string();
-    let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && said.contains("column price was dropped"), "{said}");
+    let migration = applied_index(&server).to_string();
+    let (status, _, stderr) = revert(&target, &server, &[&entry]);
+    assert!(status == 1 && stderr.contains("column price was dropped"), "{stderr}");
     assert_eq!(revert(&target, &server, &[&entry, "--same-columns", "--dry-run"]).0, 0);
     assert_eq!(revert(&target, &server, &[&migration]).0, 0);
-    let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 0 && count(&server, "goods") == 2, "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&entry]);
+    assert!(status == 0 && count(&server, "goods") == 2, "{stderr}");
 }
 
 #[test]
 fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     server.execute(&[
         "CREATE TABLE customers (id INTEGER PRIMARY KEY, name)",
         "CREATE TABLE orders (id INTEGER PRIMARY KEY, customer REFERENCES customers)",
@@ -115,7 +115,7 @@ fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
         "INSERT INTO orders VALUES (1, 1), (2, 3)",
     ]);
     server.execute(&["DELETE FROM orders"]);
-    let entry = applied(&server).to_string();
+    let entry = applied_index(&server).to_string();
     server.execute(&[
         "UPDATE customers SET name = 'Fiona' WHERE id = 1",
         "DELETE FROM customers WHERE id = 3",
@@ -123,19 +123,19 @@ fn a_new_customer_with_a_reused_id_gets_no_old_orders() {
         "CREATE VIRTUAL TABLE words USING fts5(word)",
         "CREATE TRIGGER feed AFTER INSERT ON orders BEGIN INSERT INTO words VALUES(new.id); END",
     ]);
-    let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && said.contains("feed: the trigger is newer"), "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&entry]);
+    assert!(status == 1 && stderr.contains("feed: the trigger is newer"), "{stderr}");
     server.execute(&["DROP TRIGGER feed"]);
-    let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && said.contains("customers, row 3"), "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&entry]);
+    assert!(status == 1 && stderr.contains("customers, row 3"), "{stderr}");
     assert_eq!(revert(&target, &server, &[&entry, "--same-parents"]).0, 0);
     assert_eq!(count(&server, "orders"), 2);
 }
 
 #[test]
-fn one_request_of_a_shared_entry_is_taken_back() {
+fn one_request_of_a_shared_entry_is_reverted() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     let mut written = 0;
     let shared = eventually("two requests share an entry", WAIT_MAX, || {
         std::thread::scope(|scope| {
@@ -149,11 +149,11 @@ fn one_request_of_a_shared_entry_is_taken_back() {
         changes.as_array()?.iter().find(|change| change["request"] == 2).cloned()
     });
     let (entry, sql) = (shared["entry"].to_string(), shared["sql"].as_str().unwrap());
-    let (status, _, said) = revert(&target, &server, &[&entry]);
-    assert!(status == 1 && said.contains(&format!("request 2: {sql}\n")), "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&entry]);
+    assert!(status == 1 && stderr.contains(&format!("request 2: {sql}\n")), "{stderr}");
     assert_eq!(revert(&target, &server, &[&entry, "--request", "99"]).0, 2);
-    let (status, _, said) = revert(&target, &server, &[&entry, "--request", "2", "-y"]);
-    assert!(status == 0 && count(&server, "t") == written - 1, "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&entry, "--request", "2", "-y"]);
+    assert!(status == 0 && count(&server, "t") == written - 1, "{stderr}");
     server.execute(&[sql]);
     let reverted = server.post_bytes(&format!("/db/archive/revert?index={entry}&request=1"), b"");
     assert_eq!((reverted.status(), count(&server, "t")), (200, (written - 1).into()));
@@ -162,15 +162,16 @@ fn one_request_of_a_shared_entry_is_taken_back() {
 #[test]
 fn the_node_and_the_archive_give_the_same_report() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     server.execute(&[
         "CREATE TABLE customers (id INTEGER PRIMARY KEY, name)",
         "INSERT INTO customers VALUES (1, 'fiona'), (2, 'declan')",
     ]);
     server.execute(&["DELETE FROM customers"]);
-    let entry = applied(&server).to_string();
+    let entry = applied_index(&server).to_string();
     quorlite(&server, &["execute", "INSERT INTO customers(name) VALUES ('ann')"]).run().expect();
-    let (range, file) = (format!("{entry}..{}", applied(&server)), target.beside("backup.json"));
+    let (range, file) =
+        (format!("{entry}..{}", applied_index(&server)), target.sibling("backup.json"));
     let from = format!("--from={}", file.display());
     for (words, status) in [
         (&[&entry, "--json"][..], 1),
@@ -180,18 +181,22 @@ fn the_node_and_the_archive_give_the_same_report() {
         (&["last"], 0),
     ] {
         let words = [words, &["--dry-run"]].concat();
-        let ran = quorlite(&server, &[&["revert"], &words[..]].concat()).run();
-        assert_eq!(ran.status, Some(status), "{ran:?}");
+        let output = quorlite(&server, &[&["revert"], &words[..]].concat()).run();
+        assert_eq!(output.status, Some(status), "{output:?}");
         let archived = revert(&target, &server, &[&words[..], &[&from]].concat());
         // A suggested command repeats the options that specify the cluster and the archive, so the
         // two reports differ in those options.
-        let own = format!("-H {} -p {}", server.http().ip(), server.http().port());
-        let its = format!("--from {} -H {}", file.display(), server.http());
+        let node_options = format!("-H {} -p {}", server.http().ip(), server.http().port());
+        let archive_options = format!("--from {} -H {}", file.display(), server.http());
         assert_eq!(
             archived,
-            (status, ran.stdout.replace(&own, &its), ran.stderr.replace(&own, &its))
+            (
+                status,
+                output.stdout.replace(&node_options, &archive_options),
+                output.stderr.replace(&node_options, &archive_options)
+            )
         );
     }
-    let (status, _, said) = revert(&target, &server, &[&range, "--whole-range", &from]);
-    assert!(status == 0 && count(&server, "customers") == 2, "{said}");
+    let (status, _, stderr) = revert(&target, &server, &[&range, "--whole-range", &from]);
+    assert!(status == 0 && count(&server, "customers") == 2, "{stderr}");
 }

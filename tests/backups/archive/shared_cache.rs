@@ -91,7 +91,7 @@ fn a_state_is_not_evicted_until_its_reader_has_ended() {
 }
 
 #[test]
-fn parallel_commands_get_their_own_states() {
+fn parallel_commands_each_get_the_right_state() {
     let rows = &ArchivedRows::new();
     std::thread::scope(|scope| {
         // Two of the threads begin with the same state.

@@ -5,9 +5,10 @@ use std::fs;
 
 use serde_json::json;
 
-use super::encrypted::{keygen, with};
+use super::encrypted::{archive_fields_with, keygen};
 use super::{
-    applied, archiving, await_archived, await_copy, client, commands, contents, fields, restored,
+    applied_index, archive_fields, await_archived, await_backup_at, backend_commands, client,
+    contents, restored, start_archiving,
 };
 use crate::backups::test_target::{TestTarget, status};
 use crate::support::corrupt;
@@ -38,7 +39,7 @@ fn lose_rows(server: &mut Server, byte: u8, watermark: Watermark) -> Vec<String>
     await_archived(server);
     let before = contents(server);
     server.kill9();
-    corrupt::lose_proof_of_wal(server.directory());
+    corrupt::lose_wal_states(server.directory());
     corrupt::erase_log_from(server.directory(), FIRST_LOST, byte);
     match watermark {
         Watermark::Current => {}
@@ -50,31 +51,31 @@ fn lose_rows(server: &mut Server, byte: u8, watermark: Watermark) -> Vec<String>
 
 /// Returns the message with which the node refuses to start.
 fn refusal(server: &mut Server) -> String {
-    assert!(!server.start_or_end(), "it starts without acknowledged writes: {}", server.log());
+    assert!(!server.start_or_exit(), "it starts without acknowledged writes: {}", server.log());
     server.log().lines().rfind(|line| line.contains("To keep all")).unwrap().to_owned()
 }
 
-fn follow(advice: &str, server: &mut Server, target: &TestTarget) {
-    let advice = advice.replace("rescued.db", target.beside("rescued.db").to_str().unwrap());
+fn follow_advice(advice: &str, server: &mut Server, target: &TestTarget) {
+    let advice = advice.replace("rescued.db", target.sibling("rescued.db").to_str().unwrap());
     let commands: Vec<Vec<&str>> =
         advice.split('`').skip(1).step_by(2).map(|words| words.split(' ').collect()).collect();
     if commands[0][0] == "quorlited" {
         assert_eq!(run(&commands[0][1..]).0, Some(3), "{advice}");
     } else {
-        let (status, _, said) = client(target, &commands[0][1..]);
-        assert_eq!(status, 0, "{advice}: {said}");
+        let (status, _, stderr) = client(target, &commands[0][1..]);
+        assert_eq!(status, 0, "{advice}: {stderr}");
     }
     assert_eq!(run(&commands[1][1..]).0, Some(0), "{advice}");
     server.start();
     let host = server.http().to_string();
-    let (status, _, said) = client(target, &[&["-H", &host], &commands[2][1..]].concat());
-    assert_eq!(status, 0, "{said}");
+    let (status, _, stderr) = client(target, &[&["-H", &host], &commands[2][1..]].concat());
+    assert_eq!(status, 0, "{stderr}");
 }
 
 #[test]
 fn a_lost_database_comes_from_the_archive_and_later_writes_from_the_log() {
     let target = TestTarget::new();
-    let mut server = archiving(&target.config(&fields()));
+    let mut server = start_archiving(&target.config(&archive_fields()));
     // With a damaged first page, the file does not open. With a damaged later page, it fails
     // verification.
     for from in [0, 4096] {
@@ -84,7 +85,7 @@ fn a_lost_database_comes_from_the_archive_and_later_writes_from_the_log() {
         await_archived(&server);
         let before = contents(&server);
         server.kill9();
-        corrupt::lose_proof_of_wal(server.directory());
+        corrupt::lose_wal_states(server.directory());
         corrupt::overwrite(&corrupt::database_in(server.directory()), from, &[u8::MAX; 4096]);
         fs::write(server.directory().join("db/sums"), [u8::MAX; 4096]).unwrap();
         server.start();
@@ -94,9 +95,9 @@ fn a_lost_database_comes_from_the_archive_and_later_writes_from_the_log() {
 }
 
 #[test]
-fn the_node_takes_what_it_has_lost_and_goes_on_with_its_timeline() {
+fn the_node_recovers_lost_entries_and_continues_its_timeline() {
     let target = TestTarget::new();
-    let mut server = archiving(&target.config(&fields()));
+    let mut server = start_archiving(&target.config(&archive_fields()));
     let timeline = status(&server)["log"]["timeline"].take();
     for watermark in [Watermark::Current, Watermark::Behind, Watermark::Erased] {
         for byte in [0, u8::MAX] {
@@ -112,13 +113,13 @@ fn the_node_takes_what_it_has_lost_and_goes_on_with_its_timeline() {
 }
 
 #[test]
-fn a_target_of_the_cluster_serves_although_no_checkpoint_has_it() {
+fn a_target_in_the_cluster_state_is_used_although_no_checkpoint_has_it() {
     let (target, mut server) = (TestTarget::new(), Server::fresh());
     server.execute(&["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]);
-    let (host, config) = (server.http().to_string(), target.config(&fields()));
-    let (status, _, said) = client(&target, &["-H", &host, "backups", "add", &config]);
-    assert_eq!(status, 0, "{said}");
-    await_copy(&server, 0);
+    let (host, config) = (server.http().to_string(), target.config(&archive_fields()));
+    let (status, _, stderr) = client(&target, &["-H", &host, "backups", "add", &config]);
+    assert_eq!(status, 0, "{stderr}");
+    await_backup_at(&server, 0);
     let before = lose_rows(&mut server, 0, Watermark::Current);
     server.start();
     assert_eq!(contents(&server), before, "{}", server.log());
@@ -127,43 +128,43 @@ fn a_target_of_the_cluster_serves_although_no_checkpoint_has_it() {
 #[test]
 fn a_large_change_comes_back_with_its_body() {
     let target = TestTarget::new();
-    let config = target.config(&fields());
-    let mut server = archiving(&config);
+    let config = target.config(&archive_fields());
+    let mut server = start_archiving(&config);
     server.post_bytes("/snapshot", b"");
     // A large change causes a checkpoint. To simulate a power cut before that checkpoint, copy the
     // data directory first.
-    let image = target.beside("image");
-    super::diverged_timelines::copy_folder(server.directory(), &image);
+    let image = target.sibling("image");
+    super::diverged_timelines::copy_dir(server.directory(), &image);
     server.execute(&["INSERT INTO t(v) VALUES(randomblob(6000000))"]);
     await_archived(&server);
     let digest = server.get("/db/digest").json()["digest"].take();
     server.kill9();
-    super::diverged_timelines::copy_folder(&image, server.directory());
+    super::diverged_timelines::copy_dir(&image, server.directory());
     server.start();
     assert_eq!(server.get("/db/digest").json()["digest"], digest, "{}", server.log());
 }
 
 #[test]
-fn without_the_key_the_node_stops_and_both_ways_out_keep_every_row() {
+fn without_the_key_the_node_stops_and_both_remedies_keep_every_row() {
     for watermark in [Watermark::Current, Watermark::Behind] {
         let target = TestTarget::new();
         let (public, key) = keygen(&target, "key");
         let mut more = json!({ "encrypt": { "recipients": [public] } });
-        let mut server = archiving(&target.config(&with(&more)));
+        let mut server = start_archiving(&target.config(&archive_fields_with(&more)));
         await_archived(&server);
         server.kill9();
         server.start();
         let before = lose_rows(&mut server, 0, watermark);
         let advice = refusal(&mut server);
         assert!(advice.contains("identity_file"), "{advice}");
-        fs::rename(target.folder(), target.beside("away")).unwrap();
+        fs::rename(target.dir(), target.sibling("away")).unwrap();
         refusal(&mut server);
-        fs::rename(target.beside("away"), target.folder()).unwrap();
+        fs::rename(target.sibling("away"), target.dir()).unwrap();
         if let Watermark::Current = watermark {
-            follow(&advice.replace("KEY_FILE", &key), &mut server, &target);
+            follow_advice(&advice.replace("KEY_FILE", &key), &mut server, &target);
         } else {
             more["encrypt"]["identity_file"] = json!(key);
-            target.config(&with(&more));
+            target.config(&archive_fields_with(&more));
             server.start();
         }
         assert_eq!(contents(&server), before, "{watermark:?}");
@@ -171,23 +172,23 @@ fn without_the_key_the_node_stops_and_both_ways_out_keep_every_row() {
 }
 
 #[test]
-fn a_target_that_is_away_stops_only_a_node_that_knows_of_a_loss() {
+fn an_unavailable_target_stops_only_a_node_that_has_detected_a_loss() {
     let target = TestTarget::new();
-    let mut sub = commands(&target);
-    let hang = format!("while [ -e {} ]; do sleep 0.1; done", target.beside("hangs").display());
+    let mut sub = backend_commands(&target);
+    let hang = format!("while [ -e {} ]; do sleep 0.1; done", target.sibling("hangs").display());
     sub["fetch"] = json!(format!("{hang}; {}", sub["fetch"].as_str().unwrap()));
-    let mut server = archiving(&target.exec_config(&sub, &fields()));
+    let mut server = start_archiving(&target.exec_config(&sub, &archive_fields()));
     for trouble in ["fails", "hides", "hangs"] {
         server.kill9();
-        fs::write(target.beside(trouble), "").unwrap();
+        fs::write(target.sibling(trouble), "").unwrap();
         server.start();
-        fs::remove_file(target.beside(trouble)).unwrap();
+        fs::remove_file(target.sibling(trouble)).unwrap();
         await_archived(&server);
     }
     let before = lose_rows(&mut server, 0, Watermark::Current);
-    fs::write(target.beside("fails"), "").unwrap();
+    fs::write(target.sibling("fails"), "").unwrap();
     assert!(refusal(&mut server).contains("start the node again"));
-    fs::remove_file(target.beside("fails")).unwrap();
+    fs::remove_file(target.sibling("fails")).unwrap();
     server.start();
     assert_eq!(contents(&server), before);
 }
@@ -196,43 +197,44 @@ fn a_target_that_is_away_stops_only_a_node_that_knows_of_a_loss() {
 fn a_node_that_has_lost_more_than_the_archive_has_stops_and_its_advice_keeps_the_most() {
     for (is_archived, rows) in [(true, 10), (false, 5)] {
         let target = TestTarget::new();
-        let mut server = archiving(&target.config(&with(&json!({ "log": "1h" }))));
+        let mut server =
+            start_archiving(&target.config(&archive_fields_with(&json!({ "log": "1h" }))));
         insert_rows(&server);
         if is_archived {
-            let (status, _, said) =
+            let (status, _, stderr) =
                 client(&target, &["-H", &server.http().to_string(), "backups", "now"]);
-            assert_eq!(status, 0, "{said}");
-            await_copy(&server, applied(&server));
+            assert_eq!(status, 0, "{stderr}");
+            await_backup_at(&server, applied_index(&server));
         }
-        fs::rename(target.folder(), target.beside("away")).unwrap();
+        fs::rename(target.dir(), target.sibling("away")).unwrap();
         server.execute(&["INSERT INTO t(v) VALUES('in no archive')"]);
         server.kill9();
-        fs::rename(target.beside("away"), target.folder()).unwrap();
-        corrupt::lose_proof_of_wal(server.directory());
+        fs::rename(target.sibling("away"), target.dir()).unwrap();
+        corrupt::lose_wal_states(server.directory());
         corrupt::erase_log_from(server.directory(), FIRST_LOST, 0);
         assert_eq!(run(&["log", server.directory().to_str().unwrap()]).0, Some(3));
-        follow(&refusal(&mut server), &mut server, &target);
+        follow_advice(&refusal(&mut server), &mut server, &target);
         assert_eq!(server.value("SELECT count(*) FROM t"), rows);
     }
 }
 
 #[test]
-fn a_broken_end_beside_an_erased_watermark_is_no_power_cut() {
+fn a_broken_log_end_with_an_erased_watermark_is_treated_as_damage() {
     let target = TestTarget::new();
-    let mut server = archiving(&target.config(&fields()));
+    let mut server = start_archiving(&target.config(&archive_fields()));
     for byte in [0, u8::MAX] {
         insert_rows(&server);
         await_archived(&server);
         let before = contents(&server);
         server.kill9();
-        corrupt::lose_proof_of_wal(server.directory());
+        corrupt::lose_wal_states(server.directory());
         let log = corrupt::last_segment_in(server.directory());
         let inside = corrupt::offsets_of(&log, FIRST_LOST).pop().unwrap();
         corrupt::overwrite(&log, inside, &vec![byte; fs::read(&log).unwrap().len() - inside]);
         fs::write(server.directory().join("raft/watermark"), [byte; 1024]).unwrap();
-        fs::rename(target.folder(), target.beside("away")).unwrap();
+        fs::rename(target.dir(), target.sibling("away")).unwrap();
         assert!(refusal(&mut server).contains("start the node again"));
-        fs::rename(target.beside("away"), target.folder()).unwrap();
+        fs::rename(target.sibling("away"), target.dir()).unwrap();
         server.start();
         assert_eq!(contents(&server), before, "{byte}");
     }

@@ -10,8 +10,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    archiving, await_archived, await_copy, client, commands, contents, fields, fill_file,
-    log_files, restored,
+    archive_fields, await_archived, await_backup_at, backend_commands, client, contents,
+    fill_log_file, log_files, restored, start_archiving,
 };
 use crate::backups::test_target::{TestTarget, WAIT_MAX, await_backup, server, status};
 use crate::support::{Random, eventually};
@@ -19,47 +19,49 @@ use crate::support::{Random, eventually};
 const LATEST: [&str; 2] = ["--at", "latest"];
 
 /// The paths and contents of the catalogue, the list of timelines and the index.
-fn lists(target: &TestTarget) -> BTreeMap<PathBuf, Vec<u8>> {
-    let log = fs::read_dir(target.folder().join("b.gz.log")).unwrap().flatten().map(|it| it.path());
+fn metadata_files(target: &TestTarget) -> BTreeMap<PathBuf, Vec<u8>> {
+    let log =
+        fs::read_dir(target.dir().join("b.gz.log")).unwrap().flatten().map(|entry| entry.path());
     let log = log.filter(|path| {
-        path.ends_with("timelines") || path.extension().is_some_and(|it| it == "index")
+        path.ends_with("timelines")
+            || path.extension().is_some_and(|extension| extension == "index")
     });
-    let all = log.chain([target.folder().join("b.gz.catalogue.json")]);
+    let all = log.chain([target.dir().join("b.gz.catalogue.json")]);
     all.filter_map(|path| Some((path.clone(), fs::read(path).ok()?))).collect()
 }
 
 /// Each round puts back a random earlier version of each metadata file, and may hide some log
 /// files.
 #[test]
-fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
+fn with_stale_metadata_and_lost_log_files_the_latest_state_is_exact_or_refused() {
     let (target, mut random, mut versions) = (TestTarget::new(), Random(40), Vec::new());
-    let mut server = archiving(&target.config(&fields()));
+    let mut server = start_archiving(&target.config(&archive_fields()));
     for step in 0..30 {
-        versions.push(lists(&target));
+        versions.push(metadata_files(&target));
         match step {
             4 | 12 | 22 => server.restart(),
-            7 | 8 | 15 => drop(fill_file(&server)),
+            7 | 8 | 15 => drop(fill_log_file(&server)),
             10 => drop(server.post_bytes("/db/load", &server.get("/db/backup").body)),
             _ => server.execute(&["INSERT INTO t DEFAULT VALUES"]),
         }
         await_archived(&server);
     }
-    let truth = contents(&server);
+    let expected = contents(&server);
     server.terminate(Signal::TERM);
     let (files, mut outcomes) = (log_files(&target), BTreeMap::<&str, u32>::new());
     for round in 0..60 {
-        for path in lists(&target).keys() {
-            let old = versions[random.place(versions.len())].get(path);
+        for path in metadata_files(&target).keys() {
+            let old = versions[random.index(versions.len())].get(path);
             old.inspect(|old| fs::write(path, old).unwrap());
         }
         // Keep the very last file, because its loss cannot be detected.
-        let first = random.place(files.len() - 1);
+        let first = random.index(files.len() - 1);
         let lost = &files[first..(first + round % 2 * (round % 7)).min(files.len() - 1)];
         lost.iter().for_each(|file| fs::rename(file, file.with_extension("gone")).unwrap());
         let outcome = match restored(&target, &LATEST) {
-            Ok(found) => (found == truth).then_some("exact"),
-            Err((status, said)) => {
-                (status == 7 && !lost.is_empty() && said.contains("good moment"))
+            Ok(actual) => (actual == expected).then_some("exact"),
+            Err((status, stderr)) => {
+                (status == 7 && !lost.is_empty() && stderr.contains("good moment"))
                     .then_some("refused")
             }
         };
@@ -83,7 +85,7 @@ fn with_stale_lists_and_lost_pieces_the_latest_state_is_exact_or_refused() {
 #[test]
 fn the_spans_of_the_list_end_where_a_file_is_lost() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&fields()));
+    let server = start_archiving(&target.config(&archive_fields()));
     let write = || {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server)
@@ -102,12 +104,14 @@ fn the_spans_of_the_list_end_where_a_file_is_lost() {
 }
 
 #[test]
-fn an_archive_that_a_rule_has_emptied_begins_anew() {
+fn an_archive_that_a_lifecycle_rule_has_emptied_starts_again() {
     let target = TestTarget::new();
-    let server = archiving(&target.config(&json!({ "log": "50ms", "timestamp": true })));
+    let server = start_archiving(&target.config(&json!({ "log": "50ms", "timestamp": true })));
     await_backup(&server);
-    let copies = target.names().into_iter().map(|name| target.folder().join(name));
-    for file in log_files(&target).into_iter().chain(lists(&target).into_keys()).chain(copies) {
+    let copies = target.names().into_iter().map(|name| target.dir().join(name));
+    for file in
+        log_files(&target).into_iter().chain(metadata_files(&target).into_keys()).chain(copies)
+    {
         fs::remove_file(file).ok();
     }
     eventually("the archive", WAIT_MAX, || {
@@ -118,11 +122,11 @@ fn an_archive_that_a_rule_has_emptied_begins_anew() {
 /// A bucket's lifecycle rule that empties the target also leaves an index without log files, if the
 /// leader is storing its index at that time.
 #[test]
-fn a_lost_log_costs_the_latest_state_only_if_it_went_beyond_the_newest_backup() {
-    let (target, mut fields) = (TestTarget::new(), fields());
+fn lost_log_files_block_the_latest_state_only_if_they_follow_the_newest_backup() {
+    let (target, mut fields) = (TestTarget::new(), archive_fields());
     // A verification that is still running when the files are removed would raise an alarm.
     fields["prove"] = json!(false);
-    let server = archiving(&target.config(&fields));
+    let server = start_archiving(&target.config(&fields));
     let write = || {
         server.execute(&["INSERT INTO t DEFAULT VALUES"]);
         await_archived(&server)
@@ -130,7 +134,7 @@ fn a_lost_log_costs_the_latest_state_only_if_it_went_beyond_the_newest_backup() 
     let lose_log = || log_files(&target).iter().for_each(|file| fs::remove_file(file).unwrap());
     let entry = write();
     assert_eq!(client(&target, &["-H", &server.http().to_string(), "backups", "now"]).0, 0);
-    await_copy(&server, entry);
+    await_backup_at(&server, entry);
     lose_log();
     assert_eq!(restored(&target, &LATEST), Ok(contents(&server)));
     write();
@@ -139,17 +143,17 @@ fn a_lost_log_costs_the_latest_state_only_if_it_went_beyond_the_newest_backup() 
 }
 
 #[test]
-fn copies_behind_commands_are_found_without_the_catalogue_of_the_lost_machine() {
+fn backups_at_a_command_target_are_found_without_the_catalogue_of_the_lost_host() {
     let target = TestTarget::new();
-    let mut sub = commands(&target);
-    sub["list"] = json!(format!("ls {}", target.folder().display()));
+    let mut sub = backend_commands(&target);
+    sub["list"] = json!(format!("ls {}", target.dir().display()));
     let server = server(&target.exec_config(&sub, &json!({ "timestamp": true })));
     for value in 0..3 {
         server.execute(&[&format!("INSERT INTO t(v) VALUES({value})")]);
         await_backup(&server);
     }
-    let truth = contents(&server);
+    let expected = contents(&server);
     drop(server);
     assert_eq!(client(&target, &["verify"]).0, 0);
-    assert_eq!(restored(&target, &["--newest-copy"]), Ok(truth));
+    assert_eq!(restored(&target, &["--newest-copy"]), Ok(expected));
 }

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-use super::encrypted::with;
-use super::{archiving, await_archived, await_copy, contents, fill_file, restored};
+use super::encrypted::archive_fields_with;
+use super::{await_archived, await_backup_at, contents, fill_log_file, restored, start_archiving};
 use crate::backups::bucket::{Bucket, start};
 use crate::backups::test_target::{TestTarget, WAIT_MAX};
 use crate::support::eventually;
@@ -65,7 +65,12 @@ impl Metered {
                 relay(&called, &caller, Arc::clone(&shared), |traffic| &mut traffic.down);
             }
         });
-        Self { server: archiving(&target.config(&with(&more))), bucket, target, traffic }
+        Self {
+            server: start_archiving(&target.config(&archive_fields_with(&more))),
+            bucket,
+            target,
+            traffic,
+        }
     }
 
     fn cost(&self, work: impl FnOnce()) -> Traffic {
@@ -113,7 +118,7 @@ fn relay(
 
 #[test]
 #[ignore = "builds an S3 server: scripts/check --all runs it"]
-fn pieces_go_in_one_batch_and_the_connection_stays_open() {
+fn merged_log_files_are_deleted_in_one_batch_and_the_connection_stays_open() {
     let node = Metered::start(json!({}));
     node.write_cycle();
     let cost = node.write_cycle();
@@ -134,15 +139,15 @@ fn pieces_go_in_one_batch_and_the_connection_stays_open() {
 fn expired_files_are_removed_without_fetching_each() {
     let mut node = Metered::start(json!({ "keep": 1, "prove": false }));
     for _ in 0..8 {
-        fill_file(&node.server);
+        fill_log_file(&node.server);
     }
-    let config = node.target.beside("backup.json");
+    let config = node.target.sibling("backup.json");
     fs::write(&config, fs::read_to_string(&config).unwrap().replace("1000h", "100ms")).unwrap();
     *node.traffic.lock().unwrap() = Traffic::default();
     let entry = await_archived(&node.server);
     node.server.restart();
     // Retention keeps the second newest backup and its log files, so two new backups are needed.
-    await_copy(&node.server, entry);
+    await_backup_at(&node.server, entry);
     node.server.execute(&["INSERT INTO t DEFAULT VALUES"]);
     await_archived(&node.server);
     eventually("they go", WAIT_MAX, || (node.names("-m-").len() <= 1).then_some(()));
@@ -165,7 +170,7 @@ fn an_old_append_only_target_is_not_listed_whole() {
     let version = |number: usize| node.bucket.file(&format!("{stem}.{number:010}"));
     // Only the highest version is a valid index, and the version numbers have gaps.
     fs::hard_link(node.bucket.file(&index), version(AGE)).unwrap();
-    for number in (number.parse::<usize>().unwrap() + 1..AGE).filter(|it| it % 500 < 400) {
+    for number in (number.parse::<usize>().unwrap() + 1..AGE).filter(|number| number % 500 < 400) {
         fs::write(version(number), "").unwrap();
     }
     node.write_cycle();
@@ -181,7 +186,7 @@ fn an_old_append_only_target_is_not_listed_whole() {
     fs::hard_link(version(AGE), version(2 * AGE)).unwrap();
     let cost = node.cost(|| assert_eq!(restored(&node.target, &["--at", "latest"]), expected));
     let answers = String::from_utf8_lossy(&cost.down);
-    let seen = (0..AGE).filter(|it| answers.contains(&format!(".index.{it:010}<"))).count();
+    let seen = (0..AGE).filter(|number| answers.contains(&format!(".index.{number:010}<"))).count();
     assert!(seen < 200, "only the first page and the end are needed, not {seen} versions");
     assert!(cost.requests(&["GET ", LOG_FILE]) < CYCLE / 2);
     assert_eq!(cost.requests(&["-00000150?"]), 0, "later pieces are not tried one by one");

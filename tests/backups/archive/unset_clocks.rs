@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::encrypted::files_in;
-use super::{await_archived, await_copy, client, fields};
+use super::{archive_fields, await_archived, await_backup_at, client};
 use crate::backups::test_target::TestTarget;
 use crate::support::faults::{Fault, Faults};
 use crate::support::server::{Options, Server};
@@ -18,7 +18,7 @@ use crate::support::server::{Options, Server};
 const DAY: i32 = 24 * 60;
 
 /// A node whose clock the test sets. Times are in minutes relative to the start of the test.
-struct ClocklessBox {
+struct ClocklessHost {
     server: Server,
     target: TestTarget,
     config: String,
@@ -26,20 +26,20 @@ struct ClocklessBox {
     zero: i64,
 }
 
-impl ClocklessBox {
+impl ClocklessHost {
     /// Writes `a` at minute -900 and `b` at minute -800, with a correct clock.
     fn new() -> Self {
         let (target, faults) = (TestTarget::new(), Faults::prepare());
-        let config = target.config(&fields());
+        let config = target.config(&archive_fields());
         let options = Options::default().environment(faults.environment("one"));
         faults.begin("one", Fault::Clock(-900 * 60));
         let server = options.flags(&["-auto-backup", &config]).start();
         server.execute(&["CREATE TABLE t(v)"]);
-        await_copy(&server, 0);
+        await_backup_at(&server, 0);
         let zero = server.value("SELECT unixepoch() + 900 * 60").as_i64().unwrap();
-        let mut own = Self { server, target, config, faults, zero };
-        own.write("a").boot(-800).write("b");
-        own
+        let mut host = Self { server, target, config, faults, zero };
+        host.write("a").boot(-800).write("b");
+        host
     }
 
     fn boot(&mut self, clock: i32) -> &mut Self {
@@ -68,8 +68,8 @@ impl ClocklessBox {
         self.check(["-H", &host], cases);
         self.server.terminate(Signal::TERM);
         self.check(["--from", &self.config], cases);
-        let mut files = files_in(&self.target.folder()).into_iter();
-        fs::remove_file(files.find(|it| it.extension() == Some("index".as_ref())).unwrap())
+        let mut files = files_in(&self.target.dir()).into_iter();
+        fs::remove_file(files.find(|path| path.extension() == Some("index".as_ref())).unwrap())
             .unwrap();
         self.check(["--from", &self.config], cases);
     }
@@ -81,16 +81,17 @@ impl ClocklessBox {
         };
         for (minute, expected, since) in cases {
             let at = format!("@{}", self.zero + minute * 60);
-            let (code, rows, said) = query("--at", &at);
-            let what = format!("{minute} with {source:?}: {rows}{said}");
+            let (code, rows, stderr) = query("--at", &at);
+            let what = format!("{minute} with {source:?}: {rows}{stderr}");
             match expected {
                 Ok(expected) => assert_eq!(rows.lines().last(), Some(*expected), "{what}"),
                 Err(words) => {
-                    assert!(code != 0 && said.contains(words), "{what}");
+                    assert!(code != 0 && stderr.contains(words), "{what}");
                     for choice in ["begins with", "ends with"] {
-                        let rest = said.split_once(choice).expect(&what).1;
-                        let entry =
-                            rest.split(|it: char| !it.is_ascii_digit()).find(|it| !it.is_empty());
+                        let rest = stderr.split_once(choice).expect(&what).1;
+                        let entry = rest
+                            .split(|character: char| !character.is_ascii_digit())
+                            .find(|character| !character.is_empty());
                         assert_eq!(query("--before", entry.unwrap()).0, 0, "{what}");
                     }
                 }
@@ -114,7 +115,7 @@ fn a_write_under_an_old_clock_leaves_earlier_times_exact() {
     // The clock starts at about 1970, at the date of the disk image, or at a time that was saved
     // some hours ago.
     for clock in [-55 * 365 * DAY, -60 * DAY, -1000] {
-        ClocklessBox::new().boot(clock).write("c").set(-500).write("d").expect(&[
+        ClocklessHost::new().boot(clock).write("c").set(-500).write("d").expect(&[
             (-850, Ok("a"), "bcdz"),
             (-600, Err("the clock was set"), "cdz"),
             (-400, Ok("abcd"), "z"),
@@ -123,8 +124,8 @@ fn a_write_under_an_old_clock_leaves_earlier_times_exact() {
 }
 
 #[test]
-fn an_old_clock_that_is_set_only_at_the_next_boot_takes_no_part() {
-    ClocklessBox::new().boot(-20 * DAY).write("c").boot(-500).write("d").expect(&[
+fn an_old_clock_that_is_set_only_at_the_next_boot_is_ignored() {
+    ClocklessHost::new().boot(-20 * DAY).write("c").boot(-500).write("d").expect(&[
         (-850, Ok("a"), "bcdz"),
         (-600, Err("the clock went back"), "cdz"),
         (-400, Ok("abcd"), "z"),
@@ -132,8 +133,8 @@ fn an_old_clock_that_is_set_only_at_the_next_boot_takes_no_part() {
 }
 
 #[test]
-fn a_clock_that_goes_on_from_the_shutdown_matters_only_if_it_dates_a_write() {
-    let mut board = ClocklessBox::new();
+fn a_clock_that_resumes_from_the_shutdown_matters_only_if_it_dates_a_write() {
+    let mut board = ClocklessHost::new();
     board.boot(-790).write("c").set(-500).write("d").boot(-490).set(-200).write("e").expect(&[
         (-850, Ok("a"), "bcdez"),
         (-600, Err("the clock was set"), "cdez"),
@@ -144,7 +145,7 @@ fn a_clock_that_goes_on_from_the_shutdown_matters_only_if_it_dates_a_write() {
 #[test]
 fn a_write_that_is_dated_ahead_leaves_the_later_ones_exact() {
     for clock in [3650 * DAY, -100] {
-        let mut board = ClocklessBox::new();
+        let mut board = ClocklessHost::new();
         board.set(clock).write("c").set(-800).write("d").boot(-500).write("e").expect(&[
             (-850, Ok("a"), "bcdez"),
             (-600, Ok("abcd"), "ez"),
@@ -154,8 +155,8 @@ fn a_write_that_is_dated_ahead_leaves_the_later_ones_exact() {
 }
 
 #[test]
-fn a_step_back_by_half_an_hour_costs_only_that_time() {
-    ClocklessBox::new().boot(-500).write("c").boot(-530).write("d").boot(-400).write("e").expect(
+fn a_step_back_by_half_an_hour_makes_only_that_period_ambiguous() {
+    ClocklessHost::new().boot(-500).write("c").boot(-530).write("d").boot(-400).write("e").expect(
         &[
             (-850, Ok("a"), "bcdez"),
             (-515, Err("occurred twice"), "cdez"),

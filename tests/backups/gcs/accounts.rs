@@ -61,12 +61,12 @@ fn a_refused_key_can_be_replaced_without_a_restart() {
     let mut target = target(&mock);
     assert_fails(target.find("db"), "Invalid JWT Signature; the key or its account");
     mock.write_key("private_key_id", "1");
-    mock.spoil("/token", Fault::Answer(Reply::new(503, "")));
+    mock.inject("/token", Fault::Answer(Reply::new(503, "")));
     assert_eq!(target.find("db"), Ok(Found::Absent));
 }
 
 #[test]
-fn a_wrong_clock_is_named() {
+fn a_wrong_clock_is_reported() {
     let mock = Mock::start();
     for (seconds, side) in [(9000, "behind: set it"), (-9000, "ahead: set it")] {
         mock.google().seconds_ahead = seconds;
@@ -86,7 +86,7 @@ fn a_failure_is_not_taken_for_a_missing_or_hidden_object() {
         ("GET", Reply::new(308, ""), "a redirect is not followed"),
         ("GET", Reply::error(403, "accountDisabled", "No\u{1b}money."), "(403): No money"),
     ] {
-        mock.spoil(request, Fault::Answer(reply));
+        mock.inject(request, Fault::Answer(reply));
         assert_fails(target(&mock).find("db"), words);
     }
 }
@@ -97,16 +97,16 @@ fn only_a_backup_creates_the_bucket() {
     mock.google().lacks_bucket = true;
     assert_fails(read(&mock), "make the bucket first");
     let mut target = target(&mock);
-    mock.spoil("?project=", Fault::Answer(Reply::error(403, "forbidden", "No.")));
+    mock.inject("?project=", Fault::Answer(Reply::error(403, "forbidden", "No.")));
     assert_fails(target.check(), "cannot create the missing bucket copies in project project");
     target.check().unwrap();
     put(&mock, b"copy").unwrap();
 }
 
 #[test]
-fn the_pause_that_google_asks_for_is_kept() {
+fn retry_after_is_respected() {
     let (mock, began) = (Mock::start(), std::time::Instant::now());
-    mock.spoil("GET", Fault::Answer(Reply::new(429, "").with("retry-after: 3")));
+    mock.inject("GET", Fault::Answer(Reply::new(429, "").with("retry-after: 3")));
     assert_eq!(target(&mock).find("db"), Ok(Found::Absent));
     assert!(began.elapsed().as_secs() >= 3);
 }

@@ -144,12 +144,12 @@ impl Google {
     fn list(&self, query: &Pairs) -> Reply {
         assert_eq!(query["delimiter"], "/", "one folder is listed");
         let is_in =
-            |key: &str| key.strip_prefix(&query["prefix"]).is_some_and(|it| !it.contains('/'));
+            |key: &str| key.strip_prefix(&query["prefix"]).is_some_and(|rest| !rest.contains('/'));
         let first =
             query.get("pageToken").or(query.get("startOffset")).cloned().unwrap_or_default();
         let mut objects = self.objects.range(first..).filter(|(key, _)| is_in(key));
         let items: Vec<_> =
-            objects.by_ref().take(PAGE_OBJECTS).map(|(_, it)| &it.resource).collect();
+            objects.by_ref().take(PAGE_OBJECTS).map(|(_, object)| &object.resource).collect();
         let mut page = if items.is_empty() { json!({}) } else { json!({"items": items}) };
         if let Some((next, _)) = objects.next() {
             page["nextPageToken"] = json!(next);
@@ -162,9 +162,12 @@ impl Google {
         let form = pairs(&String::from_utf8_lossy(&request.body));
         assert_eq!(form["grant_type"], "urn:ietf:params:oauth:grant-type:jwt-bearer", "the grant");
         let now = self.now();
-        let refuse = |why: &str| {
-            Reply::new(400, json!({"error": "invalid_grant", "error_description": why}).to_string())
-                .with(&now.strftime("date: %a, %d %b %Y %T GMT").to_string())
+        let refuse = |reason: &str| {
+            Reply::new(
+                400,
+                json!({"error": "invalid_grant", "error_description": reason}).to_string(),
+            )
+            .with(&now.strftime("date: %a, %d %b %Y %T GMT").to_string())
         };
         let Some(claims) = verify(&form["assertion"]) else {
             return refuse("Invalid JWT Signature.");
@@ -185,15 +188,16 @@ impl Google {
     }
 
     /// Returns the error response if the request's `ifGenerationMatch` condition does not hold.
-    fn refusal(&self, key: &str, query: &Pairs) -> Option<Reply> {
-        let generation = self.objects.get(key).map_or("0", |it| text(&it.resource["generation"]));
+    fn failed_precondition(&self, key: &str, query: &Pairs) -> Option<Reply> {
+        let generation =
+            self.objects.get(key).map_or("0", |object| text(&object.resource["generation"]));
         (query.get("ifGenerationMatch")? != generation)
             .then(|| Reply::error(412, "conditionNotMet", "A precondition did not hold."))
     }
 
     fn read(&self, key: &str, query: &Pairs, request: &Request) -> Reply {
         let Object { resource, bytes } = &self.objects[key];
-        if let Some(refusal) = self.refusal(key, query) {
+        if let Some(refusal) = self.failed_precondition(key, query) {
             return refusal;
         }
         if query.get("alt").is_none_or(|alt| alt != "media") {
@@ -202,7 +206,7 @@ impl Google {
         let reply = match request.headers.get("range") {
             None => Reply::new(200, &bytes[..]),
             Some(range) => {
-                let start = range.strip_prefix("bytes=").and_then(|it| it.strip_suffix('-'));
+                let start = range.strip_prefix("bytes=").and_then(|rest| rest.strip_suffix('-'));
                 let (start, total) = (number(start.expect("an open range")), bytes.len());
                 Reply::new(206, &bytes[start..])
                     .with(&format!("content-range: bytes {start}-{}/{total}", total - 1))
@@ -269,7 +273,7 @@ impl Google {
                 "Provided CRC32C doesn't match calculated CRC32C.",
             );
         }
-        self.refusal(text(&resource["name"]), query)
+        self.failed_precondition(text(&resource["name"]), query)
             .unwrap_or_else(|| Reply::json(&self.insert(resource, bytes)))
     }
 }

@@ -82,7 +82,7 @@ impl Mock {
     }
 
     /// Injects `fault` into the next request whose head contains `words`.
-    pub(super) fn spoil(&self, words: &'static str, fault: Fault) {
+    pub(super) fn inject(&self, words: &'static str, fault: Fault) {
         os::lock(&self.shared.faults).push((words, fault));
     }
 
@@ -115,8 +115,8 @@ fn serve(mut caller: &TcpStream, shared: &Shared) -> io::Result<()> {
         return caller.write_all(&encode(&Reply::new(status, "")));
     }
     let mut faults = os::lock(&shared.faults);
-    let found = faults.iter().position(|(words, _)| head.contains(words));
-    let fault = found.map(|at| faults.remove(at).1);
+    let position = faults.iter().position(|(words, _)| head.contains(words));
+    let fault = position.map(|at| faults.remove(at).1);
     drop(faults);
     os::lock(&shared.seen).push(head);
     let corrupt = |bytes: &mut [u8]| bytes[bytes.len() / 2] ^= 1;

@@ -13,21 +13,21 @@ use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
 fn restored(sub: &Value) -> Server {
-    let folder = tempfile::tempdir().expect("a folder can be made");
+    let dir = tempfile::tempdir().expect("a folder can be made");
     let config = json!({"version": 1, "type": "gcs", "sub": sub});
-    let [flag, path] = restore::flags(folder.path(), &config);
+    let [flag, path] = restore::flags(dir.path(), &config);
     Options::default().flags(&[&flag, &path]).start()
 }
 
 /// The contents of the backups whose names have a timestamp.
-fn stamped(mock: &Mock) -> Vec<Vec<u8>> {
+fn timestamped_backups(mock: &Mock) -> Vec<Vec<u8>> {
     let google = mock.google();
     let copies = google.objects.iter().filter(|(name, _)| name.ends_with("_db.gz"));
     copies.map(|(_, object)| object.bytes.clone()).collect()
 }
 
 #[test]
-fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
+fn the_newest_backup_is_restored_and_old_ones_are_removed() {
     let (mock, target) = (Mock::start(), TestTarget::new());
     mock.google().lacks_bucket = true;
     let sub = mock.sub("a b+c/%?#\u{e4}/db.gz");
@@ -37,15 +37,17 @@ fn the_newest_of_several_copies_is_restored_and_old_ones_go() {
         source.execute(&[&format!("CREATE TABLE t{round}(a)")]);
         assert_eq!(await_backup(&source)["last_verified"], true);
     }
-    eventually("two copies are kept", WAIT_MAX, || (stamped(&mock).len() == 2).then_some(()));
+    eventually("two copies are kept", WAIT_MAX, || {
+        (timestamped_backups(&mock).len() == 2).then_some(())
+    });
     assert_eq!(digest(&restored(&sub)), digest(&source));
 }
 
 #[test]
 fn an_object_of_rqlite_is_restored_and_then_kept() {
-    let (mock, target, folder) = (Mock::start(), TestTarget::new(), tempfile::tempdir().unwrap());
+    let (mock, target, dir) = (Mock::start(), TestTarget::new(), tempfile::tempdir().unwrap());
     let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
-    packer.write_all(&restore::database(folder.path())).unwrap();
+    packer.write_all(&restore::database(dir.path())).unwrap();
     let packed = packer.finish().unwrap();
     let resource = json!({"name": "/a/db.gz", "metadata": {"rqlite-auto-backup-id": "7"}});
     mock.google().insert(resource, packed.clone());
@@ -57,5 +59,8 @@ fn an_object_of_rqlite_is_restored_and_then_kept() {
         source.execute(&[&format!("CREATE TABLE t{round}(a)")]);
         assert_eq!(await_backup(&source)["upload_destination"], "gs://copies//a/db.gz");
     }
-    assert!(stamped(&mock) == [packed], "only the copy of the other cluster is set aside");
+    assert!(
+        timestamped_backups(&mock) == [packed],
+        "only the copy of the other cluster is set aside"
+    );
 }

@@ -22,7 +22,7 @@ fn content(size: usize) -> Vec<u8> {
 }
 
 #[test]
-fn copies_of_every_size_come_back_as_they_were() {
+fn backups_of_every_size_round_trip() {
     let mock = Mock::start();
     for size in [0, 1, CHUNK - 1, CHUNK, 2 * CHUNK + 1] {
         put(&mock, &content(size)).unwrap();
@@ -35,32 +35,32 @@ fn copies_of_every_size_come_back_as_they_were() {
 }
 
 #[test]
-fn an_upload_goes_on_where_the_service_has_stopped() {
+fn an_upload_resumes_where_the_service_has_stopped() {
     let (mock, bytes) = (Mock::start(), content(CHUNK + (2 << 20)));
-    mock.spoil("bytes 0-", Fault::Answer(Reply::error(429, "rateLimitExceeded", "Slower.")));
-    mock.spoil("bytes 0-", Fault::CutRequest);
-    mock.spoil("bytes 262144-", Fault::TakeLess);
-    mock.spoil("bytes 524288-", Fault::LoseAnswer);
-    mock.spoil("x-goog-hash", Fault::CutRequest);
-    mock.spoil("x-goog-hash", Fault::LoseAnswer);
+    mock.inject("bytes 0-", Fault::Answer(Reply::error(429, "rateLimitExceeded", "Slower.")));
+    mock.inject("bytes 0-", Fault::CutRequest);
+    mock.inject("bytes 262144-", Fault::TakeLess);
+    mock.inject("bytes 524288-", Fault::LoseAnswer);
+    mock.inject("x-goog-hash", Fault::CutRequest);
+    mock.inject("x-goog-hash", Fault::LoseAnswer);
     put(&mock, &bytes).unwrap();
     assert!(read(&mock).unwrap() == bytes);
     assert_eq!(mock.count("POST /upload"), 1);
 }
 
 #[test]
-fn a_lost_answer_is_not_taken_for_the_copy_of_another_cluster() {
+fn a_lost_response_is_not_mistaken_for_a_backup_of_another_cluster() {
     let mock = Mock::start();
-    mock.spoil("POST /upload", Fault::LoseAnswer);
+    mock.inject("POST /upload", Fault::LoseAnswer);
     put(&mock, b"copy").unwrap();
 }
 
 #[test]
-fn a_failed_upload_leaves_the_old_copy() {
+fn a_failed_upload_leaves_the_old_backup() {
     let mock = Mock::start();
     put(&mock, b"old").unwrap();
     for (bytes, request) in SIZES.map(content).iter().zip(["POST /upload", "PUT"]) {
-        mock.spoil(request, Fault::CorruptRequest);
+        mock.inject(request, Fault::CorruptRequest);
         assert_fails(put(&mock, bytes), "corrupted in transit");
         let deposed = &mut || Err("not the leader".to_owned());
         assert_fails(target(&mock).put_if(&copy("db", None), &mut &bytes[..], deposed), "leader");
@@ -71,7 +71,7 @@ fn a_failed_upload_leaves_the_old_copy() {
 }
 
 #[test]
-fn a_service_that_miscounts_is_not_believed() {
+fn a_wrong_byte_count_from_the_service_fails_the_upload() {
     let (mock, bytes) = (Mock::start(), content(CHUNK + 1));
     let has = |last| Reply { headers: format!("range: bytes=0-{last}\r\n"), ..Reply::new(308, "") };
     let other = json!({"size": bytes.len().to_string(), "crc32c": "AAAAAA=="}).to_string();
@@ -83,13 +83,13 @@ fn a_service_that_miscounts_is_not_believed() {
         ("x-goog-hash", has("0"), "has 1 of"),
         ("x-goog-hash", Reply::new(200, other), "another length or CRC32C"),
     ] {
-        mock.spoil(request, Fault::Answer(reply));
+        mock.inject(request, Fault::Answer(reply));
         assert_fails(put(&mock, &bytes), words);
     }
 }
 
 #[test]
-fn a_copy_that_arrives_meanwhile_is_not_replaced() {
+fn a_backup_that_arrives_during_the_upload_is_not_replaced() {
     for bytes in SIZES.map(content) {
         let mock = Mock::start();
         for other in ["takes the free name", "replaces the object"] {
@@ -106,12 +106,12 @@ fn a_download_resumes_but_never_yields_other_bytes() {
     let (mock, bytes) = (Mock::start(), content(1 << 20));
     put(&mock, &bytes).unwrap();
     for _ in 0..7 {
-        mock.spoil("/db?alt=media", Fault::CutAnswer);
+        mock.inject("/db?alt=media", Fault::CutAnswer);
     }
     assert!(read(&mock).unwrap() == bytes);
-    mock.spoil("/db?alt=media", Fault::CorruptAnswer);
+    mock.inject("/db?alt=media", Fault::CorruptAnswer);
     assert_fails(read(&mock), "CRC32C");
-    mock.spoil("/db?alt=media", Fault::CutAnswer);
+    mock.inject("/db?alt=media", Fault::CutAnswer);
     let mut stream = open(&mock).unwrap();
     put(&mock, b"new").unwrap();
     let rest = stream.read_to_end(&mut Vec::new()).map_err(|error| error.to_string());
@@ -122,6 +122,6 @@ fn a_download_resumes_but_never_yields_other_bytes() {
 fn an_object_that_the_service_unpacks_has_no_checksum() {
     let mock = Mock::start();
     let headers = "x-goog-stored-content-encoding: gzip\r\nx-goog-hash: crc32c=AAAAAA==\r\n".into();
-    mock.spoil("/db?alt=media", Fault::Answer(Reply { headers, ..Reply::new(200, "unpacked") }));
+    mock.inject("/db?alt=media", Fault::Answer(Reply { headers, ..Reply::new(200, "unpacked") }));
     assert_eq!(read(&mock).unwrap(), b"unpacked");
 }

@@ -59,7 +59,7 @@ fn a_restore_that_needs_a_cold_log_file_fails_and_names_the_remedy() {
     let (bucket, other) = (ModelBucket::start(), Server::fresh());
     drop(filled(&bucket.url));
     transition(&bucket, LOG_FILES, "GLACIER", true);
-    let file = other.scratch().join("got.db");
+    let file = other.temp_dir().join("got.db");
     let line = format!("restore --from {} -o {}", bucket.url, file.display());
     assert!(client(&other, &[], &line, 3).contains("restore-object") && !file.exists());
 }

@@ -27,23 +27,23 @@ fn filled(url: &str) -> Server {
 /// client's output.
 #[track_caller]
 fn restore(node: &Server, from: &str, rows: usize) -> String {
-    let folder = tempfile::tempdir().expect("a folder can be made");
-    let file = folder.path().join("got.db");
-    let said = client(node, &[], &format!("restore --from {from} -o {}", file.display()), 0);
-    assert_eq!(database::rows(&database::open(&file), "SELECT 1 FROM t").len(), rows, "{said}");
-    said
+    let dir = tempfile::tempdir().expect("a folder can be made");
+    let file = dir.path().join("got.db");
+    let output = client(node, &[], &format!("restore --from {from} -o {}", file.display()), 0);
+    assert_eq!(database::rows(&database::open(&file), "SELECT 1 FROM t").len(), rows, "{output}");
+    output
 }
 
 fn doctor_after_backup(node: &Server) -> String {
     client(node, &[], "backups now", 0);
     let mut command = Command::new(client_program());
-    command.env_clear().env("HOME", node.scratch());
+    command.env_clear().env("HOME", node.temp_dir());
     let output = command.args(["-H", &node.http().to_string(), "doctor"]).output();
     String::from_utf8(output.expect("the client runs").stdout).expect("text")
 }
 
 #[test]
-fn a_box_with_a_wrong_clock_backs_up_and_restores_with_a_warning() {
+fn a_host_with_a_wrong_clock_backs_up_and_restores_with_a_warning() {
     for (seconds, side) in [(1200, "behind: set it"), (-400_000_000, "ahead: set it")] {
         let bucket = ModelBucket::start();
         bucket.service().seconds_ahead = seconds;
@@ -59,7 +59,7 @@ fn a_box_with_a_wrong_clock_backs_up_and_restores_with_a_warning() {
 }
 
 #[test]
-fn a_bucket_that_refuses_is_never_called_empty() {
+fn a_bucket_that_denies_access_is_never_reported_as_empty() {
     let (bucket, node) = (ModelBucket::start(), Server::fresh());
     drop(filled(&bucket.url));
     let before = bucket.service().objects.clone();
@@ -73,12 +73,15 @@ fn a_bucket_that_refuses_is_never_called_empty() {
             format!("verify --from {url}"),
             format!("prune --from {url}&keep=1d"),
         ] {
-            let said = client(&node, &[], &line, 3);
-            assert!(said.contains("AccessDenied") && !said.contains("mount"), "{line}: {said}");
+            let output = client(&node, &[], &line, 3);
+            assert!(
+                output.contains("AccessDenied") && !output.contains("mount"),
+                "{line}: {output}"
+            );
         }
         assert_no_start(node_with(&url, &url), "AccessDenied");
-        let said = client(&node_with(&url, "").start(), &[], "backups sync", 1);
-        assert!(said.contains("403"), "{said}");
+        let output = client(&node_with(&url, "").start(), &[], "backups sync", 1);
+        assert!(output.contains("403"), "{output}");
     }
     bucket.service().denied = vec!["list-type", "catalogue"];
     let line = format!("restore --newest-copy --from {}&log=off", bucket.url);
@@ -118,7 +121,7 @@ fn a_service_without_conditions_gets_each_file_once_and_parts_are_equal() {
 }
 
 #[test]
-fn the_pause_that_a_service_asks_for_is_kept() {
+fn retry_after_is_respected() {
     let (bucket, node) = (ModelBucket::start(), Server::fresh());
     drop(filled(&bucket.url));
     bucket.service().busy_until = Some(Instant::now() + Duration::from_secs(10));
@@ -127,7 +130,7 @@ fn the_pause_that_a_service_asks_for_is_kept() {
 }
 
 #[test]
-fn a_rule_that_removes_promised_days_is_a_finding_until_it_is_mended() {
+fn a_lifecycle_rule_that_undercuts_retention_is_a_finding_until_it_is_fixed() {
     let bucket = ModelBucket::start();
     bucket.service().expiry_days = Some(30);
     let node = node_with(&bucket.url, "").start();
@@ -136,8 +139,8 @@ fn a_rule_that_removes_promised_days_is_a_finding_until_it_is_mended() {
         bucket.service().denied = denied;
         for (days, is_found) in [(Some(30), true), (Some(62), false), (None, false)] {
             bucket.service().expiry_days = days;
-            let said = doctor_after_backup(&node);
-            assert_eq!(said.contains("lifecycle"), is_found, "{days:?}: {said}");
+            let output = doctor_after_backup(&node);
+            assert_eq!(output.contains("lifecycle"), is_found, "{days:?}: {output}");
         }
     }
     assert_eq!(bucket.count("lifecycle"), 7, "the start, and each backup on demand");
@@ -157,7 +160,7 @@ fn versions_that_stay_for_ever_are_a_finding() {
 #[test]
 fn gzip_and_sqlite_alone_give_recent_rows() {
     let (target, faults) = (TestTarget::new(), Faults::prepare());
-    let url = format!("file://{}", target.folder().display());
+    let url = format!("file://{}", target.dir().display());
     let mut node = node_with(&url, "").environment(faults.environment("one")).start();
     client(&node, &[], "backups sync", 0);
     for (sql, hours, rows) in
@@ -170,7 +173,8 @@ fn gzip_and_sqlite_alone_give_recent_rows() {
         node.restart();
         faults.begin("one", Fault::Clock(hours * 3600));
         let newest = || Some(status(&node)["last_name"].as_str()?.to_owned());
-        let name = eventually("a backup", WAIT_MAX, || newest().filter(|it| before != it.as_str()));
+        let name =
+            eventually("a backup", WAIT_MAX, || newest().filter(|name| before != name.as_str()));
         let backup = database::open(&target.unpack(&name));
         assert_eq!(database::rows(&backup, "SELECT 1 FROM t").len(), rows);
     }

@@ -60,7 +60,7 @@ impl ModelBucket {
     }
 
     pub(super) fn count(&self, words: &str) -> usize {
-        self.service().seen.iter().filter(|it| it.contains(words)).count()
+        self.service().seen.iter().filter(|line| line.contains(words)).count()
     }
 }
 
@@ -93,14 +93,16 @@ impl Service {
     }
 
     fn refusal(&mut self, head: &str, request: &Request) -> Option<Reply> {
-        if let Some(left) = self.busy_until.and_then(|it| it.checked_duration_since(Instant::now()))
+        if let Some(left) =
+            self.busy_until.and_then(|until| until.checked_duration_since(Instant::now()))
         {
             let header = format!("retry-after: {}", left.as_secs() + 1);
             return Some(self.fail(503, "SlowDown").with(&header));
         }
         let [first, last] = [-900, 900].map(|later| self.time(later, "%Y%m%dT%H%M%SZ"));
         let signed = head.split_once("X-Amz-Date=").expect("it is signed").1.to_owned();
-        if !(first..last).contains(&signed) || self.denied.iter().any(|it| head.contains(it)) {
+        if !(first..last).contains(&signed) || self.denied.iter().any(|words| head.contains(words))
+        {
             return Some(self.fail(403, "AccessDenied"));
         }
         let has_condition = request.headers.keys().any(|name| name.starts_with("if-"));
@@ -124,7 +126,7 @@ impl Service {
                 self.parts.push(request.body.clone());
                 done("").with("etag: part")
             }
-            "POST" => self.join(key),
+            "POST" => self.complete_upload(key),
             "PUT" => {
                 self.classes.remove(key);
                 self.objects.insert(key.to_owned(), request.body.clone());
@@ -143,7 +145,7 @@ impl Service {
 
     /// Completes a multipart upload. As Cloudflare R2 does, it requires all parts to have the same
     /// size, except that the last may be smaller.
-    fn join(&mut self, key: &str) -> Reply {
+    fn complete_upload(&mut self, key: &str) -> Reply {
         let parts = std::mem::take(&mut self.parts);
         let whole = parts.concat();
         if !whole.chunks(parts[0].len()).map(<[u8]>::len).eq(parts.iter().map(Vec::len)) {

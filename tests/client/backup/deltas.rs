@@ -7,7 +7,7 @@ use std::io::Read as _;
 use quorlite::db::delta::{self, Checksums};
 use serde_json::Value;
 
-use super::{assert_described, fill, names};
+use super::{assert_sidecar_matches, file_names, fill};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::server::{Options, Server};
@@ -17,17 +17,17 @@ const BACKUP: [&str; 4] = ["backup", "--delta", "--json", "a.db"];
 const RESTORE: [&str; 4] = ["restore", "--delta", "--json", "a.db"];
 
 /// Upper bound in bytes for the delta of `CHANGE`. The database is about 1 MB.
-const FEW: u64 = 20_000;
+const MAX_DELTA_BYTES: u64 = 20_000;
 
-fn filled() -> Server {
+fn filled_server() -> Server {
     let server = Server::fresh();
     fill(&server, 1000);
     server
 }
 
 /// Returns a leader and a follower. The follower is a non-voter, so the leader cannot change.
-pub(super) fn pair() -> [Server; 2] {
-    let leader = filled();
+pub(super) fn leader_and_follower() -> [Server; 2] {
+    let leader = filled_server();
     let to = leader.raft().to_string();
     let follower = Options::default().flags(&["-join", &to, "-raft-non-voter"]).start();
     [leader, follower]
@@ -39,15 +39,15 @@ fn report(ran: RunOutput, words: &str) -> Value {
     serde_json::from_str(&ran.expect()).expect("the report is JSON")
 }
 
-fn is_few(bytes: &Value) -> bool {
-    bytes.as_u64().is_some_and(|bytes| bytes < FEW)
+fn is_small(bytes: &Value) -> bool {
+    bytes.as_u64().is_some_and(|bytes| bytes < MAX_DELTA_BYTES)
 }
 
 fn assert_current(server: &Server, name: &str) {
-    let path = server.scratch().join(name);
+    let path = server.temp_dir().join(name);
     let copy = fs::read(&path).expect("the backup is there");
     assert!(copy == server.get("/db/backup").body, "{name} is not the database");
-    assert_described(&path, name);
+    assert_sidecar_matches(&path, name);
 }
 
 fn dump(server: &Server) -> Vec<u8> {
@@ -66,46 +66,46 @@ fn sized(status: &str, body: &[u8]) -> Vec<u8> {
     reply(status, &[("Content-Length", &body.len().to_string())], body)
 }
 
-fn against(fake: &Fake, home: &Server, arguments: &[&str]) -> RunOutput {
+fn run_against(fake: &Fake, home: &Server, arguments: &[&str]) -> RunOutput {
     let host = fake.address.to_string();
-    quorlite_alone(home.scratch(), &[&["-H", &host], arguments].concat()).run()
+    quorlite_alone(home.temp_dir(), &[&["-H", &host], arguments].concat()).run()
 }
 
 #[test]
-fn few_bytes_travel_both_ways_on_a_leader_and_through_a_follower() {
-    for node in &pair() {
+fn deltas_are_small_on_a_leader_and_through_a_follower() {
+    for node in &leader_and_follower() {
         let backup = |more: &[&str]| quorlite(node, &[&BACKUP, more].concat()).run();
         let first = report(backup(&[]), "there is no old backup a.db, so the whole database");
         assert_eq!(first["delta_bytes"], Value::Null);
         for more in [&["--fmt", "delete"][..], &["--from", "leader"], &["--if-changed"]] {
             node.execute(&[CHANGE]);
             let next = report(backup(more), " transferred, ");
-            assert!(is_few(&next["delta_bytes"]) && next["kept_aside"].is_null(), "{next}");
+            assert!(is_small(&next["delta_bytes"]) && next["kept_aside"].is_null(), "{next}");
         }
         assert_current(node, "a.db");
         report(backup(&["--if-changed"]), "unchanged: a.db");
         let before = dump(node);
         node.execute(&[CHANGE, "CREATE TABLE more AS SELECT * FROM big"]);
         let restored = report(quorlite(node, &RESTORE).run(), "");
-        assert!(is_few(&restored["bytes"]), "{restored}");
+        assert!(is_small(&restored["bytes"]), "{restored}");
         assert!(dump(node) == before, "the restore is exact");
     }
 }
 
 #[test]
 fn a_pattern_builds_on_its_newest_backup() {
-    let server = filled();
+    let server = filled_server();
     quorlite(&server, &["backup", "a-1999.db"]).run().expect();
     server.execute(&[CHANGE]);
     let next = report(quorlite(&server, &["backup", "--delta", "--json", "a-%Y.db"]).run(), "");
-    assert!(is_few(&next["delta_bytes"]), "{next}");
+    assert!(is_small(&next["delta_bytes"]), "{next}");
     assert_current(&server, next["name"].as_str().unwrap());
-    assert_described(&server.scratch().join("a-1999.db"), "the old copy stays");
+    assert_sidecar_matches(&server.temp_dir().join("a-1999.db"), "the old copy stays");
 }
 
 #[test]
-fn any_old_file_gives_the_right_backup_and_a_database_is_kept() {
-    let (server, other) = (filled(), Server::fresh());
+fn any_old_file_yields_a_correct_backup_and_databases_are_kept() {
+    let (server, other) = (filled_server(), Server::fresh());
     other.execute(&["CREATE TABLE other (a)"]);
     let half = server.get("/db/backup").body[..500_001].to_vec();
     for (old, words, is_kept) in [
@@ -114,19 +114,19 @@ fn any_old_file_gives_the_right_backup_and_a_database_is_kept() {
         (other.get("/db/backup").body, "a.db has nothing in common with the database", true),
         (half, " kB transferred, ", true),
     ] {
-        fs::write(server.scratch().join("a.db"), &old).unwrap();
+        fs::write(server.temp_dir().join("a.db"), &old).unwrap();
         let done = report(quorlite(&server, &BACKUP).run(), words);
         assert_current(&server, "a.db");
-        let kept = done["kept_aside"].as_str().map(|name| server.scratch().join(name));
+        let kept = done["kept_aside"].as_str().map(|name| server.temp_dir().join(name));
         assert!(kept.map(|path| fs::read(path).unwrap()) == is_kept.then_some(old), "{words}");
     }
 }
 
 #[test]
 fn a_backup_survives_a_server_without_deltas_and_a_wrong_delta() {
-    let server = filled();
+    let server = filled_server();
     let whole = server.get("/db/backup").body;
-    let path = server.scratch().join("a.db");
+    let path = server.temp_dir().join("a.db");
     fs::write(&path, &whole).unwrap();
     let mut wrong = delta_to(&server, &whole);
     *wrong.last_mut().unwrap() ^= 1;
@@ -139,60 +139,60 @@ fn a_backup_survives_a_server_without_deltas_and_a_wrong_delta() {
         let copy = sized("200 OK", &whole);
         let fake =
             Fake::start(move |head| if head.starts_with("POST") { &answer } else { &copy }.clone());
-        report(against(&fake, &server, &BACKUP), words);
+        report(run_against(&fake, &server, &BACKUP), words);
         assert_current(&server, "a.db");
     }
-    let before = names(server.scratch());
+    let before = file_names(server.temp_dir());
     let fake = Fake::start(move |_| sized("200 OK", &wrong[..30]));
-    against(&fake, &server, &BACKUP).fails(3, "the server ended the backup early");
+    run_against(&fake, &server, &BACKUP).fails(3, "the server ended the backup early");
     assert_current(&server, "a.db");
-    assert_eq!(names(server.scratch()), before);
+    assert_eq!(file_names(server.temp_dir()), before);
 }
 
 #[test]
 fn a_restore_sends_the_whole_file_only_if_the_delta_did_nothing() {
-    let server = filled();
+    let server = filled_server();
     quorlite(&server, &BACKUP).run().expect();
     let sums = server.get("/db/checksums").body;
-    for (of_sums, of_patch, words, loads) in [
+    for (sums_status, patch_status, words, loads) in [
         ("404 Not Found", "", "the server has no deltas, so the whole file is sent", 1),
         ("401 Unauthorized", "", "a delta also needs the permission backup", 1),
         ("200 OK", "409 Conflict", "the database changes while a delta is made", 1),
         ("200 OK", "502 Bad Gateway", "restore --dry-run", 0),
     ] {
-        let sums = sized(of_sums, &sums);
+        let sums = sized(sums_status, &sums);
         let fake = Fake::start(move |head| match head.split([' ', '?']).nth(1) {
             Some("/db/checksums") => sums.clone(),
-            Some("/db/patch") => sized(of_patch, b""),
+            Some("/db/patch") => sized(patch_status, b""),
             _ => sized("507 Insufficient Storage", b""),
         });
-        let ran = against(&fake, &server, &RESTORE);
+        let ran = run_against(&fake, &server, &RESTORE);
         assert!(ran.stderr.contains(words), "{words} in {}", ran.stderr);
         assert_eq!(fake.heads().iter().filter(|head| head.contains("/db/load")).count(), loads);
     }
-    let (path, other) = (server.scratch().join("a.db"), Server::fresh());
+    let (path, other) = (server.temp_dir().join("a.db"), Server::fresh());
     let restore = |file: &str| quorlite(&other, &["restore", "--delta", "--json", file]);
     report(restore(path.to_str().unwrap()).run(), "has nothing in common with the database");
     report(restore("-").input(fs::read(path).unwrap()).run(), "can be read only once");
-    fs::write(other.scratch().join("a.gz"), server.get("/db/backup?compress").body).unwrap();
+    fs::write(other.temp_dir().join("a.gz"), server.get("/db/backup?compress").body).unwrap();
     report(restore("a.gz").run(), "a.gz is no plain SQLite file");
     assert!(dump(&other) == dump(&server), "the restores are exact");
 }
 
 #[test]
 fn a_stale_or_damaged_delta_changes_nothing() {
-    let server = filled();
+    let server = filled_server();
     let mut file = server.get("/db/backup").body;
     let stale = delta_to(&server, &file);
     let padded = delta_to(&server, &[&file[..], &vec![0; 1 << 20]].concat());
     server.execute(&[CHANGE]);
-    let (before, sound) = (dump(&server), delta_to(&server, &file));
+    let (before, valid) = (dump(&server), delta_to(&server, &file));
     file[4096..8192].fill(0xff);
     for (target, body, status, words) in [
         ("/db/patch", stale, 409, "does not fit the current database"),
         ("/db/patch", padded, 409, "does not fit the current database"),
-        ("/db/patch", sound[..sound.len() - 1].to_vec(), 400, "cut short"),
-        ("/db/patch", [&sound[..], b"x"].concat(), 400, "more bytes follow"),
+        ("/db/patch", valid[..valid.len() - 1].to_vec(), 400, "cut short"),
+        ("/db/patch", [&valid[..], b"x"].concat(), 400, "more bytes follow"),
         ("/db/patch", delta_to(&server, &file), 400, "damaged"),
         ("/db/patch", delta_to(&server, b"DROP TABLE big;"), 400, "invalid SQLite data"),
         ("/db/patch", Vec::new(), 400, "the body is no delta"),
@@ -204,7 +204,7 @@ fn a_stale_or_damaged_delta_changes_nothing() {
         assert!(reply.status() == status && text.contains(words), "{words} in {text}");
     }
     assert!(dump(&server) == before, "nothing was changed");
-    assert_eq!(server.post_bytes("/db/patch", &sound).status(), 200);
+    assert_eq!(server.post_bytes("/db/patch", &valid).status(), 200);
 }
 
 #[test]

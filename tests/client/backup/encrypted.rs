@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Stalled, assert_described, fill, folder, names, sidecar, text};
+use super::{StalledServer, assert_sidecar_matches, file_names, fill, make_dir, path_str, sidecar};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{Call, RunOutput, command, quorlite, quorlite_alone};
 use crate::support::eventually;
@@ -24,7 +24,7 @@ const SECRET: &str = "swordfish-in-clear";
 /// and the directories `out` and `tmp`.
 struct EncryptionFixture {
     server: Server,
-    public: String,
+    public_key: String,
 }
 
 impl EncryptionFixture {
@@ -33,22 +33,22 @@ impl EncryptionFixture {
         fill(&server, 600);
         server
             .execute(&["CREATE TABLE vault(a)", &format!("INSERT INTO vault VALUES('{SECRET}')")]);
-        folder(&server, "out");
-        folder(&server, "tmp");
-        let public = keygen(server.scratch(), "key");
-        EncryptionFixture { server, public }
+        make_dir(&server, "out");
+        make_dir(&server, "tmp");
+        let public = keygen(server.temp_dir(), "key");
+        EncryptionFixture { server, public_key: public }
     }
 
     /// Builds a client call from `line`, in which `KEY` stands for the public key.
     fn call(&self, line: &str) -> Call {
-        let line = line.replace("KEY", &self.public);
+        let line = line.replace("KEY", &self.public_key);
         let words: Vec<&str> = line.split_whitespace().collect();
-        quorlite(&self.server, &words).environment("TMPDIR", text(&self.at("tmp")))
+        quorlite(&self.server, &words).environment("TMPDIR", path_str(&self.path("tmp")))
     }
 
     fn run(&self, line: &str) -> RunOutput {
         let ran = self.call(line).run();
-        assert_eq!(names(&self.at("tmp")), [""; 0], "{line} leaves nothing");
+        assert_eq!(file_names(&self.path("tmp")), [""; 0], "{line} leaves nothing");
         ran
     }
 
@@ -57,21 +57,21 @@ impl EncryptionFixture {
         let (program, node) = (client_program(), self.server.http());
         let line = format!("q() {{ {program} -H {node} \"$@\"; }}; set -o pipefail; {line}");
         let mut bash = Command::new("bash");
-        bash.args(["-c", &line]).env("KEY", &self.public).env("QUORLITE_CONFIG", "");
-        let output = bash.current_dir(self.server.scratch()).output().expect("bash starts");
+        bash.args(["-c", &line]).env("KEY", &self.public_key).env("QUORLITE_CONFIG", "");
+        let output = bash.current_dir(self.server.temp_dir()).output().expect("bash starts");
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         output.stdout
     }
 
-    fn at(&self, name: &str) -> std::path::PathBuf {
-        self.server.scratch().join(name)
+    fn path(&self, name: &str) -> std::path::PathBuf {
+        self.server.temp_dir().join(name)
     }
 
     fn read(&self, name: &str) -> Vec<u8> {
-        fs::read(self.at(name)).expect("the file is there")
+        fs::read(self.path(name)).expect("the file is there")
     }
 
-    fn secrets(&self) -> Value {
+    fn secret_count(&self) -> Value {
         self.server.value("SELECT count(*) FROM vault")
     }
 }
@@ -81,7 +81,7 @@ fn keygen(home: &Path, name: &str) -> String {
     quorlite_alone(home, &["keygen", "-o", name]).run().expect().trim_end().to_owned()
 }
 
-fn holds(bytes: &[u8], word: &str) -> bool {
+fn contains_text(bytes: &[u8], word: &str) -> bool {
     bytes.windows(word.len()).any(|window| window == word.as_bytes())
 }
 
@@ -103,12 +103,12 @@ fn a_key_is_private_and_never_overwritten() {
 }
 
 #[test]
-fn the_program_age_opens_every_form() {
+fn stock_age_decrypts_every_format() {
     if Command::new("age").arg("--version").output().is_err() {
         return skip("age is not installed");
     }
     let fixture = EncryptionFixture::new();
-    assert_eq!(fixture.shell("age-keygen -y key"), format!("{}\n", fixture.public).as_bytes());
+    assert_eq!(fixture.shell("age-keygen -y key"), format!("{}\n", fixture.public_key).as_bytes());
     fixture.shell("age-keygen -o theirs && age-keygen -y theirs > list");
     let database = fixture.server.get("/db/backup").body;
     let dump = fixture.server.get("/db/backup?fmt=sql").body;
@@ -134,41 +134,44 @@ fn the_target_reveals_nothing_and_retention_needs_no_secret_key() {
     let fixture = EncryptionFixture::new();
     let dump = "dump vault --if-changed --exit-unchanged -o out/a";
     fixture.run(dump).expect();
-    let other = keygen(fixture.server.scratch(), "other");
+    let other = keygen(fixture.server.temp_dir(), "other");
     for recipients in ["--recipient KEY".to_owned(), format!("--recipient KEY --recipient {other}")]
     {
         fixture.run(&format!("{dump} {recipients}")).expect();
         fixture.run(&format!("{dump} {recipients}")).fails(10, "unchanged");
     }
-    assert_eq!(names(&fixture.at("out")), ["a", "a.json"]);
+    assert_eq!(file_names(&fixture.path("out")), ["a", "a.json"]);
     for file in [fixture.read("out/a"), fixture.read("out/a.json")] {
-        assert!(!holds(&file, SECRET) && !holds(&file, "vault"), "something is in clear");
+        assert!(
+            !contains_text(&file, SECRET) && !contains_text(&file, "vault"),
+            "something is in clear"
+        );
     }
-    assert_described(&fixture.at("out/a"), "encrypted");
-    assert_eq!(sidecar(&fixture.at("out/a")).unwrap()["verified"], true);
+    assert_sidecar_matches(&fixture.path("out/a"), "encrypted");
+    assert_eq!(sidecar(&fixture.path("out/a")).unwrap()["verified"], true);
     let before = fixture.read("out/a");
     fixture.run(dump).fails(2, "a clear backup would replace it");
     assert!(fixture.read("out/a") == before, "it stays");
 
     let stranger = Server::fresh();
-    let target = fixture.at("out/a");
-    let ran = quorlite(&stranger, &["backup", "--recipient", &other, text(&target)]).run();
+    let target = fixture.path("out/a");
+    let ran = quorlite(&stranger, &["backup", "--recipient", &other, path_str(&target)]).run();
     assert!(ran.stderr.contains("a.of-another-cluster-"), "{}", ran.stderr);
 
-    let series = folder(&fixture.server, "series");
+    let series = make_dir(&fixture.server, "series");
     for old in ["1999", "2000"] {
         fixture.run(&format!("backup --recipient KEY series/{old}")).expect();
     }
     fixture.run("backup --recipient KEY --keep 1 series/%Y").expect();
-    assert_eq!(names(&series).len(), 2, "{:?}", names(&series));
+    assert_eq!(file_names(&series).len(), 2, "{:?}", file_names(&series));
 }
 
 #[test]
-fn every_reader_takes_an_identity() {
+fn every_reading_command_accepts_an_identity() {
     let fixture = EncryptionFixture::new();
     fixture.run("backup --recipient KEY out/a").expect();
     fixture.run("backup --recipient KEY --compress out/z").expect();
-    keygen(fixture.server.scratch(), "other");
+    keygen(fixture.server.temp_dir(), "other");
     for (line, input) in [
         ("restore out/a", Vec::new()),
         ("restore out/z --reindex", Vec::new()),
@@ -186,11 +189,15 @@ fn every_reader_takes_an_identity() {
             .input(input)
             .run()
             .expect();
-        assert_eq!((fixture.secrets(), names(&fixture.at("tmp")).len()), (json!(1), 0), "{line}");
+        assert_eq!(
+            (fixture.secret_count(), file_names(&fixture.path("tmp")).len()),
+            (json!(1), 0),
+            "{line}"
+        );
     }
     let query = fixture.call("query --in out/z").input("SELECT * FROM vault");
     assert!(query.environment("QUORLITE_IDENTITY", "other:key").run().expect().contains(SECRET));
-    fs::write(fixture.at("out/config"), "--identity=../key\n").unwrap();
+    fs::write(fixture.path("out/config"), "--identity=../key\n").unwrap();
     let diff = fixture.call("diff --json out/a out/z").environment("QUORLITE_CONFIG", "out/config");
     assert!(diff.run().expect().contains("\"equal\":true"), "they are equal");
     let report = fixture.run("--identity key restore --dry-run out/a").expect();
@@ -210,12 +217,12 @@ fn bad_keys_and_damaged_files_change_nothing() {
     }
     let inside = fixture.call("backup --recipient KEY out/a").environment("TMPDIR", "out");
     inside.run().fails(2, "set TMPDIR to a folder outside");
-    assert_eq!(names(&fixture.at("out")), [""; 0]);
+    assert_eq!(file_names(&fixture.path("out")), [""; 0]);
 
     fixture.run("backup --recipient KEY out/a").expect();
     fixture.run("backup --recipient KEY out/b").expect();
     fixture.server.execute(&["DELETE FROM vault"]);
-    keygen(fixture.server.scratch(), "other");
+    keygen(fixture.server.temp_dir(), "other");
     fixture.run("restore out/a").fails(2, "out/a is encrypted. Name the file");
     fixture.run("restore out/a --identity other").fails(2, "encrypted to another key");
     fixture.run("restore out/a --identity missing").fails(8, "cannot read the keys");
@@ -224,13 +231,13 @@ fn bad_keys_and_damaged_files_change_nothing() {
     let mut flipped = good.clone();
     *flipped.last_mut().unwrap() ^= 1;
     for bad in [&flipped[..], &good[..good.len() - 1], &good[..good.len() / 2], &good[..40]] {
-        fs::write(fixture.at("bad"), bad).unwrap();
+        fs::write(fixture.path("bad"), bad).unwrap();
         for line in ["restore bad", "restore --no-verify -", "boot bad", "diff bad live"] {
             let ran = fixture.call(&format!("{line} --identity key")).input(bad).run();
             ran.fails(7, "is damaged or cut short");
         }
     }
-    fs::copy(fixture.at("out/a"), fixture.at("out/b")).unwrap();
+    fs::copy(fixture.path("out/a"), fixture.path("out/b")).unwrap();
     fixture.run("restore out/b --identity key").fails(7, "is not the file that out/b.json");
     let query = fixture.run("query --in out/b VALUES(1) --identity key");
     assert!(
@@ -242,14 +249,17 @@ fn bad_keys_and_damaged_files_change_nothing() {
     }
     for route in ["/db/load", "/boot"] {
         let reply = fixture.server.post_bytes(route, &good[..2000]);
-        assert!(reply.status() == 400 && holds(&reply.body, "the file is encrypted"), "{route}");
+        assert!(
+            reply.status() == 400 && contains_text(&reply.body, "the file is encrypted"),
+            "{route}"
+        );
     }
-    assert_eq!(fixture.secrets(), 0);
+    assert_eq!(fixture.secret_count(), 0);
 }
 
 #[test]
-fn a_killed_backup_leaves_no_clear_byte() {
-    let (home, stalled) = (tempfile::tempdir().unwrap(), Stalled::start());
+fn a_killed_backup_leaves_no_unencrypted_data() {
+    let (home, stalled) = (tempfile::tempdir().unwrap(), StalledServer::start());
     let (out, tmp) = (home.path().join("out"), home.path().join("tmp"));
     let left = tmp.join(".quorlite-clear-of-a-power-cut");
     fs::create_dir_all(&left).and_then(|()| fs::create_dir(&out)).unwrap();
@@ -257,21 +267,21 @@ fn a_killed_backup_leaves_no_clear_byte() {
     let mut client = command(home.path());
     client.args(["-p", &stalled.port(), "backup", "--recipient", &public, "out/a"]);
     let mut child = client.env("TMPDIR", &tmp).stdin(Stdio::null()).spawn().unwrap();
-    let until = |what: &str, is_so: &dyn Fn() -> bool| {
-        eventually(what, Duration::from_secs(50), || is_so().then_some(()));
+    let until = |what: &str, condition: &dyn Fn() -> bool| {
+        eventually(what, Duration::from_secs(50), || condition().then_some(()));
     };
     let part = out.join(".a.part");
-    until("it writes", &|| part.metadata().is_ok_and(|found| found.len() > 100_000));
-    let folders = names(&tmp);
+    until("it writes", &|| part.metadata().is_ok_and(|metadata| metadata.len() > 100_000));
+    let dirs = file_names(&tmp);
     child.kill().and_then(|()| child.wait()).unwrap();
-    assert!(folders.len() == 1 && !left.exists(), "{folders:?}");
-    until("the clear copy goes", &|| names(&tmp).is_empty());
-    assert_eq!(names(&out), [".a.part"]);
-    assert!(!holds(&fs::read(part).unwrap(), "SQLite format"), "the part is in clear");
+    assert!(dirs.len() == 1 && !left.exists(), "{dirs:?}");
+    until("the clear copy goes", &|| file_names(&tmp).is_empty());
+    assert_eq!(file_names(&out), [".a.part"]);
+    assert!(!contains_text(&fs::read(part).unwrap(), "SQLite format"), "the part is in clear");
 }
 
 #[test]
-fn a_broken_transfer_is_repeated_or_never_opens() {
+fn a_broken_transfer_is_retried_or_cannot_be_decrypted() {
     let fixture = EncryptionFixture::new();
     let copy = fixture.server.get("/db/backup").body;
     let whole = reply("200 OK", &[("Content-Length", &copy.len().to_string())], &copy);
@@ -282,7 +292,7 @@ fn a_broken_transfer_is_repeated_or_never_opens() {
     });
     let backup = format!("q backup -H {} --recipient $KEY", fake.address);
     fixture.shell(&format!("{backup} out/a; {backup} - > cut; [ $? = 3 ]"));
-    assert_described(&fixture.at("out/a"), "the second attempt");
+    assert_sidecar_matches(&fixture.path("out/a"), "the second attempt");
     fixture.run("restore --identity key out/a").expect();
     // The file is truncated or empty, depending on how far the encryption got.
     fixture.run("restore --identity key cut").fails(7, "");

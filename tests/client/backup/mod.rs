@@ -39,8 +39,8 @@ fn fill(server: &Server, rows: u32) {
 }
 
 /// Lists the file names in a directory in sorted order, including hidden files.
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("the folder is there");
+fn file_names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).expect("the folder is there");
     let mut names: Vec<String> = entries
         .map(|entry| entry.expect("it can be read").file_name().to_string_lossy().into_owned())
         .collect();
@@ -49,19 +49,19 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 /// Creates the directory `name` in the server's temporary directory.
-fn folder(server: &Server, name: &str) -> std::path::PathBuf {
-    let folder = server.scratch().join(name);
-    fs::create_dir(&folder).expect("a folder can be made");
-    folder
+fn make_dir(server: &Server, name: &str) -> std::path::PathBuf {
+    let dir = server.temp_dir().join(name);
+    fs::create_dir(&dir).expect("a folder can be made");
+    dir
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("temporary folders have names of text")
 }
 
 /// Reads a backup's sidecar (`FILE.json`, which describes the backup), if it has one.
 fn sidecar(backup: &Path) -> Option<Value> {
-    let text = fs::read_to_string(format!("{}.json", text(backup))).ok()?;
+    let text = fs::read_to_string(format!("{}.json", path_str(backup))).ok()?;
     Some(serde_json::from_str(&text).expect("a sidecar is JSON"))
 }
 
@@ -70,7 +70,7 @@ fn sha256(bytes: &[u8]) -> String {
 }
 
 /// Asserts that the sidecar, if there is one, matches the backup's checksum.
-fn assert_described(backup: &Path, context: &str) {
+fn assert_sidecar_matches(backup: &Path, context: &str) {
     if let Some(sidecar) = sidecar(backup) {
         let bytes = fs::read(backup).expect("what is described is there");
         assert_eq!(sidecar["sha256"], sha256(&bytes), "{context}: {sidecar}");
@@ -84,7 +84,7 @@ fn spawn(home: &Path, arguments: &[&str]) -> Child {
 }
 
 /// Reads the child's standard error to the end.
-fn said(child: &mut Child) -> String {
+fn read_stderr(child: &mut Child) -> String {
     let mut text = String::new();
     let stderr = child.stderr.as_mut().expect("it was piped");
     stderr.read_to_string(&mut text).expect("the client prints UTF-8");
@@ -92,21 +92,21 @@ fn said(child: &mut Child) -> String {
 }
 
 /// A server that sends the start of a backup and then stalls until it is dropped.
-struct Stalled {
+struct StalledServer {
     address: SocketAddr,
-    is_over: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
 }
 
-impl Stalled {
-    fn start() -> Stalled {
+impl StalledServer {
+    fn start() -> StalledServer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let address = listener.local_addr().expect("it is bound");
         let is_over = Arc::new(AtomicBool::new(false));
-        let ends = Arc::clone(&is_over);
+        let stop_flag = Arc::clone(&is_over);
         let serve = move || {
             let mut open = Vec::new();
             listener.set_nonblocking(true).expect("a listener need not block");
-            while !ends.load(Ordering::Relaxed) {
+            while !stop_flag.load(Ordering::Relaxed) {
                 if let Ok((mut stream, _)) = listener.accept() {
                     let mut start = b"SQLite format 3\0".to_vec();
                     start.resize(1 << 20, 0);
@@ -119,7 +119,7 @@ impl Stalled {
             }
         };
         quorlite::os::spawn("stalled", serve).expect("a thread can be had");
-        Stalled { address, is_over }
+        StalledServer { address, is_stopped: is_over }
     }
 
     fn port(&self) -> String {
@@ -127,8 +127,8 @@ impl Stalled {
     }
 }
 
-impl Drop for Stalled {
+impl Drop for StalledServer {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 }

@@ -6,25 +6,25 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use super::{assert_described, fill, folder, names, sha256, sidecar, text};
+use super::{assert_sidecar_matches, file_names, fill, make_dir, path_str, sha256, sidecar};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::database;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 fn mode(path: &std::path::Path) -> u32 {
     fs::metadata(path).expect("it is there").permissions().mode() & 0o777
 }
 
 #[test]
-fn a_backup_is_what_the_server_gives_in_every_form() {
+fn a_backup_equals_the_server_response_in_every_format() {
     let server = Server::fresh();
     fill(&server, 2000);
     server.execute(&["CREATE TABLE a (x)", "INSERT INTO a VALUES('it''s')"]);
-    let folder = folder(&server, "forms");
-    let path = folder.join("app.db");
+    let dir = make_dir(&server, "forms");
+    let path = dir.join("app.db");
     // A larger existing file must be replaced completely.
     fs::write(&path, vec![7; 8 << 20]).unwrap();
     for (options, target) in [
@@ -43,30 +43,30 @@ fn a_backup_is_what_the_server_gives_in_every_form() {
         (&["--min-free", "1K"], "/db/backup"),
     ] {
         let reply = server.get(target);
-        let output = ["backup", "-o", text(&path)];
+        let output = ["backup", "-o", path_str(&path)];
         let ran = quorlite(&server, &[&output[..], options].concat()).run();
-        let said = ran.stderr.clone();
+        let stderr = ran.stderr.clone();
         assert_eq!(ran.expect(), "", "{options:?}");
-        assert!(said.starts_with(&format!("{}: ", text(&path))), "{options:?}: {said}");
+        assert!(stderr.starts_with(&format!("{}: ", path_str(&path))), "{options:?}: {stderr}");
         let bytes = fs::read(&path).unwrap();
         assert!(bytes == reply.body, "{options:?}: {} bytes", bytes.len());
-        assert_eq!(names(&folder), ["app.db", "app.db.json"], "{options:?}");
-        let known = sidecar(&path).unwrap();
-        assert_eq!(known["bytes"], json!(bytes.len()), "{options:?}");
-        assert_eq!(known["sha256"], json!(sha256(&bytes)), "{options:?}");
-        assert_eq!(known["verified"], json!(!options.contains(&"--no-verify")), "{options:?}");
-        assert_eq!(known["compressed"], json!(options.contains(&"--compress")), "{options:?}");
-        assert_eq!(known["etag"], json!(reply.header("ETag")), "{options:?}");
+        assert_eq!(file_names(&dir), ["app.db", "app.db.json"], "{options:?}");
+        let metadata = sidecar(&path).unwrap();
+        assert_eq!(metadata["bytes"], json!(bytes.len()), "{options:?}");
+        assert_eq!(metadata["sha256"], json!(sha256(&bytes)), "{options:?}");
+        assert_eq!(metadata["verified"], json!(!options.contains(&"--no-verify")), "{options:?}");
+        assert_eq!(metadata["compressed"], json!(options.contains(&"--compress")), "{options:?}");
+        assert_eq!(metadata["etag"], json!(reply.header("ETag")), "{options:?}");
         let index = reply.header("X-QUORLITE-RAFT-INDEX").parse::<u64>().unwrap();
-        assert_eq!(known["raft_index"], json!(index), "{options:?}");
+        assert_eq!(metadata["raft_index"], json!(index), "{options:?}");
         // With `-o -`, standard output gets exactly the same bytes.
         if !options.contains(&"--min-free") {
             let arguments = [&["backup", "-o", "-"][..], options].concat();
-            let mut command = crate::client::program::command(&folder);
+            let mut command = crate::client::program::command(&dir);
             let port = server.http().port().to_string();
             let output = command.args(["-p", &port]).args(arguments).output().unwrap();
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert_eq!((output.status.code(), said.as_str()), (Some(0), ""), "{options:?}");
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert_eq!((output.status.code(), stderr.as_str()), (Some(0), ""), "{options:?}");
             assert!(output.stdout == reply.body, "{options:?}");
         }
     }
@@ -74,7 +74,7 @@ fn a_backup_is_what_the_server_gives_in_every_form() {
 
 #[test]
 fn a_dump_is_read_by_sqlite3() {
-    if lacks("sqlite3") {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let server = Server::fresh();
@@ -88,51 +88,51 @@ fn a_dump_is_read_by_sqlite3() {
         "CREATE VIRTUAL TABLE f USING fts5(w)",
         "INSERT INTO f VALUES('some words')",
     ]);
-    let folder = folder(&server, "dump");
+    let dir = make_dir(&server, "dump");
     let printed = quorlite(&server, &["dump"]).run().expect();
     assert_eq!(printed.as_bytes(), server.get("/db/backup?fmt=sql").body);
-    let path = folder.join("d.sql");
-    quorlite(&server, &["dump", "-o", text(&path)]).run().expect();
+    let path = dir.join("d.sql");
+    quorlite(&server, &["dump", "-o", path_str(&path)]).run().expect();
     assert_eq!(fs::read_to_string(&path).unwrap(), printed);
     let only = quorlite(&server, &["dump", "a"]).run().expect();
     assert_eq!(only.as_bytes(), server.get("/db/backup?fmt=sql&tables=a").body);
     assert!(only.contains("line") && !only.contains("big("), "{only}");
 
-    let loaded = folder.join("loaded.db");
+    let loaded = dir.join("loaded.db");
     let status = Command::new("sqlite3")
-        .args(["-bail", text(&loaded)])
+        .args(["-bail", path_str(&loaded)])
         .stdin(fs::File::open(&path).unwrap())
         .stdout(Stdio::null())
         .status()
         .unwrap();
     assert!(status.success());
-    let copy = folder.join("copy.db");
-    quorlite(&server, &["backup", "-o", text(&copy), "--fmt", "delete"]).run().expect();
+    let copy = dir.join("copy.db");
+    quorlite(&server, &["backup", "-o", path_str(&copy), "--fmt", "delete"]).run().expect();
     assert_eq!(database::contents(&loaded), database::contents(&copy));
 }
 
 #[test]
-fn tables_that_are_not_there_are_no_backup() {
+fn a_dump_of_a_missing_table_fails() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)"]);
-    let folder = folder(&server, "tables");
-    let path = folder.join("d.sql");
-    let output = text(&path);
+    let dir = make_dir(&server, "tables");
+    let path = dir.join("d.sql");
+    let output = path_str(&path);
     let wrong = quorlite(&server, &["dump", "-o", output, "a", "zz"]).run();
     wrong.fails(1, "no such table: zz");
-    assert!(names(&folder).is_empty());
+    assert!(file_names(&dir).is_empty());
     quorlite(&server, &["dump", "zz"]).run().fails(1, "no such table: zz");
 }
 
 #[test]
 fn contradictions_are_usage_errors() {
     let server = Server::fresh();
-    let folder = folder(&server, "usage");
-    let path = folder.join("app.db");
-    let path = text(&path);
+    let dir = make_dir(&server, "usage");
+    let path = dir.join("app.db");
+    let path = path_str(&path);
     for (arguments, word) in [
         (&["backup"][..], "-o"),
-        (&["backup", "-o", text(&folder)], "regular file"),
+        (&["backup", "-o", path_str(&dir)], "regular file"),
         (&["backup", "-o", "/dev/null"], "regular file"),
         (&["backup", "-o", "x/"], "name of a file"),
         (&["backup", "-o", "x-%j.db"], "%j"),
@@ -158,27 +158,27 @@ fn contradictions_are_usage_errors() {
     ] {
         quorlite(&server, arguments).run().fails(2, word);
     }
-    assert!(names(&folder).is_empty());
-    let missing = folder.join("no/app.db");
-    quorlite(&server, &["backup", "-o", text(&missing)]).run().fails(8, "/no does not exist");
-    quorlite_alone(&folder, &["-p", "1", "backup", "-o", path]).run().fails(3, "cannot reach");
-    assert!(names(&folder).is_empty());
+    assert!(file_names(&dir).is_empty());
+    let missing = dir.join("no/app.db");
+    quorlite(&server, &["backup", "-o", path_str(&missing)]).run().fails(8, "/no does not exist");
+    quorlite_alone(&dir, &["-p", "1", "backup", "-o", path]).run().fails(3, "cannot reach");
+    assert!(file_names(&dir).is_empty());
 }
 
 #[test]
-fn the_object_says_what_was_done() {
+fn the_json_report_describes_the_backup() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)"]);
-    let folder = folder(&server, "object");
-    let path = folder.join("app.db");
-    let printed = quorlite(&server, &["backup", "-q", "--json", "-o", text(&path)]).run();
+    let dir = make_dir(&server, "object");
+    let path = dir.join("app.db");
+    let printed = quorlite(&server, &["backup", "-q", "--json", "-o", path_str(&path)]).run();
     assert_eq!(printed.stderr, "");
     let printed: Value = serde_json::from_str(&printed.expect()).unwrap();
     let expected = sidecar(&path).unwrap();
     for (key, value) in expected.as_object().unwrap() {
         assert_eq!(&printed[key], value, "{key}");
     }
-    assert_eq!(printed["path"], json!(text(&path)));
+    assert_eq!(printed["path"], json!(path_str(&path)));
     assert_eq!(printed["name"], json!("app.db"));
     assert_eq!(printed["node"], json!(server.http().to_string()));
     assert_eq!((&printed["sequence"], &printed["fmt"]), (&json!(1), &json!("binary")));
@@ -188,11 +188,11 @@ fn the_object_says_what_was_done() {
 }
 
 #[test]
-fn permissions_are_private_or_as_they_were() {
+fn permissions_are_private_or_preserved() {
     let server = Server::fresh();
-    let folder = folder(&server, "modes");
-    let path = folder.join("app.db");
-    let backup = || quorlite(&server, &["backup", "-o", text(&path)]).run().expect();
+    let dir = make_dir(&server, "modes");
+    let path = dir.join("app.db");
+    let backup = || quorlite(&server, &["backup", "-o", path_str(&path)]).run().expect();
     backup();
     assert_eq!(mode(&path), 0o600);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
@@ -208,14 +208,14 @@ fn permissions_are_private_or_as_they_were() {
 }
 
 #[test]
-fn a_folder_that_is_set_up_for_a_group_shares_its_backups() {
+fn backups_in_a_private_setgid_directory_are_group_readable() {
     let server = Server::fresh();
     for (given, expected) in [(0o2750, 0o640), (0o2770, 0o640), (0o750, 0o600), (0o2775, 0o600)] {
-        let folder = folder(&server, &format!("{given:o}"));
-        fs::set_permissions(&folder, fs::Permissions::from_mode(given)).unwrap();
-        quorlite(&server, &["backup", "-o", text(&folder.join("app.db"))]).run().expect();
+        let dir = make_dir(&server, &format!("{given:o}"));
+        fs::set_permissions(&dir, fs::Permissions::from_mode(given)).unwrap();
+        quorlite(&server, &["backup", "-o", path_str(&dir.join("app.db"))]).run().expect();
         for name in ["app.db", "app.db.json"] {
-            assert_eq!(mode(&folder.join(name)), expected, "{name} in {given:o}");
+            assert_eq!(mode(&dir.join(name)), expected, "{name} in {given:o}");
         }
     }
 }
@@ -224,7 +224,7 @@ fn a_folder_that_is_set_up_for_a_group_shares_its_backups() {
 fn a_backup_goes_to_standard_output_and_into_pipes() {
     let server = Server::fresh();
     fill(&server, 200);
-    let folder = folder(&server, "pipes");
+    let dir = make_dir(&server, "pipes");
     let script = r#"set -e -o pipefail
         q() { "$0" backup -H 127.0.0.1 -p "$PORT" "$@"; }
         q -o /dev/stdout | cat > piped
@@ -234,18 +234,18 @@ fn a_backup_goes_to_standard_output_and_into_pipes() {
         ! q -o >(head -c 1 > /dev/null)"#;
     let mut bash = Command::new("bash");
     bash.args(["-c", script, client_program()]).env("PORT", server.http().port().to_string());
-    let ran = bash.env("HOME", server.scratch()).current_dir(&folder).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success() && said.contains("ended before the backup"), "{said}");
-    assert_eq!(names(&folder), ["fifo", "named", "piped", "redirected", "substituted"]);
-    for name in &names(&folder)[1..] {
-        assert!(fs::read(folder.join(name)).unwrap() == server.get("/db/backup").body, "{name}");
+    let ran = bash.env("HOME", server.temp_dir()).current_dir(&dir).output().unwrap();
+    let stderr = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success() && stderr.contains("ended before the backup"), "{stderr}");
+    assert_eq!(file_names(&dir), ["fifo", "named", "piped", "redirected", "substituted"]);
+    for name in &file_names(&dir)[1..] {
+        assert!(fs::read(dir.join(name)).unwrap() == server.get("/db/backup").body, "{name}");
     }
 }
 
 #[test]
-fn tables_are_looked_for_where_the_copy_is_made() {
-    for (from, asked) in [(None, "/db/query HTTP"), (Some("any"), "/db/query?level=none HTTP")] {
+fn tables_are_checked_on_the_node_that_makes_the_dump() {
+    for (from, request) in [(None, "/db/query HTTP"), (Some("any"), "/db/query?level=none HTTP")] {
         let fake = Fake::start(|_| reply("404 Not Found", &[("Content-Length", "0")], b""));
         let home = tempfile::tempdir().unwrap();
         let port = fake.address.port().to_string();
@@ -253,62 +253,62 @@ fn tables_are_looked_for_where_the_copy_is_made() {
         arguments.extend(from.iter().flat_map(|from| ["--from", from]));
         quorlite_alone(home.path(), &arguments).run().fails(1, "404");
         let heads = fake.heads();
-        assert!(heads[0].starts_with(&format!("POST {asked}")), "{heads:?}");
+        assert!(heads[0].starts_with(&format!("POST {request}")), "{heads:?}");
     }
 }
 
 #[test]
-fn a_link_stays_a_link() {
+fn a_symlink_is_followed_and_preserved() {
     let server = Server::fresh();
-    let folder = folder(&server, "links");
-    fs::create_dir(folder.join("real")).unwrap();
-    let real = folder.join("real/100%Y.db");
+    let dir = make_dir(&server, "links");
+    fs::create_dir(dir.join("real")).unwrap();
+    let real = dir.join("real/100%Y.db");
     fs::write(&real, "old").unwrap();
-    let link = folder.join("app.db");
+    let link = dir.join("app.db");
     std::os::unix::fs::symlink("real/100%Y.db", &link).unwrap();
-    quorlite(&server, &["backup", "-o", text(&link)]).run().expect();
+    quorlite(&server, &["backup", "-o", path_str(&link)]).run().expect();
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-    database::assert_sound(&real);
-    assert_eq!(names(&folder), ["app.db", "real"]);
-    assert_eq!(names(&folder.join("real")), ["100%Y.db", "100%Y.db.json"]);
-    assert_described(&real, "behind a link");
-    std::os::unix::fs::symlink("nowhere", folder.join("dangling")).unwrap();
-    let dangling = folder.join("dangling");
-    quorlite(&server, &["backup", "-o", text(&dangling)]).run().fails(8, "dangling");
+    database::assert_intact(&real);
+    assert_eq!(file_names(&dir), ["app.db", "real"]);
+    assert_eq!(file_names(&dir.join("real")), ["100%Y.db", "100%Y.db.json"]);
+    assert_sidecar_matches(&real, "behind a link");
+    std::os::unix::fs::symlink("nowhere", dir.join("dangling")).unwrap();
+    let dangling = dir.join("dangling");
+    quorlite(&server, &["backup", "-o", path_str(&dangling)]).run().fails(8, "dangling");
 }
 
 #[test]
-fn a_database_is_not_put_beside_the_wal_of_another() {
+fn a_leftover_wal_or_journal_blocks_the_backup() {
     let server = Server::fresh();
-    let folder = folder(&server, "wal");
-    let path = folder.join("app.db");
+    let dir = make_dir(&server, "wal");
+    let path = dir.join("app.db");
     fs::write(&path, "old").unwrap();
     let journal = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7 and pages";
     for (ending, pages) in [("-wal", &[1; 33][..]), ("-journal", journal)] {
-        let beside = folder.join(format!("app.db{ending}"));
-        fs::write(&beside, pages).unwrap();
-        quorlite(&server, &["backup", "-o", text(&path)]).run().fails(8, ending);
+        let leftover = dir.join(format!("app.db{ending}"));
+        fs::write(&leftover, pages).unwrap();
+        quorlite(&server, &["backup", "-o", path_str(&path)]).run().fails(8, ending);
         assert_eq!(fs::read(&path).unwrap(), b"old");
-        fs::remove_file(&beside).unwrap();
+        fs::remove_file(&leftover).unwrap();
     }
     // A WAL or journal without pages, as journal_mode=PERSIST leaves, does not block the backup.
-    fs::write(folder.join("app.db-wal"), [1; 32]).unwrap();
-    fs::write(folder.join("app.db-journal"), [0; 4096]).unwrap();
-    quorlite(&server, &["backup", "-o", text(&path)]).run().expect();
+    fs::write(dir.join("app.db-wal"), [1; 32]).unwrap();
+    fs::write(dir.join("app.db-journal"), [0; 4096]).unwrap();
+    quorlite(&server, &["backup", "-o", path_str(&path)]).run().expect();
 }
 
 #[test]
-fn a_file_that_is_no_sidecar_is_not_touched() {
+fn an_unrelated_json_file_is_not_overwritten() {
     let server = Server::fresh();
-    let folder = folder(&server, "settings");
-    let path = folder.join("app");
+    let dir = make_dir(&server, "settings");
+    let path = dir.join("app");
     for settings in ["{\"port\": 4001}", "[1]", "precious"] {
-        fs::write(folder.join("app.json"), settings).unwrap();
+        fs::write(dir.join("app.json"), settings).unwrap();
         for format in ["binary", "sql"] {
-            let ran = quorlite(&server, &["backup", "-o", text(&path), "--fmt", format]).run();
+            let ran = quorlite(&server, &["backup", "-o", path_str(&path), "--fmt", format]).run();
             ran.fails(8, "app.json would describe");
         }
-        assert_eq!(fs::read_to_string(folder.join("app.json")).unwrap(), settings);
-        assert_eq!(names(&folder), ["app.json"]);
+        assert_eq!(fs::read_to_string(dir.join("app.json")).unwrap(), settings);
+        assert_eq!(file_names(&dir), ["app.json"]);
     }
 }

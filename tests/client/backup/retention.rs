@@ -8,26 +8,27 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::{folder, names, sidecar, text};
+use super::{file_names, make_dir, path_str, sidecar};
 use crate::client::program::{RunOutput, command, quorlite};
 use crate::support::server::Server;
 
 const PATTERN: &str = "app-%Y%m%d-%H%M%S.db";
 
-fn backup(server: &Server, folder: &Path, options: &[&str]) -> RunOutput {
-    let pattern = folder.join(PATTERN);
-    quorlite(server, &[&["backup", "-o", text(&pattern), "--json"][..], options].concat()).run()
+fn backup(server: &Server, dir: &Path, options: &[&str]) -> RunOutput {
+    let pattern = dir.join(PATTERN);
+    quorlite(server, &[&["backup", "-o", path_str(&pattern), "--json"][..], options].concat()).run()
 }
 
 /// Takes a backup, then backdates its name and modification time to `year`. The sidecar
 /// (`FILE.json`, which describes the backup) is renamed with it.
-fn aged(server: &Server, folder: &Path, year: u64, options: &[&str]) -> PathBuf {
-    let printed = backup(server, folder, options).expect();
+fn dated_backup(server: &Server, dir: &Path, year: u64, options: &[&str]) -> PathBuf {
+    let printed = backup(server, dir, options).expect();
     let printed: Value = serde_json::from_str(&printed).expect("it is JSON");
     let taken = PathBuf::from(printed["path"].as_str().expect("a path"));
-    let path = folder.join(format!("app-{year}0101-000000.db"));
+    let path = dir.join(format!("app-{year}0101-000000.db"));
     fs::rename(&taken, &path).expect("it can be renamed");
-    fs::rename(format!("{}.json", text(&taken)), format!("{}.json", text(&path))).expect("too");
+    fs::rename(format!("{}.json", path_str(&taken)), format!("{}.json", path_str(&path)))
+        .expect("too");
     let at = SystemTime::UNIX_EPOCH + Duration::from_secs((year - 1970) * 31_557_600);
     fs::File::options()
         .write(true)
@@ -37,48 +38,48 @@ fn aged(server: &Server, folder: &Path, year: u64, options: &[&str]) -> PathBuf 
     path
 }
 
-fn backups(folder: &Path) -> Vec<String> {
-    names(folder).into_iter().filter(|name| name.ends_with(".db")).collect()
+fn backups(dir: &Path) -> Vec<String> {
+    file_names(dir).into_iter().filter(|name| name.ends_with(".db")).collect()
 }
 
 #[test]
-fn the_sequence_decides_what_is_old_and_not_the_clock() {
+fn age_is_decided_by_sequence_number_not_by_clock() {
     let server = Server::fresh();
-    let folder = folder(&server, "clock");
+    let dir = make_dir(&server, "clock");
     // The clock went back from backup to backup.
-    let first = aged(&server, &folder, 2090, &[]);
-    let second = aged(&server, &folder, 2080, &[]);
-    let third = aged(&server, &folder, 2070, &[]);
+    let first = dated_backup(&server, &dir, 2090, &[]);
+    let second = dated_backup(&server, &dir, 2080, &[]);
+    let third = dated_backup(&server, &dir, 2070, &[]);
     let number = |path: &Path| sidecar(path).expect("it has one")["sequence"].clone();
     assert_eq!([number(&first), number(&second), number(&third)], [1, 2, 3]);
     let printed: Value =
-        serde_json::from_str(&backup(&server, &folder, &["--keep", "2"]).expect()).unwrap();
-    assert_eq!(printed["removed"], json!([text(&first), text(&second)]));
+        serde_json::from_str(&backup(&server, &dir, &["--keep", "2"]).expect()).unwrap();
+    assert_eq!(printed["removed"], json!([path_str(&first), path_str(&second)]));
     assert_eq!(printed["sequence"], json!(4));
     assert!(third.exists() && !first.exists() && !second.exists());
-    assert_eq!(names(&folder).len(), 4, "sidecars go with their files: {:?}", names(&folder));
+    assert_eq!(file_names(&dir).len(), 4, "sidecars go with their files: {:?}", file_names(&dir));
 }
 
 #[test]
-fn the_newest_verified_one_is_never_removed() {
+fn the_newest_verified_backup_is_never_removed() {
     let server = Server::fresh();
-    let folder = folder(&server, "verified");
-    let old = aged(&server, &folder, 2001, &[]);
-    let verified = aged(&server, &folder, 2002, &[]);
-    let unverified = aged(&server, &folder, 2003, &["--no-verify"]);
-    backup(&server, &folder, &["--keep", "1", "--no-verify"]).expect();
-    assert!(verified.exists() && !old.exists() && !unverified.exists(), "{:?}", names(&folder));
-    assert_eq!(backups(&folder).len(), 2);
+    let dir = make_dir(&server, "verified");
+    let old = dated_backup(&server, &dir, 2001, &[]);
+    let verified = dated_backup(&server, &dir, 2002, &[]);
+    let unverified = dated_backup(&server, &dir, 2003, &["--no-verify"]);
+    backup(&server, &dir, &["--keep", "1", "--no-verify"]).expect();
+    assert!(verified.exists() && !old.exists() && !unverified.exists(), "{:?}", file_names(&dir));
+    assert_eq!(backups(&dir).len(), 2);
     // The verified backup may be deleted once a newer verified one exists.
-    backup(&server, &folder, &["--keep", "1"]).expect();
+    backup(&server, &dir, &["--keep", "1"]).expect();
     assert!(!verified.exists());
-    assert_eq!(backups(&folder).len(), 1);
+    assert_eq!(backups(&dir).len(), 1);
 }
 
 #[test]
-fn what_is_not_of_the_pattern_is_not_touched() {
+fn keep_removes_only_intact_backups_of_the_pattern() {
     let server = Server::fresh();
-    let folder = folder(&server, "others");
+    let dir = make_dir(&server, "others");
     let others = [
         "app-20010101.db",
         "app-20011301-000000.db",
@@ -89,35 +90,34 @@ fn what_is_not_of_the_pattern_is_not_touched() {
         "app-20060101-000000.db.json",
     ];
     for name in others {
-        fs::write(folder.join(name), "{}").unwrap();
+        fs::write(dir.join(name), "{}").unwrap();
     }
-    fs::create_dir(folder.join("app-20020101-000000.db")).unwrap();
-    std::os::unix::fs::symlink("notes.txt.json", folder.join("app-20030101-000000.db")).unwrap();
+    fs::create_dir(dir.join("app-20020101-000000.db")).unwrap();
+    std::os::unix::fs::symlink("notes.txt.json", dir.join("app-20030101-000000.db")).unwrap();
     // Files that match the pattern: one without a sidecar, one with a wrong one, a lone sidecar.
-    let stranger = folder.join("app-20900101-000000.db");
+    let stranger = dir.join("app-20900101-000000.db");
     fs::write(&stranger, "SQLite format 3\0").unwrap();
-    let (dump, notes) =
-        (folder.join("app-20910101-000000.db"), folder.join("app-20920101-000000.db"));
+    let (dump, notes) = (dir.join("app-20910101-000000.db"), dir.join("app-20920101-000000.db"));
     fs::write(&dump, "PRAGMA foreign_keys=OFF;\n").unwrap();
     fs::write(&notes, "notes").unwrap();
-    let shorter = aged(&server, &folder, 2085, &[]);
+    let shorter = dated_backup(&server, &dir, 2085, &[]);
     fs::write(&shorter, "changed").unwrap();
-    let edited = aged(&server, &folder, 2086, &[]);
+    let edited = dated_backup(&server, &dir, 2086, &[]);
     let mut bytes = fs::read(&edited).unwrap();
     bytes[4000] ^= 1;
     fs::write(&edited, bytes).unwrap();
-    let old = aged(&server, &folder, 2087, &[]);
-    fs::write(folder.join("app-20050101-000000.db.json"), r#"{"sequence": 900, "sha256": ""}"#)
+    let old = dated_backup(&server, &dir, 2087, &[]);
+    fs::write(dir.join("app-20050101-000000.db.json"), r#"{"sequence": 900, "sha256": ""}"#)
         .unwrap();
-    let before = aged(&server, &folder, 2004, &[]);
-    let ran = backup(&server, &folder, &["--keep", "2"]);
-    let (_, said) = ran.stderr.split_once("; removed: ").unwrap();
-    assert_eq!(said.trim(), "app-20870101-000000.db", "{}", ran.stderr);
+    let before = dated_backup(&server, &dir, 2004, &[]);
+    let ran = backup(&server, &dir, &["--keep", "2"]);
+    let (_, removed) = ran.stderr.split_once("; removed: ").unwrap();
+    assert_eq!(removed.trim(), "app-20870101-000000.db", "{}", ran.stderr);
     assert!(!old.exists());
     for kept in [&before, &stranger, &dump, &notes, &shorter, &edited] {
         assert!(kept.exists(), "{}", kept.display());
     }
-    let left = names(&folder);
+    let left = file_names(&dir);
     for name in others.into_iter().chain(["app-20020101-000000.db", "app-20030101-000000.db"]) {
         assert!(left.contains(&name.to_owned()), "{name} was removed: {left:?}");
     }
@@ -125,65 +125,66 @@ fn what_is_not_of_the_pattern_is_not_touched() {
 }
 
 #[test]
-fn yearly_files_of_somebody_else_are_not_old_backups() {
+fn matching_files_without_sidecars_are_not_removed() {
     let server = Server::fresh();
-    let folder = folder(&server, "sales");
+    let dir = make_dir(&server, "sales");
     let whole = server.get("/db/backup").body;
     for name in ["sales-2023.db", "sales-2024.db"] {
-        fs::write(folder.join(name), &whole).unwrap();
+        fs::write(dir.join(name), &whole).unwrap();
     }
-    let pattern = folder.join("sales-%Y.db");
-    quorlite(&server, &["backup", "-o", text(&pattern), "--keep", "1"]).run().expect();
-    assert_eq!(names(&folder).len(), 4, "{:?}", names(&folder));
+    let pattern = dir.join("sales-%Y.db");
+    quorlite(&server, &["backup", "-o", path_str(&pattern), "--keep", "1"]).run().expect();
+    assert_eq!(file_names(&dir).len(), 4, "{:?}", file_names(&dir));
 }
 
 #[test]
-fn old_backups_whose_names_are_no_text_are_removed() {
+fn old_backups_with_non_utf8_names_are_removed() {
     let server = Server::fresh();
-    let folder = folder(&server, "bytes");
-    let named = |name: &[u8]| folder.join(OsStr::from_bytes(name));
+    let dir = make_dir(&server, "bytes");
+    let path_for = |name: &[u8]| dir.join(OsStr::from_bytes(name));
     let run = || {
-        let mut command = command(&folder);
+        let mut command = command(&dir);
         command.args(["-p", &server.http().port().to_string(), "backup", "--json"]);
-        command.args(["--keep", "1", "-o"]).arg(named(b"\xff%Y.db"));
+        command.args(["--keep", "1", "-o"]).arg(path_for(b"\xff%Y.db"));
         let ran = command.output().expect("the client starts");
         assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
         serde_json::from_slice::<Value>(&ran.stdout).expect("it is JSON")
     };
     run();
-    for name in names_of_bytes(&folder) {
+    for name in raw_file_names(&dir) {
         let ending = if name.ends_with(b".json") { ".json" } else { "" };
-        fs::rename(named(&name), named(&[b"\xff2001.db", ending.as_bytes()].concat())).unwrap();
+        fs::rename(path_for(&name), path_for(&[b"\xff2001.db", ending.as_bytes()].concat()))
+            .unwrap();
     }
     assert_eq!(run()["removed"].as_array().map(Vec::len), Some(1));
-    assert_eq!(names(&folder).len(), 2, "{:?}", names(&folder));
+    assert_eq!(file_names(&dir).len(), 2, "{:?}", file_names(&dir));
 }
 
-fn names_of_bytes(folder: &Path) -> Vec<Vec<u8>> {
-    let entries = fs::read_dir(folder).expect("the folder is there");
+fn raw_file_names(dir: &Path) -> Vec<Vec<u8>> {
+    let entries = fs::read_dir(dir).expect("the folder is there");
     entries.map(|entry| entry.expect("it can be read").file_name().into_vec()).collect()
 }
 
 #[test]
 fn nothing_is_removed_when_the_new_backup_fails() {
     let mut server = Server::fresh();
-    let folder = folder(&server, "failing");
-    aged(&server, &folder, 2001, &[]);
-    aged(&server, &folder, 2002, &[]);
-    let before = names(&folder);
+    let dir = make_dir(&server, "failing");
+    dated_backup(&server, &dir, 2001, &[]);
+    dated_backup(&server, &dir, 2002, &[]);
+    let before = file_names(&dir);
     server.kill9();
-    backup(&server, &folder, &["--keep", "1"]).fails(3, "cannot reach");
-    assert_eq!(names(&folder), before);
+    backup(&server, &dir, &["--keep", "1"]).fails(3, "cannot reach");
+    assert_eq!(file_names(&dir), before);
 }
 
 #[test]
 fn nothing_is_done_when_nothing_changed() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)"]);
-    let folder = folder(&server, "changes");
-    let path = folder.join("app.db");
+    let dir = make_dir(&server, "changes");
+    let path = dir.join("app.db");
     let again = |options: &[&str]| {
-        let output = ["backup", "-o", text(&path), "--if-changed", "--exit-unchanged"];
+        let output = ["backup", "-o", path_str(&path), "--if-changed", "--exit-unchanged"];
         quorlite(&server, &[&output[..], options].concat()).run().status
     };
     let (done, unchanged) = (Some(0), Some(10));
@@ -192,7 +193,7 @@ fn nothing_is_done_when_nothing_changed() {
     assert_eq!(again(&[]), unchanged);
     let second = (fs::read(&path).unwrap(), fs::metadata(&path).unwrap().modified().unwrap());
     assert_eq!(first, second);
-    let ran = quorlite(&server, &["backup", "-o", text(&path), "--if-changed", "--json"]).run();
+    let ran = quorlite(&server, &["backup", "-o", path_str(&path), "--if-changed", "--json"]).run();
     assert!(ran.stderr.starts_with("unchanged: "), "{}", ran.stderr);
     let printed: Value = serde_json::from_str(&ran.expect()).unwrap();
     assert_eq!((&printed["unchanged"], &printed["sequence"]), (&json!(true), &json!(1)));
@@ -207,14 +208,14 @@ fn nothing_is_done_when_nothing_changed() {
 }
 
 #[test]
-fn a_backup_that_is_not_whole_is_made_again() {
+fn if_changed_replaces_a_damaged_backup() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)"]);
-    let folder = folder(&server, "whole");
-    let path = folder.join("app.db");
-    let described = folder.join("app.db.json");
+    let dir = make_dir(&server, "whole");
+    let path = dir.join("app.db");
+    let sidecar_path = dir.join("app.db.json");
     let again = |options: &[&str]| {
-        let output = ["backup", "-o", text(&path), "--if-changed", "--exit-unchanged"];
+        let output = ["backup", "-o", path_str(&path), "--if-changed", "--exit-unchanged"];
         quorlite(&server, &[&output[..], options].concat()).run().status
     };
     let (done, unchanged) = (Some(0), Some(10));
@@ -228,7 +229,7 @@ fn a_backup_that_is_not_whole_is_made_again() {
     flipped[5000] ^= 1;
     fs::write(&path, &flipped).unwrap();
     assert_eq!([again(&[]), again(&[])], [done, unchanged], "a bit flipped");
-    fs::remove_file(&described).unwrap();
+    fs::remove_file(&sidecar_path).unwrap();
     assert_eq!([again(&[]), again(&[])], [done, unchanged], "without a sidecar");
     let broken = [
         "",
@@ -238,7 +239,7 @@ fn a_backup_that_is_not_whole_is_made_again() {
         r#"{"sequence": 1, "sha256": "", "etag": "a\r\nb: c", "bytes": -1}"#,
     ];
     for broken in broken {
-        fs::write(&described, broken).unwrap();
+        fs::write(&sidecar_path, broken).unwrap();
         assert_eq!([again(&[]), again(&[])], [done, unchanged], "{broken}");
     }
     assert_eq!(again(&["--no-verify"]), unchanged, "a verified one is more than asked for");
@@ -248,18 +249,18 @@ fn a_backup_that_is_not_whole_is_made_again() {
 }
 
 #[test]
-fn a_pattern_looks_at_its_newest_backup() {
+fn if_changed_compares_with_the_newest_backup_of_a_pattern() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE a (x)"]);
-    let folder = folder(&server, "newest");
-    let first = aged(&server, &folder, 2090, &[]);
+    let dir = make_dir(&server, "newest");
+    let first = dated_backup(&server, &dir, 2090, &[]);
     server.execute(&["INSERT INTO a VALUES(1)"]);
-    let second = aged(&server, &folder, 2001, &[]);
-    let unchanged = backup(&server, &folder, &["--if-changed", "--keep", "1"]).expect();
+    let second = dated_backup(&server, &dir, 2001, &[]);
+    let unchanged = backup(&server, &dir, &["--if-changed", "--keep", "1"]).expect();
     let unchanged: Value = serde_json::from_str(&unchanged).unwrap();
-    assert_eq!(unchanged["path"], json!(text(&second)));
-    assert_eq!(unchanged["removed"], json!([text(&first)]));
+    assert_eq!(unchanged["path"], json!(path_str(&second)));
+    assert_eq!(unchanged["removed"], json!([path_str(&first)]));
     fs::remove_file(&second).unwrap();
-    backup(&server, &folder, &["--if-changed"]).expect();
-    assert_eq!(backups(&folder).len(), 1, "the newest is gone, so there is a new one");
+    backup(&server, &dir, &["--if-changed"]).expect();
+    assert_eq!(backups(&dir).len(), 1, "the newest is gone, so there is a new one");
 }

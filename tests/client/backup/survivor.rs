@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
 
-use super::{folder, text};
+use super::{make_dir, path_str};
 use crate::client::program::quorlite;
 use crate::support::programs::server_program;
 use crate::support::server::{Options, Server};
@@ -19,7 +19,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const ROWS: u64 = 30;
 
 /// A query that reads only the node's local database.
-const OWN: &str = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t";
+const LOCAL_QUERY: &str = "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t";
 
 /// Starts three nodes that do not checkpoint during the test.
 fn cluster() -> [Server; 3] {
@@ -44,23 +44,23 @@ fn rescue(directory: &Path, file: &Path) -> Output {
 }
 
 /// Returns the path and contents of every file under a directory, sorted by path.
-fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(folder).expect("it is there") {
+fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut entries = Vec::new();
+    for entry in fs::read_dir(dir).expect("it is there") {
         let path = entry.expect("it can be read").path();
         if path.is_dir() {
-            found.extend(files(&path));
+            entries.extend(files(&path));
         } else {
             let bytes = fs::read(&path).expect("it can be read");
-            found.push((path, bytes));
+            entries.push((path, bytes));
         }
     }
-    found.sort();
-    found
+    entries.sort();
+    entries
 }
 
 #[test]
-fn a_lone_survivor_makes_no_empty_copy_and_everything_can_be_rescued() {
+fn a_lone_survivor_refuses_backups_but_can_be_rescued() {
     let mut nodes = cluster();
     nodes[0].execute(&["CREATE TABLE t(id INTEGER PRIMARY KEY, v)"]);
     // This write is too large for the log, so it is stored in a separate file.
@@ -70,16 +70,16 @@ fn a_lone_survivor_makes_no_empty_copy_and_everything_can_be_rescued() {
     }
     let all = format!("[[{ROWS}]]");
     eventually("the follower has all rows", WAIT_MAX, || {
-        nodes[1].get(OWN).text().contains(&all).then_some(())
+        nodes[1].get(LOCAL_QUERY).text().contains(&all).then_some(())
     });
-    assert_eq!(nodes[1].get(OWN).header("X-QUORLITE-UNAPPLIED"), "", "it follows a leader");
-    let folder = folder(&nodes[1], "copies");
-    let (good, part, whole) = (folder.join("good"), folder.join("part"), folder.join("whole"));
-    let copy = |node: &Server, file: &Path, more: &[&str]| {
-        let arguments = [&["backup", "--from", "any", "-o", text(file)][..], more].concat();
+    assert_eq!(nodes[1].get(LOCAL_QUERY).header("X-QUORLITE-UNAPPLIED"), "", "it follows a leader");
+    let dir = make_dir(&nodes[1], "copies");
+    let (good, part, whole) = (dir.join("good"), dir.join("part"), dir.join("whole"));
+    let backup = |node: &Server, file: &Path, more: &[&str]| {
+        let arguments = [&["backup", "--from", "any", "-o", path_str(file)][..], more].concat();
         quorlite(node, &arguments).run()
     };
-    copy(&nodes[1], &good, &[]).expect();
+    backup(&nodes[1], &good, &[]).expect();
     let before = fs::read(&good).expect("it is there");
 
     for node in &mut nodes {
@@ -90,39 +90,44 @@ fn a_lone_survivor_makes_no_empty_copy_and_everything_can_be_rescued() {
     // entry after its checkpoint.
     fs::remove_file(survivor.directory().join("raft/watermark")).expect("it is there");
     survivor.spawn();
-    eventually("the survivor answers", WAIT_MAX, || survivor.try_get(OWN));
-    let reply = survivor.get(OWN);
+    eventually("the survivor answers", WAIT_MAX, || survivor.try_get(LOCAL_QUERY));
+    let reply = survivor.get(LOCAL_QUERY);
     let unapplied = reply.header("X-QUORLITE-UNAPPLIED").parse().ok();
     assert!(unapplied >= Some(ROWS), "{unapplied:?} of {ROWS}: {}", reply.text());
     assert!(reply.status() == 503 && reply.text().contains("only in its log"), "{}", reply.text());
     let query = ["query", "--level", "none", "SELECT 1"];
-    let asked = quorlite(survivor, &query).run();
-    assert_eq!((asked.status, asked.stderr.lines().count()), (Some(0), 1), "{}", asked.stderr);
-    assert!(asked.stderr.contains("may lack acknowledged writes"), "{}", asked.stderr);
+    let queried = quorlite(survivor, &query).run();
+    assert_eq!(
+        (queried.status, queried.stderr.lines().count()),
+        (Some(0), 1),
+        "{}",
+        queried.stderr
+    );
+    assert!(queried.stderr.contains("may lack acknowledged writes"), "{}", queried.stderr);
     let quiet = quorlite(survivor, &[&["-q"][..], &query].concat()).run();
     assert_eq!((quiet.status, quiet.stderr.as_str()), (Some(0), ""));
 
-    copy(survivor, &good, &[]).fails(4, "may hold acknowledged writes");
+    backup(survivor, &good, &[]).fails(4, "may hold acknowledged writes");
     assert!(fs::read(&good).is_ok_and(|now| now == before), "the good copy is gone");
     let url = format!("http://{}", survivor.http());
-    let named = ["backup", "--from", &url, "-o", text(&good)];
-    quorlite(survivor, &named).run().fails(4, "quorlited rescue DIR FILE");
-    let told = copy(survivor, &part, &["--incomplete"]);
-    assert!(told.stderr.contains("may lack acknowledged writes"), "{}", told.stderr);
-    told.expect();
+    let by_url = ["backup", "--from", &url, "-o", path_str(&good)];
+    quorlite(survivor, &by_url).run().fails(4, "quorlited rescue DIR FILE");
+    let incomplete = backup(survivor, &part, &["--incomplete"]);
+    assert!(incomplete.stderr.contains("may lack acknowledged writes"), "{}", incomplete.stderr);
+    incomplete.expect();
 
     let directory = survivor.directory().to_owned();
     let refused = rescue(&directory, &whole);
     assert_eq!(refused.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("is in use by process"));
     survivor.kill9();
-    let held = files(&directory);
+    let files_before = files(&directory);
     let rescued = rescue(&directory, &whole);
-    let said = String::from_utf8_lossy(&rescued.stderr);
-    assert!(rescued.status.success(), "{said}");
-    assert!(said.contains("never acknowledged"), "{said}");
-    assert!(files(&directory) == held, "the data directory was changed");
-    database::assert_sound(&whole);
+    let stderr = String::from_utf8_lossy(&rescued.stderr);
+    assert!(rescued.status.success(), "{stderr}");
+    assert!(stderr.contains("never acknowledged"), "{stderr}");
+    assert!(files(&directory) == files_before, "the data directory was changed");
+    database::assert_intact(&whole);
     assert!(database::contents(&whole) == database::contents(&good), "something is missing");
 
     for node in &mut nodes {
@@ -131,6 +136,10 @@ fn a_lone_survivor_makes_no_empty_copy_and_everything_can_be_rescued() {
     for node in &mut nodes {
         node.await_ready();
     }
-    assert_eq!(nodes[1].get(OWN).header("X-QUORLITE-UNAPPLIED"), "", "it has a leader again");
-    copy(&nodes[1], &good, &[]).expect();
+    assert_eq!(
+        nodes[1].get(LOCAL_QUERY).header("X-QUORLITE-UNAPPLIED"),
+        "",
+        "it has a leader again"
+    );
+    backup(&nodes[1], &good, &[]).expect();
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{leader, named, port, run};
+use super::{fake_leader, leader, port, run};
 use crate::client::fake::{Fake, reply};
 use crate::client::program;
 use crate::support::eventually;
@@ -19,9 +19,9 @@ fn closing() -> Fake {
 }
 
 #[test]
-fn what_was_not_sent_goes_to_the_next_node() {
+fn an_unsent_request_goes_to_the_next_node() {
     let home = tempfile::tempdir().unwrap();
-    let alive = named("alive");
+    let alive = fake_leader("alive");
     let (dead, other) = (free_port().to_string(), free_port());
     let list = format!("127.0.0.1:{other},{}", alive.address);
     for command in ["leader", "stepdown"] {
@@ -46,9 +46,9 @@ fn what_was_not_sent_goes_to_the_next_node() {
 }
 
 #[test]
-fn what_changes_nothing_is_asked_again_and_what_does_is_not() {
+fn only_read_only_requests_are_retried() {
     let home = tempfile::tempdir().unwrap();
-    let (lossy, next) = (closing(), named("next"));
+    let (lossy, next) = (closing(), fake_leader("next"));
     let list = next.address.to_string();
     let arguments = ["-q", "-p", &port(&lossy), "-a", &list];
     let ran = run(home.path(), &[&arguments[..], &["leader"]].concat(), &[]);
@@ -61,7 +61,7 @@ fn what_changes_nothing_is_asked_again_and_what_does_is_not() {
 }
 
 #[test]
-fn time_ends_a_request_that_nobody_answers() {
+fn an_unanswered_request_times_out() {
     let home = tempfile::tempdir().unwrap();
     let slow = Fake::start(|_| {
         std::thread::sleep(Duration::from_secs(60));
@@ -76,7 +76,7 @@ fn time_ends_a_request_that_nobody_answers() {
 }
 
 #[test]
-fn each_status_has_its_cause() {
+fn responses_map_to_exit_statuses() {
     let home = tempfile::tempdir().unwrap();
     let outcome = [("X-Quorlite-Outcome", "unknown")];
     let lost = br#"{"results":[],"error":"leadership lost"}"#;
@@ -124,7 +124,7 @@ fn a_refused_user_is_named_and_the_password_is_not() {
 }
 
 #[test]
-fn a_signal_that_was_ignored_stays_so() {
+fn an_ignored_signal_stays_ignored() {
     let home = tempfile::tempdir().unwrap();
     let slow = Fake::start(|_| {
         std::thread::sleep(Duration::from_secs(30));
@@ -147,9 +147,9 @@ fn a_signal_that_was_ignored_stays_so() {
 }
 
 #[test]
-fn a_signal_while_a_write_is_in_doubt_says_so() {
+fn a_signal_during_a_write_reports_an_unknown_outcome() {
     let home = tempfile::tempdir().unwrap();
-    for (arguments, is_doubtful) in
+    for (arguments, is_outcome_unknown) in
         [(&["execute", "INSERT INTO t VALUES(1)"][..], true), (&["query", "SELECT 1"], false)]
     {
         let slow = Fake::start(|_| {
@@ -164,14 +164,18 @@ fn a_signal_while_a_write_is_in_doubt_says_so() {
         std::thread::sleep(Duration::from_millis(200));
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();
-        let said = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
-        assert_eq!(child.wait().unwrap().code(), Some(9), "{said}");
-        assert_eq!(said.contains("nobody knows whether it was done"), is_doubtful, "{said}");
+        let stderr = std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
+        assert_eq!(child.wait().unwrap().code(), Some(9), "{stderr}");
+        assert_eq!(
+            stderr.contains("nobody knows whether it was done"),
+            is_outcome_unknown,
+            "{stderr}"
+        );
     }
 }
 
 #[test]
-fn a_signal_ends_it_with_9() {
+fn a_signal_exits_with_status_9() {
     let home = tempfile::tempdir().unwrap();
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         let slow = Fake::start(|_| {
@@ -189,11 +193,11 @@ fn a_signal_ends_it_with_9() {
 }
 
 #[test]
-fn a_node_with_too_many_callers_is_asked_again() {
+fn a_429_response_is_retried() {
     let home = tempfile::tempdir().unwrap();
-    let asked = AtomicUsize::new(0);
+    let requests = AtomicUsize::new(0);
     let busy = |seconds| reply("429 Too Many Requests", &[("Retry-After", seconds)], b"wait");
-    let node = Fake::start(move |_| match asked.fetch_add(1, Ordering::Relaxed) {
+    let node = Fake::start(move |_| match requests.fetch_add(1, Ordering::Relaxed) {
         0 => busy("1"),
         1 => busy("0"),
         2 => reply("200 OK", &[], b""),

@@ -55,9 +55,9 @@ fn help_lists_commands_options_and_statuses() {
     }
     assert!(help.lines().count() <= 122, "two printed pages at most");
     for command in COMMANDS {
-        let own = run(home.path(), &[command, "-h"], &[]).expect();
-        assert!(own.contains(&format!("Usage: quorlite {command}")), "{own}");
-        assert!(own.contains("--password-file"), "{own}");
+        let command_help = run(home.path(), &[command, "-h"], &[]).expect();
+        assert!(command_help.contains(&format!("Usage: quorlite {command}")), "{command_help}");
+        assert!(command_help.contains("--password-file"), "{command_help}");
     }
     let version = run(home.path(), &["-v"], &[]).expect();
     let (number, commit) = (env!("CARGO_PKG_VERSION"), env!("QUORLITE_COMMIT"));
@@ -86,8 +86,8 @@ fn commands_are_grouped_and_all_have_a_manual_and_completions() {
 #[test]
 fn help_is_a_command_too() {
     let home = tempfile::tempdir().unwrap();
-    let same = |asked: &[&str], option: &[&str]| {
-        let help = run(home.path(), asked, &[]).expect();
+    let same = |words: &[&str], option: &[&str]| {
+        let help = run(home.path(), words, &[]).expect();
         assert_eq!(help, run(home.path(), option, &[]).expect());
     };
     same(&["help"], &["--help"]);
@@ -96,7 +96,7 @@ fn help_is_a_command_too() {
 }
 
 #[test]
-fn the_manual_tells_everything_on_one_page() {
+fn the_man_page_covers_all_commands_and_sections() {
     let home = tempfile::tempdir().unwrap();
     let page = run(home.path(), &["man"], &[]).expect();
     for command in COMMANDS {
@@ -120,7 +120,7 @@ fn the_manual_tells_everything_on_one_page() {
 }
 
 #[test]
-fn what_cannot_be_printed_is_a_failure() {
+fn unwritable_stdout_is_a_failure() {
     let home = tempfile::tempdir().unwrap();
     for line in [&["--help"][..], &["-v"], &["backup", "-h"], &["man"], &["completions", "bash"]] {
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
@@ -185,7 +185,7 @@ fn the_other_shells_have_completions_too() {
 }
 
 #[test]
-fn what_is_asked_wrongly_exits_with_2() {
+fn usage_errors_exit_with_status_2() {
     let home = tempfile::tempdir().unwrap();
     for (line, complaint) in [
         ("dance", "unrecognized subcommand 'dance'"),
@@ -250,7 +250,7 @@ fn a_benchmark_measures_the_server_of_its_url_or_of_the_connection() {
     let line = ["--workload", "insert,point-none", "--clients", "2", "--seconds", "0.1", "--json"];
     let url = format!("http://{}", server.http());
     let by_options = quorlite(&server, &[&["bench"], &line[..]].concat()).run().expect();
-    let by_url = run(server.scratch(), &[&["bench", &url], &line[..]].concat(), &[]).expect();
+    let by_url = run(server.temp_dir(), &[&["bench", &url], &line[..]].concat(), &[]).expect();
     for text in [by_options, by_url] {
         let report: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(report["server"], server.http().to_string(), "{report}");

@@ -1,24 +1,27 @@
 //! Proxies configured through environment variables.
 
-use super::{named, port, run};
+use super::{fake_leader, port, run};
 use crate::client::fake::{Fake, reply};
 
 #[test]
-fn a_proxy_leads_to_other_machines_and_never_to_this_one() {
+fn a_proxy_is_used_for_remote_hosts_only() {
     let home = tempfile::tempdir().unwrap();
     // This fake acts as both the proxy and the server.
-    let proxy = named("far");
+    let proxy = fake_leader("far");
     let url = format!("http://{}", proxy.address);
     for name in ["HTTP_PROXY", "http_proxy"] {
         let ran = run(home.path(), &["-H", "db.example", "leader"], &[(name, &url)]);
         assert_eq!(ran.expect(), "far x\n");
     }
     // Plain http does not use CONNECT, which most proxies allow only to port 443.
-    let one = "GET http://db.example:4001/leader HTTP/1.1\r\n";
+    let request_line = "GET http://db.example:4001/leader HTTP/1.1\r\n";
     let heads = proxy.heads();
-    assert!(heads.len() == 2 && heads.iter().all(|head| head.starts_with(one)), "{heads:?}");
+    assert!(
+        heads.len() == 2 && heads.iter().all(|head| head.starts_with(request_line)),
+        "{heads:?}"
+    );
 
-    let near = named("near");
+    let near = fake_leader("near");
     for host in ["127.0.0.1", "localhost"] {
         let arguments = ["-H", host, "-p", &port(&near), "leader"];
         assert_eq!(run(home.path(), &arguments, &[("HTTP_PROXY", &url)]).expect(), "near x\n");
@@ -35,7 +38,7 @@ fn a_proxy_leads_to_other_machines_and_never_to_this_one() {
 }
 
 #[test]
-fn a_proxy_that_does_not_connect_has_sent_nothing_on() {
+fn a_failed_proxy_tunnel_counts_as_not_sent() {
     let home = tempfile::tempdir().unwrap();
     let refusing = Fake::start(|_| reply("403 Forbidden", &[], b""));
     let closing = Fake::start(|_| Vec::new());

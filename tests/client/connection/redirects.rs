@@ -1,6 +1,6 @@
 //! Tests that the client repeats the same request at the location of a redirect.
 
-use super::{leader, named, port, run};
+use super::{fake_leader, leader, port, run};
 use crate::client::fake::{Fake, reply};
 
 fn redirecting(status: &'static str, location: String) -> Fake {
@@ -10,7 +10,7 @@ fn redirecting(status: &'static str, location: String) -> Fake {
 #[test]
 fn the_same_request_goes_to_the_leader() {
     let home = tempfile::tempdir().unwrap();
-    let target = named("target");
+    let target = fake_leader("target");
     for status in ["301 M", "302 F", "307 T", "308 P"] {
         let fake = redirecting(status, format!("http://{}/there?x", target.address));
         let node = port(&fake);
@@ -49,7 +49,7 @@ fn locations_may_be_relative() {
 }
 
 #[test]
-fn redirects_end() {
+fn looping_and_invalid_redirects_fail() {
     let home = tempfile::tempdir().unwrap();
     let looping = redirecting("301 M", "/again".to_owned());
     let ran = run(home.path(), &["-p", &port(&looping), "leader"], &[]);
@@ -60,7 +60,7 @@ fn redirects_end() {
     let odd = redirecting("301 M", "ftp://a/b".to_owned());
     run(home.path(), &["-p", &port(&odd), "leader"], &[]).fails(3, "neither http nor https");
     // A redirected request was not executed, so even a write may be retried on another node.
-    let next = named("next");
+    let next = fake_leader("next");
     let list = next.address.to_string();
     let ran = run(home.path(), &["-p", &port(&looping), "-a", &list, "stepdown"], &[]);
     assert_eq!(ran.status, Some(0), "{}", ran.stderr);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{named, port, run};
+use super::{fake_leader, port, run};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::command;
 use crate::client::pty::Pty;
@@ -25,7 +25,7 @@ fn write(home: &Path, name: &str, text: &str) -> PathBuf {
 }
 
 #[test]
-fn options_are_taken_in_every_spelling_before_and_after_the_command() {
+fn options_work_in_every_spelling_before_and_after_the_command() {
     let server = Server::fresh();
     let port = server.http().port().to_string();
     let (long_port, short_port) = (format!("--port={port}"), format!("-p{port}"));
@@ -41,14 +41,17 @@ fn options_are_taken_in_every_spelling_before_and_after_the_command() {
         &["-p", &port, "--scheme=http", "--http-timeout=0s", "leader"],
     ];
     for line in lines {
-        assert_eq!(run(server.scratch(), line, &[]).expect(), expected, "{line:?}");
+        assert_eq!(run(server.temp_dir(), line, &[]).expect(), expected, "{line:?}");
     }
-    assert_eq!(run(server.scratch(), &["-H", "[::1]", "-p", &port, "leader"], &[]).status, Some(3));
+    assert_eq!(
+        run(server.temp_dir(), &["-H", "[::1]", "-p", &port, "leader"], &[]).status,
+        Some(3)
+    );
 }
 
 #[test]
-fn the_prefix_stands_before_every_path() {
-    let fake = named("a");
+fn the_prefix_is_prepended_to_every_path() {
+    let fake = fake_leader("a");
     let home = tempfile::tempdir().unwrap();
     for prefix in ["a/b", "/a/b", "/a/b/"] {
         run(home.path(), &["-p", &port(&fake), "-P", prefix, "leader"], &[]).expect();
@@ -61,9 +64,9 @@ fn the_prefix_stands_before_every_path() {
 }
 
 #[test]
-fn the_command_line_counts_before_the_environment_before_the_file() {
+fn options_override_the_environment_which_overrides_the_file() {
     let home = tempfile::tempdir().unwrap();
-    let fakes = ["line", "ours", "rqlites", "file"].map(named);
+    let fakes = ["line", "ours", "rqlites", "file"].map(fake_leader);
     let [line, ours, rqlites, file] = fakes.each_ref().map(port);
     let plain = format!("127.0.0.1:{ours}");
     let (ours, bare) = (format!("http://{plain}"), format!("//127.0.0.1:{rqlites}/"));
@@ -90,11 +93,11 @@ fn the_command_line_counts_before_the_environment_before_the_file() {
 }
 
 #[test]
-fn the_file_is_found_where_such_files_are() {
+fn the_config_file_is_found_in_the_xdg_directories() {
     let home = tempfile::tempdir().unwrap();
-    let (usual, other) = (named("usual"), named("other"));
-    let place = ".config/quorlite/config";
-    write(home.path(), place, &format!("-p{}", port(&usual)));
+    let (usual, other) = (fake_leader("usual"), fake_leader("other"));
+    let relative_path = ".config/quorlite/config";
+    write(home.path(), relative_path, &format!("-p{}", port(&usual)));
     write(home.path(), "else/quorlite/config", &format!("-p={}", port(&other)));
     let elsewhere = home.path().join("else");
     let elsewhere = ("XDG_CONFIG_HOME", elsewhere.to_str().unwrap());
@@ -107,9 +110,9 @@ fn the_file_is_found_where_such_files_are() {
 }
 
 #[test]
-fn users_come_from_the_line_the_environment_and_files() {
+fn credentials_come_from_options_the_environment_and_files() {
     let home = tempfile::tempdir().unwrap();
-    let fake = named("a");
+    let fake = fake_leader("a");
     let options = write(home.path(), "options", "--user=filed:of file\n");
     let split = write(home.path(), "else/split", "--user filed\n--password-file=../secret\n");
     let secret = write(home.path(), "secret", "of:secret\nand no more\n");
@@ -132,16 +135,16 @@ fn users_come_from_the_line_the_environment_and_files() {
         let ran = run(home.path(), &arguments, environment);
         assert_eq!((ran.status, ran.stderr.as_str()), (Some(0), ""), "{arguments:?}");
         let head = fake.heads().pop().unwrap();
-        let found = head.lines().find_map(|line| line.strip_prefix("authorization: Basic "));
-        let found = found.map(|text| STANDARD.decode(text).unwrap()).unwrap_or_default();
-        assert_eq!(String::from_utf8(found).unwrap(), expected, "{arguments:?} {environment:?}");
+        let encoded = head.lines().find_map(|line| line.strip_prefix("authorization: Basic "));
+        let decoded = encoded.map(|text| STANDARD.decode(text).unwrap()).unwrap_or_default();
+        assert_eq!(String::from_utf8(decoded).unwrap(), expected, "{arguments:?} {environment:?}");
     }
 }
 
 #[test]
-fn the_user_of_a_file_is_for_the_hosts_it_names() {
+fn credentials_in_a_config_file_apply_only_to_its_hosts() {
     let home = tempfile::tempdir().unwrap();
-    let fake = named("a");
+    let fake = fake_leader("a");
     let node = port(&fake);
     let here = format!("http://127.0.0.1:{node}");
     let here = [("QUORLITE_HOST", &*here)];
@@ -171,7 +174,7 @@ fn the_user_of_a_file_is_for_the_hosts_it_names() {
 }
 
 #[test]
-fn variables_that_are_not_utf_8_are_not_passed_over() {
+fn non_utf8_variables_are_usage_errors() {
     let home = tempfile::tempdir().unwrap();
     for name in ["QUORLITE_USER", "QUORLITE_HOST", "RQLITE_HOST"] {
         let mut call = command(home.path());
@@ -183,9 +186,9 @@ fn variables_that_are_not_utf_8_are_not_passed_over() {
 }
 
 #[test]
-fn a_file_with_a_password_that_others_can_read_is_remarked() {
+fn a_password_file_readable_by_others_causes_a_warning() {
     let home = tempfile::tempdir().unwrap();
-    let fake = named("a");
+    let fake = fake_leader("a");
     let node = port(&fake);
     let path = write(home.path(), "options", "--user=me:sesame\n");
     let environment = [("QUORLITE_CONFIG", path.to_str().unwrap())];
@@ -198,7 +201,7 @@ fn a_file_with_a_password_that_others_can_read_is_remarked() {
 }
 
 #[test]
-fn what_cannot_be_a_connection_is_a_usage_error_without_the_password() {
+fn invalid_connection_options_fail_without_showing_the_password() {
     let home = tempfile::tempdir().unwrap();
     let bad = write(home.path(), "bad", "--host=db1\n--usr=me:sesame\n");
     let quiet = write(home.path(), "quiet", "\n# only options of the connection\n--quiet\n");
@@ -267,7 +270,7 @@ fn what_cannot_be_a_connection_is_a_usage_error_without_the_password() {
 }
 
 #[test]
-fn passwords_show_nowhere() {
+fn passwords_are_never_printed() {
     let home = tempfile::tempdir().unwrap();
     let fake = Fake::start(|_| reply("500 Internal Server Error", &[], b"me:sesame is no good"));
     let ran = run(home.path(), &["-p", &port(&fake), "-u", "me:hush", "leader"], &[]);
@@ -283,21 +286,21 @@ fn passwords_show_nowhere() {
 #[test]
 fn a_password_is_asked_for_on_a_terminal_and_not_shown() {
     let home = tempfile::tempdir().unwrap();
-    let fake = named("a");
-    let asked = |typed: &str| {
+    let fake = fake_leader("a");
+    let type_password = |typed: &str| {
         let mut terminal = Pty::start(home.path(), &["-p", &port(&fake), "-u", "me", "leader"]);
         terminal.expect("Password of me: ");
         terminal.press(typed);
         terminal
     };
-    let mut terminal = asked("ses:ame\r");
+    let mut terminal = type_password("ses:ame\r");
     terminal.expect("a x\n");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert_eq!(terminal.text(), "Password of me: \na x\n");
     let expected = format!("authorization: Basic {}\r\n", STANDARD.encode("me:ses:ame"));
     assert!(fake.heads()[0].contains(&expected));
-    let mut terminal = asked("ses\x03");
-    terminal.dies_of_ctrl_c();
+    let mut terminal = type_password("ses\x03");
+    terminal.assert_killed_by_sigint();
     assert_eq!(terminal.text().trim_end(), "Password of me:");
     assert_eq!(fake.heads().len(), 1);
 }
@@ -305,7 +308,7 @@ fn a_password_is_asked_for_on_a_terminal_and_not_shown() {
 /// Asserts that the client connects to port 4001. A fake proxy receives the request, because a real
 /// node may be listening on that port of the test host.
 fn assert_default_port(home: &Path, variables: &[(&str, &str)], arguments: &[&str]) {
-    let proxy = named("proxy");
+    let proxy = fake_leader("proxy");
     let url = format!("http://{}", proxy.address);
     run(home, arguments, &[variables, &[("HTTP_PROXY", &url)]].concat()).expect();
     assert!(proxy.heads()[0].starts_with("GET http://db.example:4001/"), "{:?}", proxy.heads());

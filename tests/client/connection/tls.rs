@@ -15,7 +15,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 
-use super::{leader, named, run};
+use super::{fake_leader, leader, run};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::quorlite_alone;
 
@@ -40,7 +40,7 @@ impl Authority {
     }
 
     /// Issues a certificate for 127.0.0.1, after `change` has adjusted its parameters.
-    fn vouch(&self, change: impl FnOnce(&mut CertificateParams)) -> Identity {
+    fn issue(&self, change: impl FnOnce(&mut CertificateParams)) -> Identity {
         let names = ["127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).expect("the name is valid");
         change(&mut params);
@@ -126,12 +126,12 @@ impl FakeTlsServer {
 }
 
 #[test]
-fn a_server_is_trusted_by_its_authority_or_blindly() {
+fn a_server_is_trusted_through_its_ca_or_with_insecure() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let path = authority.file(home.path(), "ca.pem");
     let path = path.to_str().unwrap();
-    let server = FakeTlsServer::plain(&authority.vouch(|_| {}));
+    let server = FakeTlsServer::plain(&authority.issue(|_| {}));
     let mut port = String::new();
     for more in [&["-c", path, "leader"][..], &["-i", "leader"], &["-i", "-c", path, "leader"]] {
         assert_eq!(run(home.path(), &server.options(&mut port, more), &[]).expect(), "safe x\n");
@@ -154,17 +154,17 @@ fn a_server_is_trusted_by_its_authority_or_blindly() {
 }
 
 #[test]
-fn a_server_that_cannot_be_trusted_is_told_nothing() {
+fn no_request_is_sent_to_an_untrusted_server() {
     let home = tempfile::tempdir().unwrap();
     let (authority, other) = (Authority::new(), Authority::new());
     let path = authority.file(home.path(), "ca.pem");
     let good = path.to_str().unwrap();
     let path = other.file(home.path(), "other.pem");
     let wrong = path.to_str().unwrap();
-    let valid = authority.vouch(|_| {});
-    let expired = authority.vouch(|params| params.not_after = date_time_ymd(2020, 1, 1));
-    let future = authority.vouch(|params| params.not_before = date_time_ymd(2999, 1, 1));
-    let renamed = authority.vouch(|params| {
+    let valid = authority.issue(|_| {});
+    let expired = authority.issue(|params| params.not_after = date_time_ymd(2020, 1, 1));
+    let future = authority.issue(|params| params.not_before = date_time_ymd(2999, 1, 1));
+    let renamed = authority.issue(|params| {
         params.subject_alt_names = vec![rcgen::SanType::DnsName("db1".try_into().unwrap())];
     });
     for (identity, more, words) in [
@@ -189,7 +189,7 @@ fn a_server_that_cannot_be_trusted_is_told_nothing() {
 }
 
 #[test]
-fn clients_show_a_certificate_where_it_is_wanted() {
+fn the_client_presents_a_certificate_when_required() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let path = authority.file(home.path(), "ca.pem");
@@ -197,7 +197,7 @@ fn clients_show_a_certificate_where_it_is_wanted() {
     let client = |params: &mut CertificateParams| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     };
-    let (mine, strange) = (authority.vouch(client), Authority::new().vouch(client));
+    let (mine, strange) = (authority.issue(client), Authority::new().issue(client));
     let mut files = Vec::new();
     for (name, identity) in [("mine", &mine), ("strange", &strange)] {
         let certificate = write(home.path(), &format!("{name}.pem"), &identity.certificate.pem());
@@ -206,7 +206,7 @@ fn clients_show_a_certificate_where_it_is_wanted() {
     }
     let [(mine, key), (strange, other)] = files.try_into().unwrap();
     let answer = reply("200 OK", &[], &leader("safe"));
-    let server = FakeTlsServer::start(&authority.vouch(|_| {}), Some(&authority), answer);
+    let server = FakeTlsServer::start(&authority.issue(|_| {}), Some(&authority), answer);
     let mut port = String::new();
     let mut run = |more: &[&str]| {
         run(home.path(), &server.options(&mut port, &[&["-c", ca], more].concat()), &[])
@@ -221,7 +221,7 @@ fn clients_show_a_certificate_where_it_is_wanted() {
 }
 
 #[test]
-fn files_that_are_no_certificates_are_named() {
+fn errors_identify_invalid_certificate_files() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let path = authority.file(home.path(), "ca.pem");
@@ -244,7 +244,7 @@ fn files_that_are_no_certificates_are_named() {
 }
 
 #[test]
-fn the_wrong_scheme_is_guessed() {
+fn a_wrong_scheme_is_diagnosed() {
     let home = tempfile::tempdir().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
@@ -257,26 +257,26 @@ fn the_wrong_scheme_is_guessed() {
     let ran = run(home.path(), &["-s", "https", "-i", "-p", &port, "leader"], &[]);
     ran.fails(3, "does not speak TLS (perhaps -s http)");
     assert!(plain.unwrap().join().unwrap() > 0);
-    let server = FakeTlsServer::plain(&Authority::new().vouch(|_| {}));
+    let server = FakeTlsServer::plain(&Authority::new().issue(|_| {}));
     let port = server.address.port().to_string();
     let ran = run(home.path(), &["-p", &port, "leader"], &[]);
     ran.fails(3, "does not speak HTTP (perhaps -s https)");
 }
 
 #[test]
-fn what_was_asked_by_https_is_not_repeated_in_clear() {
+fn a_redirect_from_https_to_http_is_refused() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::new();
-    let target = named("clear");
+    let target = fake_leader("clear");
     let location = format!("http://{}/leader", target.address);
     let answer = reply("301 M", &[("Location", &location)], b"");
-    let server = FakeTlsServer::start(&authority.vouch(|_| {}), None, answer);
+    let server = FakeTlsServer::start(&authority.issue(|_| {}), None, answer);
     let mut port = String::new();
     let options = server.options(&mut port, &["-i", "-u", "me:sesame", "leader"]);
     run(home.path(), &options, &[]).fails(3, "is not repeated in clear");
     assert!(target.heads().is_empty());
     // A redirect from http to https is allowed.
-    let safe = FakeTlsServer::plain(&authority.vouch(|_| {}));
+    let safe = FakeTlsServer::plain(&authority.issue(|_| {}));
     let location = format!("https://{}/leader", safe.address);
     let fake = Fake::start(move |_| reply("301 M", &[("Location", &location)], b""));
     let port = super::port(&fake);
@@ -286,19 +286,19 @@ fn what_was_asked_by_https_is_not_repeated_in_clear() {
 }
 
 #[test]
-fn a_dump_of_the_system_asks_nobody_in_clear_either() {
+fn sysdump_over_https_skips_unencrypted_nodes() {
     let home = tempfile::tempdir().unwrap();
-    let clear = named("clear");
-    let url = format!("http://{}", clear.address);
+    let unencrypted = fake_leader("clear");
+    let url = format!("http://{}", unencrypted.address);
     let nodes = format!("{{\"a\":{{\"api_addr\":\"{url}\"}},\"b\":{{\"api_addr\":\"odd\"}}}}");
     let answer = reply("200 OK", &[], nodes.as_bytes());
-    let server = FakeTlsServer::start(&Authority::new().vouch(|_| {}), None, answer);
+    let server = FakeTlsServer::start(&Authority::new().issue(|_| {}), None, answer);
     let mut port = String::new();
     let options = server.options(&mut port, &["-i", "-u", "me:sesame", "--batch"]);
     quorlite_alone(home.path(), &options).input(".sysdump all\n").run().expect();
-    assert!(clear.heads().is_empty());
+    assert!(unencrypted.heads().is_empty());
     let text = fs::read_to_string(home.path().join("all")).unwrap();
-    for (url, why) in [(url.as_str(), "its address is http, "), ("odd", "there is no // ")] {
-        assert!(text.contains(&format!("URL: {url}\nStatus: not asked: {why}")), "{text}");
+    for (url, reason) in [(url.as_str(), "its address is http, "), ("odd", "there is no // ")] {
+        assert!(text.contains(&format!("URL: {url}\nStatus: not asked: {reason}")), "{text}");
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that both client and server reject invalid files with a reason and leave the data
 //! unchanged.
 
-use super::{SCHEMA, digest, gzip, leave_open, names, put, put_database, restore, server};
+use super::{SCHEMA, digest, file_names, gzip, leave_open, put, put_database, restore, server};
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::Random;
@@ -56,7 +56,7 @@ fn bad_files(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
 }
 
 #[test]
-fn what_is_wrong_is_said_and_nothing_changes() {
+fn an_invalid_file_is_diagnosed_and_changes_nothing() {
     let server = server();
     let good = put_database(&server, "good", SCHEMA);
     let before = digest(&server);
@@ -66,7 +66,7 @@ fn what_is_wrong_is_said_and_nothing_changes() {
     let index_before = index();
     for (name, bytes, words) in bad_files(&good) {
         put(&server, name, &bytes);
-        let files = names(server.scratch());
+        let files = file_names(server.temp_dir());
         for arguments in [&[name][..], &["--dry-run", name], &["--no-verify", name]] {
             let ran = restore(&server, arguments);
             ran.fails(7, words);
@@ -75,14 +75,14 @@ fn what_is_wrong_is_said_and_nothing_changes() {
         let streamed = quorlite(&server, &["restore", "--dry-run", "-"]).input(&bytes).run();
         streamed.fails(7, words);
         assert!(streamed.stderr.starts_with("quorlite: standard input: "), "{}", streamed.stderr);
-        assert_eq!(names(server.scratch()), files, "{name} leaves something behind");
+        assert_eq!(file_names(server.temp_dir()), files, "{name} leaves something behind");
     }
     assert_eq!(digest(&server), before);
     assert_eq!(index(), index_before, "nothing was ever proposed");
 }
 
 #[test]
-fn text_that_cannot_be_run_names_the_statement() {
+fn failing_sql_text_reports_the_statement() {
     let server = server();
     let before = digest(&server);
     let hint = "SQL that changes existing tables is for \"quorlite script\"";
@@ -104,7 +104,7 @@ fn text_that_cannot_be_run_names_the_statement() {
         ran.fails(7, words);
         let is_syntax = words.contains("syntax error") || words.contains("unrecognized token");
         assert_eq!(ran.stderr.contains(hint), !is_syntax, "{}", ran.stderr);
-        assert_eq!(names(server.scratch()), ["text"]);
+        assert_eq!(file_names(server.temp_dir()), ["text"]);
     }
     put(&server, "text", b"BEGIN; CREATE TABLE a(b); INSERT INTO a VALUES(1);\n");
     restore(&server, &["text"]).fails(7, "text: the text is cut short: it begins a transaction");
@@ -119,7 +119,7 @@ fn text_that_cannot_be_run_names_the_statement() {
 }
 
 #[test]
-fn what_cannot_be_read_is_a_local_failure() {
+fn an_unreadable_file_is_a_local_failure() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("file"), b"x").unwrap();
     for (arguments, words) in [
@@ -138,9 +138,9 @@ fn what_cannot_be_read_is_a_local_failure() {
 }
 
 #[test]
-fn a_database_in_use_is_not_taken_for_a_copy() {
+fn a_database_that_was_not_closed_is_refused() {
     let server = server();
-    let path = server.scratch().join("used");
+    let path = server.temp_dir().join("used");
     let connection = leave_open(&path);
     let ran = restore(&server, &["used"]);
     ran.fails(7, "used: the database was not closed, a part of it is in used-wal: ");
@@ -151,7 +151,7 @@ fn a_database_in_use_is_not_taken_for_a_copy() {
 }
 
 #[test]
-fn a_backup_that_has_changed_is_told_by_its_sidecar() {
+fn a_changed_backup_is_detected_by_its_sidecar() {
     let server = server();
     put_database(&server, "file", SCHEMA);
     let sidecar =

@@ -11,20 +11,20 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use super::{SCHEMA, digest, gzip, names, put, put_database, server};
-use crate::client::fake::{lying, reply};
+use super::{SCHEMA, digest, file_names, gzip, put, put_database, server};
+use crate::client::fake::{reply, serve_once};
 use crate::client::program::{command, quorlite, quorlite_alone};
 use crate::support::disk::Disk;
 use crate::support::eventually;
 use crate::support::memory::data_peak;
 use crate::support::server::{Options, Server};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn start(server: &Server, arguments: &[&str]) -> Child {
-    let mut command: Command = command(server.scratch());
+    let mut command: Command = command(server.temp_dir());
     command.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]).args(arguments);
-    command.env("TMPDIR", server.scratch());
+    command.env("TMPDIR", server.temp_dir());
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     piped.spawn().expect("the client starts")
 }
@@ -33,7 +33,7 @@ fn start(server: &Server, arguments: &[&str]) -> Child {
 fn end(mut child: Child) -> (Option<i32>, String) {
     drop(child.stdin.take());
     let status =
-        eventually("the client ends", PATIENCE, || child.try_wait().expect("it can be waited for"));
+        eventually("the client ends", WAIT_MAX, || child.try_wait().expect("it can be waited for"));
     let stderr = std::io::read_to_string(child.stderr.take().expect("it was piped"));
     (status.code(), stderr.expect("the client prints UTF-8"))
 }
@@ -45,7 +45,7 @@ fn interrupt(child: &Child) {
 
 /// Counts the uploads that the server holds in its directory `bodies`.
 fn incoming(server: &Server) -> usize {
-    names(&server.directory().join("bodies")).len()
+    file_names(&server.directory().join("bodies")).len()
 }
 
 /// Starts a restore and sends half of `file`.
@@ -53,7 +53,7 @@ fn half_sent(server: &Server, file: &[u8]) -> Child {
     let mut child = start(server, &["restore", "-"]);
     let stdin = child.stdin.as_mut().expect("it was piped");
     stdin.write_all(&file[..file.len() / 2]).expect("the client reads");
-    eventually("the upload arrives", PATIENCE, || (incoming(server) > 0).then_some(()));
+    eventually("the upload arrives", WAIT_MAX, || (incoming(server) > 0).then_some(()));
     child
 }
 
@@ -66,16 +66,16 @@ fn an_interrupted_upload_changes_nothing() {
     let mut child = half_sent(&server, &file);
     interrupt(&child);
     // Keep stdin open until the client exits, because EOF would complete the upload.
-    eventually("the client ends", PATIENCE, || child.try_wait().unwrap());
+    eventually("the client ends", WAIT_MAX, || child.try_wait().unwrap());
     assert_eq!(end(child), (Some(9), String::new()));
-    eventually("the upload is given up", PATIENCE, || (incoming(&server) == 0).then_some(()));
+    eventually("the upload is given up", WAIT_MAX, || (incoming(&server) == 0).then_some(()));
     assert_eq!(digest(&server), before);
-    server.assert_well("an interrupted upload");
+    server.assert_responsive("an interrupted upload");
 }
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn an_interrupted_check_leaves_no_scratch_file() {
+fn an_interrupted_check_leaves_no_temporary_file() {
     let server = server();
     let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40)
         INSERT INTO a SELECT randomblob(1000000) FROM n;";
@@ -86,20 +86,20 @@ fn an_interrupted_check_leaves_no_scratch_file() {
         "text",
         format!("CREATE TABLE a(b); {}", sql.replace("40)", "100000)")).as_bytes(),
     );
-    let before = names(server.scratch());
+    let before = file_names(server.temp_dir());
     for name in ["file.gz", "text"] {
         let child = start(&server, &["restore", name]);
-        eventually("a scratch file", PATIENCE, || {
-            (names(server.scratch()).len() > before.len()).then_some(())
+        eventually("a scratch file", WAIT_MAX, || {
+            (file_names(server.temp_dir()).len() > before.len()).then_some(())
         });
         interrupt(&child);
         assert_eq!(end(child).0, Some(9), "{name}");
-        assert_eq!(names(server.scratch()), before, "{name}");
+        assert_eq!(file_names(server.temp_dir()), before, "{name}");
     }
 }
 
 #[test]
-fn a_server_that_dies_in_the_middle_has_taken_nothing() {
+fn a_server_crash_during_the_upload_changes_nothing() {
     let mut server = server();
     let sql = "CREATE TABLE a(b); INSERT INTO a VALUES(randomblob(8000000));";
     let file = put_database(&server, "file", sql);
@@ -124,7 +124,7 @@ fn restore_to(address: SocketAddr, home: &Path, name: &str) -> crate::client::pr
 fn a_lost_answer_is_an_unknown_outcome() {
     let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("file"), vec![b' '; 3_000_000]).unwrap();
-    let (address, server) = lying(b"", 3_000_000);
+    let (address, server) = serve_once(b"", 3_000_000);
     let ran = restore_to(address, home.path(), "file");
     ran.fails(6, "nobody knows whether it was done");
     assert!(
@@ -136,12 +136,12 @@ fn a_lost_answer_is_an_unknown_outcome() {
 }
 
 #[test]
-fn words_that_leave_it_open_are_no_refusal() {
+fn ambiguous_errors_are_reported_as_an_unknown_outcome() {
     let home = tempfile::tempdir().unwrap();
     let text = b"CREATE TABLE a(b);";
     fs::write(home.path().join("text"), text).unwrap();
     let lost = "leadership lost while committing log";
-    for (line, said, status) in [
+    for (line, message, status) in [
         ("200 OK", lost, 6),
         ("200 OK", "leader not found", 4),
         ("200 OK", "disk I/O error", 1),
@@ -150,43 +150,43 @@ fn words_that_leave_it_open_are_no_refusal() {
         ("502 Bad Gateway", "no server", 6),
         ("504 Gateway Timeout", "no answer", 6),
     ] {
-        let body = json!({ "error": said }).to_string();
+        let body = json!({ "error": message }).to_string();
         let length = body.len().to_string();
         let answer = reply(line, &[("Content-Length", &length)], body.as_bytes());
-        let (address, server) = lying(answer, text.len() as u64);
+        let (address, server) = serve_once(answer, text.len() as u64);
         let ran = restore_to(address, home.path(), "text");
-        ran.fails(status, said);
-        let is_open = ran.stderr.contains("compare it with \"quorlite restore --dry-run FILE\"");
-        assert_eq!(is_open, status == 6, "{}", ran.stderr);
+        ran.fails(status, message);
+        let is_unknown = ran.stderr.contains("compare it with \"quorlite restore --dry-run FILE\"");
+        assert_eq!(is_unknown, status == 6, "{}", ran.stderr);
         server.join().unwrap();
     }
 }
 
 #[test]
-fn what_a_server_says_before_the_end_is_heard() {
+fn a_response_before_the_end_of_the_upload_is_reported() {
     let home = tempfile::tempdir().unwrap();
     let file = File::create(home.path().join("file")).unwrap();
     file.set_len(200 << 20).unwrap();
     let full = b"HTTP/1.1 507 Insufficient Storage\r\nContent-Length: 12\r\n\r\nno room here";
-    let (address, server) = lying(full, 1 << 20);
+    let (address, server) = serve_once(full, 1 << 20);
     let ran = restore_to(address, home.path(), "file");
     ran.fails(1, "quorlite: no room here");
     assert_eq!(server.join().unwrap(), 1 << 20);
     let bad = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 7\r\n\r\nno good";
-    let (address, server) = lying(bad, 1 << 20);
+    let (address, server) = serve_once(bad, 1 << 20);
     restore_to(address, home.path(), "file").fails(7, "quorlite: file: no good");
     server.join().unwrap();
 }
 
 #[test]
-fn what_one_node_has_not_taken_goes_to_the_next() {
+fn a_failed_upload_is_retried_on_the_next_node() {
     let server = server();
     let sql = "CREATE TABLE a(b); INSERT INTO a VALUES(zeroblob(50000000));";
     let file = put_database(&server, "file", sql);
     let next = server.http().to_string();
     let to = |port: &str, name: &str| {
         let to = ["-H", "127.0.0.1", "-p", port, "-a", &next, "restore", name];
-        quorlite_alone(server.scratch(), &to).input(&file).run()
+        quorlite_alone(server.temp_dir(), &to).input(&file).run()
     };
     for name in ["file", "-"] {
         let restored = to("1", name);
@@ -194,9 +194,9 @@ fn what_one_node_has_not_taken_goes_to_the_next() {
         assert_eq!(server.value("SELECT length(b) FROM a"), json!(50_000_000));
         server.execute(&["DROP TABLE a"]);
 
-        let (address, liar) = lying(b"", 1 << 20);
+        let (address, fake) = serve_once(b"", 1 << 20);
         let broken_off = to(&address.port().to_string(), name);
-        liar.join().unwrap();
+        fake.join().unwrap();
         if name == "file" {
             assert_eq!(broken_off.status, Some(0), "{}", broken_off.stderr);
             server.execute(&["DROP TABLE a"]);
@@ -207,10 +207,10 @@ fn what_one_node_has_not_taken_goes_to_the_next() {
 }
 
 #[test]
-fn a_copy_that_never_leaves_is_not_unknown() {
+fn an_incomplete_upload_is_not_an_unknown_outcome() {
     let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("file"), vec![b' '; 50_000_000]).unwrap();
-    let (address, server) = lying(b"", 1 << 20);
+    let (address, server) = serve_once(b"", 1 << 20);
     let ran = restore_to(address, home.path(), "file");
     ran.fails(3, "before all of it was sent; nothing was changed");
     server.join().unwrap();
@@ -218,9 +218,9 @@ fn a_copy_that_never_leaves_is_not_unknown() {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_full_disk_is_said_whosever_it_is() {
-    let (Some(here), Some(there)) = (Disk::mount(16), Disk::mount(64)) else { return };
-    let full = Options::default().directory(&there.path().join("node")).start();
+fn a_full_disk_is_reported_on_client_or_server() {
+    let (Some(client_disk), Some(server_disk)) = (Disk::mount(16), Disk::mount(64)) else { return };
+    let full = Options::default().directory(&server_disk.path().join("node")).start();
     full.execute(&["CREATE TABLE t (a)"]);
     let before = digest(&full);
     let sql = "CREATE TABLE a(b); WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n
@@ -228,21 +228,21 @@ fn a_full_disk_is_said_whosever_it_is() {
     let file = put_database(&full, "file", sql);
     put(&full, "file.gz", &gzip(&file));
     put(&full, "text", sql.as_bytes());
-    let scratch = here.path().to_str().expect("it is UTF-8");
-    let unpacked = quorlite(&full, &["restore", "file.gz"]).environment("TMPDIR", scratch).run();
+    let temp_dir = client_disk.path().to_str().expect("it is UTF-8");
+    let unpacked = quorlite(&full, &["restore", "file.gz"]).environment("TMPDIR", temp_dir).run();
     unpacked.fails(8, "file.gz: no room for the file: ");
-    let run = quorlite(&full, &["restore", "text"]).environment("TMPDIR", scratch).run();
+    let run = quorlite(&full, &["restore", "text"]).environment("TMPDIR", temp_dir).run();
     run.fails(8, "cannot run text in ");
     assert!(run.stderr.contains("the disk is full"), "{}", run.stderr);
-    assert_eq!(names(here.path()), [""; 0]);
+    assert_eq!(file_names(client_disk.path()), [""; 0]);
 
-    there.fill(40 << 20);
+    server_disk.fill(40 << 20);
     for arguments in [&["restore", "file"][..], &["restore", "file.gz"], &["boot", "file"]] {
         quorlite(&full, arguments).run().fails(1, "no room for the file: ");
     }
     let streamed = quorlite(&full, &["restore", "-"]).input(&file).run();
     streamed.fails(1, "no room for the file: ");
-    there.release();
+    server_disk.release();
     assert_eq!(digest(&full), before);
 }
 

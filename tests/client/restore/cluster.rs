@@ -10,7 +10,7 @@ use crate::client::program::quorlite;
 use crate::support::eventually;
 use crate::support::server::{Options, Server};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn cluster() -> [Server; 3] {
     let first = Server::fresh();
@@ -22,25 +22,25 @@ fn cluster() -> [Server; 3] {
 }
 
 /// Waits until all nodes have the same database digest and returns it.
-fn agreed(nodes: &[Server]) -> serde_json::Value {
-    eventually("the nodes agree", PATIENCE, || {
+fn await_same_digest(nodes: &[Server]) -> serde_json::Value {
+    eventually("the nodes agree", WAIT_MAX, || {
         let wanted = digest(&nodes[0]);
         nodes.iter().all(|node| digest(node) == wanted).then_some(wanted)
     })
 }
 
 #[test]
-fn a_follower_passes_a_restore_on() {
+fn a_follower_forwards_a_restore() {
     let nodes = cluster();
     nodes[0].execute(&["CREATE TABLE t (a)", "INSERT INTO t VALUES('kept')"]);
-    let before = agreed(&nodes);
+    let before = await_same_digest(&nodes);
     let follower = &nodes[2];
     let file = put_database(follower, "file", SCHEMA);
     put(follower, "half", &file[..file.len() / 2]);
     restore(follower, &["--no-verify", "half"]).fails(7, "half: the file is cut short");
-    assert_eq!(agreed(&nodes), before);
+    assert_eq!(await_same_digest(&nodes), before);
     restore(follower, &["file"]).expect();
-    let after = agreed(&nodes);
+    let after = await_same_digest(&nodes);
     assert_ne!(after, before);
     let dry = restore(follower, &["--dry-run", "file"]).expect();
     assert!(dry.contains("\nno difference in schema, numbers of rows or versions\n"), "{dry}");
@@ -49,10 +49,10 @@ fn a_follower_passes_a_restore_on() {
         assert_eq!(reply.json()["results"][0]["values"], json!([[1000]]));
     }
     quorlite(follower, &["boot", "file"]).run().fails(4, "not leader");
-    let path = follower.scratch().join("file");
+    let path = follower.temp_dir().join("file");
     let boot = ["boot", path.to_str().expect("it is UTF-8")];
     quorlite(&nodes[0], &boot).run().fails(1, "not single-node: on a cluster use");
-    assert_eq!(agreed(&nodes), after);
+    assert_eq!(await_same_digest(&nodes), after);
     quorlite(follower, &["undo"]).run().expect();
-    assert_eq!(agreed(&nodes), before);
+    assert_eq!(await_same_digest(&nodes), before);
 }

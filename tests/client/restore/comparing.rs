@@ -4,14 +4,14 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::{ODD, SCHEMA, gzip, put, put_database, restore, server};
+use super::{ODD_SCHEMA, SCHEMA, gzip, put, put_database, restore, server};
 use crate::client::program::{quorlite, quorlite_alone};
 
 #[test]
-fn a_file_answers_as_the_server_does() {
+fn a_query_of_a_file_prints_the_same_as_the_server() {
     let server = server();
     let typed = "CREATE TABLE d(a DATE, b BOOLEAN); INSERT INTO d VALUES('2026-01-02', 1);";
-    put_database(&server, "a?b", &format!("PRAGMA journal_mode=WAL; {ODD} {typed}"));
+    put_database(&server, "a?b", &format!("PRAGMA journal_mode=WAL; {ODD_SCHEMA} {typed}"));
     restore(&server, &["a?b"]).expect();
     let sql = "SELECT * FROM [odd view], nul, d, [double\"quote], ft(?)";
     for format in ["table", "csv", "tsv", "json", "jsonl", "line", "list", "insert --table t"] {
@@ -26,16 +26,16 @@ fn a_file_answers_as_the_server_does() {
     query(&["DELETE FROM d"]).fails(1, "attempt to change database");
     query(&["SELECT * FROM nowhere"]).fails(1, "no such table: nowhere");
     query(&["SELECT 1", "--level", "strong"]).fails(2, "cannot be used with");
-    assert!(!server.scratch().join("a?b-shm").exists());
+    assert!(!server.temp_dir().join("a?b-shm").exists());
 }
 
 #[test]
-fn packed_files_are_read_and_bad_ones_are_named() {
+fn compressed_files_are_read_and_bad_ones_are_reported() {
     let server = server();
     let file = put_database(&server, "file", SCHEMA);
-    let scratch = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let run = |words: &[&str]| {
-        quorlite(&server, words).environment("TMPDIR", scratch.path().to_str().unwrap()).run()
+        quorlite(&server, words).environment("TMPDIR", temp_dir.path().to_str().unwrap()).run()
     };
     let query = ["query", "-f", "list", "SELECT count(*) FROM new NOT INDEXED", "--in", "other"];
     for bytes in [gzip(&file), zstd::encode_all(&file[..], 3).unwrap(), SCHEMA.into()] {
@@ -55,15 +55,17 @@ fn packed_files_are_read_and_bad_ones_are_named() {
     run(&["diff", "file", "missing"]).fails(8, "cannot read missing");
     run(&["diff", "file", "-"]).fails(2, "save it in a file first");
     run(&["diff", "file", "live", "--table", "x"]).fails(1, "there is no table x in file or live");
-    assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(temp_dir.path()).unwrap().count(), 0);
 }
 
 #[test]
 fn a_server_runs_the_sql_of_a_diff() {
     let server = server();
-    for sql in
-        [ODD, &format!("{ODD} UPDATE ft SET body = 'x'; INSERT INTO auto(v) VALUES(1)"), SCHEMA]
-    {
+    for sql in [
+        ODD_SCHEMA,
+        &format!("{ODD_SCHEMA} UPDATE ft SET body = 'x'; INSERT INTO auto(v) VALUES(1)"),
+        SCHEMA,
+    ] {
         put_database(&server, "file", sql);
         let sql = quorlite(&server, &["diff", "live", "file", "--sql"]).run().expect();
         quorlite(&server, &["restore", "-"]).input(sql).run().expect();
@@ -88,14 +90,14 @@ index by_text: removed
 user_version: 3 -> 4
 ";
     assert_eq!(run(&["diff", "a", "b"]), text);
-    let found: Value = serde_json::from_str(&run(&["diff", "a", "b", "--json"])).unwrap();
-    assert_eq!(found["equal"], false);
-    assert_eq!(found["differences"][0]["rows"]["removed"]["count"], 10);
-    assert_eq!(found["pragmas"], json!({ "user_version": { "old": 3, "new": 4 } }));
+    let report: Value = serde_json::from_str(&run(&["diff", "a", "b", "--json"])).unwrap();
+    assert_eq!(report["equal"], false);
+    assert_eq!(report["differences"][0]["rows"]["removed"]["count"], 10);
+    assert_eq!(report["pragmas"], json!({ "user_version": { "old": 3, "new": 4 } }));
 }
 
 #[test]
-fn what_differs_looks_different() {
+fn invisible_differences_are_made_visible() {
     let server = server();
     let long = "x".repeat(70);
     let sides = [
@@ -110,7 +112,7 @@ fn what_differs_looks_different() {
     for (name, end, blank, keys) in sides {
         let tables = format!("CREATE TABLE e(a,{end}b); CREATE TABLE f(a,{blank}\nb);");
         let rows = format!("CREATE TABLE k(id PRIMARY KEY); INSERT INTO k VALUES {keys};");
-        let file = rusqlite::Connection::open(server.scratch().join(name)).unwrap();
+        let file = rusqlite::Connection::open(server.temp_dir().join(name)).unwrap();
         file.execute_batch(&(tables + &rows)).unwrap();
     }
     let text = quorlite(&server, &["diff", "a", "b"]).run().expect();

@@ -23,23 +23,23 @@ fn with_errors_to(
     arguments: &[&str],
     typed: &str,
 ) -> (Option<i32>, String) {
-    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("there are terminals");
-    grantpt(&ours).and_then(|()| unlockpt(&ours)).expect("it is ours");
-    let name = ptsname(&ours, Vec::new()).expect("it has a name").into_string();
+    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("there are terminals");
+    grantpt(&master).and_then(|()| unlockpt(&master)).expect("it is ours");
+    let name = ptsname(&master, Vec::new()).expect("it has a name").into_string();
     let open = || OpenOptions::new().read(true).write(true).open(name.as_ref().expect("ASCII"));
-    let theirs = || Stdio::from(open().expect("it can be opened"));
-    let mut command = command(server.scratch());
+    let slave = || Stdio::from(open().expect("it can be opened"));
+    let mut command = command(server.temp_dir());
     command.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]).args(arguments);
-    let command = command.stdin(theirs()).stdout(theirs());
-    let command = command.stderr(errors.map_or_else(theirs, Stdio::from));
+    let command = command.stdin(slave()).stdout(slave());
+    let command = command.stderr(errors.map_or_else(slave, Stdio::from));
     let mut child = command.spawn().expect("the client starts");
     // Drop our copies of the client's end, so that reading stops when the client exits.
     *command = std::process::Command::new("true");
-    let mut ours = File::from(ours);
-    ours.write_all(typed.as_bytes()).expect("the terminal takes it");
+    let mut master = File::from(master);
+    master.write_all(typed.as_bytes()).expect("the terminal takes it");
     let mut seen = Vec::new();
     let mut buffer = [0; 4096];
-    while let Ok(count @ 1..) = ours.read(&mut buffer) {
+    while let Ok(count @ 1..) = master.read(&mut buffer) {
         seen.extend_from_slice(&buffer[..count]);
     }
     let status = child.wait().expect("it can be waited for").code();
@@ -81,11 +81,11 @@ fn only_a_yes_replaces_the_database() {
 }
 
 #[test]
-fn a_pipe_is_asked_about_too() {
+fn a_restore_from_a_pipe_needs_confirmation_too() {
     let server = server();
     let file = put_database(&server, "file", SCHEMA);
     let before = digest(&server);
-    let pipe = server.scratch().join("pipe");
+    let pipe = server.temp_dir().join("pipe");
     let made = std::process::Command::new("mkfifo").arg(&pipe).status();
     assert!(made.expect("there is a mkfifo").success());
     let writer = |bytes: Vec<u8>| {
@@ -108,16 +108,16 @@ fn a_pipe_is_asked_about_too() {
 }
 
 #[test]
-fn where_the_question_cannot_be_seen_only_yes_goes_on() {
+fn with_stderr_redirected_the_yes_option_is_required() {
     let server = server();
     put_database(&server, "file", SCHEMA);
     let before = digest(&server);
-    let log = server.scratch().join("log");
+    let log = server.temp_dir().join("log");
     let errors = || Some(File::create(&log).expect("it can be made"));
     let (status, _) = with_errors_to(errors(), &server, &["restore", "file"], "y\n");
-    let said = std::fs::read_to_string(&log).expect("it is there");
-    assert_eq!(status, Some(2), "{said}");
-    assert!(said.contains("standard error is no terminal; --yes goes on"), "{said}");
+    let stderr = std::fs::read_to_string(&log).expect("it is there");
+    assert_eq!(status, Some(2), "{stderr}");
+    assert!(stderr.contains("standard error is no terminal; --yes goes on"), "{stderr}");
     assert_eq!(digest(&server), before);
     let (status, _) = with_errors_to(errors(), &server, &["restore", "--yes", "file"], "");
     assert_eq!(status, Some(0));
@@ -125,17 +125,17 @@ fn where_the_question_cannot_be_seen_only_yes_goes_on() {
 }
 
 #[test]
-fn a_file_replaced_while_it_is_asked_about_is_not_sent() {
+fn a_file_replaced_during_the_prompt_is_not_sent() {
     let server = server();
     put_database(&server, "file", SCHEMA);
     put_database(&server, "other", "CREATE TABLE other(a);");
     let before = digest(&server);
     let port = server.http().port().to_string();
-    let mut person = Pty::start(server.scratch(), &["-p", &port, "restore", "file"]);
-    person.expect("Go on? [y/N]");
-    std::fs::rename(server.scratch().join("other"), server.scratch().join("file")).unwrap();
-    person.press("y\n");
-    person.expect("file was replaced or written to since it was looked at");
-    person.ends(8);
+    let mut terminal = Pty::start(server.temp_dir(), &["-p", &port, "restore", "file"]);
+    terminal.expect("Go on? [y/N]");
+    std::fs::rename(server.temp_dir().join("other"), server.temp_dir().join("file")).unwrap();
+    terminal.press("y\n");
+    terminal.expect("file was replaced or written to since it was looked at");
+    terminal.assert_exits(8);
     assert_eq!(digest(&server), before);
 }

@@ -105,7 +105,7 @@ pragma application_id: -2 in the file, 0 live
 }
 
 #[test]
-fn what_is_restored_does_not_differ() {
+fn a_backup_of_the_live_database_shows_no_difference() {
     let server = server();
     server.execute(&LIVE);
     let copy = server.get("/db/backup?fmt=delete").body;
@@ -146,7 +146,7 @@ no difference in schema, numbers of rows or versions
 }
 
 #[test]
-fn sql_text_is_run_elsewhere_to_describe_it() {
+fn sql_text_is_described_by_running_it_locally() {
     let home = tempfile::tempdir().unwrap();
     let text = "BEGIN; CREATE TABLE a(b); INSERT INTO a VALUES(1),(2); PRAGMA user_version=9;
         CREATE VIRTUAL TABLE f USING fts5(t); INSERT INTO f VALUES('x'); COMMIT;";
@@ -199,13 +199,13 @@ pragma user_version: 9 in the file, 0 live
 }
 
 #[test]
-fn without_a_server_the_file_is_described_all_the_same() {
+fn the_file_is_described_even_without_a_server() {
     let server = server();
     put_database(&server, "file", SCHEMA);
     let offline = restore(&server, &["--dry-run", "--offline", "file"]).expect();
     assert!(offline.contains("\nholds           1 table, 1000 rows\n"), "{offline}");
     let arguments = ["-H", "127.0.0.1", "-p", "1", "restore", "--dry-run", "file"];
-    let ran = quorlite_alone(server.scratch(), &arguments).run();
+    let ran = quorlite_alone(server.temp_dir(), &arguments).run();
     assert_eq!((ran.status, ran.stdout), (Some(3), offline));
     assert!(ran.stderr.starts_with("quorlite: cannot reach 127.0.0.1:1: "), "{}", ran.stderr);
     for wrong in [&["--offline"][..], &["--dry-run", "--no-verify"], &["--dry-run", "--yes"]] {

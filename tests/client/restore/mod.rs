@@ -38,7 +38,7 @@ const SCHEMA: &str = "
         INSERT INTO new SELECT i, hex(i * 7919) FROM n;";
 
 /// Hard cases for dumps: virtual tables, odd names, triggers, values without a literal.
-const ODD: &str = r#"
+const ODD_SCHEMA: &str = r#"
     PRAGMA user_version = 7; PRAGMA application_id = 1234;
     CREATE TABLE "it's" (id INTEGER PRIMARY KEY, "say ""hi""" TEXT, [in brackets] BLOB);
     INSERT INTO "it's" VALUES(1, 'x', x'00ff0a'), (2, 'line
@@ -79,14 +79,14 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 /// Writes a file in the server's temporary directory, where the client runs.
 fn put(server: &Server, name: &str, bytes: &[u8]) -> PathBuf {
-    let path = server.scratch().join(name);
+    let path = server.temp_dir().join(name);
     fs::write(&path, bytes).expect("a file can be written");
     path
 }
 
 /// Creates a database from `sql` in the server's temporary directory, and returns its bytes.
 fn put_database(server: &Server, name: &str, sql: &str) -> Vec<u8> {
-    database::create(&server.scratch().join(name), sql)
+    database::create(&server.temp_dir().join(name), sql)
 }
 
 fn restore(server: &Server, arguments: &[&str]) -> RunOutput {
@@ -95,8 +95,8 @@ fn restore(server: &Server, arguments: &[&str]) -> RunOutput {
 }
 
 /// Lists the file names in a directory, without the server's own files.
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("the folder can be read");
+fn file_names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).expect("the folder can be read");
     let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
     let mut names: Vec<String> =
         entries.map(|entry| name(entry.expect("it can be read"))).collect();
@@ -123,7 +123,7 @@ fn files_of_every_kind_replace_everything() {
     put(&server, "vacuumed.gz", &gzip(&vacuumed));
     for name in ["plain", "wal", "vacuumed", "512", "plain.gz", "wal.gz", "vacuumed.gz"] {
         server.execute(&["DROP TABLE IF EXISTS t", "CREATE TABLE t (a)"]);
-        let before = names(server.scratch());
+        let before = file_names(server.temp_dir());
         let ran = restore(&server, &[name]);
         assert_eq!((ran.status, ran.stdout.as_str()), (Some(0), ""), "{name}: {}", ran.stderr);
         assert!(
@@ -135,14 +135,14 @@ fn files_of_every_kind_replace_everything() {
         assert_eq!(server.query("SELECT count(*), min(id > 0) FROM new"), json!([[rows, 1]]));
         assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), json!(2), "{name}");
         assert_eq!(server.value("PRAGMA user_version"), json!(3), "{name}");
-        assert_eq!(names(server.scratch()), before, "{name} leaves nothing behind");
+        assert_eq!(file_names(server.temp_dir()), before, "{name} leaves nothing behind");
     }
 }
 
 #[test]
-fn what_a_backup_holds_is_what_is_restored() {
+fn every_backup_format_restores_the_same_data() {
     let server = server();
-    put_database(&server, "odd", ODD);
+    put_database(&server, "odd", ODD_SCHEMA);
     restore(&server, &["odd"]).expect();
     let wanted = digest(&server);
     let targets = ["fmt=binary", "fmt=delete", "vacuum", "compress", "fmt=delete&compress"];
@@ -157,24 +157,24 @@ fn what_a_backup_holds_is_what_is_restored() {
 }
 
 #[test]
-fn a_dump_is_run_as_a_whole() {
+fn a_dump_is_restored_atomically() {
     let server = server();
-    put_database(&server, "odd", ODD);
+    put_database(&server, "odd", ODD_SCHEMA);
     restore(&server, &["odd"]).expect();
     let dump = server.get("/db/backup?fmt=sql").body;
     put(&server, "dump", &dump);
     put(&server, "dump.gz", &gzip(&dump));
     for name in ["dump", "dump.gz"] {
         let fresh = Server::fresh();
-        let path = server.scratch().join(name);
+        let path = server.temp_dir().join(name);
         let text = quorlite(&fresh, &["restore", "--json", path.to_str().expect("it is UTF-8")]);
         let answer: Value = serde_json::from_str(&text.run().expect()).unwrap();
         assert_eq!((&answer["kind"], &answer["verified"]), (&json!("sql"), &json!(true)));
         assert!(answer["result"]["rows_affected"].is_i64(), "{answer}");
         let copy = put(&server, "again", &fresh.get("/db/backup").body);
-        assert_eq!(database::contents(&copy), database::contents(&server.scratch().join("odd")));
+        assert_eq!(database::contents(&copy), database::contents(&server.temp_dir().join("odd")));
         for ending in ["-wal", "-shm"] {
-            fs::remove_file(server.scratch().join(format!("again{ending}"))).ok();
+            fs::remove_file(server.temp_dir().join(format!("again{ending}"))).ok();
         }
         // A second restore fails because the tables exist, and is rolled back.
         let before = digest(&fresh);
@@ -205,7 +205,7 @@ fn standard_input_is_streamed_to_the_server() {
 }
 
 #[test]
-fn a_web_page_has_booted_nothing() {
+fn boot_fails_on_an_html_response() {
     let server = Server::fresh();
     let portal = Fake::start(|_| {
         let page = reply("200 OK", &[], b"<html>login</html>");
@@ -214,7 +214,7 @@ fn a_web_page_has_booted_nothing() {
     let port = portal.address.port().to_string();
     quorlite(&server, &["backup", "-o", "copy"]).run().expect();
     let call = ["-p", &port, "boot", "copy"];
-    quorlite_alone(server.scratch(), &call).run().fails(1, "is the port right?");
+    quorlite_alone(server.temp_dir(), &call).run().fails(1, "is the port right?");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use super::{ODD, digest, gzip, put, put_database, restore, server};
+use super::{ODD_SCHEMA, digest, gzip, put, put_database, restore, server};
 use crate::client::program::{RunOutput, quorlite};
 use crate::support::database;
 use crate::support::programs::client_program;
@@ -14,11 +14,11 @@ use crate::support::server::Server;
 const WARNING: &str = "X-QUORLITE-WARNING";
 
 /// Runs a shell command in the server's temporary directory, with the client in its `PATH`.
-fn enter(server: &Server, line: &str) -> RunOutput {
+fn run_shell(server: &Server, line: &str) -> RunOutput {
     let programs = std::path::Path::new(client_program()).parent().unwrap().display();
     let mut shell = Command::new("sh");
-    shell.args(["-c", line]).current_dir(server.scratch()).stdin(Stdio::null()).env_clear();
-    shell.env("PATH", format!("{programs}:/usr/bin:/bin")).env("HOME", server.scratch());
+    shell.args(["-c", line]).current_dir(server.temp_dir()).stdin(Stdio::null()).env_clear();
+    shell.env("PATH", format!("{programs}:/usr/bin:/bin")).env("HOME", server.temp_dir());
     shell.env("QUORLITE_CONFIG", "").env("QUORLITE_HOST", server.http().to_string());
     let ran = shell.output().unwrap();
     let [stdout, stderr] =
@@ -27,7 +27,7 @@ fn enter(server: &Server, line: &str) -> RunOutput {
 }
 
 #[test]
-fn a_backup_in_place_of_sql_names_restore() {
+fn a_backup_passed_as_sql_suggests_restore() {
     let server = server();
     let file = put_database(&server, "a.db", "CREATE TABLE a(b)");
     put(&server, "a.gz", &gzip(&file));
@@ -42,10 +42,10 @@ fn a_backup_in_place_of_sql_names_restore() {
             ("echo .read FILE | quorlite --batch", 7),
             ("quorlite sqlite3 cluster '.read FILE'", 7),
         ] {
-            enter(&server, &line.replace("FILE", name)).fails(status, "quorlite restore FILE");
+            run_shell(&server, &line.replace("FILE", name)).fails(status, "quorlite restore FILE");
         }
     }
-    enter(&server, "quorlite execute a.db").fails(1, "quorlite restore a.db");
+    run_shell(&server, "quorlite execute a.db").fails(1, "quorlite restore a.db");
 }
 
 #[test]
@@ -53,8 +53,8 @@ fn an_empty_file_is_reported_and_changes_nothing() {
     let server = server();
     let before = digest(&server);
     // The file name in the gzip header makes this empty file long enough for `/boot`.
-    let named = flate2::GzBuilder::new().filename("a-backup-that-has-failed.db");
-    let packed = named.write(Vec::new(), flate2::Compression::fast()).finish().unwrap();
+    let builder = flate2::GzBuilder::new().filename("a-backup-that-has-failed.db");
+    let packed = builder.write(Vec::new(), flate2::Compression::fast()).finish().unwrap();
     let zstd = zstd::encode_all(&b""[..], 1).unwrap();
     let files: [(&str, &[u8]); 4] =
         [("none", b""), ("gzip", &packed), ("zstd", &zstd), ("blank", b"-- a\n")];
@@ -66,35 +66,36 @@ fn an_empty_file_is_reported_and_changes_nothing() {
         assert!(reply.header(WARNING).starts_with("nothing was loaded"), "{name}");
         assert!(server.post_bytes("/boot", bytes).status() >= 400, "{name}");
         for options in ["", "--no-verify", "--dry-run", "--delta"] {
-            enter(&server, &format!("quorlite restore --replace {options} {name}")).fails(7, name);
+            run_shell(&server, &format!("quorlite restore --replace {options} {name}"))
+                .fails(7, name);
         }
-        enter(&server, &format!("quorlite restore --replace - < {name}"))
+        run_shell(&server, &format!("quorlite restore --replace - < {name}"))
             .fails(7, "standard input");
     }
     for name in ["gzip", "zstd", "blank"] {
         for line in ["quorlite -q restore - <", "quorlite -q restore --no-verify"] {
-            enter(&server, &format!("{line} {name}")).fails(0, "nothing was loaded");
+            run_shell(&server, &format!("{line} {name}")).fails(0, "nothing was loaded");
         }
     }
     for name in ["none", "gzip", "zstd"] {
-        let ran = enter(&server, &format!("echo .restore {name} | quorlite --batch"));
+        let ran = run_shell(&server, &format!("echo .restore {name} | quorlite --batch"));
         assert!(ran.stderr.contains("nothing was loaded"), "{name}: {}", ran.stderr);
         assert_eq!(ran.expect(), "Database restored successfully.\n");
     }
-    enter(&server, "quorlite boot --no-verify gzip").fails(7, "nothing was loaded");
+    run_shell(&server, "quorlite boot --no-verify gzip").fails(7, "nothing was loaded");
     assert_eq!(digest(&server), before);
 
     let empty = Server::fresh();
-    let ran = enter(&empty, "quorlite -q dump | quorlite -q restore -");
+    let ran = run_shell(&empty, "quorlite -q dump | quorlite -q restore -");
     assert_eq!((ran.status, ran.stderr.as_str()), (Some(0), ""));
 }
 
 #[test]
 fn the_printed_command_replaces_the_database_with_its_dump() {
     let server = server();
-    put_database(&server, "odd", ODD);
+    put_database(&server, "odd", ODD_SCHEMA);
     restore(&server, &["odd"]).expect();
-    enter(&server, "quorlite dump -o 'a dump.sql'").expect();
+    run_shell(&server, "quorlite dump -o 'a dump.sql'").expect();
     server.execute(&["DELETE FROM nul", "CREATE TABLE later (a)"]);
     let changed = digest(&server);
     for line in [
@@ -103,18 +104,18 @@ fn the_printed_command_replaces_the_database_with_its_dump() {
         "quorlite restore --no-verify 'a dump.sql'",
         "echo .restore a dump.sql | quorlite --batch",
     ] {
-        let ran = enter(&server, line);
+        let ran = run_shell(&server, line);
         assert_eq!((ran.status, digest(&server)), (Some(1), changed.clone()), "{}", ran.stderr);
         let command = ran.stderr.lines().find(|line| line.starts_with("  quorlite")).unwrap();
-        let report = enter(&server, &format!("{command} --dry-run")).expect();
+        let report = run_shell(&server, &format!("{command} --dry-run")).expect();
         assert!(report.contains("table later: only live") && !report.contains("added"), "{report}");
-        enter(&server, command).expect();
+        run_shell(&server, command).expect();
         let copy = put(&server, "copy", &server.get("/db/backup?fmt=delete").body);
-        assert_eq!(database::contents(&copy), database::contents(&server.scratch().join("odd")));
-        enter(&server, "quorlite undo").expect();
+        assert_eq!(database::contents(&copy), database::contents(&server.temp_dir().join("odd")));
+        run_shell(&server, "quorlite undo").expect();
         assert_eq!(digest(&server), changed);
     }
-    enter(&server, "gzip < 'a dump.sql' | quorlite restore --replace -").expect();
+    run_shell(&server, "gzip < 'a dump.sql' | quorlite restore --replace -").expect();
     assert_eq!(server.value("SELECT count(*) FROM nul"), 2);
 }
 
@@ -161,18 +162,19 @@ fn a_stray_quote_in_a_dump_is_refused_with_its_line() {
     for (rows, ways) in [(2_000, &by_server[..]), (2_000, &local), (60_000, &local)] {
         put(&server, "dump", (start.to_owned() + &row.repeat(rows)).as_bytes());
         for way in ways {
-            let ran = enter(&server, &format!("ulimit -c 0; ulimit -v 150000; quorlite {way}"));
+            let ran = run_shell(&server, &format!("ulimit -c 0; ulimit -v 150000; quorlite {way}"));
             let is_refused = matches!(ran.status, Some(1 | 2 | 7)) && ran.stderr.len() < 1000;
             assert!(is_refused, "{way}: {:?}", ran.status);
-            let is_told = ran.stderr.contains("unclosed quote") && ran.stderr.contains("(line 3)");
-            assert!(is_told, "{way}: {}", ran.stderr);
+            let is_reported =
+                ran.stderr.contains("unclosed quote") && ran.stderr.contains("(line 3)");
+            assert!(is_reported, "{way}: {}", ran.stderr);
             server.execute(&["DROP TABLE IF EXISTS u"]);
         }
     }
 }
 
 #[test]
-fn a_value_is_never_an_option_with_status_0() {
+fn a_value_that_looks_like_an_option_is_a_usage_error() {
     let server = server();
     let values = ["-h", "--help", "-hello", "-qh", "-q", "-t", "-f", "-fcsv", "--once", "--"];
     for value in values {
@@ -198,7 +200,7 @@ fn a_value_is_never_an_option_with_status_0() {
 }
 
 #[test]
-fn slips_with_curl_get_a_warning() {
+fn common_curl_mistakes_get_a_warning() {
     let server = server();
     let curl = |method: &str, route: &str, kind: &str, body: &[u8]| {
         server.request(method, route, &[("User-Agent", "curl/8.5.0"), ("Content-Type", kind)], body)

@@ -12,7 +12,7 @@ use crate::support::server::{Options, Server};
 use crate::support::{database, eventually};
 
 /// Timeout for all waits. Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_MAX: Duration = Duration::from_secs(120);
 
 const NAMES: &str = "SELECT group_concat(name) FROM t";
 
@@ -34,7 +34,7 @@ fn make_a_mistake(server: &Server) -> String {
 }
 
 #[test]
-fn a_cluster_without_flags_goes_back_through_a_follower_until_it_forgets() {
+fn time_travel_works_by_default_via_a_follower_until_forget() {
     let leader = Server::fresh();
     let entry = &make_a_mistake(&leader);
     let flags = ["-join", &leader.raft().to_string(), "-raft-non-voter"];
@@ -42,7 +42,7 @@ fn a_cluster_without_flags_goes_back_through_a_follower_until_it_forgets() {
     let names =
         |moment: [&str; 2]| run(node, &["query", "-f", "list", moment[0], moment[1], NAMES]);
     assert_eq!(names(["--before", entry]).stdout, "fiona,declan\n");
-    let last: Value = eventually("the follower lists the last write", PATIENCE, || {
+    let last: Value = eventually("the follower lists the last write", WAIT_MAX, || {
         run(node, &["history", "--json", "--grep", "ann"]).stdout.parse().ok()
     });
     let time = last["time"].as_str().unwrap().strip_suffix("+05:45").unwrap();
@@ -57,20 +57,20 @@ fn a_cluster_without_flags_goes_back_through_a_follower_until_it_forgets() {
     assert_eq!(names(["--at", time]).stdout, "declan,ann\n");
 
     run(node, &["history", "--forget", "--table", "t"]).fails(2, "cannot be used with");
-    eventually("both members forget", PATIENCE, || {
-        let said: Value = run(node, &["history", "--forget", "--json"]).stdout.parse().ok()?;
-        (said["pending"] == json!([])).then_some(())
+    eventually("both members forget", WAIT_MAX, || {
+        let report: Value = run(node, &["history", "--forget", "--json"]).stdout.parse().ok()?;
+        (report["pending"] == json!([])).then_some(())
     });
     names(["--before", entry]).fails(2, "+05:45: get it with --before ");
     assert_eq!(run(node, &["history"]).expect(), "");
 }
 
 #[test]
-fn the_local_past_and_the_archive_give_the_same_output() {
+fn the_undo_log_and_the_archive_give_the_same_output() {
     let mut server = Options::default().build();
-    let (config, folder) = (server.scratch().join("b.json"), server.scratch().join("target"));
-    fs::create_dir(&folder).unwrap();
-    let sub = json!({"dir": folder, "name": "b.gz"});
+    let (config, dir) = (server.temp_dir().join("b.json"), server.temp_dir().join("target"));
+    fs::create_dir(&dir).unwrap();
+    let sub = json!({"dir": dir, "name": "b.gz"});
     let target =
         json!({"type": "file", "sub": sub, "interval": "24h", "timestamp": true, "log": "50ms"});
     fs::write(&config, target.to_string()).unwrap();
@@ -78,7 +78,7 @@ fn the_local_past_and_the_archive_give_the_same_output() {
     server.start();
     let await_archive = || {
         let applied = server.get("/db/digest").json()["index"].as_u64();
-        eventually("the archive has all", PATIENCE, || {
+        eventually("the archive has all", WAIT_MAX, || {
             let log = server.get("/status?key=auto_backups.log").json();
             (log["last_copy_entry"].is_u64() && log["last_entry"].as_u64() >= applied).then_some(())
         });
@@ -87,7 +87,7 @@ fn the_local_past_and_the_archive_give_the_same_output() {
     await_archive();
     let entry = &make_a_mistake(&server);
     await_archive();
-    let (before, file) = (&format!("before:{entry}"), server.scratch().join("past.db"));
+    let (before, file) = (&format!("before:{entry}"), server.temp_dir().join("past.db"));
     let outputs = |origin: &[&str]| {
         fs::remove_file(&file).ok();
         let commands = [
@@ -110,7 +110,7 @@ fn the_local_past_and_the_archive_give_the_same_output() {
     let local = outputs(&[]);
     let query = quorlite(&server, &["query", "--before", entry, NAMES]);
     assert!(query.environment("QUORLITE_ARCHIVE", "b.json").run().expect().contains("fiona"));
-    assert!(!server.scratch().join(".cache").exists(), "the client has built no state");
+    assert!(!server.temp_dir().join(".cache").exists(), "the client has built no state");
     assert_eq!(local, outputs(&["--from", "b.json"]));
     run(&server, &["history", "--forget"]).expect();
     await_archive();
@@ -118,13 +118,13 @@ fn the_local_past_and_the_archive_give_the_same_output() {
 }
 
 #[test]
-fn a_server_that_ignores_the_moment_is_noticed() {
+fn a_server_that_ignores_the_point_in_time_is_detected() {
     let (home, server) = (tempfile::tempdir().unwrap(), Server::fresh());
     server.execute(&["CREATE TABLE t (name)"]);
     // In the last case, only the first request reaches a node that supports time travel.
-    let named = [("X-QUORLITE-MOMENT", "entry=4, unix_ms=1")];
+    let headers = [("X-QUORLITE-MOMENT", "entry=4, unix_ms=1")];
     for first in
-        [reply("200 OK", &[], b""), reply("405 No", &[], b""), reply("200 OK", &named, b"")]
+        [reply("200 OK", &[], b""), reply("405 No", &[], b""), reply("200 OK", &headers, b"")]
     {
         let present = server.get("/db/backup").body;
         let fake = Fake::start(move |head| {

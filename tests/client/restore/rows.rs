@@ -2,7 +2,7 @@
 //! and with full-text indexes and triggers. After a refusal, the tests apply the remedy that its
 //! message suggests.
 
-use super::tables::asked;
+use super::tables::start_until_prompt;
 use super::{digest, put_database, restore};
 use crate::client::program::quorlite;
 use crate::support::server::Server;
@@ -27,7 +27,7 @@ impl RowsFixture {
 
     /// Creates the backup `file` from the SQL `saved`, restores it, and then runs the SQL `since`.
     fn begin(&self, saved: &str, since: &str) {
-        std::fs::remove_file(self.0.scratch().join("file")).ok();
+        std::fs::remove_file(self.0.temp_dir().join("file")).ok();
         put_database(&self.0, "file", saved);
         restore(&self.0, &["file"]).expect();
         self.write(since);
@@ -37,26 +37,26 @@ impl RowsFixture {
         self.0.execute(&[sql]);
     }
 
-    fn restores(&self, options: &str) {
+    fn assert_restores(&self, options: &str) {
         restore(&self.0, &words(options)).expect();
     }
 
-    fn refuses(&self, options: &str, why: &str) {
+    fn assert_refuses(&self, options: &str, reason: &str) {
         let before = digest(&self.0);
         let ran = restore(&self.0, &words(options));
-        assert!(ran.status == Some(1) && ran.stderr.contains(why), "{why}: {ran:?}");
+        assert!(ran.status == Some(1) && ran.stderr.contains(reason), "{reason}: {ran:?}");
         assert_eq!(digest(&self.0), before);
     }
 
     /// Runs the SQL `meanwhile` while the client waits for confirmation. Asserts that the restore
     /// then fails with `reason` and changes nothing.
-    fn stops_after(&self, options: &str, meanwhile: &str, why: &str) {
-        let mut terminal = asked(&self.0, &[vec!["restore"], words(options)].concat());
+    fn assert_stops_after(&self, options: &str, meanwhile: &str, reason: &str) {
+        let mut terminal = start_until_prompt(&self.0, &[vec!["restore"], words(options)].concat());
         self.write(meanwhile);
         let before = digest(&self.0);
         terminal.press("y\n");
-        terminal.expect(why);
-        terminal.ends(1);
+        terminal.expect(reason);
+        terminal.assert_exits(1);
         assert_eq!(digest(&self.0), before);
     }
 }
@@ -72,38 +72,39 @@ fn a_reused_key_gets_no_children_of_another_row() {
     let reuse = "PRAGMA foreign_keys=ON; DELETE FROM customers WHERE id > 1;
                  INSERT INTO customers(name) VALUES('zed')";
     fixture.begin(SHOP, reuse);
-    fixture.refuses(both, "row 2 of customers differs");
+    fixture.assert_refuses(both, "row 2 of customers differs");
     fixture.write("INSERT INTO orders VALUES(9, 2, 'z')");
     for options in ["--table orders --only-missing", "--table orders", "--table customers"] {
-        fixture.refuses(options, "customers, row 2: a row of orders may get the wrong parent");
+        fixture
+            .assert_refuses(options, "customers, row 2: a row of orders may get the wrong parent");
     }
     fixture.write(
         "BEGIN; PRAGMA defer_foreign_keys=ON; UPDATE customers SET id = 1000 WHERE id = 2;
          UPDATE orders SET customer = 1000 WHERE customer = 2; COMMIT",
     );
-    fixture.restores(both);
+    fixture.assert_restores(both);
     assert_eq!(fixture.0.value(OWNERS), "ann:a,declan:d,fiona:f,zed:z");
 
     fixture.begin(SHOP, "DELETE FROM orders WHERE id = 3");
     let reuse = "REPLACE INTO customers VALUES(3, 'zed')";
-    fixture.stops_after("--table orders --only-missing", reuse, "wrong parent");
+    fixture.assert_stops_after("--table orders --only-missing", reuse, "wrong parent");
 }
 
 #[test]
 fn an_updated_parent_matters_only_if_its_children_differ() {
     let fixture = RowsFixture::new();
     fixture.begin(SHOP, "UPDATE customers SET name = 'x'; INSERT INTO customers VALUES(4, 'y')");
-    fixture.restores("--table customers");
+    fixture.assert_restores("--table customers");
     fixture.write("UPDATE customers SET name = 'fi' WHERE id = 1; DELETE FROM orders WHERE id = 2");
-    fixture.restores("--table customers --table orders --only-missing");
+    fixture.assert_restores("--table customers --table orders --only-missing");
     fixture.write("DELETE FROM orders");
-    fixture.refuses("--table orders", "a reused key\nIf you know more, see --same-rows");
-    fixture.restores("--table orders --trust-keys customers");
+    fixture.assert_refuses("--table orders", "a reused key\nIf you know more, see --same-rows");
+    fixture.assert_restores("--table orders --trust-keys customers");
     assert_eq!(fixture.0.value(OWNERS), "ann:a,declan:d,fi:f");
 }
 
 #[test]
-fn rows_without_a_key_come_back_once() {
+fn rows_without_a_key_are_restored_once() {
     let fixture = RowsFixture::new();
     let saved =
         "CREATE TABLE t(v, w); INSERT INTO t(v) VALUES('a'), ('b'), ('b'), ('c'), ('d'), ('e')";
@@ -116,30 +117,30 @@ fn rows_without_a_key_come_back_once() {
         ("DELETE FROM t WHERE v > 'a'; ALTER TABLE t DROP w", "abbcde"),
     ] {
         fixture.begin(saved, since);
-        fixture.restores(missing);
+        fixture.assert_restores(missing);
         assert_eq!(fixture.0.value(all), expected, "{since}");
         restore(&fixture.0, &words(missing));
         assert_eq!(fixture.0.value(all), expected, "twice after {since}");
     }
     fixture.begin(saved, "DELETE FROM t WHERE v > 'c'; INSERT INTO t(v) VALUES('f')");
-    fixture.refuses(missing, "old rows are gone\nIf you know more, see --same-rows");
-    fixture.restores("--table t --only-missing --same-rows -y");
+    fixture.assert_refuses(missing, "old rows are gone\nIf you know more, see --same-rows");
+    fixture.assert_restores("--table t --only-missing --same-rows -y");
     assert_eq!(fixture.0.value(all), "abbcdef");
 
     fixture.begin(saved, "DELETE FROM t WHERE rowid < 3; INSERT INTO t(v) VALUES('f'), ('g')");
-    fixture.stops_after(missing, "INSERT INTO t(v) VALUES('b')", "since the preview");
-    fixture.stops_after("--table t", "VACUUM", "since the preview");
-    fixture.restores("--table t");
+    fixture.assert_stops_after(missing, "INSERT INTO t(v) VALUES('b')", "since the preview");
+    fixture.assert_stops_after("--table t", "VACUUM", "since the preview");
+    fixture.assert_restores("--table t");
     assert_eq!(fixture.0.value(all), "abbcde");
 
     let since = "ALTER TABLE t ADD n; UPDATE t SET n = v; DELETE FROM t WHERE v < 'c'; VACUUM";
     fixture.begin(saved, since);
-    fixture.restores("--table t");
+    fixture.assert_restores("--table t");
     assert_eq!(fixture.0.value("SELECT group_concat(v || n) || count(*) FROM t"), "cc,dd,ee6");
 }
 
 #[test]
-fn rows_come_back_into_the_columns_that_both_sides_have() {
+fn rows_are_restored_into_the_columns_that_both_sides_have() {
     let fixture = RowsFixture::new();
     let since = "ALTER TABLE customers ADD bought DEFAULT 0;
         CREATE UNIQUE INDEX names ON customers(name);
@@ -149,23 +150,23 @@ fn rows_come_back_into_the_columns_that_both_sides_have() {
     let all = "SELECT group_concat(name || bought ORDER BY id) FROM customers";
     for options in ["--table customers --only-missing", "--table customers"] {
         fixture.begin(SHOP, since);
-        fixture.restores(options);
+        fixture.assert_restores(options);
         fixture.write("INSERT INTO orders(customer) VALUES(1)");
         assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
     }
     fixture.write("UPDATE customers SET name = 'x' WHERE id = 1");
-    fixture.restores("--table customers --trust-keys customers");
+    fixture.assert_restores("--table customers --trust-keys customers");
     assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
 
     fixture
         .write("DELETE FROM customers WHERE id = 2; ALTER TABLE customers RENAME name TO called");
-    fixture.refuses("--table customers --only-missing", "rename it back");
+    fixture.assert_refuses("--table customers --only-missing", "rename it back");
     let trusting = "--table customers --trust-keys customers";
-    fixture.refuses(trusting, "trigger counts would fail: no such column: bought");
+    fixture.assert_refuses(trusting, "trigger counts would fail: no such column: bought");
     fixture.write("DROP TRIGGER counts; CREATE VIEW v AS SELECT called FROM customers");
-    fixture.refuses(&format!("{trusting} --dry-run"), "view v would fail");
+    fixture.assert_refuses(&format!("{trusting} --dry-run"), "view v would fail");
     fixture.write("ALTER TABLE customers RENAME called TO name");
-    fixture.restores("--table customers --only-missing");
+    fixture.assert_restores("--table customers --only-missing");
     assert_eq!(fixture.0.value(all), "fiona2,declan0,ann0");
 }
 
@@ -175,17 +176,17 @@ fn a_parent_that_cannot_be_compared_gets_no_children() {
     let reuse = "DELETE FROM orders WHERE id = 3; REPLACE INTO customers VALUES(3, 'zed')";
     for (rename, parent) in [("name TO n", "customers"), ("id TO k", "customers"), ("TO c", "c")] {
         fixture.begin(SHOP, &format!("{reuse}; ALTER TABLE customers RENAME {rename}"));
-        fixture.refuses("--table orders --only-missing", "cannot be compared");
+        fixture.assert_refuses("--table orders --only-missing", "cannot be compared");
         if parent == "customers" {
             fixture.write("INSERT INTO orders VALUES(9, 3, 'z')");
-            fixture.refuses("--table customers", "cannot be compared");
+            fixture.assert_refuses("--table customers", "cannot be compared");
         }
-        fixture.restores(&format!("--table orders --only-missing --trust-keys {parent}"));
+        fixture.assert_restores(&format!("--table orders --only-missing --trust-keys {parent}"));
     }
 }
 
 #[test]
-fn no_value_comes_back_under_a_name_that_has_passed_on() {
+fn a_reused_column_or_table_name_is_refused() {
     let fixture = RowsFixture::new();
     let saved = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b);
                  INSERT INTO t VALUES(1, 1, 2), (2, 3, 4), (3, 5, 6)";
@@ -197,18 +198,18 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
          ALTER TABLE t RENAME z TO b",
     ] {
         fixture.begin(saved, &format!("DELETE FROM t WHERE id = 2; {migration}"));
-        fixture.refuses("--table t --only-missing", "may be another column");
-        fixture.restores("--table t --only-missing --same-columns");
+        fixture.assert_refuses("--table t --only-missing", "may be another column");
+        fixture.assert_restores("--table t --only-missing --same-columns");
     }
     fixture.begin(saved, "DELETE FROM t WHERE id = 2; ALTER TABLE t RENAME TO u");
     fixture.write("CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)");
-    fixture.refuses("--table t --only-missing", "u has more of the file's rows");
+    fixture.assert_refuses("--table t --only-missing", "u has more of the file's rows");
     fixture.write("ALTER TABLE t RENAME TO v; ALTER TABLE u RENAME TO t");
-    fixture.restores("--table t --only-missing");
+    fixture.assert_restores("--table t --only-missing");
 }
 
 #[test]
-fn a_table_that_a_cascade_has_emptied_is_named() {
+fn a_table_that_a_cascade_has_emptied_is_reported() {
     let fixture = RowsFixture::new();
     fixture.begin(SHOP, "DELETE FROM orders; DELETE FROM customers");
     let ran = restore(&fixture.0, &words("--table customers"));
@@ -248,14 +249,14 @@ fn an_index_that_triggers_fill_finds_the_rows() {
     ] {
         fixture.begin(&articles(options, when), since);
         let logged = fixture.0.value("SELECT count(*) FROM log");
-        fixture.restores("--table a --only-missing");
+        fixture.assert_restores("--table a --only-missing");
         assert_eq!(fixture.0.value(FOUND), format!("{old},4"), "{options}");
         fixture.write("DELETE FROM a WHERE id = 2");
-        fixture.restores("--table a");
+        fixture.assert_restores("--table a");
         assert_eq!(fixture.0.value(FOUND), old, "{options}");
         assert_eq!(fixture.0.value("SELECT count(*) FROM log"), logged);
         fixture.write("INSERT INTO a VALUES(5, 'fog'); DROP TABLE a");
-        fixture.restores("--table a");
+        fixture.assert_restores("--table a");
         assert_eq!(fixture.0.value(FOUND), old, "{options}");
         fixture.write("INSERT INTO words(words) VALUES('integrity-check')");
         quorlite(&fixture.0, &["diff", "file", "live", "--table", "a"])
@@ -265,37 +266,37 @@ fn an_index_that_triggers_fill_finds_the_rows() {
 }
 
 #[test]
-fn an_index_that_triggers_cannot_mend_is_named() {
+fn an_index_that_triggers_cannot_repair_is_reported() {
     let fixture = RowsFixture::new();
     let saved = articles("", "")
         + "CREATE TABLE b(body);
            CREATE TRIGGER too AFTER INSERT ON b BEGIN INSERT INTO words VALUES(new.body); END";
     fixture.begin(&saved, "DELETE FROM a; DROP TABLE a");
-    fixture.refuses("--table a", "index words right; add --table b --table words");
-    fixture.restores("--table a --table b --table words");
+    fixture.assert_refuses("--table a", "index words right; add --table b --table words");
+    fixture.assert_restores("--table a --table b --table words");
     assert_eq!(fixture.0.value(FOUND), "1,2");
 
     fixture
         .begin(&articles("", ""), "DELETE FROM words WHERE rowid = 1; DELETE FROM a WHERE id = 2");
-    fixture.restores("--table a --table words --only-missing");
+    fixture.assert_restores("--table a --table words --only-missing");
     assert_eq!(fixture.0.value(FOUND), "1,2");
 
     for options in ["", ", content=''"] {
         fixture.begin(&articles(options, ""), "INSERT INTO a VALUES(4, 'fog'); DROP TABLE a");
-        fixture.refuses("--table a --only-missing", "leave out --only-missing");
-        fixture.restores("--table a --table words");
+        fixture.assert_refuses("--table a --only-missing", "leave out --only-missing");
+        fixture.assert_restores("--table a --table words");
         assert_eq!(fixture.0.value(FOUND), "1,2");
     }
 
     let plain = "CREATE TABLE a(id INTEGER PRIMARY KEY, body); INSERT INTO a VALUES(7, 'fog')";
     fixture.begin(plain, &format!("DROP TABLE a; {}", articles("", "")));
-    fixture.restores("--table a");
+    fixture.assert_restores("--table a");
     fixture.write("INSERT INTO a VALUES(8, 'fog')");
     assert_eq!(fixture.0.value(FOUND), "7,8");
     fixture.write("ALTER TABLE a RENAME body TO text");
-    fixture.refuses("--table a", "drop it and its triggers");
+    fixture.assert_refuses("--table a", "drop it and its triggers");
     fixture.write("DROP TRIGGER put; DROP TRIGGER take; DROP TABLE words");
-    fixture.restores("--table a");
+    fixture.assert_restores("--table a");
 }
 
 #[test]
@@ -305,25 +306,25 @@ fn an_index_that_the_application_fills_gets_no_other_rows() {
         CREATE VIRTUAL TABLE words USING fts5(body, content=a, content_rowid=id);
         INSERT INTO a VALUES(1, 'fog'), (2, 'fog in a draft'); INSERT INTO words(rowid, body) VALUES(1, 'fog')";
     fixture.begin(saved, "DELETE FROM a WHERE id = 2");
-    fixture.restores("--table a --only-missing");
+    fixture.assert_restores("--table a --only-missing");
     assert_eq!(fixture.0.value(FOUND), "1");
     fixture.write("DELETE FROM a; INSERT INTO words(words) VALUES('delete-all')");
-    fixture.refuses("--table a", "restore --table it with its table");
-    fixture.restores("--table a --table words");
+    fixture.assert_refuses("--table a", "restore --table it with its table");
+    fixture.assert_restores("--table a --table words");
     assert_eq!(fixture.0.value(FOUND), "1");
 }
 
 #[test]
-fn a_healed_orphan_does_not_hide_a_new_one_without_row_ids() {
+fn a_fixed_orphan_does_not_hide_a_new_one_without_row_ids() {
     let fixture = RowsFixture::new();
     let saved = "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO u VALUES(1);
         CREATE TABLE m(u REFERENCES u PRIMARY KEY) WITHOUT ROWID; INSERT INTO m VALUES(1)";
     fixture.begin(saved, "DELETE FROM u; INSERT INTO u VALUES(2); INSERT INTO m VALUES(2)");
-    fixture.refuses("--table u", "m, row 2: it would have no parent 2 in u");
+    fixture.assert_refuses("--table u", "m, row 2: it would have no parent 2 in u");
 }
 
 #[test]
-fn a_balance_follows_the_rows_that_come_back_or_its_trigger_is_named() {
+fn a_balance_follows_restored_rows_or_its_trigger_is_reported() {
     let fixture = RowsFixture::new();
     let saved = "CREATE TABLE a(id INTEGER PRIMARY KEY, sum); INSERT INTO a VALUES(1, 0), (2, 0);
         CREATE TABLE m(id INTEGER PRIMARY KEY AUTOINCREMENT, a REFERENCES a ON DELETE CASCADE, n);
@@ -334,27 +335,27 @@ fn a_balance_follows_the_rows_that_come_back_or_its_trigger_is_named() {
     let since = "DELETE FROM m; INSERT INTO m(a, n) VALUES(1, 5)";
     for (options, expected) in [("--table m --only-missing", "605,400"), ("--table m", "600,400")] {
         fixture.begin(saved, since);
-        fixture.restores(&format!("{options} --same-rows"));
+        fixture.assert_restores(&format!("{options} --same-rows"));
         assert_eq!(sums(), expected);
     }
     fixture.begin(saved, &format!("{since}; DELETE FROM a WHERE id = 2"));
-    fixture.refuses("--table a --only-missing --same-rows", "the trigger paid keeps a.sum");
-    fixture.restores("--table a --table m --only-missing --same-rows");
+    fixture.assert_refuses("--table a --only-missing --same-rows", "the trigger paid keeps a.sum");
+    fixture.assert_restores("--table a --table m --only-missing --same-rows");
     assert_eq!(sums(), "605,400");
 }
 
 #[test]
-fn a_file_in_another_encoding_gives_its_rows() {
+fn rows_are_restored_from_a_file_in_another_encoding() {
     let fixture = RowsFixture::new();
     fixture.begin(SHOP, "DELETE FROM orders; DELETE FROM customers WHERE id = 2");
-    std::fs::remove_file(fixture.0.scratch().join("file")).unwrap();
+    std::fs::remove_file(fixture.0.temp_dir().join("file")).unwrap();
     put_database(&fixture.0, "file", &format!("PRAGMA encoding='UTF-16le'; {SHOP}"));
-    fixture.restores("--table customers --table orders --only-missing");
+    fixture.assert_restores("--table customers --table orders --only-missing");
     assert_eq!(fixture.0.value(OWNERS), "ann:a,declan:d,fiona:f");
 }
 
 #[test]
-fn a_mirror_follows_and_other_derived_data_is_named() {
+fn a_copy_table_follows_and_other_derived_data_is_refused() {
     let fixture = RowsFixture::new();
     let saved = |put: &str, take: &str| {
         format!(
@@ -369,14 +370,14 @@ fn a_mirror_follows_and_other_derived_data_is_named() {
     let (since, options) = ("DELETE FROM m WHERE id = 2", "--table m --only-missing");
     fixture
         .begin(&saved("INSERT INTO c VALUES(new.id, 1)", "DELETE FROM c WHERE id = old.id"), since);
-    fixture.restores(options);
+    fixture.assert_restores(options);
     assert_eq!(fixture.0.value("SELECT sum(n) FROM c"), 2);
     for (put, take) in [
         ("INSERT INTO v VALUES(0, 1)", "INSERT INTO v VALUES(0, -1)"),
         ("UPDATE m SET n = n + 1 WHERE id = new.up", "UPDATE m SET n = n - 1 WHERE id = old.up"),
     ] {
         fixture.begin(&saved(put, take), since);
-        fixture.refuses(options, "the trigger take keeps");
+        fixture.assert_refuses(options, "the trigger take keeps");
     }
 }
 
@@ -402,7 +403,7 @@ fn no_row_counts_twice_in_a_sum() {
         "{CHAIN}{ITEM_TRIGGERS} INSERT INTO c(id) VALUES(1), (2); INSERT INTO o(c) VALUES(1), (2);
          INSERT INTO i(o, cents) VALUES(1, 100), (2, 7)"
     );
-    let anew = format!(
+    let recreate = format!(
         "DROP TABLE i; CREATE TABLE i(id INTEGER PRIMARY KEY AUTOINCREMENT, o, cents);
          {ITEM_TRIGGERS}"
     );
@@ -412,24 +413,24 @@ fn no_row_counts_twice_in_a_sum() {
         "DELETE FROM i WHERE o = 1; DELETE FROM o WHERE c = 1; DELETE FROM c WHERE id = 1";
     let unrelated = "DELETE FROM i WHERE o = 1; UPDATE o SET total = 9 WHERE id = 2";
     for (since, options, expected) in [
-        (anew.as_str(), "--table i", "1:100,1:7"),
-        (anew.as_str(), "--table i --only-missing", "1:100,1:7"),
+        (recreate.as_str(), "--table i", "1:100,1:7"),
+        (recreate.as_str(), "--table i --only-missing", "1:100,1:7"),
         (cascade, "--table c --table o --table i --only-missing", "1:100,1:7"),
         ("DELETE FROM i; DROP TABLE o", "--table o --table i --only-missing", "1:100,1:7"),
         (unrelated, "--table i", "1:100,1:9"),
     ] {
         fixture.begin(&saved, since);
-        fixture.restores(options);
+        fixture.assert_restores(options);
         assert_eq!(sums(), expected, "{since}: {options}");
     }
     fixture.write("DELETE FROM i WHERE o = 1");
     let ran = restore(&fixture.0, &words("--table i --dry-run"));
     assert!(format!("{ran:?}").contains("table o: its data from triggers follows"), "{ran:?}");
 
-    fixture.begin(&saved, &format!("{anew} INSERT INTO i VALUES(9, 1, 5)"));
-    fixture.refuses("--table i --only-missing", "the trigger i2 keeps o.total");
+    fixture.begin(&saved, &format!("{recreate} INSERT INTO i VALUES(9, 1, 5)"));
+    fixture.assert_refuses("--table i --only-missing", "the trigger i2 keeps o.total");
     fixture.write("DROP TRIGGER i1; DROP TRIGGER i2");
-    fixture.restores("--table i --only-missing");
+    fixture.assert_restores("--table i --only-missing");
     assert_eq!(sums(), "1:105,1:7");
 }
 
@@ -459,17 +460,17 @@ fn a_direct_change_of_a_sum_stays_unless_rows_might_count_twice() {
     }
     let corrected = "DELETE FROM i WHERE o = 1; UPDATE o SET total = total + 100 WHERE id = 1";
     begin(corrected);
-    fixture.restores("--table i");
+    fixture.assert_restores("--table i");
     assert_eq!(totals(), "115,7");
 
     begin(&format!("{corrected}; INSERT INTO i(o, cents) VALUES(1, 20)"));
-    fixture.refuses("--table i --only-missing", "keeps o.total");
+    fixture.assert_refuses("--table i --only-missing", "keeps o.total");
     begin(&format!("DROP TRIGGER i1; DROP TRIGGER i2; {fee}; {ITEM_TRIGGERS}"));
-    fixture.refuses("--table i --only-missing", "keeps o.total");
+    fixture.assert_refuses("--table i --only-missing", "keeps o.total");
 }
 
 #[test]
-fn a_missing_row_gives_way_to_what_triggers_say_of_newer_rows() {
+fn a_missing_row_is_refused_if_its_trigger_affects_newer_rows() {
     let fixture = RowsFixture::new();
     let since = "DELETE FROM t; INSERT INTO t(k) VALUES(1)";
     for step in [
@@ -481,8 +482,8 @@ fn a_missing_row_gives_way_to_what_triggers_say_of_newer_rows() {
              CREATE TRIGGER one BEFORE INSERT ON t BEGIN {step}; END; INSERT INTO t(k) VALUES(1), (2)"
         );
         fixture.begin(&saved, since);
-        fixture.refuses("--table t --only-missing", "the trigger one");
+        fixture.assert_refuses("--table t --only-missing", "the trigger one");
         fixture.write("UPDATE t SET k = 3");
-        fixture.restores("--table t --only-missing");
+        fixture.assert_restores("--table t --only-missing");
     }
 }

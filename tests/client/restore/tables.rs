@@ -26,15 +26,15 @@ fn shop() -> Server {
 }
 
 /// Starts the client on a terminal, and waits until it asks for confirmation.
-pub(super) fn asked(server: &Server, words: &[&str]) -> Pty {
+pub(super) fn start_until_prompt(server: &Server, words: &[&str]) -> Pty {
     let node = server.http().to_string();
-    let mut terminal = Pty::start(server.scratch(), &[&["-H", &node], words].concat());
+    let mut terminal = Pty::start(server.temp_dir(), &[&["-H", &node], words].concat());
     terminal.expect("Go on? [y/N]");
     terminal
 }
 
 #[test]
-fn a_table_comes_back_without_triggers_and_cascades() {
+fn a_table_is_restored_without_firing_triggers_or_cascades() {
     let server = shop();
     for damage in [
         &["DELETE FROM users"][..],
@@ -99,17 +99,17 @@ fn writes_after_the_preview_stay_or_stop_the_restore() {
     ] {
         restore(&server, &["file"]).expect();
         server.execute(&[damage]);
-        let mut terminal = asked(&server, &["restore", "--table", "users", "file"]);
+        let mut terminal = start_until_prompt(&server, &["restore", "--table", "users", "file"]);
         server.execute(&[meanwhile]);
         terminal.press(typed);
         terminal.expect(words);
-        terminal.ends(status);
+        terminal.assert_exits(status);
         assert_eq!(server.value(NAMES), names);
     }
 }
 
 #[test]
-fn missing_rows_come_back_beside_newer_ones() {
+fn missing_rows_are_restored_and_newer_ones_are_kept() {
     let server = shop();
     server.execute(&[
         "PRAGMA foreign_keys=ON",

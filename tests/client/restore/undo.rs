@@ -5,7 +5,7 @@ use std::fs;
 
 use quorlite::db::mark::Mark;
 
-use super::tables::asked;
+use super::tables::start_until_prompt;
 use super::{SCHEMA, digest, put_database, restore, server};
 use crate::client::program::quorlite;
 
@@ -28,20 +28,20 @@ fn undo_survives_a_crash_and_can_be_undone() {
 }
 
 #[test]
-fn a_no_another_load_or_a_bad_file_changes_nothing() {
+fn undo_changes_nothing_if_declined_outdated_or_damaged() {
     let server = server();
     put_database(&server, "file", SCHEMA);
     restore(&server, &["file"]).expect();
     for (typed, status, words) in [("n\n", 9, "nothing was changed"), ("y\n", 1, "not the one")] {
-        let mut terminal = asked(&server, &["undo"]);
+        let mut terminal = start_until_prompt(&server, &["undo"]);
         restore(&server, &["file"]).expect();
         server.execute(&["DELETE FROM new"]);
         terminal.press(typed);
         terminal.expect(words);
-        terminal.ends(status);
+        terminal.assert_exits(status);
     }
-    let (before, folder) = (digest(&server), server.directory().join("db"));
-    let previous = folder.join(Mark::read(&folder).unwrap().undo.unwrap());
+    let (before, dir) = (digest(&server), server.directory().join("db"));
+    let previous = dir.join(Mark::read(&dir).unwrap().undo.unwrap());
     // A reader may have kept the WAL from being removed.
     fs::remove_file(previous.with_extension("sqlite-wal")).ok();
     for length in [5000, 0] {

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use crate::client::fake::{Fake, lying, reply};
+use crate::client::fake::{Fake, reply, serve_once};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::{Server, free_port};
 
 #[test]
-fn a_table_is_what_rqlite_calls_column() {
+fn mode_table_is_an_alias_for_column() {
     let server = Server::fresh();
     let input = ".mode csv\n.mode table\n.mode\nSELECT 1 AS a\n";
     let shown = quorlite(&server, &["--batch"]).input(input).run().expect();
@@ -32,7 +32,7 @@ fn a_batch_prints_its_rows_and_nothing_else() {
 }
 
 #[test]
-fn the_first_error_ends_a_batch_and_says_where() {
+fn the_first_error_ends_a_batch_and_reports_its_line() {
     let server = Server::fresh();
     let input = "SELECT 1;\n-- here\n\nSELECT *\nFROM nosuch;\nSELECT 2;\n";
     let ran = quorlite(&server, &["--batch"]).input(input).run();
@@ -40,17 +40,17 @@ fn the_first_error_ends_a_batch_and_says_where() {
     assert_eq!(ran.stderr, "quorlite: standard input, line 4: no such table: nosuch\n");
     assert_eq!(ran.status, Some(1));
 
-    fs::write(server.scratch().join("f.sql"), "SELECT 1 WHERE 0;\n\nnonsense;\n").unwrap();
+    fs::write(server.temp_dir().join("f.sql"), "SELECT 1 WHERE 0;\n\nnonsense;\n").unwrap();
     let ran = quorlite(&server, &["--batch"]).input("\n.mode csv\n.read f.sql\n").run();
-    let place = "quorlite: standard input, line 3: f.sql, line 3: ";
+    let location = "quorlite: standard input, line 3: f.sql, line 3: ";
     assert_eq!(ran.status, Some(1));
-    assert!(ran.stderr.starts_with(place), "{}", ran.stderr);
+    assert!(ran.stderr.starts_with(location), "{}", ran.stderr);
 }
 
 #[test]
 fn every_cause_has_its_status() {
     let server = Server::fresh();
-    fs::write(server.scratch().join("text"), "no database").unwrap();
+    fs::write(server.temp_dir().join("text"), "no database").unwrap();
     let causes = [
         (".mode xx", 2, "invalid mode 'xx'"),
         (".backup", 2, "please specify an output file"),
@@ -66,7 +66,7 @@ fn every_cause_has_its_status() {
 }
 
 #[test]
-fn a_restore_that_may_be_done_is_no_refusal() {
+fn a_restore_with_an_unknown_outcome_is_not_a_refusal() {
     let home = tempfile::tempdir().unwrap();
     let file = b"SQLite format 3\0 and so on";
     fs::write(home.path().join("file"), file).unwrap();
@@ -78,7 +78,7 @@ fn a_restore_that_may_be_done_is_no_refusal() {
     ] {
         let length = body.len().to_string();
         let answer = reply(line, &[("Content-Length", &length)], body.as_bytes());
-        let (address, server) = lying(answer, file.len() as u64);
+        let (address, server) = serve_once(answer, file.len() as u64);
         let to = ["--batch", "-p", &address.port().to_string()];
         quorlite_alone(home.path(), &to).input(".restore file\n").run().fails(status, words);
         assert_eq!(server.join().unwrap(), file.len() as u64);
@@ -108,7 +108,7 @@ fn a_text_for_restore_needs_no_last_semicolon() {
     let server = Server::fresh();
     for (name, end) in [("a", ""), ("b", " -- done"), ("c", ";\n")] {
         let text = format!("CREATE TABLE {name}(x); INSERT INTO {name} VALUES(1){end}");
-        fs::write(server.scratch().join(name), text).unwrap();
+        fs::write(server.temp_dir().join(name), text).unwrap();
         let ran = quorlite(&server, &["--batch"]).input(format!(".restore {name}\n")).run();
         assert!(ran.expect().ends_with("Database restored successfully.\n"));
         assert_eq!(server.value(&format!("SELECT count(*) FROM {name}")), 1);
@@ -116,7 +116,7 @@ fn a_text_for_restore_needs_no_last_semicolon() {
 }
 
 #[test]
-fn nodes_that_cannot_be_reached_or_say_no_have_their_statuses() {
+fn unreachable_and_refusing_nodes_map_to_exit_statuses() {
     let home = tempfile::tempdir().unwrap();
     let run = |port: u16, input: &str| {
         quorlite_alone(home.path(), &["--batch", "-p", &port.to_string()]).input(input).run()

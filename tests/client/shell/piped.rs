@@ -38,7 +38,7 @@ COMMIT;
 ";
 
 fn check(name: &str) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/client/shell/transcripts");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/client/shell/transcripts");
     let files = [
         ("script.sql", SCRIPT),
         ("dump.sql", DUMP),
@@ -49,7 +49,7 @@ fn check(name: &str) {
             "-- A statement a line.\nSELECT 1 AS a\n\nSELECT nosuch\n.mode csv\nSELECT 2 AS a\n",
         ),
     ];
-    if let Some(difference) = transcript::check(&folder.join(name), &files) {
+    if let Some(difference) = transcript::check(&dir.join(name), &files) {
         panic!("{difference}");
     }
 }
@@ -60,7 +60,7 @@ fn statements_are_answered_line_by_line() {
 }
 
 #[test]
-fn a_statement_over_lines_runs_whole() {
+fn a_multi_line_statement_runs_as_one() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE s(id)", "INSERT INTO s VALUES(1), (2), (3)"]);
     let input = "CREATE TRIGGER r AFTER UPDATE ON s\nBEGIN\n  DELETE FROM s;\nEND;\n\
@@ -72,15 +72,15 @@ fn a_statement_over_lines_runs_whole() {
     assert_eq!(answers, ["0 row affected\n", "1 row affected\n", count, "bye~\n"]);
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'"), 1);
 
-    fs::write(server.scratch().join("one.sql"), "DELETE FROM s\nWHERE id = 2\n").unwrap();
+    fs::write(server.temp_dir().join("one.sql"), "DELETE FROM s\nWHERE id = 2\n").unwrap();
     quorlite(&server, &["--batch"]).input(".read one.sql\n").run().expect();
     assert_eq!(server.value("SELECT count(*) FROM s"), 1);
 }
 
 #[test]
-fn who_waits_for_an_answer_before_going_on_gets_it() {
+fn each_line_is_answered_before_more_input_arrives() {
     let server = Server::fresh();
-    let mut shell = command(server.scratch());
+    let mut shell = command(server.temp_dir());
     shell.args(["-H", "127.0.0.1", "-p", &server.http().port().to_string()]);
     let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut input = child.stdin.take().unwrap();
@@ -95,7 +95,7 @@ fn who_waits_for_an_answer_before_going_on_gets_it() {
 }
 
 #[test]
-fn every_format_has_its_bytes() {
+fn every_format_matches_its_transcript() {
     check("formats.txt");
 }
 
@@ -131,10 +131,10 @@ fn status_and_counters_are_indented_text() {
 }
 
 #[test]
-fn a_dump_of_the_system_has_all_answers_of_every_node() {
+fn sysdump_has_all_responses_of_every_node() {
     let server = Server::fresh();
     quorlite(&server, &[]).input(".sysdump all.txt\n").run().expect();
-    let text = fs::read_to_string(server.scratch().join("all.txt")).unwrap();
+    let text = fs::read_to_string(server.temp_dir().join("all.txt")).unwrap();
     for target in ["status?pretty", "nodes?pretty", "readyz", "debug/vars"] {
         let head = format!(
             "\n=========================================\nURL: http://{}/{target}\nStatus: 200 OK\n\n",
@@ -146,10 +146,10 @@ fn a_dump_of_the_system_has_all_answers_of_every_node() {
 }
 
 #[test]
-fn files_are_whole_or_not_there() {
+fn backup_and_dump_replace_files_atomically() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)", "INSERT INTO t VALUES(1)"]);
-    let (old, dump) = (server.scratch().join("old.db"), server.scratch().join("old.sql"));
+    let (old, dump) = (server.temp_dir().join("old.db"), server.temp_dir().join("old.sql"));
     for path in [&old, &dump] {
         fs::write(path, vec![b'x'; 100_000]).unwrap();
     }
@@ -157,26 +157,26 @@ fn files_are_whole_or_not_there() {
     let copy = fs::read(&old).unwrap();
     assert!(copy.starts_with(b"SQLite format 3\0") && copy.len() < 100_000, "{}", copy.len());
     assert!(fs::read_to_string(&dump).unwrap().ends_with("COMMIT;\n"));
-    let known = fs::read_to_string(server.scratch().join("old.db.json")).unwrap();
-    assert!(known.contains(&format!("\"bytes\": {},", copy.len())), "{known}");
+    let sidecar = fs::read_to_string(server.temp_dir().join("old.db.json")).unwrap();
+    assert!(sidecar.contains(&format!("\"bytes\": {},", copy.len())), "{sidecar}");
     quorlite(&server, &[]).input(".backup 100%d.db\n").run().expect();
-    assert_eq!(fs::read(server.scratch().join("100%d.db")).unwrap(), copy);
+    assert_eq!(fs::read(server.temp_dir().join("100%d.db")).unwrap(), copy);
 
     let cut = Fake::start(|head| match head.contains("/status") {
         true => reply("200 OK", &[("X-RQLITE-VERSION", "10"), ("Content-Length", "2")], b"{}"),
         false => reply("200 OK", &[("Content-Length", "5000")], &[b'x'; 4000]),
     });
     let (host, port) = ("127.0.0.1", cut.address.port().to_string());
-    let call = quorlite_alone(server.scratch(), &["-H", host, "-p", &port]);
+    let call = quorlite_alone(server.temp_dir(), &["-H", host, "-p", &port]);
     let shown = call.input(".backup old.db\n").run().expect();
     assert!(shown.contains("> ERR! "), "{shown}");
     assert_eq!(fs::read(&old).unwrap(), copy);
-    let names = fs::read_dir(server.scratch()).unwrap().map(|entry| entry.unwrap().file_name());
+    let names = fs::read_dir(server.temp_dir()).unwrap().map(|entry| entry.unwrap().file_name());
     assert!(names.map(|name| name.into_string().unwrap()).all(|name| !name.ends_with(".part")));
 }
 
 #[test]
-fn nothing_to_reach_is_said_once_and_is_no_failure() {
+fn an_unreachable_server_is_reported_once_with_status_0() {
     let home = tempfile::tempdir().unwrap();
     let port = free_port().to_string();
     let ran = quorlite_alone(home.path(), &["-p", &port]).input("SELECT 1\nSELECT 2\n").run();
@@ -186,17 +186,17 @@ fn nothing_to_reach_is_said_once_and_is_no_failure() {
 }
 
 #[test]
-fn a_dead_first_node_is_passed_over() {
+fn a_dead_first_node_is_skipped() {
     let server = Server::fresh();
     let (dead, alive) = (free_port().to_string(), server.http().to_string());
     let arguments = ["-p", dead.as_str(), "-a", alive.as_str()];
-    let shown = quorlite_alone(server.scratch(), &arguments).input("quit\n").run().expect();
+    let shown = quorlite_alone(server.temp_dir(), &arguments).input("quit\n").run().expect();
     let end = format!("Connected to http://{alive} running version 10\n{alive}> bye~\n");
     assert!(shown.ends_with(&end), "{shown}");
 }
 
 #[test]
-fn a_node_that_dies_is_left_and_the_prompt_shows_it() {
+fn the_shell_fails_over_and_the_prompt_shows_the_new_node() {
     let server = Server::fresh();
     // This server responds only to the shell's initial `/status` request.
     let dying = Fake::start(|head| match head.contains("/status") {
@@ -204,7 +204,7 @@ fn a_node_that_dies_is_left_and_the_prompt_shows_it() {
         false => Vec::new(),
     });
     let (port, next) = (dying.address.port().to_string(), server.http().to_string());
-    let call = quorlite_alone(server.scratch(), &["-p", &port, "-a", &next]);
+    let call = quorlite_alone(server.temp_dir(), &["-p", &port, "-a", &next]);
     let shown = call.input("SELECT 1\nINSERT INTO t VALUES(1)\n").run().expect();
     assert!(shown.contains(&format!("127.0.0.1:{port}> +---+")), "{shown}");
     assert!(
@@ -214,7 +214,7 @@ fn a_node_that_dies_is_left_and_the_prompt_shows_it() {
 }
 
 #[test]
-fn who_may_not_is_told_so_by_every_command() {
+fn every_command_reports_a_401_response() {
     let fake = Fake::start(|_| {
         let headers = [("X-RQLITE-VERSION", "10"), ("Content-Length", "0")];
         reply("401 Unauthorized", &headers, b"")
@@ -241,7 +241,7 @@ fn who_may_not_is_told_so_by_every_command() {
 }
 
 #[test]
-fn consistency_and_blobarray_go_along_with_selects() {
+fn consistency_and_blobarray_are_sent_with_selects() {
     let fake = Fake::start(|_| {
         let headers = [("X-RQLITE-VERSION", "10"), ("Content-Length", "14")];
         reply("200 OK", &headers, b"{\"results\":[]}")
@@ -252,7 +252,7 @@ fn consistency_and_blobarray_go_along_with_selects() {
     let port = fake.address.port().to_string();
     quorlite_alone(home.path(), &["-p", &port]).input(input).run().expect();
     let heads = fake.heads();
-    let asked: Vec<&str> = heads.iter().filter_map(|head| head.split(" HTTP").next()).collect();
+    let requests: Vec<&str> = heads.iter().filter_map(|head| head.split(" HTTP").next()).collect();
     let wanted = [
         "GET /status",
         "POST /db/request?codes",
@@ -260,5 +260,5 @@ fn consistency_and_blobarray_go_along_with_selects() {
         "POST /db/query?level=strong&blob_array&timings&codes",
         "POST /db/execute?blob_array&timings&codes",
     ];
-    assert_eq!(asked, wanted);
+    assert_eq!(requests, wanted);
 }

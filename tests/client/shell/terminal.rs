@@ -25,7 +25,7 @@ struct Session {
 impl Session {
     fn start(server: &Server) -> Session {
         let port = server.http().port().to_string();
-        let terminal = Pty::start(server.scratch(), &["-p", &port]);
+        let terminal = Pty::start(server.temp_dir(), &["-p", &port]);
         let mut session = Session { terminal, prompt: format!("{}> ", server.http()) };
         session.expect_prompt();
         session
@@ -46,13 +46,13 @@ impl Session {
     fn end(mut self) {
         self.terminal.press(CTRL_D);
         self.terminal.expect("bye~\n");
-        self.terminal.ends(0);
+        self.terminal.assert_exits(0);
         assert!(self.terminal.is_cooked(), "the terminal is as it was");
     }
 }
 
 #[test]
-fn a_statement_goes_on_over_lines_until_it_has_its_end() {
+fn a_statement_continues_over_lines_until_it_is_complete() {
     let server = Server::fresh();
     let mut session = Session::start(&server);
     let banner = format!("Connected to http://{} running version 10\n", server.http());
@@ -80,7 +80,7 @@ fn a_statement_goes_on_over_lines_until_it_has_its_end() {
 }
 
 #[test]
-fn what_changes_all_rows_waits_for_its_semicolon() {
+fn a_write_without_where_waits_for_its_semicolon() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)", "INSERT INTO t VALUES(1),(2),(3)"]);
     let left = || server.value("SELECT count(*) FROM t");
@@ -104,7 +104,7 @@ fn what_changes_all_rows_waits_for_its_semicolon() {
 }
 
 #[test]
-fn stored_text_gives_the_terminal_no_orders() {
+fn control_characters_in_results_are_escaped() {
     let server = Server::fresh();
     let mut session = Session::start(&server);
     let select = "SELECT char(27) || '[2J' AS a";
@@ -131,7 +131,7 @@ fn ctrl_c_drops_what_is_typed_and_then_ends_the_session() {
     session.answers("SELECT count(*) AS n FROM sqlite_schema", "| n |\n+---+\n| 0 |\n");
     session.terminal.press(CTRL_C);
     session.terminal.expect("bye~\n");
-    session.terminal.ends(0);
+    session.terminal.assert_exits(0);
     assert!(session.terminal.is_cooked());
 }
 
@@ -140,7 +140,7 @@ fn tab_completes_commands_arguments_tables_and_columns() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE employees(id INTEGER PRIMARY KEY, surname TEXT)"]);
     server.execute(&["INSERT INTO employees VALUES(1, 'Ada')"]);
-    fs::write(server.scratch().join("statements.sql"), "SELECT 'from the file';\n").unwrap();
+    fs::write(server.temp_dir().join("statements.sql"), "SELECT 'from the file';\n").unwrap();
     let mut session = Session::start(&server);
     session.terminal.press(".ta\t");
     session.terminal.expect(".tables");
@@ -168,7 +168,7 @@ fn tab_completes_commands_arguments_tables_and_columns() {
 }
 
 #[test]
-fn tab_waits_for_no_node_that_does_not_answer() {
+fn tab_does_not_wait_for_an_unresponsive_node() {
     let server = Server::fresh();
     let mut session = Session::start(&server);
     server.signal(Signal::STOP);
@@ -190,7 +190,7 @@ fn a_later_session_remembers_each_line_once() {
     session.terminal.expect("...> ");
     session.answers("4", "| 3 | 4 |\n");
     session.end();
-    let path = server.scratch().join(".quorlite_history");
+    let path = server.temp_dir().join(".quorlite_history");
     let kept = fs::read_to_string(&path).unwrap();
     assert_eq!(kept, "SELECT 'second'\nSELECT 'first'\nSELECT 3,\\n4\n");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -216,7 +216,7 @@ fn a_signal_leaves_the_terminal_as_it_was() {
     session.terminal.expect("half a li");
     assert!(!session.terminal.is_cooked(), "the editor has it");
     session.terminal.signal(Signal::TERM);
-    session.terminal.ends(9);
+    session.terminal.assert_exits(9);
     assert!(session.terminal.is_cooked());
 }
 
@@ -232,32 +232,32 @@ fn ctrl_c_ends_a_statement_that_takes_too_long() {
     session.terminal.press("SELECT 'never'\r");
     session.terminal.expect("SELECT 'never'\n");
     session.terminal.press(CTRL_C);
-    session.terminal.dies_of_ctrl_c();
+    session.terminal.assert_killed_by_sigint();
     server.signal(Signal::CONT);
     assert!(session.terminal.is_cooked());
 }
 
 #[test]
-fn the_prompt_names_the_node_in_use() {
+fn the_prompt_shows_the_node_in_use() {
     let server = Server::fresh();
     let dying = Fake::start(|head| match head.contains("/status") {
         true => reply("200 OK", &[("X-RQLITE-VERSION", "9"), ("Content-Length", "2")], b"{}"),
         false => Vec::new(),
     });
     let (port, next) = (dying.address.port().to_string(), server.http().to_string());
-    let mut terminal = Pty::start(server.scratch(), &["-p", &port, "-a", &next]);
+    let mut terminal = Pty::start(server.temp_dir(), &["-p", &port, "-a", &next]);
     terminal.expect(&format!("{}> ", dying.address));
     terminal.press("SELECT 7 AS n\r");
     terminal.expect("| 7 |\n");
     terminal.expect(&format!("{next}> "));
     terminal.press(CTRL_D);
-    terminal.ends(0);
+    terminal.assert_exits(0);
 }
 
 #[test]
-fn a_person_is_told_that_nothing_can_be_reached() {
+fn an_unreachable_server_exits_with_status_3() {
     let home = tempfile::tempdir().unwrap();
     let mut terminal = Pty::start(home.path(), &["-p", &free_port().to_string()]);
     terminal.expect("ERR! no host available to perform the request\n");
-    terminal.ends(3);
+    terminal.assert_exits(3);
 }

@@ -28,36 +28,36 @@ const VOLATILE: [(&str, &str); 6] = [
 /// any.
 pub(crate) fn check(path: &Path, files: &[(&str, &str)]) -> Option<String> {
     let text = fs::read_to_string(path).expect("the transcript can be read");
-    let claim: String = text.lines().take_while(|line| line.starts_with('#')).collect();
+    let description: String = text.lines().take_while(|line| line.starts_with('#')).collect();
     let inputs: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("> ")).collect();
     let server = Server::fresh();
     for (name, content) in files {
-        fs::write(server.scratch().join(name), content).expect("a file can be written");
+        fs::write(server.temp_dir().join(name), content).expect("a file can be written");
     }
     let lines = inputs.iter().filter(|line| **line != END).map(|line| format!("{line}\n"));
     let ran = quorlite(&server, &[]).input(lines.collect::<String>()).run();
     let output = normalise(&ran.expect(), &server);
     let mut parts = output.split("{http}> ");
-    let mut found = format!("{claim}\n{}", parts.next().unwrap_or_default());
-    let mut asked = inputs.iter();
+    let mut actual = format!("{description}\n{}", parts.next().unwrap_or_default());
+    let mut remaining_inputs = inputs.iter();
     for part in parts {
-        let input = asked.next().unwrap_or(&"<a prompt too many>");
-        found.push_str(&format!("> {input}\n{part}"));
+        let input = remaining_inputs.next().unwrap_or(&"<a prompt too many>");
+        actual.push_str(&format!("> {input}\n{part}"));
     }
-    found.extend(asked.map(|input| format!("> {input}\n<never asked for>\n")));
-    if found == text {
+    actual.extend(remaining_inputs.map(|input| format!("> {input}\n<never asked for>\n")));
+    if actual == text {
         return None;
     }
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(path, found).expect("the transcript can be written");
+        fs::write(path, actual).expect("the transcript can be written");
         return None;
     }
-    Some(difference(path, &text, &found))
+    Some(difference(path, &text, &actual))
 }
 
-fn difference(path: &Path, expected: &str, found: &str) -> String {
+fn difference(path: &Path, expected: &str, actual: &str) -> String {
     let mut input = "";
-    for (number, (old, new)) in expected.lines().zip(found.lines()).enumerate() {
+    for (number, (old, new)) in expected.lines().zip(actual.lines()).enumerate() {
         if old.starts_with("> ") {
             input = old;
         }
@@ -66,7 +66,7 @@ fn difference(path: &Path, expected: &str, found: &str) -> String {
             return format!("{at}: {input}\n  expected {old}\n  found    {new}");
         }
     }
-    format!("{}: longer or shorter than expected, found:\n{found}", path.display())
+    format!("{}: longer or shorter than expected, found:\n{actual}", path.display())
 }
 
 fn normalise(text: &str, server: &Server) -> String {

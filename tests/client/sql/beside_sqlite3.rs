@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 
 use crate::client::program::{command, quorlite};
 use crate::support::server::Server;
-use crate::support::skipping::{lacks, skip};
+use crate::support::skipping::{skip, skip_if_missing};
 use crate::support::{Random, environment_number};
 
 const CALLS_PER_SEED: usize = 10;
@@ -58,7 +58,7 @@ const FIELDS: &str = "a~A~b~1~2~3~007~2.5~~ x ~\u{e9}~it's~\"\"~\"a,b|c\"~\"a\"\
 
 fn pick(random: &mut Random, choices: &'static str) -> &'static str {
     let all: Vec<&str> = choices.split('~').collect();
-    all[random.place(all.len())]
+    all[random.index(all.len())]
 }
 
 fn several(random: &mut Random, bound: u64, choices: &'static str) -> Vec<&'static str> {
@@ -100,7 +100,7 @@ fn database(random: &mut Random) -> String {
 /// Returns the contents of a random file for `.import`, in which every line begins with `start`.
 fn rows_file(random: &mut Random, start: &str) -> String {
     let (between, after) = (pick(random, ",~,~|~\t"), pick(random, "\n~\r\n"));
-    let bound = [4, 4, 13][random.place(3)];
+    let bound = [4, 4, 13][random.index(3)];
     let lines: Vec<String> = (0..random.below(6))
         .map(|_| start.to_owned() + &several(random, bound, FIELDS).join(between))
         .collect();
@@ -141,7 +141,7 @@ struct BothShells {
 
 impl BothShells {
     fn start() -> Option<Self> {
-        if lacks("sqlite3") {
+        if skip_if_missing("sqlite3") {
             return None;
         }
         let version = Command::new("sqlite3").arg("-version").output().unwrap().stdout;
@@ -154,18 +154,18 @@ impl BothShells {
 
     /// Runs both programs. Returns whether they agree in standard output and success.
     fn compare(&mut self, arguments: &[&str], input: &str) -> bool {
-        let folder = self.server.scratch();
-        fs::write(folder.join("input"), input).unwrap();
+        let dir = self.server.temp_dir();
+        fs::write(dir.join("input"), input).unwrap();
         let run = |program: &mut Command| {
-            program.args(["-init", "/dev/null", "a.db"]).args(arguments).current_dir(folder);
-            program.stdin(File::open(folder.join("input")).unwrap()).output().unwrap()
+            program.args(["-init", "/dev/null", "a.db"]).args(arguments).current_dir(dir);
+            program.stdin(File::open(dir.join("input")).unwrap()).output().unwrap()
         };
         let real = run(&mut Command::new("sqlite3"));
         let host = self.server.http().to_string();
-        let ours = run(command(folder).env("QUORLITE_HOST", host).arg("sqlite3"));
+        let ours = run(command(dir).env("QUORLITE_HOST", host).arg("sqlite3"));
         let is_equal = ours.stdout == real.stdout && ours.status.success() == real.status.success();
         if !is_equal {
-            let rows = fs::read_to_string(folder.join("rows")).unwrap_or_default();
+            let rows = fs::read_to_string(dir.join("rows")).unwrap_or_default();
             println!("arguments: {arguments:?}\nrows: {rows:?}\n{input:.2000}");
             print_difference(&real, &ours);
         }
@@ -179,10 +179,12 @@ impl BothShells {
     fn compare_random_call(&mut self, random: &mut Random) -> bool {
         let (options, lines) = (several(random, 4, OPTIONS), script(random));
         // In this mode `sqlite3` loses rows whose first field is empty.
-        let is_ascii = options.contains(&"-ascii") || lines.iter().any(|it| it == ".mode ascii");
+        let is_ascii =
+            options.contains(&"-ascii") || lines.iter().any(|line| line == ".mode ascii");
         let rows = rows_file(random, if is_ascii { "x" } else { "" });
-        fs::write(self.server.scratch().join("rows"), rows).unwrap();
-        let mut arguments: Vec<&str> = options.iter().flat_map(|it| it.split(' ')).collect();
+        fs::write(self.server.temp_dir().join("rows"), rows).unwrap();
+        let mut arguments: Vec<&str> =
+            options.iter().flat_map(|option| option.split(' ')).collect();
         if random.below(4) > 0 {
             return self.compare(&arguments, &lines.join("\n"));
         }
@@ -232,7 +234,7 @@ fn reals_have_the_digits_of_sqlite3() {
 fn long_results_and_files_are_equal_too() {
     let Some(mut both) = BothShells::start() else { return };
     let rows: Vec<String> = (0..1500).map(|row| format!("{row}|{}", "x".repeat(row))).collect();
-    fs::write(both.server.scratch().join("long"), rows.join("\n")).unwrap();
+    fs::write(both.server.temp_dir().join("long"), rows.join("\n")).unwrap();
     let odd = "CREATE TABLE u AS SELECT CAST(x'61ff' AS TEXT) AS a; ANALYZE u; SELECT * FROM u";
     assert!(both.compare(&[".import long t", odd, ".dump"], ""));
     for mode in ["-csv", "-json", "-line", "-column"] {
@@ -246,7 +248,7 @@ fn rare_files_are_imported_as_in_sqlite3() {
     let Some(mut both) = BothShells::start() else { return };
     let input = "BEGIN;\n.import --csv rows c\n.import --ascii rows a\n.dump";
     for rows in ["\u{feff}", "a,a,a_1,a_01\n\n1", "a\x1fb\x1e\x1e\"1\x1f2"] {
-        fs::write(both.server.scratch().join("rows"), rows).unwrap();
+        fs::write(both.server.temp_dir().join("rows"), rows).unwrap();
         assert!(both.compare(&[], input) && both.compare(&["-ascii"], input));
     }
 }

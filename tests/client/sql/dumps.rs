@@ -54,11 +54,11 @@ fn rows_counters_and_errors_are_those_of_plain_sqlite() {
 }
 
 #[test]
-fn a_bad_dump_is_named_by_its_line_and_changes_nothing() {
+fn a_bad_dump_reports_its_line_and_changes_nothing() {
     let (server, good) = (Server::fresh(), dump(4000));
     server.execute(&["CREATE TABLE live AS SELECT 1 a"]);
     let run = |command: &str, text: &str| {
-        fs::write(server.scratch().join("d"), text).unwrap();
+        fs::write(server.temp_dir().join("d"), text).unwrap();
         quorlite(&server, &[command, "d"]).run()
     };
     let repeated = good.replace("(3456,", "(7,");
@@ -94,7 +94,7 @@ fn a_server_that_refuses_shared_steps_is_asked_once_more() {
 }
 
 #[test]
-fn a_shared_step_takes_only_inserts_and_each_counts_as_a_statement() {
+fn a_shared_step_accepts_only_inserts_and_counts_each() {
     let server = Options::default().flags(&["-http-max-statements", "3"]).start();
     server.execute(&["CREATE TABLE t(a)"]);
     let post = |text: &str| {

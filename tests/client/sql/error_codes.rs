@@ -54,7 +54,7 @@ fn a_follower_passes_on_the_codes_that_a_request_asks_for() {
 }
 
 #[test]
-fn a_followed_import_leaves_out_a_row_whatever_its_trigger_says() {
+fn import_follow_skips_a_rejected_row_whatever_the_message() {
     let server = with_trigger();
     let input = format!("a\n{}\ngood\n", WORDS.join("\n"));
     let ran = quorlite(&server, &["import", "--follow", "-", "t"]).input(input).run();
@@ -62,7 +62,7 @@ fn a_followed_import_leaves_out_a_row_whatever_its_trigger_says() {
 }
 
 #[test]
-fn a_trigger_chooses_no_status() {
+fn a_trigger_message_does_not_change_the_exit_status() {
     let server = with_trigger();
     for words in WORDS {
         let sql = format!("INSERT INTO t VALUES('{words}');");

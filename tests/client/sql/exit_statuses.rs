@@ -24,7 +24,7 @@ fn against(
 }
 
 /// Runs the client against a server that responds with this JSON body and header.
-fn says(
+fn against_json(
     json: &'static str,
     header: &'static str,
     arguments: &[&str],
@@ -42,22 +42,22 @@ fn a_node_that_cannot_answer_now_is_status_4() {
         against(leaderless, arguments, "").fails(4, "leader not found");
     }
     let stale = r#"{"results":[],"error":"stale read"}"#;
-    says(stale, "", &["query", "--level", "none", "SELECT 1"], "").fails(4, "stale read");
+    against_json(stale, "", &["query", "--level", "none", "SELECT 1"], "").fails(4, "stale read");
     let unconfirmed = r#"{"results":[],"error":"leadership was not confirmed in time: try again"}"#;
-    says(unconfirmed, "", &["tables"], "").fails(4, "leadership was not confirmed");
+    against_json(unconfirmed, "", &["tables"], "").fails(4, "leadership was not confirmed");
 }
 
 #[test]
-fn what_may_have_been_done_is_status_6_and_named() {
+fn an_unknown_outcome_is_status_6_and_reports_its_lines() {
     let unknown = r#"{"results":[],"error":"leadership lost: the write may yet be applied"}"#;
     let header = "X-QUORLITE-OUTCOME: unknown";
-    says(unknown, header, &["execute", "DELETE FROM t"], "").fails(6, "may yet be applied");
+    against_json(unknown, header, &["execute", "DELETE FROM t"], "").fails(6, "may yet be applied");
     let script = "\nBEGIN;\nDELETE FROM t;\nDELETE FROM u;\nCOMMIT;\n";
-    let ran = says(unknown, header, &["script", "-"], script);
+    let ran = against_json(unknown, header, &["script", "-"], script);
     ran.fails(6, "quorlite: stdin:3: lines 3 to 4: ");
     ran.fails(6, "leadership lost: the write may yet be applied");
     let csv = "a,b\n1,2\n";
-    says(unknown, header, &["import", "-", "t"], csv).fails(6, "may yet be applied");
+    against_json(unknown, header, &["import", "-", "t"], csv).fails(6, "may yet be applied");
 
     // A truncated response means an unknown outcome for a write and a failure for a read.
     let cut = b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\nConnection: close\r\n\r\n{\"results\":[";
@@ -68,45 +68,45 @@ fn what_may_have_been_done_is_status_6_and_named() {
 }
 
 #[test]
-fn a_write_whose_answer_says_too_little_is_status_6() {
+fn a_write_with_an_incomplete_response_is_status_6() {
     let late = reply("408 Request Timeout", &[], b"queue wait timeout\n").leak();
     let queued = ["execute", "--queue", "--wait", "INSERT INTO t VALUES(1)"];
     against(late, &queued, "").fails(6, "nobody knows whether it was done");
     against(late, &["query", "SELECT 1"], "").fails(1, "queue wait timeout");
     for answer in [r#"{"results":["#, "<html>", "{}", r#"{"results":[]}"#] {
-        let says = |arguments: &[&str], input| says(answer, "", arguments, input);
-        says(&["execute", "DELETE FROM t"], "").fails(6, "nobody knows whether it was done");
-        says(&["script", "-"], "DELETE FROM t").fails(6, "nobody knows whether it was done");
-        let ran = says(&["import", "-", "t"], "a\n1\n");
+        let run = |arguments: &[&str], input| against_json(answer, "", arguments, input);
+        run(&["execute", "DELETE FROM t"], "").fails(6, "nobody knows whether it was done");
+        run(&["script", "-"], "DELETE FROM t").fails(6, "nobody knows whether it was done");
+        let ran = run(&["import", "-", "t"], "a\n1\n");
         ran.fails(6, "nobody knows whether it was done");
         assert!(!ran.stderr.contains("nothing was imported"), "{}", ran.stderr);
-        says(&["query", "SELECT 1"], "").fails(1, "the answer");
-        says(&["tables"], "").fails(1, "the answer");
+        run(&["query", "SELECT 1"], "").fails(1, "the answer");
+        run(&["tables"], "").fails(1, "the answer");
     }
-    let one = r#"{"results":[{"rows_affected":1}]}"#;
+    let one_result = r#"{"results":[{"rows_affected":1}]}"#;
     let two = ["execute", "DELETE FROM t; DELETE FROM u"];
-    says(one, "", &two, "").fails(6, "the answer has 1 results for 2 statements");
+    against_json(one_result, "", &two, "").fails(6, "the answer has 1 results for 2 statements");
     let failed = r#"{"results":[{"error":"no such table: t"}]}"#;
     let two = ["execute", "--transaction", "DELETE FROM t; DELETE FROM u"];
-    says(failed, "", &two, "").fails(1, "no such table: t (nothing was done)");
+    against_json(failed, "", &two, "").fails(1, "no such table: t (nothing was done)");
 }
 
 #[test]
-fn what_is_no_such_server_is_said() {
+fn a_wrong_or_missing_server_is_reported() {
     let page = reply("200 OK", &[], b"<html>").leak();
     against(page, &["query", "SELECT 1"], "").fails(1, "is the port right?");
     let uneven = r#"{"results":[{"columns":["a"],"types":[""],"values":[[1,2]]}]}"#;
-    says(uneven, "", &["query", "SELECT 1"], "").fails(1, "is the port right?");
-    let nobody = ["-H", "127.0.0.1", "-p", "1", "query", "SELECT 1"];
+    against_json(uneven, "", &["query", "SELECT 1"], "").fails(1, "is the port right?");
+    let closed_port = ["-H", "127.0.0.1", "-p", "1", "query", "SELECT 1"];
     let home = tempfile::tempdir().expect("a temporary directory can be made");
-    quorlite_alone(home.path(), &nobody).run().fails(3, "quorlite: cannot reach");
+    quorlite_alone(home.path(), &closed_port).run().fails(3, "quorlite: cannot reach");
 }
 
 #[test]
 fn a_signal_ends_a_script_with_status_9() {
     let server = Server::fresh();
     quorlite(&server, &["execute", "CREATE TABLE t(a)"]).run().expect();
-    let mut script = command(server.scratch());
+    let mut script = command(server.temp_dir());
     script.args([
         "-H",
         "127.0.0.1",
@@ -128,14 +128,14 @@ fn a_signal_ends_a_script_with_status_9() {
     let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("it is a process");
     kill_process(id, Signal::INT).expect("it can be signalled");
     assert_eq!(child.wait().expect("it can be waited for").code(), Some(9));
-    let said = std::io::read_to_string(child.stderr.take().expect("it was piped"));
+    let stderr = std::io::read_to_string(child.stderr.take().expect("it was piped"));
     let last = "quorlite: stdin: 2 statements are done, up to line 3\n";
-    assert_eq!(said.expect("it is text"), last);
+    assert_eq!(stderr.expect("it is text"), last);
     drop(input);
 }
 
 #[test]
-fn a_reader_that_leaves_is_nobody_to_tell() {
+fn a_closed_stdout_exits_silently_with_status_8() {
     let server = Server::fresh();
     let many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100000) \
                 SELECT i, 'some text' FROM n";

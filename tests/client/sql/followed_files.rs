@@ -10,9 +10,9 @@ use crate::support::server::{START_MAX, Server};
 
 /// Runs a shell script that acts as the file's writer or as log rotation. Its function `rows`
 /// prints a CSV line for each argument.
-fn act(folder: &Path, script: &str) {
+fn run_script(dir: &Path, script: &str) {
     let script = format!(r#"rows() {{ printf '%s,x\r\n' "$@"; }}; {script}"#);
-    let ran = Command::new("sh").args(["-ec", &script]).current_dir(folder).status();
+    let ran = Command::new("sh").args(["-ec", &script]).current_dir(dir).status();
     assert!(ran.expect("the shell starts").success(), "{script}");
 }
 
@@ -44,13 +44,13 @@ fn a_file_is_followed_through_rotations_with_and_without_restarts() {
         let mut client = None;
         for (script, last) in steps {
             drop(client.take_if(|_| restarts));
-            act(server.scratch(), &format!("f={file}; {script}"));
+            run_script(server.temp_dir(), &format!("f={file}; {script}"));
             client.get_or_insert_with(|| follow(&server, &[file]));
             await_up_to(&server, last);
         }
     }
-    let said = std::fs::read_to_string(server.scratch().join("errors")).unwrap();
-    assert!(!said.contains("left out"), "{said}");
+    let stderr = std::fs::read_to_string(server.temp_dir().join("errors")).unwrap();
+    assert!(!stderr.contains("left out"), "{stderr}");
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn lines_that_may_be_missing_from_a_file_are_reported() {
         ("rm m; rows 12 >m", 12, "is gone or rewritten"),
         ("echo packed >m.1.xz; rows 13 >>m", 13, "cannot read m.1.xz"),
     ] {
-        act(server.scratch(), script);
+        run_script(server.temp_dir(), script);
         let _client = follow(&server, &["m"]);
         await_up_to(&server, last);
         await_message(&server, words);
@@ -76,7 +76,7 @@ fn lines_that_may_be_missing_from_a_file_are_reported() {
 #[test]
 fn edits_and_copies_by_hand_repeat_no_row() {
     let server = server();
-    act(server.scratch(), "echo n,note >m; seq -f %.0f,$(printf %0100d 0) 40 >>m");
+    run_script(server.temp_dir(), "echo n,note >m; seq -f %.0f,$(printf %0100d 0) 40 >>m");
     let _client = follow(&server, &["m"]);
     await_up_to(&server, 40);
     for (script, last) in [
@@ -86,7 +86,7 @@ fn edits_and_copies_by_hand_repeat_no_row() {
         ("cp m m-20260501; until [ m -nt m-20260501 ]; do sleep .1; touch m; done", 43),
         ("rows 44 >>m; mv m m.1; rows 45 >m", 45),
     ] {
-        act(server.scratch(), script);
+        run_script(server.temp_dir(), script);
         await_up_to(&server, last);
     }
     await_message(&server, "m: the file was edited, and the import goes on after line 40");
@@ -96,37 +96,37 @@ fn edits_and_copies_by_hand_repeat_no_row() {
 fn the_rest_of_a_line_that_a_truncation_has_cut_is_no_row() {
     let server = server();
     // Only the creation time distinguishes a copy from a renamed file.
-    if std::fs::metadata(server.scratch()).unwrap().created().is_err() {
+    if std::fs::metadata(server.temp_dir()).unwrap().created().is_err() {
         return;
     }
-    act(server.scratch(), "echo n,note >m; rows 1 >>m; printf 7 >>m");
+    run_script(server.temp_dir(), "echo n,note >m; rows 1 >>m; printf 7 >>m");
     let _client = follow(&server, &["m"]);
     await_up_to(&server, 1);
-    act(server.scratch(), "until [ now -nt m ]; do sleep .1; touch now; done");
-    act(server.scratch(), "cp m m.1; rows 8 2 >m");
+    run_script(server.temp_dir(), "until [ now -nt m ]; do sleep .1; touch now; done");
+    run_script(server.temp_dir(), "cp m m.1; rows 8 2 >m");
     await_up_to(&server, 2);
     await_message(&server, "m:1: \"8,x\" may be the rest of a line");
 }
 
 #[test]
-fn a_position_is_shared_by_importers_and_goes_back_with_a_restore() {
+fn a_position_is_shared_by_importers_and_reset_by_a_restore() {
     let server = server();
     let run = |words: &[&str]| quorlite(&server, words).run().expect();
-    act(server.scratch(), "echo n,note >m; rows 1 >>m");
+    run_script(server.temp_dir(), "echo n,note >m; rows 1 >>m");
     let clients = [follow(&server, &["m"]), follow(&server, &["--batch=1", "m"])];
     await_up_to(&server, 1);
     run(&["backup", "one.db"]);
-    act(server.scratch(), "rows 2 100 3 >>m");
+    run_script(server.temp_dir(), "rows 2 100 3 >>m");
     await_up_to(&server, 3);
     run(&["restore", "--yes", "one.db"]);
-    act(server.scratch(), "rows 4 >>m");
+    run_script(server.temp_dir(), "rows 4 >>m");
     await_up_to(&server, 4);
     await_message(&server, "has changed the stored position");
     drop(clients);
     let history = run(&["history", "-n", "0"]);
     assert!(!history.contains("quorlite_keys") && !history.contains("SELECT"), "{history}");
 
-    act(server.scratch(), "cp m other");
+    run_script(server.temp_dir(), "cp m other");
     quorlite(&server, &["import", "--follow", "other", "t"]).run().fails(2, "--source");
     let _other = follow(&server, &["--source=other", "other"]);
     await_rows(&server, "1,2,3,4,1,2,3,4");
@@ -135,10 +135,10 @@ fn a_position_is_shared_by_importers_and_goes_back_with_a_restore() {
 #[test]
 fn a_position_outlasts_other_keys_and_a_wrong_set_up() {
     let server = server();
-    act(server.scratch(), "rows 1 2 $(seq 100 199) >m");
+    run_script(server.temp_dir(), "rows 1 2 $(seq 100 199) >m");
     let wrong = ["import", "--follow", "--no-header", "m", "t"];
     quorlite(&server, &wrong).run().fails(7, "no line of m fits");
-    act(server.scratch(), "rows 1 2 >m");
+    run_script(server.temp_dir(), "rows 1 2 >m");
     let words = ["--no-header", "--columns=n,note", "m"];
     let client = follow(&server, &words);
     await_up_to(&server, 2);
@@ -149,7 +149,7 @@ fn a_position_outlasts_other_keys_and_a_wrong_set_up() {
     ]);
     quorlite(&server, &["execute", "--once", "DELETE FROM t WHERE 0"]).run().expect();
     assert_eq!(server.value("SELECT count(*) FROM quorlite_keys WHERE at = 0"), 1);
-    act(server.scratch(), "rows 3 >>m");
+    run_script(server.temp_dir(), "rows 3 >>m");
     let _client = follow(&server, &words);
     await_up_to(&server, 3);
     assert_eq!(server.value("SELECT min(place) FROM quorlite_keys"), 2_000_000);
@@ -160,13 +160,16 @@ fn a_new_header_with_an_unknown_name_ends_the_import_until_the_column_is_added()
     let server = server();
     for (file, header, row) in [("a", "volts,n,note", "9,3,x"), ("b", "n,volts", "3,9")] {
         server.execute(&["DROP TABLE t"]);
-        act(server.scratch(), &format!("echo n,note >{file}; rows 1 >>{file}"));
+        run_script(server.temp_dir(), &format!("echo n,note >{file}; rows 1 >>{file}"));
         let mut client = follow(&server, &["--create", "--source", file, file]);
         let exists = || server.value("SELECT count(*) FROM pragma_table_info('t')") != 0;
         eventually("the table", START_MAX, || exists().then_some(()));
-        act(server.scratch(), &format!("printf '%s\n' note,n x,2 n,note >>{file}"));
+        run_script(server.temp_dir(), &format!("printf '%s\n' note,n x,2 n,note >>{file}"));
         await_up_to(&server, 2);
-        act(server.scratch(), &format!("mv {file} {file}.1; printf '%s\n' {header} {row} >{file}"));
+        run_script(
+            server.temp_dir(),
+            &format!("mv {file} {file}.1; printf '%s\n' {header} {row} >{file}"),
+        );
         assert_eq!(client.status(), Some(1));
         await_message(&server, "table t has no column named volts: add it");
         server.execute(&["ALTER TABLE t ADD volts"]);
@@ -185,7 +188,7 @@ fn skipped_lines_and_decimal_commas_are_remembered_through_restarts() {
         ("mv m m.2; printf '%s;x\n' 3 4 5 >m", "1.5,1000,2,3,4,5"),
         ("mv m m.1; printf '%s\n' 'note;n' 'x;6' >m", "1.5,1000,2,3,4,5,6"),
     ] {
-        act(server.scratch(), script);
+        run_script(server.temp_dir(), script);
         let _client = follow(&server, &["--skip-lines=1,3", "m"]);
         await_rows(&server, rows);
     }
@@ -193,17 +196,17 @@ fn skipped_lines_and_decimal_commas_are_remembered_through_restarts() {
 }
 
 #[test]
-fn a_position_that_parts_from_its_rows_is_reported() {
+fn a_position_separated_from_its_rows_is_reported() {
     let server = server();
     let run = |words: &[&str]| quorlite(&server, words).run();
     run(&["backup", "empty.db"]).expect();
     server.execute(&["INSERT INTO t(n) VALUES(1)"]);
-    act(server.scratch(), "echo n,note >m; rows 2 >>m");
+    run_script(server.temp_dir(), "echo n,note >m; rows 2 >>m");
     let _client = follow(&server, &["-q", "m"]);
     await_up_to(&server, 2);
     await_message(&server, "The table has rows already");
-    let placeholder = server.scratch().join("a.db");
-    act(server.scratch(), "echo moved >a.db");
+    let placeholder = server.temp_dir().join("a.db");
+    run_script(server.temp_dir(), "echo moved >a.db");
     let dump = quorlite(&server, &["sqlite3", "a.db", ".dump"]);
     let dump = dump.environment("QUORLITE_PLACEHOLDER", placeholder.to_str().unwrap()).run();
     let restore = run(&["restore", "--yes", "--table", "t", "empty.db"]);
@@ -214,11 +217,11 @@ fn a_position_that_parts_from_its_rows_is_reported() {
 }
 
 #[test]
-fn a_file_that_is_slowly_written_anew_repeats_no_row() {
+fn a_file_that_is_slowly_rewritten_repeats_no_row() {
     let server = server();
-    act(server.scratch(), "echo n,note >all; rows $(seq 41) >>all; head -n 41 all >m");
+    run_script(server.temp_dir(), "echo n,note >all; rows $(seq 41) >>all; head -n 41 all >m");
     let _client = follow(&server, &["m"]);
     await_up_to(&server, 40);
-    act(server.scratch(), "{ sleep .5; head -n 9 all; sleep .5; tail -n +10 all; } >m");
+    run_script(server.temp_dir(), "{ sleep .5; head -n 9 all; sleep .5; tail -n +10 all; } >m");
     await_up_to(&server, 41);
 }

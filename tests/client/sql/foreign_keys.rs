@@ -5,7 +5,7 @@ use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::Options;
 
 #[test]
-fn each_request_behind_the_pragma_begins_with_it() {
+fn each_request_after_the_pragma_begins_with_it() {
     let answer = br#"{"results":[{},{},{}]}"#;
     let fake = Fake::start(|head| match head.contains("/v3/") {
         true => reply("404 Not Found", &[], b""),
@@ -34,7 +34,7 @@ fn each_request_behind_the_pragma_begins_with_it() {
 }
 
 #[test]
-fn the_off_of_a_piped_file_lasts_with_a_warning_unless_it_opens_a_dump() {
+fn a_piped_pragma_off_persists_with_a_warning_except_in_a_dump() {
     let server = Options::default().flags(&["-fk"]).start();
     for (rest, setting) in [
         ("BEGIN TRANSACTION; CREATE TABLE t(a); COMMIT;", 1),
@@ -74,7 +74,7 @@ fn a_migration_in_two_calls_keeps_the_child_rows() {
 }
 
 #[test]
-fn a_server_that_does_not_confirm_that_causes_a_warning() {
+fn a_server_that_does_not_confirm_the_setting_causes_a_warning() {
     let fake = Fake::start(|_| reply("200 OK", &[], br#"{"results":[{},{}]}"#));
     let (home, port) = (tempfile::tempdir().unwrap(), fake.address.port().to_string());
     let call = quorlite_alone(home.path(), &["-q", "-p", &port, "execute"]);

@@ -28,10 +28,10 @@ fn count(server: &Server, table: &str) -> String {
 
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
-fn a_large_file_goes_in_whole_or_not_at_all() {
+fn a_large_file_is_imported_atomically() {
     let server = Server::fresh();
     let csv = large();
-    fs::write(server.scratch().join("l.csv"), &csv).expect("it can be written");
+    fs::write(server.temp_dir().join("l.csv"), &csv).expect("it can be written");
     let ran = quorlite(&server, &["import", "--create", "l.csv", "l"]).run();
     assert_eq!((ran.status, ran.stderr.as_str()), (Some(0), "50000 rows imported into l\n"));
     assert_eq!(count(&server, "l"), "50000|50000\n");
@@ -41,15 +41,15 @@ fn a_large_file_goes_in_whole_or_not_at_all() {
         let bytes = format!("{csv}{bad}\n").replace('\u{fffd}', "?").into_bytes();
         let bytes: Vec<u8> =
             bytes.iter().map(|byte| if *byte == b'?' { 0xff } else { *byte }).collect();
-        fs::write(server.scratch().join("bad.csv"), &bytes).expect("it can be written");
-        let place = format!("{}: ", 2 * ROWS + 2);
+        fs::write(server.temp_dir().join("bad.csv"), &bytes).expect("it can be written");
+        let location = format!("{}: ", 2 * ROWS + 2);
         let ran = quorlite(&server, &["import", "bad.csv", "l"]).run();
-        ran.fails(7, &format!("bad.csv:{place}"));
+        ran.fails(7, &format!("bad.csv:{location}"));
         ran.fails(7, "nothing was imported");
         quorlite(&server, &["import", "-", "l"])
             .input(&bytes)
             .run()
-            .fails(7, &format!("stdin:{place}"));
+            .fails(7, &format!("stdin:{location}"));
     }
     assert_eq!(count(&server, "l"), "50000|50000\n");
 
@@ -67,12 +67,12 @@ fn a_large_file_goes_in_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_batch_with_an_unknown_outcome_says_how_many_rows_are_in() {
+fn a_batch_with_an_unknown_outcome_reports_the_imported_rows() {
     let is_write = |head: &str| head.starts_with("POST /db/execute");
-    let asked = AtomicUsize::new(0);
+    let write_count = AtomicUsize::new(0);
     let fake = Fake::start(move |head| match head {
         _ if !is_write(head) => reply("401 Unauthorized", &[], b""),
-        _ if asked.fetch_add(1, Ordering::Relaxed) == 0 => {
+        _ if write_count.fetch_add(1, Ordering::Relaxed) == 0 => {
             reply("200 OK", &[], br#"{"results":[{"rows_affected":1},{"rows_affected":1}]}"#)
         }
         _ => Vec::new(),
@@ -87,7 +87,7 @@ fn a_batch_with_an_unknown_outcome_says_how_many_rows_are_in() {
 }
 
 #[test]
-fn who_may_not_load_is_told_while_it_is_sent() {
+fn a_refusal_during_the_upload_is_reported() {
     let fake = Fake::start(|_| reply("401 Unauthorized", &[], b""));
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     fs::write(home.path().join("l.csv"), large()).expect("it can be written");

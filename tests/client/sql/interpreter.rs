@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::client::program::quorlite;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 /// Pairs of arguments and standard input. They run in order on one database.
 const SCRIPTS: &[(&[&str], &str)] = &[
@@ -66,14 +66,14 @@ const SCRIPTS: &[(&[&str], &str)] = &[
 
 #[test]
 fn output_and_status_are_those_of_sqlite3() {
-    if lacks("sqlite3") {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let (server, home) = (Server::fresh(), tempfile::tempdir().unwrap());
     server.execute(&["PRAGMA foreign_keys=ON"]);
-    for folder in [server.scratch(), home.path()] {
-        fs::write(folder.join("bad.sql"), "SELECT 7;\nSELECT x;\nSELECT 8;\n").unwrap();
-        fs::write(folder.join("quit.sql"), "SELECT 7;\n.quit\nSELECT 8;\n").unwrap();
+    for dir in [server.temp_dir(), home.path()] {
+        fs::write(dir.join("bad.sql"), "SELECT 7;\nSELECT x;\nSELECT 8;\n").unwrap();
+        fs::write(dir.join("quit.sql"), "SELECT 7;\n.quit\nSELECT 8;\n").unwrap();
     }
     for (arguments, input) in SCRIPTS {
         let words = [&["sqlite3", "a.db"], *arguments].concat();
@@ -87,14 +87,15 @@ fn output_and_status_are_those_of_sqlite3() {
             .unwrap();
         let ours = quorlite(&server, &words).input(input).run();
         // For SQL in an argument, 3.40 exits with SQLite's result code, and 3.53 with 1.
-        let status = real.status.code().map(|it| if arguments.is_empty() { it } else { it.min(1) });
+        let status =
+            real.status.code().map(|code| if arguments.is_empty() { code } else { code.min(1) });
         let wanted = (String::from_utf8(real.stdout).unwrap(), status);
         assert_eq!((ours.stdout, ours.status), wanted, "{arguments:?} {input}\n{}", ours.stderr);
     }
 }
 
 #[test]
-fn what_is_not_supported_is_named_and_ends_the_script() {
+fn an_unsupported_feature_is_reported_and_ends_the_script() {
     let server = Server::fresh();
     let run = |words: &[&str], first: &str| {
         let input = format!("\n{first}\nCREATE TABLE t(a);");
@@ -117,7 +118,7 @@ fn what_is_not_supported_is_named_and_ends_the_script() {
 #[test]
 fn a_link_called_sqlite3_is_that_command() {
     let server = Server::fresh();
-    let link = server.scratch().join("sqlite3");
+    let link = server.temp_dir().join("sqlite3");
     std::os::unix::fs::symlink(client_program(), &link).unwrap();
     let mut command = Command::new(link);
     command.env_clear().env("QUORLITE_HOST", server.http().to_string());
@@ -125,7 +126,7 @@ fn a_link_called_sqlite3_is_that_command() {
 }
 
 #[test]
-fn script_obeys_dot_commands_or_says_that_it_does_not() {
+fn script_runs_dot_commands_or_warns_that_it_ignores_them() {
     let server = Server::fresh();
     let run = |more: &[&str], input: &str| {
         quorlite(&server, &[&["script", "-"], more].concat()).input(input).run()
@@ -141,8 +142,8 @@ fn script_obeys_dot_commands_or_says_that_it_does_not() {
     assert!(ran.stderr.contains("stdin:2: .timer is not supported"), "{}", ran.stderr);
     assert_eq!(ran.expect(), "made\n");
 
-    fs::write(server.scratch().join("rows"), "1\n2\n").unwrap();
-    fs::write(server.scratch().join("bad.sql"), "INSERT INTO t VALUES(3);\nnonsense;").unwrap();
+    fs::write(server.temp_dir().join("rows"), "1\n2\n").unwrap();
+    fs::write(server.temp_dir().join("bad.sql"), "INSERT INTO t VALUES(3);\nnonsense;").unwrap();
     run(&["--transaction"], ".import rows t\n.read bad.sql\n").fails(1, "bad.sql:2: near");
     assert_eq!(server.value("SELECT count(*) FROM t"), 0);
 }
@@ -174,7 +175,7 @@ fn execute_and_query_skip_the_tuning_pragmas_of_a_file() {
 fn dot_backup_replaces_only_a_database_or_an_empty_file() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a)"]);
-    let path = server.scratch().join("old");
+    let path = server.temp_dir().join("old");
     let backup = || quorlite(&server, &["sqlite3", "a.db", ".backup old"]).run();
     fs::write(&path, "notes").unwrap();
     backup().fails(1, "old is not a database");

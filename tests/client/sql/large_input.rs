@@ -22,15 +22,15 @@ fn with_table(server: Server) -> Server {
 }
 
 #[test]
-fn a_large_transaction_waits_on_disk() {
+fn a_large_transaction_is_buffered_on_disk() {
     let server = with_table(Server::fresh());
-    let peak = |entrance: &[&str], rows: usize| -> u64 {
+    let peak = |arguments: &[&str], rows: usize| -> u64 {
         // The test never reads this large result, so the client stays alive to be measured.
         let last = "UPDATE t SET a = 0 WHERE id = 2 RETURNING hex(zeroblob(50000));";
-        let path = server.scratch().join("d");
+        let path = server.temp_dir().join("d");
         fs::write(&path, dump(rows) + last).unwrap();
-        let mut client = command(server.scratch());
-        client.args(["-H", &server.http().to_string(), "--http-timeout", "10m"]).args(entrance);
+        let mut client = command(server.temp_dir());
+        client.args(["-H", &server.http().to_string(), "--http-timeout", "10m"]).args(arguments);
         client.stdin(File::open(path).unwrap()).stdout(Stdio::piped());
         let client = Running(client.spawn().unwrap());
         eventually("the rows are there", Duration::from_secs(300), || {
@@ -40,21 +40,21 @@ fn a_large_transaction_waits_on_disk() {
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
         line.trim_end_matches("kB").trim().parse().unwrap()
     };
-    for entrance in [&["sqlite3", "a.db"][..], &["execute"]] {
-        let (small, large) = (peak(entrance, 1), peak(entrance, 5000));
-        assert!(large < small + 12_000, "{entrance:?}: {small} kB grew to {large} kB");
+    for arguments in [&["sqlite3", "a.db"][..], &["execute"]] {
+        let (small, large) = (peak(arguments, 1), peak(arguments, 5000));
+        assert!(large < small + 12_000, "{arguments:?}: {small} kB grew to {large} kB");
     }
 }
 
 #[test]
-fn rows_on_disk_keep_their_lines_and_their_rules() {
+fn buffered_rows_keep_their_line_numbers_and_error_handling() {
     let server = with_table(Server::fresh());
     let bad = dump(1200)
         .replace("(1150,", "(7,")
         .replace("\nINSERT INTO t VALUES(1151", "INSERT INTO t VALUES(1151");
-    fs::write(server.scratch().join("d"), bad).unwrap();
-    for entrance in [&["script", "d"][..], &["script", "--transaction", "--once", "d"]] {
-        quorlite(&server, entrance).run().fails(1, "d:1150: UNIQUE constraint failed");
+    fs::write(server.temp_dir().join("d"), bad).unwrap();
+    for arguments in [&["script", "d"][..], &["script", "--transaction", "--once", "d"]] {
+        quorlite(&server, arguments).run().fails(1, "d:1150: UNIQUE constraint failed");
         assert_eq!(server.value("SELECT count(*) FROM t"), 0);
     }
     quorlite(&server, &["sqlite3", "a.db", ".read d"]).run().fails(1, "d:1150: UNIQUE");
@@ -63,7 +63,7 @@ fn rows_on_disk_keep_their_lines_and_their_rules() {
 }
 
 #[test]
-fn they_need_neither_a_disk_nor_large_requests() {
+fn a_large_dump_needs_neither_temp_files_nor_large_requests() {
     let server = with_table(Options::default().flags(&["-http-max-statements", "20"]).start());
     let call = quorlite(&server, &["script", "-"]).environment("TMPDIR", "/proc");
     call.input(dump(1200)).run().expect();
@@ -71,22 +71,22 @@ fn they_need_neither_a_disk_nor_large_requests() {
 }
 
 #[test]
-fn a_statement_without_an_end_gets_a_sentence() {
+fn an_unterminated_statement_gets_an_error_message() {
     let server = Server::fresh();
-    for entrance in ["sqlite3 a.db", "execute", "query", ""] {
+    for arguments in ["sqlite3 a.db", "execute", "query", ""] {
         for (cut, words) in [("cat", "too long: the limit is"), ("head -c 1100000", "ends inside")]
         {
             let line = format!(
                 "(printf \"SELECT '\"; tr '\\0' x </dev/zero) | {cut} | \
-                 (ulimit -v 150000; exec \"$0\" -H {} {entrance})",
+                 (ulimit -v 150000; exec \"$0\" -H {} {arguments})",
                 server.http()
             );
             let mut shell = Command::new("sh");
-            shell.args(["-c", &line, client_program()]).env("HOME", server.scratch());
-            let ran = shell.current_dir(server.scratch()).output().unwrap();
-            let said = String::from_utf8_lossy(&ran.stderr);
-            let is_told = matches!(ran.status.code(), Some(2 | 7)) && said.contains(words);
-            assert!(is_told, "{entrance}: {}: {said}", ran.status);
+            shell.args(["-c", &line, client_program()]).env("HOME", server.temp_dir());
+            let ran = shell.current_dir(server.temp_dir()).output().unwrap();
+            let stderr = String::from_utf8_lossy(&ran.stderr);
+            let is_reported = matches!(ran.status.code(), Some(2 | 7)) && stderr.contains(words);
+            assert!(is_reported, "{arguments}: {}: {stderr}", ran.status);
         }
     }
 }

@@ -35,9 +35,9 @@ fn follow(server: &Server, options: &[&str]) -> Running {
 fn shell(server: &Server, line: &str) -> Command {
     let programs = std::path::Path::new(client_program()).parent().unwrap().display();
     let mut shell = Command::new("sh");
-    shell.args(["-c", line]).current_dir(server.scratch()).stdin(Stdio::null());
+    shell.args(["-c", line]).current_dir(server.temp_dir()).stdin(Stdio::null());
     shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()));
-    shell.env("HOME", server.scratch()).env("QUORLITE_HOST", server.http().to_string());
+    shell.env("HOME", server.temp_dir()).env("QUORLITE_HOST", server.http().to_string());
     shell
 }
 
@@ -55,7 +55,7 @@ fn other_numbers_decide_the_decimal_sign_in_every_mode() {
             assert_eq!(server.value("SELECT group_concat(n) FROM t"), rows, "{mode:?}");
         }
     }
-    fs::write(server.scratch().join("log"), "note;n\na;2.345\nb;1,5\n").unwrap();
+    fs::write(server.temp_dir().join("log"), "note;n\na;2.345\nb;1,5\n").unwrap();
     let _client = quorlite(&server, &["import", "--follow", "log", "t"]).start();
     await_rows(&server, "1234,2345,1.5");
     await_message(&server, "waiting for more lines in log");
@@ -114,7 +114,7 @@ fn a_new_key_costs_no_row_and_is_stored_once_it_has_a_column() {
         server.query("SELECT n, note, rssi FROM t WHERE x > 0"),
         json!([[1, null, null], [2, "a,'b", null], [3, null, null], [4, null, -72]])
     );
-    let errors = fs::read_to_string(server.scratch().join("errors")).unwrap();
+    let errors = fs::read_to_string(server.temp_dir().join("errors")).unwrap();
     assert_eq!(errors.matches("named rssi, so rows are stored without").count(), 1, "{errors}");
     assert!(errors.contains("bad lines: 1; rows with values that have no column: 2"), "{errors}");
 
@@ -198,7 +198,7 @@ fn the_printed_command_outlasts_the_writers_of_a_named_pipe() {
 #[test]
 fn a_stray_quote_is_refused_with_its_line_when_memory_is_limited() {
     let server = server();
-    for (start, arguments, status, place) in [
+    for (start, arguments, status, location) in [
         ("note\\n\"cut", "import - t", 7, "stdin:2: "),
         ("note\\n\"cut", "import --batch 100 - t", 7, "stdin:2: "),
         ("{}\\n{\"note\":\"cut", "import --batch 100 - t", 7, "stdin:2: "),
@@ -211,9 +211,9 @@ fn a_stray_quote_is_refused_with_its_line_when_memory_is_limited() {
         let ran = shell(&server, &line).output().unwrap();
         let errors = String::from_utf8_lossy(&ran.stderr);
         assert_eq!(ran.status.code(), Some(status), "{arguments}: {errors}");
-        assert!(errors.contains(&format!("{place}the record that begins here")), "{errors}");
+        assert!(errors.contains(&format!("{location}the record that begins here")), "{errors}");
     }
-    fs::write(server.scratch().join("large"), format!("note\n\"{}\"\n", "x".repeat(3 << 20)))
+    fs::write(server.temp_dir().join("large"), format!("note\n\"{}\"\n", "x".repeat(3 << 20)))
         .unwrap();
     assert!(
         shell(&server, "ulimit -v 150000; quorlite import large t").status().unwrap().success()

@@ -31,7 +31,7 @@ mod shell_scripts;
 use std::path::Path;
 
 use crate::client::transcript;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 /// Each transcript runs on its own server. Its first line describes the test.
 const TRANSCRIPTS: [&str; 13] = [
@@ -52,12 +52,12 @@ const TRANSCRIPTS: [&str; 13] = [
 
 #[test]
 fn sessions_print_what_the_transcripts_show() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/client/scripts");
-    let can_run = |name: &&&str| **name != "schema_and_tables.txt" || !lacks("sqlite3");
-    let found: Vec<String> = TRANSCRIPTS
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/client/scripts");
+    let can_run = |name: &&&str| **name != "schema_and_tables.txt" || !skip_if_missing("sqlite3");
+    let differences: Vec<String> = TRANSCRIPTS
         .iter()
         .filter(can_run)
-        .filter_map(|name| transcript::check(&folder.join(name)))
+        .filter_map(|name| transcript::check(&dir.join(name)))
         .collect();
-    assert!(found.is_empty(), "{}", found.join("\n"));
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
 }

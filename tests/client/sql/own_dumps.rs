@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::client::program::quorlite;
 use crate::support::database;
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 const TABLES: &str = "
     CREATE TABLE owner(id INTEGER PRIMARY KEY AUTOINCREMENT, name CHECK(name <> ''));
@@ -21,7 +21,7 @@ const TABLES: &str = "
 const SEARCH: &str = "SELECT count(*) FROM notes('milk'), bare('tea'), old, area \
                       WHERE old MATCH 'rice' AND x < 5";
 
-const ENTRANCES: [&[&str]; 8] = [
+const ENTRY_POINTS: [&[&str]; 8] = [
     &["sqlite3", "a.db"],
     &["sqlite3", "a.db", ".read d.sql"],
     &["script", "d.sql"],
@@ -45,9 +45,9 @@ fn drop_tables(server: &Server) {
 }
 
 #[test]
-fn dumps_with_virtual_tables_load_through_each_entrance() {
+fn dumps_with_virtual_tables_load_through_each_entry_point() {
     let server = filled();
-    let (plain, copy) = (server.scratch().join("plain.db"), server.scratch().join("copy.db"));
+    let (plain, copy) = (server.temp_dir().join("plain.db"), server.temp_dir().join("copy.db"));
     database::create(&plain, TABLES);
     // Dumps differ in how they quote the names of shadow tables.
     let contents = |path| database::contents(path).join("\n").replace(['\'', '"', '\\'], "");
@@ -55,24 +55,24 @@ fn dumps_with_virtual_tables_load_through_each_entrance() {
         quorlite(&server, &["sqlite3", "a.db", ".dump"]).run().expect(),
         quorlite(&server, &["dump"]).run().expect(),
     ];
-    if !lacks("sqlite3") {
+    if !skip_if_missing("sqlite3") {
         let real = Command::new("sqlite3").arg(&plain).arg(".dump").output().unwrap();
         dumps.push(String::from_utf8(real.stdout).unwrap());
     }
     for dump in &dumps {
-        fs::write(server.scratch().join("d.sql"), dump).unwrap();
-        for entrance in ENTRANCES {
+        fs::write(server.temp_dir().join("d.sql"), dump).unwrap();
+        for arguments in ENTRY_POINTS {
             drop_tables(&server);
-            quorlite(&server, entrance).input(dump).run().expect();
-            assert_eq!(server.value(SEARCH), 1, "{entrance:?}");
+            quorlite(&server, arguments).input(dump).run().expect();
+            assert_eq!(server.value(SEARCH), 1, "{arguments:?}");
             fs::write(&copy, server.get("/db/backup").body).unwrap();
-            assert_eq!(contents(&copy), contents(&plain), "{entrance:?}");
+            assert_eq!(contents(&copy), contents(&plain), "{arguments:?}");
         }
     }
 }
 
 #[test]
-fn such_a_dump_loads_whole_or_not_at_all() {
+fn a_dump_with_virtual_tables_loads_atomically() {
     let server = filled();
     let dump = quorlite(&server, &["sqlite3", "a.db", ".dump"]).run().expect();
     drop_tables(&server);
@@ -84,8 +84,8 @@ fn such_a_dump_loads_whole_or_not_at_all() {
         ("TRANSACTION;", "TRANSACTION;\nDROP TABLE absent;", "no such table: absent"),
         ("foreign_keys=OFF", "foreign_keys=ON", "quorlite restore"),
     ] {
-        for entrance in [&["sqlite3", "a.db"][..], &["script", "--keep-going", "-"], &[]] {
-            let ran = quorlite(&server, entrance).input(dump.replace(old, new)).run();
+        for arguments in [&["sqlite3", "a.db"][..], &["script", "--keep-going", "-"], &[]] {
+            let ran = quorlite(&server, arguments).input(dump.replace(old, new)).run();
             assert!(ran.stdout.contains(words) || ran.stderr.contains(words), "{new}: {ran:?}");
             let left = "SELECT count(*) FROM sqlite_schema WHERE name <> 'sqlite_sequence'";
             assert_eq!(server.value(left), 0, "{new}: {ran:?}");

@@ -27,8 +27,8 @@ pub(super) fn await_rows(server: &Server, rows: &str) {
 }
 
 pub(super) fn await_message(server: &Server, words: &str) {
-    let said = || std::fs::read_to_string(server.scratch().join("errors")).unwrap();
-    eventually(words, START_MAX, || said().contains(words).then_some(()));
+    let stderr = || std::fs::read_to_string(server.temp_dir().join("errors")).unwrap();
+    eventually(words, START_MAX, || stderr().contains(words).then_some(()));
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_batch_ends_at_a_pause_also_within_a_row() {
 }
 
 #[test]
-fn bad_lines_are_named_and_the_rest_go_on() {
+fn bad_lines_are_reported_and_the_rest_are_imported() {
     let server = server();
     let csv = "n,note\n1,a\n2,\"open\n3,\"a\"b\nERR\nx,a\n100,a\n\n4,Total\r\n5,cu";
     let json =
@@ -67,8 +67,8 @@ fn bad_lines_are_named_and_the_rest_go_on() {
         }
         await_rows(&server, "1,4");
     }
-    for (table, input, why) in [("u", "n\n1\n", "no such table"), ("t", "y\n1\n", "no column")] {
-        quorlite(&server, &["import", "--follow", "-", table]).input(input).run().fails(1, why);
+    for (table, input, reason) in [("u", "n\n1\n", "no such table"), ("t", "y\n1\n", "no column")] {
+        quorlite(&server, &["import", "--follow", "-", table]).input(input).run().fails(1, reason);
     }
 }
 
@@ -112,7 +112,7 @@ fn csv_and_json_get_the_same_warnings() {
 }
 
 #[test]
-fn lines_keep_their_time_and_wait_for_a_node_for_room_and_for_their_table() {
+fn lines_keep_their_timestamp_and_wait_for_node_space_and_table() {
     let mut server = server();
     server.kill9();
     let mut client = import(&server, &["--follow", "--stamp=at", "--no-header", "--columns=n"]);
@@ -136,7 +136,7 @@ fn lines_keep_their_time_and_wait_for_a_node_for_room_and_for_their_table() {
 }
 
 #[test]
-fn a_signal_stores_what_was_read_or_names_what_is_lost() {
+fn a_signal_stores_what_was_read_or_reports_what_is_lost() {
     let mut server = server();
     for (option, is_up, words) in [
         ("--batch=9", true, "rows that are in t: 2; lines that are lost: 1 (4-4)\n"),
@@ -167,20 +167,20 @@ fn a_signal_stores_what_was_read_or_names_what_is_lost() {
 /// sender that makes it drop that response and close the connection.
 fn losing_proxy(server: &Server) -> (String, mpsc::Sender<()>) {
     let (listener, node) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.http());
-    let (address, (tell, told)) = (listener.local_addr().unwrap(), mpsc::channel());
-    let told = std::sync::Arc::new(std::sync::Mutex::new(Some(told)));
+    let (address, (sender, receiver)) = (listener.local_addr().unwrap(), mpsc::channel());
+    let receiver = std::sync::Arc::new(std::sync::Mutex::new(Some(receiver)));
     let serve = move || {
         for mut client in listener.incoming().map_while(Result::ok) {
-            let (mut node, told) = (TcpStream::connect(node).unwrap(), told.clone());
+            let (mut node, receiver) = (TcpStream::connect(node).unwrap(), receiver.clone());
             let (mut from, mut to) = (client.try_clone().unwrap(), node.try_clone().unwrap());
             quorlite::os::spawn("requests", move || std::io::copy(&mut from, &mut to)).unwrap();
             let answer = move || {
                 let mut buffer = [0; 4096];
                 while let Ok(count @ 1..) = node.read(&mut buffer) {
                     if String::from_utf8_lossy(&buffer[..count]).contains("_id\":77")
-                        && let Some(told) = told.lock().unwrap().take()
+                        && let Some(receiver) = receiver.lock().unwrap().take()
                     {
-                        told.recv().ok();
+                        receiver.recv().ok();
                         break;
                     }
                     client.write_all(&buffer[..count]).ok();
@@ -191,7 +191,7 @@ fn losing_proxy(server: &Server) -> (String, mpsc::Sender<()>) {
         }
     };
     quorlite::os::spawn("proxy", serve).unwrap();
-    (address.to_string(), tell)
+    (address.to_string(), sender)
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn a_lost_answer_is_settled_by_the_database_or_reported_as_unknown() {
         let older = server.get("/db/backup");
         let (proxy, lose) = losing_proxy(&server);
         let words = ["-H", &proxy, "-t", "10m", "import", "--follow", "-", "t"];
-        let mut client = quorlite_alone(server.scratch(), &words).start_piped();
+        let mut client = quorlite_alone(server.temp_dir(), &words).start_piped();
         client.feed("n\n1\n");
         await_rows(&server, "0,1");
         let newer = server.get("/db/backup");
@@ -221,8 +221,8 @@ fn a_lost_answer_is_settled_by_the_database_or_reported_as_unknown() {
         }
         lose.send(()).unwrap();
         client.feed("3\n");
-        let found = (client.status(), server.value("SELECT group_concat(n) FROM t"));
-        assert_eq!(found, (Some(status), json!(rows)), "{meanwhile}");
+        let actual = (client.status(), server.value("SELECT group_concat(n) FROM t"));
+        assert_eq!(actual, (Some(status), json!(rows)), "{meanwhile}");
     }
     await_message(&server, "VALUES('2'); -- stdin:3\n");
 }
@@ -247,9 +247,9 @@ fn rows_that_a_restore_has_removed_are_reported() {
 }
 
 #[test]
-fn an_import_takes_a_new_password_from_its_file() {
+fn an_import_rereads_its_password_file() {
     let mut server = server();
-    let (users, file) = (server.scratch().join("users.json"), server.scratch().join("password"));
+    let (users, file) = (server.temp_dir().join("users.json"), server.temp_dir().join("password"));
     server.change_flags(&["-auth", users.to_str().unwrap()]);
     let options = ["--follow", "--no-header", "--columns=n", "-u=a", "--password-file=password"];
     let mut client = None;

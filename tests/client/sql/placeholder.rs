@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::client::program::quorlite;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
 
@@ -29,11 +29,11 @@ const SEVERAL_DATABASES: &str = "
 
 #[test]
 fn a_script_with_several_databases_prints_what_it_does_with_sqlite3() {
-    if lacks("sqlite3") {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let (server, plain) = (Server::fresh(), tempfile::tempdir().unwrap());
-    let (home, mut shell) = (server.scratch(), Command::new("sh"));
+    let (home, mut shell) = (server.temp_dir(), Command::new("sh"));
     let wanted = shell.args(["-ec", SEVERAL_DATABASES]).current_dir(&plain).output().unwrap();
     assert!(wanted.stdout.starts_with(b"3\n1\n1\n3\n"), "{wanted:?}");
 
@@ -57,7 +57,7 @@ fn a_script_with_several_databases_prints_what_it_does_with_sqlite3() {
 fn a_placeholder_that_was_removed_or_replaced_is_refused_until_the_advice_is_followed() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t AS SELECT 1 AS a"]);
-    let path = server.scratch().join("app.db");
+    let path = server.temp_dir().join("app.db");
     let call = || quorlite(&server, &["sqlite3", "app.db", "SELECT a FROM t"]);
     let read = || call().environment(VARIABLE, path.to_str().unwrap()).run();
     call().environment(VARIABLE, "app.db").run().fails(2, "give the full path");
@@ -78,12 +78,12 @@ fn a_placeholder_that_was_removed_or_replaced_is_refused_until_the_advice_is_fol
 #[test]
 fn another_file_is_refused_without_a_real_sqlite3() {
     let server = Server::fresh();
-    let (link, path) = (server.scratch().join("sqlite3"), server.scratch().join("app.db"));
+    let (link, path) = (server.temp_dir().join("sqlite3"), server.temp_dir().join("app.db"));
     std::os::unix::fs::symlink(client_program(), &link).unwrap();
     fs::write(&path, TEXT).unwrap();
     let mut command = Command::new(link);
     command.env_clear().env("QUORLITE_HOST", server.http().to_string()).env(VARIABLE, path);
-    let ran = command.env("PATH", server.scratch()).args(["b.db", "SELECT 1"]).output().unwrap();
+    let ran = command.env("PATH", server.temp_dir()).args(["b.db", "SELECT 1"]).output().unwrap();
     assert_eq!(ran.status.code(), Some(2));
     assert!(String::from_utf8(ran.stderr).unwrap().contains("needs the real sqlite3"));
 }
@@ -93,7 +93,7 @@ fn the_name_of_a_backup_does_not_mean_the_cluster() {
     let server = Server::fresh();
     quorlite(&server, &["sqlite3", "a.db", "CREATE TABLE t(a)", ".backup b.db"]).run().expect();
     let check = |name: &str| quorlite(&server, &["sqlite3", name, "PRAGMA integrity_check"]).run();
-    let home = server.scratch();
+    let home = server.temp_dir();
     std::os::unix::fs::symlink("b.db", home.join("latest.db")).unwrap();
     check("b.db").fails(2, "b.db is a backup");
     check("latest.db").fails(2, "latest.db is a backup");

@@ -7,10 +7,10 @@ use std::process::Command;
 use crate::client::fake::{Fake, reply};
 use crate::client::program::{quorlite, quorlite_alone};
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 /// A table with edge cases of every value type, in columns whose types the API preserves.
-const ODD: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, i INTEGER, r REAL, x TEXT, b BLOB); \
+const EDGE_CASES: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, i INTEGER, r REAL, x TEXT, b BLOB); \
     INSERT INTO t VALUES(1, 9223372036854775807, 1, 'it''s \"q\", x|y', x'00ff27'); \
     INSERT INTO t VALUES(2, -9223372036854775808, -0.0, 'two' || char(10) || 'lines' || char(13, 10), x''); \
     INSERT INTO t VALUES(3, NULL, 9e999, 'a' || char(0) || 'b<0>', NULL); \
@@ -21,42 +21,44 @@ const ODD: &str = "CREATE TABLE t(id INTEGER PRIMARY KEY, i INTEGER, r REAL, x T
     INSERT INTO t VALUES(8, 4, 5e-324, 'NULL', x'5b315d')";
 
 /// The start of a query that shows the exact content and type of each value.
-const LOOK: &str =
+const SELECT_EXACT: &str =
     "SELECT id, i, quote(r), hex(x), typeof(x), quote(b), typeof(i), typeof(r) FROM ";
 
-fn look(server: &Server, table: &str) -> String {
-    quorlite(server, &["query", "-f", "list", &format!("{LOOK}{table} ORDER BY id")]).run().expect()
+fn exact_rows(server: &Server, table: &str) -> String {
+    quorlite(server, &["query", "-f", "list", &format!("{SELECT_EXACT}{table} ORDER BY id")])
+        .run()
+        .expect()
 }
 
 #[test]
 fn inserts_run_in_sqlite3_and_in_a_script() {
-    if lacks("sqlite3") {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let server = Server::fresh();
-    quorlite(&server, &["execute", ODD]).run().expect();
-    let expected = look(&server, "t");
+    quorlite(&server, &["execute", EDGE_CASES]).run().expect();
+    let expected = exact_rows(&server, "t");
     let inserts = ["query", "-f", "insert", "--table", "u", "SELECT * FROM t"];
     let text = quorlite(&server, &inserts).run().expect();
     let create = "CREATE TABLE u(id INTEGER PRIMARY KEY, i INTEGER, r REAL, x TEXT, b BLOB);\n";
     let script = format!("{create}{text}");
     quorlite(&server, &["script", "-"]).input(&script).run().expect();
-    assert_eq!(look(&server, "u"), expected);
+    assert_eq!(exact_rows(&server, "u"), expected);
 
     // Compare inside `sqlite3`, because SQLite versions format numbers differently.
     let same = "SELECT count(*) FROM t JOIN u USING(id) WHERE t.i IS u.i AND t.r IS u.r AND t.x IS u.x \
                 AND t.b IS u.b AND typeof(t.b) = typeof(u.b) AND typeof(t.r) = typeof(u.r);";
-    fs::write(server.scratch().join("u.sql"), format!("{ODD};\n{script}{same}\n"))
+    fs::write(server.temp_dir().join("u.sql"), format!("{EDGE_CASES};\n{script}{same}\n"))
         .expect("the script can be written");
     let mut sqlite = Command::new("sqlite3");
-    sqlite.args(["-bail", ":memory:", ".read u.sql"]).current_dir(server.scratch());
+    sqlite.args(["-bail", ":memory:", ".read u.sql"]).current_dir(server.temp_dir());
     let ran = sqlite.output().expect("sqlite3 starts");
     assert_eq!(String::from_utf8_lossy(&ran.stderr), "");
     assert_eq!(String::from_utf8_lossy(&ran.stdout), "8\n");
 }
 
 /// Inserts values that plain JSON cannot represent exactly, each into columns of every type.
-const HARD: &str = "INSERT INTO t SELECT column1, column1, column1, column1, column1, column1 \
+const HARD_VALUES: &str = "INSERT INTO t SELECT column1, column1, column1, column1, column1, column1 \
     FROM (VALUES (2.0), (1), (CAST(x'4af67267' AS TEXT)), (char(65533)), (x'00ff'), (x''), (''), \
     (9e999), (-9e999), ('Infinity'), ('AP8='), ('2020-05-01'), (1e20), (0.1), (NULL), \
     ('a' || char(0, 13, 10)), ('{\"$blob\":\"AP8=\"}'), (9223372036854775807))";
@@ -65,7 +67,7 @@ const KINDS: &str = "(a, r REAL, x TEXT, b BLOB, d DATE, f BOOLEAN)";
 
 fn sqlite(server: &Server, commands: &[&str]) -> String {
     let mut sqlite = Command::new("sqlite3");
-    let ran = sqlite.arg("-bail").args(commands).current_dir(server.scratch()).output();
+    let ran = sqlite.arg("-bail").args(commands).current_dir(server.temp_dir()).output();
     let ran = ran.expect("sqlite3 starts");
     assert_eq!(String::from_utf8_lossy(&ran.stderr), "");
     String::from_utf8(ran.stdout).expect("it prints UTF-8")
@@ -83,12 +85,15 @@ fn equal_rows(server: &Server, file: &str) -> String {
 }
 
 #[test]
-fn inserts_and_stored_json_lines_give_back_every_value() {
-    if lacks("sqlite3") {
+fn inserts_and_stored_json_lines_round_trip_every_value() {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let server = Server::fresh();
-    sqlite(&server, &["a.db", &format!("CREATE TABLE t{KINDS}; CREATE TABLE u{KINDS}; {HARD}")]);
+    sqlite(
+        &server,
+        &["a.db", &format!("CREATE TABLE t{KINDS}; CREATE TABLE u{KINDS}; {HARD_VALUES}")],
+    );
     quorlite(&server, &["restore", "a.db"]).run().expect();
     for source in [&[][..], &["--in", "a.db"], &["--level", "strong"]] {
         let query = |format: &[&str]| {
@@ -97,7 +102,7 @@ fn inserts_and_stored_json_lines_give_back_every_value() {
             assert_eq!(ran.stderr, "", "{source:?}");
             ran.expect()
         };
-        fs::write(server.scratch().join("u.sql"), query(&["-f", "insert", "--table", "u"]))
+        fs::write(server.temp_dir().join("u.sql"), query(&["-f", "insert", "--table", "u"]))
             .unwrap();
         sqlite(&server, &["a.db", "DELETE FROM u", ".read u.sql"]);
         assert_eq!(equal_rows(&server, "a.db"), "18\n", "{source:?}");
@@ -112,7 +117,7 @@ fn inserts_and_stored_json_lines_give_back_every_value() {
 
 #[test]
 fn sqlite3_reads_every_real_of_an_insert_exactly() {
-    if lacks("sqlite3") {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let server = Server::fresh();
@@ -120,13 +125,13 @@ fn sqlite3_reads_every_real_of_an_insert_exactly() {
                 INSERT INTO t SELECT 1e3 / value + value / 7.0 FROM generate_series(1, 20000)";
     sqlite(&server, &["a.db", fill]);
     let query = ["query", "--in", "a.db", "-f", "insert", "--table", "u", "SELECT a FROM t"];
-    fs::write(server.scratch().join("u.sql"), quorlite(&server, &query).run().expect()).unwrap();
+    fs::write(server.temp_dir().join("u.sql"), quorlite(&server, &query).run().expect()).unwrap();
     let same = "SELECT count(*) FROM t, u WHERE t.rowid = u.rowid AND t.a = u.a";
     assert_eq!(sqlite(&server, &["a.db", "BEGIN", ".read u.sql", same]), "20000\n");
 }
 
 #[test]
-fn an_older_server_changes_no_value_in_silence() {
+fn an_older_server_changes_no_value_silently() {
     let query = |value: &str| {
         let body =
             format!(r#"{{"results":[{{"columns":["a"],"types":["real"],"values":[[{value}]]}}]}}"#);
@@ -160,7 +165,7 @@ fn a_session_keeps_text_that_is_not_utf8() {
     server.execute(&["CREATE TABLE t(a, b)", rows]);
     let written = |first: &str, second: &str| {
         quorlite(&server, &["sqlite3", "a.db", first, ".output out", second]).run().expect();
-        fs::read(server.scratch().join("out")).unwrap()
+        fs::read(server.temp_dir().join("out")).unwrap()
     };
     for first in ["BEGIN", "BEGIN IMMEDIATE", "CREATE TEMP TABLE u(a)"] {
         for sql in ["SELECT * FROM t", "UPDATE t SET a = a RETURNING *"] {
@@ -190,7 +195,7 @@ fn sqlite3_fails_if_it_cannot_print_the_stored_text() {
 fn a_transaction_of_script_imports_all_rows_or_none() {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t(a UNIQUE)", "CREATE TABLE u(a UNIQUE ON CONFLICT ROLLBACK)"]);
-    fs::write(server.scratch().join("rows"), "1\n1\n2\n").unwrap();
+    fs::write(server.temp_dir().join("rows"), "1\n1\n2\n").unwrap();
     for (table, input) in [("t", ".import rows t\n"), ("u", ".import rows u\n")] {
         let script = quorlite(&server, &["script", "--transaction", "-"]);
         script.input(input).run().fails(1, "rows:2: UNIQUE");
@@ -199,17 +204,17 @@ fn a_transaction_of_script_imports_all_rows_or_none() {
 }
 
 #[test]
-fn dates_and_booleans_come_back_as_they_were() {
+fn dates_and_booleans_round_trip() {
     let server = Server::fresh();
     let create = |name| format!("CREATE TABLE {name}(born DATE, seen DATETIME, chipped BOOLEAN)");
     let rows = "INSERT INTO t VALUES('2020-05-01', '2020-05-01 10:11', 1), (1577934245, NULL, 0), \
                 ('2020-05-01T00:00:00Z', 1577934245000, -1), ('', 'soon', 'maybe')";
     server.execute(&[&create("t"), rows]);
-    let look = |table: &str| {
+    let exact_rows = |table: &str| {
         let sql = format!("SELECT quote(born), quote(seen), quote(chipped) FROM {table}");
         quorlite(&server, &["query", "-f", "list", &sql]).run().expect()
     };
-    let wanted = look("t");
+    let wanted = exact_rows("t");
     for (format, import) in [
         ("csv", &["import", "-", "u"][..]),
         ("tsv", &["import", "--tsv", "-", "u"]),
@@ -220,18 +225,18 @@ fn dates_and_booleans_come_back_as_they_were() {
         let text = quorlite(&server, &query).run().expect();
         server.execute(&[&create("u")]);
         quorlite(&server, import).input(text).run().expect();
-        assert_eq!(look("u"), wanted, "{format}");
+        assert_eq!(exact_rows("u"), wanted, "{format}");
         server.execute(&["DROP TABLE u"]);
     }
 }
 
 #[test]
-fn csv_goes_out_and_in_again() {
+fn csv_and_tsv_round_trip() {
     let server = Server::fresh();
-    quorlite(&server, &["execute", ODD]).run().expect();
+    quorlite(&server, &["execute", EDGE_CASES]).run().expect();
     let select = "SELECT id, i, x FROM t";
     let csv = quorlite(&server, &["query", "-f", "csv", select]).run().expect();
-    fs::write(server.scratch().join("t.csv"), &csv).expect("it can be written");
+    fs::write(server.temp_dir().join("t.csv"), &csv).expect("it can be written");
     let create = "CREATE TABLE u(id INTEGER PRIMARY KEY, i INTEGER, x TEXT)";
     quorlite(&server, &["execute", create]).run().expect();
     let ran = quorlite(&server, &["import", "t.csv", "u"]).run();

@@ -9,7 +9,7 @@ const CHILD: &str = "INSERT INTO t VALUES(last_insert_rowid())";
 const WARNING: &str = "last_insert_rowid() or changes() has returned 0";
 
 #[test]
-fn each_such_write_is_warned_of_and_the_log_is_not_flooded() {
+fn a_zero_last_insert_rowid_warns_without_flooding_the_log() {
     let server = Options::default().start();
     server.execute(&["CREATE TABLE t(a)"]);
     let together = quorlite(&server, &["execute", &format!("{PARENT}; {CHILD}")]).run();
@@ -36,7 +36,7 @@ fn each_such_write_is_warned_of_and_the_log_is_not_flooded() {
 }
 
 #[test]
-fn the_warning_of_foreign_keys_is_printed_beside_it() {
+fn the_foreign_keys_and_rowid_warnings_are_both_printed() {
     let server = Options::default().flags(&["-fk"]).start();
     server.execute(&["CREATE TABLE t(a)"]);
     let ran = quorlite(&server, &["execute", &format!("PRAGMA foreign_keys=OFF; {CHILD}")]).run();

@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::client::program::RunOutput;
 use crate::support::programs::client_program;
 use crate::support::server::Server;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 const ROWS: &str = "SELECT count(*) FROM t";
 
@@ -27,34 +27,35 @@ const EDIT: &str = "printf R | dd of=$f bs=1 seek=$(grep -abo roses $f | cut -d:
 const RECREATE: &str = "'DROP TABLE IF EXISTS t; CREATE TABLE t(a)'";
 
 /// Like [`EDIT`], but keeps the modification time, as a failing disk does.
-fn rot() -> String {
+fn bit_rot() -> String {
     format!("touch -r $f ~/time; {EDIT}; touch -r ~/time $f")
 }
 
 fn has_attributes(server: &Server) -> bool {
-    setxattr(server.scratch(), "user.test", b"", XattrFlags::empty()).is_ok()
+    setxattr(server.temp_dir(), "user.test", b"", XattrFlags::empty()).is_ok()
 }
 
 fn shop() -> Server {
     let server = Server::fresh();
     server.execute(&["CREATE TABLE t AS SELECT 'roses' AS a"]);
-    for folder in ["bin", "kept", "temporary"] {
-        fs::create_dir(server.scratch().join(folder)).unwrap();
+    for dir in ["bin", "kept", "temporary"] {
+        fs::create_dir(server.temp_dir().join(dir)).unwrap();
     }
     for name in ["bin/sqlite3", "bin/quorlite"] {
-        symlink(client_program(), server.scratch().join(name)).unwrap();
+        symlink(client_program(), server.temp_dir().join(name)).unwrap();
     }
     server
 }
 
 fn run(server: &Server, script: &str) -> RunOutput {
-    let (home, mut shell) = (server.scratch(), Command::new("sh"));
+    let (home, mut shell) = (server.temp_dir(), Command::new("sh"));
     fs::write(home.join("script"), script).unwrap();
     shell.args(["-e", "script"]).current_dir(home).stdin(Stdio::null()).env_clear();
     shell.env("PATH", format!("{}/bin:{}", home.display(), std::env::var("PATH").unwrap()));
     shell.env("HOME", home).env("TMPDIR", home.join("temporary"));
     let ran = shell.env("QUORLITE_HOST", server.http().to_string()).output().unwrap();
-    let [stdout, stderr] = [ran.stdout, ran.stderr].map(|it| String::from_utf8_lossy(&it).into());
+    let [stdout, stderr] =
+        [ran.stdout, ran.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into());
     RunOutput { status: ran.status.code(), stdout, stderr }
 }
 
@@ -64,7 +65,7 @@ fn assert_ends(server: &Server, script: &str, status: i32, text: &str) {
 }
 
 #[test]
-fn a_second_name_that_may_be_a_scratch_database_is_refused() {
+fn a_second_name_that_may_be_a_temporary_database_is_refused() {
     let server = shop();
     for script in [
         "sqlite3 a.db .tables; sqlite3 b.db RECREATE",
@@ -107,14 +108,14 @@ fn a_name_whose_first_call_needs_the_tables_of_the_cluster_means_the_cluster() {
 }
 
 #[test]
-fn a_call_that_drops_or_replaces_data_names_the_placeholder_unless_one_is_set() {
+fn a_destructive_call_suggests_a_placeholder_unless_one_is_set() {
     let server = shop();
     run(&server, "sqlite3 a.db '.backup old'; echo text >a.db; echo text >b:c.db").expect();
     assert_ends(&server, "sqlite3 drill.db '.restore old'", 0, "quorlite undo");
     for sql in [RECREATE, "'DELETE FROM t'", "'UPDATE t SET a = 1'", "'.restore old'"] {
         assert_ends(&server, &format!("sqlite3 test.db {sql}"), 0, "QUORLITE_PLACEHOLDER");
-        let named = format!("QUORLITE_PLACEHOLDER=~/b:c.db sqlite3 b:c.db {sql}");
-        assert_eq!(run(&server, &named).stderr, "");
+        let with_placeholder = format!("QUORLITE_PLACEHOLDER=~/b:c.db sqlite3 b:c.db {sql}");
+        assert_eq!(run(&server, &with_placeholder).stderr, "");
     }
     let ordinary = "sqlite3 a.db 'INSERT INTO t VALUES(1); DELETE FROM t WHERE a = 1'";
     assert_eq!(run(&server, ordinary).stderr, "");
@@ -172,7 +173,7 @@ fn a_name_that_the_script_spells_out_is_not_from_mktemp() {
 #[test]
 fn a_copy_that_is_emptied_before_its_original_is_named_is_refused() {
     let server = shop();
-    fs::write(server.scratch().join("b.db"), server.get("/db/backup").body).unwrap();
+    fs::write(server.temp_dir().join("b.db"), server.get("/db/backup").body).unwrap();
     let script = "sqlite3 b.db 'DROP TABLE t'\nsqlite3 a.db .dump | sqlite3 b.db";
     assert_ends(&server, script, 2, "pipes one database into another");
     let one_name = "f=b.db\nsqlite3 $f \"SELECT '.tables'\" | sqlite3 \"${f}\"";
@@ -183,17 +184,17 @@ fn a_copy_that_is_emptied_before_its_original_is_named_is_refused() {
 #[test]
 fn scripts_with_one_database_each_keep_working() {
     let server = shop();
-    let one = "touch $1; chmod 600 $1; echo 'INSERT INTO t VALUES(1);' | sqlite3 $1
+    let script = "touch $1; chmod 600 $1; echo 'INSERT INTO t VALUES(1);' | sqlite3 $1
         cd kept; sqlite3 file:../$1 'INSERT INTO t VALUES(2)'";
-    fs::write(server.scratch().join("one"), one).unwrap();
+    fs::write(server.temp_dir().join("one"), script).unwrap();
     let all = "sh -e one a.db & sh -e one b.sqlite3; wait $!; HOME=/nowhere sh -e one .notes";
     assert_eq!(run(&server, all).stderr, "");
     assert_eq!(server.value(ROWS), 7);
 }
 
 #[test]
-fn the_settings_file_names_the_placeholder_unless_the_variable_does() {
-    if lacks("sqlite3") {
+fn the_config_file_sets_the_placeholder_unless_the_variable_does() {
+    if skip_if_missing("sqlite3") {
         return;
     }
     let server = shop();
@@ -214,7 +215,7 @@ fn the_sidecar_follows_a_rotation() {
             for step in '1 2' '0 1' 'new 0'; do mv $step 2>/dev/null || :; done
         done; echo *; for f in *; do quorlite query --in $f -f list 'SELECT count(*) FROM t'; done";
     assert_eq!(run(&server, nights).expect(), "0 1 2\n5\n4\n3\n");
-    let (restore, rot) = ("sqlite3 a.db \".restore $f\"", rot());
+    let (restore, rot) = ("sqlite3 a.db \".restore $f\"", bit_rot());
     assert_ends(&server, &format!("f=kept/2; {rot}; {restore}"), 1, "has changed");
     let packed = "cd kept; rm 2; sqlite3 a.db '.backup 0'; gzip 1; sqlite3 a.db '.backup 0'; ls -A";
     let hidden = if has_attributes(&server) { "" } else { ".0.sidecar\n.1.sidecar\n" };
@@ -229,7 +230,7 @@ fn a_hidden_sidecar_file_still_counts() {
     let server = shop();
     let hidden = r#"cd kept; quorlite -q backup b
         sed 's/^{/{"identity": {"folder": 0, "inode": 0},/' b.json >.b.sidecar; rm b.json"#;
-    let rotten = format!("{hidden}; f=b; {}; sqlite3 a.db '.restore b'", rot());
+    let rotten = format!("{hidden}; f=b; {}; sqlite3 a.db '.restore b'", bit_rot());
     assert_ends(&server, &rotten, 1, ".b.sidecar describes");
     let replaced = run(&server, &format!("rm kept/b; {hidden}; sqlite3 a.db '.backup b'; ls -A"));
     let expected = if has_attributes(&server) { "b\n" } else { ".b.sidecar\nb\n" };
@@ -250,8 +251,8 @@ fn each_kind_of_sidecar_replaces_the_other() {
 fn an_edited_backup_is_used_with_a_warning() {
     let server = shop();
     let target =
-        json!({"version": 1, "type": "file", "sub": {"path": server.scratch().join("kept/b")}});
-    fs::write(server.scratch().join("target.json"), target.to_string()).unwrap();
+        json!({"version": 1, "type": "file", "sub": {"path": server.temp_dir().join("kept/b")}});
+    fs::write(server.temp_dir().join("target.json"), target.to_string()).unwrap();
     for (backup, restore) in [
         ("sqlite3 a.db '.backup kept/b'", "sqlite3 a.db '.restore kept/b'"),
         ("sqlite3 a.db '.backup kept/b'", "quorlite restore kept/b"),
@@ -288,7 +289,7 @@ fn vacuum_into_writes_a_new_local_file() {
     }
     assert_eq!(server.value(ROWS), 3);
     for (name, rows) in [("kept/b", 2), ("kept/c 7", 3)] {
-        let copy = Connection::open(server.scratch().join(name)).unwrap();
+        let copy = Connection::open(server.temp_dir().join(name)).unwrap();
         assert_eq!(copy.query_row(ROWS, [], |row| row.get(0)), Ok(rows));
     }
 }

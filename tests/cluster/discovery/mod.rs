@@ -41,7 +41,7 @@ fn command(line: &str) -> Command {
 }
 
 /// Whether `program` is installed. If it is not, reports that the test is skipped.
-fn needs(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let run = command(program).arg("--help").status();
     run.inspect_err(|_| skip(&format!("{program} is not installed"))).is_ok()
 }
@@ -65,12 +65,13 @@ fn await_cluster(nodes: &[SocketAddr], voters: usize) {
         let stores: Vec<Value> = stores.collect::<Option<_>>()?;
         let members = stores[0]["nodes"].as_array()?;
         let agrees = |store: &Value| {
-            let is_it = |one: &Value| one["id"] == store["node_id"] && one["addr"] == store["addr"];
+            let is_self =
+                |node: &Value| node["id"] == store["node_id"] && node["addr"] == store["addr"];
             store["leader"]["addr"] != ""
                 && store["nodes"] == stores[0]["nodes"]
-                && members.iter().any(is_it)
+                && members.iter().any(is_self)
         };
-        let voting = members.iter().filter(|one| one["suffrage"] == "voter").count();
+        let voting = members.iter().filter(|node| node["suffrage"] == "voter").count();
         (voting == voters && members.len() == nodes.len() && stores.iter().all(agrees))
             .then_some(())
     });
@@ -106,7 +107,7 @@ fn nodes_that_left_in_turn_come_back() {
 }
 
 /// Returns a stopped node that has run once without flags, as it does after a package is installed.
-fn once_alone() -> Server {
+fn unused_single_node() -> Server {
     let mut node = spawned(Options::default());
     node.await_ready();
     assert!(node.terminate(Signal::TERM).success(), "{}", node.log());
@@ -114,8 +115,8 @@ fn once_alone() -> Server {
 }
 
 #[test]
-fn unused_clusters_of_one_become_one_cluster() {
-    let mut nodes = [(); 3].map(|()| once_alone());
+fn unused_single_node_clusters_merge_into_one() {
+    let mut nodes = [(); 3].map(|()| unused_single_node());
     let join = format!("{},{}", nodes[0].raft(), nodes[1].raft());
     for node in &mut nodes[..2] {
         node.change_flags(&["-bootstrap-expect=2", "-join", &join]);
@@ -132,7 +133,7 @@ fn unused_clusters_of_one_become_one_cluster() {
 }
 
 #[test]
-fn a_node_that_is_to_join_a_url_serves_and_keeps_trying() {
+fn a_node_given_a_url_to_join_serves_http_and_keeps_trying() {
     let mut node = spawned(Options::default().flags(&["-join", "http://nonsense"]));
     node.await_line("this node keeps trying");
     node.await_line("give a Raft address");

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use quorlite::{http, os};
 use serde_json::{Value, json};
 
-use super::{ExternalServer, WAIT_MAX, await_all, command, needs, spawned, status};
+use super::{ExternalServer, WAIT_MAX, await_all, command, is_installed, spawned, status};
 use crate::support::eventually;
 use crate::support::server::{Options, Server, free_port};
 
@@ -44,14 +44,14 @@ fn scenario<T>(mode: &str, config: &Value, serve: impl FnOnce() -> T, stop: impl
 #[test]
 #[ignore = "long: scripts/check --all runs it"]
 fn nodes_meet_in_etcd_with_tls_and_a_user() {
-    if !needs("etcd") || !needs("etcdctl") {
+    if !is_installed("etcd") || !is_installed("etcdctl") {
         return;
     }
-    let scratch = tempfile::tempdir().unwrap();
-    let folder = scratch.path().display();
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    fs::write(scratch.path().join("cert"), made.cert.pem()).unwrap();
-    fs::write(scratch.path().join("key"), made.signing_key.serialize_pem()).unwrap();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().display();
+    let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    fs::write(temp.path().join("cert"), identity.cert.pem()).unwrap();
+    fs::write(temp.path().join("key"), identity.signing_key.serialize_pem()).unwrap();
     let [dead, clients, peers] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let config = json!({
         "endpoints": [dead, clients],
@@ -59,15 +59,15 @@ fn nodes_meet_in_etcd_with_tls_and_a_user() {
         "dial-keep-alive-time": 900_000,
         "username": "root",
         "password": "pw",
-        "tls_config": { "ca_pem": STANDARD.encode(made.cert.pem()) },
+        "tls_config": { "ca_pem": STANDARD.encode(identity.cert.pem()) },
     });
     let serve = || {
         let etcd = ExternalServer::start(&format!(
-            "etcd --data-dir {folder}/data --bcrypt-cost 4 --listen-peer-urls http://{peers} \
+            "etcd --data-dir {dir}/data --bcrypt-cost 4 --listen-peer-urls http://{peers} \
              --listen-client-urls https://{clients} --advertise-client-urls https://{clients} \
-             --cert-file {folder}/cert --key-file {folder}/key"
+             --cert-file {dir}/cert --key-file {dir}/key"
         ));
-        let etcdctl = format!("etcdctl --endpoints https://{clients} --cacert {folder}/cert");
+        let etcdctl = format!("etcdctl --endpoints https://{clients} --cacert {dir}/cert");
         let run = |line| command(&format!("{etcdctl} {line}")).status().unwrap().success();
         eventually("etcd demands a password", WAIT_MAX, || {
             run("user add root:pw");

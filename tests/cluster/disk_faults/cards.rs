@@ -17,7 +17,7 @@ use super::{FaultFixture, HEAL_MAX, Outcome, WRONG, When};
 use crate::cluster::harness::Plan;
 use crate::cluster::scenario::seed;
 use crate::support::client::Client;
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::skipping::skip;
 use crate::support::{Random, database, environment_number, eventually};
 
@@ -28,7 +28,7 @@ const HANG: Duration = Duration::from_secs(5);
 const BALLAST: &str = "CREATE TABLE poke(v); CREATE TABLE ballast(id INTEGER PRIMARY KEY, v);
     INSERT INTO ballast SELECT id, id || printf('%.12000c', 'b') FROM t";
 
-const BALLAST_IS_WHOLE: &str =
+const BALLAST_IS_INTACT: &str =
     "SELECT count(*) = 400 FROM ballast WHERE v = id || printf('%.12000c', 'b')";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,7 @@ enum CardFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Ending {
     /// The node never accessed the faulty location.
-    NotMet,
+    NotTriggered,
     Healed,
     LastWriteDropped,
     /// An operator recovered the data by following a single node's advice.
@@ -58,7 +58,7 @@ enum Ending {
 
 /// A mounted simulated SD card, which is removed on drop.
 struct Card {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 struct CardTrial<'a> {
@@ -70,7 +70,7 @@ struct CardTrial<'a> {
 
 impl Card {
     fn mount() -> Option<Self> {
-        let card = Self { folder: tempfile::tempdir().unwrap() };
+        let card = Self { dir: tempfile::tempdir().unwrap() };
         let output = card.try_run("mount", &["1024"]);
         if !output.as_ref().is_ok_and(|output| output.status.success()) {
             skip(&format!("scripts/card cannot mount a card here: {output:?}"));
@@ -80,7 +80,7 @@ impl Card {
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.path().join("card")
+        self.dir.path().join("card")
     }
 
     fn try_run(&self, command: &str, words: &[&str]) -> std::io::Result<Output> {
@@ -95,7 +95,7 @@ impl Card {
     }
 
     /// The number of I/O requests that have failed with EIO or hung.
-    fn faults_met(&self) -> u64 {
+    fn fault_count(&self) -> u64 {
         let counters: Value = serde_json::from_str(&self.run("counters", &[])).unwrap();
         counters["errors"].as_u64().unwrap() + counters["hangs"].as_u64().unwrap()
     }
@@ -145,9 +145,9 @@ impl<'a> CardTrial<'a> {
     /// files, or `None` if the running node has meanwhile removed the chosen location.
     fn inflict(&mut self, fault: CardFault) -> Option<String> {
         let files = files_below(self.fixture.cluster.node(self.victim).directory());
-        let path = &files[self.fixture.random.place(files.len())];
+        let path = &files[self.fixture.random.index(files.len())];
         let last = fs::read(path).ok()?.iter().rposition(|byte| *byte != 0)?;
-        let offset = self.fixture.random.place(last + 1).to_string();
+        let offset = self.fixture.random.index(last + 1).to_string();
         let file = path.strip_prefix(self.card.path()).unwrap().to_str().unwrap();
         let kilobytes = self.fixture.pick(&["128", "512", "4096"]);
         let byte = self.fixture.pick(&["0", "255"]);
@@ -158,18 +158,18 @@ impl<'a> CardTrial<'a> {
             CardFault::Hung => ("hang", vec!["300", file]),
         };
         let output = self.card.try_run(command, &words).unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        let hit = format!("{} {}", words.join(" "), String::from_utf8_lossy(&said));
-        say(&format!("card {command} {}", hit.replace('\n', " ")));
+        let printed = [output.stdout, output.stderr].concat();
+        let hit = format!("{} {}", words.join(" "), String::from_utf8_lossy(&printed));
+        print_stderr(&format!("card {command} {}", hit.replace('\n', " ")));
         output.status.success().then_some(hit)
     }
 
     /// Makes the node use its files until it triggers the fault. Returns whether it did.
-    fn provoke(&self, met_before: u64) -> bool {
-        let is_met = || self.card.faults_met() > met_before;
+    fn provoke(&self, count_before: u64) -> bool {
+        let is_triggered = || self.card.fault_count() > count_before;
         let node = self.fixture.cluster.node(self.victim);
         eventually("it starts or meets the fault", HEAL_MAX, || {
-            (is_met() || node.is_ready()).then_some(())
+            (is_triggered() || node.is_ready()).then_some(())
         });
         let requests = [
             ("POST", "/db/execute", r#"["INSERT INTO poke VALUES(1)"]"#),
@@ -178,8 +178,8 @@ impl<'a> CardTrial<'a> {
         ];
         for (method, target, body) in requests {
             let client = Client::connect_within(node.http, HANG);
-            client.and_then(|mut it| it.request(method, target, &[], body.as_bytes())).ok();
-            if is_met() {
+            client.and_then(|mut client| client.request(method, target, &[], body.as_bytes())).ok();
+            if is_triggered() {
                 return true;
             }
         }
@@ -187,11 +187,11 @@ impl<'a> CardTrial<'a> {
     }
 
     /// Makes the node trigger a transient fault, and then ends the fault.
-    fn endure(&mut self, fault: CardFault, met_before: u64) {
-        if !self.provoke(met_before) && fault == CardFault::Hung {
+    fn run_transient_fault(&mut self, fault: CardFault, count_before: u64) {
+        if !self.provoke(count_before) && fault == CardFault::Hung {
             // The node does not currently use that file, so hang on any access.
             self.card.run("hang", &["300"]);
-            self.provoke(met_before);
+            self.provoke(count_before);
         }
         if fault == CardFault::Hung && !self.fixture.is_alone() {
             // The other nodes must keep accepting writes while the card hangs.
@@ -203,14 +203,17 @@ impl<'a> CardTrial<'a> {
     fn run(&mut self, fault: CardFault) -> Ending {
         let victim = self.victim;
         let when = self.fixture.pick(&[When::Running, When::Stopped, When::Killed]);
-        say(&format!("node {victim}, {when:?}; node {} leads", self.fixture.cluster.leader()));
+        print_stderr(&format!(
+            "node {victim}, {when:?}; node {} leads",
+            self.fixture.cluster.leader()
+        ));
         let last_write = self.fixture.prepare(victim);
         match when {
             When::Running => {}
             When::Stopped => drop(self.fixture.cluster.node_mut(victim).terminate()),
             When::Killed => self.cut_power(),
         }
-        let met_before = self.card.faults_met();
+        let count_before = self.card.fault_count();
         let hit = eventually("a file is harmed", HEAL_MAX, || self.inflict(fault));
         if when != When::Running {
             if fault == CardFault::Erased {
@@ -218,30 +221,30 @@ impl<'a> CardTrial<'a> {
             }
             self.fixture.cluster.spawn(victim);
         }
-        let is_passing = matches!(fault, CardFault::Unwritable | CardFault::Hung);
-        if is_passing {
-            self.endure(fault, met_before);
+        let is_transient = matches!(fault, CardFault::Unwritable | CardFault::Hung);
+        if is_transient {
+            self.run_transient_fault(fault, count_before);
         }
-        let may_drop = !is_passing && when == When::Killed && hit.contains(".log");
+        let may_drop = !is_transient && when == When::Killed && hit.contains(".log");
         self.fixture.recover(victim, may_drop.then_some(&last_write));
-        let mut is_met = fault == CardFault::Erased || self.card.faults_met() > met_before;
+        let mut is_triggered = fault == CardFault::Erased || self.card.fault_count() > count_before;
 
         // Cut the power, because the page cache may hide damage and a repair must have reached the
         // card.
         self.cut_power();
-        let met_before = self.card.faults_met();
+        let count_before = self.card.fault_count();
         self.fixture.cluster.spawn(victim);
         self.fixture.recover(victim, None);
         self.fixture.await_all_voters(victim);
-        is_met |= self.card.faults_met() > met_before;
-        let copy = database::open(&self.fixture.copy());
-        let is_whole = copy.query_row(BALLAST_IS_WHOLE, [], |row| row.get(0));
-        assert_eq!(is_whole, Ok(true), "{WRONG}: the ballast has changed");
+        is_triggered |= self.card.fault_count() > count_before;
+        let backup = database::open(&self.fixture.victim_backup());
+        let is_intact = backup.query_row(BALLAST_IS_INTACT, [], |row| row.get(0));
+        assert_eq!(is_intact, Ok(true), "{WRONG}: the ballast has changed");
         match self.fixture.outcome {
-            Outcome::HealedOrNoEffect if !is_met => Ending::NotMet,
+            Outcome::HealedOrNoEffect if !is_triggered => Ending::NotTriggered,
             Outcome::HealedOrNoEffect | Outcome::HealedByRestart => Ending::Healed,
             // A transient fault destroys no data, so it must not need an operator.
-            Outcome::RepairedByAdvice | Outcome::RestoredByAdvice if is_passing => Ending::Stuck,
+            Outcome::RepairedByAdvice | Outcome::RestoredByAdvice if is_transient => Ending::Stuck,
             Outcome::RepairedByAdvice | Outcome::RestoredByAdvice => Ending::NeededAHuman,
             Outcome::LastWriteDropped => Ending::LastWriteDropped,
         }
@@ -250,12 +253,13 @@ impl<'a> CardTrial<'a> {
 
 fn files_below(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(path) else { return vec![path.to_owned()] };
-    let mut files: Vec<_> = entries.flatten().flat_map(|it| files_below(&it.path())).collect();
+    let mut files: Vec<_> =
+        entries.flatten().flat_map(|entry| files_below(&entry.path())).collect();
     files.sort();
     files
 }
 
-fn judge(nodes: usize) {
+fn run_trials(nodes: usize) {
     use CardFault::{Erased, Hung, Unreadable, Unwritable};
     let faults = [Unwritable, Erased, Unreadable, Hung, Erased];
     let mut table = BTreeMap::<_, Vec<u64>>::new();
@@ -264,25 +268,26 @@ fn judge(nodes: usize) {
         let fault = faults[usize::try_from(seed).unwrap() % faults.len()];
         let trial = AssertUnwindSafe(|| CardTrial::open(&card, nodes, seed).run(fault));
         let ending = catch_unwind(trial).unwrap_or_else(|panic| {
-            let is_wrong = panic.downcast_ref::<String>().is_some_and(|it| it.contains(WRONG));
+            let is_wrong =
+                panic.downcast_ref::<String>().is_some_and(|message| message.contains(WRONG));
             if is_wrong { Ending::Wrong } else { Ending::Stuck }
         });
-        say(&format!("seed {seed}: {fault:?} {ending:?}"));
+        print_stderr(&format!("seed {seed}: {fault:?} {ending:?}"));
         table.entry((fault, ending)).or_default().push(seed);
     }
     for ((fault, ending), seeds) in &table {
-        say(&format!("of {nodes} nodes: {fault:?} {ending:?} {}", seeds.len()));
+        print_stderr(&format!("of {nodes} nodes: {fault:?} {ending:?} {}", seeds.len()));
     }
     table.retain(|(_, ending), _| *ending >= Ending::Stuck);
     assert!(table.is_empty(), "repeat one with CARD_FAULTS=1 CLUSTER_SEED=N: {table:?}");
 }
 
 #[test]
-fn a_member_heals_every_fault_of_its_card() {
-    judge(3);
+fn a_member_heals_every_fault_of_its_sd_card() {
+    run_trials(3);
 }
 
 #[test]
-fn a_single_node_heals_a_fault_of_its_card_or_says_the_way_out() {
-    judge(1);
+fn a_single_node_heals_an_sd_card_fault_or_advises_how_to_recover() {
+    run_trials(1);
 }

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{PATIENCE, SetupNode, done, founded, ran};
+use super::{SetupNode, TIMEOUT, expect_success, run_command, start_founder};
 use crate::support::eventually;
-use crate::support::skipping::lacks;
+use crate::support::skipping::skip_if_missing;
 
 const CURL: &str =
     r#"curl -sS --noproxy '*' --cacert "$1" --connect-to "::127.0.0.1:$3" "https://$2/""#;
@@ -36,24 +36,25 @@ fn accepts(client: &str, trusted: &Path, name: &str, node: &SetupNode) -> bool {
 /// Writes a self-signed certificate, followed by its key.
 pub(super) fn own_certificate(node: &SetupNode) -> PathBuf {
     let names = ["db.example.com", "localhost", "127.0.0.1"].map(str::to_owned);
-    let made = rcgen::generate_simple_self_signed(names).unwrap();
-    let path = node.scratch.path().join("own.pem");
-    fs::write(&path, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
+    let generated = rcgen::generate_simple_self_signed(names).unwrap();
+    let path = node.temp_dir.path().join("own.pem");
+    fs::write(&path, generated.cert.pem() + &generated.signing_key.serialize_pem()).unwrap();
     path
 }
 
 #[test]
-fn the_lan_authority_holds_for_later_private_names_and_for_no_others() {
-    if ["curl", "openssl", "python3", "node"].into_iter().any(lacks) {
+fn the_lan_ca_covers_private_names_added_later_and_no_others() {
+    if ["curl", "openssl", "python3", "node"].into_iter().any(skip_if_missing) {
         return;
     }
-    let (first, token) = founded();
-    let [wide, narrow] = ["setup/ca.pem", "setup/lan-ca.pem"].map(|it| first.data().join(it));
+    let (first, token) = start_founder();
+    let [full_ca, lan_ca] =
+        ["setup/ca.pem", "setup/lan-ca.pem"].map(|name| first.data().join(name));
     let mut second = SetupNode::new();
     let names = "Box2.lan:4001,box2,www.example.com,192.0.2.7";
-    done(ran(&mut second.set_up("join", &["-http-allow-host", names, &token])));
+    expect_success(run_command(&mut second.set_up("join", &["-http-allow-host", names, &token])));
     second.start();
-    let verdicts = |client, name| [&wide, &narrow].map(|it| accepts(client, it, name, &second));
+    let verdicts = |client, name| [&full_ca, &lan_ca].map(|ca| accepts(client, ca, name, &second));
     for client in CLIENTS {
         assert_eq!(verdicts(client, "box2.lan"), [true, true], "{client}");
         assert_eq!(verdicts(client, "www.example.com"), [true, false], "{client}");
@@ -61,7 +62,7 @@ fn the_lan_authority_holds_for_later_private_names_and_for_no_others() {
     assert_eq!(["box2", "192.0.2.7"].map(|name| verdicts(CURL, name)), [[true, false]; 2]);
     let login = format!("admin:{}", first.read("setup/admin.password").trim());
     for (host, is_trusted) in [("localhost", true), ("127.0.0.1", false)] {
-        let (host, file) = (second.http.replace("127.0.0.1", host), narrow.to_str().unwrap());
+        let (host, file) = (second.http.replace("127.0.0.1", host), lan_ca.to_str().unwrap());
         let (code, _, err) =
             second.try_client(&["nodes", "-s", "https", "-H", &host, "-c", file, "-u", &login]);
         assert_eq!(code == Some(0), is_trusted, "{err}");
@@ -71,58 +72,61 @@ fn the_lan_authority_holds_for_later_private_names_and_for_no_others() {
     for name in ["setup/lan-ca.pem", "setup/lan.pem"] {
         fs::remove_file(second.data().join(name)).unwrap();
     }
-    done(ran(&mut second.server(&["init", "-http-allow-host", "db.home.arpa"])));
+    expect_success(run_command(&mut second.server(&["init", "-http-allow-host", "db.home.arpa"])));
     assert_eq!(verdicts(CURL, "db.home.arpa"), [true, true]);
     assert_eq!(verdicts(CURL, "box2.lan"), [false, false]);
     assert!(accepts(CURL, &second.data().join("setup/lan-ca.pem"), "localhost", &first));
 }
 
 #[test]
-fn an_own_certificate_is_served_while_boxes_join_and_the_client_works() {
-    if lacks("curl") {
+fn a_custom_certificate_is_served_and_join_and_the_client_still_work() {
+    if skip_if_missing("curl") {
         return;
     }
     let (mut first, mut second) = (SetupNode::new(), SetupNode::new());
-    let (own, wide) = (own_certificate(&first), first.data().join("setup/ca.pem"));
-    let file = own.to_str().unwrap();
+    let (custom, full_ca) = (own_certificate(&first), first.data().join("setup/ca.pem"));
+    let file = custom.to_str().unwrap();
     let flags = ["-http-cert", file, "-http-key", file, "-http-allow-host", "db.lan"];
-    let (code, token, report) = ran(&mut first.set_up("init", &flags));
+    let (code, token, report) = run_command(&mut first.set_up("init", &flags));
     assert_eq!(code, Some(0), "{report}");
     first.start();
-    done(ran(&mut second.set_up("join", &[&flags[..], &[token.trim()]].concat())));
+    expect_success(run_command(
+        &mut second.set_up("join", &[&flags[..], &[token.trim()]].concat()),
+    ));
     second.start();
     second.client(&["execute", "CREATE TABLE kept (n)"]);
     for node in [&first, &second] {
         for name in ["db.example.com", "localhost", "127.0.0.1"] {
-            assert!(accepts(CURL, &own, name, node), "{name}");
+            assert!(accepts(CURL, &custom, name, node), "{name}");
         }
-        assert!(accepts(CURL, &wide, "db.lan", node));
+        assert!(accepts(CURL, &full_ca, "db.lan", node));
     }
     first.await_voters(2);
     first.client(&["nodes", "-c", file]);
     let advised = report.lines().find_map(|line| line.trim().strip_prefix("curl:")).unwrap();
-    let nodes = done(ran(Command::new("sh").args(["-c", advised]).env("no_proxy", "*")));
+    let nodes =
+        expect_success(run_command(Command::new("sh").args(["-c", advised]).env("no_proxy", "*")));
     assert!(nodes.contains(&second.raft), "{nodes}");
 
     let renewed = own_certificate(&first);
-    eventually("the renewal", PATIENCE, || {
+    eventually("the renewal", TIMEOUT, || {
         accepts(CURL, &renewed, "db.example.com", &first).then_some(())
     });
-    done(ran(&mut second.server(&["init", "-http-cert=", "-http-key="])));
-    assert!(accepts(CURL, &wide, "127.0.0.1", &second));
+    expect_success(run_command(&mut second.server(&["init", "-http-cert=", "-http-key="])));
+    assert!(accepts(CURL, &full_ca, "127.0.0.1", &second));
 }
 
 #[test]
 fn a_wrong_certificate_or_name_sets_nothing_up() {
     let (node, other) = (SetupNode::new(), SetupNode::new());
     let files = [&node, &other].map(own_certificate);
-    let [own, foreign] = files.each_ref().map(|it| it.to_str().unwrap());
-    for (flags, why) in [
-        (&["-http-cert", own][..], "-http-key"),
-        (&["-http-cert", own, "-http-key", foreign], "is not the key of"),
+    let [custom, foreign] = files.each_ref().map(|path| path.to_str().unwrap());
+    for (flags, reason) in [
+        (&["-http-cert", custom][..], "-http-key"),
+        (&["-http-cert", custom, "-http-key", foreign], "is not the key of"),
         (&["-http-allow-host", "https://box2.lan"], "no host name"),
     ] {
-        let (code, _, err) = ran(&mut node.set_up("init", flags));
-        assert!(code == Some(1) && err.contains(why) && !node.data().exists(), "{err}");
+        let (code, _, err) = run_command(&mut node.set_up("init", flags));
+        assert!(code == Some(1) && err.contains(reason) && !node.data().exists(), "{err}");
     }
 }

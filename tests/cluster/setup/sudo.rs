@@ -5,16 +5,19 @@ use std::path::Path;
 use std::process::Command;
 
 use super::https::own_certificate;
-use super::{SetupNode, done, ran};
+use super::{SetupNode, expect_success, run_command};
 use crate::support::programs::server_program;
 use crate::support::skipping::skip;
 
 fn can_mount() -> bool {
-    Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|it| it.status.success())
+    Command::new("unshare")
+        .args(["-m", "true"])
+        .output()
+        .is_ok_and(|output| output.status.success())
 }
 
 #[test]
-fn no_node_begins_on_a_listed_disk_that_is_not_mounted() {
+fn no_node_is_created_on_an_unmounted_disk_from_fstab() {
     if !can_mount() || !Path::new("/etc/fstab").exists() {
         return skip("a mount namespace needs root, and /etc/fstab must exist");
     }
@@ -27,14 +30,14 @@ fn no_node_begins_on_a_listed_disk_that_is_not_mounted() {
         let mut shell = Command::new("unshare");
         shell.args(["-m", "sh", "-ec", script]).arg(server_program()).arg(disk).args(command);
         shell.args(["-http-addr", &node.http, "-raft-addr", &node.raft]);
-        ran(shell.current_dir(node.scratch.path()))
+        run_command(shell.current_dir(node.temp_dir.path()))
     };
     for command in [&[][..], &["init"], &["join", "-"]] {
         let (code, _, err) = run("missing", command);
         assert!(code == Some(1) && err.contains("that is not mounted"), "{command:?}: {err}");
-        assert!(!node.scratch.path().join("disk/data").exists(), "{command:?}");
+        assert!(!node.temp_dir.path().join("disk/data").exists(), "{command:?}");
     }
-    done(run("mounted", &["init"]));
+    expect_success(run("mounted", &["init"]));
 }
 
 #[test]
@@ -52,18 +55,18 @@ fn init_reads_a_key_through_a_group_of_the_user() {
     let init = |members: &str| {
         let mut shell = Command::new("unshare");
         shell.args(["-m", "sh", "-ec", script]).arg(server_program()).arg(members);
-        ran(shell.current_dir(node.scratch.path()))
+        run_command(shell.current_dir(node.temp_dir.path()))
     };
     let (code, _, err) = init("www,db2");
     assert!(code == Some(1) && err.contains("own.pem: Permission denied"), "{err}");
-    done(init("www,db"));
+    expect_success(init("www,db"));
 }
 
 #[test]
-fn forget_leaves_no_lock_on_a_box_that_has_never_started() {
+fn forget_leaves_no_lock_file_on_a_host_that_never_started() {
     let node = SetupNode::new();
     node.init();
-    let (code, _, err) = ran(&mut node.server(&["forget"]));
+    let (code, _, err) = run_command(&mut node.server(&["forget"]));
     assert!(code == Some(1) && err.contains("holds no node's data"), "{err}");
     assert!(!node.data().join("lock").exists());
 }

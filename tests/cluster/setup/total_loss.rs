@@ -7,13 +7,13 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{PATIENCE, SetupNode, done, founded, ran};
+use super::{SetupNode, TIMEOUT, expect_success, run_command, start_founder};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 
 /// A directory that serves as the backup target, and its encryption key.
 struct Offsite {
-    scratch: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
     url: String,
     key: String,
     recipient: String,
@@ -21,16 +21,23 @@ struct Offsite {
 
 impl Offsite {
     fn new() -> Self {
-        let scratch = tempfile::tempdir().unwrap();
-        let key = scratch.path().join("backup.key").display().to_string();
-        let recipient = done(ran(Command::new(client_program()).args(["keygen", "-o", &key])));
-        Self { url: format!("file://{}/target", scratch.path().display()), scratch, key, recipient }
+        let temp_dir = tempfile::tempdir().unwrap();
+        let key = temp_dir.path().join("backup.key").display().to_string();
+        let recipient = expect_success(run_command(
+            Command::new(client_program()).args(["keygen", "-o", &key]),
+        ));
+        Self {
+            url: format!("file://{}/target", temp_dir.path().display()),
+            temp_dir,
+            key,
+            recipient,
+        }
     }
 
     /// Starts a node that backs up to this target, with a row, foreign keys, a setting and the user
     /// `app`. Returns the node and that user's login.
     fn production(&self, query: &str) -> (SetupNode, String) {
-        let node = plain();
+        let node = plain_node();
         node.client(&["execute", "CREATE TABLE t AS SELECT 77 AS v"]);
         node.client(&["backups", "add", &format!("{}?{query}", self.url)]);
         node.client(&["execute", "PRAGMA foreign_keys=ON"]);
@@ -45,30 +52,34 @@ impl Offsite {
     }
 
     fn restore(&self, node: &SetupNode, more: &[&str]) -> (bool, String) {
-        attempt(node, &[&["restore", "--from", &self.url, "--identity", &self.key], more].concat())
+        try_run(node, &[&["restore", "--from", &self.url, "--identity", &self.key], more].concat())
     }
 
     fn restored(&self, node: &SetupNode, more: &[&str]) -> String {
-        let (is_ok, said) = self.restore(node, more);
-        assert!(is_ok && !said.contains("$sha256$"), "{said}");
-        said
+        let (is_ok, output) = self.restore(node, more);
+        assert!(is_ok && !output.contains("$sha256$"), "{output}");
+        output
     }
 
     fn settings_files(&self) -> Vec<PathBuf> {
         let list = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
-        let files = list(&self.scratch.path().join("target")).flat_map(|it| list(&it.path()));
-        files.map(|it| it.path()).filter(|it| it.to_str().unwrap().contains(".settings")).collect()
+        let files =
+            list(&self.temp_dir.path().join("target")).flat_map(|entry| list(&entry.path()));
+        files
+            .map(|entry| entry.path())
+            .filter(|path| path.to_str().unwrap().contains(".settings"))
+            .collect()
     }
 }
 
-fn plain() -> SetupNode {
+fn plain_node() -> SetupNode {
     let mut node = SetupNode::new();
     node.start_plain();
     node
 }
 
 /// Runs the client. Returns whether it succeeded, and all its output.
-fn attempt(node: &SetupNode, words: &[&str]) -> (bool, String) {
+fn try_run(node: &SetupNode, words: &[&str]) -> (bool, String) {
     let (code, out, err) = node.try_client(words);
     (code == Some(0), out + &err)
 }
@@ -81,26 +92,26 @@ fn has_app(node: &SetupNode) -> bool {
     node.client(&["users"]).lines().any(|line| line.starts_with("app "))
 }
 
-fn reads(node: &SetupNode, login: &str) -> bool {
-    let (is_ok, said) = attempt(node, &["query", "-u", login, "SELECT v FROM t"]);
-    is_ok && said.contains("77")
+fn can_read(node: &SetupNode, login: &str) -> bool {
+    let (is_ok, output) = try_run(node, &["query", "-u", login, "SELECT v FROM t"]);
+    is_ok && output.contains("77")
 }
 
-fn assert_all_is_back(node: &SetupNode, login: &str) {
-    assert!(has_app(node) && reads(node, login));
+fn assert_fully_restored(node: &SetupNode, login: &str) {
+    assert!(has_app(node) && can_read(node, login));
     assert!(node.client(&["settings"]).contains("3h"));
     assert_eq!(node.client(&["status", "store.db_conf.fk_constraints"]), "true");
     assert_eq!(node.client(&["backups", "targets"]), "");
 }
 
 /// Extracts the arguments of the command that the client recommended, beginning at `start`.
-fn advised<'a>(said: &'a str, start: &str) -> Vec<&'a str> {
-    let line = said[said.find(start).expect(said)..].lines().next().unwrap();
+fn advised<'a>(output: &'a str, start: &str) -> Vec<&'a str> {
+    let line = output[output.find(start).expect(output)..].lines().next().unwrap();
     line.split(' ').map(|word| word.trim_matches('\'')).collect()
 }
 
 #[test]
-fn init_and_one_restore_bring_all_back_and_a_removed_user_stays_away() {
+fn init_and_one_restore_recover_everything_but_removed_users() {
     let site = Offsite::new();
     let (old, app) = site.production(&site.encrypted());
     let [gone, old_admin, _] = ["gone", "admin", "node"].map(|name| add_user(&old, name));
@@ -110,41 +121,41 @@ fn init_and_one_restore_bring_all_back_and_a_removed_user_stays_away() {
     old.client(&["backups", "sync"]);
     drop(old);
 
-    let (new, token) = founded();
+    let (new, token) = start_founder();
     assert!(site.restored(&new, &["--dry-run"]).contains("user \"app\": permissions query"));
     assert!(!has_app(&new));
-    let said = site.restored(&new, &[]);
-    assert_all_is_back(&new, &app);
+    let output = site.restored(&new, &[]);
+    assert_fully_restored(&new, &app);
     let admin = format!("admin:{}", new.read("setup/admin.password").trim());
-    assert_eq!([gone, old_admin, admin].map(|it| reads(&new, &it)), [false, false, true]);
-    new.client(&advised(&said, "backups resume"));
+    assert_eq!([gone, old_admin, admin].map(|login| can_read(&new, &login)), [false, false, true]);
+    new.client(&advised(&output, "backups resume"));
     new.client(&["users", "remove", "app"]);
     new.client(&["backups", "sync"]);
     drop((SetupNode::joined(&token), new));
 
-    let third = plain();
-    let said = site.restored(&third, &["--at", &moment]);
-    assert!(!has_app(&third) && said.contains("user \"app\": stays removed"), "{said}");
+    let third = plain_node();
+    let output = site.restored(&third, &["--at", &moment]);
+    assert!(!has_app(&third) && output.contains("user \"app\": stays removed"), "{output}");
 }
 
 #[test]
-fn a_drill_starts_nothing_and_a_cluster_in_use_keeps_its_users() {
+fn a_test_restore_starts_no_jobs_and_a_cluster_in_use_keeps_its_users() {
     let site = Offsite::new();
     let (production, app) = site.production(&site.encrypted());
     production.client(&["settings", "set", "cdc-config", &format!("http://{}/", production.http)]);
     production.client(&["backups", "sync"]);
-    let drill = plain();
+    let drill = plain_node();
     site.restored(&drill, &["--no-settings"]);
-    let said = site.restored(&drill, &["--newest-copy"]);
+    let output = site.restored(&drill, &["--newest-copy"]);
     assert!(!has_app(&drill));
-    let (_, said) = attempt(&drill, &advised(&said, "settings restore"));
-    assert_all_is_back(&drill, &app);
-    assert!(said.contains("does not start CDC") && !drill.client(&["settings"]).contains("http"));
+    let (_, output) = try_run(&drill, &advised(&output, "settings restore"));
+    assert_fully_restored(&drill, &app);
+    assert!(output.contains("does not start CDC") && !drill.client(&["settings"]).contains("http"));
 
     production.client(&["execute", "INSERT INTO t VALUES (1)"]);
     production.client(&["backups", "sync"]);
-    let (is_ok, why) = attempt(&drill, &advised(&said, "backups resume"));
-    assert!(!is_ok && why.contains("another cluster still writes"), "{why}");
+    let (is_ok, error) = try_run(&drill, &advised(&output, "backups resume"));
+    assert!(!is_ok && error.contains("another cluster still writes"), "{error}");
     assert_eq!(site.settings_files().len(), 1);
 
     production.client(&["backups", "remove", "1"]);
@@ -163,7 +174,7 @@ fn an_append_only_target_gets_a_file_for_each_change_and_serves_auto_restore() {
     old.client(&["backups", "sync"]);
     assert_eq!(site.settings_files().len(), count);
     add_user(&old, "later");
-    eventually("the change", PATIENCE, || (site.settings_files().len() > count).then_some(()));
+    eventually("the change", TIMEOUT, || (site.settings_files().len() > count).then_some(()));
     // Simulate a lifecycle rule that deletes everything older than the newest backup.
     let expired = site.settings_files();
     old.client(&["backups", "now"]);
@@ -172,37 +183,37 @@ fn an_append_only_target_gets_a_file_for_each_change_and_serves_auto_restore() {
         fs::remove_file(file).unwrap();
     }
 
-    let empty = plain();
-    attempt(&empty, &["backups", "add", &format!("{}?{query}", site.url)]);
+    let empty = plain_node();
+    try_run(&empty, &["backups", "add", &format!("{}?{query}", site.url)]);
     drop(empty);
     let mut new = SetupNode::new();
     new.init();
     new.spawn(&["-auto-restore", &format!("{}?identity_file={}", site.url, site.key)]);
     new.client(&["ready", "--wait", "2m"]);
-    assert_all_is_back(&new, &app);
+    assert_fully_restored(&new, &app);
     new.await_line("user \"later\": permissions query");
 }
 
 #[test]
-fn a_file_in_clear_is_not_believed_and_the_rows_still_come_back() {
+fn an_unencrypted_settings_file_is_rejected_but_the_rows_are_restored() {
     let site = Offsite::new();
     drop(site.production(&site.encrypted()));
     let file = &site.settings_files()[0];
     assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/v1"));
     let cluster = file.file_stem().unwrap().display();
     fs::write(file, format!(r#"{{"version": 1, "cluster": "{cluster}"}}"#)).unwrap();
-    let new = plain();
-    let (is_ok, said) = site.restore(&new, &[]);
-    assert!(!is_ok && said.contains("only the rows come back"), "{said}");
+    let new = plain_node();
+    let (is_ok, output) = site.restore(&new, &[]);
+    assert!(!is_ok && output.contains("only the rows come back"), "{output}");
     assert!(new.client(&["query", "SELECT v FROM t"]).contains("77"));
 }
 
 #[test]
-fn a_clear_target_holds_no_settings_and_the_restore_says_so() {
+fn an_unencrypted_target_has_no_settings_and_the_restore_reports_it() {
     let site = Offsite::new();
     drop(site.production("label=clear"));
     assert_eq!(site.settings_files().len(), 0);
-    assert!(site.restored(&plain(), &[]).contains("did not come back"));
+    assert!(site.restored(&plain_node(), &[]).contains("did not come back"));
     // An unattended start must restore the foreign key setting, because nobody would read a
     // warning.
     let rebuilt = diskless(&site, &[]);
@@ -213,17 +224,17 @@ fn a_clear_target_holds_no_settings_and_the_restore_says_so() {
 fn a_restore_fails_if_its_user_may_load_the_rows_but_not_take_the_settings() {
     let site = Offsite::new();
     drop(site.production(&site.encrypted()));
-    let (new, _) = founded();
+    let (new, _) = start_founder();
     let password = new.client(&["users", "add", "loader", "--perms", "load,query,status,backup"]);
     let login = format!("loader:{password}");
-    let (is_ok, said) = site.restore(&new, &["-u", &login]);
-    assert!(!is_ok && said.contains("only the rows come back"), "{said}");
-    assert!(reads(&new, &login) && !has_app(&new));
+    let (is_ok, output) = site.restore(&new, &["-u", &login]);
+    assert!(!is_ok && output.contains("only the rows come back"), "{output}");
+    assert!(can_read(&new, &login) && !has_app(&new));
 }
 
 /// Starts a host without a persistent disk, which backs up to the target and restores from it.
 fn spawn_diskless(site: &Offsite, query: &str, more: &[&str]) -> SetupNode {
-    fs::create_dir_all(site.scratch.path().join("target")).unwrap();
+    fs::create_dir_all(site.temp_dir.path().join("target")).unwrap();
     let backup = format!("{}?{}", site.url, site.encrypted());
     let restore = format!("{}?identity_file={}{query}", site.url, site.key);
     let mut node = SetupNode::new();
@@ -241,9 +252,9 @@ fn diskless(site: &Offsite, more: &[&str]) -> SetupNode {
 }
 
 #[test]
-fn a_rebuild_with_the_same_users_file_lets_nobody_in_again() {
+fn a_rebuild_with_the_same_users_file_revives_no_revoked_login() {
     let site = Offsite::new();
-    let file = site.scratch.path().join("users.json");
+    let file = site.temp_dir.path().join("users.json");
     let start = |names: &[&str]| {
         let user = |name| json!({ "username": name, "password": "secret", "perms": ["all"] });
         let everybody = json!({ "username": "*", "perms": ["query", "ready"] });
@@ -258,15 +269,15 @@ fn a_rebuild_with_the_same_users_file_lets_nobody_in_again() {
     old.client(&["backups", "sync"]);
     drop(old);
 
-    let without_file = plain();
+    let without_file = plain_node();
     site.restored(&without_file, &[]);
-    assert!(reads(&without_file, "root:secret"));
-    assert!(!attempt(&without_file, &["query", "SELECT v FROM t"]).0);
-    assert!(attempt(&without_file, &["ready"]).0);
+    assert!(can_read(&without_file, "root:secret"));
+    assert!(!try_run(&without_file, &["query", "SELECT v FROM t"]).0);
+    assert!(try_run(&without_file, &["ready"]).0);
 
     let new = start(&["root", "removed", "changed"]);
     let logins = ["root:secret", &changed, "removed:secret", "changed:secret", "deleted:secret"];
-    assert_eq!(logins.map(|it| reads(&new, it)), [true, true, false, false, false]);
+    assert_eq!(logins.map(|login| can_read(&new, login)), [true, true, false, false, false]);
 }
 
 #[test]
@@ -278,10 +289,10 @@ fn auto_restore_never_serves_the_rows_without_their_settings() {
     diskless(&site, &[]).client(&["backups", "sync"]);
     // Simulate that the second cluster died after its first backup, before it stored its settings.
     let mut second = site.settings_files();
-    second.retain(|it| !first.contains(it));
+    second.retain(|file| !first.contains(file));
     fs::remove_file(&second[0]).unwrap();
     let third = diskless(&site, &[]);
-    assert!(has_app(&third) && reads(&third, &app));
+    assert!(has_app(&third) && can_read(&third, &app));
     assert_eq!(third.client(&["status", "store.db_conf.fk_constraints"]), "true");
     third.client(&["backups", "sync"]);
     drop(third);
@@ -301,11 +312,11 @@ fn each_way_into_a_new_cluster_warns_of_foreign_keys_that_are_off() {
     let site = Offsite::new();
     let (old, _) = site.production(&site.encrypted());
     old.client(&["execute", "CREATE TABLE child(v REFERENCES t ON DELETE CASCADE)"]);
-    let file = site.scratch.path().join("app.db").display().to_string();
+    let file = site.temp_dir.path().join("app.db").display().to_string();
     old.client(&["backup", &file]);
     old.client(&["backups", "sync"]);
     drop(old);
-    let new = plain();
+    let new = plain_node();
     let script = format!("{file}.sql");
     fs::write(&script, format!(".restore {file}\n")).unwrap();
     let ways: [&[&str]; 3] =
@@ -313,11 +324,11 @@ fn each_way_into_a_new_cluster_warns_of_foreign_keys_that_are_off() {
     for (setting, warns) in [("OFF", true), ("ON", false)] {
         new.client(&["execute", &format!("PRAGMA foreign_keys={setting}")]);
         for way in ways {
-            let (is_ok, said) = attempt(&new, way);
-            assert!(is_ok && said.contains(WARNING) == warns, "{way:?}: {said}");
+            let (is_ok, output) = try_run(&new, way);
+            assert!(is_ok && output.contains(WARNING) == warns, "{way:?}: {output}");
         }
     }
-    assert!(!site.restored(&plain(), &[]).contains(WARNING));
-    assert!(site.restored(&plain(), &["--no-settings"]).contains(WARNING));
+    assert!(!site.restored(&plain_node(), &[]).contains(WARNING));
+    assert!(site.restored(&plain_node(), &["--no-settings"]).contains(WARNING));
     spawn_diskless(&site, "&settings=false", &[]).await_line(WARNING);
 }

@@ -4,20 +4,25 @@
 use std::fs;
 use std::process::Command;
 
-use super::{PATIENCE, SetupNode, done, founded, ran};
+use super::{SetupNode, TIMEOUT, expect_success, run_command, start_founder};
 use crate::support::eventually;
 use crate::support::programs::client_program;
 
 #[test]
-fn the_owner_and_new_boxes_get_in_whatever_becomes_of_admin() {
-    let (mut first, token) = founded();
+fn client_conf_and_join_work_after_admin_is_changed_or_removed() {
+    let (mut first, token) = start_founder();
     let attempt = |node: &SetupNode, words: &[&str]| {
         let file = node.data().join("client.conf");
-        ran(Command::new(client_program()).env_clear().env("QUORLITE_CONFIG", file).args(words))
+        run_command(
+            Command::new(client_program()).env_clear().env("QUORLITE_CONFIG", file).args(words),
+        )
     };
     let old = format!("admin:{}", first.read("setup/admin.password").trim());
     let new = format!("admin:{}", first.client(&["users", "password", "admin"]));
-    assert_eq!([&old, &new].map(|it| attempt(&first, &["users", "-u", it]).0), [Some(5), Some(0)]);
+    assert_eq!(
+        [&old, &new].map(|login| attempt(&first, &["users", "-u", login]).0),
+        [Some(5), Some(0)]
+    );
     let (code, _, err) = attempt(&first, &["users", "remove", "node"]);
     assert!(code == Some(1) && err.contains("joins as \"node\""), "{err}");
     first.client(&["users", "add", "boss", "--perms", "all"]);
@@ -26,19 +31,19 @@ fn the_owner_and_new_boxes_get_in_whatever_becomes_of_admin() {
     first.start();
 
     let mut second = SetupNode::new();
-    done(ran(&mut second.set_up("join", &["-raft-non-voter", &token])));
+    expect_success(run_command(&mut second.set_up("join", &["-raft-non-voter", &token])));
     second.start();
-    eventually("the users", PATIENCE, || attempt(&second, &["users"]).1.find("boss"));
+    eventually("the users", TIMEOUT, || attempt(&second, &["users"]).1.find("boss"));
     assert_eq!(attempt(&second, &["users", "-u", &old]).0, Some(5));
     let boss = format!("boss:{}", second.client(&["users", "password", "boss"]));
     first.client(&["users", "-u", &boss]);
 }
 
 #[test]
-fn boxes_compare_their_plain_passwords() {
-    let (first, token) = founded();
+fn nodes_detect_differing_plaintext_passwords() {
+    let (first, token) = start_founder();
     let mut second = SetupNode::new();
-    done(ran(&mut second.set_up("join", &["-raft-non-voter", &token])));
+    expect_success(run_command(&mut second.set_up("join", &["-raft-non-voter", &token])));
     second.start();
     let password = second.read("setup/admin.password");
     let edited = second.read("setup/users.json").replace(password.trim(), "another");

@@ -16,7 +16,7 @@ use crate::support::eventually;
 fn start(mut plan: Value) -> Cluster {
     let mut cluster = Cluster::prepare(Plan::default()).expect("proxies need no rights");
     plan["type"] = json!("file");
-    plan["sub"] = json!({ "dir": cluster.scratch().join("backups"), "name": "db" });
+    plan["sub"] = json!({ "dir": cluster.temp_dir().join("backups"), "name": "db" });
     let config = config(&cluster);
     fs::write(&config, plan.to_string()).expect("it is written");
     for number in [1, 2] {
@@ -35,7 +35,7 @@ fn start(mut plan: Value) -> Cluster {
 }
 
 fn config(cluster: &Cluster) -> String {
-    cluster.scratch().join("backups.json").display().to_string()
+    cluster.temp_dir().join("backups.json").display().to_string()
 }
 
 fn with_target(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
@@ -44,7 +44,7 @@ fn with_target(cluster: &Cluster, number: usize, words: &[&str]) -> RunOutput {
 
 /// Restores the state that `options` select into a file and returns its rows, or `None` on failure.
 fn restored(cluster: &Cluster, number: usize, options: &[&str]) -> Option<Vec<String>> {
-    let file = cluster.scratch().join("restored.db");
+    let file = cluster.temp_dir().join("restored.db");
     fs::remove_file(&file).ok();
     let words = [&["restore", "-o", file.to_str()?], options].concat();
     (with_target(cluster, number, &words).status == Some(0)).then_some(())?;
@@ -61,7 +61,7 @@ fn await_restored(cluster: &Cluster, number: usize, options: &[&str], rows: &[&s
 /// Inserts a row, waits until the archive has it, and returns the index of its entry.
 fn archive(cluster: &Cluster, number: usize, name: &str) -> u64 {
     eventually("the archive has a copy", CONVERGE_MAX, || {
-        let status = cluster.node(number).ask("/status");
+        let status = cluster.node(number).get_json("/status");
         status["auto_backups"]["log"]["last_copy_entry"].as_u64()
     });
     insert(cluster, number, name);
@@ -72,7 +72,7 @@ fn archive(cluster: &Cluster, number: usize, name: &str) -> u64 {
 }
 
 #[test]
-fn an_old_voter_that_goes_on_has_diverged_until_the_survivor_claims_its_place() {
+fn a_restore_is_ambiguous_after_old_voter_writes_until_the_survivor_claims() {
     for timestamp in [false, true] {
         let mut cluster =
             start(json!({ "interval": "1s", "timestamp": timestamp, "no_compress": true }));
@@ -95,13 +95,13 @@ fn an_old_voter_that_goes_on_has_diverged_until_the_survivor_claims_its_place() 
         quorlite(&cluster, 2, &["backups", "claim", "--yes"]).expect();
         assert_eq!(restored(&cluster, 1, &["--newest-copy"]).unwrap(), ["both", "new"]);
         if !timestamp {
-            assert_eq!(names_in(&cluster.scratch().join("backups/db")), ["both", "new"]);
+            assert_eq!(names_in(&cluster.temp_dir().join("backups/db")), ["both", "new"]);
         }
     }
 }
 
 #[test]
-fn moments_and_entries_are_found_on_both_sides_of_a_lagging_takeover() {
+fn times_and_entries_are_found_on_both_sides_of_a_lagging_takeover() {
     let mut cluster = start(json!({ "interval": "24h", "timestamp": true, "log": "1s" }));
     let shared = archive(&cluster, 1, "shared");
     cluster.converge(CONVERGE_MAX);
@@ -135,8 +135,8 @@ fn moments_and_entries_are_found_on_both_sides_of_a_lagging_takeover() {
 
     let shared = shared.to_string();
     assert_eq!(restored(&cluster, 2, &["--before", &shared]).unwrap(), ["both"]);
-    let ran = with_target(&cluster, 2, &["revert", &lost.to_string(), "--yes"]);
-    assert_ne!(ran.status, Some(0), "this cluster never had that entry: {ran:?}");
+    let output = with_target(&cluster, 2, &["revert", &lost.to_string(), "--yes"]);
+    assert_ne!(output.status, Some(0), "this cluster never had that entry: {output:?}");
     with_target(&cluster, 2, &["revert", &shared, "--yes"]).expect();
     assert_eq!(cluster.node(2).rows(ALL), json!([["both"], ["new"], ["newest"]]));
 
@@ -144,7 +144,7 @@ fn moments_and_entries_are_found_on_both_sides_of_a_lagging_takeover() {
     cluster.node_mut(2).terminate();
     cluster.spawn(1);
     insert(&cluster, 1, "old");
-    let list = fs::read_to_string(cluster.scratch().join("backups/db.log/timelines")).unwrap();
+    let list = fs::read_to_string(cluster.temp_dir().join("backups/db.log/timelines")).unwrap();
     let old = ["--at", "latest", "--timeline", list.lines().next().unwrap()];
     await_restored(&cluster, 1, &old, &["both", "lost", "missed", "old", "shared"]);
     assert_eq!(restored(&cluster, 1, &old[..2]), None, "the claim is void");

@@ -11,8 +11,8 @@ use quorlite::fuzz::{TARGETS, Target};
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let wanted = env::var("FUZZ_TARGET").expect("FUZZ_TARGET names what is to be fuzzed");
-    let found = TARGETS.iter().find(|(name, _)| *name == wanted);
-    found.unwrap_or_else(|| panic!("there is no target {wanted}")).1
+    let target = TARGETS.iter().find(|(name, _)| *name == wanted);
+    target.unwrap_or_else(|| panic!("there is no target {wanted}")).1
 });
 
 fuzz_target!(|data: &[u8]| TARGET(data));

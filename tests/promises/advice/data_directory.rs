@@ -13,19 +13,20 @@ use crate::support::server::{Options, Server, run};
 /// Runs `line` in a shell whose client connects to `server`, and asserts that it succeeds. A
 /// partial rescue counts as success.
 fn run_as_printed(server: &Server, line: &str) {
-    let ran = enter(server, line);
-    let has_saved_a_part = line.starts_with("quorlited rescue") && ran.status == Some(3);
-    assert!(ran.status == Some(0) || has_saved_a_part, "{line}: {ran:?}");
+    let output = enter(server, line);
+    let is_partial_rescue = line.starts_with("quorlited rescue") && output.status == Some(3);
+    assert!(output.status == Some(0) || is_partial_rescue, "{line}: {output:?}");
 }
 
-fn follow_refusal(spoil: impl FnOnce(&Server)) {
+fn follow_refusal(damage: impl FnOnce(&Server)) {
     let home = tempfile::tempdir().expect("a folder can be made");
     let mut server = crashed_after(Options::default().directory(&home.path().join("my node")), &[]);
-    spoil(&server);
-    assert!(!server.start_or_end(), "it starts");
+    damage(&server);
+    assert!(!server.start_or_exit(), "it starts");
     let log = server.log();
     let refusal = log.lines().last().expect("it says why");
-    let advised = |start: &str| refusal.split('`').find(|it| it.starts_with(start)).expect(refusal);
+    let advised =
+        |start: &str| refusal.split('`').find(|part| part.starts_with(start)).expect(refusal);
     run_as_printed(&server, advised("quorlited rescue"));
     run_as_printed(&server, advised("quorlited forget"));
     server.start();
@@ -58,8 +59,11 @@ fn server_start_with_a_changed_file() {
 #[test]
 fn server_rescue() {
     let (old, new) = (crashed(), Server::fresh());
-    let (_, _, said) =
-        run(&["rescue", text(old.directory()), text(&new.scratch().join("my rows.db"))]);
-    run_as_printed(&new, said.lines().find_map(|line| line.split_once("run: ")).expect(&said).1);
+    let (_, _, stderr) =
+        run(&["rescue", text(old.directory()), text(&new.temp_dir().join("my rows.db"))]);
+    run_as_printed(
+        &new,
+        stderr.lines().find_map(|line| line.split_once("run: ")).expect(&stderr).1,
+    );
     assert_eq!(new.value(COUNT), ORDERS);
 }

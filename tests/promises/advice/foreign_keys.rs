@@ -10,9 +10,9 @@ const DUMP: &str = "PRAGMA foreign_keys=OFF;\nBEGIN;\nCREATE TABLE t(a);\nCOMMIT
 
 fn follow_warning(arguments: &[&str]) {
     let server = Options::default().flags(&["-fk"]).start();
-    let said = quorlite(&server, arguments).input(DUMP).run().stderr;
-    let ran = output(&mut shell(server.scratch(), &advised(&said, "quorlite execute")));
-    assert_eq!(server.value("PRAGMA foreign_keys"), 1, "{ran:?}");
+    let stderr = quorlite(&server, arguments).input(DUMP).run().stderr;
+    let result = output(&mut shell(server.temp_dir(), &advised(&stderr, "quorlite execute")));
+    assert_eq!(server.value("PRAGMA foreign_keys"), 1, "{result:?}");
 }
 
 #[test]

@@ -12,47 +12,50 @@ use crate::support::server::Server;
 
 /// Runs the backup command `line` before and after a rollback of the cluster, follows the advice
 /// that it prints, and checks that the lost row is back.
-fn trial(line: &str) {
+fn check_advice(line: &str) {
     let mut server = ahead_of_its_image(Server::fresh());
     enter(&server, "quorlite -q keygen -o key >recipient").expect();
     cron(&server, line);
     set_back(&mut server, 5);
-    let said = cron(&server, line);
+    let message = cron(&server, line);
     // Skip `quorlite backups`, because this cluster has no target to list.
-    for command in
-        said.split('`').skip(1).step_by(2).filter(|it| !it.starts_with("quorlite backups"))
+    for command in message
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .filter(|command| !command.starts_with("quorlite backups"))
     {
         // The user who reads the warning does not have the environment variables of the cron job.
         let command = command.replace("--identity FILE", "--identity key");
-        output(&mut shell(server.scratch(), &command)).expect();
+        output(&mut shell(server.temp_dir(), &command)).expect();
     }
-    assert_eq!(server.value(LOST), 1, "{said}");
+    assert_eq!(server.value(LOST), 1, "{message}");
     assert!(!cron(&server, line).contains("lost"));
 }
 
 #[test]
 fn client_backup_with_lost_writes() {
-    trial("quorlite -q backup -o app.db.age --recipient $(cat ../recipient)");
+    check_advice("quorlite -q backup -o app.db.age --recipient $(cat ../recipient)");
 }
 
 #[test]
 fn client_backup_with_keep() {
-    trial(WITH_KEEP);
+    check_advice(WITH_KEEP);
 }
 
 #[test]
 fn client_dump() {
-    trial("quorlite -q dump -o app.sql");
+    check_advice("quorlite -q dump -o app.sql");
 }
 
 #[test]
 fn client_dump_with_tables() {
-    trial("quorlite -q backup --fmt sql --tables t -o app.sql");
+    check_advice("quorlite -q backup --fmt sql --tables t -o app.sql");
 }
 
 #[test]
 fn client_dump_with_encryption() {
-    trial("quorlite -q backup --fmt sql -o app.sql.age --recipient $(cat ../recipient)");
+    check_advice("quorlite -q backup --fmt sql -o app.sql.age --recipient $(cat ../recipient)");
 }
 
 #[test]
@@ -63,42 +66,42 @@ fn client_backups_with_an_image_from_within_a_term() {
         "quorlite backups add file://$HOME/nas && quorlite backups add file://$HOME/usb?log=off";
     enter(&server, add).expect();
     server.signal(Signal::STOP);
-    images::take(server.directory(), &server.scratch().join("image"));
+    images::take(server.directory(), &server.temp_dir().join("image"));
     server.signal(Signal::CONT);
     server.execute(&["INSERT INTO t VALUES('lost')"]);
     enter(&server, "quorlite backups sync && mv nas away").expect();
     // A single node would recover the lost writes from its archive, which is why the target was
     // moved away.
     set_back(&mut server, 2);
-    let said =
+    let message =
         enter(&server, "rm -rf nas; mv away nas; quorlite backups now; quorlite backups").expect();
-    enter(&server, &advised(&said, "quorlite restore --newest-copy")).expect();
-    assert_eq!(server.value(LOST), 1, "{said}");
+    enter(&server, &advised(&message, "quorlite restore --newest-copy")).expect();
+    assert_eq!(server.value(LOST), 1, "{message}");
 }
 
 #[test]
 fn client_mirror() {
-    trial("quorlite -q mirror --once app.db");
+    check_advice("quorlite -q mirror --once app.db");
 }
 
 #[test]
 fn shell_backup() {
-    trial("echo .backup app.db | quorlite --batch");
+    check_advice("echo .backup app.db | quorlite --batch");
 }
 
 #[test]
 fn shell_dump() {
-    trial("echo .dump app.sql | quorlite --batch");
+    check_advice("echo .dump app.sql | quorlite --batch");
 }
 
 #[test]
 fn script_backup() {
-    trial("echo .backup app.db | quorlite script -");
+    check_advice("echo .backup app.db | quorlite script -");
 }
 
 #[test]
 fn sqlite3_backup() {
-    trial("quorlite sqlite3 ../live.db '.backup app.db'");
+    check_advice("quorlite sqlite3 ../live.db '.backup app.db'");
 }
 
 fn with_three_writes_since_a_restore() -> Server {
@@ -116,10 +119,10 @@ fn with_three_writes_since_a_restore() -> Server {
 fn client_undo_with_later_writes() {
     let server = with_three_writes_since_a_restore();
     let planned = enter(&server, "quorlite undo --dry-run").expect();
-    let said = enter(&server, "quorlite -q undo").stderr;
-    assert!(planned.contains("back 3 later") && said.contains(" 3 later"), "{planned}{said}");
+    let stderr = enter(&server, "quorlite -q undo").stderr;
+    assert!(planned.contains("back 3 later") && stderr.contains(" 3 later"), "{planned}{stderr}");
     assert_eq!(server.value(LOST), 0);
-    enter(&server, &advised(&said, "quorlite undo")).expect();
+    enter(&server, &advised(&stderr, "quorlite undo")).expect();
     assert_eq!(server.value(LOST), 1);
 }
 

@@ -15,7 +15,7 @@ const HISTORY: &str = "quorlite history --grep delete";
 /// before the deletion.
 fn lose_cluster() -> (Site, String) {
     let site = Site::new("");
-    let mut lost = site.found("a");
+    let mut lost = site.new_cluster("a");
     enter(&lost, SYNC).expect();
     let time = jiff::Timestamp::now();
     eventually("the clock advances", Duration::from_secs(60), || {
@@ -95,7 +95,7 @@ fn client_history_of_a_restored_cluster() {
 #[test]
 fn client_history_of_a_cluster_without_a_predecessor() {
     let site = Site::new("");
-    let server = site.found("a");
+    let server = site.new_cluster("a");
     enter(&server, SYNC).expect();
     enter(&server, "quorlite backup a.db && quorlite restore -y a.db").expect();
     enter(&server, SYNC).expect();

@@ -17,7 +17,7 @@ pub(in crate::promises) fn commands(text: &str) -> Vec<(&str, &str)> {
         let is_word = before.is_empty() || before.ends_with([' ', '\n', '(', '`', '"', '\'']);
         let is_service = before.ends_with("start ") || before.ends_with("-u ");
         if is_word && !is_service && rest[name.len()..].trim_start_matches('d').starts_with(' ') {
-            let command = rest[..length(rest, before.chars().next_back())].trim_end();
+            let command = rest[..command_length(rest, before.chars().next_back())].trim_end();
             found.extend(command.contains(' ').then_some((before, command)));
         }
     }
@@ -26,7 +26,7 @@ pub(in crate::promises) fn commands(text: &str) -> Vec<(&str, &str)> {
 
 /// Returns the length of the command at the start of `text`. `before` is the character that
 /// precedes it.
-fn length(text: &str, before: Option<char>) -> usize {
+fn command_length(text: &str, before: Option<char>) -> usize {
     if let Some(quote @ ('`' | '"' | '\'')) = before {
         return text.find(quote).unwrap_or(text.len());
     }
@@ -57,7 +57,7 @@ pub(in crate::promises) fn advised(text: &str, start: &str) -> String {
 fn a_command_ends_where_the_sentence_goes_on() {
     let text = "run `quorlite a or b`, or quorlited b 'x, y' c.db. Then quorlite c --d lists it \
                 (quorlite e). /etc/quorlite has it, and quorlite on a box";
-    let found: Vec<_> = commands(text).into_iter().map(|it| it.1).collect();
+    let found: Vec<_> = commands(text).into_iter().map(|pair| pair.1).collect();
     assert_eq!(
         found,
         ["quorlite a or b", "quorlited b 'x, y' c.db", "quorlite c --d", "quorlite e"]

@@ -12,21 +12,21 @@ use crate::support::server::{Options, START_MAX, Server};
 use crate::support::{corrupt, eventually};
 
 /// Returns what the user sees from `entry_point`, which is a command line or `METHOD /path`.
-fn message(server: &Server, entrance: &str) -> String {
-    match entrance.split_once(" /") {
+fn message(server: &Server, entry_point: &str) -> String {
+    match entry_point.split_once(" /") {
         Some((method, path)) => {
             let text = server.request(method, &format!("/{path}"), &[], b"").text();
             text.replace("\",", "\n").replace("\"}", "\n")
         }
-        None => enter(server, &format!("{entrance} 2>&1")).stdout,
+        None => enter(server, &format!("{entry_point} 2>&1")).stdout,
     }
 }
 
-fn await_advice(server: &Server, entrance: &str, start: &str) -> String {
-    eventually(&format!("{entrance} advises {start}"), START_MAX, || {
+fn await_advice(server: &Server, entry_point: &str, start: &str) -> String {
+    eventually(&format!("{entry_point} advises {start}"), START_MAX, || {
         server.try_get("/status")?;
-        let said = message(server, entrance);
-        commands(&said).iter().any(|it| it.1.starts_with(start)).then(|| advised(&said, start))
+        let text = message(server, entry_point);
+        commands(&text).iter().any(|pair| pair.1.starts_with(start)).then(|| advised(&text, start))
     })
 }
 
@@ -48,9 +48,9 @@ fn with_lost_page(back_up: &str) -> Server {
     server
 }
 
-fn lost_page(entrance: &str) {
+fn lost_page(entry_point: &str) {
     let server = with_lost_page("quorlite backup BACKUP");
-    repair_by(&server, &await_advice(&server, entrance, "quorlite repair"));
+    repair_by(&server, &await_advice(&server, entry_point, "quorlite repair"));
 }
 
 fn repair_by(server: &Server, command: &str) {
@@ -59,7 +59,7 @@ fn repair_by(server: &Server, command: &str) {
     assert_eq!(server.value("SELECT t.v || ', ' || later.v FROM t, later"), "the row, later");
 }
 
-fn lost_voter(entrance: &str) {
+fn lost_voter(entry_point: &str) {
     let mut voter = Options::default().flags(&["-node-id=1"]).start();
     voter.execute(&["CREATE TABLE t(v); INSERT INTO t VALUES(1)"]);
     let flags = ["-node-id=2", "-raft-non-voter", "-join", &voter.raft().to_string()];
@@ -68,13 +68,13 @@ fn lost_voter(entrance: &str) {
     voter.kill9();
     // A user at a terminal would confirm the prompt, so add `--yes`.
     let takeover = await_advice(&replica, "quorlite doctor", "quorlite takeover") + " --yes";
-    let said = eventually("the takeover", START_MAX, || {
-        Some(enter(&replica, &takeover)).filter(|ran| ran.status == Some(0))
+    let takeover_output = eventually("the takeover", START_MAX, || {
+        Some(enter(&replica, &takeover)).filter(|output| output.status == Some(0))
     });
     replica.execute(&["INSERT INTO t VALUES(2)"]);
     voter.spawn();
-    let rejoin = await_advice(&voter, entrance, "quorlite rejoin");
-    assert_eq!(rejoin, advised(&said.stderr, "quorlite rejoin"));
+    let rejoin = await_advice(&voter, entry_point, "quorlite rejoin");
+    assert_eq!(rejoin, advised(&takeover_output.stderr, "quorlite rejoin"));
     enter(&voter, &format!("{rejoin} && quorlite ready --wait 1m")).expect();
     assert_eq!(voter.query("SELECT v FROM t"), json!([[1], [2]]));
 }
@@ -144,7 +144,7 @@ fn client_doctor_with_a_lost_member() {
 fn client_doctor_with_no_backups() {
     let (old, new) = (Server::fresh(), Server::fresh());
     old.execute(&["CREATE TABLE t(v); INSERT INTO t VALUES(1)"]);
-    let url = format!("'file://{}/my nas'", old.scratch().display());
+    let url = format!("'file://{}/my nas'", old.temp_dir().display());
     let add = await_advice(&old, "quorlite doctor", "quorlite backups add").replace("URL", &url);
     enter(&new, &advised(&message(&old, &add), "quorlite restore")).expect();
     assert_eq!(new.value("SELECT v FROM t"), 1);

@@ -47,9 +47,10 @@ fn client_revert() {
     for command in ["revert ENTRY", "restore --before ENTRY --table 'Order Details' --only-missing"]
     {
         table_was_created_again(|node, entry| {
-            let said = enter(node, &format!("quorlite {}", command.replace("ENTRY", entry))).stderr;
-            let said = enter(node, said.lines().last().unwrap()).stderr;
-            assert!(enter(node, said.lines().last().unwrap()).expect().contains("Order Details"));
+            let stderr =
+                enter(node, &format!("quorlite {}", command.replace("ENTRY", entry))).stderr;
+            let stderr = enter(node, stderr.lines().last().unwrap()).stderr;
+            assert!(enter(node, stderr.lines().last().unwrap()).expect().contains("Order Details"));
         });
     }
 }
@@ -66,14 +67,14 @@ fn post_db_archive_preview() {
 
 #[test]
 fn client_revert_with_another_cluster_as_the_default() {
-    let [named, default] = [shop(), shop()];
-    for server in [&named, &default] {
+    let [explicit, default] = [shop(), shop()];
+    for server in [&explicit, &default] {
         enter(server, &format!("quorlite execute '{DELETE}'")).expect();
         write(server, "INSERT INTO log VALUES(1)");
     }
-    let said = enter(&default, &format!("quorlite -H {} revert last", named.http())).stderr;
-    enter(&default, &advised(&said, "quorlite revert")).expect();
-    assert_rows(&named, "a");
+    let stderr = enter(&default, &format!("quorlite -H {} revert last", explicit.http())).stderr;
+    enter(&default, &advised(&stderr, "quorlite revert")).expect();
+    assert_rows(&explicit, "a");
     assert_rows(&default, "");
 }
 
@@ -84,8 +85,8 @@ fn client_revert_with_a_restore_since() {
     enter(&server, "quorlite backup a.db").expect();
     write(&server, "INSERT INTO log VALUES(1)");
     enter(&server, "quorlite restore a.db").expect();
-    let said = enter(&server, &format!("quorlite revert {entry}")).stderr;
-    let restore = advised(&said, "quorlite restore").replace("NAME", "'Order Details'");
+    let stderr = enter(&server, &format!("quorlite revert {entry}")).stderr;
+    let restore = advised(&stderr, "quorlite restore").replace("NAME", "'Order Details'");
     enter(&server, &restore).expect();
     assert_rows(&server, "a");
 }
@@ -94,15 +95,15 @@ fn client_revert_with_a_restore_since() {
 fn client_revert_with_a_revert_since() {
     let server = shop();
     enter(&server, &format!("quorlite execute '{DELETE}' && quorlite revert last")).expect();
-    let said = enter(&server, "quorlite revert last").stderr;
-    enter(&server, &advised(&said, "quorlite revert")).expect();
+    let stderr = enter(&server, "quorlite revert last").stderr;
+    enter(&server, &advised(&stderr, "quorlite revert")).expect();
     assert_rows(&server, "");
 }
 
 #[test]
 fn client_undo_with_no_restore() {
     let server = shop();
-    let said = enter(&server, &format!("quorlite execute '{DELETE}'; quorlite undo")).stderr;
-    enter(&server, &advised(&said, "quorlite revert")).expect();
+    let stderr = enter(&server, &format!("quorlite execute '{DELETE}'; quorlite undo")).stderr;
+    enter(&server, &advised(&stderr, "quorlite revert")).expect();
     assert_rows(&server, "a");
 }

@@ -16,9 +16,9 @@ const ROWS: &str = "SELECT v FROM t ORDER BY v";
 /// Runs `line` in a shell and asserts that it succeeds. No environment variable specifies the
 /// cluster or the target, so each printed command must be complete.
 fn run(cluster: &Cluster, line: &str) -> RunOutput {
-    let ran = output(&mut shell(cluster.scratch(), line));
-    assert_eq!(ran.status, Some(0), "{line}: {ran:?}");
-    ran
+    let result = output(&mut shell(cluster.temp_dir(), line));
+    assert_eq!(result.status, Some(0), "{line}: {result:?}");
+    result
 }
 
 fn while_all_are_off(cluster: &mut Cluster, work: fn(&Path, &Path)) {
@@ -26,7 +26,7 @@ fn while_all_are_off(cluster: &mut Cluster, work: fn(&Path, &Path)) {
         cluster.kill9(number);
     }
     for node in &cluster.nodes {
-        work(node.directory(), &cluster.scratch().join(format!("image-{}", node.number)));
+        work(node.directory(), &cluster.temp_dir().join(format!("image-{}", node.number)));
     }
     cluster.heal();
     cluster.converge(CONVERGE_MAX);
@@ -38,10 +38,10 @@ fn write(cluster: &Cluster, values: impl Iterator<Item = u32>) {
     }
 }
 
-fn trial(writes_of_the_images: u32) {
+fn check_rollback(writes_after_rollback: u32) {
     let mut cluster = Cluster::start(Plan { nodes: 3, ..Plan::steady() }).unwrap();
     let (client, nas) =
-        (format!("quorlite -H {}", cluster.node(2).http), cluster.scratch().join("nas"));
+        (format!("quorlite -H {}", cluster.node(2).http), cluster.temp_dir().join("nas"));
     let (cron, sync) = (format!("{client} -q backup -o app.db"), format!("{client} backups sync"));
     fs::create_dir(&nas).unwrap();
     cluster.node(1).execute(&["CREATE TABLE t(v)"]);
@@ -56,8 +56,8 @@ fn trial(writes_of_the_images: u32) {
     let all = cluster.node(cluster.leader()).rows(ROWS);
 
     while_all_are_off(&mut cluster, images::put_back);
-    write(&cluster, 100..100 + writes_of_the_images);
-    let of_the_images = cluster.node(cluster.leader()).rows(ROWS);
+    write(&cluster, 100..100 + writes_after_rollback);
+    let rolled_back_rows = cluster.node(cluster.leader()).rows(ROWS);
     let mail = run(&cluster, &cron).stderr;
     assert_eq!(run(&cluster, &cron).stderr, "");
     run(&cluster, &format!("{client} backups now"));
@@ -73,17 +73,17 @@ fn trial(writes_of_the_images: u32) {
     let listed = run(&cluster, &list).stdout;
     assert!(!listed.contains("has lost") && !listed.contains("rival"), "{listed}");
     assert_eq!(run(&cluster, &cron).stderr, "");
-    assert_eq!(database::rows(&database::open(&cluster.scratch().join("app.db")), ROWS).len(), 9);
+    assert_eq!(database::rows(&database::open(&cluster.temp_dir().join("app.db")), ROWS).len(), 9);
     run(&cluster, &format!("{client} undo"));
-    assert_eq!(cluster.node(cluster.leader()).rows(ROWS), of_the_images);
+    assert_eq!(cluster.node(cluster.leader()).rows(ROWS), rolled_back_rows);
 }
 
 #[test]
 fn client_backup_with_old_images_of_all_disks() {
-    trial(0);
+    check_rollback(0);
 }
 
 #[test]
 fn client_backups_with_old_images_that_have_written_since() {
-    trial(12);
+    check_rollback(12);
 }

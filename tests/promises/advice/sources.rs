@@ -42,11 +42,15 @@ const SAMPLES: [(&str, &str); 13] = [
 const NO_COMMANDS: [&str; 3] =
     ["quorlited {VERSION}", "quorlited {} {} {} sqlite{}", "quorlite lan 1"];
 
-fn source_files(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn source_files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let paths = paths.filter(|path| path.file_stem().unwrap() != "tests");
     let paths = paths.flat_map(|path| if path.is_dir() { source_files(&path) } else { vec![path] });
-    paths.filter(|path| path.extension().is_some_and(|it| it == "rs" || it == "js")).collect()
+    paths
+        .filter(|path| {
+            path.extension().is_some_and(|extension| extension == "rs" || extension == "js")
+        })
+        .collect()
 }
 
 /// Returns the string literals that mention a program, each with whether it is the format string of
@@ -80,7 +84,7 @@ fn unescape(source: &str) -> (String, usize) {
         match letter {
             '"' => return (text, at + 1),
             '\\' => match letters.next().unwrap().1 {
-                '\n' => while letters.next_if(|it| it.1 == ' ').is_some() {},
+                '\n' => while letters.next_if(|next| next.1 == ' ').is_some() {},
                 'n' => text.push('\n'),
                 other => text.push(other),
             },
@@ -100,7 +104,7 @@ struct SourceCommand {
 }
 
 fn commands_in_source() -> Vec<SourceCommand> {
-    let order = Regex::new(r#"(?i)(\brun|:) ["`]?$"#).unwrap();
+    let imperative = Regex::new(r#"(?i)(\brun|:) ["`]?$"#).unwrap();
     let name = Regex::new(r"^quorlited?( [a-z][a-z0-9-]*)+$").unwrap();
     let mut found = Vec::new();
     for file in source_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
@@ -113,7 +117,7 @@ fn commands_in_source() -> Vec<SourceCommand> {
                     && (start.starts_with("  ") || start.starts_with("Example"))
                     || file.ends_with("client/manual.rs");
                 if !is_example && !line.contains('[') && !NO_COMMANDS.contains(&line) {
-                    let is_name = name.is_match(line) && !order.is_match(before);
+                    let is_name = name.is_match(line) && !imperative.is_match(before);
                     let (file, line) = (file.clone(), line.to_owned());
                     found.push(SourceCommand { file, line, is_advice, is_name });
                 }
@@ -125,34 +129,36 @@ fn commands_in_source() -> Vec<SourceCommand> {
 
 /// Runs a command in an empty directory, until it exits or connects to a node. Returns its message
 /// if it fails with a usage error.
-fn refusal(line: &str) -> Option<String> {
+fn usage_error(line: &str) -> Option<String> {
     // Drop the address that the program would fill in. The settings file supplies a socket instead.
     let line = line.replace(" -H {}", "");
     assert!(!line.contains(" -H ") && !line.contains('/'), "{line} names a host or a path");
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [socket, settings, errors] =
-        ["socket", "config", "errors"].map(|it| folder.path().join(it));
+        ["socket", "config", "errors"].map(|name| dir.path().join(name));
     let node = UnixListener::bind(&socket).unwrap();
     node.set_nonblocking(true).unwrap();
     fs::write(&settings, format!("--host={}", socket.display())).unwrap();
-    database::create(&folder.path().join("FILE"), "CREATE TABLE t(v)");
+    database::create(&dir.path().join("FILE"), "CREATE TABLE t(v)");
     let line = SAMPLES.iter().fold(line, |line, (old, new)| line.replace(old, new));
-    let mut command = shell(folder.path(), &format!("exec {line} <<END\nsome input\nEND"));
+    let mut command = shell(dir.path(), &format!("exec {line} <<END\nsome input\nEND"));
     command.env("QUORLITE_CONFIG", settings).stdout(Stdio::null());
     let mut program = Running(command.stderr(File::create(&errors).unwrap()).spawn().unwrap());
     let status = eventually(&line, START_MAX, || match node.accept() {
         Ok(_) => Some(None),
         Err(_) => program.0.try_wait().unwrap().map(|status| status.code()),
     });
-    let said = fs::read_to_string(errors).unwrap();
-    (status == Some(2) || said.starts_with("fatal: ")).then_some(said)
+    let stderr = fs::read_to_string(errors).unwrap();
+    (status == Some(2) || stderr.starts_with("fatal: ")).then_some(stderr)
 }
 
 #[test]
 fn a_command_with_a_variable_part_is_an_advice() {
-    let plain =
-        commands_in_source().into_iter().filter(|it| !it.is_advice && it.line.contains('{'));
-    let plain: Vec<_> = plain.map(|it| format!("{}: {}", it.file.display(), it.line)).collect();
+    let plain = commands_in_source()
+        .into_iter()
+        .filter(|command| !command.is_advice && command.line.contains('{'));
+    let plain: Vec<_> =
+        plain.map(|command| format!("{}: {}", command.file.display(), command.line)).collect();
     assert!(plain.is_empty(), "a shell may split these values; use advice!: {plain:#?}");
 }
 
@@ -163,7 +169,8 @@ fn the_programs_accept_each_command() {
     for SourceCommand { file, line, is_name, .. } in commands_in_source() {
         // The server would treat an unknown single word as its data directory, so check the help
         // text instead of running the command.
-        if line.strip_prefix("quorlited ").is_some_and(|it| it.chars().all(char::is_lowercase)) {
+        if line.strip_prefix("quorlited ").is_some_and(|rest| rest.chars().all(char::is_lowercase))
+        {
             if !is_name || !help.contains(&format!("  {line} ")) {
                 wrong.push(format!("{}: {line}", file.display()));
             }
@@ -176,7 +183,8 @@ fn the_programs_accept_each_command() {
     println!("{} different commands", lines.len());
     assert!(lines.contains_key("quorlite remove {}") && lines.contains_key("quorlite backups now"));
     for (line, file) in lines {
-        wrong.extend(refusal(&line).map(|why| format!("{}: {line}: {why}", file.display())));
+        wrong
+            .extend(usage_error(&line).map(|error| format!("{}: {line}: {error}", file.display())));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
@@ -191,6 +199,6 @@ fn wrong_commands_are_noticed() {
         "quorlited rescue DIR",
         "quorlited frget DIR",
     ] {
-        assert!(refusal(line).is_some(), "{line}");
+        assert!(usage_error(line).is_some(), "{line}");
     }
 }

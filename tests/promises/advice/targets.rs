@@ -17,16 +17,16 @@ fn node_with(more: Value) -> (Server, Value) {
     node.execute(&["CREATE TABLE t AS SELECT 'kept' AS v"]);
     enter(&node, "quorlite keygen -q -o KEY_FILE > public").expect();
     (target["type"], target["timestamp"]) = (json!("file"), json!(true));
-    target["sub"] = json!({ "dir": node.scratch().join("my disk"), "name": "app.db.gz" });
-    fs::write(node.scratch().join("my target.json"), target.to_string()).unwrap();
+    target["sub"] = json!({ "dir": node.temp_dir().join("my disk"), "name": "app.db.gz" });
+    fs::write(node.temp_dir().join("my target.json"), target.to_string()).unwrap();
     (node, target)
 }
 
 fn restores_a_lost_cluster(operand: &str, more: Value) {
     let (mut old, new) = (node_with(more).0, Server::fresh());
-    let said = enter(&old, &format!("quorlite backups add {operand}")).stderr;
+    let stderr = enter(&old, &format!("quorlite backups add {operand}")).stderr;
     old.kill9();
-    let mut restore = shell(old.scratch(), &advised(&said, "quorlite restore"));
+    let mut restore = shell(old.temp_dir(), &advised(&stderr, "quorlite restore"));
     output(restore.env("QUORLITE_HOST", new.http().to_string())).expect();
     assert_eq!(new.value("SELECT v FROM t"), "kept");
 }
@@ -47,7 +47,7 @@ fn prunes(add: fn(&mut Server, Value) -> String) {
 }
 
 fn with_file(node: &mut Server) -> &Server {
-    let file = node.scratch().join("my target.json");
+    let file = node.temp_dir().join("my target.json");
     node.change_flags(&["-auto-backup", file.to_str().unwrap()]);
     node.restart();
     node

@@ -35,10 +35,10 @@ fn section(name: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 /// The entry points that have a call in `calls.txt`.
-pub(in crate::promises) fn entrances() -> impl Iterator<Item = String> {
+pub(in crate::promises) fn entry_points() -> impl Iterator<Item = String> {
     let lines = CALLS.lines().filter(|line| !line.starts_with(['#', '[']));
-    let named = lines.map(|line| line.split([' ', '?']).take(2).collect::<Vec<_>>().join(" "));
-    named.flat_map(|name| [name.replace("script .", "sqlite3 ."), name])
+    let names = lines.map(|line| line.split([' ', '?']).take(2).collect::<Vec<_>>().join(" "));
+    names.flat_map(|name| [name.replace("script .", "sqlite3 ."), name])
 }
 
 struct NodeInUse {
@@ -51,7 +51,7 @@ impl NodeInUse {
     fn start() -> Self {
         let server = Options::default().flags(&["-fk", "-node-id=1"]).start();
         enter(&server, SET_UP).expect();
-        Self { work: server.scratch().join("work"), server }
+        Self { work: server.temp_dir().join("work"), server }
     }
 
     /// Returns each part of the state by its name, as a set of lines that describe it.
@@ -60,7 +60,7 @@ impl NodeInUse {
         let mut add = |part: &str, line: String| {
             state.entry(part.to_owned()).or_default().insert(line);
         };
-        let copy = self.server.scratch().join("state.db");
+        let copy = self.server.temp_dir().join("state.db");
         fs::write(&copy, self.server.get("/db/backup").body).unwrap();
         for line in database::contents(&copy) {
             let line = line.replace("sqlite_sequence: ", "t: ");
@@ -94,20 +94,21 @@ impl NodeInUse {
             "sqlite3" => format!("quorlite sqlite3 app.db '{rest}'"),
             method => {
                 let (target, body) = rest.split_once(' ').unwrap_or((rest, ""));
-                let file = body.strip_prefix('@').map(|it| fs::read(self.work.join(it)).unwrap());
+                let file =
+                    body.strip_prefix('@').map(|name| fs::read(self.work.join(name)).unwrap());
                 let reply = self.server.request(method, target, &[], &file.unwrap_or(body.into()));
                 return (reply.status() >= 400).then(|| reply.text());
             }
         };
         let host = self.server.http().to_string();
-        let mut command = shell(self.server.scratch(), &line);
-        let ran = output(command.current_dir(&self.work).env("QUORLITE_HOST", host));
-        (ran.status != Some(0)).then(|| format!("{ran:?}"))
+        let mut command = shell(self.server.temp_dir(), &line);
+        let result = output(command.current_dir(&self.work).env("QUORLITE_HOST", host));
+        (result.status != Some(0)).then(|| format!("{result:?}"))
     }
 
     /// Makes the call. Returns a description of the problem if it fails, or if the parts that it
     /// changes are not exactly those in `aim`.
-    fn fault_of(&self, call: &str, aim: &str) -> Option<String> {
+    fn check_call(&self, call: &str, aim: &str) -> Option<String> {
         let insert = json!(["INSERT INTO t(v) VALUES(random())"]);
         let entry = eventually("a leader takes a write", START_MAX, || {
             let reply = self.server.post("/db/execute?raft_index", &insert);
@@ -115,7 +116,7 @@ impl NodeInUse {
         });
         let before = self.state();
         let call = call.replace("$ENTRY", &entry.to_string());
-        let mut call = call.replace("$HOME", self.server.scratch().to_str().unwrap());
+        let mut call = call.replace("$HOME", self.server.temp_dir().to_str().unwrap());
         if call.contains("$FINDING") {
             let list = if call.starts_with("DELETE") { "accepted" } else { "notes" };
             let verdict = self.server.get("/doctor").json();
@@ -124,7 +125,7 @@ impl NodeInUse {
         if call.contains("$WORK") {
             Stream::to(self.server.http()).all(&["BEGIN", "DELETE FROM t"]);
             let list = self.server.get("/ps").json();
-            let open = list["work"].as_array().unwrap().iter().find(|it| it["state"] == "idle");
+            let open = list["work"].as_array().unwrap().iter().find(|work| work["state"] == "idle");
             call = call.replace("$WORK", open.unwrap()["id"].as_str().unwrap());
         }
         if let Some(failure) = self.call(&call) {
@@ -132,41 +133,43 @@ impl NodeInUse {
         }
         let after = self.state();
         let parts = before.keys().chain(after.keys()).map(String::as_str);
-        let changed: BTreeSet<_> = parts.filter(|it| before.get(*it) != after.get(*it)).collect();
+        let changed: BTreeSet<_> =
+            parts.filter(|name| before.get(*name) != after.get(*name)).collect();
         (changed != aim.split_whitespace().collect()).then(|| format!("{call} changes {changed:?}"))
     }
 
-    fn play(&self, calls: impl Iterator<Item = (impl AsRef<str>, &'static str)>) {
+    fn check_calls(&self, calls: impl Iterator<Item = (impl AsRef<str>, &'static str)>) {
         let faults: Vec<_> =
-            calls.filter_map(|(it, aim)| self.fault_of(it.as_ref(), aim)).collect();
+            calls.filter_map(|(call, aim)| self.check_call(call.as_ref(), aim)).collect();
         assert!(faults.is_empty(), "{}", faults.join("\n"));
     }
 }
 
 #[test]
 fn commands() {
-    NodeInUse::start().play(section("commands"));
+    NodeInUse::start().check_calls(section("commands"));
 }
 
 #[test]
 fn dot_commands_of_the_shell() {
-    NodeInUse::start().play(section("shell"));
+    NodeInUse::start().check_calls(section("shell"));
 }
 
 #[test]
 fn dot_commands_of_script() {
-    NodeInUse::start().play(section("script and sqlite3"));
+    NodeInUse::start().check_calls(section("script and sqlite3"));
 }
 
 #[test]
 fn dot_commands_of_sqlite3() {
     let calls = section("script and sqlite3");
-    NodeInUse::start().play(calls.map(|(call, aim)| (call.replace("script .", "sqlite3 ."), aim)));
+    NodeInUse::start()
+        .check_calls(calls.map(|(call, aim)| (call.replace("script .", "sqlite3 ."), aim)));
 }
 
 #[test]
 fn routes() {
-    NodeInUse::start().play(section("routes"));
+    NodeInUse::start().check_calls(section("routes"));
 }
 
 #[test]
@@ -176,5 +179,5 @@ fn changes_of_members() {
     let _replicas = ["2", "3", "4", "5"].map(|id| {
         Options::default().flags(&["-node-id", id, "-raft-non-voter", "-join", &join]).start()
     });
-    first.play(section("with four replicas"));
+    first.check_calls(section("with four replicas"));
 }

@@ -13,7 +13,9 @@ fn changes_nothing(read: impl FnOnce(&Server)) {
 
 #[test]
 fn server_log() {
-    changes_nothing(|it| assert!(run(&["log", text(it.directory())]).1.contains("order-1-")));
+    changes_nothing(|server| {
+        assert!(run(&["log", text(server.directory())]).1.contains("order-1-"))
+    });
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn shop() -> Server {
 
 /// Runs a script in a new Unix session, as cron, `ssh` and `docker exec` do.
 fn session(server: &Server, script: &str) -> RunOutput {
-    std::fs::write(server.scratch().join("script"), script).unwrap();
+    std::fs::write(server.temp_dir().join("script"), script).unwrap();
     enter(server, "setsid -w env --default-signal bash -e script")
 }
 
@@ -64,8 +64,8 @@ fn client_revert_beside_a_cron_job_at_each_entrance_of_a_follower() {
         "seq -f 'DELETE FROM customer WHERE id = %0200g;' 400 | quorlite execute",
     ];
     for (mistake, readings) in mistakes.into_iter().zip(1..) {
-        let ran = session(server, &format!("{mistake}; setsid -w {READING}; {REVERT}"));
-        assert_eq!(ran.status, Some(0), "{mistake}: {ran:?}");
+        let output = session(server, &format!("{mistake}; setsid -w {READING}; {REVERT}"));
+        assert_eq!(output.status, Some(0), "{mistake}: {output:?}");
         assert_rows(server, 2, readings);
     }
 }
@@ -73,7 +73,7 @@ fn client_revert_beside_a_cron_job_at_each_entrance_of_a_follower() {
 #[test]
 fn client_revert_through_wrappers_beside_a_cron_job_of_the_same_user() {
     let mut server = Options::default().login("ann", "secret").build();
-    let file = server.scratch().join("users.json");
+    let file = server.temp_dir().join("users.json");
     let users = json!([{ "username": "ann", "password": "secret", "perms": ["all"] }]);
     std::fs::write(&file, users.to_string()).unwrap();
     server.change_flags(&["-auth", file.to_str().unwrap()]);
@@ -84,7 +84,7 @@ fn client_revert_through_wrappers_beside_a_cron_job_of_the_same_user() {
     enter(&server, sudo).expect();
     let wrappers = ["% | cat", "x=$(%)", "timeout 99 %", "sh -c \"%; exit\"", "./sudo %"];
     for (wrapper, round) in wrappers.into_iter().zip(1..) {
-        let [mistake, revert] = [MISTAKE, REVERT].map(|it| wrapper.replace('%', it));
+        let [mistake, revert] = [MISTAKE, REVERT].map(|command| wrapper.replace('%', command));
         let script = format!("{READING}; {mistake}; setsid -w {READING}; {revert}");
         session(&server, &script.replace("quorlite", "quorlite -u ann:secret")).expect();
         assert_rows(&server, 2, 2 * round);
@@ -136,10 +136,10 @@ fn client_revert_takes_no_good_write_for_a_failed_one_or_for_that_of_an_orphan()
 fn client_revert_beside_a_job_of_the_same_terminal() {
     let server = shop();
     let start = format!("PATH=${{0%/*}}:$PATH QUORLITE_HOST={} exec bash --norc", server.http());
-    let mut terminal = Pty::start_under(server.scratch(), &["sh", "-c", &start], &[]);
+    let mut terminal = Pty::start_under(server.temp_dir(), &["sh", "-c", &start], &[]);
     let job = format!("mkfifo go; (cat go; {READING}; :) &");
     terminal.press(&format!("{job} {MISTAKE}; : >go; wait; {REVERT}; exit\n"));
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert_rows(&server, 2, 1);
 }
 
@@ -222,8 +222,8 @@ fn client_revert_of_a_command_that_a_logger_has_split() {
     let server = shop();
     let deletes = ["DELETE FROM customer WHERE id = 1", "DELETE FROM customer WHERE id = 2"];
     let mistake = interleaved(&deletes);
-    let ran = session(&server, &format!("{mistake}; quorlite revert last --dry-run; {REVERT}"));
-    assert!(ran.status == Some(0) && ran.stderr.contains("2 parts"), "{ran:?}");
+    let output = session(&server, &format!("{mistake}; quorlite revert last --dry-run; {REVERT}"));
+    assert!(output.status == Some(0) && output.stderr.contains("2 parts"), "{output:?}");
     assert_rows(&server, 2, 2);
 
     // The second statement matches no row, and must not count as a later write.
@@ -234,8 +234,8 @@ fn client_revert_of_a_command_that_a_logger_has_split() {
     // The first part cannot be reverted while the second is in effect.
     let dependent = ["INSERT INTO customer VALUES(3)", "DROP TABLE customer"];
     let refused = session(&server, &format!("{}; {REVERT}", interleaved(&dependent)));
-    let (why, steps) = refused.stderr.split_once("in this order:").expect(&refused.stderr);
-    assert!(refused.status == Some(1) && why.contains("nothing was changed"), "{refused:?}");
+    let (reason, steps) = refused.stderr.split_once("in this order:").expect(&refused.stderr);
+    assert!(refused.status == Some(1) && reason.contains("nothing was changed"), "{refused:?}");
     assert_eq!(server.value("SELECT count(*) FROM sqlite_schema"), 1);
     session(&server, steps).expect();
     assert_rows(&server, 2, 6);
@@ -246,7 +246,7 @@ fn client_revert_of_one_input_of_the_interactive_shell() {
     let server = shop();
     let shell = format!("quorlite; {REVERT}");
     let start = format!("PATH=${{0%/*}}:$PATH; export QUORLITE_HOST={}; {shell}", server.http());
-    let mut terminal = Pty::start_under(server.scratch(), &["sh", "-c", &start], &[]);
+    let mut terminal = Pty::start_under(server.temp_dir(), &["sh", "-c", &start], &[]);
     terminal.expect("> ");
     terminal.press("INSERT INTO reading(v) VALUES(1);\n");
     terminal.expect("1 row affected");
@@ -255,7 +255,7 @@ fn client_revert_of_one_input_of_the_interactive_shell() {
     terminal.expect("2 rows affected");
     terminal.expect("> ");
     terminal.press(".quit\n");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert_rows(&server, 2, 1);
 }
 
@@ -276,16 +276,16 @@ fn client_revert_of_a_mistake_in_another_login() {
 #[test]
 fn client_revert_by_a_caller_with_a_name() {
     let server = shop();
-    let named =
+    let run_as =
         |name: &str, line: &str| session(&server, &format!("QUORLITE_CALLER={name} {line}"));
-    named("deploy", READING).expect();
-    named("deploy", MISTAKE).expect();
-    named("logger", "quorlite execute 'UPDATE reading SET v = 2'").expect();
+    run_as("deploy", READING).expect();
+    run_as("deploy", MISTAKE).expect();
+    run_as("logger", "quorlite execute 'UPDATE reading SET v = 2'").expect();
     server.execute(&["INSERT INTO reading(v) VALUES(3)"]);
-    named("other", REVERT).fails(1, "no recent write of yours");
-    let ran = named("deploy", REVERT);
-    assert!(ran.status == Some(0) && ran.stderr.contains("SET v = 2"), "{ran:?}");
-    named("deploy", REVERT).fails(1, "already");
+    run_as("other", REVERT).fails(1, "no recent write of yours");
+    let output = run_as("deploy", REVERT);
+    assert!(output.status == Some(0) && output.stderr.contains("SET v = 2"), "{output:?}");
+    run_as("deploy", REVERT).fails(1, "already");
     assert_rows(&server, 2, 2);
     assert_eq!(server.value("SELECT sum(v) FROM reading"), 5);
 }
@@ -298,10 +298,10 @@ fn client_revert_names_the_failed_command_that_it_skips() {
         (r"printf 'BEGIN;\nDELETE FROM customer;\nROLLBACK;\n' | quorlite", "a later command"),
     ];
     for ((failure, notice), readings) in failures.into_iter().zip(1..) {
-        let ran = session(&server, &format!("{READING}; {failure} || true; {REVERT}"));
-        assert!(ran.status == Some(0) && ran.stderr.contains(notice), "{ran:?}");
+        let output = session(&server, &format!("{READING}; {failure} || true; {REVERT}"));
+        assert!(output.status == Some(0) && output.stderr.contains(notice), "{output:?}");
         assert_rows(&server, 2, readings - 1);
-        enter(&server, &advised(&ran.stderr, "quorlite revert")).expect();
+        enter(&server, &advised(&output.stderr, "quorlite revert")).expect();
         assert_rows(&server, 2, readings);
     }
 }

@@ -22,25 +22,27 @@ const STATE: &str = "set -e; quorlite ready --sync --wait 1m >&2
 
 fn await_state(server: &Server) -> String {
     eventually("the node serves", START_MAX, || {
-        Some(enter(server, STATE)).filter(|ran| ran.status == Some(0)).map(|ran| ran.stdout)
+        Some(enter(server, STATE))
+            .filter(|output| output.status == Some(0))
+            .map(|output| output.stdout)
     })
 }
 
 /// Checks that a takeover, and a rejoin if `rejoins` is set, keep the state. `request` must request
 /// the named operation, and return whether the node accepted it.
-fn fail_over(order: impl Fn(&Server, &str) -> bool, rejoins: bool) {
+fn fail_over(request: impl Fn(&Server, &str) -> bool, rejoins: bool) {
     let mut voter = Options::default().flags(&["-node-id=1"]).start();
     enter(&voter, SET_UP).expect();
     let flags = ["-node-id=2", "-raft-non-voter", "-join", &voter.raft().to_string()];
     let replica = Options::default().flags(&flags).start();
     let before = await_state(&replica);
     voter.kill9();
-    eventually("the takeover", START_MAX, || order(&replica, "takeover").then_some(()));
+    eventually("the takeover", START_MAX, || request(&replica, "takeover").then_some(()));
     assert_eq!(await_state(&replica), before);
     if rejoins {
         voter.spawn();
         eventually("it listens", START_MAX, || voter.try_get("/status"));
-        eventually("the rejoin", START_MAX, || order(&voter, "rejoin").then_some(()));
+        eventually("the rejoin", START_MAX, || request(&voter, "rejoin").then_some(()));
         assert_eq!(await_state(&voter), before);
         assert_eq!(await_state(&replica), before);
     }
@@ -60,19 +62,19 @@ fn addresses(server: &Server) -> String {
 }
 
 /// Runs `line` with the client configuration that `quorlited init` or `join` wrote for `server`.
-fn on_box(server: &Server, line: &str) -> String {
+fn on_host(server: &Server, line: &str) -> String {
     let settings = server.directory().join("client.conf");
-    output(shell(server.scratch(), line).env("QUORLITE_CONFIG", settings)).expect()
+    output(shell(server.temp_dir(), line).env("QUORLITE_CONFIG", settings)).expect()
 }
 
-fn keeps_the_state_of_a_box(act: impl FnOnce(&Server)) {
+fn keeps_the_state_of_a_host(act: impl FnOnce(&Server)) {
     let mut server = Options::default().flags(&["-node-id=1"]).ready(Arc::new(|_| true)).build();
-    on_box(&server, &format!("quorlited init -node-id=1 {} node", addresses(&server)));
+    on_host(&server, &format!("quorlited init -node-id=1 {} node", addresses(&server)));
     server.start();
-    on_box(&server, SET_UP);
-    let before = on_box(&server, STATE);
+    on_host(&server, SET_UP);
+    let before = on_host(&server, STATE);
     act(&server);
-    assert_eq!(on_box(&server, STATE), before);
+    assert_eq!(on_host(&server, STATE), before);
 }
 
 fn keeps_a_file(server: &Server, command: &str, name: &str) {
@@ -115,23 +117,23 @@ fn server_start() {
 
 #[test]
 fn server_init() {
-    keeps_the_state_of_a_box(|server| drop(on_box(server, "quorlited init node")));
+    keeps_the_state_of_a_host(|server| drop(on_host(server, "quorlited init node")));
 }
 
 #[test]
 fn server_rekey() {
-    keeps_the_state_of_a_box(|server| drop(on_box(server, "quorlited rekey -keep 1 node")));
+    keeps_the_state_of_a_host(|server| drop(on_host(server, "quorlited rekey -keep 1 node")));
 }
 
 #[test]
 fn server_join() {
-    keeps_the_state_of_a_box(|founder| {
-        let token = on_box(founder, "quorlited init node");
+    keeps_the_state_of_a_host(|founder| {
+        let token = on_host(founder, "quorlited init node");
         let flags = ["-node-id=2", "-raft-non-voter"];
         let mut new = Options::default().flags(&flags).ready(Arc::new(|_| true)).build();
-        on_box(&new, &format!("quorlited join {} {} node", addresses(&new), token.trim()));
+        on_host(&new, &format!("quorlited join {} {} node", addresses(&new), token.trim()));
         new.start();
-        assert_eq!(on_box(&new, STATE), on_box(founder, STATE));
+        assert_eq!(on_host(&new, STATE), on_host(founder, STATE));
     });
 }
 

@@ -38,29 +38,29 @@ fn with_keys() -> Server {
         "CREATE TABLE p(id INTEGER PRIMARY KEY); CREATE TABLE c(p REFERENCES p)",
         "INSERT INTO p VALUES(4711)",
     ]);
-    fs::write(server.scratch().join("dump.sql"), dump()).unwrap();
-    fs::write(server.scratch().join("zip.csv"), "code\n501\n").unwrap();
+    fs::write(server.temp_dir().join("dump.sql"), dump()).unwrap();
+    fs::write(server.temp_dir().join("zip.csv"), "code\n501\n").unwrap();
     server
 }
 
 /// Asserts that the existing row is unchanged, and that foreign keys are off exactly if the sender
 /// `was_warned`.
-fn assert_rest_is_kept(server: &Server, is_told: bool) {
+fn assert_rest_is_kept(server: &Server, was_warned: bool) {
     assert_eq!(server.query("SELECT id FROM p"), json!([[4711]]));
     let orphan = server.post("/db/execute", &json!(["INSERT INTO c VALUES(7)"]));
-    assert_eq!(orphan.is_success(), is_told, "{}", orphan.text());
+    assert_eq!(orphan.is_success(), was_warned, "{}", orphan.text());
 }
 
-fn assert_loaded(server: &Server, is_told: bool) {
+fn assert_loaded(server: &Server, was_warned: bool) {
     assert_eq!(server.value("SELECT code + 0 FROM zip"), 501);
-    assert_rest_is_kept(server, is_told);
+    assert_rest_is_kept(server, was_warned);
 }
 
 fn client_loads(arguments: &[&str], input: &str) {
     let server = with_keys();
-    let ran = quorlite(&server, arguments).input(input).run();
-    assert_eq!(ran.status, Some(0), "{ran:?}");
-    assert_loaded(&server, ran.stderr.contains("turned foreign keys off"));
+    let output = quorlite(&server, arguments).input(input).run();
+    assert_eq!(output.status, Some(0), "{output:?}");
+    assert_loaded(&server, output.stderr.contains("turned foreign keys off"));
 }
 
 fn route_loads(target: &str, body: &impl ToString) {
@@ -89,8 +89,8 @@ fn in_url(path: &str, sql: &str) -> String {
 /// Asserts that a user with only the `query` permission gets the same results as an administrator,
 /// and can change nothing.
 fn reader_reads(arguments: &[&str], more: &[&str]) {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users.json");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users.json");
     let user = |name, perm| json!({ "username": name, "password": "pw", "perms": [perm] });
     fs::write(&file, json!([user("ann", "all"), user("bob", "query")]).to_string()).unwrap();
     let flags = ["-fk", "-auth", file.to_str().unwrap()];

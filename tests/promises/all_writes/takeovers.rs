@@ -6,25 +6,25 @@ use crate::promises::terminal::enter;
 
 /// Runs the scenario with and without a new write after the takeover. `rows` must return what an
 /// entry point reads from the target, or its error message.
-fn trial(rows: impl Fn(&Site) -> String) {
-    for (own, expected) in [(&[][..], "missed"), (&["workshop"], "Choose a timeline")] {
+fn check_entry_point(rows: impl Fn(&Site) -> String) {
+    for (new_rows, expected) in [(&[][..], "missed"), (&["workshop"], "Choose a timeline")] {
         let site = Site::new("");
-        site.take_over_beside_voter(&["missed"], own);
-        let found = rows(&site);
-        assert!(found.contains(expected) && !found.contains("workshop"), "{found}");
+        site.take_over_from_voter(&["missed"], new_rows);
+        let result = rows(&site);
+        assert!(result.contains(expected) && !result.contains("workshop"), "{result}");
     }
 }
 
 fn command(line: &str) {
-    trial(|site| {
-        let ran = site.enter(line);
-        ran.stdout + &ran.stderr
+    check_entry_point(|site| {
+        let output = site.enter(line);
+        output.stdout + &output.stderr
     });
 }
 
 #[test]
 fn client_restore() {
-    trial(|site| site.restore("").unwrap_or_else(|refusal| refusal));
+    check_entry_point(|site| site.restore("").unwrap_or_else(|refusal| refusal));
 }
 
 #[test]
@@ -39,18 +39,18 @@ fn client_history() {
 
 #[test]
 fn client_diff() {
-    trial(|site| {
-        crate::support::database::create(&site.folder.path().join("empty.db"), "CREATE TABLE t(v)");
-        let ran = site.enter("quorlite diff --from $URL empty.db at:latest --sql");
-        ran.stdout + &ran.stderr
+    check_entry_point(|site| {
+        crate::support::database::create(&site.dir.path().join("empty.db"), "CREATE TABLE t(v)");
+        let output = site.enter("quorlite diff --from $URL empty.db at:latest --sql");
+        output.stdout + &output.stderr
     });
 }
 
 #[test]
 fn server_start() {
-    trial(|site| {
+    check_entry_point(|site| {
         let mut server = site.boot("").build();
-        if server.start_or_end() { server.value(ROWS).to_string() } else { server.log() }
+        if server.start_or_exit() { server.value(ROWS).to_string() } else { server.log() }
     });
 }
 
@@ -58,14 +58,14 @@ fn server_start() {
 fn client_restore_with_sizes_in_its_question() {
     for bytes in [50_000, 20_000_000] {
         let site = Site::new("&interval=1000h");
-        let old = site.found("a");
+        let old = site.new_cluster("a");
         enter(&old, SYNC).expect();
         old.execute(&[&format!("INSERT INTO t VALUES(randomblob({bytes}))")]);
         enter(&old, SYNC).expect();
         let size =
             old.value("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
         drop(old);
-        enter(&site.found("seed"), SYNC).fails(1, &format!("a database of {size} bytes"));
+        enter(&site.new_cluster("seed"), SYNC).fails(1, &format!("a database of {size} bytes"));
         let question = site.restore("").unwrap_err();
         assert!(question.contains(&format!("a database of {size} bytes\n")), "{question}");
     }

@@ -12,7 +12,7 @@ use crate::support::server::Server;
 
 pub(super) const SAVED: &str = "balance 1000";
 /// The value after [`corrupt_value`] has flipped a bit.
-pub(super) const ROTTEN: &str = "balance 1001";
+pub(super) const CORRUPTED: &str = "balance 1001";
 /// The value after [`spend`].
 pub(super) const SPENT: &str = "empty";
 
@@ -31,16 +31,16 @@ pub(super) fn spend(server: &Server) -> u64 {
     server.post("/db/execute?raft_index", &update).json()["raft_index"].as_u64().expect("an entry")
 }
 
-pub(super) fn rot(path: &Path) {
+pub(super) fn corrupt_value(path: &Path) {
     assert!(corrupt::flip_text(path, SAVED) > 0, "{path:?} holds the value");
 }
 
 /// Returns the files in `dir` that contain the saved value, and asserts that there is at least one.
-pub(super) fn holders(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).expect("it is a folder").flatten().map(|entry| entry.path());
+pub(super) fn files_with_value(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).expect("it is a folder").flatten().map(|entry| entry.path());
     let found: Vec<_> =
-        paths.filter(|it| it.is_file() && corrupt::count_text(it, SAVED) > 0).collect();
-    assert!(!found.is_empty(), "a file in {folder:?} holds the value");
+        paths.filter(|path| path.is_file() && corrupt::count_text(path, SAVED) > 0).collect();
+    assert!(!found.is_empty(), "a file in {dir:?} holds the value");
     found
 }
 
@@ -51,10 +51,10 @@ pub(super) fn run(server: &Server, line: &str) -> RunOutput {
 }
 
 /// Writes `target.json`, which configures backups named `app.db` in `dir`. Returns its path.
-pub(super) fn write_target(server: &Server, folder: &Path, mut fields: Value) -> String {
+pub(super) fn write_target(server: &Server, dir: &Path, mut fields: Value) -> String {
     fields["type"] = json!("file");
-    fields["sub"] = json!({"dir": folder, "name": "app.db"});
-    let path = server.scratch().join("target.json");
+    fields["sub"] = json!({"dir": dir, "name": "app.db"});
+    let path = server.temp_dir().join("target.json");
     fs::write(&path, fields.to_string()).expect("a file can be written");
     path.display().to_string()
 }
@@ -62,11 +62,11 @@ pub(super) fn write_target(server: &Server, folder: &Path, mut fields: Value) ->
 /// Adds a target with an archive to the cluster. Returns its directory, which then contains a
 /// backup.
 pub(super) fn add_target(server: &Server, compress: &str) -> PathBuf {
-    let folder = server.scratch().join("target");
-    fs::create_dir(&folder).expect("a folder can be made");
+    let dir = server.temp_dir().join("target");
+    fs::create_dir(&dir).expect("a folder can be made");
     let fields = json!({"interval": "1h", "timestamp": true, "log": "1s", "compress": compress});
-    write_target(server, &folder, fields);
+    write_target(server, &dir, fields);
     run(server, "backups add target.json").expect();
     run(server, "backups sync").expect();
-    folder
+    dir
 }

@@ -3,19 +3,19 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use super::account::{self, READ, ROTTEN, SAVED, SPENT, rot, run, spend};
+use super::account::{self, CORRUPTED, READ, SAVED, SPENT, corrupt_value, run, spend};
 use crate::support::server::Server;
 use crate::support::{corrupt, database};
 
 /// `line` must refuse `app.db` while a bit of it is flipped, and only then.
 fn try_both(server: &Server, line: &str) {
-    let path = server.scratch().join("app.db");
+    let path = server.temp_dir().join("app.db");
     let before = server.get("/db/digest").json()["digest"].take();
-    rot(&path);
-    let ran = run(server, line);
-    assert!(ran.status != Some(0) && !ran.stdout.contains(ROTTEN), "{ran:?}");
+    corrupt_value(&path);
+    let output = run(server, line);
+    assert!(output.status != Some(0) && !output.stdout.contains(CORRUPTED), "{output:?}");
     assert_eq!(server.get("/db/digest").json()["digest"], before, "nothing was loaded");
-    corrupt::flip_text(&path, ROTTEN);
+    corrupt::flip_text(&path, CORRUPTED);
     run(server, line).expect();
 }
 
@@ -35,7 +35,7 @@ fn refuses_changed(backup: &str, line: &str) {
 /// in the WAL, so the file alone is a valid but older database.
 fn refuses_unclosed(line: &str) {
     let (server, sql) = (account::open(), "PRAGMA journal_mode=WAL; CREATE TABLE t(v)");
-    let path = server.scratch().join("app.db");
+    let path = server.temp_dir().join("app.db");
     database::create(&path, sql);
     let application = database::open(&path);
     application.execute_batch("INSERT INTO t VALUES('last')").expect("the SQL runs");
@@ -55,7 +55,7 @@ fn passes_on_ancestry(line: &str) {
     run(&old, "backup app.db").expect();
     old.kill9();
     for name in ["app.db", "app.db.json", "target.json"] {
-        fs::copy(old.scratch().join(name), new.scratch().join(name)).expect("it can be copied");
+        fs::copy(old.temp_dir().join(name), new.temp_dir().join(name)).expect("it can be copied");
     }
     run(&new, line).expect();
     spend(&new);
@@ -68,24 +68,24 @@ fn passes_on_ancestry(line: &str) {
 /// `line` must run a dump that was edited, but print a warning.
 fn warns_of_edit(line: &str) {
     let server = after_loss("dump -o app.sql");
-    for value in [SAVED, ROTTEN] {
-        let ran = run(&server, line);
-        assert_eq!(ran.stderr.contains("app.sql.json"), value == ROTTEN, "{ran:?}");
-        ran.expect();
+    for value in [SAVED, CORRUPTED] {
+        let output = run(&server, line);
+        assert_eq!(output.stderr.contains("app.sql.json"), value == CORRUPTED, "{output:?}");
+        output.expect();
         assert_eq!(server.value(READ), value, "the dump has run");
         server.execute(&["DROP TABLE t"]);
-        corrupt::flip_text(&server.scratch().join("app.sql"), SAVED);
+        corrupt::flip_text(&server.temp_dir().join("app.sql"), SAVED);
     }
 }
 
 /// `line` updates `app.db` by transferring the pages that differ, and must repair a flipped bit in
 /// it.
-fn mends_base(line: &str) {
+fn repairs_base(line: &str) {
     let server = account::open();
-    let path = server.scratch().join("app.db");
+    let path = server.temp_dir().join("app.db");
     run(&server, line).expect();
     database::open(&path).execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("it runs");
-    rot(&path);
+    corrupt_value(&path);
     server.execute(&["CREATE TABLE later(v)"]);
     run(&server, line).expect();
     assert!(database::rows(&database::open(&path), READ)[0].contains(SAVED), "the value is right");
@@ -195,10 +195,10 @@ fn client_diff_with_wal() {
 fn client_query() {
     // A query changes nothing, and may be the only way to save some rows of a damaged backup.
     let server = after_loss("backup app.db");
-    rot(&server.scratch().join("app.db"));
-    let ran = run(&server, "query --in app.db < SELECT v FROM t");
-    assert!(ran.stderr.contains("app.db.json"), "{ran:?}");
-    assert!(ran.expect().contains(ROTTEN));
+    corrupt_value(&server.temp_dir().join("app.db"));
+    let output = run(&server, "query --in app.db < SELECT v FROM t");
+    assert!(output.stderr.contains("app.db.json"), "{output:?}");
+    assert!(output.expect().contains(CORRUPTED));
 }
 
 #[test]
@@ -234,23 +234,23 @@ fn shell_restore_with_dump() {
 #[test]
 fn client_restore_with_link() {
     let server = after_loss("backup monday.db");
-    symlink("monday.db", server.scratch().join("app.db")).unwrap();
+    symlink("monday.db", server.temp_dir().join("app.db")).unwrap();
     try_both(&server, "restore app.db");
 }
 
 #[test]
 fn client_restore_with_file_of_target() {
     let mut old = account::open();
-    let (folder, new) = (account::add_target(&old, "none"), Server::fresh());
+    let (dir, new) = (account::add_target(&old, "none"), Server::fresh());
     old.kill9();
-    symlink(&account::holders(&folder)[0], new.scratch().join("app.db")).unwrap();
+    symlink(&account::files_with_value(&dir)[0], new.temp_dir().join("app.db")).unwrap();
     try_both(&new, "restore app.db");
 }
 
 #[test]
 fn client_restore_with_damaged_sidecar() {
     let server = after_loss("backup app.db");
-    corrupt::shorten(&server.scratch().join("app.db.json"), 40);
+    corrupt::shorten(&server.temp_dir().join("app.db.json"), 40);
     assert!(run(&server, "restore app.db").stderr.contains("app.db.json"));
     assert_eq!(server.value(READ), SAVED);
 }
@@ -282,10 +282,10 @@ fn sqlite3_read() {
 
 #[test]
 fn client_backup() {
-    mends_base("backup --delta app.db");
+    repairs_base("backup --delta app.db");
 }
 
 #[test]
 fn client_mirror() {
-    mends_base("mirror --once app.db");
+    repairs_base("mirror --once app.db");
 }

@@ -12,7 +12,9 @@ use flate2::read::GzEncoder;
 use quorlite::db::delta::{self, Checksums};
 use serde_json::json;
 
-use super::account::{self, READ, ROTTEN, SAVED, SPENT, holders, rot, run, spend};
+use super::account::{
+    self, CORRUPTED, READ, SAVED, SPENT, corrupt_value, files_with_value, run, spend,
+};
 use crate::server::moving;
 use crate::support::server::{self, Server};
 use crate::support::{corrupt, database};
@@ -43,17 +45,17 @@ fn scheduled_zstd(server: &Server) -> Vec<u8> {
     // zstd stores incompressible bytes unchanged, so the noise keeps the value readable in the
     // backup.
     server.execute(&["CREATE TABLE noise AS SELECT randomblob(60000)"]);
-    let folder = account::add_target(server, "zstd");
-    let body = fs::read(&holders(&folder)[0]).expect("it can be read");
+    let dir = account::add_target(server, "zstd");
+    let body = fs::read(&files_with_value(&dir)[0]).expect("it can be read");
     spend(server);
     body
 }
 
 fn upload(pack: Pack, route: &str) {
     let server = account::open();
-    let (path, intact) = (server.scratch().join("body"), pack(&server));
+    let (path, intact) = (server.temp_dir().join("body"), pack(&server));
     fs::write(&path, &intact).expect("it can be written");
-    rot(&path);
+    corrupt_value(&path);
     let reply = server.post_bytes(route, &fs::read(path).expect("it can be read"));
     assert!(reply.is_refusal(), "{}", reply.text());
     assert_eq!(server.value(READ), SPENT, "nothing was loaded");
@@ -64,10 +66,10 @@ fn upload(pack: Pack, route: &str) {
 fn undo(succeeds: fn(&Server) -> bool) {
     let server = account::open();
     let sql = format!("CREATE TABLE t AS SELECT '{SPENT}' v");
-    database::create(&server.scratch().join("other.db"), &sql);
+    database::create(&server.temp_dir().join("other.db"), &sql);
     run(&server, "restore other.db").expect();
-    let previous = holders(&server.directory().join("db"));
-    for (flipped, value) in [(SAVED, SPENT), (ROTTEN, SAVED)] {
+    let previous = files_with_value(&server.directory().join("db"));
+    for (flipped, value) in [(SAVED, SPENT), (CORRUPTED, SAVED)] {
         for path in &previous {
             corrupt::flip_text(path, flipped);
         }
@@ -87,17 +89,17 @@ fn repair(heals: fn(&Server) -> bool) {
     corrupt::flip_text(&corrupt::database_in(server.directory()), "balance");
     server.start();
     run(&server, "scrub");
-    let backup = server.scratch().join("app.db");
-    rot(&backup);
+    let backup = server.temp_dir().join("app.db");
+    corrupt_value(&backup);
     assert!(!heals(&server), "a changed page is refused");
-    corrupt::flip_text(&backup, ROTTEN);
+    corrupt::flip_text(&backup, CORRUPTED);
     corrupt::flip_text(&backup, other);
     assert!(heals(&server), "an intact page is taken");
     assert_eq!(server.value(READ), SAVED, "the row is back");
 }
 
 fn offer_page(server: &Server) -> bool {
-    let backup = fs::read(server.scratch().join("app.db")).expect("it can be read");
+    let backup = fs::read(server.temp_dir().join("app.db")).expect("it can be read");
     let body = json!({"page": 2, "bytes": STANDARD.encode(&backup[PAGE_BYTES..2 * PAGE_BYTES])});
     server.post("/repair/page", &body).json()["healed"] == true
 }

@@ -15,19 +15,19 @@ fn client_settings() {
         quorlite backups sync";
     enter(&old, set_up).expect();
     new.execute(&["CREATE TABLE in_use(v)"]);
-    let home = old.scratch().display();
+    let home = old.temp_dir().display();
     let load = format!("quorlite restore --from file://{home}/nas --identity {home}/key");
     let refusal = enter(&new, &load).stderr;
     let timeline = refusal.split_once("add --timeline ").unwrap().1.split('.').next().unwrap();
-    let said = enter(&new, &format!("{load} --timeline {timeline}"));
-    let restore = advised(&said.stderr, "quorlite settings restore");
+    let loaded = enter(&new, &format!("{load} --timeline {timeline}"));
+    let restore = advised(&loaded.stderr, "quorlite settings restore");
     let files = enter(&old, "find $HOME/nas -type f -path '*settings*'").expect();
-    for is_sound in [false, true] {
+    for is_intact in [false, true] {
         for file in files.lines() {
             corrupt::flip(file.as_ref(), std::fs::read(file).unwrap().len() - 20);
         }
-        let ran = enter(&new, &restore);
-        assert_eq!(ran.status == Some(0), is_sound, "{ran:?}");
-        assert_eq!(new.get("/users").text().contains("bob"), is_sound);
+        let output = enter(&new, &restore);
+        assert_eq!(output.status == Some(0), is_intact, "{output:?}");
+        assert_eq!(new.get("/users").text().contains("bob"), is_intact);
     }
 }

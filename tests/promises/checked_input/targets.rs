@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::account::{self, READ, ROTTEN, SAVED, SPENT, holders, rot, run, spend};
+use super::account::{
+    self, CORRUPTED, READ, SAVED, SPENT, corrupt_value, files_with_value, run, spend,
+};
 use crate::support::server::{Options, Server};
 
 /// Stores the account's value somewhere, and then overwrites it in the database. Returns the
@@ -21,7 +23,7 @@ fn archive(server: &mut Server) -> (PathBuf, u64) {
 
 /// Like `archive`, but then removes the target from the cluster, so that no leader can replace a
 /// corrupted backup.
-fn left_archive(server: &mut Server) -> (PathBuf, u64) {
+fn abandoned_archive(server: &mut Server) -> (PathBuf, u64) {
     let stored = archive(server);
     run(server, "backups remove 1").expect();
     server.restart();
@@ -29,13 +31,13 @@ fn left_archive(server: &mut Server) -> (PathBuf, u64) {
 }
 
 /// Stores a backup made by the client, which has a sidecar (`app.db.json`) but no catalogue.
-fn cron_folder(server: &mut Server) -> (PathBuf, u64) {
+fn client_backup_dir(server: &mut Server) -> (PathBuf, u64) {
     run(server, "backup app.db").expect();
-    account::write_target(server, server.scratch(), json!({}));
-    (server.scratch().to_owned(), spend(server))
+    account::write_target(server, server.temp_dir(), json!({}));
+    (server.temp_dir().to_owned(), spend(server))
 }
 
-fn local_past(server: &mut Server) -> (PathBuf, u64) {
+fn undo_log(server: &mut Server) -> (PathBuf, u64) {
     let entry = spend(server);
     run(server, "snapshot").expect();
     server.restart();
@@ -44,44 +46,44 @@ fn local_past(server: &mut Server) -> (PathBuf, u64) {
 
 /// Asserts that `succeeds` returns `true` for intact data, and `false` after a bit has been
 /// flipped. Each case gets a new node, because a node remembers damage.
-fn trial(store: Store, succeeds: impl Fn(&Server, &str) -> bool) {
+fn check_intact_and_corrupt(store: Store, succeeds: impl Fn(&Server, &str) -> bool) {
     let mut server = account::open();
     let (_, entry) = store(&mut server);
     assert!(succeeds(&server, &entry.to_string()), "it takes what is intact");
 
     let mut server = account::open();
-    let (folder, entry) = store(&mut server);
-    holders(&folder).iter().for_each(|path| rot(path));
+    let (dir, entry) = store(&mut server);
+    files_with_value(&dir).iter().for_each(|path| corrupt_value(path));
     assert!(!succeeds(&server, &entry.to_string()), "it refuses what has changed");
     assert_eq!(server.value(READ), SPENT, "nothing was loaded");
-    assert!(!server.scratch().join("out.db").exists(), "nothing was written");
+    assert!(!server.temp_dir().join("out.db").exists(), "nothing was written");
 }
 
 fn command(store: Store, line: &str) {
-    trial(store, |server, entry| {
-        let ran = run(server, &line.replace("ENTRY", entry));
-        assert!(!ran.stdout.contains(ROTTEN), "{ran:?}");
-        ran.status == Some(0)
+    check_intact_and_corrupt(store, |server, entry| {
+        let output = run(server, &line.replace("ENTRY", entry));
+        assert!(!output.stdout.contains(CORRUPTED), "{output:?}");
+        output.status == Some(0)
     });
 }
 
 fn route(store: Store, target: &str, body: &str) {
-    trial(store, |server, entry| {
+    check_intact_and_corrupt(store, |server, entry| {
         let [target, body] = [target, body].map(|text| text.replace("ENTRY", entry));
         let reply = match target.strip_prefix("GET ") {
             Some(target) => server.get(target),
             None => server.post_bytes(&target, body.as_bytes()),
         };
-        assert!(!reply.text().contains(ROTTEN), "{}", reply.text());
+        assert!(!reply.text().contains(CORRUPTED), "{}", reply.text());
         reply.status() == 200 && !reply.text().contains("\"error\"")
     });
 }
 
 fn auto_restore(store: Store, value: &str) {
-    trial(store, |old, _| {
-        let file = old.scratch().join("target.json").display().to_string();
+    check_intact_and_corrupt(store, |old, _| {
+        let file = old.temp_dir().join("target.json").display().to_string();
         let mut new = Options::default().flags(&["-auto-restore", &file]).build();
-        let has_started = new.start_or_end();
+        let has_started = new.start_or_exit();
         assert!(!has_started || new.value(READ) == value, "{}", new.log());
         has_started
     });
@@ -99,17 +101,17 @@ fn client_restore_with_output() {
 
 #[test]
 fn client_restore_with_newest_copy() {
-    command(left_archive, "restore --from target.json --newest-copy");
+    command(abandoned_archive, "restore --from target.json --newest-copy");
 }
 
 #[test]
 fn client_restore_with_sidecar_at_target() {
-    command(cron_folder, "restore --from target.json --newest-copy");
+    command(client_backup_dir, "restore --from target.json --newest-copy");
 }
 
 #[test]
 fn client_restore_with_local_past() {
-    command(local_past, "restore --before ENTRY");
+    command(undo_log, "restore --before ENTRY");
 }
 
 #[test]
@@ -129,32 +131,32 @@ fn client_revert() {
 
 #[test]
 fn client_revert_with_local_past() {
-    command(local_past, "revert ENTRY");
+    command(undo_log, "revert ENTRY");
 }
 
 #[test]
 fn client_verify() {
-    command(left_archive, "verify --from target.json");
+    command(abandoned_archive, "verify --from target.json");
 }
 
 #[test]
 fn client_verify_with_sidecar() {
-    command(cron_folder, "verify --from target.json");
+    command(client_backup_dir, "verify --from target.json");
 }
 
 #[test]
 fn server_start() {
-    auto_restore(left_archive, SPENT);
+    auto_restore(abandoned_archive, SPENT);
 }
 
 #[test]
 fn server_start_with_sidecar() {
-    auto_restore(cron_folder, SAVED);
+    auto_restore(client_backup_dir, SAVED);
 }
 
 #[test]
 fn get_db_query() {
-    route(local_past, "GET /db/query?before=ENTRY&q=SELECT+v+FROM+t", "");
+    route(undo_log, "GET /db/query?before=ENTRY&q=SELECT+v+FROM+t", "");
 }
 
 #[test]
@@ -164,7 +166,7 @@ fn post_db_query() {
 
 #[test]
 fn get_db_backup() {
-    route(local_past, "GET /db/backup?before=ENTRY", "");
+    route(undo_log, "GET /db/backup?before=ENTRY", "");
 }
 
 #[test]
@@ -194,5 +196,5 @@ fn post_db_archive_revert() {
 
 #[test]
 fn post_db_archive_diff() {
-    route(local_past, "/db/archive/diff", r#"{"old": "live", "new": "before:ENTRY"}"#);
+    route(undo_log, "/db/archive/diff", r#"{"old": "live", "new": "before:ENTRY"}"#);
 }

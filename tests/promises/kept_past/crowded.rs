@@ -10,13 +10,13 @@ pub(super) const MIB: u64 = 1 << 20;
 
 pub(super) const OVERWRITE: &str = "UPDATE t SET n = n + 1, b = randomblob(100000)";
 
-pub(super) struct CrowdedNode {
+pub(super) struct SmallDiskNode {
     pub(super) server: Server,
     pub(super) disk: Disk,
     pub(super) mistake: u64,
 }
 
-impl CrowdedNode {
+impl SmallDiskNode {
     /// Starts a node with `rows` rows of 100 kB on a disk of `megabytes`, and overwrites all rows
     /// by mistake. Returns `None` if the test cannot mount a disk.
     pub(super) fn start(rows: u32, megabytes: u32) -> Option<Self> {
@@ -61,7 +61,7 @@ pub(super) fn overwrites_before(server: &Server, entry: u64) -> String {
 
 /// Fills the disk so that `bytes` remain free. First makes the node shrink its WAL and its Raft
 /// log, so that it cannot free more space from them later.
-pub(super) fn leave(server: &Server, disk: &Disk, bytes: u64) {
+pub(super) fn leave_free(server: &Server, disk: &Disk, bytes: u64) {
     server.post_bytes("/snapshot", b"");
     disk.fill(MIB);
     // A dry run that runs out of space makes the node shrink both.

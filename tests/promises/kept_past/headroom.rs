@@ -2,7 +2,7 @@
 //! refusal explains how to free it.
 
 use super::crowded::{
-    MIB, OVERWRITE, fill_table, leave, oldest, on_disk, overwrites_before, write,
+    MIB, OVERWRITE, fill_table, leave_free, oldest, on_disk, overwrites_before, write,
 };
 use crate::promises::terminal::enter;
 use crate::support::disk::Disk;
@@ -15,7 +15,7 @@ fn after_ordinary_writes(free: u64) -> Option<(Server, Disk, Vec<u64>)> {
     let server = on_disk(&disk).start();
     enter(&server, "quorlite settings set past-disk-percent 50").expect();
     fill_table(&server, 5);
-    leave(&server, &disk, free);
+    leave_free(&server, &disk, free);
     let entries = (0..12).map(|_| write(&server, OVERWRITE)).collect();
     Some((server, disk, entries))
 }
@@ -31,9 +31,9 @@ fn ordinary_writes_leave_room_for_a_revert() {
 #[test]
 fn a_scheduled_backup_takes_only_the_room_that_it_lacks() {
     let Some((server, disk, entries)) = &after_ordinary_writes(20 * MIB) else { return };
-    leave(server, disk, MIB);
+    leave_free(server, disk, MIB);
     assert_eq!(overwrites_before(server, entries[0]), "0");
-    let target = server.scratch().join("nas").display().to_string();
+    let target = server.temp_dir().join("nas").display().to_string();
     enter(server, &format!("mkdir nas && quorlite backups add file://{target}")).expect();
     assert!((entries[0]..entries[6]).contains(&oldest(server)), "{}", server.log());
 }
@@ -41,13 +41,16 @@ fn a_scheduled_backup_takes_only_the_room_that_it_lacks() {
 #[test]
 fn a_refusal_and_doctor_offer_a_smaller_past() {
     let Some((server, disk, entries)) = &after_ordinary_writes(20 * MIB) else { return };
-    leave(server, disk, MIB);
+    leave_free(server, disk, MIB);
     let revert = format!("quorlite revert {} --yes", entries[11]);
     let refusal = enter(server, &revert).stderr;
     let command = refusal[refusal.find("quorlite settings set").expect(&refusal)..].trim_end();
     for line in ["doctor", "backup --vacuum copy.db"] {
-        let said = enter(server, &format!("quorlite {line} 2>&1")).stdout;
-        assert!(said.contains("The local past takes") && said.contains("past-size-max"), "{said}");
+        let output = enter(server, &format!("quorlite {line} 2>&1")).stdout;
+        assert!(
+            output.contains("The local past takes") && output.contains("past-size-max"),
+            "{output}"
+        );
     }
     enter(server, command).expect();
     enter(server, &revert).expect();
@@ -59,7 +62,7 @@ fn a_small_revert_needs_no_share_of_the_disk() {
     let server = on_disk(&disk).start();
     fill_table(&server, 1);
     let mistake = write(&server, "UPDATE t SET n = 1");
-    leave(&server, &disk, 3 * MIB);
+    leave_free(&server, &disk, 3 * MIB);
     enter(&server, &format!("quorlite revert {mistake} --yes")).expect();
     assert_eq!(server.value("SELECT n FROM t"), 0);
 }
@@ -71,8 +74,8 @@ fn a_backup_does_not_take_a_fresh_large_change() {
     enter(server, "quorlite settings set past-size-max 2M").expect();
     fill_table(server, 20);
     let mistake = write(server, OVERWRITE);
-    leave(server, &disk, 2 * MIB);
-    let target = server.scratch().join("nas").display().to_string();
-    let ran = enter(server, &format!("mkdir nas && quorlite backups add file://{target}"));
-    assert_eq!(overwrites_before(server, mistake), "0", "{ran:?}");
+    leave_free(server, &disk, 2 * MIB);
+    let target = server.temp_dir().join("nas").display().to_string();
+    let output = enter(server, &format!("mkdir nas && quorlite backups add file://{target}"));
+    assert_eq!(overwrites_before(server, mistake), "0", "{output:?}");
 }

@@ -4,7 +4,7 @@
 
 use serde_json::json;
 
-use super::crowded::{CrowdedNode, MIB, leave, oldest, overwrites_before};
+use super::crowded::{MIB, SmallDiskNode, leave_free, oldest, overwrites_before};
 use crate::promises::terminal::enter;
 use crate::support::server::Server;
 
@@ -15,38 +15,38 @@ const HUGE_SORT: &str = "SELECT sum(length(b)) FROM (SELECT x.b FROM t x, t y, t
 
 /// Calls `attempt` with the entry of the mistake, with more free space each time. Returns the node
 /// once an attempt has succeeded, or `None` if the test cannot mount a disk.
-fn until_done(attempt: impl Fn(&Server, &str) -> Result<(), String>) -> Option<CrowdedNode> {
-    let node = CrowdedNode::start(8, MEGABYTES)?;
-    let CrowdedNode { server, disk, mistake } = &node;
+fn until_done(attempt: impl Fn(&Server, &str) -> Result<(), String>) -> Option<SmallDiskNode> {
+    let node = SmallDiskNode::start(8, MEGABYTES)?;
+    let SmallDiskNode { server, disk, mistake } = &node;
     let before = oldest(server);
     for percent_free in [5, 20, 50] {
-        leave(server, disk, u64::from(MEGABYTES) * MIB * percent_free / 100);
+        leave_free(server, disk, u64::from(MEGABYTES) * MIB * percent_free / 100);
         let result = attempt(server, &mistake.to_string());
         assert_eq!(overwrites_before(server, *mistake), "0", "{percent_free} % free: {result:?}");
         assert_eq!(oldest(server), before, "{percent_free} % free: {result:?}");
-        let Err(why) = result else { return Some(node) };
-        assert!(percent_free < 50 && why.contains("Make room"), "{percent_free} % free: {why}");
-        assert_eq!(server.value("SELECT min(n) FROM t"), 1, "{why}");
+        let Err(error) = result else { return Some(node) };
+        assert!(percent_free < 50 && error.contains("Make room"), "{percent_free} % free: {error}");
+        assert_eq!(server.value("SELECT min(n) FROM t"), 1, "{error}");
     }
     None
 }
 
-fn command(line: &str) -> Option<CrowdedNode> {
+fn command(line: &str) -> Option<SmallDiskNode> {
     until_done(|server, entry| {
-        let ran = enter(server, &line.replace("ENTRY", entry));
-        if ran.status == Some(0) { Ok(()) } else { Err(ran.stderr) }
+        let output = enter(server, &line.replace("ENTRY", entry));
+        if output.status == Some(0) { Ok(()) } else { Err(output.stderr) }
     })
 }
 
-fn route(method: &str, target: &str, body: &str) -> Option<CrowdedNode> {
+fn route(method: &str, target: &str, body: &str) -> Option<SmallDiskNode> {
     until_done(|server, entry| {
-        let [target, body] = [target, body].map(|it| it.replace("ENTRY", entry));
+        let [target, body] = [target, body].map(|text| text.replace("ENTRY", entry));
         let reply = server.request(method, &target, &[], body.as_bytes());
         if reply.status() == 200 { Ok(()) } else { Err(reply.text()) }
     })
 }
 
-fn assert_taken_back(node: Option<CrowdedNode>) {
+fn assert_reverted(node: Option<SmallDiskNode>) {
     let Some(node) = node else { return };
     assert_eq!(node.server.value("SELECT max(n) FROM t"), 0, "the old rows are back");
 }
@@ -54,12 +54,12 @@ fn assert_taken_back(node: Option<CrowdedNode>) {
 #[test]
 fn client_revert() {
     command("quorlite revert ENTRY --dry-run");
-    assert_taken_back(command("quorlite revert ENTRY --yes"));
+    assert_reverted(command("quorlite revert ENTRY --yes"));
 }
 
 #[test]
 fn client_restore_of_a_table() {
-    assert_taken_back(command("quorlite restore --before ENTRY --table t --yes"));
+    assert_reverted(command("quorlite restore --before ENTRY --table t --yes"));
 }
 
 #[test]
@@ -89,12 +89,12 @@ fn post_db_archive_preview() {
 
 #[test]
 fn post_db_archive_revert() {
-    assert_taken_back(route("POST", "/db/archive/revert?index=ENTRY", ""));
+    assert_reverted(route("POST", "/db/archive/revert?index=ENTRY", ""));
 }
 
 #[test]
 fn post_db_archive_restore() {
-    assert_taken_back(route("POST", "/db/archive/restore?before=ENTRY", ""));
+    assert_reverted(route("POST", "/db/archive/restore?before=ENTRY", ""));
 }
 
 #[test]
@@ -104,8 +104,8 @@ fn post_db_inspect() {
 
 #[test]
 fn post_db_query_that_fills_the_disk() {
-    let Some(node) = CrowdedNode::start(8, MEGABYTES) else { return };
-    leave(&node.server, &node.disk, 4 * MIB);
+    let Some(node) = SmallDiskNode::start(8, MEGABYTES) else { return };
+    leave_free(&node.server, &node.disk, 4 * MIB);
     let text = node.server.post("/db/query", &json!([HUGE_SORT])).text();
     assert!(text.contains("Make room"), "{text}");
     assert_eq!(overwrites_before(&node.server, node.mistake), "0");
@@ -113,12 +113,12 @@ fn post_db_query_that_fills_the_disk() {
 
 #[test]
 fn get_db_query_while_another_program_has_every_byte() {
-    let Some(node) = CrowdedNode::start(8, MEGABYTES) else { return };
-    leave(&node.server, &node.disk, MIB);
+    let Some(node) = SmallDiskNode::start(8, MEGABYTES) else { return };
+    leave_free(&node.server, &node.disk, MIB);
     node.server.execute(&["PRAGMA user_version = 1"]);
     node.disk.fill(0);
-    let found = overwrites_before(&node.server, node.mistake);
-    assert!(found == "0" || found.contains("Make room"), "{found}");
+    let result = overwrites_before(&node.server, node.mistake);
+    assert!(result == "0" || result.contains("Make room"), "{result}");
     node.disk.release();
     assert_eq!(overwrites_before(&node.server, node.mistake), "0");
 }

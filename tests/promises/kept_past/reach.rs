@@ -53,10 +53,10 @@ fn client_history_and_the_rest_know_a_write_that_their_follower_lacks() {
 fn client_doctor_says_how_far_back_it_reaches() {
     let server = Server::fresh();
     fill_table(&server, 1);
-    let said = enter(&server, "quorlite doctor").stdout;
+    let report = enter(&server, "quorlite doctor").stdout;
     let ends_span =
-        |unit| said.contains(&format!("{unit}, to before entry {}.", oldest(&server) + 1));
-    assert!(["second", "seconds", "minute", "minutes"].into_iter().any(ends_span), "{said}");
-    let said = enter(&server, "quorlite settings set past-keep off; quorlite doctor").stdout;
-    assert!(said.contains("It keeps no past."), "{said}");
+        |unit| report.contains(&format!("{unit}, to before entry {}.", oldest(&server) + 1));
+    assert!(["second", "seconds", "minute", "minutes"].into_iter().any(ends_span), "{report}");
+    let report = enter(&server, "quorlite settings set past-keep off; quorlite doctor").stdout;
+    assert!(report.contains("It keeps no past."), "{report}");
 }

@@ -14,9 +14,9 @@ fn cluster() -> (Server, Server) {
     let join = leader.raft().to_string();
     let follower = Options::default().flags(&["-raft-non-voter", "-join", &join]).start();
     leader.post_bytes("/snapshot", b"");
-    let folder = leader.directory().join("past");
-    fs::remove_dir_all(&folder).unwrap();
-    fs::write(&folder, "no folder").unwrap();
+    let dir = leader.directory().join("past");
+    fs::remove_dir_all(&dir).unwrap();
+    fs::write(&dir, "no folder").unwrap();
     leader.execute(&[OVERWRITE]);
     leader.post_bytes("/snapshot", b"");
     (leader, follower)
@@ -26,9 +26,9 @@ fn warns(lines: &[&str]) {
     let nodes = cluster();
     for node in [&nodes.0, &nodes.1] {
         for line in lines {
-            let ran = enter(node, &line.replace("SQL", OVERWRITE));
-            let is_warned = ran.stderr.contains("its local past now begins after it");
-            assert!(ran.status == Some(0) && is_warned, "{line}: {}", ran.stderr);
+            let output = enter(node, &line.replace("SQL", OVERWRITE));
+            let is_warned = output.stderr.contains("its local past now begins after it");
+            assert!(output.status == Some(0) && is_warned, "{line}: {}", output.stderr);
         }
     }
 }

@@ -4,7 +4,8 @@
 use serde_json::json;
 
 use super::crowded::{
-    CrowdedNode, MIB, OVERWRITE, fill_table, leave, oldest, on_disk, overwrites_before, write,
+    MIB, OVERWRITE, SmallDiskNode, fill_table, leave_free, oldest, on_disk, overwrites_before,
+    write,
 };
 use crate::promises::terminal::enter;
 use crate::support::disk::Disk;
@@ -13,8 +14,8 @@ use crate::support::server::{START_MAX, Server};
 
 /// Returns a node whose undo log holds three changes of 2 MB each. A further change needs 4 MB,
 /// plus 2 MB for its undo record.
-fn after_three_mistakes() -> Option<CrowdedNode> {
-    let node = CrowdedNode::start(20, 32)?;
+fn after_three_mistakes() -> Option<SmallDiskNode> {
+    let node = SmallDiskNode::start(20, 32)?;
     write(&node.server, OVERWRITE);
     write(&node.server, OVERWRITE);
     assert_eq!(overwrites_before(&node.server, node.mistake), "0", "each exceeds the allowed size");
@@ -23,32 +24,32 @@ fn after_three_mistakes() -> Option<CrowdedNode> {
 
 #[test]
 fn post_db_execute_takes_only_the_oldest_change_and_only_if_that_helps() {
-    let Some(CrowdedNode { server, disk, mistake }) = &after_three_mistakes() else { return };
-    leave(server, disk, 5 * MIB);
+    let Some(SmallDiskNode { server, disk, mistake }) = &after_three_mistakes() else { return };
+    leave_free(server, disk, 5 * MIB);
     for bytes in [4_800_000, 30_000_000] {
         let large = format!("INSERT INTO t(b) VALUES(randomblob({bytes}))");
         let reply = server.post("/db/execute?transaction", &json!([OVERWRITE, large]));
         assert!(reply.text().contains("full"), "{}", reply.text());
         assert_eq!(overwrites_before(server, *mistake), "0");
     }
-    leave(server, disk, 5 * MIB);
+    leave_free(server, disk, 5 * MIB);
     write(server, OVERWRITE);
     assert_eq!((oldest(server), overwrites_before(server, mistake + 1)), (*mistake, "1".into()));
 }
 
 #[test]
 fn post_db_execute_whose_draft_fits_only_in_the_room_of_the_past() {
-    let Some(CrowdedNode { server, disk, mistake }) = &after_three_mistakes() else { return };
+    let Some(SmallDiskNode { server, disk, mistake }) = &after_three_mistakes() else { return };
     write(server, "CREATE TABLE u AS SELECT zeroblob(4500000) b");
-    leave(server, disk, 8 * MIB);
+    leave_free(server, disk, 8 * MIB);
     write(server, "UPDATE u SET b = randomblob(4500000)");
     assert_eq!(oldest(server), *mistake);
 }
 
 #[test]
 fn post_db_execute_behind_a_checkpoint_that_does_not_fit() {
-    let Some(CrowdedNode { server, disk, mistake }) = &after_three_mistakes() else { return };
-    leave(server, disk, 20 * MIB);
+    let Some(SmallDiskNode { server, disk, mistake }) = &after_three_mistakes() else { return };
+    leave_free(server, disk, 20 * MIB);
     write(server, "CREATE TABLE u AS SELECT zeroblob(1500000) b");
     disk.fill(0);
     write(server, "UPDATE u SET b = randomblob(600000)");
@@ -57,8 +58,8 @@ fn post_db_execute_behind_a_checkpoint_that_does_not_fit() {
 
 #[test]
 fn post_db_load_with_keep_past_fails_instead() {
-    let Some(CrowdedNode { server, disk, mistake }) = &after_three_mistakes() else { return };
-    leave(server, disk, 5 * MIB);
+    let Some(SmallDiskNode { server, disk, mistake }) = &after_three_mistakes() else { return };
+    leave_free(server, disk, 5 * MIB);
     let reply = server.post_bytes("/db/load?keep_past", OVERWRITE.as_bytes());
     assert!(reply.status() == 507 && reply.text().contains("Make room"), "{}", reply.text());
     assert_eq!(overwrites_before(server, *mistake), "0");
@@ -67,10 +68,10 @@ fn post_db_load_with_keep_past_fails_instead() {
 
 #[test]
 fn client_execute_says_that_a_write_fits_only_without_its_record() {
-    let Some(CrowdedNode { server, disk, .. }) = &CrowdedNode::start(20, 32) else { return };
-    leave(server, disk, 3 * MIB);
-    let ran = enter(server, &format!("quorlite -q execute '{OVERWRITE}'"));
-    assert!(ran.status == Some(0) && ran.stderr.contains("local past"), "{}", ran.stderr);
+    let Some(SmallDiskNode { server, disk, .. }) = &SmallDiskNode::start(20, 32) else { return };
+    leave_free(server, disk, 3 * MIB);
+    let output = enter(server, &format!("quorlite -q execute '{OVERWRITE}'"));
+    assert!(output.status == Some(0) && output.stderr.contains("local past"), "{}", output.stderr);
     assert_eq!(overwrites_before(server, write(server, "DELETE FROM t WHERE id = 1")), "2");
 }
 

@@ -27,14 +27,14 @@ fn assert_untouched(server: &mut Server, act: impl FnOnce(&mut Server)) {
 
 /// Asserts that the node refuses to start after `damage`, and changes no file. The data directory
 /// also gets the leftovers that a successful start would remove.
-fn refused_start(spoil: impl FnOnce(&mut Server)) {
+fn refused_start(damage: impl FnOnce(&mut Server)) {
     let mut server = crashed();
     let log = corrupt::last_segment_in(server.directory());
     corrupt::overwrite(&log, fs::read(&log).expect("it is there").len(), b"a torn write");
-    spoil(&mut server);
+    damage(&mut server);
     put(&server, &format!("bodies/{}", "a".repeat(64)), "a body");
     put(&server, "db/database-7.sqlite", "another database");
-    assert_untouched(&mut server, |server| assert!(!server.start_or_end(), "it starts"));
+    assert_untouched(&mut server, |server| assert!(!server.start_or_exit(), "it starts"));
 }
 
 fn put(server: &Server, name: &str, content: &str) {
@@ -51,8 +51,8 @@ fn erase_log_sector(server: &Server) {
     corrupt::overwrite(&log, corrupt::offsets_of(&log, "order-10-")[0] / 512 * 512, &[0; 512]);
 }
 
-fn start_keeps_the_orders(mut server: Server, spoil: impl FnOnce(&Server)) {
-    spoil(&server);
+fn start_keeps_the_orders(mut server: Server, damage: impl FnOnce(&Server)) {
+    damage(&server);
     for added in 0..2 {
         assert!(server.start_or_stall(), "it does not start");
         assert_eq!(server.value(COUNT), ORDERS + added, "the orders");
@@ -98,7 +98,9 @@ fn server_start_with_a_log_to_mend_and_a_bad_peers_file() {
 
 #[test]
 fn server_start_with_lost_marks() {
-    refused_start(|server| ["db/mark", "db/mark.spare"].iter().for_each(|it| put(server, it, "")));
+    refused_start(|server| {
+        ["db/mark", "db/mark.spare"].iter().for_each(|name| put(server, name, ""))
+    });
 }
 
 #[test]
@@ -130,12 +132,12 @@ fn server_start_with_a_log_that_looks_whole() {
     let mut server = crashed();
     erase_end_of_log(&server);
     fs::remove_file(server.directory().join("raft/watermark")).unwrap();
-    assert_untouched(&mut server, |server| assert!(!server.start_or_end()));
+    assert_untouched(&mut server, |server| assert!(!server.start_or_exit()));
 }
 
-fn rescued_after(spoil: impl FnOnce(&Server)) -> (Option<i32>, i64) {
+fn rescued_after(damage: impl FnOnce(&Server)) -> (Option<i32>, i64) {
     let server = crashed();
-    spoil(&server);
+    damage(&server);
     rescue(&server, COUNT)
 }
 
@@ -184,8 +186,8 @@ fn server_forget() {
 fn command_on_data(mut server: Server, words: &[&str], status: i32) {
     erase_end_of_log(&server);
     assert_untouched(&mut server, |server| {
-        let ran = run(&[words, &[text(server.directory())]].concat());
-        assert_eq!(ran.0, Some(status), "{ran:?}");
+        let output = run(&[words, &[text(server.directory())]].concat());
+        assert_eq!(output.0, Some(status), "{output:?}");
     });
     assert_eq!(orders_in(server.directory()), ORDERS, "the orders");
 }
@@ -232,8 +234,8 @@ fn repair_keeps_the_later_write(repair: impl FnOnce(&Server)) {
 
 #[test]
 fn client_repair() {
-    repair_keeps_the_later_write(|it| {
-        quorlite(it, &["repair", "--from", "old.db"]).run().expect();
+    repair_keeps_the_later_write(|server| {
+        quorlite(server, &["repair", "--from", "old.db"]).run().expect();
     });
 }
 

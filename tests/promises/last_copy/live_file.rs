@@ -26,9 +26,9 @@ fn restored() -> Server {
 }
 
 fn open_live(server: &Server) -> Connection {
-    let folder = server.directory().join("db");
-    let mark = quorlite::db::mark::Mark::read(&folder).expect("there is a mark");
-    let file = database::open(&mark.path(&folder));
+    let dir = server.directory().join("db");
+    let checkpoint = quorlite::db::mark::Mark::read(&dir).expect("there is a mark");
+    let file = database::open(&checkpoint.path(&dir));
     assert_eq!(database::rows(&file, "SELECT * FROM t").len(), 1, "it can be read");
     file.busy_timeout(Duration::ZERO).expect("it can be set");
     file
@@ -84,7 +84,7 @@ fn server_start_with_another_writer_that_came_first() {
     server.terminate(Signal::TERM);
     let file = open_live(&server);
     file.execute_batch("BEGIN IMMEDIATE").unwrap();
-    assert!(!server.start_or_end());
+    assert!(!server.start_or_exit());
     file.execute_batch("ROLLBACK").unwrap();
     server.start();
     assert_barred(file, &mut server);

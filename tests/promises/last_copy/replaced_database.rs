@@ -34,7 +34,7 @@ fn load_by_command(line: &str) {
 
 fn load_by_route(path: &str) {
     let server = node_ahead_of_its_backup();
-    server.post_bytes(path, &fs::read(server.scratch().join("old.db")).unwrap());
+    server.post_bytes(path, &fs::read(server.temp_dir().join("old.db")).unwrap());
     undo_brings_the_row_back(&server);
 }
 
@@ -136,7 +136,7 @@ fn client_keygen() {
 #[test]
 fn client_restore_with_an_output_that_exists() {
     let server = node_ahead_of_its_backup();
-    let file = server.scratch().join("only.db");
+    let file = server.temp_dir().join("only.db");
     database::create(&file, "CREATE TABLE only(v); INSERT INTO only VALUES(1)");
     let before = database::contents(&file);
     enter(&server, &format!("quorlite restore --before {} -o only.db", last_entry(&server)));

@@ -18,14 +18,15 @@ use crate::support::server::{Options, Server};
 
 const BACKUP: &str = "quorlite -q backup -o app.db";
 
-fn copies(folder: &Path) -> Vec<PathBuf> {
+fn copies(dir: &Path) -> Vec<PathBuf> {
     let is_copy = |name: &str| {
         name.contains("app")
             && !name.starts_with('.')
             && ![".json", "-wal", "-shm", "-mirror"].iter().any(|part| name.contains(part))
     };
-    let files = fs::read_dir(folder).unwrap().flatten();
-    let files = files.filter(|it| it.path().is_file() && is_copy(it.file_name().to_str().unwrap()));
+    let files = fs::read_dir(dir).unwrap().flatten();
+    let files =
+        files.filter(|file| file.path().is_file() && is_copy(file.file_name().to_str().unwrap()));
     files.map(|file| file.path()).collect()
 }
 
@@ -41,24 +42,24 @@ fn has_lost_row(file: &Path) -> bool {
 
 /// Returns the number of backups, and how many of them contain the lost row.
 fn counts(server: &Server) -> (usize, usize) {
-    let all = copies(&server.scratch().join("my copies"));
+    let all = copies(&server.temp_dir().join("my copies"));
     let has_row = |file: &&PathBuf| {
         let mut bytes = fs::read(file).unwrap();
         if bytes.starts_with(b"age") {
-            let keys = fs::read_to_string(server.scratch().join("key")).unwrap();
+            let keys = fs::read_to_string(server.temp_dir().join("key")).unwrap();
             let key: age::x25519::Identity = keys.lines().last().unwrap().parse().unwrap();
             bytes = age::decrypt(&key, &bytes).unwrap();
         }
-        fs::write(server.scratch().join("clear"), bytes).unwrap();
+        fs::write(server.temp_dir().join("clear"), bytes).unwrap();
         enter(server, "gzip -cdf clear >plain").expect();
-        has_lost_row(&server.scratch().join("plain"))
+        has_lost_row(&server.temp_dir().join("plain"))
     };
     (all.len(), all.iter().filter(has_row).count())
 }
 
 /// Runs `first` before the node is rolled back to its image, and the backup command `line` several
 /// times afterwards. Asserts that exactly one extra backup is kept, which has the lost row.
-fn trial_after(first: impl Fn(&Server), line: &str, writes: usize) {
+fn check_rollback_after(first: impl Fn(&Server), line: &str, writes: usize) {
     let mut server = ahead_of_its_image(Server::fresh());
     enter(&server, "quorlite -q keygen -o key >recipient").expect();
     first(&server);
@@ -71,15 +72,15 @@ fn trial_after(first: impl Fn(&Server), line: &str, writes: usize) {
     assert_eq!(counts(&server), (2, 1));
 }
 
-fn trial(line: &str) {
-    trial_after(|server| drop(cron(server, line)), line, 5);
+fn check_rollback(line: &str) {
+    check_rollback_after(|server| drop(cron(server, line)), line, 5);
 }
 
 /// Runs `line`, and removes the lineage from the sidecars (`FILE.json`), so that they look as if
 /// release 0.5.0 had written them.
 fn without_lineage(server: &Server, line: &str) {
     cron(server, line);
-    for copy in copies(&server.scratch().join("my copies")) {
+    for copy in copies(&server.temp_dir().join("my copies")) {
         let path = format!("{}.json", copy.display());
         let mut sidecar: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         sidecar.as_object_mut().unwrap().remove("lineage");
@@ -89,39 +90,39 @@ fn without_lineage(server: &Server, line: &str) {
 
 #[test]
 fn client_backup() {
-    trial(BACKUP);
+    check_rollback(BACKUP);
 }
 
 #[test]
 fn client_backup_with_an_idle_image() {
     let line = "quorlite -q backup -o app.db --from any --if-changed";
-    trial_after(|server| drop(cron(server, line)), line, 0);
+    check_rollback_after(|server| drop(cron(server, line)), line, 0);
 }
 
 #[test]
 fn client_backup_with_vacuum_and_gzip() {
-    trial("quorlite -q backup -o app.db.gz --vacuum --compress");
+    check_rollback("quorlite -q backup -o app.db.gz --vacuum --compress");
 }
 
 #[test]
 fn client_backup_with_delta() {
-    trial("quorlite -q backup -o app.db --fmt delete --delta");
+    check_rollback("quorlite -q backup -o app.db --fmt delete --delta");
 }
 
 #[test]
 fn client_backup_with_encryption() {
-    trial("quorlite -q backup -o app.db.age --recipient $(cat ../recipient)");
+    check_rollback("quorlite -q backup -o app.db.age --recipient $(cat ../recipient)");
 }
 
 #[test]
 fn client_backup_with_keep() {
-    trial(WITH_KEEP);
+    check_rollback(WITH_KEEP);
 }
 
 #[test]
 fn client_backup_with_an_old_sidecar() {
     for writes in [2, 5] {
-        trial_after(|server| without_lineage(server, BACKUP), BACKUP, writes);
+        check_rollback_after(|server| without_lineage(server, BACKUP), BACKUP, writes);
     }
 }
 
@@ -131,7 +132,7 @@ fn client_backup_with_keep_and_old_sidecars() {
         write(server);
         without_lineage(server, &WITH_KEEP.replace("--keep 1", ""));
     };
-    trial_after(|server| (0..3).for_each(|_| night(server)), WITH_KEEP, 9);
+    check_rollback_after(|server| (0..3).for_each(|_| night(server)), WITH_KEEP, 9);
 }
 
 /// Runs `line` and a backup on a new cluster, next to the backup `app.db` and the target `nas` of a
@@ -173,41 +174,41 @@ fn client_backup_with_a_restore_of_an_edited_file() {
 #[test]
 fn client_prune_with_minutes() {
     let server = ahead_of_its_image(Server::fresh());
-    let sub = json!({"dir": server.scratch().join("nas"), "name": "app.gz"});
+    let sub = json!({"dir": server.temp_dir().join("nas"), "name": "app.gz"});
     let target = json!({"type": "file", "timestamp": true, "log": "10s", "keep": "6m", "sub": sub});
-    fs::write(server.scratch().join("nas.json"), target.to_string()).unwrap();
+    fs::write(server.temp_dir().join("nas.json"), target.to_string()).unwrap();
     enter(&server, "quorlite backups add file://$HOME/nas/app.gz").expect();
     enter(&server, "quorlite prune --from nas.json").fails(2, "minutes");
 }
 
 #[test]
 fn client_dump() {
-    trial("quorlite -q dump -o app.sql");
+    check_rollback("quorlite -q dump -o app.sql");
 }
 
 #[test]
 fn client_mirror() {
-    trial("quorlite -q mirror --once app.db");
+    check_rollback("quorlite -q mirror --once app.db");
 }
 
 #[test]
 fn shell_backup() {
-    trial("echo .backup app.db | quorlite --batch");
+    check_rollback("echo .backup app.db | quorlite --batch");
 }
 
 #[test]
 fn shell_dump() {
-    trial("echo .dump app.sql | quorlite --batch");
+    check_rollback("echo .dump app.sql | quorlite --batch");
 }
 
 #[test]
 fn script_backup() {
-    trial("echo .backup app.db | quorlite script -");
+    check_rollback("echo .backup app.db | quorlite script -");
 }
 
 #[test]
 fn sqlite3_backup() {
-    trial("quorlite sqlite3 ../live.db '.backup app.db'");
+    check_rollback("quorlite sqlite3 ../live.db '.backup app.db'");
 }
 
 #[test]
@@ -226,10 +227,10 @@ fn client_backup_with_deliberate_restores() {
 
 /// Checks that a target with these configuration `fields` keeps the lost row. `back_up` must bring
 /// the target up to date.
-fn trial_of_target(fields: &str, back_up: fn(&Server)) {
+fn check_target(fields: &str, back_up: fn(&Server)) {
     let mut server = Options::default().build();
-    let (folder, config) = (server.scratch().join("my copies"), server.scratch().join("target"));
-    let sub = serde_json::json!({ "dir": folder, "name": "app.gz" });
+    let (dir, config) = (server.temp_dir().join("my copies"), server.temp_dir().join("target"));
+    let sub = serde_json::json!({ "dir": dir, "name": "app.gz" });
     let text = format!(r#"{{"version":1, "type":"file", "min_free":0, "sub":{sub}, {fields}}}"#);
     fs::write(&config, text).unwrap();
     server.change_flags(&["-auto-backup", config.to_str().unwrap()]);
@@ -247,19 +248,19 @@ fn trial_of_target(fields: &str, back_up: fn(&Server)) {
 
 #[test]
 fn server_start_with_scheduled_backups() {
-    trial_of_target(r#""interval":"100ms", "timestamp":true, "keep":{"count":1}"#, |server| {
+    check_target(r#""interval":"100ms", "timestamp":true, "keep":{"count":1}"#, |server| {
         await_backup(server);
     });
 }
 
 #[test]
 fn client_backups() {
-    trial_of_target(r#""interval":"1h""#, |server| drop(cron(server, "quorlite backups now")));
+    check_target(r#""interval":"1h""#, |server| drop(cron(server, "quorlite backups now")));
 }
 
 #[test]
 fn post_backups() {
-    trial_of_target(r#""interval":"1h""#, |server| {
+    check_target(r#""interval":"1h""#, |server| {
         assert_eq!(server.post_bytes("/backups", b"").status(), 200);
     });
 }
@@ -267,19 +268,20 @@ fn post_backups() {
 #[test]
 fn client_prune() {
     let fields = r#""interval":"100ms", "timestamp":true, "keep":{"count":1}, "append_only":true"#;
-    trial_of_target(fields, |server| {
+    check_target(fields, |server| {
         await_backup(server);
         cron(server, "quorlite prune --from ../target");
     });
 }
 
-fn ask(cluster: &Cluster, number: usize, line: &str) -> RunOutput {
+fn run_on_node(cluster: &Cluster, number: usize, line: &str) -> RunOutput {
     let line = format!("-H {} {line}", cluster.node(number).http);
-    quorlite_alone(cluster.scratch(), &Vec::from_iter(line.split(' '))).run()
+    quorlite_alone(cluster.temp_dir(), &Vec::from_iter(line.split(' '))).run()
 }
 
-fn insist(cluster: &Cluster, number: usize, line: &str) -> RunOutput {
-    let succeeded = || Some(ask(cluster, number, line)).filter(|ran| ran.status == Some(0));
+fn retry_until_success(cluster: &Cluster, number: usize, line: &str) -> RunOutput {
+    let succeeded =
+        || Some(run_on_node(cluster, number, line)).filter(|output| output.status == Some(0));
     eventually(line, CONVERGE_MAX, succeeded)
 }
 
@@ -306,41 +308,42 @@ fn leave_only_that_node(cluster: &mut Cluster) {
 fn client_backup_with_a_lagging_follower_and_a_failover() {
     let mut cluster = with_a_node_behind();
     let back_up = |cluster: &Cluster, options: &str, number| {
-        let said = insist(cluster, number, &format!("-q backup -o app.db{options}")).stderr;
-        let all = copies(cluster.scratch());
+        let stderr =
+            retry_until_success(cluster, number, &format!("-q backup -o app.db{options}")).stderr;
+        let all = copies(cluster.temp_dir());
         assert!(
-            all.len() == 1 && has_lost_row(&all[0]) && !said.contains("lost"),
-            "{all:?} {said}"
+            all.len() == 1 && has_lost_row(&all[0]) && !stderr.contains("lost"),
+            "{all:?} {stderr}"
         );
     };
     back_up(&cluster, "", 1);
     leave_only_that_node(&mut cluster);
     back_up(&cluster, " --from any --incomplete", 3);
     cluster.spawn(2);
-    insist(&cluster, 3, "execute REPLACE\tINTO\tt\tVALUES(1)");
+    retry_until_success(&cluster, 3, "execute REPLACE\tINTO\tt\tVALUES(1)");
     back_up(&cluster, "", 3);
 }
 
 /// Checks that a rejoin saves the rows that it discards. `rejoin` must make node 1 follow the node
 /// that has taken over, and return the path of the file with node 1's old data.
-fn trial_of_rejoin(rejoin: impl Fn(&Cluster) -> String) {
+fn check_rejoin(rejoin: impl Fn(&Cluster) -> String) {
     let mut cluster = with_a_node_behind();
     leave_only_that_node(&mut cluster);
-    insist(&cluster, 3, "takeover --yes");
+    retry_until_success(&cluster, 3, "takeover --yes");
     cluster.spawn(1);
     let file = rejoin(&cluster);
-    insist(&cluster, 1, "ready");
+    retry_until_success(&cluster, 1, "ready");
     assert!(has_lost_row(Path::new(file.trim_end())));
 }
 
 #[test]
 fn client_rejoin() {
-    trial_of_rejoin(|cluster| insist(cluster, 1, "rejoin").stdout);
+    check_rejoin(|cluster| retry_until_success(cluster, 1, "rejoin").stdout);
 }
 
 #[test]
 fn post_rejoin() {
-    trial_of_rejoin(|cluster| {
+    check_rejoin(|cluster| {
         eventually("the node accepts", CONVERGE_MAX, || {
             let reply = cluster.node(1).try_request("POST", "/rejoin", b"").ok()?;
             Some(reply.json()["file"].as_str()?.to_owned())

@@ -11,7 +11,7 @@ use crate::support::server::Server;
 use crate::support::{database, eventually};
 
 /// A way of configuring a node with the targets in a file or URL.
-type Entrance = fn(&mut Server, &str);
+type EntryPoint = fn(&mut Server, &str);
 
 fn add(node: &mut Server, source: &str) {
     quorlite(node, &["backups", "add", "--force", source]).run();
@@ -55,7 +55,7 @@ fn has_first_row(target: &TestTarget) -> bool {
 /// `append_only` keeps the backup with the first row.
 fn omit_append_only(
     target: &TestTarget,
-    begin: Entrance,
+    begin: EntryPoint,
     change: impl Fn(&mut Server, &str),
 ) -> Server {
     let mut node = Server::fresh();
@@ -68,7 +68,7 @@ fn omit_append_only(
     node
 }
 
-fn only_a_stated_change_counts(begin: Entrance, change: Entrance) {
+fn only_a_stated_change_counts(begin: EntryPoint, change: EntryPoint) {
     let target = TestTarget::new();
     let mut node = omit_append_only(&target, begin, change);
     change(&mut node, &keeping_one(&target, Some(false)));
@@ -77,7 +77,7 @@ fn only_a_stated_change_counts(begin: Entrance, change: Entrance) {
 
 /// `source` returns three configurations: one that keeps 90 days, one whose retention is ambiguous
 /// and must change nothing, and one that explicitly keeps six minutes.
-fn retention_stays(begin: Entrance, change: Entrance, source: impl Fn(usize) -> String) {
+fn retention_stays(begin: EntryPoint, change: EntryPoint, source: impl Fn(usize) -> String) {
     let mut node = Server::fresh();
     begin(&mut node, &source(0));
     change(&mut node, &source(1));
@@ -86,17 +86,17 @@ fn retention_stays(begin: Entrance, change: Entrance, source: impl Fn(usize) -> 
     assert_eq!(listed(&node, "keep_ms"), 360_000);
 }
 
-fn minutes_shorten_nothing(begin: Entrance, change: Entrance) {
+fn minutes_shorten_nothing(begin: EntryPoint, change: EntryPoint) {
     let (target, spans) = (TestTarget::new(), ["90d", "6m", "0h6m"]);
     retention_stays(begin, change, |at| {
         target.config(&json!({ "timestamp": true, "keep": spans[at] }))
     });
 }
 
-fn a_default_shortens_nothing(entrance: Entrance) {
+fn a_default_shortens_nothing(entry_point: EntryPoint) {
     let (target, queries) = (TestTarget::new(), ["?keep=90d", "", "?keep=0h6m"]);
-    retention_stays(entrance, entrance, |at| {
-        format!("file://{}{}", target.folder().display(), queries[at])
+    retention_stays(entry_point, entry_point, |at| {
+        format!("file://{}{}", target.dir().display(), queries[at])
     });
 }
 
@@ -141,14 +141,15 @@ fn client_backups_with_remove() {
 #[test]
 fn client_backups_with_resume() {
     let (target, mut lost) = (TestTarget::new(), Server::fresh());
-    let [key, vault] = ["key", "vault"].map(|it| target.beside(it).display().to_string());
+    let [key, vault] = ["key", "vault"].map(|name| target.sibling(name).display().to_string());
     let recipient = quorlite(&lost, &["keygen", "-q", "-o", &key]).run().expect();
     let url = format!("file://{vault}?recipient={}", recipient.trim());
     add(&mut lost, &keeping_one(&target, None));
     add(&mut lost, &url);
     let cluster = eventually("the stored settings", WAIT_MAX, || {
         let mut files = fs::read_dir(format!("{vault}/quorlite.db.gz.log")).ok()?.flatten();
-        files.find_map(|it| Some(it.file_name().to_str()?.strip_suffix(".settings")?.to_owned()))
+        files
+            .find_map(|file| Some(file.file_name().to_str()?.strip_suffix(".settings")?.to_owned()))
     });
     lost.kill9();
     omit_append_only(&target, add, |node, _| {

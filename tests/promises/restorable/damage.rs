@@ -13,7 +13,7 @@ use crate::support::server::Server;
 
 fn damage_newest(site: &Site, server: &Server) -> PathBuf {
     let name = server.get("/status?key=auto_backups").json()["last_name"].take();
-    let path = site.folder.path().join("target").join(name.as_str().unwrap());
+    let path = site.dir.path().join("target").join(name.as_str().unwrap());
     let file = fs::File::options().write(true).open(&path).unwrap();
     let before = file.metadata().unwrap();
     file.write_all_at(b"XXXXXXXX", before.len() - 40).unwrap();
@@ -24,7 +24,7 @@ fn damage_newest(site: &Site, server: &Server) -> PathBuf {
 #[test]
 fn client_backups_with_damaged_backup() {
     for site in [Site::new(""), Site::new("&log=off")] {
-        let server = site.found("a");
+        let server = site.new_cluster("a");
         enter(&server, SYNC).expect();
         damage_newest(&site, &server);
         enter(&server, SYNC).expect();
@@ -35,7 +35,7 @@ fn client_backups_with_damaged_backup() {
 #[test]
 fn client_verify() {
     let site = Site::new("&log=off");
-    let server = site.found("a");
+    let server = site.new_cluster("a");
     enter(&server, SYNC).expect();
     site.enter("quorlite verify --from $URL").expect();
     damage_newest(&site, &server);
@@ -56,8 +56,11 @@ fn client_doctor_with_damaged_backup_after_a_day() {
     enter(&server, SYNC).expect();
     server.restart();
     enter(&server, SYNC).expect();
-    let ran = enter(&server, "quorlite doctor");
-    assert!(ran.status == Some(4) && ran.stdout.contains(damaged.to_str().unwrap()), "{ran:?}");
+    let output = enter(&server, "quorlite doctor");
+    assert!(
+        output.status == Some(4) && output.stdout.contains(damaged.to_str().unwrap()),
+        "{output:?}"
+    );
     fs::remove_file(damaged).unwrap();
     enter(&server, "quorlite backups now").expect();
     site.assert_restorable(&server);
@@ -66,7 +69,7 @@ fn client_doctor_with_damaged_backup_after_a_day() {
 #[test]
 fn client_backups_with_damaged_index_before_the_first_log_file() {
     let site = Site::new("");
-    enter(&site.found("a"), SYNC).expect();
+    enter(&site.new_cluster("a"), SYNC).expect();
     let server = site.boot("").start();
     enter(&server, SYNC).expect();
     site.enter(&format!("truncate -s 20 target/*.log/{}.index", timeline(&server))).expect();

@@ -11,13 +11,13 @@ use crate::support::server::Server;
 
 /// Starts three voters, each of which has the corresponding one of `disks` mounted at the target's
 /// path.
-fn boxes(site: &Site, disks: [&Path; 3]) -> Vec<Server> {
+fn start_hosts(site: &Site, disks: [&Path; 3]) -> Vec<Server> {
     let mut all: Vec<Server> = Vec::new();
     for (id, disk) in ["1", "2", "3"].into_iter().zip(disks) {
         let mount = format!(
             "mount --bind {} {}/target && exec \"$@\"",
             disk.display(),
-            site.folder.path().display()
+            site.dir.path().display()
         );
         let mut node = site.node().starter(&["unshare", "-m", "sh", "-c", &mount, "-"]);
         if let Some(first) = all.first() {
@@ -35,12 +35,12 @@ fn client_doctor_with_a_disk_on_each_box() {
     let [Some(one), Some(two), Some(three)] = [(); 3].map(|()| Disk::mount(16)) else { return };
     let mut site = Site::new("&log=100ms");
     let disks = [one.path(), two.path(), three.path()];
-    let all = boxes(&site, disks);
+    let all = start_hosts(&site, disks);
     for leader in [2, 3, 1, 2] {
         store(&all[0], "b");
         eventually("the followers know the archive", WAIT_MAX, || {
             all.iter()
-                .all(|it| it.get("/status?key=auto_backups.log").json()["lag_entries"] == 0)
+                .all(|server| server.get("/status?key=auto_backups.log").json()["lag_entries"] == 0)
                 .then_some(())
         });
         enter(&all[0], &format!("quorlite stepdown --wait {leader}")).expect();
@@ -54,19 +54,23 @@ fn client_doctor_with_a_disk_on_each_box() {
 fn client_doctor_with_a_box_that_lacks_the_shared_disk() {
     let [Some(shared), Some(other)] = [(); 2].map(|()| Disk::mount(16)) else { return };
     let site = Site::new("");
-    for own in [other.path(), &site.folder.path().join("target")] {
-        let folder = tempfile::tempdir_in(shared.path()).unwrap();
-        let all = boxes(&site, [folder.path(), folder.path(), own]);
+    for third_disk in [other.path(), &site.dir.path().join("target")] {
+        let dir = tempfile::tempdir_in(shared.path()).unwrap();
+        let all = start_hosts(&site, [dir.path(), dir.path(), third_disk]);
         enter(&all[0], SYNC).expect();
-        let ran = enter(&all[0], "quorlite doctor");
-        assert!(ran.status == Some(4) && ran.stdout.contains("node 3 has another disk"), "{ran:?}");
+        let output = enter(&all[0], "quorlite doctor");
+        assert!(
+            output.status == Some(4) && output.stdout.contains("node 3 has another disk"),
+            "{output:?}"
+        );
     }
 }
 
 #[test]
 fn client_doctor_with_a_takeover_by_a_box_that_lacks_the_shared_disk() {
     let (site, Some(shared)) = (Site::new("&log=100ms"), Disk::mount(16)) else { return };
-    let mut all = boxes(&site, [shared.path(), shared.path(), &site.folder.path().join("target")]);
+    let mut all =
+        start_hosts(&site, [shared.path(), shared.path(), &site.dir.path().join("target")]);
     let last = all.pop().unwrap();
     eventually("it knows the archive", WAIT_MAX, || {
         (last.get("/status?key=auto_backups.log").json()["last_entry"] != 0).then_some(())
@@ -75,6 +79,6 @@ fn client_doctor_with_a_takeover_by_a_box_that_lacks_the_shared_disk() {
     eventually("it takes over", WAIT_MAX, || {
         (enter(&last, "quorlite takeover --yes").status == Some(0)).then_some(())
     });
-    let ran = enter(&last, "quorlite backups now; quorlite doctor");
-    assert!(ran.status == Some(4) && ran.stdout.contains("mount that disk"), "{ran:?}");
+    let output = enter(&last, "quorlite backups now; quorlite doctor");
+    assert!(output.status == Some(4) && output.stdout.contains("mount that disk"), "{output:?}");
 }

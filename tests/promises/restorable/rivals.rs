@@ -12,7 +12,7 @@ use crate::support::server::Server;
 const AGE: &str = "/readyz?backup_max_age=1h";
 
 fn production(site: &Site) -> Server {
-    let server = site.found("a");
+    let server = site.new_cluster("a");
     site.assert_restorable(&server);
     server
 }
@@ -88,18 +88,18 @@ fn get_status() {
 fn claim_after(mishap: impl Fn(&Site) -> Server, given_up: &str) {
     for site in [Site::new(""), Site::new("&log=off"), Site::encrypted()] {
         let server = mishap(&site);
-        let ran = enter(&server, SYNC);
-        assert_eq!(ran.status, Some(1), "{}: {ran:?}", site.url);
-        let claim = advised(&ran.stderr, "quorlite backups claim");
+        let output = enter(&server, SYNC);
+        assert_eq!(output.status, Some(1), "{}: {output:?}", site.url);
+        let claim = advised(&output.stderr, "quorlite backups claim");
         enter(&server, &claim).fails(2, "Nothing was changed");
         enter(&server, &format!("{claim} --yes")).expect();
         site.assert_restorable(&server);
         insert(&server, "later");
         enter(&server, "quorlite backups now").expect();
         site.assert_restorable(&server);
-        let restore = advised(&ran.stderr, "quorlite restore");
+        let restore = advised(&output.stderr, "quorlite restore");
         assert_eq!(
-            site.restore(restore.split(' ').find(|it| it.starts_with("--timeline")).unwrap())
+            site.restore(restore.split(' ').find(|word| word.starts_with("--timeline")).unwrap())
                 .unwrap(),
             given_up
         );
@@ -118,7 +118,7 @@ fn client_backups_with_empty_start() {
     claim_after(
         |site| {
             drop(production(site));
-            site.found("b")
+            site.new_cluster("b")
         },
         "a",
     );
@@ -152,7 +152,7 @@ fn client_backups_with_old_image_and_restore() {
 fn client_backups_with_takeover_elsewhere() {
     claim_after(
         |site| {
-            let mut voter = site.take_over_beside_voter(&[], &["bench"]);
+            let mut voter = site.take_over_from_voter(&[], &["bench"]);
             voter.start();
             enter(&voter, "quorlite remove 2").expect();
             voter
@@ -164,7 +164,7 @@ fn client_backups_with_takeover_elsewhere() {
 #[test]
 fn client_backups_with_other_clusters_that_wrote_nothing() {
     let site = Site::new("");
-    let mut server = site.take_over_beside_voter(&["b"], &[]);
+    let mut server = site.take_over_from_voter(&["b"], &[]);
     server.start();
     enter(&server, "quorlite remove 2").expect();
     site.assert_restorable(&server);

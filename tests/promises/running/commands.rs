@@ -18,56 +18,56 @@ use crate::support::hrana::Stream;
 use crate::support::server::Server;
 
 fn start(server: &Server, words: &[&str]) -> Pty {
-    Pty::start(server.scratch(), &[&["-H", server.http().to_string().as_str()], words].concat())
+    Pty::start(server.temp_dir(), &[&["-H", server.http().to_string().as_str()], words].concat())
 }
 
 /// Runs a command whose write never ends, twice. Ends it the first time by a kill and the second
 /// time by Ctrl-C, and asserts that it wrote nothing.
-fn ends(words: &[&str]) {
+fn check_kill_and_ctrl_c(words: &[&str]) {
     let server = node();
     let script = format!(
         "BEGIN;\nINSERT INTO t VALUES(1);\n{RUNAWAY};\nCOMMIT;\nINSERT INTO t VALUES(2);\n"
     );
-    fs::write(server.scratch().join("long.sql"), script).unwrap();
-    fs::write(server.scratch().join("rows.csv"), "v\n1\n").unwrap();
+    fs::write(server.temp_dir().join("long.sql"), script).unwrap();
+    fs::write(server.temp_dir().join("rows.csv"), "v\n1\n").unwrap();
     let trigger = format!("CREATE TRIGGER long AFTER INSERT ON endless_rows BEGIN {RUNAWAY}; END");
     server.execute(&["CREATE TABLE endless_rows(v)", &trigger]);
     let mut terminal = start(&server, words);
     assert_eq!(kill(&server, &runaway(&server)), 200, "the kill");
     terminal.expect(KILLED);
-    terminal.ends(1);
+    terminal.assert_exits(1);
     assert_rows(&server, "");
     let mut terminal = start(&server, words);
     runaway(&server);
     terminal.press("\x03");
-    terminal.dies_of_ctrl_c();
+    terminal.assert_killed_by_sigint();
     assert_rows(&server, "");
 }
 
 #[test]
 fn client_execute() {
-    ends(&["execute", RUNAWAY]);
-    ends(&["execute", "--once", RUNAWAY]);
+    check_kill_and_ctrl_c(&["execute", RUNAWAY]);
+    check_kill_and_ctrl_c(&["execute", "--once", RUNAWAY]);
 }
 
 #[test]
 fn client_script() {
-    ends(&["script", "long.sql"]);
+    check_kill_and_ctrl_c(&["script", "long.sql"]);
 }
 
 #[test]
 fn client_sqlite3() {
-    ends(&["sqlite3", "app.db", ".read long.sql"]);
+    check_kill_and_ctrl_c(&["sqlite3", "app.db", ".read long.sql"]);
 }
 
 #[test]
 fn client_import() {
-    ends(&["import", "rows.csv", "endless_rows"]);
+    check_kill_and_ctrl_c(&["import", "rows.csv", "endless_rows"]);
 }
 
 #[test]
 fn client_restore() {
-    ends(&["restore", "--yes", "--no-verify", "long.sql"]);
+    check_kill_and_ctrl_c(&["restore", "--yes", "--no-verify", "long.sql"]);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn client_query() {
     let mut terminal = start(&server, &["query", ENDLESS]);
     find(&server, "running", "endless");
     terminal.press("\x03");
-    terminal.dies_of_ctrl_c();
+    terminal.assert_killed_by_sigint();
     eventually("it ends", WAIT_MAX, || list(&server).is_empty().then_some(()));
 }
 
@@ -97,7 +97,7 @@ fn client_shell_goes_on_after_ctrl_c() {
     terminal.expect("1 row affected");
     terminal.expect("> ");
     terminal.press(".quit\r");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert_rows(&leader, "1");
 }
 
@@ -107,7 +107,7 @@ fn lines_that_reach_the_shell_together_all_run() {
     let mut terminal = start(&server, &[]);
     terminal.expect("> ");
     terminal.press("INSERT INTO t VALUES(1);\rUPDATE t SET v = 2;\r.quit\r");
-    terminal.ends(0);
+    terminal.assert_exits(0);
     assert_rows(&server, "2");
 }
 
@@ -121,10 +121,10 @@ fn client_ps_works_through_a_follower_beside_a_dead_member() {
     runaway(&leader);
     let [table, lines] = ["quorlite ps", "quorlite ps --json"].map(|line| {
         eventually(line, WAIT_MAX, || {
-            Some(enter(&follower, line)).filter(|ran| {
-                ran.status == Some(0)
-                    && ran.stdout.contains("endless")
-                    && ran.stderr.contains("node 3 is missing")
+            Some(enter(&follower, line)).filter(|output| {
+                output.status == Some(0)
+                    && output.stdout.contains("endless")
+                    && output.stderr.contains("node 3 is missing")
             })
         })
     });
@@ -146,10 +146,10 @@ fn client_kill_is_advised_by_a_write_that_times_out() {
     for write in [&by_route as &dyn Fn() -> String, &by_client] {
         let mut holder = Stream::to(leader.http());
         holder.all(&["BEGIN", "INSERT INTO t VALUES(1)"]);
-        let said = eventually("it names the cause", WAIT_MAX, || {
-            Some(write()).filter(|it| it.contains("(INSERT) has held up"))
+        let message = eventually("it names the cause", WAIT_MAX, || {
+            Some(write()).filter(|text| text.contains("(INSERT) has held up"))
         });
-        enter(&follower, &advised(&said.replace('"', "\n"), "quorlite kill")).expect();
+        enter(&follower, &advised(&message.replace('"', "\n"), "quorlite kill")).expect();
         assert_eq!(holder.fail("COMMIT"), "TRANSACTION_KILLED");
     }
 }
@@ -160,12 +160,13 @@ fn client_doctor_names_a_write_whose_client_has_gone() {
     let client = send(&server, "/db/execute", &json!([RUNAWAY]));
     runaway(&server);
     drop(client);
-    let said = eventually("doctor finds it", WAIT_MAX, || {
-        Some(enter(&server, "quorlite doctor -q").stdout).filter(|it| it.contains("has held up"))
+    let message = eventually("doctor finds it", WAIT_MAX, || {
+        Some(enter(&server, "quorlite doctor -q").stdout)
+            .filter(|text| text.contains("has held up"))
     });
-    let advice = advised(&said, "quorlite kill");
+    let advice = advised(&message, "quorlite kill");
     assert!(advice.contains(&format!("-p {}", server.http().port())), "{advice}");
-    output(&mut shell(server.scratch(), &advice)).expect();
+    output(&mut shell(server.temp_dir(), &advice)).expect();
     assert_rows(&server, "");
     assert!(!enter(&server, "quorlite doctor -q").stdout.contains("has held up"));
 }

@@ -41,8 +41,9 @@ fn list(server: &Server) -> Vec<Value> {
 
 /// Waits until `/ps` lists work in `state` whose kind is `words` or whose SQL contains `words`.
 fn find(server: &Server, state: &str, words: &str) -> Value {
-    let fits = |it: &Value| {
-        it["state"] == state && (it["kind"] == words || it["sql"].as_str().unwrap().contains(words))
+    let fits = |work: &Value| {
+        work["state"] == state
+            && (work["kind"] == words || work["sql"].as_str().unwrap().contains(words))
     };
     eventually(&format!("{words} is {state}"), WAIT_MAX, || list(server).into_iter().find(fits))
 }
@@ -51,7 +52,7 @@ fn find(server: &Server, state: &str, words: &str) -> Value {
 /// work.
 fn runaway(server: &Server) -> Value {
     eventually("the writer is busy", WAIT_MAX, || {
-        Some(find(server, "running", "endless")).filter(|it| it["blocks_writes"] == true)
+        Some(find(server, "running", "endless")).filter(|work| work["blocks_writes"] == true)
     })
 }
 

@@ -30,11 +30,12 @@ fn post_db_execute_spares_the_requests_that_share_its_transaction() {
     holder.all(&["ROLLBACK"]);
     let work = runaway(&server);
     // The short write may have overtaken the long one on the way to the writer thread.
-    let second = list(&server).into_iter().find(|it| it["sql"] == all[2]);
-    let is_killed = second.is_some_and(|it| kill(&server, &it) == 200);
+    let second = list(&server).into_iter().find(|listed| listed["sql"] == all[2]);
+    let is_killed = second.is_some_and(|listed| kill(&server, &listed) == 200);
     assert_eq!(kill(&server, &work), 200);
     assert_killed(long);
-    let done = [before, waiting, after].map(|mut it| it.reply("POST").unwrap().is_success());
+    let done =
+        [before, waiting, after].map(|mut client| client.reply("POST").unwrap().is_success());
     assert_eq!(done, [true, !is_killed, true]);
     assert_eq!(server.value("SELECT sum(v) FROM t"), if is_killed { 4 } else { 6 });
 }
@@ -169,7 +170,7 @@ fn post_v3_pipeline_loses_its_transaction_and_keeps_its_session() {
     }
     session.all(&["INSERT INTO t VALUES(5)"]);
     assert_rows(&server, "3 5");
-    assert_eq!(list(&server).iter().find(|it| it["kind"] != "query"), None);
+    assert_eq!(list(&server).iter().find(|listed| listed["kind"] != "query"), None);
 }
 
 #[test]
@@ -200,7 +201,7 @@ fn get_db_backup_ends_while_its_client_stands_still() {
 #[test]
 fn post_backups_ends_a_slow_upload() {
     let site = Site::new("&log=off&max_rate=20000");
-    let server = site.found("a");
+    let server = site.new_cluster("a");
     server.execute(&["INSERT INTO t VALUES(randomblob(2000000))"]);
     let mut client = send(&server, "/backups", &json!(""));
     eventually("the upload is killed", WAIT_MAX, || {
@@ -235,12 +236,12 @@ fn post_db_archive_revert_leaves_no_hold_behind() {
 
 #[test]
 fn get_ps_shows_the_work_of_others_only_with_the_permission() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let users =
         [("root", "all"), ("ann", "execute"), ("bob", "execute"), ("ops", "kill"), ("*", "query")];
     let users =
         users.map(|(name, may)| json!({"username": name, "password": name, "perms": [may]}));
-    let file = folder.path().join("users.json");
+    let file = dir.path().join("users.json");
     std::fs::write(&file, json!(users).to_string()).unwrap();
     let auth = ["-auth", file.to_str().unwrap(), "-join-as=root"];
     let leader = options().flags(&auth[..2]).login("root", "root").start();

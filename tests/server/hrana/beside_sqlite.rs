@@ -9,7 +9,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, TransactionState};
 use serde_json::{Value, json};
 
-use super::PATIENT;
+use super::NO_TX_TIMEOUTS;
 use crate::support::hrana::{Stream, execute, rows_of};
 use crate::support::server::Options;
 use crate::support::{Random, database, environment_number};
@@ -68,7 +68,7 @@ const TEMPORARY: &[&str] = &[
 ];
 
 /// Returns the rows from plain SQLite, or the first words of its error.
-fn ask_sqlite(connection: &Connection, sql: &str) -> Result<Value, String> {
+fn query_sqlite(connection: &Connection, sql: &str) -> Result<Value, String> {
     let rows = connection.prepare(sql).and_then(|mut statement| {
         let columns = statement.column_count();
         let value = |value: ValueRef<'_>| value.as_i64().map_or(Value::Null, Value::from);
@@ -84,10 +84,10 @@ fn first_words(message: &str) -> String {
     message.split([' ', ':']).take(3).collect::<Vec<_>>().join(" ")
 }
 
-fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
-    let server = Options::default().flags(&PATIENT).start();
+fn run_seed(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
+    let server = Options::default().flags(&NO_TX_TIMEOUTS).start();
     server.execute(&[SCHEMA]);
-    let path = server.scratch().join("plain.db");
+    let path = server.temp_dir().join("plain.db");
     Connection::open(&path)
         .unwrap()
         .execute_batch(&format!("PRAGMA journal_mode=WAL; {SCHEMA}"))
@@ -103,46 +103,46 @@ fn play(seed: u64, sessions: usize, errors: &mut BTreeSet<String>) {
     let (mut pairs, mut random): (Vec<_>, _) = ((0..sessions).map(open).collect(), Random(seed));
     let (mut holder, mut transcript) = (None, Vec::new());
     for _ in 0..600 {
-        let place = random.place(sessions);
+        let session = random.index(sessions);
         // SQLite would refuse a second writer, whereas Quorlite would make it wait.
-        let writes = if holder.is_none_or(|it| it == place) { WRITES } else { &[] };
+        let writes = if holder.is_none_or(|index| index == session) { WRITES } else { &[] };
         let all = [READS, writes, if sessions == 1 { TEMPORARY } else { &[] }].concat();
-        let pieces = all[random.place(all.len())].split('#').map(str::to_owned);
-        let sql = pieces.reduce(|sql, rest| format!("{sql}{}{rest}", random.place(4) + 1)).unwrap();
-        let (plain, stream) = &mut pairs[place];
+        let parts = all[random.index(all.len())].split('#').map(str::to_owned);
+        let sql = parts.reduce(|sql, rest| format!("{sql}{}{rest}", random.index(4) + 1)).unwrap();
+        let (plain, stream) = &mut pairs[session];
         // SQLite takes the lock even if it then reports that a transaction is already open.
         if sql == "BEGIN IMMEDIATE" && !plain.is_autocommit() {
             continue;
         }
-        transcript.push(format!("{place}: {sql}"));
+        transcript.push(format!("{session}: {sql}"));
         let results = stream.send(&[execute(&sql), json!({"type": "get_autocommit"})]).unwrap();
-        let ours = match results[0]["error"]["message"].as_str() {
+        let result = match results[0]["error"]["message"].as_str() {
             Some(message) => Err(first_words(message)),
             None => Ok(rows_of(&results[0]["response"]["result"])),
         };
-        let expected = (ask_sqlite(plain, &sql), json!(plain.is_autocommit()));
-        let found = (ours, results[1]["response"]["is_autocommit"].clone());
+        let expected = (query_sqlite(plain, &sql), json!(plain.is_autocommit()));
+        let actual = (result, results[1]["response"]["is_autocommit"].clone());
         assert_eq!(
-            found,
+            actual,
             expected,
             "seed {seed}:\n{}",
             transcript[transcript.len().saturating_sub(40)..].join("\n")
         );
         errors.extend(expected.0.err());
         let is_writing = plain.transaction_state(Some("main")).unwrap() == TransactionState::Write;
-        holder = if is_writing { Some(place) } else { holder.filter(|it| *it != place) };
+        holder = if is_writing { Some(session) } else { holder.filter(|index| *index != session) };
     }
     drop(pairs);
-    let ours = server.scratch().join("ours.db");
-    std::fs::write(&ours, server.get("/db/backup").body).unwrap();
-    assert_eq!(database::contents(&ours), database::contents(&path), "seed {seed}");
+    let backup = server.temp_dir().join("ours.db");
+    std::fs::write(&backup, server.get("/db/backup").body).unwrap();
+    assert_eq!(database::contents(&backup), database::contents(&path), "seed {seed}");
 }
 
 #[test]
 fn every_answer_is_that_of_sqlite() {
     let mut errors = BTreeSet::new();
     for seed in 0..environment_number("SESSION_SEEDS", 4) {
-        play(seed, if seed % 2 == 0 { 3 } else { 1 }, &mut errors);
+        run_seed(seed, if seed % 2 == 0 { 3 } else { 1 }, &mut errors);
     }
     for words in ["database is locked", "FOREIGN KEY constraint", "UNIQUE constraint failed"] {
         assert!(errors.contains(words), "{errors:?}");

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 
-use super::{WAIT_MAX, shop};
+use super::{WAIT_MAX, start_shop};
 use crate::support::hrana::Stream;
 
 fn body(stream: &Stream, sql: &str) -> Value {
@@ -21,7 +21,7 @@ fn entries(stream: &mut Stream, sql: &str) -> Vec<Value> {
 
 #[test]
 fn all_values_come_back_in_and_outside_of_transactions() {
-    let (_server, mut stream) = shop(&["-memory-max", "96M"]);
+    let (_server, mut stream) = start_shop(&["-memory-max", "96M"]);
     let sql = "SELECT -value, value + 0.5, NULL, CAST(x'ff' AS TEXT), last_insert_rowid(), \
                zeroblob(15000) FROM generate_series(1, 1000)";
     let zeros = "A".repeat(20_000);
@@ -49,8 +49,8 @@ fn all_values_come_back_in_and_outside_of_transactions() {
 }
 
 #[test]
-fn an_error_follows_the_rows_and_the_session_goes_on() {
-    let (_server, mut stream) = shop(&[]);
+fn an_error_follows_the_rows_and_the_session_continues() {
+    let (_server, mut stream) = start_shop(&[]);
     let all =
         entries(&mut stream, "SELECT json(iif(value < 5000, 1, '{')) FROM generate_series(1)");
     assert_eq!((all.len(), &all[5000]["error"]["message"]), (5001, &json!("malformed JSON")));
@@ -61,8 +61,8 @@ fn an_error_follows_the_rows_and_the_session_goes_on() {
 }
 
 #[test]
-fn a_query_without_an_end_sends_rows_beside_the_writes_of_its_session() {
-    let (server, mut stream) = shop(&[]);
+fn an_endless_query_keeps_streaming_while_its_session_writes() {
+    let (server, mut stream) = start_shop(&[]);
     let body = body(&stream, "SELECT * FROM orders, generate_series(1)").to_string();
     let mut socket = TcpStream::connect(server.http()).unwrap();
     socket.set_read_timeout(Some(WAIT_MAX)).unwrap();

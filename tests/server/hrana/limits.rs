@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{orders, sessions, shop};
+use super::{orders, sessions, start_shop};
 use crate::support::client::Client;
 use crate::support::hrana::{Stream, execute};
 
@@ -17,8 +17,8 @@ fn insert(megabytes: u32) -> String {
 }
 
 #[test]
-fn ten_thousand_sessions_push_out_only_the_oldest() {
-    let (server, mut writing) = shop(&["-memory-max", BUDGET.0]);
+fn ten_thousand_sessions_evict_only_the_oldest() {
+    let (server, mut writing) = start_shop(&["-memory-max", BUDGET.0]);
     let mut oldest = Stream::to(server.http());
     oldest.all(&["BEGIN", "SELECT * FROM orders"]);
     writing.all(&["BEGIN", "DELETE FROM orders WHERE id=1"]);
@@ -38,7 +38,7 @@ fn ten_thousand_sessions_push_out_only_the_oldest() {
 
 #[test]
 fn a_transaction_may_be_larger_than_memory() {
-    let (server, mut stream) = shop(&["-memory-max", BUDGET.0]);
+    let (server, mut stream) = start_shop(&["-memory-max", BUDGET.0]);
     stream.all(&["CREATE TABLE large(b)"]);
     let part = insert(10);
     for (end, rows) in [("ROLLBACK", 0), ("COMMIT", 12_000)] {

@@ -30,7 +30,7 @@ fn start() -> Server {
 }
 
 /// Runs statements in one request that closes its session. Returns their error codes.
-fn closing(server: &Server, statements: &[&str]) -> Vec<Value> {
+fn run_and_close(server: &Server, statements: &[&str]) -> Vec<Value> {
     let requests = statements.iter().map(|sql| execute(sql)).chain([json!({"type": "close"})]);
     let results = Stream::to(server.http()).send(&requests.collect::<Vec<_>>());
     let results = results.expect("the request is served");
@@ -38,10 +38,10 @@ fn closing(server: &Server, statements: &[&str]) -> Vec<Value> {
 }
 
 fn assert_as_on_a_plain_file(server: &Server, statements: &[&str]) {
-    let [ours, plain] = ["ours.db", "plain.db"].map(|name| server.scratch().join(name));
-    std::fs::write(&ours, server.get("/db/backup").body).expect("the folder is there");
+    let [backup, plain] = ["ours.db", "plain.db"].map(|name| server.temp_dir().join(name));
+    std::fs::write(&backup, server.get("/db/backup").body).expect("the folder is there");
     database::create(&plain, &format!("PRAGMA foreign_keys=OFF; {SCHEMA}{}", statements.join(";")));
-    assert_eq!(database::contents(&ours), database::contents(&plain), "{statements:?}");
+    assert_eq!(database::contents(&backup), database::contents(&plain), "{statements:?}");
 }
 
 #[test]
@@ -50,13 +50,13 @@ fn a_rebuild_keeps_all_children_if_each_statement_has_a_session_of_its_own() {
     let migration =
         [&["PRAGMA foreign_keys=OFF"][..], &REBUILD, &["PRAGMA foreign_keys=ON"]].concat();
     for sql in &migration {
-        assert_eq!(closing(&server, &[sql]), [Value::Null], "{sql}");
+        assert_eq!(run_and_close(&server, &[sql]), [Value::Null], "{sql}");
     }
     assert_as_on_a_plain_file(&server, &migration);
 }
 
 #[test]
-fn a_session_that_has_not_turned_the_keys_on_migrates_as_on_a_plain_file() {
+fn a_session_that_never_enabled_foreign_keys_migrates_as_on_a_plain_file() {
     let in_transaction = [&["BEGIN", "PRAGMA foreign_keys=ON"][..], &REBUILD, &["COMMIT"]].concat();
     let aside = [
         "PRAGMA legacy_alter_table=ON",
@@ -78,7 +78,7 @@ fn a_session_that_has_not_turned_the_keys_on_migrates_as_on_a_plain_file() {
 }
 
 #[test]
-fn a_session_that_has_turned_the_keys_on_drops_as_sqlite_does() {
+fn a_session_that_enabled_foreign_keys_drops_as_sqlite_does() {
     for is_one_request in [false, true] {
         let server = start();
         let statements = ["DELETE FROM locks", "PRAGMA foreign_keys=ON", "DROP TABLE posts"];
@@ -97,10 +97,10 @@ fn a_session_that_has_turned_the_keys_on_drops_as_sqlite_does() {
 fn a_write_cannot_store_the_row_id_of_a_closed_session_as_zero() {
     let server = start();
     let (parent, child) = ("INSERT INTO t VALUES(7)", "INSERT INTO t VALUES(last_insert_rowid())");
-    closing(&server, &["CREATE TABLE t(a)", parent]);
-    assert_eq!(closing(&server, &[child]), ["SESSION_CLOSES"]);
-    assert_eq!(closing(&server, &["BEGIN", child, "COMMIT"])[1], "SESSION_CLOSES");
-    closing(&server, &[parent, child]);
+    run_and_close(&server, &["CREATE TABLE t(a)", parent]);
+    assert_eq!(run_and_close(&server, &[child]), ["SESSION_CLOSES"]);
+    assert_eq!(run_and_close(&server, &["BEGIN", child, "COMMIT"])[1], "SESSION_CLOSES");
+    run_and_close(&server, &[parent, child]);
     assert_eq!(server.value("SELECT group_concat(a) FROM t"), "7,7,2");
     let mut transaction = Stream::to(server.http());
     transaction.all(&["BEGIN"]);
@@ -110,7 +110,7 @@ fn a_write_cannot_store_the_row_id_of_a_closed_session_as_zero() {
 }
 
 #[test]
-fn state_that_would_be_lost_at_once_is_refused() {
+fn state_that_would_be_lost_immediately_is_refused() {
     let server = start();
     let temporary = "CREATE TEMP TABLE parked AS SELECT * FROM posts";
     for sql in [
@@ -121,16 +121,16 @@ fn state_that_would_be_lost_at_once_is_refused() {
         "BEGIN",
         "SAVEPOINT a",
     ] {
-        assert_eq!(closing(&server, &[sql]), ["SESSION_CLOSES"], "{sql}");
+        assert_eq!(run_and_close(&server, &[sql]), ["SESSION_CLOSES"], "{sql}");
     }
-    assert_eq!(closing(&server, &["BEGIN", temporary, "COMMIT"])[1], "SESSION_CLOSES");
+    assert_eq!(run_and_close(&server, &["BEGIN", temporary, "COMMIT"])[1], "SESSION_CLOSES");
     for statements in [
         &["PRAGMA legacy_alter_table=OFF", "PRAGMA recursive_triggers=0"][..],
         &["PRAGMA trusted_schema=OFF", "PRAGMA foreign_keys=ON", "PRAGMA busy_timeout=5"],
         &["PRAGMA case_sensitive_like=1", "DELETE FROM posts WHERE title LIKE 'A'"],
         &[temporary, "SELECT * FROM parked"],
     ] {
-        assert!(closing(&server, statements).iter().all(Value::is_null), "{statements:?}");
+        assert!(run_and_close(&server, statements).iter().all(Value::is_null), "{statements:?}");
     }
     assert_as_on_a_plain_file(&server, &[]);
 }
@@ -162,19 +162,19 @@ fn an_index_of_fts3_can_be_merged_again() {
         // The connection must not have written to the index.
         server.restart();
         let mut stream = Stream::to(server.http());
-        for said in ["Index optimized", "Index already optimal", "Index already optimal"] {
+        for expected in ["Index optimized", "Index already optimal", "Index already optimal"] {
             let rows = if is_session {
                 stream.all(&[merge])
             } else {
                 server.post("/db/request", &json!([merge])).json()["results"][0]["values"].take()
             };
-            assert_eq!(rows, json!([[said]]));
+            assert_eq!(rows, json!([[expected]]));
         }
     }
 }
 
 #[test]
-fn a_websocket_is_told_the_url_that_works() {
+fn a_websocket_request_is_refused_with_the_url_that_works() {
     let server = Server::fresh();
     let reply = server.request("GET", "/", &[("Upgrade", "websocket")], b"");
     assert_eq!(reply.status(), 400);
@@ -188,11 +188,11 @@ fn a_websocket_is_told_the_url_that_works() {
 #[test]
 fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
     let server = start();
-    let is_refused = |sql| closing(&server, &["BEGIN", sql, "COMMIT"])[1] == "SESSION_CLOSES";
+    let is_refused = |sql| run_and_close(&server, &["BEGIN", sql, "COMMIT"])[1] == "SESSION_CLOSES";
     let delete = "DELETE FROM posts WHERE id = 1";
-    closing(&server, &["PRAGMA foreign_keys=OFF", "PRAGMA foreign_keys"]);
+    run_and_close(&server, &["PRAGMA foreign_keys=OFF", "PRAGMA foreign_keys"]);
     assert!(is_refused(delete) && is_refused("REPLACE INTO posts VALUES(1, 'c')"));
-    assert_eq!(closing(&server, &[delete]), ["SESSION_CLOSES"]);
+    assert_eq!(run_and_close(&server, &[delete]), ["SESSION_CLOSES"]);
     let harmless = [
         "UPDATE posts SET title = 'c'",
         "INSERT INTO posts VALUES(1, 'd') ON CONFLICT DO UPDATE SET title = 'd'",
@@ -208,7 +208,7 @@ fn no_action_of_a_foreign_key_runs_for_a_client_that_has_lost_its_pragma() {
 #[test]
 fn a_script_and_the_emptying_of_a_table_get_the_pragma_that_was_lost() {
     let server = start();
-    closing(&server, &["PRAGMA foreign_keys=OFF"]);
+    run_and_close(&server, &["PRAGMA foreign_keys=OFF"]);
     let sql = "DELETE FROM posts WHERE id = 1";
     let script = json!({ "type": "execute", "stmt": { "sql": sql, "want_rows": false } });
     Stream::to(server.http()).send(&[script, json!({"type": "close"})]).unwrap();
@@ -216,7 +216,7 @@ fn a_script_and_the_emptying_of_a_table_get_the_pragma_that_was_lost() {
     let orphan = json!({ "sql": "INSERT INTO items VALUES(9)", "want_rows": false });
     let orphan = Stream::to(server.http()).send(&[json!({ "type": "execute", "stmt": orphan })]);
     assert_eq!(orphan.unwrap()[0]["error"]["code"], "SQLITE_CONSTRAINT");
-    std::fs::remove_file(server.scratch().join("plain.db")).unwrap();
-    closing(&server, &["DELETE FROM posts"]);
+    std::fs::remove_file(server.temp_dir().join("plain.db")).unwrap();
+    run_and_close(&server, &["DELETE FROM posts"]);
     assert_as_on_a_plain_file(&server, &["DELETE FROM posts"]);
 }

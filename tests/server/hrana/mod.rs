@@ -24,12 +24,12 @@ use crate::support::server::{Options, Server};
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Flags that disable the transaction timeouts, so that a slow machine cannot end a transaction.
-const PATIENT: [&str; 4] = ["-tx-blocking-idle-timeout", "0", "-tx-blocking-timeout", "0"];
+const NO_TX_TIMEOUTS: [&str; 4] = ["-tx-blocking-idle-timeout", "0", "-tx-blocking-timeout", "0"];
 
 /// Starts a server with three rows in the table `orders`, and opens a session. `flags` override
 /// `NO_TX_TIMEOUTS`.
-fn shop(flags: &[&str]) -> (Server, Stream) {
-    let server = Options::default().flags(&[&PATIENT, flags].concat()).start();
+fn start_shop(flags: &[&str]) -> (Server, Stream) {
+    let server = Options::default().flags(&[&NO_TX_TIMEOUTS, flags].concat()).start();
     server.execute(&[
         "CREATE TABLE orders(id INTEGER PRIMARY KEY, item Text UNIQUE)",
         "INSERT INTO orders(item) VALUES('a'), ('b'), ('c')",

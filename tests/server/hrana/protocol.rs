@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{orders, shop};
+use super::{orders, start_shop};
 use crate::support::hrana::{Stream, execute, rows_of};
 use crate::support::server::Options;
 
@@ -17,7 +17,7 @@ fn after(kind: &str, step: usize) -> Value {
 
 #[test]
 fn values_come_back_as_they_went_in() {
-    let (_server, mut stream) = shop(&[]);
+    let (_server, mut stream) = start_shop(&[]);
     let values = json!([
         {"type": "null"},
         {"type": "integer", "value": "-9223372036854775808"},
@@ -29,10 +29,11 @@ fn values_come_back_as_they_went_in() {
     let insert = json!({"sql": "INSERT INTO t VALUES(?, ?, ?, ?, ?) RETURNING *", "args": values});
     let sent = [json!({"type": "execute", "stmt": insert}), execute("SELECT * FROM t")];
     let results = stream.send(&sent).unwrap();
-    let [inserted, read] = [0, 1].map(|place| &results[place]["response"]["result"]);
+    let [inserted, read] = [0, 1].map(|index| &results[index]["response"]["result"]);
     assert_eq!((&inserted["rows"][0], &read["rows"][0]), (&values, &values));
-    let counts =
-        |it: &Value| json!([it["affected_row_count"], it.get("last_insert_rowid").unwrap()]);
+    let counts = |result: &Value| {
+        json!([result["affected_row_count"], result.get("last_insert_rowid").unwrap()])
+    };
     assert_eq!([inserted, read].map(counts), [json!([1, "1"]), json!([0, null])]);
     assert_eq!(read["cols"][0], json!({"name": "a", "decltype": null}));
     assert_eq!(read["cols"][4], json!({"name": "e", "decltype": "VarChar(3)"}));
@@ -40,19 +41,22 @@ fn values_come_back_as_they_went_in() {
 
 #[test]
 fn arguments_must_match_the_parameters() {
-    let (_server, mut stream) = shop(&[]);
-    let one = json!({"type": "integer", "value": "1"});
-    let named = |name: &str| json!([{ "name": name, "value": one }]);
+    let (_server, mut stream) = start_shop(&[]);
+    let argument = json!({"type": "integer", "value": "1"});
+    let named_args = |name: &str| json!([{ "name": name, "value": argument }]);
     for (statement, expected) in [
-        (json!({"sql": "SELECT ?3, ?1", "args": [one, one, one], "named_args": []}), None),
-        (json!({"sql": "SELECT :_a, :_a", "named_args": named("_a")}), None),
-        (json!({"sql": "SELECT @a", "named_args": named("@a")}), None),
+        (
+            json!({"sql": "SELECT ?3, ?1", "args": [argument, argument, argument], "named_args": []}),
+            None,
+        ),
+        (json!({"sql": "SELECT :_a, :_a", "named_args": named_args("_a")}), None),
+        (json!({"sql": "SELECT @a", "named_args": named_args("@a")}), None),
         (json!({"sql": "EXPLAIN SELECT ?"}), None),
         (json!({"sql": "SELECT ?"}), Some("ARGS_INVALID")),
-        (json!({"sql": "SELECT 1", "args": [one]}), Some("ARGS_INVALID")),
-        (json!({"sql": "SELECT :a", "named_args": named("b")}), Some("ARGS_INVALID")),
+        (json!({"sql": "SELECT 1", "args": [argument]}), Some("ARGS_INVALID")),
+        (json!({"sql": "SELECT :a", "named_args": named_args("b")}), Some("ARGS_INVALID")),
         (
-            json!({"sql": "SELECT :a", "args": [one], "named_args": named("a")}),
+            json!({"sql": "SELECT :a", "args": [argument], "named_args": named_args("a")}),
             Some("ARGS_BOTH_POSITIONAL_AND_NAMED"),
         ),
         (json!({"sql": "DELETE FROM orders; SELECT 1"}), Some("SQL_MANY_STATEMENTS")),
@@ -67,7 +71,7 @@ fn arguments_must_match_the_parameters() {
 
 #[test]
 fn a_batch_follows_its_conditions_and_a_script_stops_at_its_first_error() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     let steps = [
         step("BEGIN", &Value::Null),
         step("DELETE FROM orders WHERE id=1", &after("ok", 0)),
@@ -86,7 +90,7 @@ fn a_batch_follows_its_conditions_and_a_script_stops_at_its_first_error() {
     let results = results.unwrap();
     let batch = &results[0]["response"]["result"];
     let filled =
-        |key: &str| batch[key].as_array().unwrap().iter().map(|it| !it.is_null()).collect();
+        |key: &str| batch[key].as_array().unwrap().iter().map(|item| !item.is_null()).collect();
     let [ran, failed]: [Vec<bool>; 2] = ["step_results", "step_errors"].map(filled);
     assert_eq!(ran, [true, true, false, false, true, true]);
     assert_eq!(failed, [false, false, true, false, false, false]);
@@ -98,7 +102,7 @@ fn a_batch_follows_its_conditions_and_a_script_stops_at_its_first_error() {
 
 #[test]
 fn describe_sees_the_open_transaction_and_changes_nothing() {
-    let (_server, mut stream) = shop(&[]);
+    let (_server, mut stream) = start_shop(&[]);
     stream.all(&["BEGIN", "CREATE TABLE t(a INT)"]);
     let mut describe = |sql: &str| {
         let results = stream.send(&[json!({"type": "describe", "sql": sql})]).unwrap();
@@ -122,12 +126,12 @@ fn describe_sees_the_open_transaction_and_changes_nothing() {
 }
 
 #[test]
-fn a_cursor_takes_writes_and_the_small_routes_answer() {
-    let (server, stream) = shop(&[]);
+fn a_cursor_accepts_writes_and_the_minor_routes_work() {
+    let (server, stream) = start_shop(&[]);
     let sqls = ["INSERT INTO orders(item) VALUES('d') RETURNING id", "nonsense"];
     let batch = json!({"batch": {"steps": sqls.map(|sql| step(sql, &Value::Null))}});
     let text = stream.post("/v3/cursor", &batch).text();
-    let lines: Vec<Value> = text.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
+    let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let kinds: Value = lines.iter().map(|line| line["type"].clone()).collect();
     assert_eq!(kinds, json!([null, "step_begin", "row", "step_end", "step_error"]));
     assert!(lines[0]["baton"].is_string() && lines[3]["last_insert_rowid"] == "4", "{text}");
@@ -148,7 +152,7 @@ fn a_cursor_takes_writes_and_the_small_routes_answer() {
 
 #[test]
 fn a_bad_body_runs_nothing() {
-    let (server, mut stream) = shop(&["-http-max-statements", "3"]);
+    let (server, mut stream) = start_shop(&["-http-max-statements", "3"]);
     let delete = execute("DELETE FROM orders");
     let later = json!({"type": "batch", "batch": {"steps": [step("SELECT 1", &after("ok", 0))]}});
     for (bad, expected) in [
@@ -170,7 +174,7 @@ fn a_bad_body_runs_nothing() {
 
 #[test]
 fn stored_sql_belongs_to_its_session() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     let store = |sql: &str| json!({"type": "store_sql", "sql_id": 1, "sql": sql});
     let run = [json!({"type": "execute", "stmt": {"sql_id": 1}})];
     stream.send(&[store("SELECT 1"), store("SELECT 2")]).unwrap();
@@ -182,22 +186,24 @@ fn stored_sql_belongs_to_its_session() {
 
 #[test]
 fn a_baton_works_once() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     stream.all(&["BEGIN", "DELETE FROM orders"]);
     let mut forged = stream.copy();
     forged.baton = json!(stream.baton.as_str().unwrap().replacen('e', "f", 1));
     assert_eq!(forged.fail("COMMIT"), "400 BATON_INVALID");
     let outcomes = std::thread::scope(|scope| {
         let copies = ["ROLLBACK"; 4].map(|sql| (stream.copy(), sql));
-        copies.map(|(mut it, sql)| scope.spawn(move || it.run(sql))).map(|it| it.join().unwrap())
+        copies
+            .map(|(mut session, sql)| scope.spawn(move || session.run(sql)))
+            .map(|thread| thread.join().unwrap())
     });
-    assert_eq!(outcomes.iter().filter(|it| it.is_ok()).count(), 1, "{outcomes:?}");
+    assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1, "{outcomes:?}");
     assert!(stream.fail("COMMIT").starts_with("400 "));
     assert_eq!(orders(&server), 3);
 }
 
 #[test]
-fn permissions_go_by_statement_and_a_baton_has_one_user() {
+fn permissions_apply_per_statement_and_a_baton_has_one_user() {
     let mut server = Options::default().login("root", "root").build();
     // The SHA-256 of "abc" (FIPS 180-2, appendix B.1).
     let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
@@ -206,7 +212,7 @@ fn permissions_go_by_statement_and_a_baton_has_one_user() {
         {"username": "reader", "password": "r", "perms": ["query"]},
         {"username": "writer", "password": "w", "perms": ["execute"], "tokens": [hash]},
     ]);
-    let file = server.scratch().join("users.json");
+    let file = server.temp_dir().join("users.json");
     std::fs::write(&file, users.to_string()).unwrap();
     server.change_flags(&["-auth", file.to_str().unwrap()]);
     server.start();
@@ -241,7 +247,7 @@ fn permissions_go_by_statement_and_a_baton_has_one_user() {
 
 #[test]
 fn pragmas_that_tune_a_file_change_nothing() {
-    let (_server, mut stream) = shop(&[]);
+    let (_server, mut stream) = start_shop(&[]);
     for first in ["SELECT 1", "BEGIN IMMEDIATE"] {
         let syncs = stream.all(&[first, "PRAGMA synchronous"]);
         for sql in ["PRAGMA journal_mode=WAL", "pragma main.journal_mode = 'off';"] {

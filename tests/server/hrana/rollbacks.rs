@@ -3,19 +3,19 @@
 
 use serde_json::{Value, json};
 
-use super::{orders, shop};
+use super::{orders, start_shop};
 use crate::support::hrana::execute;
 
 const ADD: &str = "INSERT INTO orders DEFAULT VALUES";
 
 /// Returns one character for each result: `x` for an error, and `.` for success.
-fn marks(results: &[Value]) -> String {
-    results.iter().map(|it| if it["error"].is_null() { '.' } else { 'x' }).collect()
+fn error_pattern(results: &[Value]) -> String {
+    results.iter().map(|result| if result["error"].is_null() { '.' } else { 'x' }).collect()
 }
 
 #[test]
 fn a_close_fails_exactly_the_writes_that_it_rolls_back() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     for (before, closing, expected, added) in [
         (&["BEGIN"][..], &[ADD][..], "x", 0),
         (&["BEGIN", ADD], &["SELECT 1", ADD, "PRAGMA user_version=1"], ".xx", 0),
@@ -39,7 +39,7 @@ fn a_close_fails_exactly_the_writes_that_it_rolls_back() {
                 let errors = results[0]["response"]["result"]["step_errors"].as_array().unwrap();
                 results = errors.iter().map(|error| json!({ "error": error })).collect();
             }
-            assert_eq!(marks(&results[..closing.len()]), expected, "{closing:?}");
+            assert_eq!(error_pattern(&results[..closing.len()]), expected, "{closing:?}");
             assert_eq!(orders(&server), added, "{closing:?}");
         }
     }
@@ -47,7 +47,7 @@ fn a_close_fails_exactly_the_writes_that_it_rolls_back() {
 
 #[test]
 fn a_script_or_a_stateless_batch_without_commit_fails() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     for (end, code) in [("", "SESSION_CLOSES"), ("nonsense; COMMIT", "SQLITE_ERROR")] {
         let script = json!({"type": "sequence", "sql": format!("BEGIN; {ADD}; {end}")});
         let results = stream.send(&[script, json!({"type": "close"})]).unwrap();
@@ -61,22 +61,22 @@ fn a_script_or_a_stateless_batch_without_commit_fails() {
 
 #[test]
 fn a_request_without_a_session_fails_exactly_the_writes_that_the_node_rolls_back() {
-    let (server, _) = shop(&[]);
+    let (server, _) = start_shop(&[]);
     let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)
                    INSERT INTO orders(item) SELECT max(i) FROM n";
-    let asked = "INSERT OR ROLLBACK INTO orders SELECT * FROM orders";
+    let explicit_rollback = "INSERT OR ROLLBACK INTO orders SELECT * FROM orders";
     for (statements, expected, added) in [
         (&[ADD, "BEGIN", ADD, "SELECT 1", ADD, "SELECT 1"][..], "..x.xx", 1),
         (&["BEGIN", ADD, "COMMIT; BEGIN", ADD, ADD], "...xx", 1),
         (&[ADD, "BEGIN", ADD, endless, ADD, "COMMIT"], "..xxxx", 1),
         (&[ADD, endless, ADD], ".x.", 2),
-        (&["BEGIN", ADD, asked, ADD], "..x.", 1),
+        (&["BEGIN", ADD, explicit_rollback, ADD], "..x.", 1),
     ] {
         for route in ["execute", "request"] {
             server.execute(&["DELETE FROM orders"]);
             let target = format!("/db/{route}?db_timeout=20ms");
             let answer = server.post(&target, &json!(statements)).json();
-            assert_eq!(marks(answer["results"].as_array().unwrap()), expected, "{answer}");
+            assert_eq!(error_pattern(answer["results"].as_array().unwrap()), expected, "{answer}");
             assert_eq!(orders(&server), added, "{answer}");
         }
     }

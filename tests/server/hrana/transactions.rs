@@ -6,13 +6,13 @@ use std::thread::scope;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{WAIT_MAX, await_waiting, orders, sessions, shop};
+use super::{WAIT_MAX, await_waiting, orders, sessions, start_shop};
 use crate::support::eventually;
 use crate::support::hrana::{Stream, execute};
 
 #[test]
 fn a_rollback_keeps_the_orders_and_leaves_no_entry() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     let history = server.get("/db/history").json();
     let count = stream.all(&["BEGIN", "DELETE FROM orders", "SELECT count(*) FROM orders"]);
     assert_eq!((count, orders(&server)), (json!([[0]]), json!(3)));
@@ -22,7 +22,7 @@ fn a_rollback_keeps_the_orders_and_leaves_no_entry() {
 
 #[test]
 fn a_transaction_is_one_entry_without_its_reads() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     let statements = [
         "BEGIN",
         "SELECT * FROM orders",
@@ -33,8 +33,8 @@ fn a_transaction_is_one_entry_without_its_reads() {
     stream.all(&statements);
     let history = server.get("/db/history").json();
     let changes = history["changes"].as_array().unwrap();
-    let last = changes.iter().rev().filter(|it| it["entry"] == changes[0]["entry"]);
-    let last: Value = last.map(|it| json!([it["sql"], it["rows"]])).collect();
+    let last = changes.iter().rev().filter(|change| change["entry"] == changes[0]["entry"]);
+    let last: Value = last.map(|change| json!([change["sql"], change["rows"]])).collect();
     assert_eq!(
         last,
         json!([["BEGIN", null], [statements[2], 1], [statements[3], 2], ["END", null]])
@@ -42,13 +42,13 @@ fn a_transaction_is_one_entry_without_its_reads() {
 }
 
 #[test]
-fn writes_wait_in_order_while_reads_and_backups_go_on() {
-    let (server, mut stream) = shop(&[]);
+fn writes_wait_in_order_while_reads_and_backups_continue() {
+    let (server, mut stream) = start_shop(&[]);
     let before = server.get("/db/backup").body;
     stream.all(&["BEGIN IMMEDIATE", "DELETE FROM orders"]);
     scope(|scope| {
         // A failed assertion must end the transaction, or the scope would wait for ever.
-        let _ends = Closing(stream.copy());
+        let _ends = CloseOnDrop(stream.copy());
         scope.spawn(|| server.execute(&["INSERT INTO orders(item) VALUES('first')"]));
         await_waiting(&server, 1);
         scope.spawn(|| {
@@ -66,24 +66,24 @@ fn writes_wait_in_order_while_reads_and_backups_go_on() {
     assert_eq!(sessions(&server)["writer"], Value::Null);
 }
 
-struct Closing(Stream);
+struct CloseOnDrop(Stream);
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         drop(self.0.send(&[json!({"type": "close"})]));
     }
 }
 
 #[test]
-fn a_transaction_that_idles_beside_a_write_stays_lost() {
-    let (server, mut stream) = shop(&["-tx-blocking-idle-timeout", "100ms"]);
+fn an_idle_transaction_that_blocks_a_write_times_out_and_stays_lost() {
+    let (server, mut stream) = start_shop(&["-tx-blocking-idle-timeout", "100ms"]);
     stream.all(&["BEGIN", "DELETE FROM orders"]);
     server.execute(&["INSERT INTO orders(item) VALUES('d')"]);
     for sql in ["DELETE FROM orders", "SELECT 1", "BEGIN", "ROLLBACK TO a", "RELEASE a"] {
         assert_eq!(stream.fail(sql), "TRANSACTION_TIMEOUT", "{sql}");
     }
-    let asked = stream.send(&[json!({"type": "get_autocommit"})]).unwrap();
-    assert_eq!(asked[0]["response"]["is_autocommit"], false);
+    let results = stream.send(&[json!({"type": "get_autocommit"})]).unwrap();
+    assert_eq!(results[0]["response"]["is_autocommit"], false);
     assert_eq!(stream.all(&["ROLLBACK", "SELECT count(*) FROM orders"]), json!([[4]]));
     let closing = [execute("BEGIN"), json!({"type": "get_autocommit"}), json!({"type": "close"})];
     assert_eq!(stream.send(&closing).unwrap()[1]["response"]["is_autocommit"], true);
@@ -91,14 +91,14 @@ fn a_transaction_that_idles_beside_a_write_stays_lost() {
 
 #[test]
 fn a_failed_commit_ends_its_lost_transaction() {
-    let (server, mut stream) = shop(&["-tx-blocking-idle-timeout", "100ms"]);
+    let (server, mut stream) = start_shop(&["-tx-blocking-idle-timeout", "100ms"]);
     for next in [&["ROLLBACK"][..], &["BEGIN", "SELECT 1", "COMMIT"], &["SELECT 1"]] {
         stream.all(&["BEGIN", "DELETE FROM orders"]);
         server.execute(&["UPDATE orders SET item = item || '+'"]);
         assert_eq!(stream.fail("COMMIT"), "TRANSACTION_TIMEOUT");
         assert_eq!(stream.fail("COMMIT"), "TRANSACTION_LOST");
-        let asked = stream.send(&[json!({"type": "get_autocommit"})]).unwrap();
-        assert_eq!(asked[0]["response"]["is_autocommit"], true);
+        let results = stream.send(&[json!({"type": "get_autocommit"})]).unwrap();
+        assert_eq!(results[0]["response"]["is_autocommit"], true);
         stream.all(next);
         for sql in ["COMMIT", "ROLLBACK"] {
             assert_eq!(stream.fail(sql), "SQLITE_ERROR", "{sql} after {next:?}");
@@ -109,7 +109,7 @@ fn a_failed_commit_ends_its_lost_transaction() {
 
 #[test]
 fn a_client_that_never_stops_sending_lets_the_others_write() {
-    let (server, mut stream) = shop(&["-tx-blocking-timeout", "200ms"]);
+    let (server, mut stream) = start_shop(&["-tx-blocking-timeout", "200ms"]);
     stream.all(&["BEGIN", "DELETE FROM orders"]);
     scope(|scope| {
         scope.spawn(|| server.execute(&["INSERT INTO orders(item) VALUES('d')"]));
@@ -120,12 +120,12 @@ fn a_client_that_never_stops_sending_lets_the_others_write() {
 }
 
 #[test]
-fn idle_sessions_end_unless_all_of_them_is_in_the_baton() {
-    let (server, mut plain) = shop(&["-tx-idle-timeout", "200ms"]);
+fn idle_sessions_expire_unless_their_state_fits_in_the_baton() {
+    let (server, mut plain) = start_shop(&["-tx-idle-timeout", "200ms"]);
     plain.all(&["PRAGMA recursive_triggers=ON", "INSERT INTO orders VALUES(9, 'i')"]);
     let begin = |statements: &[&str]| {
         let mut stream = Stream::to(server.http());
-        stream.send(&statements.iter().map(|it| execute(it)).collect::<Vec<_>>()).unwrap();
+        stream.send(&statements.iter().map(|sql| execute(sql)).collect::<Vec<_>>()).unwrap();
         stream
     };
     let mut reading = begin(&["BEGIN", "SELECT * FROM orders"]);
@@ -147,7 +147,7 @@ fn idle_sessions_end_unless_all_of_them_is_in_the_baton() {
 
 #[test]
 fn a_restore_ends_every_transaction() {
-    let (server, mut writing) = shop(&[]);
+    let (server, mut writing) = start_shop(&[]);
     let file = server.get("/db/backup").body;
     let [mut reading, mut begun] = [(); 2].map(|()| Stream::to(server.http()));
     reading.all(&["BEGIN", "SELECT * FROM orders"]);
@@ -164,7 +164,7 @@ fn a_restore_ends_every_transaction() {
 
 #[test]
 fn a_stop_does_not_wait_for_a_transaction_and_keeps_nothing_of_it() {
-    let (mut server, mut stream) = shop(&[]);
+    let (mut server, mut stream) = start_shop(&[]);
     stream.all(&["BEGIN", "DELETE FROM orders"]);
     assert!(server.terminate(Signal::TERM).success(), "{}", server.log());
     server.start();
@@ -173,7 +173,7 @@ fn a_stop_does_not_wait_for_a_transaction_and_keeps_nothing_of_it() {
 
 #[test]
 fn a_limit_that_rolls_back_lets_no_statement_slip_into_autocommit() {
-    let (server, mut stream) = shop(&["-db-write-timeout", "10ms"]);
+    let (server, mut stream) = start_shop(&["-db-write-timeout", "10ms"]);
     stream.all(&["BEGIN", "DELETE FROM orders WHERE id=1"]);
     let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n)
                    INSERT INTO orders(item) SELECT i FROM n";
@@ -184,7 +184,7 @@ fn a_limit_that_rolls_back_lets_no_statement_slip_into_autocommit() {
 
 #[test]
 fn a_read_in_the_draft_has_the_time_limit_of_reads() {
-    let (_server, mut stream) = shop(&["-db-query-timeout", "10ms"]);
+    let (_server, mut stream) = start_shop(&["-db-query-timeout", "10ms"]);
     stream.all(&["BEGIN IMMEDIATE"]);
     assert_eq!(stream.fail("SELECT sum(value) FROM generate_series(1, 1e9)"), "SQLITE_INTERRUPT");
     stream.all(&["COMMIT"]);
@@ -192,7 +192,7 @@ fn a_read_in_the_draft_has_the_time_limit_of_reads() {
 
 #[test]
 fn foreign_keys_are_on_and_belong_to_the_session() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     server.execute(&["CREATE TABLE lines(id REFERENCES orders)"]);
     let orphan = "INSERT INTO lines VALUES(7)";
     assert_eq!(stream.fail(orphan), "SQLITE_CONSTRAINT");
@@ -213,7 +213,7 @@ fn foreign_keys_are_on_and_belong_to_the_session() {
 
 #[test]
 fn a_read_only_transaction_refuses_writes_and_keeps_its_snapshot() {
-    let (server, mut stream) = shop(&[]);
+    let (server, mut stream) = start_shop(&[]);
     for (begin, count) in [("BEGIN READONLY", 3), ("BEGIN TRANSACTION READONLY", 4)] {
         stream.all(&[begin, "SELECT * FROM orders"]);
         server.execute(&["INSERT INTO orders DEFAULT VALUES"]);
@@ -230,7 +230,7 @@ fn a_read_only_transaction_refuses_writes_and_keeps_its_snapshot() {
 #[test]
 fn writes_that_share_a_transaction_keep_their_own_settings_and_results() {
     for deferral in ["", "DEFERRABLE INITIALLY DEFERRED"] {
-        let (server, mut stream) = shop(&[]);
+        let (server, mut stream) = start_shop(&[]);
         let table =
             format!("CREATE TABLE lines(id INTEGER PRIMARY KEY, o REFERENCES orders {deferral})");
         stream.all(&[&table, "BEGIN IMMEDIATE"]);
@@ -245,13 +245,13 @@ fn writes_that_share_a_transaction_keep_their_own_settings_and_results() {
             ("INSERT INTO orders VALUES(9, 'i')", true, Ok(9)),
         ];
         scope(|scope| {
-            let _ends = Closing(stream.copy());
+            let _ends = CloseOnDrop(stream.copy());
             for ((sql, foreign_keys, expected), count) in writes.into_iter().zip(1..) {
-                let mut own = Stream::to(server.http());
-                own.keeps_sessions = true;
-                own.all(&[&format!("PRAGMA foreign_keys={foreign_keys}")]);
+                let mut session = Stream::to(server.http());
+                session.keeps_sessions = true;
+                session.all(&[&format!("PRAGMA foreign_keys={foreign_keys}")]);
                 scope.spawn(move || {
-                    let id = own.run(sql).map(|_| own.all(&["SELECT last_insert_rowid()"]));
+                    let id = session.run(sql).map(|_| session.all(&["SELECT last_insert_rowid()"]));
                     assert_eq!(id, expected.map(|id| json!([[id]])), "{sql}");
                 });
                 await_waiting(&server, count);
@@ -263,8 +263,8 @@ fn writes_that_share_a_transaction_keep_their_own_settings_and_results() {
 }
 
 #[test]
-fn an_endless_statement_ends_when_its_client_goes() {
-    let (server, mut stream) = shop(&[]);
+fn an_endless_statement_ends_when_its_client_disconnects() {
+    let (server, mut stream) = start_shop(&[]);
     stream.all(&["BEGIN", "DELETE FROM orders"]);
     let endless =
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n) SELECT max(i) FROM n";
@@ -279,7 +279,7 @@ fn an_endless_statement_ends_when_its_client_goes() {
 
 #[test]
 fn a_repeated_commit_is_lost_only_if_no_attempt_has_committed() {
-    let (mut server, mut stream) = shop(&[]);
+    let (mut server, mut stream) = start_shop(&[]);
     let [mut committed, mut rolled_back] = ["COMMIT", "ROLLBACK"].map(|end| {
         stream.all(&["BEGIN", "INSERT INTO orders DEFAULT VALUES"]);
         let repeating = stream.copy();
@@ -300,7 +300,7 @@ fn a_repeated_commit_is_lost_only_if_no_attempt_has_committed() {
 
 #[test]
 fn nothing_commits_after_a_rollback_that_the_client_cannot_see() {
-    let (server, stream) = shop(&[]);
+    let (server, stream) = start_shop(&[]);
     let mut baton = Value::Null;
     let mut code_of = |sql| {
         let body = json!({"baton": baton, "requests": [execute(sql)]});

@@ -20,8 +20,8 @@ fn audit_lines(server: &Server) -> Vec<String> {
 
 #[test]
 fn each_administrative_request_has_one_line() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("users.json");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("users.json");
     write(&path, &[root(), user("app", "a SECRET", &["query"]), user("*", "", &["snapshot"])]);
     let options = Options::default().flags(&["-auth", path.to_str().unwrap()]);
     let server = options.login(ROOT.0, ROOT.1).start();

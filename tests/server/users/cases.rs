@@ -205,8 +205,10 @@ impl Person {
 /// Returns one user per permission, plus users with none, with the two that `/db/request` needs,
 /// and with every permission except `all`.
 pub(super) fn people() -> Vec<Person> {
-    let mut people: Vec<Person> =
-        PERMISSIONS.iter().map(|one| Person::new(&format!("only {one}"), &[*one])).collect();
+    let mut people: Vec<Person> = PERMISSIONS
+        .iter()
+        .map(|permission| Person::new(&format!("only {permission}"), &[*permission]))
+        .collect();
     people.push(Person::new("nothing", &[]));
     people.push(Person::new("both", &["query", "execute"]));
     people.push(Person::new("all but all", &PERMISSIONS[1..]));
@@ -214,8 +216,9 @@ pub(super) fn people() -> Vec<Person> {
 }
 
 pub(super) fn covers(permissions: &[&str], needed: &[&str]) -> bool {
-    let has = |one: &&str| one.split(" or ").any(|it| permissions.contains(&it));
-    needed.iter().all(|one| has(one) || permissions.contains(&"all"))
+    let has =
+        |permission: &&str| permission.split(" or ").any(|option| permissions.contains(&option));
+    needed.iter().all(|permission| has(permission) || permissions.contains(&"all"))
 }
 
 /// The credentials that a caller presents.
@@ -230,7 +233,7 @@ pub(super) struct CredentialsCase {
 }
 
 /// Returns valid and invalid variants of a user's credentials.
-pub(super) fn claims(person: &Person) -> Vec<CredentialsCase> {
+pub(super) fn credential_cases(person: &Person) -> Vec<CredentialsCase> {
     let Person { name, password, .. } = person;
     let claim = |what, headers: &[String], is_right, is_guess| CredentialsCase {
         what,
@@ -252,7 +255,7 @@ pub(super) fn claims(person: &Person) -> Vec<CredentialsCase> {
 }
 
 /// Returns credentials that identify no user.
-pub(super) fn nonsense() -> Vec<CredentialsCase> {
+pub(super) fn invalid_credentials() -> Vec<CredentialsCase> {
     let claim = |what, header: &str| CredentialsCase {
         what,
         headers: vec![header.to_owned()],

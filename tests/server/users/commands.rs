@@ -4,7 +4,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{ROOT, SOON, prepared, root, stranger, user, write};
+use super::{ROOT, SOON, from_new_address, prepared, root, user, write};
 use crate::client::guides::{blocks, start_as, succeed};
 use crate::client::program::{RunOutput, quorlite, quorlite_alone};
 use crate::support::eventually;
@@ -25,11 +25,15 @@ fn secret(ran: RunOutput) -> String {
 }
 
 /// Waits until a local read with `token` gets `status`. An empty token counts as no login.
-fn reads(server: &Server, token: &str, status: u16) {
+fn await_read_status(server: &Server, token: &str, status: u16) {
     let header = format!("Bearer {token}");
     eventually(&format!("{status} for {token:?}"), SOON, || {
-        let reply =
-            stranger(server.http()).request("GET", READ, &[("Authorization", &header)], b"");
+        let reply = from_new_address(server.http()).request(
+            "GET",
+            READ,
+            &[("Authorization", &header)],
+            b"",
+        );
         (reply.expect("a reply").status() == status).then_some(())
     });
 }
@@ -45,18 +49,18 @@ fn replica_of(leader: &Server, id: &str) -> Options {
 }
 
 #[test]
-fn an_open_cluster_closes_on_command_also_on_boxes_that_are_off_or_new() {
+fn user_changes_also_reach_nodes_that_are_offline_or_new() {
     let mut leader = Server::fresh();
     let mut replica = replica_of(&leader, "2").start();
     let added = users(&replica, "", "add app --perms query");
     assert!(added.stderr.contains("users remove '*'"), "{added:?}");
     let app = format!("app:{}", secret(added));
-    reads(&replica, "", 200);
+    await_read_status(&replica, "", 200);
     users(&replica, "", "remove *").fails(1, "last administrator");
     let boss = format!("boss:{}", secret(users(&replica, "", "add boss --perms settings")));
     users(&replica, "", "remove *").expect();
-    reads(&replica, "", 401);
-    reads(&replica, &app, 200);
+    await_read_status(&replica, "", 401);
+    await_read_status(&replica, &app, 200);
     users(&replica, &app, "perms app all").fails(5, "401");
 
     replica.kill9();
@@ -66,13 +70,13 @@ fn an_open_cluster_closes_on_command_also_on_boxes_that_are_off_or_new() {
     for node in [&mut replica, &mut late] {
         start_closed(node);
         for (login, status) in [(&*app, 401), (&renewed, 200), ("", 401)] {
-            reads(node, login, status);
+            await_read_status(node, login, status);
         }
     }
     leader.kill9();
     replica.kill9();
     start_closed(&mut replica);
-    reads(&replica, &app, 401);
+    await_read_status(&replica, &app, 401);
     users(&replica, &boss, "remove app").fails(4, "nothing was changed");
 }
 
@@ -85,12 +89,12 @@ fn a_command_overrides_the_file_and_leaves_its_other_names() {
     server.start();
     let login = format!("{}:{}", ROOT.0, ROOT.1);
     let run = |words: &str| users(&server, &login, words);
-    reads(&server, "gone:pw", 200);
+    await_read_status(&server, "gone:pw", 200);
     let backup = server.get("/db/backup").body;
     assert_eq!(run("remove gone").expect() + &run("perms hashed query").expect(), "");
     assert_eq!(run("add own --perms query --new-password-file -").expect(), "");
     let [old, new] = [(); 2].map(|()| secret(run("token own")));
-    reads(&server, &old, 200);
+    await_read_status(&server, &old, 200);
     run("token own --revoke old").expect();
     assert_eq!(server.post_bytes("/db/load", &backup).status(), 200);
     file[1] = user("gone", "again", &["all"]);
@@ -98,21 +102,25 @@ fn a_command_overrides_the_file_and_leaves_its_other_names() {
     write(&path, &file);
     server.signal(Signal::HUP);
     for token in ["edited:pw", "hashed:U*U", "own:chosen one", &new] {
-        reads(&server, token, 200);
+        await_read_status(&server, token, 200);
     }
     for token in ["gone:pw", "gone:again", &old] {
-        reads(&server, token, 401);
+        await_read_status(&server, token, 401);
     }
     server.await_line("the edit of user \"gone\" has no effect");
     let listed: Value = serde_json::from_str(&run("--json").expect()).unwrap();
-    let own = json!({"username": "own", "perms": ["query"], "tokens": 1, "source": "cluster"});
-    assert_eq!((&listed["users"][2], &listed["removed"]), (&own, &json!(["gone"])));
+    let expected = json!({"username": "own", "perms": ["query"], "tokens": 1, "source": "cluster"});
+    assert_eq!((&listed["users"][2], &listed["removed"]), (&expected, &json!(["gone"])));
     let shown = server.log() + &server.get("/status").text() + &run("").expect();
     let stored = std::fs::read_to_string(server.directory().join("db/mark")).unwrap();
     assert!(stored.contains("$2b$") && !shown.contains("$2b$"));
-    assert!(["chosen one", &new].iter().all(|it| !stored.contains(it) && !shown.contains(it)));
+    assert!(
+        ["chosen one", &new]
+            .iter()
+            .all(|secret_text| !stored.contains(secret_text) && !shown.contains(secret_text))
+    );
 
-    for (words, status, why) in [
+    for (words, status, error) in [
         ("remove root", 1, "last administrator"),
         ("remove nobody", 1, "no member that answers has"),
         ("password gone", 1, "neither the cluster nor"),
@@ -123,7 +131,7 @@ fn a_command_overrides_the_file_and_leaves_its_other_names() {
         ("add x", 2, "--perms"),
         ("remove own --revoke all", 2, "is for token"),
     ] {
-        run(words).fails(status, why);
+        run(words).fails(status, error);
     }
     for body in [json!("hunter2"), json!({"username": "own", "hash": "hunter2"})] {
         let reply = server.post("/users/password", &body);
@@ -132,7 +140,7 @@ fn a_command_overrides_the_file_and_leaves_its_other_names() {
 }
 
 #[test]
-fn without_a_login_only_the_box_itself_changes_users() {
+fn without_a_login_only_the_local_host_changes_users() {
     let leader = Server::fresh();
     let replica = replica_of(&leader, "2").start();
     let body = br#"{"username": "x", "perms": ["all"]}"#;
@@ -143,7 +151,7 @@ fn without_a_login_only_the_box_itself_changes_users() {
         (leader.raft(), "/forward/users", &[]),
         (leader.raft(), "/forward/users", &[ticket]),
     ] {
-        let reply = stranger(address).request("POST", path, headers, body).unwrap();
+        let reply = from_new_address(address).request("POST", path, headers, body).unwrap();
         assert!(reply.status() == 403 && reply.text().contains("own box"), "{}", reply.text());
     }
     let made = replica.post_bytes("/users", body).json();
@@ -153,7 +161,7 @@ fn without_a_login_only_the_box_itself_changes_users() {
 }
 
 #[test]
-fn two_changes_at_once_leave_an_administrator_and_the_owner_gets_back_in() {
+fn concurrent_removals_keep_an_administrator_and_access_can_be_recovered() {
     let mut server = Server::fresh();
     let logins = ["a", "b"].map(|name| {
         format!("{name}:{}", secret(users(&server, "", &format!("add {name} --perms all"))))
@@ -162,13 +170,17 @@ fn two_changes_at_once_leave_an_administrator_and_the_owner_gets_back_in() {
     users(&server, "", "perms * ready").expect();
     let leave = |login: &str| users(&server, login, &format!("remove {}", &login[..1])).status;
     let mut statuses = std::thread::scope(|scope| {
-        logins.each_ref().map(|it| scope.spawn(|| leave(it))).map(|it| it.join().unwrap())
+        logins
+            .each_ref()
+            .map(|login| scope.spawn(|| leave(login)))
+            .map(|thread| thread.join().unwrap())
     });
     statuses.sort_unstable();
     assert_eq!(statuses, [Some(0), Some(1)]);
 
-    let advice = blocks("users", "sh").into_iter().find(|it| it.contains("rescue.json")).unwrap();
-    let file = server.scratch().join("rescue.json");
+    let advice =
+        blocks("users", "sh").into_iter().find(|block| block.contains("rescue.json")).unwrap();
+    let file = server.temp_dir().join("rescue.json");
     let advice = advice.replace("rescue.json", file.to_str().unwrap());
     let [make, start, renew] = advice.lines().collect::<Vec<_>>()[..] else { panic!("{advice}") };
     succeed(&server, make);
@@ -176,15 +188,15 @@ fn two_changes_at_once_leave_an_administrator_and_the_owner_gets_back_in() {
     start_as(&mut server, start);
     let admin = format!("admin:{}", succeed(&server, renew).trim());
     server.kill9();
-    let socket = server.scratch().join("api.sock").display().to_string();
+    let socket = server.temp_dir().join("api.sock").display().to_string();
     server.change_flags(&["-http-socket", &socket, "-http-socket-user", "admin"]);
     server.start();
-    reads(&server, &admin, 200);
-    quorlite_alone(server.scratch(), &["-H", &socket, "query", "SELECT 1"]).run().expect();
+    await_read_status(&server, &admin, 200);
+    quorlite_alone(server.temp_dir(), &["-H", &socket, "query", "SELECT 1"]).run().expect();
 }
 
 #[test]
-fn a_removal_that_no_checkpoint_could_keep_counts_after_a_restart_without_a_leader() {
+fn a_removal_without_a_checkpoint_survives_a_restart_without_a_leader() {
     for knows_commit in [true, false] {
         restart_after_a_removal(knows_commit);
     }
@@ -199,12 +211,12 @@ fn restart_after_a_removal(knows_commit: bool) {
         format!("{name}:{}", secret(users(&leader, "", &format!("add {name} --perms all"))))
     });
     users(&leader, "", "remove *").expect();
-    reads(&replica, "", 401);
+    await_read_status(&replica, "", 401);
     // Prevent the checkpoint record from being written, as a full disk would.
     let obstacle = replica.directory().join("db/mark.tmp");
     eventually("no checkpoint runs", SOON, || std::fs::create_dir(&obstacle).ok());
     users(&leader, &boss, "remove bob").expect();
-    reads(&replica, &bob, 401);
+    await_read_status(&replica, &bob, 401);
     replica.await_line("the checkpoint for the new settings failed");
     leader.kill9();
     replica.kill9();
@@ -213,8 +225,8 @@ fn restart_after_a_removal(knows_commit: bool) {
         std::fs::remove_file(replica.directory().join("raft/watermark")).expect("it is there");
     }
     start_closed(&mut replica);
-    reads(&replica, &boss, 200);
-    reads(&replica, &bob, 401);
+    await_read_status(&replica, &boss, 200);
+    await_read_status(&replica, &bob, 401);
 }
 
 #[test]
@@ -238,7 +250,7 @@ fn a_rejoin_names_the_changes_that_the_survivor_has_missed() {
         })
     };
     assert!(recover(&mut survivor, &["takeover", "--yes"]).contains("removed user may be back"));
-    let (said, lost) =
+    let (stderr, lost) =
         (recover(&mut old, &["rejoin", "-q"]), "in: setting tx-idle-timeout, user eve.");
-    assert!(said.contains(lost) && old.log().contains(lost), "{said}");
+    assert!(stderr.contains(lost) && old.log().contains(lost), "{stderr}");
 }

@@ -5,21 +5,21 @@ use std::os::unix::fs::PermissionsExt;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::{ROOT, SOON, prepared, root, server, stranger, user, write};
+use super::{ROOT, SOON, from_new_address, prepared, root, server, user, write};
 use crate::support::eventually;
 use crate::support::server::{Server, basic};
 
 fn status_of(server: &Server, name: &str, password: &str) -> u16 {
     let login = basic(name, password);
     let headers = [("Authorization", login.as_str())];
-    let reply = stranger(server.http()).request("GET", "/status?key=node", &headers, b"");
+    let reply = from_new_address(server.http()).request("GET", "/status?key=node", &headers, b"");
     reply.expect("answered").status()
 }
 
 #[test]
 fn a_start_refuses_a_wrong_file_and_names_the_entry() {
     let (mut server, path) = prepared(&[root()], &[]);
-    for (text, why) in [
+    for (text, error) in [
         ("", "it is empty"),
         ("{}", "it must be a JSON array of users"),
         (
@@ -37,15 +37,15 @@ fn a_start_refuses_a_wrong_file_and_names_the_entry() {
     ] {
         std::fs::write(&path, text).expect("it can be written");
         let before = server.log().len();
-        assert!(!server.start_or_end(), "{text}");
-        let said = server.log()[before..].to_owned();
-        assert!(said.contains("failed to get credential store: "), "{said}");
-        assert!(said.contains(why) && !said.contains("hunter2"), "{said}");
+        assert!(!server.start_or_exit(), "{text}");
+        let output = server.log()[before..].to_owned();
+        assert!(output.contains("failed to get credential store: "), "{output}");
+        assert!(output.contains(error) && !output.contains("hunter2"), "{output}");
     }
 }
 
 #[test]
-fn users_change_with_their_file_or_on_a_signal_and_never_to_a_wrong_one() {
+fn the_file_is_reloaded_on_a_change_or_a_signal_unless_it_is_invalid() {
     let (mut server, path) = server(&[root()]);
     assert_eq!(server.get("/status?key=http.auth").text(), "\"enabled\"");
     assert_eq!(status_of(&server, "new", "n"), 401);
@@ -59,8 +59,8 @@ fn users_change_with_their_file_or_on_a_signal_and_never_to_a_wrong_one() {
     };
     assert_eq!(refused(), None);
     std::fs::write(&path, r#"[{"username":"new","password":"hunter2"},"#).expect("written");
-    let why = eventually("it is refused", SOON, refused);
-    assert!(why.contains("it is not JSON") && !why.contains("hunter2"), "{why}");
+    let error = eventually("it is refused", SOON, refused);
+    assert!(error.contains("it is not JSON") && !error.contains("hunter2"), "{error}");
     assert_eq!(status_of(&server, "new", "n"), 200, "the previous users remain");
     server.await_line("the new file of users is refused, the previous users remain");
 
@@ -121,7 +121,7 @@ fn no_password_is_ever_shown() {
     }
     let secrets = [secret, ROOT.1, "a wrong guess", "unknown name", "CCCCCCCC"];
     let encoded = [basic("a", secret), basic(ROOT.0, ROOT.1)];
-    for one in secrets.into_iter().chain(encoded.iter().map(|one| &one["Basic ".len()..])) {
-        assert!(!shown.contains(one), "{one}");
+    for text in secrets.into_iter().chain(encoded.iter().map(|header| &header["Basic ".len()..])) {
+        assert!(!shown.contains(text), "{text}");
     }
 }

@@ -43,7 +43,7 @@ fn members(server: &Server) -> Vec<(String, String)> {
 }
 
 #[test]
-fn with_cdc_as_the_high_watermark_takes_its_permission() {
+fn the_cdc_high_watermark_needs_the_permission_of_the_cdc_as_user() {
     let flags = |name| ["-cdc-config", "stdout", "-join-as", "voter", "-cdc-as", name];
     let (mut leader, _) = prepared(&users(), &flags("feed"));
     leader.start();
@@ -56,14 +56,14 @@ fn with_cdc_as_the_high_watermark_takes_its_permission() {
     let written = leader.post("/db/execute?raft_index", &json!(["INSERT INTO t VALUES (1)"]));
     let index = written.json()["raft_index"].as_u64().unwrap();
     let knows =
-        |it: &Server| it.get("/status").json()["cdc"]["high_watermark"].as_u64() >= Some(index);
+        |node: &Server| node.get("/status").json()["cdc"]["high_watermark"].as_u64() >= Some(index);
     eventually("the mark arrives", SOON, || knows(&allowed).then_some(()));
     refused.await_line("give -cdc-as a user who has the permission cdc-hwm-update");
     assert!(!knows(&refused));
 }
 
 #[test]
-fn joining_takes_the_permission_for_what_is_joined_as() {
+fn joining_needs_the_permission_for_the_requested_role() {
     let leader = leader();
     let refused = "failed to join via node at";
     for (number, (flags, is_let_in)) in [
@@ -92,10 +92,10 @@ fn joining_takes_the_permission_for_what_is_joined_as() {
             });
         } else {
             assert!(!server.wait(SOON).success(), "{flags:?}");
-            let said = server.log();
+            let output = server.log();
             assert!(
-                said.contains(refused) && said.contains("not authorized: this takes"),
-                "{said}"
+                output.contains(refused) && output.contains("not authorized: this takes"),
+                "{output}"
             );
             assert!(!members(&leader).iter().any(|(other, _)| *other == id), "{flags:?}");
         }
@@ -108,8 +108,8 @@ fn a_wrong_password_joins_nothing_and_is_never_shown() {
     let wrong = [root(), user("voter", "not the password", &["join"])];
     let mut server = joiner(&leader, "2", &wrong, &["-join-as", "voter"]);
     assert!(!server.wait(SOON).success());
-    for said in [server.log(), leader.log()] {
-        assert!(!said.contains("not the password"), "{said}");
+    for output in [server.log(), leader.log()] {
+        assert!(!output.contains("not the password"), "{output}");
     }
     // If `*` has the join permission, joining needs no credentials.
     let mut all = users();
@@ -121,26 +121,26 @@ fn a_wrong_password_joins_nothing_and_is_never_shown() {
 }
 
 #[test]
-fn a_node_that_cannot_join_as_it_is_told_says_so_at_once() {
+fn an_unusable_join_as_user_fails_the_start() {
     let hashed = "$2b$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
     let mut all = users();
     all.push(user("hashed", hashed, &["join"]));
     all.push(user("*", "", &["join"]));
-    for (name, why) in [
+    for (name, error) in [
         ("nobody", "has no user \"nobody\""),
         ("hashed", "has only a hash of the password of \"hashed\""),
         ("*", "user * is everybody, and has no password"),
     ] {
         let (mut server, _) = prepared(&all, &["-join-as", name]);
-        assert!(!server.start_or_end(), "{name}");
-        let said = server.log();
-        assert!(said.contains(&format!("cannot join as \"{name}\"")), "{said}");
-        assert!(said.contains(why) && !said.contains("CCCC"), "{said}");
+        assert!(!server.start_or_exit(), "{name}");
+        let output = server.log();
+        assert!(output.contains(&format!("cannot join as \"{name}\"")), "{output}");
+        assert!(output.contains(error) && !output.contains("CCCC"), "{output}");
     }
 }
 
 /// Sends a hand-made node-to-node request, and returns its status.
-fn ask(
+fn node_request(
     server: &Server,
     name: &str,
     member: &serde_json::Value,
@@ -156,7 +156,7 @@ fn ask(
 }
 
 #[test]
-fn a_stranger_cannot_take_a_members_place_or_make_it_go() {
+fn an_unauthorized_caller_cannot_replace_or_remove_a_member() {
     let leader = leader();
     let mut voter = joiner(&leader, "2", &users(), &["-join-as", "voter"]);
     voter.await_ready();
@@ -180,39 +180,45 @@ fn a_stranger_cannot_take_a_members_place_or_make_it_go() {
         ("join", json!({})),
         ("leave", json!(null)),
     ] {
-        assert_eq!(ask(&leader, name, &member, replicas), 401, "{name} {member}");
+        assert_eq!(node_request(&leader, name, &member, replicas), 401, "{name} {member}");
     }
     for name in ["join", "leave", "notify", "claim"] {
-        assert_eq!(ask(&leader, name, &known(&replica, "3", false), None), 401, "{name}");
+        assert_eq!(node_request(&leader, name, &known(&replica, "3", false), None), 401, "{name}");
     }
-    assert_eq!(ask(&leader, "leave", &known(&replica, "3", false), Some(("remover", "r"))), 200);
-    assert_eq!(ask(&leader, "leave", &known(&replica, "3", false), Some(("reader", "q"))), 401);
-    assert_eq!(ask(&leader, "notify", &known(&replica, "3", false), replicas), 200);
-    assert_eq!(ask(&leader, "info", &json!(null), None), 200, "which changes nothing");
+    assert_eq!(
+        node_request(&leader, "leave", &known(&replica, "3", false), Some(("remover", "r"))),
+        200
+    );
+    assert_eq!(
+        node_request(&leader, "leave", &known(&replica, "3", false), Some(("reader", "q"))),
+        401
+    );
+    assert_eq!(node_request(&leader, "notify", &known(&replica, "3", false), replicas), 200);
+    assert_eq!(node_request(&leader, "info", &json!(null), None), 200, "which changes nothing");
     assert_eq!(members(&leader).len(), 3);
 }
 
 #[test]
 fn nodes_with_users_found_a_cluster_and_leave_it() {
     let flags = ["-bootstrap-expect", "2", "-join-as", "voter", "-raft-cluster-remove-shutdown"];
-    let (mut one, _) = prepared(&users(), &[]);
-    let (mut two, _) = prepared(&users(), &[]);
-    let join = format!("{},{}", one.raft(), two.raft());
-    for (server, id) in [(&mut one, "1"), (&mut two, "2")] {
-        let auth = server.scratch().join("users.json");
+    let (mut first, _) = prepared(&users(), &[]);
+    let (mut second, _) = prepared(&users(), &[]);
+    let join = format!("{},{}", first.raft(), second.raft());
+    for (server, id) in [(&mut first, "1"), (&mut second, "2")] {
+        let auth = server.temp_dir().join("users.json");
         let auth = auth.to_str().expect("it is text").to_owned();
-        let own = ["-auth", &auth, "-node-id", id, "-join", &join];
-        server.change_flags(&[&own, &flags[..]].concat());
+        let node_flags = ["-auth", &auth, "-node-id", id, "-join", &join];
+        server.change_flags(&[&node_flags, &flags[..]].concat());
         server.spawn();
     }
-    one.await_ready();
-    two.await_ready();
-    assert_eq!(members(&one).len(), 2);
+    first.await_ready();
+    second.await_ready();
+    assert_eq!(members(&first).len(), 2);
     let leads = |server: &Server| {
         let status = server.get("/status?key=store").json();
         status["leader"]["node_id"] == status["node_id"]
     };
-    let (mut follower, leader) = if leads(&one) { (two, one) } else { (one, two) };
+    let (mut follower, leader) = if leads(&first) { (second, first) } else { (first, second) };
     assert!(follower.terminate(Signal::TERM).success());
     follower.await_line("this node has left its cluster");
     eventually("it is no member", SOON, || (members(&leader).len() == 1).then_some(()));

@@ -10,11 +10,12 @@ use std::net::SocketAddr;
 use serde_json::json;
 
 use super::cases::{
-    CredentialsCase, FORWARDED, NEEDS, PERMISSIONS, Person, claims, covers, nonsense, people,
+    CredentialsCase, FORWARDED, NEEDS, PERMISSIONS, Person, covers, credential_cases,
+    invalid_credentials, people,
 };
-use super::{FREE_FAILURES, prepared, reload, root, stranger, user};
+use super::{FREE_FAILURES, from_new_address, prepared, reload, root, user};
 use crate::support::client::{Client, Reply};
-use crate::support::golden::say;
+use crate::support::golden::print_stderr;
 use crate::support::server::Server;
 
 /// A client that switches to a new source address before its failed logins are throttled.
@@ -28,12 +29,12 @@ struct RotatingClient {
 
 impl RotatingClient {
     fn new(address: SocketAddr, prefix: &'static str) -> Self {
-        Self { address, prefix, client: stranger(address), guesses: 0, cases: 0 }
+        Self { address, prefix, client: from_new_address(address), guesses: 0, cases: 0 }
     }
 
-    fn ask(&mut self, method: &str, path: &str, claim: &CredentialsCase) -> Reply {
+    fn send(&mut self, method: &str, path: &str, claim: &CredentialsCase) -> Reply {
         if self.guesses == FREE_FAILURES {
-            self.client = stranger(self.address);
+            self.client = from_new_address(self.address);
             self.guesses = 0;
         }
         let target = format!("{}{path}?timeout=never", self.prefix);
@@ -48,7 +49,7 @@ impl RotatingClient {
 
     /// Asserts that the request is authorized exactly if `may` is true.
     fn expect(&mut self, method: &str, path: &str, claim: &CredentialsCase, may: bool) {
-        let reply = self.ask(method, path, claim);
+        let reply = self.send(method, path, claim);
         let is_known = NEEDS.iter().any(|row| (row.0, row.1) == (method, path));
         let wanted = if !may {
             401
@@ -77,20 +78,20 @@ fn assert_table_is_complete(server: &Server) {
             |(method, path, needs)| json!({ "method": method, "path": path, "permissions": needs }),
         )
         .collect();
-    let mut found = table.as_array().expect("it is a table").clone();
-    found.retain(|row| !wanted.contains(row));
-    assert!(found.is_empty(), "routes without a row in the matrix: {found:?}");
+    let mut unlisted = table.as_array().expect("it is a table").clone();
+    unlisted.retain(|row| !wanted.contains(row));
+    assert!(unlisted.is_empty(), "routes without a row in the matrix: {unlisted:?}");
     assert_eq!(table.as_array().map(Vec::len), Some(wanted.len()), "rows without a route");
 }
 
 /// Returns a client for each listener that checks permissions independently.
-fn askers(leader: &Server, follower: &Server) -> impl Iterator<Item = RotatingClient> {
-    let places = [(leader.http(), ""), (follower.http(), ""), (leader.raft(), "/forward")];
+fn listener_clients(leader: &Server, follower: &Server) -> impl Iterator<Item = RotatingClient> {
+    let listeners = [(leader.http(), ""), (follower.http(), ""), (leader.raft(), "/forward")];
     // Each client connects only when its turn comes, because the server closes a silent connection.
-    places.into_iter().map(|(address, prefix)| RotatingClient::new(address, prefix))
+    listeners.into_iter().map(|(address, prefix)| RotatingClient::new(address, prefix))
 }
 
-fn is_asked(client: &RotatingClient, path: &str) -> bool {
+fn serves_path(client: &RotatingClient, path: &str) -> bool {
     client.prefix.is_empty() || FORWARDED.contains(&path)
 }
 
@@ -106,7 +107,7 @@ fn rows() -> Vec<(&'static str, &'static str, &'static [&'static str])> {
 }
 
 #[test]
-fn every_route_asks_for_its_permission_of_everybody_everywhere() {
+fn every_route_requires_its_permission_on_every_listener() {
     let people = people();
     let mut entries: Vec<_> = people.iter().map(Person::entry).collect();
     entries.push(root());
@@ -120,31 +121,31 @@ fn every_route_asks_for_its_permission_of_everybody_everywhere() {
     assert_table_is_complete(&follower);
 
     let mut cases = 0;
-    for mut client in askers(&leader, &follower) {
+    for mut client in listener_clients(&leader, &follower) {
         for (method, path, needs) in rows() {
-            if !is_asked(&client, path) {
+            if !serves_path(&client, path) {
                 continue;
             }
             for person in &people {
-                for claim in claims(person) {
+                for claim in credential_cases(person) {
                     let may = needs.is_empty() || claim.is_right && person.may(needs, &[]);
                     client.expect(method, path, &claim, may);
                 }
             }
-            for claim in nonsense() {
+            for claim in invalid_credentials() {
                 client.expect(method, path, &claim, needs.is_empty());
             }
         }
         cases += client.cases;
     }
-    cases += everybody(&leader, &leader_file, &follower, &follower_file);
-    say(&format!("authorization matrix: {cases} cases, all as they should be"));
+    cases += check_wildcard_user(&leader, &leader_file, &follower, &follower_file);
+    print_stderr(&format!("authorization matrix: {cases} cases, all as they should be"));
     assert!(cases > 10_000, "{cases}");
 }
 
 /// Repeats the matrix with each permission in turn granted to `*`, which stands for every caller.
 /// Returns the number of cases.
-fn everybody(
+fn check_wildcard_user(
     leader: &Server,
     leader_file: &std::path::Path,
     follower: &Server,
@@ -152,21 +153,23 @@ fn everybody(
 ) -> usize {
     let people = people();
     let mut cases = 0;
-    for (number, everybodys) in PERMISSIONS.iter().enumerate() {
+    for (number, granted) in PERMISSIONS.iter().enumerate() {
         let mut entries: Vec<_> = people.iter().map(Person::entry).collect();
-        entries.extend([root(), user("*", "ignored", &[everybodys])]);
+        entries.extend([root(), user("*", "ignored", &[granted])]);
         reload(leader, leader_file, &entries, number);
         reload(follower, follower_file, &entries, number);
-        for mut client in askers(leader, follower) {
-            let asked: Vec<_> = NEEDS.iter().filter(|row| is_asked(&client, row.1)).collect();
-            for (method, path, needs) in asked {
+        for mut client in listener_clients(leader, follower) {
+            let routes: Vec<_> = NEEDS.iter().filter(|row| serves_path(&client, row.1)).collect();
+            for (method, path, needs) in routes {
                 // A user's own permission combines with the one granted to `*`.
-                for person in people.iter().filter(|one| one.name.starts_with("only ")) {
-                    let claim = &claims(person)[0];
-                    client.expect(method, path, claim, person.may(needs, &[everybodys]));
+                for person in people.iter().filter(|person| person.name.starts_with("only ")) {
+                    let claim = &credential_cases(person)[0];
+                    client.expect(method, path, claim, person.may(needs, &[granted]));
                 }
-                for claim in claims(&people[0]).iter().skip(2).chain(&nonsense()) {
-                    client.expect(method, path, claim, covers(&[everybodys], needs));
+                for claim in
+                    credential_cases(&people[0]).iter().skip(2).chain(&invalid_credentials())
+                {
+                    client.expect(method, path, claim, covers(&[granted], needs));
                 }
             }
             cases += client.cases;

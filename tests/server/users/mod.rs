@@ -55,7 +55,7 @@ fn server(users: &[Value]) -> (Server, PathBuf) {
 
 fn prepared(users: &[Value], flags: &[&str]) -> (Server, PathBuf) {
     let mut server = Options::default().login(ROOT.0, ROOT.1).build();
-    let path = server.scratch().join("users.json");
+    let path = server.temp_dir().join("users.json");
     write(&path, users);
     let auth = path.to_str().expect("it is text").to_owned();
     server.change_flags(&[&["-auth", auth.as_str()], flags].concat());
@@ -76,12 +76,12 @@ fn reload(server: &Server, path: &Path, users: &[Value], round: usize) {
 }
 
 /// Connects from a new loopback address, which has no failed logins yet.
-fn stranger(address: SocketAddr) -> Client {
+fn from_new_address(address: SocketAddr) -> Client {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let source = Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 1, 0, 0)) + number);
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be made");
     socket.bind(&SocketAddr::from((source, 0)).into()).expect("all of 127/8 is this machine");
     socket.connect(&address.into()).expect("the server takes connections");
-    Client::of(socket.into(), address).expect("it is connected")
+    Client::from_stream(socket.into(), address).expect("it is connected")
 }

@@ -62,13 +62,15 @@ fn sql_is_logged_once_with_its_user_however_it_arrives() {
     post_as(&follower, "app", "/db/query?level=none", &json!(["SELECT 9"]));
     assert_once(&follower, "app", "SELECT 9");
     assert_eq!(follower.log().matches("[query]").count(), 1);
-    assert!(!leader.log().lines().any(|it| it.starts_with("[query]") && it.contains("secret")));
+    assert!(
+        !leader.log().lines().any(|line| line.starts_with("[query]") && line.contains("secret"))
+    );
 }
 
 #[test]
 fn writes_that_share_a_transaction_keep_their_users() {
     let names = ["a", "b", "c", "d", "e", "f"];
-    let users = [&[root()], &names.map(|it| user(it, "secret", &["execute"]))[..]].concat();
+    let users = [&[root()], &names.map(|name| user(name, "secret", &["execute"]))[..]].concat();
     let server = &started(&users, &["-query-log", "stderr"]);
     server.execute(&["CREATE TABLE t (n CHECK (n % 3))"]);
     let all = |name| (0..20).map(move |number| format!("INSERT INTO t SELECT {number} AS {name}"));
@@ -85,7 +87,7 @@ fn writes_that_share_a_transaction_keep_their_users() {
 }
 
 #[test]
-fn a_line_has_no_texts_no_breaks_and_no_unverified_name() {
+fn a_line_has_no_literals_no_line_breaks_and_no_unverified_user() {
     let server = started(&[root(), user("*", "", &["query"])], &["-query-log", "stderr"]);
     let long = format!("SELECT {}", "\u{e9}".repeat(9000));
     for (sql, logged) in [
@@ -103,7 +105,7 @@ fn a_line_has_no_texts_no_breaks_and_no_unverified_name() {
 }
 
 #[test]
-fn a_file_sets_the_threshold_and_asks_for_values() {
+fn a_config_file_sets_the_threshold_and_enables_values() {
     let (mut server, path) = prepared(&[], &[]);
     server.change_flags(&["-query-log", path.to_str().unwrap()]);
     std::fs::write(&path, r#"{"min_duration": "1h"}"#).unwrap();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::{FREE_FAILURES, SOON, prepared, reload, root, server, stranger, user};
+use super::{FREE_FAILURES, SOON, from_new_address, prepared, reload, root, server, user};
 use crate::support::client::{Client, Reply};
 use crate::support::eventually;
 use crate::support::server::{Server, basic};
@@ -28,7 +28,10 @@ fn users() -> Vec<serde_json::Value> {
 }
 
 /// Starts a leader and a follower, each with its own users.
-fn two(leaders: &[serde_json::Value], followers: &[serde_json::Value]) -> (Server, Server) {
+fn leader_and_follower(
+    leaders: &[serde_json::Value],
+    followers: &[serde_json::Value],
+) -> (Server, Server) {
     let (mut leader, _) = prepared(leaders, &["-node-id", "1"]);
     leader.start();
     let join = leader.raft().to_string();
@@ -39,7 +42,7 @@ fn two(leaders: &[serde_json::Value], followers: &[serde_json::Value]) -> (Serve
 }
 
 #[test]
-fn what_is_not_allowed_is_not_done() {
+fn an_unauthorized_request_has_no_effect() {
     let (server, _) = server(&users());
     let insert = r#"["INSERT INTO t VALUES(1)"]"#;
     server.execute(&["CREATE TABLE t (a)"]);
@@ -67,7 +70,7 @@ fn what_is_not_allowed_is_not_done() {
 }
 
 #[test]
-fn what_needs_no_user_has_none_and_answers_say_that_others_do() {
+fn only_public_routes_work_without_a_login_and_all_announce_auth() {
     let (server, _) = server(&users());
     for (method, target, status) in [
         ("OPTIONS", "/db/execute", 200),
@@ -78,7 +81,8 @@ fn what_needs_no_user_has_none_and_answers_say_that_others_do() {
         ("HEAD", "/db/backup", 401),
         ("HEAD", "/readyz", 401),
     ] {
-        let reply = stranger(server.http()).request(method, target, &[], b"").expect("answered");
+        let reply =
+            from_new_address(server.http()).request(method, target, &[], b"").expect("answered");
         assert_eq!(reply.status(), status, "{method} {target}");
         assert_eq!(reply.header("WWW-Authenticate"), "Basic realm=\"rqlite\"");
         assert_eq!(reply.header("Access-Control-Allow-Headers"), "Content-Type, Authorization");
@@ -91,12 +95,12 @@ fn what_needs_no_user_has_none_and_answers_say_that_others_do() {
 }
 
 #[test]
-fn nothing_of_an_upload_is_asked_for_before_its_sender_is_known() {
+fn continue_is_sent_only_after_authorization() {
     let (server, _) = server(&users());
     for target in ["/db/load", "/boot", "/db/execute", "/forward/db/load"] {
         let address = if target.starts_with("/forward") { server.raft() } else { server.http() };
         for (login, wanted) in [(READER, "401"), (WRITER, "100")] {
-            let mut client = stranger(address);
+            let mut client = from_new_address(address);
             let login = basic(login.0, login.1);
             let head = format!(
                 "POST {target} HTTP/1.1\r\nHost: a\r\nAuthorization: {login}\r\n\
@@ -115,10 +119,10 @@ fn nothing_of_an_upload_is_asked_for_before_its_sender_is_known() {
 #[test]
 fn the_leader_checks_what_a_follower_lets_through() {
     let everybody = user("*", "", &["execute", "query", "backup", "load", "remove", "leader-ops"]);
-    let (leader, follower) = two(&users(), &[root(), everybody]);
+    let (leader, follower) = leader_and_follower(&users(), &[root(), everybody]);
     leader.execute(&["CREATE TABLE t (a)"]);
     let insert = r#"["INSERT INTO t VALUES(1)"]"#;
-    for (login, method, target, body, said) in [
+    for (login, method, target, body, expected) in [
         (READER, "POST", "/db/execute", insert, "remote Execute not authorized\n"),
         (WRITER, "POST", "/db/query", "[\"SELECT 1\"]", "remote query not authorized\n"),
         (READER, "POST", "/db/request", insert, "remote Request not authorized\n"),
@@ -129,7 +133,7 @@ fn the_leader_checks_what_a_follower_lets_through() {
         (("reader", "wrong"), "POST", "/db/execute", insert, "remote Execute not authorized\n"),
     ] {
         let reply = as_user(&follower, login, method, target, body);
-        assert_eq!((reply.status(), reply.text()), (401, said.to_owned()), "{method} {target}");
+        assert_eq!((reply.status(), reply.text()), (401, expected.to_owned()), "{method} {target}");
         let challenges = reply.head.headers.iter().filter(|(name, _)| name == "WWW-Authenticate");
         assert_eq!(challenges.count(), 1);
     }
@@ -138,9 +142,13 @@ fn the_leader_checks_what_a_follower_lets_through() {
     let reply = as_user(&follower, WRITER, "POST", "/db/execute?queue&wait", insert);
     assert!(reply.status() == 200 && reply.json().get("error").is_none(), "{}", reply.text());
     let reply = as_user(&follower, READER, "POST", "/db/execute?queue&wait", insert);
-    assert!(reply.json()["error"].as_str().is_some_and(|why| why.contains("not authorized")));
-    let nobody =
-        stranger(follower.http()).request("POST", "/db/execute?queue", &[], insert.as_bytes());
+    assert!(reply.json()["error"].as_str().is_some_and(|error| error.contains("not authorized")));
+    let nobody = from_new_address(follower.http()).request(
+        "POST",
+        "/db/execute?queue",
+        &[],
+        insert.as_bytes(),
+    );
     assert_eq!(nobody.expect("answered").status(), 200, "queued, and refused by the leader");
     eventually("the leader refuses it", SOON, || {
         follower.log().matches("lost: remote Execute not authorized").nth(1).map(drop)
@@ -149,8 +157,8 @@ fn the_leader_checks_what_a_follower_lets_through() {
 }
 
 #[test]
-fn a_follower_refuses_by_itself_and_queues_nothing_for_strangers() {
-    let (leader, follower) = two(&users(), &users());
+fn a_follower_refuses_by_itself_and_queues_nothing_unauthorized() {
+    let (leader, follower) = leader_and_follower(&users(), &users());
     leader.execute(&["CREATE TABLE t (a)"]);
     let insert = r#"["INSERT INTO t VALUES(1)"]"#;
     for target in ["/db/execute", "/db/execute?queue", "/db/execute?queue&wait&noleader"] {
@@ -167,10 +175,10 @@ fn a_follower_refuses_by_itself_and_queues_nothing_for_strangers() {
 }
 
 #[test]
-fn guesses_wait_longer_and_longer_and_hold_up_nobody_else() {
+fn wrong_passwords_get_growing_delays_and_the_right_one_gets_none() {
     let (server, path) = server(&users());
     // Use a different source address from the test's other requests.
-    let mut guesser = stranger(server.http());
+    let mut guesser = from_new_address(server.http());
     let guess = |client: &mut Client, password: &str| {
         let login = basic("reader", password);
         let begin = Instant::now();
@@ -199,7 +207,7 @@ fn guesses_wait_longer_and_longer_and_hold_up_nobody_else() {
 }
 
 #[test]
-fn guesses_at_once_are_no_faster_than_one_by_one_and_keep_no_known_user_out() {
+fn concurrent_guesses_are_throttled_and_lock_out_no_known_user() {
     let (server, _) = server(&users());
     assert_eq!(server.get("/readyz").status(), 200, "the password is known from here on");
     let (address, begin) = (server.http(), Instant::now());
@@ -232,7 +240,7 @@ fn guesses_at_once_are_no_faster_than_one_by_one_and_keep_no_known_user_out() {
 }
 
 #[test]
-fn a_query_of_the_past_needs_the_permission_backup_too() {
+fn a_time_travel_query_also_needs_the_backup_permission() {
     let cases: [(&str, &[&str], u16); 3] =
         [("q", &["query"], 401), ("b", &["backup"], 401), ("qb", &["query", "backup"], 200)];
     let mut users = cases.map(|(name, permissions, _)| user(name, name, permissions)).to_vec();
@@ -243,8 +251,12 @@ fn a_query_of_the_past_needs_the_permission_backup_too() {
         for (address, prefix) in [(server.http(), ""), (server.raft(), "/forward")] {
             let (target, login) =
                 (format!("{prefix}/db/query?at=now&q=SELECT+1"), basic(name, name));
-            let reply =
-                stranger(address).request("GET", &target, &[("Authorization", &login)], b"");
+            let reply = from_new_address(address).request(
+                "GET",
+                &target,
+                &[("Authorization", &login)],
+                b"",
+            );
             assert_eq!(reply.unwrap().status(), status, "{name} {target}");
         }
     }

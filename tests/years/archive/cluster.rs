@@ -60,18 +60,18 @@ pub(super) struct Cluster {
     node: Option<Node>,
     handle: Handle,
     archiver: Option<ArchiverHandle>,
-    timed: BackupScheduler,
-    board: TargetStatus,
+    scheduler: BackupScheduler,
+    status: TargetStatus,
     /// How often the archive's alarm has been seen. `None` while an alarm would fail the test.
     pub(super) alarms: Cell<Option<u64>>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Cluster {
     /// Starts a new cluster, with a restored file or an empty table.
     pub(super) fn start(plan: &Value, from: Option<(&Path, &Lineage)>, clock: Clock) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut settings = test_settings(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = test_settings(dir.path());
         settings.backup_limits.wal_bytes_max = u64::MAX;
         settings.checkpoint_entries = 100;
         let node = Node::start(&settings).unwrap();
@@ -84,24 +84,23 @@ impl Cluster {
             None => execute(&handle, "CREATE TABLE t(version)"),
         }
         let (plan, target) =
-            config::parse(&plan.to_string(), &|_| None, folder.path()).unwrap().remove(0);
+            config::parse(&plan.to_string(), &|_| None, dir.path()).unwrap().remove(0);
         target.backend.probe().unwrap();
-        let board = TargetStatus::new(target.describe(), &plan);
+        let status = TargetStatus::new(target.describe(), &plan);
         let progress = ArchiveProgress::new(1);
         let (peers, (_, probed)) = (Arc::new(NoPeers), crate::os::Gate::closed());
         let archiver =
-            archive::start(&board.archive, folder.path(), &handle, peers, &progress, probed)
-                .unwrap();
-        let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), board.clone());
-        let timed = clock.run(|| BackupScheduler::new(runner));
+            archive::start(&status.archive, dir.path(), &handle, peers, &progress, probed).unwrap();
+        let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), status.clone());
+        let scheduler = clock.run(|| BackupScheduler::new(runner));
         let mut cluster = Self {
             node: Some(node),
             handle,
             archiver,
-            timed,
-            board,
+            scheduler,
+            status,
             alarms: Cell::default(),
-            _folder: folder,
+            _dir: dir,
         };
         cluster.tick(clock);
         cluster
@@ -123,24 +122,24 @@ impl Cluster {
     /// Archives the log, and takes a backup if one is due.
     pub(super) fn tick(&mut self, clock: Clock) {
         self.await_archive();
-        clock.run(|| self.timed.tick());
-        assert_eq!(self.board.gauges().failures, 0, "a backup fails without a fault");
+        clock.run(|| self.scheduler.tick());
+        assert_eq!(self.status.gauges().failures, 0, "a backup fails without a fault");
         self.await_archive();
     }
 
     pub(super) fn backups_now(&mut self, clock: Clock) {
         self.await_archive();
-        clock.run(|| self.timed.take_on_demand()).unwrap();
+        clock.run(|| self.scheduler.take_on_demand()).unwrap();
         self.await_archive();
     }
 
     fn await_archive(&self) {
         let Some(archiver) = &self.archiver else { return };
         self.handle.wait_applied(WAIT_MAX).unwrap();
-        self.board.archive(|log| log.is_awaited = true);
+        self.status.archive(|log| log.is_awaited = true);
         archiver.send_now();
-        wait("the log is sent", || !self.board.archive(|log| log.is_awaited));
-        let alarm = self.board.archive(|log| log.alarm());
+        wait("the log is sent", || !self.status.archive(|log| log.is_awaited));
+        let alarm = self.status.archive(|log| log.alarm());
         match self.alarms.get() {
             Some(seen) => self.alarms.set(Some(seen + u64::from(alarm.is_some()))),
             None => assert_eq!(alarm, None, "the archive has no fault"),
@@ -148,15 +147,15 @@ impl Cluster {
     }
 
     pub(super) fn timeline(&self) -> Option<String> {
-        self.board.archive(|log| log.timeline())
+        self.status.archive(|log| log.timeline())
     }
 
     pub(super) fn archived(&self) -> u64 {
-        self.board.archive(|log| log.archived)
+        self.status.archive(|log| log.archived)
     }
 
     pub(super) fn backups(&self) -> usize {
-        self.board.gauges().kept
+        self.status.gauges().kept
     }
 }
 
@@ -177,10 +176,10 @@ fn load(node: &Handle, file: &Path, origin: &Lineage) {
     node.load_from(&mut file, Accept::File, WAIT_MAX, Some(origin), &options).unwrap();
 }
 
-fn wait(what: &str, is_done: impl Fn() -> bool) {
+fn wait(condition: &str, is_done: impl Fn() -> bool) {
     let began = Instant::now();
     while !is_done() {
-        assert!(began.elapsed() < WAIT_MAX, "it does not happen that {what}");
+        assert!(began.elapsed() < WAIT_MAX, "it does not happen that {condition}");
         std::thread::sleep(Duration::from_micros(200));
     }
 }

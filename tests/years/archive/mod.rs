@@ -28,7 +28,7 @@ use tempfile::TempDir;
 
 use self::cluster::{Clock, Cluster};
 use self::retention::{RetentionModel, State};
-use super::checks::names_in;
+use super::checks::offered_timelines;
 use super::cluster::version_in;
 use super::world::{BEGIN, Counts};
 use super::{DAY, HOUR};
@@ -49,7 +49,7 @@ pub(super) struct Year {
     random: Random,
     clock: Clock,
     production: Cluster,
-    folder: TempDir,
+    dir: TempDir,
     plan: Value,
     /// The hours between two scheduled backups.
     period: u64,
@@ -85,16 +85,16 @@ impl Year {
     }
 
     fn with_plan(seed: u64, mut plan: Value, period: u64) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         (plan["type"], plan["min_free"], plan["timestamp"]) =
             (json!("file"), json!(0), json!(true));
-        plan["sub"] = json!({ "dir": folder.path().join("target"), "name": "app.gz" });
+        plan["sub"] = json!({ "dir": dir.path().join("target"), "name": "app.gz" });
         let clock = Clock { zero: Instant::now(), now: BEGIN + HOUR };
         Self {
             random: Random::new(seed),
             production: Cluster::start(&plan, None, clock),
             clock,
-            folder,
+            dir,
             plan,
             period,
             retention: RetentionModel::default(),
@@ -106,11 +106,11 @@ impl Year {
         }
     }
 
-    fn count(&mut self, what: &'static str) {
+    fn count(&mut self, event: &'static str) {
         if std::env::var_os("SIMULATE_TELL").is_some() {
-            println!("day {}: {what}", (self.clock.now - BEGIN) / DAY);
+            println!("day {}: {event}", (self.clock.now - BEGIN) / DAY);
         }
-        *self.counts.entry(what).or_default() += 1;
+        *self.counts.entry(event).or_default() += 1;
     }
 
     pub(super) fn day(&mut self) {
@@ -121,20 +121,20 @@ impl Year {
             self.drill();
         }
         let writes = if self.random.chance(300) { 0 } else { 250 };
-        let orders = if self.random.chance(300) { 150 } else { 0 };
-        (0..24).for_each(|_| self.hour(writes, orders));
+        let on_demand = if self.random.chance(300) { 150 } else { 0 };
+        (0..24).for_each(|_| self.hour(writes, on_demand));
         let fields = Fields::new("in the file", self.plan.clone()).unwrap();
         prune(&self.location(), fields, PruneOptions::default()).unwrap();
         self.check_backups();
         if has_log {
-            self.check_moments();
+            self.check_points_in_time();
             self.check_latest();
         }
     }
 
     /// Simulates one hour. `writes` and `on_demand` are the chances of a write and of
     /// `backups now`, in thousandths.
-    fn hour(&mut self, writes: u64, orders: u64) {
+    fn hour(&mut self, writes: u64, on_demand: u64) {
         self.clock.now += HOUR;
         if self.random.chance(writes) {
             self.write();
@@ -146,9 +146,9 @@ impl Year {
         if (time / HOUR).is_multiple_of(self.period) {
             self.retention.scheduled.push(state);
         }
-        if self.random.chance(orders) {
+        if self.random.chance(on_demand) {
             self.production.backups_now(self.clock);
-            self.retention.ordered.push(state);
+            self.retention.on_demand.push(state);
             self.count("backups now");
         }
     }
@@ -164,8 +164,8 @@ impl Year {
     fn start_restored(&mut self, is_backup_alone: bool) -> (Cluster, u64) {
         let (file, origin) = if is_backup_alone {
             self.count("restores of a copy alone");
-            let file = self.scratch().join("copy");
-            let backups = BackupCandidates::of(
+            let file = self.fresh_temp_dir().join("copy");
+            let backups = BackupCandidates::from_locations(
                 &[self.location()],
                 TimelineOptions::default(),
                 &Stop::default(),
@@ -223,32 +223,32 @@ impl Year {
     }
 
     fn check_latest(&mut self) {
-        let found = self.version_at(Moment::Latest, None);
+        let restored = self.version_at(Moment::Latest, None);
         let Some(diverged) = self.diverged.take() else {
-            assert_eq!(found, Ok(self.version), "the latest state is not that of production");
+            assert_eq!(restored, Ok(self.version), "the latest state is not that of production");
             return self.count("restores exact");
         };
-        let question = found.expect_err("there are rivals");
+        let refusal = restored.expect_err("there are rivals");
         let by_name = |name| self.version_at(Moment::Latest, Some(name)).unwrap();
-        let offered: BTreeSet<u64> = names_in(&question).into_iter().map(by_name).collect();
-        assert_eq!(offered, BTreeSet::from([self.version, diverged]), "{question}");
+        let offered: BTreeSet<u64> = offered_timelines(&refusal).into_iter().map(by_name).collect();
+        assert_eq!(offered, BTreeSet::from([self.version, diverged]), "{refusal}");
         self.count("restores refused");
         self.restore_by_name(self.production.timeline());
     }
 
-    fn check_moments(&mut self) {
-        let moments = self.retention.moments(&self.plan["keep"]);
+    fn check_points_in_time(&mut self) {
+        let moments = self.retention.restorable_states(&self.plan["keep"]);
         for state in [moments[0], *self.random.pick(moments).unwrap()] {
-            let found =
+            let restored =
                 self.version_at(Moment::Before(state.entry + 1), self.production.timeline());
-            assert_eq!(found, Ok(state.version), "a promised moment is lost: {state:?}");
+            assert_eq!(restored, Ok(state.version), "a promised moment is lost: {state:?}");
             self.count("promised moments restored");
         }
     }
 
     fn check_backups(&mut self) {
-        let (unpacked, mut stored) = (self.scratch().join("copy"), BTreeSet::new());
-        for file in fs::read_dir(self.folder.path().join("target")).unwrap() {
+        let (unpacked, mut stored) = (self.fresh_temp_dir().join("copy"), BTreeSet::new());
+        for file in fs::read_dir(self.dir.path().join("target")).unwrap() {
             let path = file.unwrap().path();
             if path.extension().is_some_and(|ending| ending == "gz") {
                 stored.insert(*self.files.entry(path).or_insert_with_key(|path| {
@@ -271,11 +271,11 @@ impl Year {
     }
 
     /// Returns an emptied directory for temporary files.
-    fn scratch(&self) -> PathBuf {
-        let scratch = self.folder.path().join("scratch");
-        fs::remove_dir_all(&scratch).ok();
-        fs::create_dir(&scratch).unwrap();
-        scratch
+    fn fresh_temp_dir(&self) -> PathBuf {
+        let dir = self.dir.path().join("scratch");
+        fs::remove_dir_all(&dir).ok();
+        fs::create_dir(&dir).unwrap();
+        dir
     }
 
     /// Restores a point in time. Returns the file, its timeline and the index of its last entry.
@@ -289,7 +289,7 @@ impl Year {
         let archive = archives.pick(moment, &mut drop)?;
         let entry = archive.locate_confirmed(moment, |_, _| false)?.0.entry;
         Ok((
-            archive.build(entry, &self.scratch(), &mut drop)?,
+            archive.build(entry, &self.fresh_temp_dir(), &mut drop)?,
             archive.timeline().to_owned(),
             entry,
         ))
@@ -302,7 +302,7 @@ impl Year {
     }
 
     fn version_at(&self, moment: Moment, timeline: Option<String>) -> Result<u64, String> {
-        let restored = self.restore(moment, timeline).map_err(|why| why.to_string())?;
+        let restored = self.restore(moment, timeline).map_err(|error| error.to_string())?;
         Ok(version_in(&restored.0))
     }
 }

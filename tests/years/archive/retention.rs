@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::backup::years::DAY;
 
 /// The manual promises to keep this many of the newest backups taken on demand.
-const ORDERS_KEPT: usize = 16;
+const ON_DEMAND_KEPT: usize = 16;
 
 /// 1970 began on a Thursday.
 const DAYS_SINCE_MONDAY: u64 = 3;
@@ -29,7 +29,7 @@ pub(super) struct RetentionModel {
     /// The states at the times of scheduled backups.
     pub(super) scheduled: Vec<State>,
     /// The states at the times of `backups now`.
-    pub(super) ordered: Vec<State>,
+    pub(super) on_demand: Vec<State>,
 }
 
 impl RetentionModel {
@@ -44,7 +44,8 @@ impl RetentionModel {
                 time.strftime("%Y%m").to_string().parse().unwrap()
             }
         };
-        let last: BTreeMap<_, _> = self.scheduled.iter().map(|it| (period(it.time), *it)).collect();
+        let last: BTreeMap<_, _> =
+            self.scheduled.iter().map(|state| (period(state.time), *state)).collect();
         let number = usize::try_from(keep[rule].as_u64().unwrap_or(0)).unwrap();
         last.into_values().rev().take(number).collect()
     }
@@ -55,7 +56,7 @@ impl RetentionModel {
     }
 
     /// Returns the states that must be restorable from the archive.
-    pub(super) fn moments(&self, keep: &Value) -> &[State] {
+    pub(super) fn restorable_states(&self, keep: &Value) -> &[State] {
         let start = self.window_start(keep);
         &self.all[self.all.partition_point(|state| state.time < start)..]
     }
@@ -66,10 +67,12 @@ impl RetentionModel {
         let mut backups = rules.map(|rule| self.by_rule(keep, rule)).concat();
         // An on-demand backup that has also served as a scheduled backup is retained as a scheduled
         // one.
-        let is_extra = |state: &&State| self.scheduled.iter().all(|it| it.version != state.version);
-        let ordered = self.ordered.iter().rev().take(ORDERS_KEPT).filter(is_extra);
+        let is_extra = |state: &&State| {
+            self.scheduled.iter().all(|scheduled| scheduled.version != state.version)
+        };
+        let on_demand = self.on_demand.iter().rev().take(ON_DEMAND_KEPT).filter(is_extra);
         let start = self.window_start(keep);
-        backups.extend(ordered.filter(|state| state.time >= start));
+        backups.extend(on_demand.filter(|state| state.time >= start));
         backups
     }
 }

@@ -44,7 +44,7 @@ pub(in crate::backup::years) struct SpanYear {
     promised: Vec<PromisedState>,
     /// The files that must not be damaged, because the running cluster did not write them or they
     /// are damaged already.
-    spared: BTreeSet<PathBuf>,
+    exempt_files: BTreeSet<PathBuf>,
     /// The timeline of each replaced host, with the day on which it ended.
     replaced: Vec<(String, u64)>,
     is_clock_ahead: bool,
@@ -55,9 +55,10 @@ impl SpanYear {
     pub(in crate::backup::years) fn new(seed: u64) -> Self {
         let plan =
             json!({ "keep": "30d", "log": "1h", "prove": false, "append_only": seed & 1 == 1 });
-        let (promised, spared, replaced) = Default::default();
+        let (promised, exempt_files, replaced) = Default::default();
         let year = Year::with_plan(seed, plan, 0);
-        let mut span = Self { year, day: 0, promised, spared, replaced, is_clock_ahead: false };
+        let mut span =
+            Self { year, day: 0, promised, exempt_files, replaced, is_clock_ahead: false };
         span.write();
         span
     }
@@ -66,7 +67,7 @@ impl SpanYear {
         self.day += 1;
         let is_idle = self.day % 180 > 135;
         if !is_idle && self.year.random.chance(25) {
-            self.replace_box();
+            self.replace_host();
         }
         if self.day % 50 == 20 {
             self.jump();
@@ -83,7 +84,7 @@ impl SpanYear {
             self.year.production.tick(self.year.clock);
         }
         self.prune(None).unwrap();
-        self.check_moments(is_damaged);
+        self.check_points_in_time(is_damaged);
         self.check_replaced();
     }
 
@@ -96,9 +97,9 @@ impl SpanYear {
         self.promised.push(PromisedState { until: u64::MAX, timeline, entry, version });
     }
 
-    fn replace_box(&mut self) {
+    fn replace_host(&mut self) {
         self.write();
-        self.spared = self.files();
+        self.exempt_files = self.files();
         self.replaced.push((self.year.production.timeline().unwrap(), self.day));
         self.year.production = self.year.start_restored(false).0;
         self.write();
@@ -118,16 +119,16 @@ impl SpanYear {
     }
 
     fn files(&self) -> BTreeSet<PathBuf> {
-        let target = self.year.folder.path().join("target");
-        let folders = ["", "app.gz.log", "app.gz.lists"].map(|name| target.join(name));
-        folders.iter().flat_map(fs::read_dir).flatten().map(|it| it.unwrap().path()).collect()
+        let target = self.year.dir.path().join("target");
+        let dirs = ["", "app.gz.log", "app.gz.lists"].map(|name| target.join(name));
+        dirs.iter().flat_map(fs::read_dir).flatten().map(|entry| entry.unwrap().path()).collect()
     }
 
     /// Removes a backup or an archive log file, or changes one of its bytes. Returns whether there
     /// was a file to damage.
     fn damage(&mut self) -> bool {
         let is_backup = self.year.random.chance(300);
-        let mut files = Vec::from_iter(&self.files() - &self.spared);
+        let mut files = Vec::from_iter(&self.files() - &self.exempt_files);
         files.retain(|path| {
             let name = path.file_name().unwrap().to_string_lossy();
             if is_backup { name.ends_with("_app.gz") } else { name.starts_with("0000000000") }
@@ -143,7 +144,7 @@ impl SpanYear {
             fs::write(path, bytes).unwrap();
             self.year.count("files changed");
         }
-        self.spared.insert(path.clone())
+        self.exempt_files.insert(path.clone())
     }
 
     fn prune(&self, timeline: Option<&str>) -> Result<(), ArchiveError> {
@@ -159,7 +160,7 @@ impl SpanYear {
 
     /// Restores the oldest promised point in time and some random others, or all of them if a file
     /// was damaged.
-    fn check_moments(&mut self, is_damaged: bool) {
+    fn check_points_in_time(&mut self, is_damaged: bool) {
         let day = self.day;
         self.promised.retain(|state| state.until >= day.saturating_sub(SPAN_DAYS - 1));
         let has_alarm = is_damaged && self.year.production.alarms.get() > Some(0);
@@ -171,8 +172,8 @@ impl SpanYear {
                 match self.year.version_at(Moment::Before(state.entry + 1), state.timeline.clone())
                 {
                     Ok(version) => assert_eq!(version, state.version, "day {day}: a wrong state"),
-                    Err(why) => {
-                        assert!(has_alarm, "day {day}: a moment is lost in silence: {why}");
+                    Err(error) => {
+                        assert!(has_alarm, "day {day}: a moment is lost in silence: {error}");
                         self.year.count("moments lost, with the alarm");
                         continue;
                     }
@@ -219,15 +220,15 @@ fn a_diverged_timeline_stays_until_it_is_pruned_by_name() {
         // The backup does not have the write that is in the archived log, so the timelines diverge.
         span.year.production = span.year.start_restored(true).0;
         span.write();
-        let own = span.year.production.timeline();
-        span.year.restore_by_name(own.clone());
+        let current = span.year.production.timeline();
+        span.year.restore_by_name(current.clone());
         for _ in 0..REPLACED_DAYS_MAX {
             span.year.clock.now += DAY;
             span.write();
         }
         span.prune(None).unwrap();
         assert_eq!(span.year.version_at(Moment::Latest, Some(old.clone())), Ok(version));
-        let refusal = span.prune(own.as_deref()).unwrap_err().to_string();
+        let refusal = span.prune(current.as_deref()).unwrap_err().to_string();
         assert!(refusal.contains("newest timeline"), "{refusal}");
         span.prune(Some(&old)).unwrap();
         assert!(!span.has_files_of(&old), "{:#?}", span.files());
@@ -271,8 +272,8 @@ fn an_idle_database_is_restored_after_the_loss_of_its_last_log_file() {
     let mut span = SpanYear::new(0);
     let before = span.files();
     span.write();
-    let piece = (&span.files() - &before).pop_last().unwrap();
-    fs::remove_file(piece).unwrap();
+    let log_file = (&span.files() - &before).pop_last().unwrap();
+    fs::remove_file(log_file).unwrap();
     span.year.production.alarms.set(Some(0));
     span.year.clock.now += DAY;
     span.year.production.tick(span.year.clock);

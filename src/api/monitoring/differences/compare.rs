@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use crate::backup::{TargetSource, TargetSummary, shortfalls};
 use crate::findings::{Finding, FindingKind};
 
-const IMPORT: &str = "make the files and flags of the boxes equal, or, on the box that is right: \
+const FIX_IMPORT: &str = "make the files and flags of the boxes equal, or, on the box that is right: \
     quorlite settings import";
 
 /// The fix for differing user names. An import alone is not enough, because it does not remove a
 /// user that exists only in another host's file.
-const REMOVE_OR_IMPORT: &str = "compare quorlite users on those boxes; for an unwanted one, run \
+const FIX_REMOVE_OR_IMPORT: &str = "compare quorlite users on those boxes; for an unwanted one, run \
     quorlite users remove NAME; for a missing one, first on the box whose flags and passwords are \
     right, and then on a box that has it: quorlite settings import";
 
@@ -61,56 +61,68 @@ pub(in crate::api) struct MemberSettings {
 
 impl MemberSettings {
     fn targets(&self) -> &[TargetSummary] {
-        self.in_effect.as_ref().map_or(&[], |it| &it.targets)
+        self.in_effect.as_ref().map_or(&[], |settings| &settings.targets)
     }
 }
 
-type Compared<'a> = (&'a MemberSettings, &'a SettingsInEffect);
+type Reported<'a> = (&'a MemberSettings, &'a SettingsInEffect);
 
 /// Iterates over the members that have reported their settings.
-fn told(all: &[MemberSettings]) -> impl Iterator<Item = Compared<'_>> + Clone {
-    all.iter().filter_map(|it| Some((it, it.in_effect.as_ref()?)))
+fn reported(all: &[MemberSettings]) -> impl Iterator<Item = Reported<'_>> + Clone {
+    all.iter().filter_map(|member| Some((member, member.in_effect.as_ref()?)))
 }
 
 /// Returns the ids of the members that have not applied the latest change to the cluster's
 /// settings, and so cannot be compared.
 pub(in crate::api) fn lagging(all: &[MemberSettings]) -> Vec<&str> {
-    let newest = told(all).map(|(_, it)| (it.version, &it.basis)).max().map(|(_, basis)| basis);
-    told(all).filter(|(_, it)| Some(&it.basis) != newest).map(|(it, _)| &*it.id).collect()
+    let newest = reported(all)
+        .map(|(_, settings)| (settings.version, &settings.basis))
+        .max()
+        .map(|(_, basis)| basis);
+    reported(all)
+        .filter(|(_, settings)| Some(&settings.basis) != newest)
+        .map(|(member, _)| &*member.id)
+        .collect()
 }
 
 pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
     let lagging = lagging(all);
-    let mut current: Vec<_> = told(all).filter(|(it, _)| !lagging.contains(&&*it.id)).collect();
-    let mut found = Vec::from_iter(USER_ASPECTS.iter().enumerate().find_map(|(at, aspect)| {
-        let sides = sides(&current, &|it| it.users.get(at))?;
-        let text = format!("the users differ in their {aspect} between {sides}");
-        let fix = if at == 0 { REMOVE_OR_IMPORT } else { IMPORT };
+    let mut current: Vec<_> =
+        reported(all).filter(|(member, _)| !lagging.contains(&&*member.id)).collect();
+    let mut findings = Vec::from_iter(USER_ASPECTS.iter().enumerate().find_map(|(at, aspect)| {
+        let groups = describe_groups(&current, &|settings| settings.users.get(at))?;
+        let text = format!("the users differ in their {aspect} between {groups}");
+        let fix = if at == 0 { FIX_REMOVE_OR_IMPORT } else { FIX_IMPORT };
         Some(Finding::new(FindingKind::SettingsDiffer, &text, fix))
     }));
     // Disks are also compared on read replicas, because a replica may take over.
-    found.extend(super::disks::other_disks(current.iter().map(|(it, _)| (&*it.id, it.targets()))));
+    findings.extend(super::disks::unexpected_disks(
+        current.iter().map(|(member, _)| (&*member.id, member.targets())),
+    ));
     // The remaining checks matter only on a node that can become leader.
-    current.retain(|(it, _)| it.is_voter);
-    let names: BTreeSet<_> = current.iter().flat_map(|(_, it)| it.values.keys()).collect();
-    found.extend(names.into_iter().filter_map(|name| {
-        let sides = sides(&current, &|it| it.values.get(name))?;
-        let text = format!("the setting {name} differs between {sides}");
-        Some(Finding::new(FindingKind::SettingsDiffer, &text, IMPORT))
+    current.retain(|(member, _)| member.is_voter);
+    let names: BTreeSet<_> =
+        current.iter().flat_map(|(_, settings)| settings.values.keys()).collect();
+    findings.extend(names.into_iter().filter_map(|name| {
+        let groups = describe_groups(&current, &|settings| settings.values.get(name))?;
+        let text = format!("the setting {name} differs between {groups}");
+        Some(Finding::new(FindingKind::SettingsDiffer, &text, FIX_IMPORT))
     }));
     let fewer = fewer_backups(all, None);
-    found.extend(if fewer.is_empty() { other_backups(&current) } else { fewer });
-    found
+    findings.extend(if fewer.is_empty() { option_differences(&current) } else { fewer });
+    findings
 }
 
 /// Groups the members by a value. If there are several groups, returns a description such as "nodes
 /// a, b and node c".
-fn sides<'a>(
-    all: &[Compared<'a>],
+fn describe_groups<'a>(
+    all: &[Reported<'a>],
     value: &dyn Fn(&'a SettingsInEffect) -> Option<&'a String>,
 ) -> Option<String> {
     let mut groups: Vec<(&String, Vec<&str>)> = Vec::new();
-    for (member, value) in all.iter().filter_map(|(member, it)| Some((member, value(it)?))) {
+    for (member, value) in
+        all.iter().filter_map(|(member, settings)| Some((member, value(settings)?)))
+    {
         match groups.iter_mut().find(|(known, _)| *known == value) {
             Some((_, ids)) => ids.push(&member.id),
             None => groups.push((value, vec![&member.id])),
@@ -125,49 +137,61 @@ fn sides<'a>(
 /// Returns a finding for each voter that, as leader, would take fewer backups than another voter.
 /// With `label`, only that target is considered.
 pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>) -> Vec<Finding> {
-    let is_meant = |it: &TargetSummary| {
-        label.is_none_or(|label| it.label == label || it.cluster_label.as_deref() == Some(label))
+    let is_selected = |target: &TargetSummary| {
+        label.is_none_or(|label| {
+            target.label == label || target.cluster_label.as_deref() == Some(label)
+        })
     };
-    let voters = || all.iter().filter(|it| it.is_voter);
-    let shortfall = |own: &MemberSettings, other: &MemberSettings| {
-        let (Some(mine), Some(its)) = (&own.in_effect, &other.in_effect) else {
-            return (other.has_targets && !own.has_targets).then(|| "takes no backups".to_owned());
+    let voters = || all.iter().filter(|member| member.is_voter);
+    let shortfall = |member: &MemberSettings, other: &MemberSettings| {
+        let (Some(member_settings), Some(other_settings)) = (&member.in_effect, &other.in_effect)
+        else {
+            return (other.has_targets && !member.has_targets)
+                .then(|| "takes no backups".to_owned());
         };
-        let mut wanted = its.targets.clone();
-        wanted.retain(|it| is_meant(it) && !will_equal(&mine.targets, it));
-        let mut offered = mine.targets.clone();
+        let mut wanted = other_settings.targets.clone();
+        wanted.retain(|target| {
+            is_selected(target) && !is_transient(&member_settings.targets, target)
+        });
+        let mut offered = member_settings.targets.clone();
         // A target that both members have is no substitute for a missing one.
-        offered.retain(|it| find(&wanted, it).is_some() || find(&its.targets, it).is_none());
+        offered.retain(|target| {
+            find(&wanted, target).is_some() || find(&other_settings.targets, target).is_none()
+        });
         shortfalls(&offered, &wanted).into_iter().reduce(|all, next| all + ", and " + &next)
     };
-    let describe = |own: &MemberSettings| {
-        let (other, how) = voters().find_map(|other| Some((other, shortfall(own, other)?)))?;
-        let text = format!("as the leader, node {} {how}, unlike node {}", own.id, other.id);
-        Some(Finding::new(FindingKind::FewerBackups, &text, &fix_of_shortfall(own, other, all)))
+    let describe = |member: &MemberSettings| {
+        let (other, how) = voters().find_map(|other| Some((other, shortfall(member, other)?)))?;
+        let text = format!("as the leader, node {} {how}, unlike node {}", member.id, other.id);
+        Some(Finding::new(FindingKind::FewerBackups, &text, &shortfall_fix(member, other, all)))
     };
     voters().filter_map(describe).collect()
 }
 
-fn fix_of_shortfall(
-    own: &MemberSettings,
+fn shortfall_fix(
+    member: &MemberSettings,
     other: &MemberSettings,
     all: &[MemberSettings],
 ) -> String {
     let overrides = |file: &MemberSettings, shared: &MemberSettings| {
-        let mut shared = shared.targets().iter().filter(|it| it.source == TargetSource::Cluster);
-        shared.any(|it| find(file.targets(), it).is_some_and(|same| same.digest != it.digest))
+        let mut shared =
+            shared.targets().iter().filter(|target| target.source == TargetSource::Cluster);
+        shared.any(|target| {
+            find(file.targets(), target).is_some_and(|same| same.digest != target.digest)
+        })
     };
-    let overriding = [(own, other), (other, own)].into_iter().find(|it| overrides(it.0, it.1));
-    let has_no_file = own.targets().iter().all(|it| it.source == TargetSource::Cluster);
-    let (id, other) = (&own.id, &other.id);
-    if own.targets().iter().any(|it| it.error.is_some()) {
+    let overriding =
+        [(member, other), (other, member)].into_iter().find(|pair| overrides(pair.0, pair.1));
+    let has_no_file = member.targets().iter().all(|target| target.source == TargetSource::Cluster);
+    let (id, other) = (&member.id, &other.id);
+    if member.targets().iter().any(|target| target.error.is_some()) {
         format!("mend that cause on the box of node {id}; then: quorlite doctor")
     } else if let Some((MemberSettings { id, .. }, _)) = overriding {
         format!(
             "the -auto-backup file of node {id} overrides the cluster's target: correct that \
              file, or, if it is right, on that box: quorlite backups add FILE"
         )
-    } else if has_no_file && all.iter().all(|it| it.in_effect.is_some()) {
+    } else if has_no_file && all.iter().all(|member| member.in_effect.is_some()) {
         format!("on the box of node {other}: quorlite settings import")
     } else {
         format!("give node {id} the -auto-backup file of node {other}; then: quorlite doctor")
@@ -175,14 +199,15 @@ fn fix_of_shortfall(
 }
 
 fn find<'a>(all: &'a [TargetSummary], like: &TargetSummary) -> Option<&'a TargetSummary> {
-    all.iter().find(|it| it.id == like.id)
+    all.iter().find(|target| target.id == like.id)
 }
 
 /// Whether a difference in the target `wanted` will disappear by itself, because a node needs a
 /// little time to apply a change to the cluster's targets.
-fn will_equal(own: &[TargetSummary], wanted: &TargetSummary) -> bool {
-    let is_shared = |it: &TargetSummary| it.source == TargetSource::Cluster && it.error.is_none();
-    match find(own, wanted) {
+fn is_transient(targets: &[TargetSummary], wanted: &TargetSummary) -> bool {
+    let is_shared =
+        |target: &TargetSummary| target.source == TargetSource::Cluster && target.error.is_none();
+    match find(targets, wanted) {
         Some(same) => is_shared(same) && is_shared(wanted),
         None => wanted.source != TargetSource::File,
     }
@@ -190,15 +215,20 @@ fn will_equal(own: &[TargetSummary], wanted: &TargetSummary) -> bool {
 
 /// Returns a finding for each destination whose options, such as `keep`, differ because of a host's
 /// own configuration file.
-fn other_backups(voters: &[Compared<'_>]) -> Vec<Finding> {
-    let all = voters.iter().flat_map(|(_, it)| &it.targets);
-    let of_files: BTreeMap<_, _> =
-        all.filter(|it| it.source != TargetSource::Cluster).map(|it| (&it.id, it)).collect();
+fn option_differences(voters: &[Reported<'_>]) -> Vec<Finding> {
+    let all = voters.iter().flat_map(|(_, settings)| &settings.targets);
+    let from_files: BTreeMap<_, _> = all
+        .filter(|target| target.source != TargetSource::Cluster)
+        .map(|target| (&target.id, target))
+        .collect();
     let describe = |target: &TargetSummary| {
-        let sides = sides(voters, &|it| find(&it.targets, target).map(|same| &same.digest))?;
-        let text = format!("the options of the backups to {} differ between {sides}", target.place);
+        let groups = describe_groups(voters, &|settings| {
+            find(&settings.targets, target).map(|same| &same.digest)
+        })?;
+        let text =
+            format!("the options of the backups to {} differ between {groups}", target.place);
         let fix = "give the boxes the same -auto-backup file; then: quorlite backups add FILE";
         Some(Finding::new(FindingKind::SettingsDiffer, &text, fix))
     };
-    of_files.into_values().filter_map(describe).collect()
+    from_files.into_values().filter_map(describe).collect()
 }

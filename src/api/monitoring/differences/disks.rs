@@ -3,46 +3,47 @@
 
 use std::collections::BTreeMap;
 
-use crate::backup::{FolderDisk, TargetSummary};
+use crate::backup::{BackupDisk, TargetSummary};
 use crate::findings::{Finding, FindingKind};
 
 /// Returns a finding for each member with an unexpected disk. `members` yields each member's id and
 /// backup targets.
-pub(super) fn other_disks<'a>(
+pub(super) fn unexpected_disks<'a>(
     members: impl Iterator<Item = (&'a str, &'a [TargetSummary])>,
 ) -> Vec<Finding> {
-    let mut places = BTreeMap::<&str, Vec<(&str, &FolderDisk)>>::new();
+    let mut by_location = BTreeMap::<&str, Vec<(&str, &BackupDisk)>>::new();
     for (node, targets) in members {
-        for target in targets.iter().filter(|it| it.error.is_none()) {
-            places
+        for target in targets.iter().filter(|target| target.error.is_none()) {
+            by_location
                 .entry(&target.place)
                 .or_default()
-                .extend(target.disk.iter().map(|it| (node, it)));
+                .extend(target.disk.iter().map(|disk| (node, disk)));
         }
     }
-    let mut found = Vec::new();
-    for (place, all) in &places {
+    let mut findings = Vec::new();
+    for (location, all) in &by_location {
         let disks: Vec<_> = all.iter().map(|(_, disk)| *disk).collect();
-        for (node, _) in all.iter().filter(|(_, disk)| is_odd(disk, &disks)) {
+        for (node, _) in all.iter().filter(|(_, disk)| is_unexpected(disk, &disks)) {
             let text = format!(
-                "node {node} has another disk at {place} than expected, so the backups would \
+                "node {node} has another disk at {location} than expected, so the backups would \
                  stay on its box while it leads"
             );
             let fix = format!("mount the disk on the box of node {node}; then: quorlite doctor");
-            found.push(Finding::new(FindingKind::OtherDisk, &text, &fix));
+            findings.push(Finding::new(FindingKind::OtherDisk, &text, &fix));
         }
     }
-    found
+    findings
 }
 
 /// Whether `disk` is the odd one out among `all`. If several hosts share a disk, every other disk
 /// is unexpected. Otherwise each host has its own, and a disk that also holds the node's data is
 /// unexpected if another host uses a separate one.
-fn is_odd(disk: &FolderDisk, all: &[&FolderDisk]) -> bool {
-    let users =
-        |disk: &FolderDisk| all.iter().filter(|it| it.id.is_some() && it.id == disk.id).count();
-    match all.iter().filter(|it| users(it) > 1).max_by_key(|it| users(it)) {
+fn is_unexpected(disk: &BackupDisk, all: &[&BackupDisk]) -> bool {
+    let share_count = |disk: &BackupDisk| {
+        all.iter().filter(|other| other.id.is_some() && other.id == disk.id).count()
+    };
+    match all.iter().filter(|other| share_count(other) > 1).max_by_key(|other| share_count(other)) {
         Some(shared) => disk.id != shared.id,
-        None => disk.has_data && all.iter().any(|it| !it.has_data),
+        None => disk.has_data && all.iter().any(|other| !other.has_data),
     }
 }

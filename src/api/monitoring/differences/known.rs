@@ -10,7 +10,7 @@ use crate::node::Member;
 
 /// The cache that the thread `differences` fills.
 #[derive(Default)]
-pub(in crate::api) struct KnownSettings {
+pub(in crate::api) struct SettingsCache {
     /// The number of changes that other members have announced.
     pub(super) announcements: AtomicU64,
     /// The latest responses, and the inputs at the time when they were fetched.
@@ -22,5 +22,5 @@ pub(in crate::api) struct KnownSettings {
 pub(super) struct ComparisonInputs {
     pub(super) announcements: u64,
     pub(super) members: BTreeMap<String, Member>,
-    pub(super) own: SettingsInEffect,
+    pub(super) local: SettingsInEffect,
 }

@@ -34,29 +34,29 @@ use crate::os::{self, Sleeper, Worker};
 
 /// The polling interval of the thread. A change is logged on all members within two intervals, and
 /// an idle node rarely wakes.
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const POLL_EVERY: Duration = Duration::from_secs(3);
 
 /// The HTTP status with which an older release refuses a call that it does not know.
 const UNKNOWN_CALL: u16 = 409;
 
 #[derive(Serialize, Deserialize)]
-struct InEffectQuestion {
+struct InEffectRequest {
     changed: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-struct InEffectAnswer {
+struct InEffectResponse {
     id: String,
     in_effect: Option<SettingsInEffect>,
 }
 
 impl Api {
     /// Handles the call `in-effect` from another member.
-    pub(crate) fn answer_in_effect(&self, question: &Value) -> Value {
-        if InEffectQuestion::deserialize(question).is_ok_and(|it| it.changed) {
-            self.known_settings.announcements.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn answer_in_effect(&self, request: &Value) -> Value {
+        if InEffectRequest::deserialize(request).is_ok_and(|request| request.changed) {
+            self.settings_cache.announcements.fetch_add(1, Ordering::Relaxed);
         }
-        json!(InEffectAnswer {
+        json!(InEffectResponse {
             id: self.node.cluster().id,
             in_effect: Some(self.settings_in_effect())
         })
@@ -67,7 +67,7 @@ impl Api {
     fn settings_in_effect(&self) -> SettingsInEffect {
         loop {
             let state = self.node.cluster_state().get();
-            let found = SettingsInEffect {
+            let settings = SettingsInEffect {
                 version: state.version(),
                 basis: state.settings_digest(),
                 users: self.user_digests(),
@@ -75,18 +75,18 @@ impl Api {
                 values: self.value_summaries(&state),
             };
             let after = self.node.cluster_state().get();
-            if after.version() == found.version || after.settings_digest() == found.basis {
-                return found;
+            if after.version() == settings.version || after.settings_digest() == settings.basis {
+                return settings;
             }
         }
     }
 
     fn comparison_inputs(&self) -> ComparisonInputs {
         ComparisonInputs {
-            announcements: self.known_settings.announcements.load(Ordering::Relaxed),
+            announcements: self.settings_cache.announcements.load(Ordering::Relaxed),
             members: self.node.cluster().members,
             // Ignore the version, because renewing a lock raises it without changing any setting.
-            own: SettingsInEffect { version: 0, ..self.settings_in_effect() },
+            local: SettingsInEffect { version: 0, ..self.settings_in_effect() },
         }
     }
 
@@ -99,33 +99,39 @@ impl Api {
     fn exchange_settings(
         &self,
         members: &[&Member],
-        untold: &BTreeSet<String>,
+        to_notify: &BTreeSet<String>,
     ) -> Vec<MemberSettings> {
-        let ask = |it: &Member| self.settings_of(it, untold.contains(&it.id));
+        let ask = |member: &Member| self.fetch_settings(member, to_notify.contains(&member.id));
         if let [member] = members {
             return Vec::from_iter(ask(member));
         }
         thread::scope(|scope| {
-            let spawn = |it| thread::Builder::new().spawn_scoped(scope, move || ask(it)).ok();
-            let asked: Vec<_> = members.iter().copied().filter_map(spawn).collect();
-            asked.into_iter().filter_map(|asked| asked.join().ok()?).collect()
+            let spawn =
+                |member| thread::Builder::new().spawn_scoped(scope, move || ask(member)).ok();
+            let threads: Vec<_> = members.iter().copied().filter_map(spawn).collect();
+            threads.into_iter().filter_map(|handle| handle.join().ok()?).collect()
         })
     }
 
     /// Fetches one member's settings. Returns `None` if the member does not respond.
-    fn settings_of(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
+    fn fetch_settings(&self, member: &Member, changed: bool) -> Option<MemberSettings> {
         let Member { id, raft_address, is_voter, .. } = member.clone();
         let in_effect: Option<SettingsInEffect> = if id == self.node.cluster().id {
             Some(self.settings_in_effect())
         } else {
-            match self.ask(&raft_address, "in-effect", &json!(InEffectQuestion { changed })) {
-                Ok(it) => InEffectAnswer::deserialize(it).ok().filter(|it| it.id == id)?.in_effect,
+            match self.ask(&raft_address, "in-effect", &json!(InEffectRequest { changed })) {
+                Ok(body) => {
+                    InEffectResponse::deserialize(body)
+                        .ok()
+                        .filter(|reply| reply.id == id)?
+                        .in_effect
+                }
                 Err(NodeCallError::Status(UNKNOWN_CALL)) => None,
                 Err(_) => return None,
             }
         };
         let has_targets = match &in_effect {
-            Some(it) => !it.targets.is_empty(),
+            Some(settings) => !settings.targets.is_empty(),
             None => self.ask_for_backups(&raft_address, &json!({})).ok()?.is_configured,
         };
         Some(MemberSettings { id, is_voter, has_targets, in_effect })
@@ -134,14 +140,18 @@ impl Api {
     /// Returns the members' settings for a frequent probe. Uses the cached responses unless
     /// something has changed since they were fetched.
     pub(super) fn recent_settings(&self) -> Vec<MemberSettings> {
-        let (then, answers) = os::lock(&self.known_settings.last).clone();
+        let (cached_inputs, responses) = os::lock(&self.settings_cache.last).clone();
         let now = self.comparison_inputs();
-        if now == then { answers } else { self.ask_settings(&Vec::from_iter(now.members.values())) }
+        if now == cached_inputs {
+            responses
+        } else {
+            self.ask_settings(&Vec::from_iter(now.members.values()))
+        }
     }
 
     /// Returns the differences in the responses that the thread fetched last.
     pub(super) fn known_differences(&self) -> Vec<Finding> {
-        differences(&os::lock(&self.known_settings.last).1)
+        differences(&os::lock(&self.settings_cache.last).1)
     }
 }
 
@@ -155,26 +165,27 @@ pub(crate) fn watch_differences(api: &Arc<Api>) -> io::Result<Worker> {
 }
 
 fn watch(api: &Api, sleeper: &Sleeper) {
-    let (mut untold, mut logged) = (BTreeSet::new(), BTreeSet::new());
+    let (mut to_notify, mut logged) = (BTreeSet::new(), BTreeSet::new());
     let (mut pause, mut is_complete) = (Duration::ZERO, false);
-    while sleeper.sleep(std::mem::replace(&mut pause, LOOK_EVERY)) {
-        let (now, then) = (api.comparison_inputs(), os::lock(&api.known_settings.last).0.clone());
-        if now.own != then.own || now.members != then.members {
-            untold = now.members.keys().cloned().collect();
-        } else if is_complete && now == then {
+    while sleeper.sleep(std::mem::replace(&mut pause, POLL_EVERY)) {
+        let (now, cached_inputs) =
+            (api.comparison_inputs(), os::lock(&api.settings_cache.last).0.clone());
+        if now.local != cached_inputs.local || now.members != cached_inputs.members {
+            to_notify = now.members.keys().cloned().collect();
+        } else if is_complete && now == cached_inputs {
             continue;
         }
-        let answers = api.exchange_settings(&Vec::from_iter(now.members.values()), &untold);
-        untold.retain(|id| answers.iter().all(|it| it.id != *id));
-        let found = differences(&answers);
-        let has_all = answers.len() == now.members.len() && lagging(&answers).is_empty();
+        let responses = api.exchange_settings(&Vec::from_iter(now.members.values()), &to_notify);
+        to_notify.retain(|id| responses.iter().all(|member| member.id != *id));
+        let findings = differences(&responses);
+        let has_all = responses.len() == now.members.len() && lagging(&responses).is_empty();
         if has_all {
-            logged.retain(|text| found.iter().any(|it| it.text == *text));
+            logged.retain(|text| findings.iter().any(|finding| finding.text == *text));
         }
         // An older release does not announce its changes, so it must be polled.
-        is_complete = has_all && answers.iter().all(|it| it.in_effect.is_some());
-        *os::lock(&api.known_settings.last) = (now, answers);
-        for Finding { text, fix, .. } in found {
+        is_complete = has_all && responses.iter().all(|member| member.in_effect.is_some());
+        *os::lock(&api.settings_cache.last) = (now, responses);
+        for Finding { text, fix, .. } in findings {
             if logged.insert(text.clone()) {
                 log::warn!("{text}; {fix}");
             }

@@ -5,8 +5,8 @@
 //! a suggested fix).
 
 use super::reports::{ArchiveReport, CdcReport, MemberReport, TargetReport, milliseconds};
-use super::{ClusterFacts, count, span};
-use crate::api::monitoring::status::friendly;
+use super::{ClusterFacts, format_span, pluralise};
+use crate::api::monitoring::status::format_size;
 use crate::backup::target_finding;
 use crate::duration::Span;
 use crate::findings::check::HealthCheck;
@@ -28,11 +28,11 @@ const ADD_TARGET: &str =
     "choose a URL such as s3://BUCKET/app or file:///mnt/nas/app; then: quorlite backups add URL";
 
 /// The kinds of the leader's findings that belong to the archive check instead of the backup check.
-const OF_ARCHIVE: [FindingKind; 2] = [FindingKind::LostMoments, FindingKind::LogNotStored];
+const ARCHIVE_FINDINGS: [FindingKind; 2] = [FindingKind::LostMoments, FindingKind::LogNotStored];
 
-pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<HealthCheck> {
+pub(super) fn evaluate(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<HealthCheck> {
     if !leader.leads {
-        return vec![unknown(leader)];
+        return vec![unknown_check(leader)];
     }
     let targets = leader.backups.as_deref().unwrap_or_default();
     let (mut all, mut archives) = (Vec::new(), Vec::new());
@@ -49,13 +49,15 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<Heal
         let detail = "The leader has no target. The local past is no backup.";
         let mut check = HealthCheck::new("Backups", Tone::Neutral, "", detail);
         if facts.voters().any(|node| node.report.has_backups) {
-            let why = "none are taken, because the leader lacks the targets of other voters";
+            let text = "none are taken, because the leader lacks the targets of other voters";
             let fix = "give it their -auto-backup, or, on their box: quorlite settings import";
-            check.add(FindingKind::BackupsStopped, why, fix);
+            check.add(FindingKind::BackupsStopped, text, fix);
         } else {
             // The empty value keeps the id that this finding had before it could be accepted, which
             // monitoring systems rely on.
-            check.push(Finding::new(FindingKind::NoBackups, NO_TARGET, ADD_TARGET).same_while(""));
+            check.push(
+                Finding::new(FindingKind::NoBackups, NO_TARGET, ADD_TARGET).identified_by(""),
+            );
         }
         all.push(check);
     }
@@ -66,10 +68,10 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<Heal
     all.push(cdc(facts, leader.cdc.as_ref()));
     if leader.locks_hidden {
         let mut check = HealthCheck::new("Locks", Tone::Neutral, "", "");
-        let why = "a stored table quorlite_locks hides the cluster's locks, so fenced writes fail";
+        let text = "a stored table quorlite_locks hides the cluster's locks, so fenced writes fail";
         let fix = "take a backup if you need its rows; then: \
                    quorlite execute 'DROP TABLE quorlite_locks'";
-        check.add(FindingKind::LocksHidden, why, fix);
+        check.add(FindingKind::LocksHidden, text, fix);
         all.push(check);
     }
     all
@@ -77,9 +79,9 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, leader: &MemberReport) -> Vec<Heal
 
 /// The check to show when there is no full report from a leader. A leader before release 0.3.0
 /// reports only an alarm and the age of the last verified backup.
-fn unknown(leader: &MemberReport) -> HealthCheck {
+fn unknown_check(leader: &MemberReport) -> HealthCheck {
     let age = leader.verified_age_ms;
-    let age = age.map(|age| format!(" The last verified backup is {} old.", span(age)));
+    let age = age.map(|age| format!(" The last verified backup is {} old.", format_span(age)));
     let detail = format!("Only the leader knows.{}", age.unwrap_or_default());
     let mut check = HealthCheck::new("Backups, archive and CDC", Tone::Neutral, "", &detail);
     let fix = "ask again when a leader answers, or read a target: quorlite verify --from FILE";
@@ -95,7 +97,7 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
     let (kept, running, due) = (target.kept, since(&target.running_since), since(&target.next_due));
     let mut detail = vec![format!("{kept} kept.")];
     if let (1.., Some(age)) = (kept, since(&target.last_upload_time)) {
-        detail.push(format!("The newest is {} old.", span(age)));
+        detail.push(format!("The newest is {} old.", format_span(age)));
     }
     if let others @ 1.. = target.others {
         detail.push(format!("Backups of other timelines, which stay: {others}."));
@@ -105,25 +107,25 @@ fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
         let usual: Span = target.last_upload_duration.parse().unwrap_or_default();
         Some(running - os::milliseconds(usual.or_zero()))
     } else {
-        detail.extend(due.map(|due| format!("Next in {}.", span(-due))));
+        detail.extend(due.map(|due| format!("Next in {}.", format_span(-due))));
         due
     };
     let mut check = HealthCheck::new(name, Tone::Good, "ok", &detail.join(" "));
-    let mut found = target.findings();
-    found.retain(|it| !OF_ARCHIVE.contains(&it.kind));
-    if let Some(why) = &target.last_error {
+    let mut findings = target.findings();
+    findings.retain(|finding| !ARCHIVE_FINDINGS.contains(&finding.kind));
+    if let Some(error) = &target.last_error {
         // The failure is the cause of `BackupInDoubt`, so report only the failure.
-        found.retain(|it| it.kind != FindingKind::BackupInDoubt);
+        findings.retain(|finding| finding.kind != FindingKind::BackupInDoubt);
         check.push(target_finding(
             FindingKind::BackupFailed,
-            &format!("the last one failed: {why}"),
+            &format!("the last one failed: {error}"),
         ));
-    } else if found.iter().all(|it| it.kind != FindingKind::BackupInDoubt)
+    } else if findings.iter().all(|finding| finding.kind != FindingKind::BackupInDoubt)
         && let Some((kind, text)) = shortcoming(target, late)
     {
         check.push(target_finding(kind, text));
     }
-    found.into_iter().for_each(|it| check.push(it));
+    findings.into_iter().for_each(|finding| check.push(finding));
     check
 }
 
@@ -146,7 +148,7 @@ fn shortcoming(target: &TargetReport, late: Option<i64>) -> Option<(FindingKind,
 fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthCheck {
     let mut detail = vec![format!("Up to entry {}, {} to go.", log.last_entry, log.lag_entries)];
     if let gaps @ 1.. = log.gaps.len() {
-        detail.push(format!("It has {}.", count(gaps as u64, "gap")));
+        detail.push(format!("It has {}.", pluralise(gaps as u64, "gap")));
     }
     let losses = log.lost.iter().filter_map(|loss| loss.text.as_ref());
     detail.extend(losses.take(LOSSES_SHOWN_MAX).map(|text| format!("{text}.")));
@@ -156,18 +158,19 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
         detail.push("Only quorlite verify with the key can prove it.".to_owned());
     }
     let mut check = HealthCheck::new(name, Tone::Good, "ok", &detail.join(" "));
-    let mut found = target.findings();
-    found.retain(|it| OF_ARCHIVE.contains(&it.kind));
-    if !found.is_empty() {
-        found.into_iter().for_each(|it| check.push(it));
+    let mut findings = target.findings();
+    findings.retain(|finding| ARCHIVE_FINDINGS.contains(&finding.kind));
+    if !findings.is_empty() {
+        findings.into_iter().for_each(|finding| check.push(finding));
     } else if log.timeline.is_none() {
         check.push(target_finding(FindingKind::ArchiveStarting, "it has no first backup yet"));
-    } else if !lacks_key && let Some(why) = &log.not_proven_because {
+    } else if !lacks_key && let Some(explanation) = &log.not_proven_because {
         // The explanation may contain a number of free bytes. Drop the digits, so that an
         // acceptance survives changes in that number.
-        let reason = why.replace(|letter: char| letter.is_ascii_digit(), "");
-        let found = target_finding(FindingKind::NotProven, &format!("it is not proven: {why}"));
-        check.push(found.same_while(reason));
+        let reason = explanation.replace(|c: char| c.is_ascii_digit(), "");
+        let finding =
+            target_finding(FindingKind::NotProven, &format!("it is not proven: {explanation}"));
+        check.push(finding.identified_by(reason));
     }
     check
 }
@@ -175,15 +178,15 @@ fn archive(name: &str, target: &TargetReport, log: &ArchiveReport) -> HealthChec
 fn cdc(facts: &ClusterFacts<'_>, status: Option<&CdcReport>) -> HealthCheck {
     let mut check = HealthCheck::new("CDC", Tone::Neutral, "off", "The leader has no endpoint.");
     if let Some(status) = status {
-        let waiting = friendly(status.queue_bytes.unwrap_or_default());
+        let waiting = format_size(status.queue_bytes.unwrap_or_default());
         let endpoint = status.endpoint.as_deref().unwrap_or_default();
         let detail = format!("To {endpoint}, with {waiting} waiting.");
         check = HealthCheck::new("CDC", Tone::Good, "ok", &detail);
         let fix = "mend the endpoint; then watch the queue on the leader: quorlite status cdc";
-        if let Some(why) = &status.dropping {
-            check.add(FindingKind::CdcDropping, &format!("events are dropped: {why}"), fix);
-        } else if let Some(why) = &status.error {
-            check.add(FindingKind::CdcFailing, &format!("events wait: {why}"), fix);
+        if let Some(reason) = &status.dropping {
+            check.add(FindingKind::CdcDropping, &format!("events are dropped: {reason}"), fix);
+        } else if let Some(error) = &status.error {
+            check.add(FindingKind::CdcFailing, &format!("events wait: {error}"), fix);
         }
     }
     let known = facts.voters().filter(|node| node.report.id.is_some());
@@ -192,8 +195,8 @@ fn cdc(facts: &ClusterFacts<'_>, status: Option<&CdcReport>) -> HealthCheck {
         let ids = without.iter().map(|node| node.id.as_str()).collect::<Vec<_>>().join(", ");
         let fix = format!("on the box of node {}: quorlite settings import", with[0].id);
         if status.is_some() {
-            let why = format!("some voters lack -cdc-config: {ids}");
-            check.add(FindingKind::CdcPartial, &why, &fix);
+            let text = format!("some voters lack -cdc-config: {ids}");
+            check.add(FindingKind::CdcPartial, &text, &fix);
         } else {
             check.add(FindingKind::CdcStopped, "the leader lacks -cdc-config", &fix);
         }

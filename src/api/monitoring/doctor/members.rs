@@ -5,8 +5,8 @@
 //! the value that must stay unchanged for an operator's acceptance of a finding to remain valid.
 
 use super::reports::{MemberReport, ProbedMember};
-use super::{ClusterFacts, count, span};
-use crate::api::monitoring::status::friendly;
+use super::{ClusterFacts, format_span, pluralise};
+use crate::api::monitoring::status::format_size;
 use crate::findings::check::HealthCheck;
 use crate::findings::{Finding, FindingKind, Tone};
 use crate::node::{SET_SINCE, SKEW_MAX};
@@ -23,15 +23,16 @@ const FREE_SHARE_MIN: u64 = 10;
 /// On a large disk, this many free bytes leave enough time, even if they are a smaller share.
 const FREE_BYTES_ENOUGH: u64 = 512 << 20;
 
-pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthCheck {
+pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthCheck {
     let (id, report) = (&node.id, &node.report);
-    let mut check = HealthCheck::new(&format!("Node {id}"), Tone::Good, "ready", &reach(report));
+    let mut check =
+        HealthCheck::new(&format!("Node {id}"), Tone::Good, "ready", &describe_undo_log(report));
     let kind = if node.voter { FindingKind::Unreachable } else { FindingKind::ReplicaAway };
     if report.is_removed {
-        let why = "it runs from a data directory that the cluster has removed or replaced";
+        let text = "it runs from a data directory that the cluster has removed or replaced";
         let fix = "on that box: stop the node, run quorlited forget DIR, and start it; if there is \
                    no leader, first on a member: quorlite takeover";
-        check.add(kind, why, fix);
+        check.add(kind, text, fix);
         return check;
     } else if !node.reachable {
         let remove = advice!("quorlite remove {}", id);
@@ -42,139 +43,151 @@ pub(super) fn judge(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthChec
         };
         let fix = format!("{first}; only if it is gone for good: {remove}");
         check.push(
-            Finding::new(kind, &format!("it is unreachable: {}", node.error), &fix).same_while(""),
+            Finding::new(kind, &format!("it is unreachable: {}", node.error), &fix)
+                .identified_by(""),
         );
         return check;
     }
-    if let Some(why) = &node.lost_writes {
+    if let Some(text) = &node.lost_writes {
         let fix = "bring back what you need, then move that file away: quorlite diff FILE live";
-        check.add(FindingKind::RescuedWrites, why, fix);
+        check.add(FindingKind::RescuedWrites, text, fix);
     }
     if report.id.is_none() {
-        let (why, fix) = match report.unknown.as_deref().unwrap_or("it has just joined") {
-            why if why.contains("status 409") => ("it needs an upgrade", "quorlite help upgrading"),
-            why => (why, "on that box: quorlite doctor"),
+        let (text, fix) = match report.unknown.as_deref().unwrap_or("it has just joined") {
+            text if text.contains("status 409") => {
+                ("it needs an upgrade", "quorlite help upgrading")
+            }
+            text => (text, "on that box: quorlite doctor"),
         };
-        check.add(FindingKind::Unknown, &format!("it does not report its health: {why}"), fix);
+        check.add(FindingKind::Unknown, &format!("it does not report its health: {text}"), fix);
     }
     let wait = "on that box: quorlite ready --sync --wait 1m";
-    if let Some(why) = &report.not_ready {
+    if let Some(text) = &report.not_ready {
         let fix = match facts.nodes.len() {
             _ if !report.is_damaged => &format!("mend that cause; then, {wait}"),
             1 => "quorlite repair --from BACKUP",
             _ => "on that box: quorlite repair",
         };
-        check.add(FindingKind::NotReady, why, fix);
+        check.add(FindingKind::NotReady, text, fix);
     }
     if node.behind > BEHIND_MAX {
         let fix = format!("check its disk and its link; then, {wait}");
         check.add(FindingKind::Behind, "it is far behind the leader", &fix);
     }
-    judge_disk(&mut check, node);
-    if let Some(found) = clock_fault(facts, report) {
-        check.push(found);
+    check_disk(&mut check, node);
+    if let Some(finding) = clock_fault(facts, report) {
+        check.push(finding);
     }
     if let Some(address) = &report.open_address {
-        let why = format!("whoever reaches {address} can change the data without a password");
+        let text = format!("whoever reaches {address} can change the data without a password");
         let fix = if report.has_users {
             "quorlite users remove '*'"
         } else {
             "on that box: quorlite users add admin --perms all && quorlite users remove '*'"
         };
-        check.add(FindingKind::OpenHttp, &why, fix);
+        check.add(FindingKind::OpenHttp, &text, fix);
     }
-    judge_files(&mut check, report);
+    check_files(&mut check, report);
     // `OutOfReach` is irrelevant on a read replica, which takes no backups.
-    for found in
-        report.findings.iter().filter(|it| node.voter || it.kind != FindingKind::OutOfReach)
+    for finding in report
+        .findings
+        .iter()
+        .filter(|finding| node.voter || finding.kind != FindingKind::OutOfReach)
     {
-        check.push(found.clone());
+        check.push(finding.clone());
     }
     check
 }
 
 /// Describes how far back a member's undo log reaches.
-fn reach(report: &MemberReport) -> String {
-    let Some(past) = &report.past else { return String::new() };
-    match (past.oldest_entry, past.oldest_unix_ms.zip(report.clock())) {
+fn describe_undo_log(report: &MemberReport) -> String {
+    let Some(undo_log) = &report.past else { return String::new() };
+    match (undo_log.oldest_entry, undo_log.oldest_unix_ms.zip(report.clock())) {
         (Some(entry), Some((then, now))) => {
-            let age = span(now.saturating_sub(then));
+            let age = format_span(now.saturating_sub(then));
             format!("Its past reaches back {age}, to before entry {}.", entry.saturating_add(1))
         }
-        _ if past.enabled => "Its past begins with the next write.".to_owned(),
+        _ if undo_log.enabled => "Its past begins with the next write.".to_owned(),
         _ => "It keeps no past.".to_owned(),
     }
 }
 
-fn judge_files(check: &mut HealthCheck, report: &MemberReport) {
+fn check_files(check: &mut HealthCheck, report: &MemberReport) {
     // A backup target that is not running appears in both `file_errors` and `findings`, because
     // release 0.5.0 reads only the former. Report it once.
-    for why in
-        report.file_errors.iter().filter(|why| report.findings.iter().all(|it| it.text != **why))
+    for text in report
+        .file_errors
+        .iter()
+        .filter(|text| report.findings.iter().all(|finding| finding.text != **text))
     {
         let fix = "mend that on the box; its log has the details: journalctl -u quorlite";
-        check.add(FindingKind::NotInEffect, why, fix);
+        check.add(FindingKind::NotInEffect, text, fix);
     }
     if report.has_ignored_edits {
-        let why = "an edit of its file of users has no effect, because that user is the \
+        let text = "an edit of its file of users has no effect, because that user is the \
                    cluster's; its log has the name";
         let fix = "if the cluster's user is right, restart the node; otherwise use quorlite users \
                    password or perms, or: quorlite users remove NAME";
-        check.add(FindingKind::NotInEffect, why, fix);
+        check.add(FindingKind::NotInEffect, text, fix);
     }
     if report.is_join_user_refused {
-        let why = "a command has removed or changed its user of -join-as, so no box can join as \
+        let text = "a command has removed or changed its user of -join-as, so no box can join as \
                    that user";
         let fix = "give that user the permission join and the password in the box's file of users; \
                    for a removed one: quorlite users add NAME join --new-password-file - --force";
-        check.add(FindingKind::CannotJoin, why, fix);
+        check.add(FindingKind::CannotJoin, text, fix);
     }
 }
 
-fn judge_disk(check: &mut HealthCheck, node: &ProbedMember) {
+fn check_disk(check: &mut HealthCheck, node: &ProbedMember) {
     let disk = &node.report.disk;
     // A backup, a repair and a large change each need free space for another copy of the database.
     let for_work =
         disk.free_bytes_min.saturating_mul(2).saturating_add(disk.database_bytes.unwrap_or(0));
     let wanted = for_work.max((disk.bytes / FREE_SHARE_MIN).min(FREE_BYTES_ENOUGH));
     if let Some(free) = disk.free_bytes.filter(|free| *free < wanted) {
-        let (magnitude, free, wanted) = (free.leading_zeros(), friendly(free), friendly(wanted));
-        let why = format!("its disk fills up: {free} are free, and {wanted} should be");
-        let past = node.report.past.as_ref().and_then(|past| past.advice.as_ref());
-        let past = past.map_or_else(String::new, |advice| format!(". {advice}"));
+        let (magnitude, free, wanted) =
+            (free.leading_zeros(), format_size(free), format_size(wanted));
+        let text = format!("its disk fills up: {free} are free, and {wanted} should be");
+        let undo_advice = node.report.past.as_ref().and_then(|undo_log| undo_log.advice.as_ref());
+        let undo_advice = undo_advice.map_or_else(String::new, |advice| format!(". {advice}"));
         let fix = format!(
-            "remove other files from that disk, or enlarge it{past}; to make room for new rows: \
+            "remove other files from that disk, or enlarge it{undo_advice}; to make room for new rows: \
              quorlite execute --use-reserve 'DELETE FROM ...'"
         );
-        check.push(Finding::new(FindingKind::DiskFillsUp, &why, &fix).same_while(magnitude));
+        check.push(Finding::new(FindingKind::DiskFillsUp, &text, &fix).identified_by(magnitude));
     }
     let fix =
         "replace the card or disk if the count grows; to test it, on that box: quorlite scrub";
-    let why = match (node.pages_healed, disk.read_faults) {
+    let text = match (node.pages_healed, disk.read_faults) {
         (0, 0) => return,
-        (0, failed) => format!("its disk has failed {} since its start", count(failed, "read")),
-        (healed, _) => format!("it has healed {} since its start", count(healed, "damaged page")),
+        (0, failed) => format!("its disk has failed {} since its start", pluralise(failed, "read")),
+        (healed, _) => {
+            format!("it has healed {} since its start", pluralise(healed, "damaged page"))
+        }
     };
     let errors = format!("{} {} {}", node.report.started, node.pages_healed, disk.read_faults);
-    check.push(Finding::new(FindingKind::DiskErrors, &why, fix).same_while(errors));
+    check.push(Finding::new(FindingKind::DiskErrors, &text, fix).identified_by(errors));
 }
 
 /// Compares a member's clock with the median of the members' clocks that have been set.
 fn clock_fault(facts: &ClusterFacts<'_>, report: &MemberReport) -> Option<Finding> {
     let fix = "set the clock of the box that is wrong, such as by: timedatectl set-ntp true";
-    let found = |why: &str, how| Finding::new(FindingKind::WrongClock, why, fix).same_while(how);
-    let own = report.clock()?;
-    if own < SET_SINCE {
+    let finding = |text: &str, variant| {
+        Finding::new(FindingKind::WrongClock, text, fix).identified_by(variant)
+    };
+    let member_time = report.clock()?;
+    if member_time < SET_SINCE {
         let shown = report.time.as_ref()?;
-        return Some(found(&format!("its clock was never set: it shows {shown}"), "unset"));
+        return Some(finding(&format!("its clock was never set: it shows {shown}"), "unset"));
     }
     let all = facts.nodes.iter().filter_map(|node| node.report.clock());
     let mut all: Vec<i64> = all.filter(|time| *time >= SET_SINCE).collect();
     all.sort();
-    let ahead = own - all[(all.len() - 1) / 2];
+    let ahead = member_time - all[(all.len() - 1) / 2];
     if ahead.abs() <= SKEW_MAX {
-        return Some(found(report.clock_warning.as_ref()?, "in SQL"));
+        return Some(finding(report.clock_warning.as_ref()?, "in SQL"));
     }
     let side = if ahead > 0 { "ahead of" } else { "behind" };
-    Some(found(&format!("its clock is {} {side} the others", span(ahead.abs())), side))
+    Some(finding(&format!("its clock is {} {side} the others", format_span(ahead.abs())), side))
 }

@@ -23,7 +23,7 @@ use super::differences::compare::{MemberSettings, SettingsInEffect, differences,
 use crate::api::cluster::messages::ListedMember;
 use crate::duration;
 use crate::findings::check::{
-    FindingLevel, HealthCheck, Judgement, ListedAcceptance, ListedFinding,
+    DoctorReport, FindingLevel, HealthCheck, ListedAcceptance, ListedFinding,
 };
 use crate::findings::{AcceptedFindings, Finding, FindingKind, Tone};
 use crate::util::advice::advice;
@@ -37,7 +37,7 @@ pub(super) struct ClusterFacts<'a> {
     last_removed: &'a str,
     nodes: Vec<ProbedMember>,
     /// The id of the node that received the request, if that node is not a member.
-    outsider: Option<&'a String>,
+    non_member: Option<&'a String>,
     settings: &'a [MemberSettings],
 }
 
@@ -58,7 +58,7 @@ impl<'a> ClusterFacts<'a> {
             network_fault: overview.network_fault.as_deref(),
             is_removed: overview.is_removed,
             last_removed: overview.last_removed.as_deref().unwrap_or_default(),
-            outsider: overview.members.keys().find(|id| nodes.iter().all(|node| node.id != **id)),
+            non_member: overview.members.keys().find(|id| nodes.iter().all(|node| node.id != **id)),
             nodes,
             settings,
         }
@@ -70,32 +70,34 @@ impl<'a> ClusterFacts<'a> {
 }
 
 /// Runs all checks. Returns the body of `/doctor`, and a flat list of its findings.
-pub(super) fn judge(
+pub(super) fn diagnose(
     facts: &ClusterFacts<'_>,
     accepted: &AcceptedFindings,
-) -> (Judgement, Vec<ListedFinding>) {
+) -> (DoctorReport, Vec<ListedFinding>) {
     let mut checks = cluster_checks(facts);
-    let mut found: Vec<_> = checks.iter_mut().flat_map(|it| it.conclude(accepted)).collect();
+    let mut findings: Vec<_> =
+        checks.iter_mut().flat_map(|check| check.conclude(accepted)).collect();
     let mut members = BTreeMap::new();
     for node in &facts.nodes {
-        let mut check = members::judge(facts, node);
-        let own = check.conclude(accepted);
+        let mut check = members::evaluate(facts, node);
+        let member_findings = check.conclude(accepted);
         if facts.superseded.is_some() {
             check.problems.clear();
         } else {
-            found.extend(own);
+            findings.extend(member_findings);
         }
         members.insert(node.id.clone(), check);
     }
-    let [problems, notes] = [FindingLevel::Problem, FindingLevel::Note]
-        .map(|level| found.iter().filter(|it| it.level == level).cloned().collect::<Vec<_>>());
-    let accepted = accepted.iter().map(|(id, then)| {
-        let now = found.iter().find(|it| it.id == *id);
+    let [problems, notes] = [FindingLevel::Problem, FindingLevel::Note].map(|level| {
+        findings.iter().filter(|finding| finding.level == level).cloned().collect::<Vec<_>>()
+    });
+    let accepted = accepted.iter().map(|(id, acceptance)| {
+        let current = findings.iter().find(|finding| finding.id == *id);
         ListedAcceptance {
             id: id.clone(),
-            check: then.check.clone(),
-            text: now.map_or(&then.text, |now| &now.text).clone(),
-            is_present: now.is_some(),
+            check: acceptance.check.clone(),
+            text: current.map_or(&acceptance.text, |current| &current.text).clone(),
+            is_present: current.is_some(),
         }
     });
     // The cluster survives the loss of a member, so one member's problem is only a warning for the
@@ -107,9 +109,9 @@ pub(super) fn judge(
         Some(_) if problems.is_empty() => "The cluster is up",
         Some(_) => "The cluster needs attention",
     };
-    let body = Judgement {
+    let body = DoctorReport {
         ok: problems.is_empty(),
-        tone: checks.iter().map(|it| it.tone).fold(least, Tone::max),
+        tone: checks.iter().map(|check| check.tone).fold(least, Tone::max),
         title: title.to_owned(),
         problems,
         notes,
@@ -117,19 +119,22 @@ pub(super) fn judge(
         checks,
         members,
     };
-    (body, found)
+    (body, findings)
 }
 
 fn cluster_checks(facts: &ClusterFacts<'_>) -> Vec<HealthCheck> {
-    if let Some(why) = facts.superseded {
+    if let Some(reason) = facts.superseded {
         let detail = "The members are those from before it.";
         let mut check = HealthCheck::new("Takeover", Tone::Neutral, "", detail);
-        check.add(FindingKind::Superseded, why, "quorlite rejoin");
+        check.add(FindingKind::Superseded, reason, "quorlite rejoin");
         return vec![check];
     }
     let leader = facts.nodes.iter().find(|node| Some(node.id.as_str()) == facts.leader);
     let mut checks = vec![majority(facts)];
-    checks.extend(duties::judge(facts, leader.map_or(&MemberReport::default(), |it| &it.report)));
+    checks.extend(duties::evaluate(
+        facts,
+        leader.map_or(&MemberReport::default(), |node| &node.report),
+    ));
     if facts.nodes.len() > 1 {
         checks.extend([settings(facts), releases(facts)]);
     }
@@ -138,9 +143,9 @@ fn cluster_checks(facts: &ClusterFacts<'_>) -> Vec<HealthCheck> {
 
 fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
     let voters = facts.voters().count();
-    let (up, needed) = (facts.voters().filter(|it| it.reachable).count(), voters / 2 + 1);
+    let (up, needed) = (facts.voters().filter(|node| node.reachable).count(), voters / 2 + 1);
     let detail = format!("Voters that answer: {up} of {voters}. Writes need {needed}.");
-    let state = format!("survives {}", count(up.saturating_sub(needed) as u64, "failure"));
+    let state = format!("survives {}", pluralise(up.saturating_sub(needed) as u64, "failure"));
     let mut check = HealthCheck::new("Majority", Tone::Good, &state, &detail);
     if facts.is_removed && facts.leader.is_none() {
         let fix = "ask a member; to let this node join again: quorlite help cluster";
@@ -162,7 +167,7 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
     } else if up == needed {
         check.push(no_spare_voter(facts));
     }
-    if let Some(id) = facts.outsider {
+    if let Some(id) = facts.non_member {
         let fix = "ask a member, or let this node join: quorlite help cluster";
         check.add(FindingKind::NotMember, &format!("node {id} is not a member"), fix);
     }
@@ -170,10 +175,10 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
 }
 
 fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
-    let why = "the cluster survives no failure: writes stop if a voter fails";
+    let text = "the cluster survives no failure: writes stop if a voter fails";
     if facts.voters().any(|node| !node.reachable) {
         let fix = "start the missing voters, or replace them: quorlite help three-boxes";
-        return Finding::new(FindingKind::VoterMissing, why, fix);
+        return Finding::new(FindingKind::VoterMissing, text, fix);
     }
     let spare: Vec<_> = facts.nodes.iter().filter(|node| !node.voter && node.reachable).collect();
     let fix = if facts.voters().count() + spare.len() >= 3 {
@@ -184,30 +189,31 @@ fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
     };
     // Tie an acceptance to the last removed member, because the same two voters remain after a
     // third has joined, failed and been removed automatically.
-    Finding::new(FindingKind::FewVoters, why, fix).same_while(facts.last_removed)
+    Finding::new(FindingKind::FewVoters, text, fix).identified_by(facts.last_removed)
 }
 
 fn settings(facts: &ClusterFacts<'_>) -> HealthCheck {
-    let told = || facts.settings.iter().filter_map(|it| it.in_effect.as_ref());
-    let compared = told().count();
+    let reported = || facts.settings.iter().filter_map(|member| member.in_effect.as_ref());
+    let compared = reported().count();
     let mut detail = format!("Members that were compared: {compared} of {}.", facts.nodes.len());
-    let mut is_whole = compared == facts.nodes.len();
-    if told().any(SettingsInEffect::withholds_passwords) {
+    let mut is_complete = compared == facts.nodes.len();
+    if reported().any(SettingsInEffect::withholds_passwords) {
         detail += " Plain passwords were left out: see quorlite help operations.";
-        is_whole = false;
+        is_complete = false;
     }
-    let (tone, state) = if is_whole { (Tone::Good, "equal") } else { (Tone::Neutral, "unknown") };
+    let (tone, state) =
+        if is_complete { (Tone::Good, "equal") } else { (Tone::Neutral, "unknown") };
     let mut check = HealthCheck::new("Settings", tone, state, &detail);
     for difference in differences(facts.settings).into_iter().chain(separate_disks(facts)) {
         check.push(difference);
     }
     let is_silent = |node: &&ProbedMember| {
-        node.report.id.is_some() && facts.settings.iter().all(|it| node.id != it.id)
+        node.report.id.is_some() && facts.settings.iter().all(|member| node.id != member.id)
     };
     let silent = facts.nodes.iter().filter(is_silent).map(|node| node.id.as_str());
     for id in silent.chain(lagging(facts.settings)) {
-        let why = format!("node {id} has not confirmed the newest settings");
-        check.add(FindingKind::Unknown, &why, "on that box: quorlite ready --sync --wait 1m");
+        let text = format!("node {id} has not confirmed the newest settings");
+        check.add(FindingKind::Unknown, &text, "on that box: quorlite ready --sync --wait 1m");
     }
     check
 }
@@ -215,16 +221,16 @@ fn settings(facts: &ClusterFacts<'_>) -> HealthCheck {
 /// Returns a note if all backup targets are directories and no two voters have the same disk there.
 fn separate_disks(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let (mut voters, mut seen) = (0, Vec::new());
-    for member in facts.settings.iter().filter(|it| it.is_voter) {
-        let mut own = Vec::new();
+    for member in facts.settings.iter().filter(|member| member.is_voter) {
+        let mut disk_ids = Vec::new();
         for target in &member.in_effect.as_ref()?.targets {
-            own.extend(&target.disk.as_ref()?.id);
+            disk_ids.extend(&target.disk.as_ref()?.id);
         }
-        if own.iter().any(|id| seen.contains(id)) {
+        if disk_ids.iter().any(|id| seen.contains(id)) {
             return None;
         }
-        voters += usize::from(!own.is_empty());
-        seen.extend(own);
+        voters += usize::from(!disk_ids.is_empty());
+        seen.extend(disk_ids);
     }
     let text = "each box backs up to a disk of its own, so only the leader's has the newest writes";
     let fix = "add a target that all boxes share: quorlite backups add URL";
@@ -238,7 +244,7 @@ fn releases(facts: &ClusterFacts<'_>) -> HealthCheck {
     let first = up.first().map(|node| release(node)).unwrap_or_default();
     let mut check = HealthCheck::new("Releases", Tone::Good, &first, "");
     let is_old = |node: &ProbedMember| {
-        facts.settings.iter().any(|it| node.id == it.id && it.in_effect.is_none())
+        facts.settings.iter().any(|member| node.id == member.id && member.in_effect.is_none())
     };
     if up.iter().any(|node| release(node) != first || is_old(node)) {
         let describe = |node: &&ProbedMember| {
@@ -253,11 +259,11 @@ fn releases(facts: &ClusterFacts<'_>) -> HealthCheck {
 }
 
 /// Formats a duration in milliseconds as words.
-fn span(milliseconds: i64) -> String {
+fn format_span(milliseconds: i64) -> String {
     duration::in_words(Duration::from_secs((milliseconds / 1000).max(1).unsigned_abs()))
 }
 
 /// Formats a number and a noun, which is put in the plural if needed.
-fn count(number: u64, noun: &str) -> String {
+fn pluralise(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

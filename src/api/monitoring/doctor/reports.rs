@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::api::cluster::messages::ListedMember;
 use crate::backup::target_finding;
-use crate::findings::check::Judgement;
+use crate::findings::check::DoctorReport;
 use crate::findings::{Finding, FindingKind};
 
 /// The body of `/overview`.
@@ -29,7 +29,7 @@ pub(crate) struct Overview {
     /// sent.
     pub(crate) members: BTreeMap<String, Value>,
     pub(crate) last_hour: Value,
-    pub(crate) doctor: Judgement,
+    pub(crate) doctor: DoctorReport,
 }
 
 /// The result of probing a member, together with that member's report.
@@ -80,7 +80,7 @@ pub(crate) struct MemberReport {
     /// The number of committed entries that each follower is missing.
     pub(crate) lacking: BTreeMap<String, u64>,
     pub(crate) disk: DiskReport,
-    pub(crate) past: Option<PastReport>,
+    pub(crate) past: Option<UndoLogReport>,
     pub(crate) is_damaged: bool,
     pub(crate) clock_warning: Option<String>,
     pub(crate) has_users: bool,
@@ -107,8 +107,8 @@ pub(crate) struct MemberReport {
 
 impl MemberReport {
     fn read(report: &Value) -> Self {
-        let unread = |why| Self { unknown: Some(format!("{why}")), ..Self::default() };
-        Option::deserialize(report).map_or_else(unread, Option::unwrap_or_default)
+        let unparsable = |error| Self { unknown: Some(format!("{error}")), ..Self::default() };
+        Option::deserialize(report).map_or_else(unparsable, Option::unwrap_or_default)
     }
 
     /// Returns the member's clock in milliseconds since the Unix epoch.
@@ -129,7 +129,7 @@ pub(crate) struct DiskReport {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PastReport {
+pub(crate) struct UndoLogReport {
     pub(crate) enabled: bool,
     pub(crate) bytes: u64,
     pub(crate) oldest_entry: Option<u64>,

@@ -22,9 +22,9 @@ fn healthy() -> Value {
     };
     let node = |id| json!({"id": id, "voter": true, "reachable": true, "quorlite_version": "1"});
     let shared = json!({"id": "nas", "label": "nas", "source": "cluster", "log": "1s"});
-    let own = json!({"id": "usb", "label": "usb", "source": "file", "log": "1s"});
+    let usb_target = json!({"id": "usb", "label": "usb", "source": "file", "log": "1s"});
     let settings = json!({"version": 2, "basis": "new", "users": ["n", "p", "s"],
-        "targets": [shared, own], "values": {"x": "on"}});
+        "targets": [shared, usb_target], "values": {"x": "on"}});
     json!({
         "leader": "a",
         "members": {"a": report("a"), "b": report("b"), "c": report("c")},
@@ -33,7 +33,7 @@ fn healthy() -> Value {
     })
 }
 
-fn changed(pointer: &str, value: Value) -> (Value, [MemberSettings; 3]) {
+fn healthy_except(pointer: &str, value: Value) -> (Value, [MemberSettings; 3]) {
     let (mut all, (parent, key)) = (healthy(), pointer.rsplit_once('/').unwrap());
     all.pointer_mut(parent).unwrap()[key] = value;
     let settings = IDS.map(|id| MemberSettings {
@@ -53,15 +53,16 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().unwrap()
 }
 
-fn judged(
+fn diagnosis(
     (all, settings): &(Value, [MemberSettings; 3]),
     accepted: &[ListedFinding],
 ) -> (Value, Vec<ListedFinding>) {
-    let accepted = accepted.iter().map(|it| (it.id.clone(), Default::default())).collect();
+    let accepted =
+        accepted.iter().map(|finding| (finding.id.clone(), Default::default())).collect();
     let (overview, nodes) =
         (Overview::deserialize(all).unwrap(), Vec::deserialize(&all["nodes"]).unwrap());
-    let (judgement, found) = judge(&ClusterFacts::new(&overview, nodes, settings), &accepted);
-    (json!(judgement), found)
+    let (judgement, findings) = diagnose(&ClusterFacts::new(&overview, nodes, settings), &accepted);
+    (json!(judgement), findings)
 }
 
 fn finding(kind: &str) -> Value {
@@ -69,16 +70,16 @@ fn finding(kind: &str) -> Value {
 }
 
 fn expect((pointer, value, tone, words): (&str, Value, &str, &str)) {
-    let (verdict, _) = judged(&changed(pointer, value), &[]);
-    let line = |it: &Value| ["check", "text", "fix"].map(|key| text(&it[key])).join(": ");
+    let (verdict, _) = diagnosis(&healthy_except(pointer, value), &[]);
+    let line = |problem: &Value| ["check", "text", "fix"].map(|key| text(&problem[key])).join(": ");
     let lines: Vec<_> = list(&verdict["problems"]).iter().map(line).collect();
-    let said = format!("{} | {}", text(&verdict["title"]), lines.join(" | "));
-    assert!(verdict["tone"] == tone && said.contains(words), "{pointer}: {verdict}");
+    let summary = format!("{} | {}", text(&verdict["title"]), lines.join(" | "));
+    assert!(verdict["tone"] == tone && summary.contains(words), "{pointer}: {verdict}");
     assert_eq!(verdict["ok"], tone == "good");
 }
 
 #[test]
-fn only_a_known_good_state_is_green() {
+fn only_a_known_healthy_state_is_good() {
     let old = json!({"unknown": "it answers with status 409"});
     let cases = [
         ("/members/b/backups/0/last_error", json!("as a former leader"), "good", "is up"),
@@ -122,25 +123,29 @@ fn only_a_known_good_state_is_green() {
 
 #[test]
 fn a_replaced_data_directory_does_not_count_for_the_majority() {
-    let said =
-        judged(&changed("/members/c/is_removed", json!(true)), &[]).0["problems"].to_string();
-    assert!(said.contains("survives no failure") && said.contains("quorlited forget"), "{said}");
+    let problems =
+        diagnosis(&healthy_except("/members/c/is_removed", json!(true)), &[]).0["problems"]
+            .to_string();
+    assert!(
+        problems.contains("survives no failure") && problems.contains("quorlited forget"),
+        "{problems}"
+    );
 }
 
 #[test]
-fn the_advice_fits_a_removed_box_and_one_with_old_keys() {
-    let mut removed = changed("/leader", Value::Null);
+fn advice_fits_a_removed_node_and_a_node_with_old_keys() {
+    let mut removed = healthy_except("/leader", Value::Null);
     removed.0["is_removed"] = json!(true);
-    let said = judged(&removed, &[]).0["problems"].to_string();
-    assert!(said.contains("was removed") && !said.contains("election"), "{said}");
-    let mut old_keys = changed("/nodes/2/reachable", json!(false));
+    let problems = diagnosis(&removed, &[]).0["problems"].to_string();
+    assert!(problems.contains("was removed") && !problems.contains("election"), "{problems}");
+    let mut old_keys = healthy_except("/nodes/2/reachable", json!(false));
     old_keys.0["nodes"][2]["error"] = json!("its certificate cannot be trusted: BadSignature");
-    let said = judged(&old_keys, &[]).0["problems"].to_string();
-    assert!(said.contains("missed a rekey") && !said.contains("start it"), "{said}");
+    let problems = diagnosis(&old_keys, &[]).0["problems"].to_string();
+    assert!(problems.contains("missed a rekey") && !problems.contains("start it"), "{problems}");
 }
 
 #[test]
-fn only_lasting_differences_count() {
+fn only_persistent_differences_are_reported() {
     let cases = [
         ("/settings/c/users", json!(["n", "q", "t"]), "warn", "between nodes a, b and node c"),
         ("/settings/c/users", json!(["n", "p"]), "good", ""),
@@ -155,29 +160,39 @@ fn only_lasting_differences_count() {
         ("/settings/c", Value::Null, "warn", "too old"),
     ];
     cases.into_iter().for_each(expect);
-    let own = &healthy()["settings"]["c"]["targets"][1];
-    let late = json!({"version": 1, "basis": "old", "users": ["other"], "targets": [own]});
-    let (_, settings) = changed("/settings/c", late);
+    let usb_target = &healthy()["settings"]["c"]["targets"][1];
+    let late = json!({"version": 1, "basis": "old", "users": ["other"], "targets": [usb_target]});
+    let (_, settings) = healthy_except("/settings/c", late);
     assert!(differences(&settings).is_empty() && lagging(&settings) == ["c"]);
-    let (_, settings) = changed("/settings/c/targets/1/log", Value::Null);
+    let (_, settings) = healthy_except("/settings/c/targets/1/log", Value::Null);
     assert_eq!(["nas", "usb"].map(|label| fewer_backups(&settings, Some(label)).len()), [0, 1]);
 }
 
 #[test]
 fn the_advice_for_fewer_backups_can_be_followed() {
-    let own = &healthy()["settings"]["c"]["targets"][1];
+    let usb_target = &healthy()["settings"]["c"]["targets"][1];
     let weaker = json!({"id": "nas", "source": "both", "digest": "no log"});
-    expect(("/settings/c/targets", json!([weaker, own]), "warn", "file of node c overrides"));
+    expect((
+        "/settings/c/targets",
+        json!([weaker, usb_target]),
+        "warn",
+        "file of node c overrides",
+    ));
     let mut stronger = weaker;
     (stronger["log"], stronger["recipients"]) = (json!("1s"), json!(["age1"]));
-    expect(("/settings/c/targets", json!([stronger, own]), "warn", "file of node c overrides"));
-    let (_, mut settings) = changed("/settings/c/targets", json!([]));
+    expect((
+        "/settings/c/targets",
+        json!([stronger, usb_target]),
+        "warn",
+        "file of node c overrides",
+    ));
+    let (_, mut settings) = healthy_except("/settings/c/targets", json!([]));
     settings[1].in_effect = None;
     assert!(fewer_backups(&settings, None)[0].fix.starts_with("give node c"));
 }
 
 #[test]
-fn the_findings_of_members_count_by_their_kind() {
+fn severity_of_a_member_finding_depends_on_its_kind() {
     let cases = [
         ("/members/a/backups/0/findings", finding("not-restorable"), "bad", "Backups: so: thus"),
         ("/members/a/backups/0/findings", finding("lost-moments"), "bad", "Archive: so"),
@@ -206,27 +221,32 @@ fn an_acceptance_holds_until_the_risk_changes() {
             false,
         ),
     ] {
-        let (_, found) = judged(&changed(pointer, accepted), &[]);
-        assert_eq!(judged(&changed(pointer, later), &found).0["ok"], is_quiet, "{pointer}");
+        let (_, findings) = diagnosis(&healthy_except(pointer, accepted), &[]);
+        assert_eq!(
+            diagnosis(&healthy_except(pointer, later), &findings).0["ok"],
+            is_quiet,
+            "{pointer}"
+        );
     }
-    let (_, found) = judged(&changed("/members/c/findings", finding("open-raft")), &[]);
+    let (_, findings) =
+        diagnosis(&healthy_except("/members/c/findings", finding("open-raft")), &[]);
     assert_eq!(
-        judged(&changed("/members/b/findings", finding("open-raft")), &found).0["ok"],
+        diagnosis(&healthy_except("/members/b/findings", finding("open-raft")), &findings).0["ok"],
         false
     );
 }
 
 #[test]
-fn a_disk_for_each_box_is_a_note_unless_they_share_another_target() {
+fn separate_backup_disks_are_a_note_unless_a_target_is_shared() {
     for (disks, has_bucket, notes) in [(IDS, false, 1), (IDS, true, 0), (["nas"; 3], false, 0)] {
-        let mut cluster = changed("/leader", json!("a"));
+        let mut cluster = healthy_except("/leader", json!("a"));
         for (member, disk) in cluster.1.iter_mut().zip(disks) {
             let targets = &mut member.in_effect.as_mut().unwrap().targets;
             targets.truncate(1 + usize::from(has_bucket));
             targets[0].disk =
                 serde_json::from_value(json!({"id": disk, "has_data": false})).unwrap();
         }
-        let (verdict, _) = judged(&cluster, &[]);
+        let (verdict, _) = diagnosis(&cluster, &[]);
         assert!(verdict["ok"] == true && list(&verdict["notes"]).len() == notes, "{verdict}");
     }
 }

@@ -31,7 +31,7 @@ pub(super) enum BadArray {
     #[error("there is text outside the JSON array: remove it")]
     Outside,
     #[error("the JSON array has no end: the file is cut short, or lacks a quote or a bracket")]
-    Open,
+    Unterminated,
     #[error(transparent)]
     TooLarge(#[from] RecordTooLarge),
 }
@@ -78,6 +78,6 @@ impl ArraySplitter {
             }
             self.text.push(byte);
         }
-        if self.depth == 0 { Ok(None) } else { Err(BadArray::Open) }
+        if self.depth == 0 { Ok(None) } else { Err(BadArray::Unterminated) }
     }
 }

@@ -5,7 +5,7 @@ use super::csv::CsvRecord;
 use super::options::not_utf8;
 
 /// Implicit columns, which a table can have without declaring them.
-const UNLISTED: [&str; 4] = ["rowid", "_rowid_", "oid", "docid"];
+const IMPLICIT_COLUMNS: [&str; 4] = ["rowid", "_rowid_", "oid", "docid"];
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadHeader {
@@ -24,8 +24,8 @@ pub(super) fn names(header: &CsvRecord) -> Result<Vec<String>, BadHeader> {
     let fields: Vec<(&[u8], bool)> = header.fields().collect();
     let is_named =
         |(field, is_quoted): &(&[u8], bool)| *is_quoted || !field.trim_ascii().is_empty();
-    let named = fields.iter().rposition(is_named).map_or(fields.len(), |last| last + 1);
-    for (index, field) in fields[..named].iter().enumerate() {
+    let named_count = fields.iter().rposition(is_named).map_or(fields.len(), |last| last + 1);
+    for (index, field) in fields[..named_count].iter().enumerate() {
         let name = std::str::from_utf8(field.0).or(Err(BadHeader::NotUtf8))?;
         if !is_named(field) {
             return Err(BadHeader::Unnamed(index + 1));
@@ -48,20 +48,21 @@ pub(super) fn find_column<'c>(name: &str, columns: &[&'c str]) -> Option<&'c str
     if let Some(exact) = columns.iter().copied().find(is_named) {
         return Some(exact);
     }
-    if UNLISTED.iter().any(is_named) {
+    if IMPLICIT_COLUMNS.iter().any(is_named) {
         return None;
     }
     let is_gap = |letter: char| letter.is_whitespace() || "-_".contains(letter);
-    let bare = |name: &str| name.to_lowercase().replace(is_gap, "");
-    let mut alike = columns.iter().copied().filter(|column| bare(column) == bare(name));
-    let first = alike.next()?;
-    let is_ambiguous = alike.next().is_some();
+    let normalise = |name: &str| name.to_lowercase().replace(is_gap, "");
+    let mut similar = columns.iter().copied().filter(|column| normalise(column) == normalise(name));
+    let first = similar.next()?;
+    let is_ambiguous = similar.next().is_some();
     if is_ambiguous { None } else { Some(first) }
 }
 
 /// Whether `name` matches one of `columns` or an implicit column, so that an INSERT can fill it.
 pub(super) fn is_column(name: &str, columns: &[&str]) -> bool {
-    find_column(name, columns).is_some() || UNLISTED.iter().any(|it| it.eq_ignore_ascii_case(name))
+    find_column(name, columns).is_some()
+        || IMPLICIT_COLUMNS.iter().any(|column| column.eq_ignore_ascii_case(name))
 }
 
 #[cfg(test)]
@@ -70,15 +71,15 @@ mod tests {
     use crate::client::sql::import::csv::{CsvDialect, CsvReader};
 
     fn read(line: &str) -> Result<Vec<String>, BadHeader> {
-        let form =
+        let dialect =
             CsvDialect { separator: b',', is_tsv: false, ends_in_return: false, first_line: 1 };
         let mut record = CsvRecord::default();
-        CsvReader::new(line.as_bytes(), form).next(&mut record).unwrap();
+        CsvReader::new(line.as_bytes(), dialect).next(&mut record).unwrap();
         names(&record)
     }
 
     #[test]
-    fn names_are_told_from_what_spreadsheets_leave() {
+    fn trims_names_and_rejects_missing_or_duplicate_ones() {
         assert_eq!(read("id, name ,\" a\",, \n").unwrap(), ["id", "name", " a"]);
         assert_eq!(read("\"\"").unwrap(), [""]);
         assert!(read(",a,b").unwrap_err().to_string().contains("column 1 has no name"));
@@ -86,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_finds_a_column_only_if_no_other_may_be_meant() {
+    fn matches_a_column_only_if_unambiguous() {
         let columns = ["sold_on", "\u{e4}ra", "a_b", "ab", "row_id", "price"];
         for (name, column) in [
             ("Sold On", Some("sold_on")),

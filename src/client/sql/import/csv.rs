@@ -30,7 +30,7 @@ pub(super) struct CsvRecord {
 pub(super) enum CsvError {
     /// A syntax error and its line.
     #[error("{1}")]
-    CsvRecord(u64, &'static str),
+    Syntax(u64, &'static str),
     /// A record that exceeds the size limit, and its first line.
     #[error("{1}")]
     TooLarge(u64, RecordTooLarge),
@@ -218,8 +218,8 @@ fn step(
         }
         (FieldState::Quote | FieldState::After, b'\r' | b' ' | b'\t') => FieldState::After,
         (FieldState::Quote | FieldState::After, _) => {
-            let why = "something follows the quote that ends a field; quotes inside are doubled";
-            return Err(CsvError::CsvRecord(record.line, why));
+            let reason = "something follows the quote that ends a field; quotes inside are doubled";
+            return Err(CsvError::Syntax(record.line, reason));
         }
         (FieldState::Return, _) => {
             // The carriage return was data.
@@ -255,7 +255,7 @@ fn step_tsv(record: &mut CsvRecord, state: FieldState, byte: u8) -> FieldState {
 /// Handles the end of the input. Returns whether that completes a last record.
 fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
     match state {
-        FieldState::Quoted => Err(CsvError::CsvRecord(record.line, OPEN_QUOTE)),
+        FieldState::Quoted => Err(CsvError::Syntax(record.line, OPEN_QUOTE)),
         FieldState::Start if record.ends.is_empty() => Ok(false),
         FieldState::Start
         | FieldState::Blank
@@ -272,7 +272,7 @@ fn end(record: &mut CsvRecord, state: FieldState) -> Result<bool, CsvError> {
 impl CsvRecord {
     /// Parses a single line, given without its line ending, so that a stray quote cannot affect
     /// other lines.
-    pub(super) fn of_line(text: &[u8], dialect: CsvDialect) -> Result<Self, CsvError> {
+    pub(super) fn from_line(text: &[u8], dialect: CsvDialect) -> Result<Self, CsvError> {
         let mut record = Self { line: dialect.first_line, ..Self::default() };
         let mut state = FieldState::Start;
         for &byte in text.iter().chain(b"\n") {
@@ -283,7 +283,7 @@ impl CsvRecord {
             };
         }
         if state == FieldState::Quoted {
-            return Err(CsvError::CsvRecord(record.line, OPEN_QUOTE));
+            return Err(CsvError::Syntax(record.line, OPEN_QUOTE));
         }
         Ok(record)
     }
@@ -351,10 +351,10 @@ mod tests {
 
     /// Parses `text`, and formats each record as `line: field|'quoted field'`.
     fn read(text: &str, separator: u8) -> Result<Vec<String>, CsvError> {
-        read_form(text, dialect(separator))
+        read_dialect(text, dialect(separator))
     }
 
-    fn read_form(text: &str, dialect: CsvDialect) -> Result<Vec<String>, CsvError> {
+    fn read_dialect(text: &str, dialect: CsvDialect) -> Result<Vec<String>, CsvError> {
         let mut reader = CsvReader::new(text.as_bytes(), dialect);
         let mut record = CsvRecord::default();
         let mut records = Vec::new();
@@ -388,32 +388,32 @@ mod tests {
 
     #[test]
     fn a_carriage_return_alone_can_end_lines() {
-        let form = CsvDialect { ends_in_return: true, ..dialect(b',') };
-        let found = read_form("a,b\r1,\"x\ry\nz\"\r\r2,", form).unwrap();
-        assert_eq!(found, ["1: a|b", "2: 1|'x\ry\nz'", "4: ", "5: 2|"]);
+        let format = CsvDialect { ends_in_return: true, ..dialect(b',') };
+        let records = read_dialect("a,b\r1,\"x\ry\nz\"\r\r2,", format).unwrap();
+        assert_eq!(records, ["1: a|b", "2: 1|'x\ry\nz'", "4: ", "5: 2|"]);
     }
 
     #[test]
-    fn tsv_knows_no_quotes() {
-        let form = CsvDialect { is_tsv: true, ..dialect(b'\t') };
-        let found = read_form("\"a\"\t \"b\r\n\t\\N\n", form).unwrap();
-        assert_eq!(found, ["1: \"a\"| \"b", "2: |\\N"]);
+    fn tsv_treats_quotes_as_data() {
+        let format = CsvDialect { is_tsv: true, ..dialect(b'\t') };
+        let records = read_dialect("\"a\"\t \"b\r\n\t\\N\n", format).unwrap();
+        assert_eq!(records, ["1: \"a\"| \"b", "2: |\\N"]);
     }
 
     #[test]
     fn a_record_is_bounded_in_bytes_and_in_fields() {
         for (byte, count) in [(b',', RECORD_BYTES_MAX / 8), (b'x', RECORD_BYTES_MAX * 2)] {
             let source = io::repeat(byte).take(count as u64);
-            let found = CsvReader::new(source, dialect(b',')).next(&mut CsvRecord::default());
-            assert!(matches!(found, Err(CsvError::TooLarge(1, _))), "{byte}");
+            let result = CsvReader::new(source, dialect(b',')).next(&mut CsvRecord::default());
+            assert!(matches!(result, Err(CsvError::TooLarge(1, _))), "{byte}");
         }
     }
 
     #[test]
-    fn what_is_no_csv_is_named_by_its_line() {
+    fn syntax_errors_report_their_line() {
         for (text, line) in [("a\n\"b\nc\n", 2), ("a\nb\n\"c\"d\n", 3)] {
-            let Err(CsvError::CsvRecord(found, _)) = read(text, b',') else { panic!("{text}") };
-            assert_eq!(found, line, "{text}");
+            let Err(CsvError::Syntax(error_line, _)) = read(text, b',') else { panic!("{text}") };
+            assert_eq!(error_line, line, "{text}");
         }
     }
 }

@@ -44,7 +44,7 @@ impl CsvRows {
         let mut types = ValueConverter::new(numbers, import.misfits);
         types.set_columns(target.as_deref().ok());
         if let Some(title) = layout::title(import, sample, &types.names()) {
-            return Err(rows::bad(name, title.line, title.explain(&import.skipped())));
+            return Err(rows::bad_line(name, title.line, title.explain(&import.skipped())));
         }
         let mut csv_rows = CsvRows {
             reader,
@@ -57,17 +57,18 @@ impl CsvRows {
         };
         csv_rows.inserts.is_spaced = sample.is_spaced();
         csv_rows.choose_columns(import)?;
-        let names = usize::from(!import.no_header);
+        let header_lines = usize::from(!import.no_header);
         // A write-only user cannot read the column types. Fail only if numbers need conversion.
-        let is_foreign =
+        let needs_conversion =
             |field: &[u8]| numbers::needs_conversion(field, import.decimal, sample.has_points());
-        let has_foreign = |row: CsvRecord| row.fields().any(|(field, _)| is_foreign(field));
-        if let Err(why) = target
-            && sample.rows(names).any(has_foreign)
+        let has_localised_number =
+            |row: CsvRecord| row.fields().any(|(field, _)| needs_conversion(field));
+        if let Err(error) = target
+            && sample.rows(header_lines).any(has_localised_number)
         {
-            return Err(record::types_needed(&why));
+            return Err(record::types_needed(&error));
         }
-        sample.rows(names).for_each(|row| csv_rows.inserts.types.learn(&row));
+        sample.rows(header_lines).for_each(|row| csv_rows.inserts.types.learn(&row));
         let header_warning = if import.columns.is_empty() {
             None
         } else {
@@ -86,7 +87,7 @@ impl CsvRows {
         if import.create && self.inserts.names.is_empty() {
             return Err(record::names_needed("--create"));
         }
-        self.inserts.names = self.inserts.types.choose(&self.inserts.names);
+        self.inserts.names = self.inserts.types.map_fields(&self.inserts.names);
         self.inserts.head = insert_head(&import.table, &self.inserts.names);
         Ok(())
     }
@@ -104,7 +105,7 @@ impl CsvRows {
         if self.inserts.names.is_empty() {
             let names = columns::names(&self.record);
             self.inserts.names =
-                names.map_err(|why| self.bad(self.record.line, &why.to_string()))?;
+                names.map_err(|error| self.bad_line(self.record.line, &error.to_string()))?;
             self.inserts.width = Some(self.record.len());
         }
         Ok(())
@@ -126,7 +127,7 @@ impl CsvRows {
                 // An apparent single column may be a title above a wider table.
                 while self.record.is_blank() && self.read()? {}
                 if !is_single || self.record.len() <= 1 || self.record.is_empty() {
-                    return Err(self.bad(line, text));
+                    return Err(self.bad_line(line, text));
                 }
             }
             let skips = self.empty_rows == Some(EmptyRows::Skip);
@@ -188,19 +189,19 @@ impl CsvRows {
             }
             _ => {}
         }
-        self.bad(line, &text)
+        self.bad_line(line, &text)
     }
 
     fn read(&mut self) -> Result<bool, Failure> {
         self.reader.next(&mut self.record).map_err(|bad| match bad {
-            CsvError::CsvRecord(line, why) => self.bad(line, why),
-            CsvError::TooLarge(line, error) => self.bad(line, &error.to_string()),
+            CsvError::Syntax(line, reason) => self.bad_line(line, reason),
+            CsvError::TooLarge(line, error) => self.bad_line(line, &error.to_string()),
             CsvError::File(error) => source::unreadable(&self.name, &error),
         })
     }
 
-    fn bad(&self, line: u64, why: &str) -> Failure {
-        rows::bad(&self.name, line, why)
+    fn bad_line(&self, line: u64, reason: &str) -> Failure {
+        rows::bad_line(&self.name, line, reason)
     }
 }
 
@@ -220,7 +221,7 @@ impl RowReader for CsvRows {
             if self.total_rows.is_none() {
                 let text = "this row looks like a total of the rows above: --total-rows skip leaves \
                             such rows out, and --total-rows keep imports them";
-                return Err(self.bad(self.record.line, text));
+                return Err(self.bad_line(self.record.line, text));
             }
             self.inserts.sums.end_group();
             self.inserts.types.notes().borrow_mut().totals += 1;

@@ -28,7 +28,7 @@ pub(super) const SEPARATORS: [(u8, &str); 4] =
 pub(super) struct AmbiguousSeparator(pub(super) &'static str, pub(super) &'static str);
 
 /// Magic bytes of formats that are often mistaken for CSV, each with a description for the user.
-const OTHERS: [(&[u8], &str); 4] = [
+const BINARY_FORMATS: [(&[u8], &str); 4] = [
     (b"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "an old workbook: save the sheet as CSV"),
     (b"\x1f\x8b", "compressed: unpack it with gunzip"),
@@ -64,14 +64,14 @@ pub(super) fn open(
         read_sample(import, &mut text).map_err(|error| source::unreadable(name, &error))?;
     refuse_other_format(name, &bytes)?;
     if import.separator.is_none() && !import.tsv {
-        let signs = first_signs(&bytes, &import.skipped());
-        let is_json = match &signs[..] {
+        let prefix = first_significant_bytes(&bytes, &import.skipped());
+        let is_json = match &prefix[..] {
             b"{\"" | b"{}" | b"[{" | b"[]" | b"[[" | b"[\"" => true,
             [b'[', ..] => name.ends_with(".json"),
-            signs => signs.is_empty() && name.ends_with(".jsonl"),
+            prefix => prefix.is_empty() && name.ends_with(".jsonl"),
         };
         if is_json {
-            let array = signs.starts_with(b"[").then(ArraySplitter::default);
+            let array = prefix.starts_with(b"[").then(ArraySplitter::default);
             return Ok(DetectedFile::Json(Cursor::new(bytes).chain(text), array));
         }
     }
@@ -88,7 +88,7 @@ pub(super) fn open(
         (Some(separator), _) | (None, Some((separator, _))) => separator,
         (None, None) => sample
             .separator(import.columns.len())
-            .map_err(|why| Failure::bad_file(format!("{name}: {why}")))?,
+            .map_err(|error| Failure::bad_file(format!("{name}: {error}")))?,
     };
     let start = Cursor::new(sample.bytes.clone());
     let reader = CsvReader::new(start.chain(text), sample.dialect).without(&sample.skipped);
@@ -98,7 +98,8 @@ pub(super) fn open(
 /// Fails if `bytes`, the start of the file, show a binary format such as a workbook or an encrypted
 /// file.
 pub(super) fn refuse_other_format(name: &str, bytes: &[u8]) -> Result<(), Failure> {
-    let other = OTHERS.iter().find(|(start, _)| bytes.starts_with(start)).map(|(_, what)| *what);
+    let other =
+        BINARY_FORMATS.iter().find(|(start, _)| bytes.starts_with(start)).map(|(_, what)| *what);
     if let Some(what) = other.or(is_encrypted(bytes).then_some(ENCRYPTED)) {
         return Err(Failure::bad_file(format!("{name} is {what}")));
     }
@@ -133,14 +134,14 @@ fn has_row(import: &ImportCommand, sample: &[u8]) -> bool {
         line.ends_with(&[end]) && !line.trim_ascii().is_empty() && !skipped.has(*number)
     };
     let lines = sample.split_inclusive(|byte| *byte == end).zip(1..).filter(is_filled).count();
-    let is_json = matches!(&first_signs(sample, &skipped)[..], b"{\"" | b"{}" | b"[{");
+    let is_json = matches!(&first_significant_bytes(sample, &skipped)[..], b"{\"" | b"{}" | b"[{");
     lines > usize::from(!import.no_header && !is_json)
 }
 
 /// Returns the first two bytes that are not whitespace, ignoring comments and skipped lines.
-fn first_signs(sample: &[u8], skipped: &LineRanges) -> Vec<u8> {
+fn first_significant_bytes(sample: &[u8], skipped: &LineRanges) -> Vec<u8> {
     let is_comment =
-        |line: &[u8]| [&b"# "[..], b"//", b"```"].iter().any(|sign| line.starts_with(sign));
+        |line: &[u8]| [&b"# "[..], b"//", b"```"].iter().any(|marker| line.starts_with(marker));
     let lines = sample.split(|byte| *byte == b'\n').zip(1..);
     let lines = lines.filter(|(line, number)| !skipped.has(*number) && !is_comment(line));
     let bytes = lines.flat_map(|(line, _)| line).copied();
@@ -183,37 +184,37 @@ impl FileSample {
         let mut reader = CsvReader::new(&self.bytes[..], CsvDialect { separator, ..self.dialect })
             .without(&self.skipped);
         let mut records = Vec::new();
-        let is_right = loop {
+        let is_valid = loop {
             let mut record = CsvRecord::default();
             match reader.next(&mut record) {
                 Ok(true) => records.push(record),
                 Ok(false) => break true,
                 // The sample may end in the middle of a quoted field, which is not an error.
-                Err(CsvError::CsvRecord(..)) => break !self.is_whole && reader.is_at_end(),
+                Err(CsvError::Syntax(..)) => break !self.is_whole && reader.is_at_end(),
                 Err(CsvError::TooLarge(..) | CsvError::File(_)) => break false,
             }
         };
         let is_cut = !self.is_whole && !self.bytes.ends_with(b"\n");
-        if is_cut && is_right && records.len() > 1 {
+        if is_cut && is_valid && records.len() > 1 {
             records.pop();
         }
-        (records, is_right)
+        (records, is_valid)
     }
 
     /// Returns the sample's non-blank records, without the first `header_lines` of them.
-    pub(super) fn rows(&self, names: usize) -> impl Iterator<Item = CsvRecord> {
+    pub(super) fn rows(&self, header_lines: usize) -> impl Iterator<Item = CsvRecord> {
         let (records, _) = self.records(self.dialect.separator);
-        records.into_iter().filter(|record| !record.is_blank()).skip(names)
+        records.into_iter().filter(|record| !record.is_blank()).skip(header_lines)
     }
 
     /// Parses the sample with each candidate separator, starting with the detected one, and yields
     /// the non-empty records of each attempt. The others are included because a title may have
     /// misled the detection.
-    pub(super) fn readings(&self) -> impl Iterator<Item = Vec<CsvRecord>> {
-        let own = self.dialect.separator;
+    pub(super) fn parse_with_each_separator(&self) -> impl Iterator<Item = Vec<CsvRecord>> {
+        let detected = self.dialect.separator;
         let others =
-            SEPARATORS.into_iter().map(|(other, _)| other).filter(move |other| *other != own);
-        [own].into_iter().chain(others).map(|separator| {
+            SEPARATORS.into_iter().map(|(other, _)| other).filter(move |other| *other != detected);
+        [detected].into_iter().chain(others).map(|separator| {
             let (mut records, _) = self.records(separator);
             records.retain(|record| record.filled().next().is_some());
             records
@@ -235,12 +236,12 @@ impl FileSample {
 
     /// Detects the separator. `wanted` is the expected field count, or 0 for any.
     fn separator(&self, wanted: usize) -> Result<u8, AmbiguousSeparator> {
-        let mut even = Vec::new();
+        let mut consistent = Vec::new();
         // More than one record must match, because the first line of a one-column file may contain
         // a semicolon.
         let mut likeliest = (b',', 1);
         for (separator, name) in SEPARATORS {
-            let (mut records, is_right) = self.records(separator);
+            let (mut records, is_valid) = self.records(separator);
             records.retain(|record| !record.is_blank());
             let fits = |width: &usize| *width > 1 && (wanted == 0 || *width == wanted);
             let Some(width) = records.first().map(CsvRecord::len).filter(fits) else { continue };
@@ -248,15 +249,15 @@ impl FileSample {
             if same > likeliest.1 {
                 likeliest = (separator, same);
             }
-            if is_right && same == records.len() {
-                even.push((separator, name));
+            if is_valid && same == records.len() {
+                consistent.push((separator, name));
             }
         }
-        match even[..] {
+        match consistent[..] {
             // A single column, or a malformed file whose bad line is reported later.
             [] => Ok(likeliest.0),
             [(separator, _)] => Ok(separator),
-            [(_, one), (_, other), ..] => Err(AmbiguousSeparator(one, other)),
+            [(_, first), (_, second), ..] => Err(AmbiguousSeparator(first, second)),
         }
     }
 }
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn the_separator_shows_where_only_one_is_possible() {
+    fn detects_the_separator_unless_ambiguous() {
         for (text, wanted, separator) in [
             ("id,name\n1,a;b\n2,c\n", 0, b','),
             ("id;name;price\r\n1;Ann;2,50\r\n2;Bob;3\r\n", 0, b';'),
@@ -287,21 +288,21 @@ mod tests {
             ("a;b\n1;2,5\nTotal\n", 0, b';'),
             ("", 0, b','),
         ] {
-            let found = sample(text).separator(wanted);
+            let result = sample(text).separator(wanted);
             if text.starts_with("a;b,c") {
-                let why = found.unwrap_err().to_string();
+                let message = result.unwrap_err().to_string();
                 assert!(
-                    why.contains("commas or by semicolons: say which with --separator"),
-                    "{why}"
+                    message.contains("commas or by semicolons: say which with --separator"),
+                    "{message}"
                 );
             } else {
-                assert_eq!(found, Ok(separator), "{text}");
+                assert_eq!(result, Ok(separator), "{text}");
             }
         }
     }
 
     #[test]
-    fn blanks_behind_all_separators_belong_to_the_form() {
+    fn spaces_after_all_separators_are_part_of_the_dialect() {
         assert!(sample("id, name\n1, Ann\n2, \"b\"\n").is_spaced());
         for text in ["id,name\n1, Ann\n", "id, name\n1,Ann\n", "id\n Ann\n", ""] {
             assert!(!sample(text).is_spaced(), "{text}");
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn excel_may_be_told_the_separator() {
+    fn parses_the_sep_line_of_excel() {
         for (text, separator) in [
             ("sep=;\r\na;b\r\n", Some((b';', 7))),
             ("\"sep=,\"\na,b\n", Some((b',', 8))),
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_in_quotes_say_nothing() {
+    fn line_ending_detection_ignores_quoted_text() {
         assert!(ends_in_return(b"a,b\r1,\"x\ny\"\r"));
         assert!(!ends_in_return(b"a,b\r\n1,\"x\ry\"\r\n"));
         assert!(!ends_in_return(b"a,b"));

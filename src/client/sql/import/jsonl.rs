@@ -81,7 +81,9 @@ impl JsonRows {
         objects.first = objects.next()?;
         let inserts = &objects.inserts;
         if import.create && inserts.names.is_empty() {
-            return Err(inserts.bad("--create needs the names of the columns in the first object"));
+            return Err(
+                inserts.bad_line("--create needs the names of the columns in the first object")
+            );
         }
         let (names, notes) = (inserts.names.clone(), inserts.types.notes());
         let start = ImportHeader { names, line: inserts.line, notes, header_warning: None };
@@ -125,15 +127,17 @@ impl JsonInserts {
 
     pub(super) fn statement(&mut self, line: &[u8]) -> Result<Vec<u8>, Failure> {
         let line = std::str::from_utf8(line)
-            .map_err(|_| self.bad(super::options::not_utf8("the line is")))?;
+            .map_err(|_| self.bad_line(super::options::not_utf8("the line is")))?;
         let replaced;
         let mut nans = 0;
         let JsonRow { keys, values } = match serde_json::from_str(line.trim_end()) {
             Ok(row) => row,
-            Err(_) if holes::has_hole(line.as_bytes()) => return Err(self.bad(holes::DamagedLine)),
+            Err(_) if holes::has_hole(line.as_bytes()) => {
+                return Err(self.bad_line(holes::DamagedLine));
+            }
             Err(_) => {
                 (replaced, nans) = non_finite::replace_words(line.trim_end());
-                serde_json::from_str(&replaced).map_err(|error| self.no_object(&error))?
+                serde_json::from_str(&replaced).map_err(|error| self.parse_failure(&error))?
             }
         };
         self.spans.clear();
@@ -142,7 +146,7 @@ impl JsonInserts {
             return Ok(format!("INSERT INTO {table} DEFAULT VALUES;\n").into_bytes());
         }
         if keys != self.names || self.head.is_empty() {
-            self.choose(keys)?;
+            self.set_keys(keys)?;
         }
         let mut statement = self.head.clone();
         for (index, raw) in values.into_iter().enumerate() {
@@ -161,31 +165,31 @@ impl JsonInserts {
         self.columns.iter().cloned().zip(self.spans.iter().cloned()).collect()
     }
 
-    fn no_object(&self, error: &serde_json::Error) -> Failure {
+    fn parse_failure(&self, error: &serde_json::Error) -> Failure {
         let what = error.to_string();
         let what = what.rsplit_once(" at line ").map_or(&*what, |(what, _)| what);
-        let why = if self.is_array {
+        let reason = if self.is_array {
             format!("{what}: each element of the array must be one whole object")
         } else {
             let at = error.column();
             format!("{what} at byte {at}: each line of JSON Lines must be one whole object")
         };
-        rows::bad(&self.name, self.line + error.line().saturating_sub(1) as u64, why)
+        rows::bad_line(&self.name, self.line + error.line().saturating_sub(1) as u64, reason)
     }
 
     /// Maps `keys` to columns, and rebuilds the start of the INSERT.
-    fn choose(&mut self, keys: Vec<String>) -> Result<(), Failure> {
+    fn set_keys(&mut self, keys: Vec<String>) -> Result<(), Failure> {
         for (index, key) in keys.iter().enumerate() {
             // SQLite would silently use only one of two columns with the same name.
             if keys[..index].iter().any(|other| other.eq_ignore_ascii_case(key)) {
-                return Err(self.bad(format!("two keys name the column {key:?}: remove one")));
+                return Err(self.bad_line(format!("two keys name the column {key:?}: remove one")));
             }
         }
         self.head.clear();
-        self.columns = self.types.choose(&keys);
+        self.columns = self.types.map_fields(&keys);
         let mut names = self.columns.clone();
         if let Some(stamp) = &self.stamp {
-            stamp.push_name(&mut names).map_err(|why| self.bad(why))?;
+            stamp.push_name(&mut names).map_err(|error| self.bad_line(error))?;
         }
         self.head = insert_head(&self.table, &names);
         self.names = keys;
@@ -197,20 +201,23 @@ impl JsonInserts {
     fn cell<'r>(&self, index: usize, raw: &'r RawValue) -> Result<CellValue<'r>, Failure> {
         let (json, key) = (raw.get(), &self.names[index]);
         // Only the API writes blobs as arrays. In a file, an array is a nested value.
-        let cell = if json.starts_with('[') { CellValue::Other(json) } else { CellValue::of(raw) };
+        let cell =
+            if json.starts_with('[') { CellValue::Other(json) } else { CellValue::from_json(raw) };
         let text = match &cell {
             // Pass the number as text, because SQLite would round the digits of a numeric literal.
             CellValue::Number(digits) if self.types.is_text(index) => {
                 return Ok(CellValue::Other(digits));
             }
             CellValue::Number(digits) if loses_digits(digits) => {
-                return Err(self.bad(format!(
+                return Err(self.bad_line(format!(
                     "{key:?} is an integer of more than 64 bits, and would lose digits: import it \
                      into a column of type TEXT"
                 )));
             }
             CellValue::Other(_) if json.starts_with('"') => {
-                return Err(self.bad(format!("{key:?} has half of a surrogate pair: correct it")));
+                return Err(
+                    self.bad_line(format!("{key:?} has half of a surrogate pair: correct it"))
+                );
             }
             CellValue::Text(text) => text.as_ref(),
             CellValue::Other(text) => text,
@@ -223,13 +230,15 @@ impl JsonInserts {
                 return Ok(cell);
             }
         };
-        let is_kept =
-            self.types.keeps_string(index, text, self.line).map_err(|why| self.bad(why))?;
+        let is_kept = self
+            .types
+            .keeps_string(index, text, self.line)
+            .map_err(|error| self.bad_line(error))?;
         Ok(if is_kept { cell } else { CellValue::Null })
     }
 
-    fn bad(&self, why: impl fmt::Display) -> Failure {
-        rows::bad(&self.name, self.line.max(1), why)
+    fn bad_line(&self, reason: impl fmt::Display) -> Failure {
+        rows::bad_line(&self.name, self.line.max(1), reason)
     }
 }
 
@@ -250,7 +259,7 @@ impl RowReader for JsonRows {
                     .map(|text| Ok((self.inserts.statement(&text)?, self.inserts.line)))
                     .transpose(),
                 Err(BadArray::File(error)) => self.pause_or_fail(&error),
-                Err(why) => Err(self.inserts.bad(why)),
+                Err(error) => Err(self.inserts.bad_line(error)),
             };
         }
         loop {
@@ -260,7 +269,7 @@ impl RowReader for JsonRows {
                 Ok(1..) if !self.unfinished.ends_with(b"\n") => {
                     let Self { inserts: JsonInserts { name, line, .. }, unfinished, .. } = self;
                     record_limit::check(unfinished.len())
-                        .map_err(|error| rows::bad(name, *line + 1, error))?;
+                        .map_err(|error| rows::bad_line(name, *line + 1, error))?;
                     continue;
                 }
                 Ok(_) => {}

@@ -53,17 +53,17 @@ pub(super) fn title(
     }
     let is_column = |field: &[u8]| find_column(&String::from_utf8_lossy(field), columns).is_some();
     let is_header = |record: &CsvRecord| record.filled().all(is_column);
-    let mut readings = sample.readings();
-    let own = readings.next()?;
-    if is_header(own.first()?) {
+    let mut readings = sample.parse_with_each_separator();
+    let detected = readings.next()?;
+    if is_header(detected.first()?) {
         return None;
     }
-    let is_even = own.iter().all(|record| record.len() == own[0].len());
-    let is_settled = import.separator.is_some() || (is_even && own[0].len() > 1);
-    let may_be_column = is_even && own[0].len() == 1 && columns.is_empty();
+    let has_equal_widths = detected.iter().all(|record| record.len() == detected[0].len());
+    let is_settled = import.separator.is_some() || (has_equal_widths && detected[0].len() > 1);
+    let may_be_column = has_equal_widths && detected[0].len() == 1 && columns.is_empty();
     let others = if is_settled { None } else { Some(readings) };
-    [own].into_iter().chain(others.into_iter().flatten()).find_map(|records| {
-        let is_it = |index: &usize| match (columns, &import.columns[..]) {
+    [detected].into_iter().chain(others.into_iter().flatten()).find_map(|records| {
+        let is_header_at = |index: &usize| match (columns, &import.columns[..]) {
             ([], []) => has_header_shape(&records, *index),
             // With `--columns` the first line may be anything, and a single word below it may be a
             // value, so the header must have at least two names.
@@ -72,7 +72,7 @@ pub(super) fn title(
                     && (given.is_empty() || records[*index].filled().count() > 1)
             }
         };
-        let index = (1..records.len().min(TITLE_RECORDS_MAX)).find(is_it)?;
+        let index = (1..records.len().min(TITLE_RECORDS_MAX)).find(is_header_at)?;
         Some(Title { line: records[0].line, header_line: records[index].line, may_be_column })
     })
 }
@@ -83,15 +83,16 @@ fn has_header_shape(records: &[CsvRecord], index: usize) -> bool {
     let (above, header, below) = (&records[..index], &records[index], &records[index + 1..]);
     let names = header.filled().count();
     let is_word = |field: &[u8]| number(field, b'.').is_none();
-    let is_title = |one: &CsvRecord| {
-        one.filled().count() < names && (one.len() < header.len() || one.filled().count() == 1)
+    let is_title = |record: &CsvRecord| {
+        record.filled().count() < names
+            && (record.len() < header.len() || record.filled().count() == 1)
     };
-    let as_wide = below.iter().filter(|one| one.len() == header.len()).count();
+    let same_width = below.iter().filter(|record| record.len() == header.len()).count();
     // The last record may be a total or a note.
     header.filled().all(is_word)
         && above.iter().all(is_title)
-        && as_wide > 0
-        && as_wide + 1 >= below.len()
+        && same_width > 0
+        && same_width + 1 >= below.len()
 }
 
 impl Title {
@@ -116,7 +117,7 @@ pub(super) fn has_total_label(record: &CsvRecord) -> bool {
 pub(super) fn is_total_label(field: &[u8]) -> bool {
     let words = field.split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric());
     let is_total =
-        |word: &[u8]| TOTAL_WORDS.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(word));
+        |word: &[u8]| TOTAL_WORDS.iter().any(|label| label.as_bytes().eq_ignore_ascii_case(word));
     words.filter(|word| !word.is_empty()).take(2).any(is_total)
 }
 
@@ -166,7 +167,8 @@ impl ColumnSums {
         let is_near = |number: f64, sum: f64| (number - sum).abs() < sum.abs() * ROUNDING;
         let is_sum = |(sums, (field, _)): &(&[ColumnSum; 2], (&[u8], bool))| {
             sums.iter().zip(DECIMAL_SIGNS).any(|(sum, sign)| {
-                number(field, sign).is_some_and(|it| is_near(it, sum.all) || is_near(it, sum.group))
+                number(field, sign)
+                    .is_some_and(|value| is_near(value, sum.all) || is_near(value, sum.group))
             })
         };
         self.columns.iter().zip(record.fields()).filter(is_sum).count()

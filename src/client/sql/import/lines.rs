@@ -68,7 +68,8 @@ pub(super) fn is_line_end(byte: &u8) -> bool {
 /// Falls back to `given` (`--encoding`) or UTF-8. Noise on a serial line can begin like UTF-16, so
 /// both the text and the line ending must look like UTF-16 too.
 pub(super) fn encoding_of(start: &[u8], given: Option<&'static Encoding>) -> &'static Encoding {
-    let has_wide_end = start.windows(2).any(|it| it.contains(&0) && it.iter().any(is_line_end));
+    let has_wide_end =
+        start.windows(2).any(|pair| pair.contains(&0) && pair.iter().any(is_line_end));
     let zeros = start.iter().filter(|byte| **byte == 0).count();
     let has_wide_text =
         zeros > 1 || start.iter().take_while(|byte| !is_line_end(byte)).any(|byte| *byte == 0);
@@ -100,10 +101,10 @@ impl LineSplitter {
     }
 
     /// Returns the lines that `chunk` completes.
-    pub(super) fn split(&mut self, piece: &[u8]) -> Vec<WholeLine> {
+    pub(super) fn split(&mut self, chunk: &[u8]) -> Vec<WholeLine> {
         let is_wide = self.is_wide();
         let mut lines = Vec::new();
-        for (&byte, end) in piece.iter().zip(1..) {
+        for (&byte, end) in chunk.iter().zip(1..) {
             let half = self.half.take();
             let unit = match half {
                 None if is_wide => {
@@ -175,7 +176,8 @@ impl LineSplitter {
             Ok(line)
         } else {
             let text = self.encoding.decode_without_bom_handling_and_without_replacement(&line);
-            text.map(|it| it.as_bytes().to_vec()).ok_or(BadLine::Malformed(self.encoding.name()))
+            text.map(|text| text.as_bytes().to_vec())
+                .ok_or(BadLine::Malformed(self.encoding.name()))
         };
         match decoded {
             // A writer that restarts repeats its byte order mark.
@@ -183,7 +185,7 @@ impl LineSplitter {
                 WholeLine { text: text[BOM.len()..].to_vec(), fault: hole, end }
             }
             Ok(text) => WholeLine { text, fault: hole, end },
-            Err(why) => WholeLine { text: Vec::new(), fault: Some(why), end },
+            Err(error) => WholeLine { text: Vec::new(), fault: Some(error), end },
         }
     }
 }
@@ -204,7 +206,7 @@ pub(super) struct LineCounts {
     /// All lines up to this line number have been stored or reported.
     pub(super) settled: u64,
     /// The last line of a request whose outcome is not known yet.
-    pub(super) in_doubt: u64,
+    pub(super) unconfirmed: u64,
     line_feeds: u64,
     returns: u64,
     is_within_line: bool,
@@ -250,7 +252,7 @@ impl LineCounts {
         if self.has_misread_numbers {
             text += "; some numbers may have the wrong decimal sign";
         }
-        let sent = self.settled.max(self.in_doubt);
+        let sent = self.settled.max(self.unconfirmed);
         for (what, before, last) in
             [("may or may not be stored", self.settled, sent), ("are lost", sent, self.read())]
         {
@@ -267,10 +269,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_lines_pass_and_all_keep_their_numbers() {
+    fn returns_only_complete_lines_including_bad_ones() {
         let mut splitter = LineSplitter::new(UTF_8);
-        let mut split = |piece: &[u8]| -> Vec<_> {
-            splitter.split(piece).into_iter().map(|line| (line.text, line.fault)).collect()
+        let mut split = |chunk: &[u8]| -> Vec<_> {
+            splitter.split(chunk).into_iter().map(|line| (line.text, line.fault)).collect()
         };
         assert_eq!(split(b"a\rb\r"), [(b"a".to_vec(), None), (b"b".to_vec(), None)]);
         assert_eq!(split(b"\nc"), []);

@@ -70,7 +70,7 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 
 impl ImportCommand {
     pub(in crate::client) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (imported, pipe) = if self.follow && follow::is_of_file(self) {
+        let (imported, pipe) = if self.follow && follow::is_file_input(self) {
             let pipe = Pipe::without_input(self);
             (follow::from_file(self, session, &pipe), pipe)
         } else if self.source.is_some() {
@@ -87,7 +87,7 @@ impl ImportCommand {
         let counts = &pipe.state().counts;
         let summary = counts.summary(&self.table);
         match imported {
-            Err(failure) if self.follow => Err(said(failure, &summary)),
+            Err(failure) if self.follow => Err(with_note(failure, &summary)),
             Ok(()) if counts.unknown > 0 => Err(Failure::new(Status::Unknown, summary)),
             Ok(()) if counts.has_faults() => Err(Failure::bad_file(summary)),
             imported => imported,
@@ -97,14 +97,14 @@ impl ImportCommand {
     fn import(&self, session: &mut Session, pipe: Option<&Pipe>) -> Result<(), Failure> {
         let rows = ImportRows::open(self, session, pipe)?;
         let notes = Rc::clone(&rows.start.notes);
-        if let Some(doubt) = &rows.start.header_warning {
-            terminal::warn(doubt);
+        if let Some(warning) = &rows.start.header_warning {
+            terminal::warn(warning);
         }
         let count = match self.batch {
-            Some(size) => self.in_batches(session, rows, size, pipe),
-            None => self.at_once(session, rows),
+            Some(size) => self.import_in_batches(session, rows, size, pipe),
+            None => self.import_atomically(session, rows),
         };
-        let count = count.map_err(|failure| self.with_way_to_create(failure))?;
+        let count = count.map_err(|failure| self.with_create_hint(failure))?;
         if let Some(pipe) = pipe
             && !self.is_in_batches()
         {
@@ -117,7 +117,7 @@ impl ImportCommand {
         Ok(())
     }
 
-    fn with_way_to_create(&self, mut failure: Failure) -> Failure {
+    fn with_create_hint(&self, mut failure: Failure) -> Failure {
         if !self.create && failure.text.contains(&format!("no such table: {} (", self.table)) {
             failure.text += ". Add --create to make the table from the input";
         }
@@ -164,12 +164,16 @@ impl ImportCommand {
     }
 
     /// Imports all rows in one transaction and returns their count.
-    fn at_once(&self, session: &mut Session, mut rows: ImportRows) -> Result<u64, Failure> {
-        let none = |failure: Failure| with(failure, "nothing was imported");
+    fn import_atomically(
+        &self,
+        session: &mut Session,
+        mut rows: ImportRows,
+    ) -> Result<u64, Failure> {
+        let nothing_imported = |failure: Failure| with_effect(failure, "nothing was imported");
         let mut inserts = InsertBuffer::default();
         while inserts.text.len() <= REQUEST_BYTES_MAX {
-            if !rows.next(&mut inserts).map_err(none)? {
-                match try_send(session, &rows, &inserts).map_err(none)? {
+            if !rows.next(&mut inserts).map_err(nothing_imported)? {
+                match try_send(session, &rows, &inserts).map_err(nothing_imported)? {
                     RowsSent::Stored(count) => return Ok(count),
                     // A node with little memory can still accept the same rows as a stream.
                     RowsSent::TooLarge(_) => break,
@@ -180,7 +184,7 @@ impl ImportCommand {
     }
 
     /// Imports the rows in transactions of up to `size` rows, and returns their total count.
-    fn in_batches(
+    fn import_in_batches(
         &self,
         session: &mut Session,
         mut rows: ImportRows,
@@ -188,30 +192,35 @@ impl ImportCommand {
         pipe: Option<&Pipe>,
     ) -> Result<u64, Failure> {
         let mut done = 0_u64;
-        let note = |done: u64| {
+        let record_progress = |done: u64| {
             interrupt::set_progress_message(format!("rows that are in {}: {done}", self.table));
         };
-        pipe.map_or_else(|| note(0), Pipe::begin_batches);
+        pipe.map_or_else(|| record_progress(0), Pipe::begin_batches);
         loop {
-            let so_far = |failure: Failure| with(failure, &format!("rows that are in: {done}"));
+            let with_progress =
+                |failure: Failure| with_effect(failure, &format!("rows that are in: {done}"));
             let mut inserts = InsertBuffer::default();
-            let has_more = Self::gather(&mut rows, &mut inserts, size, pipe).map_err(so_far)?;
+            let has_more =
+                Self::gather(&mut rows, &mut inserts, size, pipe).map_err(with_progress)?;
             if let Some(pipe) = pipe {
                 pipe.check_grace()?;
-                pipe.state().counts.in_doubt = rows.lines_done();
+                pipe.state().counts.unconfirmed = rows.lines_done();
             }
-            let all = done + inserts.count();
+            let total_if_stored = done + inserts.count();
             done += send(session, &rows, &inserts).map_err(|failure| {
                 if failure.status == Status::Unknown {
-                    return said(failure, &format!("rows that are in: {done} or {all}"));
+                    return with_note(
+                        failure,
+                        &format!("rows that are in: {done} or {total_if_stored}"),
+                    );
                 } else if let Some(pipe) = pipe {
-                    pipe.state().counts.in_doubt = 0;
+                    pipe.state().counts.unconfirmed = 0;
                 }
-                so_far(failure)
+                with_progress(failure)
             })?;
             match pipe {
                 Some(pipe) => pipe.settle(rows.lines_done(), inserts.count()),
-                None => note(done),
+                None => record_progress(done),
             }
             rows.create = None;
             if !has_more {
@@ -237,12 +246,12 @@ impl ImportCommand {
                 }
                 (Ok(true), _) => {}
                 (Ok(false), _) => return Ok(pipe.is_some_and(|pipe| !pipe.state().has_ended)),
-                (Err(why), Some(pipe))
-                    if why.status == Status::LocalFile && pipe.is_signalled() =>
+                (Err(error), Some(pipe))
+                    if error.status == Status::LocalFile && pipe.is_signalled() =>
                 {
                     return Ok(false);
                 }
-                (Err(why), _) => return Err(why),
+                (Err(error), _) => return Err(error),
             }
         }
         Ok(true)
@@ -283,9 +292,10 @@ fn try_send(
     if batch.is_empty() {
         return Ok(RowsSent::Stored(0));
     }
-    let asked = ["transaction".to_owned()];
-    let response = batch.post(session, "db/execute", &asked, SideEffect::Some)?;
-    let received = match (response.status, ResponseBody::of(response, SideEffect::Some)) {
+    let url_parameters = ["transaction".to_owned()];
+    let response = batch.post(session, "db/execute", &url_parameters, SideEffect::Some)?;
+    let received = match (response.status, ResponseBody::from_response(response, SideEffect::Some))
+    {
         (TOO_LARGE, Err(failure)) => return Ok(RowsSent::TooLarge(failure)),
         (_, received) => received?,
     };
@@ -293,7 +303,7 @@ fn try_send(
     let Some((index, error)) = results.error() else {
         return Ok(RowsSent::Stored(inserts.count()));
     };
-    let failure = rows.at(batch.line(index), &error.message);
+    let failure = rows.rejected_at(batch.line(index), &error.message);
     if error.cause == Some(SqlCause::MemoryLimit) {
         Ok(RowsSent::TooLarge(failure))
     } else {
@@ -302,11 +312,11 @@ fn try_send(
 }
 
 /// Appends the effect on the table to the message, unless the outcome is unknown.
-fn with(failure: Failure, what: &str) -> Failure {
-    if failure.status == Status::Unknown { failure } else { said(failure, what) }
+fn with_effect(failure: Failure, effect: &str) -> Failure {
+    if failure.status == Status::Unknown { failure } else { with_note(failure, effect) }
 }
 
-fn said(failure: Failure, what: &str) -> Failure {
+fn with_note(failure: Failure, note: &str) -> Failure {
     let Failure { status, text } = failure;
-    Failure { status, text: format!("{text} ({what})") }
+    Failure { status, text: format!("{text} ({note})") }
 }

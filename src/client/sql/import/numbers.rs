@@ -34,7 +34,7 @@ pub(super) struct NumberParser {
     has_points: bool,
     /// Whether a number like `1.234` has already been read with a decimal point, only because of
     /// `has_points`.
-    has_small: bool,
+    has_assumed_point: bool,
 }
 
 /// The decimal separator that a number's punctuation implies.
@@ -44,9 +44,9 @@ pub(super) enum SeparatorHint {
     Nothing,
     Decimal(Decimal),
     /// The comma may separate decimals or thousands, as in `1,234`.
-    CommaInDoubt,
+    AmbiguousComma,
     /// The point may separate decimals or thousands, as in `1.234`.
-    PointInDoubt,
+    AmbiguousPoint,
 }
 
 impl SeparatorHint {
@@ -62,7 +62,7 @@ pub(super) enum BadNumber {
         "the number {0:?} may have decimals or thousands: say which sign stands before the \
          decimals, with --decimal comma or --decimal point"
     )]
-    InDoubt(String),
+    Ambiguous(String),
     #[error(
         "the number {text:?} contradicts --decimal {other}: it fits --decimal {this}, and \
          --decimal as-is leaves numbers unchanged"
@@ -77,7 +77,7 @@ pub(super) enum BadNumber {
 
 impl NumberParser {
     pub(super) fn new(decimal: Option<Decimal>, has_points: bool) -> NumberParser {
-        NumberParser { decimal, is_given: decimal.is_some(), has_points, has_small: false }
+        NumberParser { decimal, is_given: decimal.is_some(), has_points, has_assumed_point: false }
     }
 
     /// Infers the file's decimal separator from an unambiguous number.
@@ -98,19 +98,19 @@ impl NumberParser {
         let text = ungrouped(text);
         let decimal = match (separator_hint(&text), self.decimal) {
             (SeparatorHint::Nothing, _) => return Ok(text),
-            (SeparatorHint::PointInDoubt, None) if self.has_points => {
-                self.has_small = true;
+            (SeparatorHint::AmbiguousPoint, None) if self.has_points => {
+                self.has_assumed_point = true;
                 return Ok(text);
             }
-            (SeparatorHint::CommaInDoubt | SeparatorHint::PointInDoubt, None) => {
-                return Err(BadNumber::InDoubt(text.into()));
+            (SeparatorHint::AmbiguousComma | SeparatorHint::AmbiguousPoint, None) => {
+                return Err(BadNumber::Ambiguous(text.into()));
             }
-            (SeparatorHint::CommaInDoubt | SeparatorHint::PointInDoubt, Some(known)) => known,
+            (SeparatorHint::AmbiguousComma | SeparatorHint::AmbiguousPoint, Some(known)) => known,
             (SeparatorHint::Decimal(implied), Some(known)) if implied != known => {
                 return Err(self.contradiction(text.into(), implied));
             }
-            (SeparatorHint::Decimal(Decimal::Comma), None) if self.has_small => {
-                return Err(BadNumber::InDoubt(text.into()));
+            (SeparatorHint::Decimal(Decimal::Comma), None) if self.has_assumed_point => {
+                return Err(BadNumber::Ambiguous(text.into()));
             }
             (SeparatorHint::Decimal(implied), _) => implied,
         };
@@ -178,14 +178,18 @@ fn separator_hint(text: &str) -> SeparatorHint {
         (1, 0) if has_exponent => SeparatorHint::Decimal(Decimal::Comma),
         (0, 1) if has_exponent => SeparatorHint::Decimal(Decimal::Point),
         _ if has_exponent => SeparatorHint::Nothing,
-        (1, 0) if is_grouped(digits, ',') => SeparatorHint::CommaInDoubt,
-        (0, 1) if is_grouped(digits, '.') => SeparatorHint::PointInDoubt,
+        (1, 0) if is_grouped(digits, ',') => SeparatorHint::AmbiguousComma,
+        (0, 1) if is_grouped(digits, '.') => SeparatorHint::AmbiguousPoint,
         (1, 0) => SeparatorHint::Decimal(Decimal::Comma),
         (0, 1) => SeparatorHint::Decimal(Decimal::Point),
         (0, _) if is_grouped(digits, '.') => SeparatorHint::Decimal(Decimal::Comma),
         (_, 0) if is_grouped(digits, ',') => SeparatorHint::Decimal(Decimal::Point),
-        (1, _) if is_grouped(before(digits, ','), '.') => SeparatorHint::Decimal(Decimal::Comma),
-        (_, 1) if is_grouped(before(digits, '.'), ',') => SeparatorHint::Decimal(Decimal::Point),
+        (1, _) if is_grouped(integer_part(digits, ','), '.') => {
+            SeparatorHint::Decimal(Decimal::Comma)
+        }
+        (_, 1) if is_grouped(integer_part(digits, '.'), ',') => {
+            SeparatorHint::Decimal(Decimal::Point)
+        }
         _ => SeparatorHint::Nothing,
     }
 }
@@ -197,7 +201,7 @@ fn is_exponent(text: &str) -> bool {
 }
 
 /// Returns the integer part, or an empty string if the fraction is not all digits.
-fn before(digits: &str, decimal: char) -> &str {
+fn integer_part(digits: &str, decimal: char) -> &str {
     let (whole, part) = digits.split_once(decimal).unwrap_or((digits, ""));
     if part.bytes().all(|byte| byte.is_ascii_digit()) { whole } else { "" }
 }
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_one_number_only_is_read() {
+    fn converts_unambiguous_numbers() {
         for (text, expected) in [
             ("2,50", "2.50"),
             ("-1.234,5", "-1234.5"),
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_two_is_told_by_the_others_or_by_the_caller() {
+    fn ambiguous_numbers_follow_other_numbers_or_the_option() {
         let some = |text: &str| Some(text.to_owned());
         assert_eq!(read(None, &["1,234"]), [None]);
         assert!(needs_conversion(b"1,234", None, true));
@@ -270,7 +274,7 @@ mod tests {
         assert_eq!(read(None, &["1.5", "2,50"]), [some("1.5"), None]);
     }
     #[test]
-    fn a_point_is_in_doubt_unless_the_form_or_another_number_tells() {
+    fn a_point_is_ambiguous_without_a_dialect_or_other_evidence() {
         let mut numbers = NumberParser::new(None, false);
         assert!(
             numbers
@@ -283,18 +287,18 @@ mod tests {
         numbers.learn("12,5");
         numbers.learn("12.5");
         assert_eq!(numbers.read("1.000").unwrap(), "1000");
-        let why = numbers.read("12.5").unwrap_err().to_string();
-        assert!(why.contains("others in the file fit --decimal comma"), "{why}");
+        let message = numbers.read("12.5").unwrap_err().to_string();
+        assert!(message.contains("others in the file fit --decimal comma"), "{message}");
     }
 
     #[test]
-    fn a_number_that_contradicts_the_option_is_said_to() {
-        for (given, text, why) in [
+    fn reports_a_number_that_contradicts_the_option() {
+        for (given, text, expected) in [
             (Decimal::Point, "2,5", "the number \"2,5\" contradicts --decimal point: it fits"),
             (Decimal::Comma, "2.5", "the number \"2.5\" contradicts --decimal comma: it fits"),
         ] {
-            let found = NumberParser::new(Some(given), false).read(text).unwrap_err().to_string();
-            assert!(found.starts_with(why), "{found}");
+            let message = NumberParser::new(Some(given), false).read(text).unwrap_err().to_string();
+            assert!(message.starts_with(expected), "{message}");
         }
     }
 }

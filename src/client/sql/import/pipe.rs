@@ -63,7 +63,7 @@ pub(super) struct PipeState {
     backlog: VecDeque<u8>,
     /// The text that has left the backlog but is not settled yet. `None` unless rows are stored in
     /// batches.
-    taken: Option<Vec<u8>>,
+    unsettled: Option<Vec<u8>>,
     /// For each chunk of input, its last line and its time of arrival in Unix milliseconds.
     arrivals: VecDeque<(u64, i64)>,
     /// How the input ended, once it has. A read returns this after the backlog is drained.
@@ -98,16 +98,16 @@ impl Pipe {
             return Ok(None);
         }
         let pipe = Pipe::without_input(import);
-        let (own, options) = (pipe.clone(), import.clone());
+        let (shared, options) = (pipe.clone(), import.clone());
         let read = move || {
-            let input = own.clone().until_signal(file);
+            let input = shared.clone().until_signal(file);
             let end = if options.follow {
-                own.fill_by_line(input, &options)
+                shared.fill_by_line(input, &options)
             } else {
-                own.fill(options.decoded(Box::new(input)))
+                shared.fill(options.decoded(Box::new(input)))
             };
-            own.state().end = Some(end);
-            own.wake();
+            shared.state().end = Some(end);
+            shared.wake();
         };
         os::spawn("pipe", read).map_err(failed)?;
         Ok(Some(pipe))
@@ -117,9 +117,9 @@ impl Pipe {
     /// backlog, because its lines wait in the file.
     pub(super) fn without_input(import: &ImportCommand) -> Pipe {
         let pipe = Pipe::default();
-        pipe.state().taken = import.is_in_batches().then(Vec::new);
-        let (own, import) = (pipe.clone(), import.clone());
-        interrupt::before_end(Box::new(move || own.stop(&import)));
+        pipe.state().unsettled = import.is_in_batches().then(Vec::new);
+        let (shared, import) = (pipe.clone(), import.clone());
+        interrupt::before_end(Box::new(move || shared.stop(&import)));
         pipe
     }
 
@@ -127,7 +127,7 @@ impl Pipe {
     fn fill(&self, mut text: impl Read) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         loop {
-            self.await_room(READ_BYTES);
+            self.await_capacity(READ_BYTES);
             match streams::read(&mut text, &mut buffer)? {
                 0 => return Ok(()),
                 count => self.push(&buffer[..count], false),
@@ -137,23 +137,23 @@ impl Pipe {
 
     /// Like `fill`, but moves only whole lines, each of which then ends with LF.
     fn fill_by_line(&self, mut input: impl Read, import: &ImportCommand) -> io::Result<()> {
-        let (mut buffer, mut piece, mut splitter) = (vec![0; READ_BYTES], Vec::new(), None);
+        let (mut buffer, mut chunk, mut splitter) = (vec![0; READ_BYTES], Vec::new(), None);
         let begin = |start: &[u8]| LineSplitter::new(lines::encoding_of(start, import.encoding));
         let end = loop {
-            self.await_room(BACKLOG_BYTES_MAX);
+            self.await_capacity(BACKLOG_BYTES_MAX);
             match streams::read(&mut input, &mut buffer) {
-                Ok(count @ 1..) => piece.extend_from_slice(&buffer[..count]),
+                Ok(count @ 1..) => chunk.extend_from_slice(&buffer[..count]),
                 end => break end.map(drop),
             }
-            if piece.iter().any(lines::is_line_end) || piece.len() > LINE_BYTES_MAX {
-                splitter.get_or_insert_with(|| begin(&piece));
+            if chunk.iter().any(lines::is_line_end) || chunk.len() > LINE_BYTES_MAX {
+                splitter.get_or_insert_with(|| begin(&chunk));
             }
             if let Some(splitter) = &mut splitter {
-                self.push_lines(splitter.split(&std::mem::take(&mut piece)), import);
+                self.push_lines(splitter.split(&std::mem::take(&mut chunk)), import);
             }
         };
-        let mut splitter = splitter.unwrap_or_else(|| begin(&piece));
-        splitter.split(&piece);
+        let mut splitter = splitter.unwrap_or_else(|| begin(&chunk));
+        splitter.split(&chunk);
         let (rest, number) = (splitter.rest(), self.state().counts.read() + 1);
         if !rest.text.is_empty() {
             self.push_lines(vec![rest], import);
@@ -216,7 +216,7 @@ impl Pipe {
     }
 
     /// Blocks while the backlog uses more than `bytes_max` bytes, unless a signal has arrived.
-    fn await_room(&self, bytes_max: usize) {
+    fn await_capacity(&self, bytes_max: usize) {
         let (mut state, mut has_warned) = (self.state(), false);
         while state.backlog.len() + state.arrivals.len() * size_of::<(u64, i64)>() > bytes_max
             && state.signalled_at.is_none()
@@ -283,8 +283,8 @@ impl Pipe {
     }
 
     /// Reports and counts a bad line that is skipped.
-    pub(super) fn leave_out(&self, why: &str) {
-        terminal::print_error(format_args!("{why} (the line is left out)"));
+    pub(super) fn leave_out(&self, message: &str) {
+        terminal::print_error(format_args!("{message} (the line is left out)"));
         self.state().counts.bad += 1;
     }
 
@@ -317,7 +317,7 @@ impl Pipe {
             state = self.wait(state, LINGER);
         }
         if !stores && state.has_ended {
-            state.counts.in_doubt = state.counts.read();
+            state.counts.unconfirmed = state.counts.read();
         }
         state.print_unsettled(import.input_name());
         interrupt::set_progress_message(state.counts.summary(&import.table));
@@ -370,19 +370,19 @@ impl Pipe {
 impl PipeState {
     /// Drops the retained text of the lines up to `line`, which are now settled.
     fn forget_up_to(&mut self, line: u64) {
-        let (Some(taken), end) = (&mut self.taken, self.counts.line_end()) else { return };
-        let settled = taken.split_inclusive(|byte| *byte == end).zip(self.counts.settled..line);
+        let (Some(unsettled), end) = (&mut self.unsettled, self.counts.line_end()) else { return };
+        let settled = unsettled.split_inclusive(|byte| *byte == end).zip(self.counts.settled..line);
         let bytes: usize = settled.map(|(text, _)| text.len()).sum();
-        taken.drain(..bytes);
+        unsettled.drain(..bytes);
     }
 
     /// Prints the lines that are not known to be stored. They exist nowhere else, so the service's
     /// log has to preserve them.
     fn print_unsettled(&mut self, name: &str) {
-        let (Some(mut text), end) = (self.taken.take(), self.counts.line_end()) else { return };
+        let (Some(mut text), end) = (self.unsettled.take(), self.counts.line_end()) else { return };
         text.extend(&self.backlog);
         for (line, number) in text.split(|byte| *byte == end).zip(self.counts.settled + 1..) {
-            let fate = if number <= self.counts.in_doubt { "in doubt" } else { "not stored" };
+            let fate = if number <= self.counts.unconfirmed { "in doubt" } else { "not stored" };
             let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line));
             if !line.is_empty() {
                 terminal::warn(format_args!("{name}:{number}: {fate}: {line}"));
@@ -419,8 +419,8 @@ impl Read for Pipe {
         state.linger.get_or_insert(LINGER);
         self.wake();
         let count = state.backlog.read(buffer)?;
-        if let Some(taken) = &mut state.taken {
-            taken.extend_from_slice(&buffer[..count]);
+        if let Some(unsettled) = &mut state.unsettled {
+            unsettled.extend_from_slice(&buffer[..count]);
         }
         Ok(count)
     }

@@ -91,14 +91,14 @@ impl CsvInserts {
                 }
                 return Err(CsvRowError::Unnamed(number));
             }
-            let is_shifted = self.is_spaced && !is_quoted;
-            let field = if is_shifted { field.trim_ascii_start() } else { field };
+            let has_padding = self.is_spaced && !is_quoted;
+            let field = if has_padding { field.trim_ascii_start() } else { field };
             statement.extend_from_slice(if index == 0 { b"" } else { b"," });
             // A blank field in a numeric column is NULL even if it is quoted, because some programs
             // quote every field. Only TSV reliably distinguishes empty text from NULL.
-            let is_nothing =
+            let is_blank_number =
                 field.trim_ascii().is_empty() && !self.is_tsv && self.types.is_number(index);
-            if is_nothing || (!is_quoted && field == self.null.as_bytes()) {
+            if is_blank_number || (!is_quoted && field == self.null.as_bytes()) {
                 statement.extend_from_slice(b"NULL");
                 continue;
             }
@@ -142,22 +142,22 @@ impl CsvInserts {
     /// Returns the first field that is a number in a numeric column, which suggests that the record
     /// is not a header.
     pub(super) fn first_value<'r>(&self, record: &'r CsvRecord) -> Option<&'r str> {
-        record.texts().find(|(index, text)| self.types.is_value(*index, text)).map(|it| it.1)
+        record.texts().find(|(index, text)| self.types.is_value(*index, text)).map(|field| field.1)
     }
 
     /// With `--columns`, the first line is discarded as the header. Returns a warning if that line,
     /// `record`, does not look like a header.
     pub(super) fn header_warning(&self, name: &str, record: &CsvRecord) -> Option<String> {
-        let said = format!("{name}:{}: this line was taken for names and left out", record.line);
+        let prefix = format!("{name}:{}: this line was taken for names and left out", record.line);
         if let Some(value) = self.first_value(record) {
             return Some(format!(
-                "{said}, but {value:?} looks like a value: with --no-header it is a row"
+                "{prefix}, but {value:?} looks like a value: with --no-header it is a row"
             ));
         }
         let names: Vec<_> = self.names.iter().map(String::as_str).collect();
         let has_name = record.texts().any(|(_, text)| columns::is_column(text.trim(), &names));
         (!has_name && record.filled().next().is_some()).then(|| {
-            format!("{said}: with --no-header it is a row, unless --skip-lines leaves it out")
+            format!("{prefix}: with --no-header it is a row, unless --skip-lines leaves it out")
         })
     }
 
@@ -174,8 +174,8 @@ impl CsvInserts {
     }
 }
 
-pub(super) fn names_needed(who: &str) -> Failure {
-    Failure::usage(format!("{who} needs the names of the columns: a header line, or --columns"))
+pub(super) fn names_needed(feature: &str) -> Failure {
+    Failure::usage(format!("{feature} needs the names of the columns: a header line, or --columns"))
 }
 
 pub(super) fn header_needed(name: &str) -> Failure {
@@ -184,8 +184,8 @@ pub(super) fn header_needed(name: &str) -> Failure {
 
 /// Returns the failure for numbers that need conversion when the column types could not be read
 /// because of `schema_error`.
-pub(super) fn types_needed(unread: &Failure) -> Failure {
+pub(super) fn types_needed(schema_error: &Failure) -> Failure {
     let what = "cannot see which columns hold numbers, and some have a comma or a point";
-    let text = format!("{unread} ({what}; --decimal as-is leaves numbers unchanged)");
-    Failure::new(unread.status, text)
+    let text = format!("{schema_error} ({what}; --decimal as-is leaves numbers unchanged)");
+    Failure::new(schema_error.status, text)
 }

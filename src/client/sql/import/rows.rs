@@ -83,8 +83,8 @@ impl ImportRows {
         }
         let target = match catalog::columns(session, &import.table) {
             // Fail now, because the import itself would wait and fail in the same way.
-            Err(why) if matches!(why.status, Status::Unreachable | Status::NotReady) => {
-                return Err(why);
+            Err(error) if matches!(error.status, Status::Unreachable | Status::NotReady) => {
+                return Err(error);
             }
             columns => columns,
         };
@@ -133,8 +133,8 @@ impl ImportRows {
     }
 
     /// Returns the failure for a row that the server rejected.
-    pub(super) fn at(&self, line: u64, why: &str) -> Failure {
-        Failure::refused(format!("{}:{line}: {why}", self.name))
+    pub(super) fn rejected_at(&self, line: u64, reason: &str) -> Failure {
+        Failure::refused(format!("{}:{line}: {reason}", self.name))
     }
 }
 
@@ -155,8 +155,8 @@ impl InsertBuffer {
 }
 
 /// Returns the failure for a malformed line of the file `name`.
-pub(super) fn bad(name: &str, line: u64, why: impl fmt::Display) -> Failure {
-    Failure::bad_file(format!("{name}:{line}: {why}"))
+pub(super) fn bad_line(name: &str, line: u64, reason: impl fmt::Display) -> Failure {
+    Failure::bad_file(format!("{name}:{line}: {reason}"))
 }
 
 /// Returns the input as UTF-8, with a progress bar.

@@ -10,11 +10,11 @@ use crate::util::utc;
 #[derive(Clone)]
 pub(super) struct ArrivalStamp {
     pub(super) column: String,
-    form: TimeForm,
+    form: TimestampFormat,
 }
 
 #[derive(Clone, Copy)]
-enum TimeForm {
+enum TimestampFormat {
     Seconds,
     SecondsWithFraction,
     /// The format of SQLite's `datetime('now', 'subsec')`.
@@ -23,10 +23,10 @@ enum TimeForm {
 
 /// Maps substrings of a declared type to a format. The first match wins, and any other type gets
 /// whole seconds.
-const FORMS: [(&[&str], TimeForm); 3] = [
-    (&["INT"], TimeForm::Seconds),
-    (&["CHAR", "CLOB", "TEXT", "DATE", "TIME"], TimeForm::Text),
-    (&["REAL", "FLOA", "DOUB"], TimeForm::SecondsWithFraction),
+const FORMS: [(&[&str], TimestampFormat); 3] = [
+    (&["INT"], TimestampFormat::Seconds),
+    (&["CHAR", "CLOB", "TEXT", "DATE", "TIME"], TimestampFormat::Text),
+    (&["REAL", "FLOA", "DOUB"], TimestampFormat::SecondsWithFraction),
 ];
 
 /// The input has its own value for the column of `--stamp`. SQLite would silently use only one of
@@ -48,7 +48,7 @@ impl ArrivalStamp {
         let declared =
             declared.map(|(_, declared)| declared.to_ascii_uppercase()).unwrap_or_default();
         let form = FORMS.iter().find(|(parts, _)| parts.iter().any(|part| declared.contains(part)));
-        let form = form.map_or(TimeForm::Seconds, |(_, form)| *form);
+        let form = form.map_or(TimestampFormat::Seconds, |(_, form)| *form);
         Ok(Self { column: column.to_owned(), form })
     }
 
@@ -65,9 +65,9 @@ impl ArrivalStamp {
     pub(super) fn push_value(&self, statement: &mut String, milliseconds: i64) {
         let (seconds, fraction) = (milliseconds / 1000, milliseconds % 1000);
         let value = match self.form {
-            TimeForm::Seconds => seconds.to_string(),
-            TimeForm::SecondsWithFraction => format!("{seconds}.{fraction:03}"),
-            TimeForm::Text => {
+            TimestampFormat::Seconds => seconds.to_string(),
+            TimestampFormat::SecondsWithFraction => format!("{seconds}.{fraction:03}"),
+            TimestampFormat::Text => {
                 let time = utc::civil(i128::from(seconds) * 1_000_000_000).unwrap_or_default();
                 format!("'{time}.{fraction:03}'").replace('T', " ")
             }

@@ -141,19 +141,20 @@ impl ValueConverter {
 
     /// Maps the fields to the columns in `names`, or to all columns if `names` is empty. Returns
     /// the names as they are spelled in the table, for use in SQL.
-    pub(super) fn choose(&mut self, names: &[String]) -> Vec<String> {
+    pub(super) fn map_fields(&mut self, names: &[String]) -> Vec<String> {
         let (mut names, all) = (names.to_vec(), self.names());
         for index in 0..names.len() {
             // Do not map two fields to one column, because SQLite would silently use only one of
             // them.
-            let is_free = |column: &&str| !names.iter().any(|it| it.eq_ignore_ascii_case(column));
+            let is_free =
+                |column: &&str| !names.iter().any(|name| name.eq_ignore_ascii_case(column));
             if let Some(column) = columns::find_column(&names[index], &all).filter(is_free) {
                 column.clone_into(&mut names[index]);
             }
         }
         let column = |name: &String| {
-            let found = self.table.iter().find(|other| other.name.eq_ignore_ascii_case(name));
-            found
+            let matched = self.table.iter().find(|other| other.name.eq_ignore_ascii_case(name));
+            matched
                 .cloned()
                 .unwrap_or_else(|| ImportColumn { name: name.clone(), kind: ColumnKind::Other })
         };
@@ -250,8 +251,8 @@ impl ValueConverter {
         {
             return Err(ConversionError::Base64 { column: self.fields[index].name.clone() });
         }
-        let is_nothing = text.is_empty() && kind != Some(ColumnKind::Number);
-        Ok(is_nothing || self.fits(index, text)? || self.keeps_misfit(index, text, line)?)
+        let is_allowed_empty = text.is_empty() && kind != Some(ColumnKind::Number);
+        Ok(is_allowed_empty || self.fits(index, text)? || self.keeps_misfit(index, text, line)?)
     }
 
     /// Whether the column at `index` holds dates.
@@ -362,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_known_by_their_names() {
+    fn classifies_declared_types() {
         for (declared, kind) in [
             ("INTEGER", ColumnKind::Number),
             ("double precision", ColumnKind::Number),
@@ -384,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_counted() {
+    fn counts_values_that_do_not_fit_their_column() {
         let mut types =
             ValueConverter::new(NumberParser::new(None, true), Some(MismatchPolicy::Keep));
         let kinds = [ColumnKind::Number, ColumnKind::Boolean, ColumnKind::Date];
@@ -409,9 +410,9 @@ mod tests {
         {
             assert_eq!(types.read(index, text, line).unwrap().unwrap(), text);
         }
-        let said = types.notes().borrow().to_string();
-        assert!(said.starts_with("4 values do not fit"), "{said}");
-        assert!(said.ends_with("the first is \"$2.50\" on line 3"), "{said}");
+        let message = types.notes().borrow().to_string();
+        assert!(message.starts_with("4 values do not fit"), "{message}");
+        assert!(message.ends_with("the first is \"$2.50\" on line 3"), "{message}");
         assert!(types.is_value(0, "1,234") && types.is_value(2, "2020-01-02"));
         assert!(types.is_value(3, "1") && !types.is_value(0, "id") && !types.is_value(3, ""));
         types.numbers = NumberParser::new(None, true);

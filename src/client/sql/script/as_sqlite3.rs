@@ -90,7 +90,7 @@ impl ScriptRunner<'_> {
     fn run_command_line(&mut self, line: &CommandLine<'_>) -> Result<(), Failure> {
         match line.init.map(|path| self.open_file(&[path.to_owned()])) {
             Some(Ok(input)) => interpreter::run(self, input)?,
-            Some(Err(failure)) => self.give_up(Failure::refused(failure.text))?,
+            Some(Err(failure)) => self.stop_or_report(Failure::refused(failure.text))?,
             None => {}
         }
         for option in &line.options {
@@ -118,7 +118,7 @@ impl ScriptRunner<'_> {
 
     /// Handles one statement by the rules of `sqlite3`. The client itself handles `VACUUM INTO` and
     /// the pragmas that only tune a local file.
-    pub(super) fn take_as_sqlite3(&mut self, mut statement: InputStatement) -> Result<(), Failure> {
+    pub(super) fn add_as_sqlite3(&mut self, mut statement: InputStatement) -> Result<(), Failure> {
         let (refusal, class) = (self.refusal(&statement), statement.class);
         let begins = class.begins() && !self.nesting.is_open();
         let is_copy = copies::is_vacuum_into(&statement);
@@ -177,7 +177,7 @@ impl ScriptRunner<'_> {
         let what = match class {
             StatementClass::Attach => "ATTACH or DETACH",
             StatementClass::Explain => "EXPLAIN",
-            StatementClass::Pragma => return self.pragma_refusal(Pragma::of(sql)?),
+            StatementClass::Pragma => return self.pragma_refusal(Pragma::parse(sql)?),
             _ if !self.is_read_only => return None,
             _ if creates_temporary(sql) => "a temporary object with -readonly",
             _ => return class.is_write().then(read_only),
@@ -209,11 +209,11 @@ fn argument(name: &str, text: &str) -> Input {
     let is_command = text.starts_with('.');
     let mut kind = if is_command { ItemKind::Command } else { ItemKind::Statement };
     let mut items = Vec::new();
-    for piece in if is_command { vec![text] } else { Splitter::pieces(text) } {
-        let start = piece.as_ptr().addr() - text.as_ptr().addr() + first_word(piece).unwrap_or(0);
+    for sql in if is_command { vec![text] } else { Splitter::pieces(text) } {
+        let start = sql.as_ptr().addr() - text.as_ptr().addr() + first_word(sql).unwrap_or(0);
         let line = 1 + count_lines(&text.as_bytes()[..start]);
-        items.push(Ok(InputItem { kind, text: piece.to_owned(), line }));
+        items.push(Ok(InputItem { kind, text: sql.to_owned(), line }));
         kind = ItemKind::Joined;
     }
-    Input::of_items(name, Box::new(items.into_iter()))
+    Input::from_items(name, Box::new(items.into_iter()))
 }

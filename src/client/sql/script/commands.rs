@@ -62,35 +62,36 @@ const ALWAYS_OFF: [&str; 5] = ["changes", "echo", "eqp", "stats", "timer"];
 
 impl ScriptRunner<'_> {
     pub(super) fn run_command(&mut self, text: &str, line: u64) -> Result<(), Failure> {
-        let words = words::split(&text[1..]).map_err(|failure| self.at(line, &failure))?;
+        let words = words::split(&text[1..]).map_err(|failure| self.at_line(line, &failure))?;
         let Some((name, words)) = words.split_first() else { return Ok(()) };
-        let found =
-            COMMANDS.iter().find(|it| name.len() >= it.1 && it.0.starts_with(name.as_str()));
-        let action = found.map(|it| it.2);
+        let command = COMMANDS
+            .iter()
+            .find(|entry| name.len() >= entry.1 && entry.0.starts_with(name.as_str()));
+        let action = command.map(|entry| entry.2);
         let uses_data = matches!(action, Some(DotAction::Reads(_) | DotAction::Writes(_)));
         if uses_data {
-            self.sender.note_command();
-            if self.script.transaction && self.begun.is_none() {
-                self.begin_whole(line)?;
+            self.sender.record_command();
+            if self.script.transaction && self.transaction_line.is_none() {
+                self.begin_wrapping_transaction(line)?;
             }
         }
         // Do not split a transaction into several requests if the command cannot observe the
         // difference.
         let is_setting = is_shell_setting(text);
-        let can_wait = match found {
+        let can_wait = match command {
             Some(("quit" | "exit", ..)) | None => true,
             Some(_) => is_setting && !self.pending.may_have_rows(),
         };
-        let is_in_order = (self.begun.is_some() && can_wait) || self.send_early()?;
+        let is_in_order = (self.transaction_line.is_some() && can_wait) || self.send_early()?;
         self.flush()?;
-        let starts_program = matches!(found, Some(("import" | "once" | "output", ..)))
+        let starts_program = matches!(command, Some(("import" | "once" | "output", ..)))
             && words.iter().any(|word| word.starts_with('|'));
         let ran = match action {
             _ if starts_program && !self.is_sqlite3 => {
                 Err(Failure::usage("`script` starts no programs: use `quorlite sqlite3`"))
             }
             None if ALWAYS_OFF.contains(&name.as_str())
-                && matches!(words, [it] if !words::boolean(it)) =>
+                && matches!(words, [word] if !words::boolean(word)) =>
             {
                 Ok(())
             }
@@ -98,12 +99,12 @@ impl ScriptRunner<'_> {
             _ if !is_in_order => Err(Failure::usage(format!(
                 ".{name} cannot run inside a transaction that must be one request"
             ))),
-            _ if uses_data && self.begun.is_some() && self.is_skipping => Ok(()),
+            _ if uses_data && self.transaction_line.is_some() && self.is_skipping => Ok(()),
             Some(DotAction::Format(run)) => self.set_format(run, words),
             Some(DotAction::Writes(_)) if self.is_read_only => Err(read_only()),
             Some(DotAction::Reads(run)) => run(&mut self.context(), words),
             Some(DotAction::Writes(run)) => {
-                self.run_write(run, words, matches!(found, Some(("restore", ..))))
+                self.run_write(run, words, matches!(command, Some(("restore", ..))))
             }
             Some(DotAction::Control(run)) => run(self, words),
             Some(DotAction::ReadFile) => match self.open_file(words) {
@@ -142,7 +143,7 @@ impl ScriptRunner<'_> {
         }
         if is_setting && !self.is_sqlite3 {
             // For compatibility, because released versions of `script` accept these lines.
-            terminal::warn(format!("{}; the line is skipped", self.at(line, &failure)));
+            terminal::warn(format!("{}; the line is skipped", self.at_line(line, &failure)));
             return Ok(());
         }
         if self.is_sqlite3 && matches!(failure.status, Status::LocalFile | Status::BadFile) {
@@ -194,7 +195,7 @@ impl ScriptRunner<'_> {
             mode: &mut self.mode,
             redirect: &mut self.redirect,
             keeps_going: &mut self.script.keep_going,
-            is_all_or_nothing: self.begun.is_some(),
+            is_all_or_nothing: self.transaction_line.is_some(),
         }
     }
 }

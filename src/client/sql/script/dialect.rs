@@ -34,19 +34,19 @@ impl Dialect for ScriptRunner<'_> {
         if self.is_sqlite3 || !self.parameters.is_empty() {
             statement.arguments = self.parameters.arguments(&statement.sql);
         }
-        let is_sent = self.sender.follow_schema(&mut statement);
+        let is_sent = self.sender.track_schema(&mut statement);
         match statement.class {
             StatementClass::Blank => Ok(()),
             _ if !is_sent => Ok(()),
-            _ if self.is_sqlite3 => self.take_as_sqlite3(statement),
-            _ => self.take_from_file(statement),
+            _ if self.is_sqlite3 => self.add_as_sqlite3(statement),
+            _ => self.add_file_statement(statement),
         }
     }
 
     fn catch_up(&mut self) -> Result<(), Failure> {
         // Errors report the name of the file that is running, so a nested file must leave no
         // statements pending.
-        if self.begun.is_none() || self.input.depth > 0 {
+        if self.transaction_line.is_none() || self.input.depth > 0 {
             self.send_early_or_fail(self.line)?;
         }
         Ok(self.flush()?)
@@ -60,12 +60,12 @@ impl ScriptRunner<'_> {
 
     fn send_early_or_fail(&mut self, line: u64) -> Result<(), Failure> {
         let text = ".read and .once cannot run inside a transaction that must be one request";
-        if self.send_early()? { Ok(()) } else { Err(self.at(line, &Failure::usage(text))) }
+        if self.send_early()? { Ok(()) } else { Err(self.at_line(line, &Failure::usage(text))) }
     }
 
     /// Closes the session and the output, and returns the outcome of the whole script. After
     /// `.exit` with a nonzero status, exits the process instead.
-    pub(super) fn finish(mut self, ran: Result<(), Failure>) -> Result<(), Failure> {
+    pub(super) fn finish(mut self, result: Result<(), Failure>) -> Result<(), Failure> {
         self.sender.stream.close(&mut self.session.client);
         let closed = self.redirect.close().and(self.flush());
         if let Some(status) = self.exit_status {
@@ -75,7 +75,7 @@ impl ScriptRunner<'_> {
             // Exit directly, because `Status` cannot represent an arbitrary exit status.
             signal_hook::low_level::exit(status);
         }
-        ran?;
+        result?;
         closed?;
         if self.has_failed { Err(Failure::silent(Status::Refused)) } else { Ok(()) }
     }

@@ -125,15 +125,15 @@ struct ScriptRunner<'a> {
     nesting: TransactionNesting,
     /// The line on which the open transaction began. The statements in `pending` belong to that
     /// transaction.
-    begun: Option<u64>,
+    transaction_line: Option<u64>,
     /// Whether the open transaction has failed, so that its remaining statements are skipped.
     is_skipping: bool,
     /// Whether the last statement failed, so that `quorlite sqlite3` skips the rest of its line.
     skips_line: bool,
     /// The progress that has been committed.
-    done: ScriptProgress,
+    committed: ScriptProgress,
     /// The progress including the statements of the open transaction.
-    drafted: ScriptProgress,
+    executed: ScriptProgress,
     has_failed: bool,
     has_quit: bool,
     /// The argument of `.exit`.
@@ -149,7 +149,7 @@ impl ScriptCommand {
         warn_of_changed_dump(self.file.as_ref(), session.terminal);
         let source = InputFile::open(&self.file)?;
         let progress = source.show(session.terminal, "running");
-        let mut runner = ScriptRunner::new(session, self.rules.clone(), PragmaRule::OfFile);
+        let mut runner = ScriptRunner::new(session, self.rules.clone(), PragmaRule::FromFile);
         (runner.style, runner.url_parameters, runner.progress) = (style, url_parameters, progress);
         runner.sender.stream.is_wrapped = self.rules.transaction;
         let ran = runner.run(source.into_input(Syntax::Script));
@@ -166,7 +166,7 @@ pub(super) fn run_for_execute(
 ) -> Result<(), Failure> {
     let (style, transaction) = (printing.style(session)?, errors == ErrorRule::ALL_OR_NOTHING);
     let rules = ScriptRules { transaction, keep_going: !transaction, ..ScriptRules::default() };
-    let mut runner = ScriptRunner::new(session, rules, PragmaRule::OfFile);
+    let mut runner = ScriptRunner::new(session, rules, PragmaRule::FromFile);
     printing.add_to(&style, &mut runner.url_parameters);
     (runner.style, runner.sender.stream.is_wrapped) = (style, transaction);
     let ran = runner.run(input.without_commands());
@@ -194,11 +194,11 @@ impl<'a> ScriptRunner<'a> {
             file_transaction: FileTransaction::default(),
             pending: PendingStatements::default(),
             nesting: TransactionNesting::default(),
-            begun: None,
+            transaction_line: None,
             is_skipping: false,
             skips_line: false,
-            done: ScriptProgress::default(),
-            drafted: ScriptProgress::default(),
+            committed: ScriptProgress::default(),
+            executed: ScriptProgress::default(),
             has_failed: false,
             has_quit: false,
             exit_status: None,
@@ -210,37 +210,37 @@ impl<'a> ScriptRunner<'a> {
         // Set the name here too, so that errors after the end of the input still report the file.
         self.input.name.clone_from(&input.name);
         interpreter::run(self, input)?;
-        match self.begun {
+        match self.transaction_line {
             Some(_) if self.script.transaction => {
                 self.push_in_transaction(InputStatement::new("COMMIT".to_owned(), self.line))?;
             }
             Some(line) => {
                 let text = "this transaction has no COMMIT: nothing of it was done";
-                return Err(self.at(line, &Failure::refused(text)));
+                return Err(self.at_line(line, &Failure::refused(text)));
             }
             None => {}
         }
         self.sender.end_input(self.session)
     }
 
-    fn take_from_file(&mut self, statement: InputStatement) -> Result<(), Failure> {
+    fn add_file_statement(&mut self, statement: InputStatement) -> Result<(), Failure> {
         if self.script.transaction
             && let Some(sql) = self.file_transaction.follow(statement.class)
         {
-            self.take(InputStatement::new(sql.to_owned(), statement.line))?;
+            self.add_statement(InputStatement::new(sql.to_owned(), statement.line))?;
         }
-        if self.sender.admit(&statement) { self.take(statement) } else { Ok(()) }
+        if self.sender.admit(&statement) { self.add_statement(statement) } else { Ok(()) }
     }
 
     /// Adds a statement to the pending request, and handles the beginning and end of transactions.
     /// A misplaced BEGIN, COMMIT or ROLLBACK is refused without being sent.
-    fn take(&mut self, statement: InputStatement) -> Result<(), Failure> {
-        let (is_whole, is_open) = (self.script.transaction, self.begun.is_some());
+    fn add_statement(&mut self, statement: InputStatement) -> Result<(), Failure> {
+        let (is_wrapped, is_open) = (self.script.transaction, self.transaction_line.is_some());
         let mistake = match statement.class {
-            class if is_whole && (class.is_begin() || class == StatementClass::Commit) => {
+            class if is_wrapped && (class.is_begin() || class == StatementClass::Commit) => {
                 return Ok(());
             }
-            StatementClass::Rollback if is_whole => {
+            StatementClass::Rollback if is_wrapped => {
                 "ROLLBACK is not allowed in a script run with --transaction"
             }
             class if is_open && class.is_begin() => {
@@ -251,8 +251,8 @@ impl<'a> ScriptRunner<'a> {
             }
             _ if is_open => return self.push_in_transaction(statement),
             StatementClass::ForeignKeys(_) => return self.push_autocommit(statement),
-            _ if is_whole => {
-                self.begin_whole(statement.line)?;
+            _ if is_wrapped => {
+                self.begin_wrapping_transaction(statement.line)?;
                 return self.push_in_transaction(statement);
             }
             class if class.begins() => return self.begin(statement),
@@ -264,7 +264,7 @@ impl<'a> ScriptRunner<'a> {
             self.take_pending();
             return self.fail(statement.line, &Failure::refused(mistake));
         }
-        self.give_up(self.at(statement.line, &Failure::refused(mistake)))
+        self.stop_or_report(self.at_line(statement.line, &Failure::refused(mistake)))
     }
 
     fn begin(&mut self, statement: InputStatement) -> Result<(), Failure> {
@@ -272,12 +272,13 @@ impl<'a> ScriptRunner<'a> {
         // `check_rest` must know that the following statements are in a transaction.
         self.nesting.follow(statement.class, &statement.sql);
         self.send()?;
-        (self.begun, self.nesting) = (Some(statement.line), TransactionNesting::default());
+        (self.transaction_line, self.nesting) =
+            (Some(statement.line), TransactionNesting::default());
         self.push_in_transaction(statement)
     }
 
     /// Begins the transaction of `--transaction`.
-    fn begin_whole(&mut self, line: u64) -> Result<(), Failure> {
+    fn begin_wrapping_transaction(&mut self, line: u64) -> Result<(), Failure> {
         self.begin(InputStatement::new("BEGIN".to_owned(), line))
     }
 
@@ -307,7 +308,7 @@ impl<'a> ScriptRunner<'a> {
         }
         if !self.nesting.is_open() {
             let sent = self.send();
-            (self.begun, self.is_skipping) = (None, false);
+            (self.transaction_line, self.is_skipping) = (None, false);
             return sent;
         }
         if self.is_transaction_full() { self.send() } else { Ok(()) }
@@ -316,7 +317,7 @@ impl<'a> ScriptRunner<'a> {
     fn is_transaction_full(&self) -> bool {
         self.pending.bytes > TRANSACTION_BYTES_MAX
             || self.pending.count >= TRANSACTION_STATEMENTS_MAX
-            || (self.pending.lacks_room()
+            || (self.pending.is_disk_full()
                 && !self.script.transaction
                 && !self.sender.stream.is_unsupported)
     }
@@ -335,7 +336,7 @@ impl<'a> ScriptRunner<'a> {
         }
         // Inside a file that `.read` has opened, the enclosing files cannot be checked.
         if self.input.depth > 0 {
-            return Err(self.at(unsent[0].line, &SendError::NoSessions.into()));
+            return Err(self.at_line(unsent[0].line, &SendError::NoSessions.into()));
         }
         let name = self.input.name.clone();
         let mut has_written = false;
@@ -352,11 +353,13 @@ impl<'a> ScriptRunner<'a> {
                 "{name}:{}: {} needs a session, and this server has none, so nothing from line {} \
                  on was run: upgrade all nodes, or run the file with --transaction",
                 statement.line,
-                need.in_words(),
+                need.description(),
                 unsent[0].line
             )))
         };
-        unsent.iter().try_for_each(|statement| check(statement, self.begun.is_some()))?;
+        unsent
+            .iter()
+            .try_for_each(|statement| check(statement, self.transaction_line.is_some()))?;
         let mut nesting = self.nesting.clone();
         self.input.check_rest(&mut |statement| {
             nesting.follow(statement.class, &statement.sql);
@@ -366,7 +369,7 @@ impl<'a> ScriptRunner<'a> {
 
     /// Returns `failure` as an error, which ends the script. With `--keep-going`, an SQL error or a
     /// refusal is only printed.
-    fn give_up(&mut self, failure: Failure) -> Result<(), Failure> {
+    fn stop_or_report(&mut self, failure: Failure) -> Result<(), Failure> {
         if !self.script.keep_going || failure.status != Status::Refused {
             return Err(failure);
         }
@@ -376,7 +379,7 @@ impl<'a> ScriptRunner<'a> {
     }
 
     /// Prefixes the failure with the file name and `line`.
-    fn at(&self, line: u64, failure: &Failure) -> Failure {
+    fn at_line(&self, line: u64, failure: &Failure) -> Failure {
         Failure::new(failure.status, format!("{}:{line}: {}", self.input.name, failure.text))
     }
 }

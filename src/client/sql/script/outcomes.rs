@@ -30,8 +30,8 @@ impl ScriptRunner<'_> {
         while !rest.is_empty() && !self.is_skipping {
             rest = &rest[self.run_first(rest)?..];
             if !self.sender.stream.is_open {
-                self.done = self.drafted;
-                let ScriptProgress { statements, line } = self.done;
+                self.committed = self.executed;
+                let ScriptProgress { statements, line } = self.committed;
                 let (is, name) = (if statements == 1 { " is" } else { "s are" }, &self.input.name);
                 let note = format!("{name}: {statements} statement{is} done, up to line {line}");
                 interrupt::set_progress_message(note);
@@ -43,13 +43,13 @@ impl ScriptRunner<'_> {
     /// Sends all pending statements before their request is complete. Returns false, and sends
     /// nothing, if their transaction must be a single request.
     pub(super) fn send_early(&mut self) -> Result<bool, Failure> {
-        let is_one_request = self.begun.is_some()
+        let is_one_request = self.transaction_line.is_some()
             && self.sender.needs_one_request(&self.pending.list, !self.nesting.is_open());
         if is_one_request { Ok(false) } else { self.send().map(|()| true) }
     }
 
     fn error_rule(&self) -> ErrorRule {
-        match self.begun {
+        match self.transaction_line {
             Some(_) => ErrorRule::FailTransaction { is_complete: !self.nesting.is_open() },
             // Not for `quorlite sqlite3`, which must skip the rest of a failed line before it
             // continues.
@@ -74,7 +74,7 @@ impl ScriptRunner<'_> {
         };
         let SentRequest { count, replies } = self.sender.send(self.session, unsent, options);
         let sent = &unsent[..count];
-        let answered = match replies {
+        let result = match replies {
             Ok(replies) => {
                 if self.is_sqlite3 && replies.has_failed_in_session() {
                     self.end_if_transaction_is_lost(&sent[count - 1]);
@@ -94,13 +94,13 @@ impl ScriptRunner<'_> {
             Err(SendError::TooLarge(failure)) if !self.is_sqlite3 => {
                 return self.fail(sent[0].line, &failure).map(|()| count);
             }
-            Err(SendError::Unsendable(line, failure)) => return Err(self.at(line, &failure)),
+            Err(SendError::Unsendable(line, failure)) => return Err(self.at_line(line, &failure)),
             // The session may be gone, so the script stops even with `--keep-going`.
-            Err(error) => return Err(self.at_all(sent, &error.into())),
+            Err(error) => return Err(self.at_lines(sent, &error.into())),
         };
-        if let Err(failure) = answered {
-            self.drafted = self.done;
-            self.give_up(self.at_all(sent, &failure))?;
+        if let Err(failure) = result {
+            self.executed = self.committed;
+            self.stop_or_report(self.at_lines(sent, &failure))?;
         }
         Ok(count)
     }
@@ -113,17 +113,17 @@ impl ScriptRunner<'_> {
         statement: &InputStatement,
     ) -> Result<(), Failure> {
         match outcome {
-            StatementReply::Failed(why) if statement.stored.is_some() => {
+            StatementReply::Failed(error) if statement.stored.is_some() => {
                 let (rows, done) =
                     (unfold(slice::from_ref(statement))?, self.sender.stream.stored_rows_done);
-                self.drafted.statements += done;
-                self.fail(rows[done].line, &why.failure())?;
+                self.executed.statements += done;
+                self.fail(rows[done].line, &error.failure())?;
                 return self.send_all(&rows[done + 1..]);
             }
-            StatementReply::Failed(why) => {
-                return self.fail(statement.line, &why.failure());
+            StatementReply::Failed(error) => {
+                return self.fail(statement.line, &error.failure());
             }
-            _ if statement.class == StatementClass::Rollback => self.drafted = self.done,
+            _ if statement.class == StatementClass::Rollback => self.executed = self.committed,
             _ if statement.is_begin_or_end() => {}
             StatementReply::Rows(rows) => {
                 self.progress.borrow_mut().take();
@@ -138,14 +138,14 @@ impl ScriptRunner<'_> {
                     printing::report_loss_and_timing(self.session, printer, &self.style, rows);
                 }
             }
-            StatementReply::WriteCounts(done) => {
-                printing::print_seconds(self.session, done.seconds);
+            StatementReply::WriteCounts(counts) => {
+                printing::print_seconds(self.session, counts.seconds);
             }
         }
-        let goes_on = matches!(outcome, StatementReply::Rows(rows) if rows.has_more);
-        if !goes_on && !statement.class.is_read() && !statement.is_begin_or_end() {
-            self.drafted = ScriptProgress {
-                statements: self.drafted.statements + statement.count(),
+        let has_more = matches!(outcome, StatementReply::Rows(rows) if rows.has_more);
+        if !has_more && !statement.class.is_read() && !statement.is_begin_or_end() {
+            self.executed = ScriptProgress {
+                statements: self.executed.statements + statement.count(),
                 line: statement.last_line(),
             };
         }
@@ -155,30 +155,30 @@ impl ScriptRunner<'_> {
     /// Handles the error of one statement. In `script`, an open transaction is rolled back, and its
     /// remaining statements are skipped.
     pub(super) fn fail(&mut self, line: u64, failure: &Failure) -> Result<(), Failure> {
-        let mut failure = self.at(line, failure);
-        if self.begun.is_none() {
+        let mut failure = self.at_line(line, failure);
+        if self.transaction_line.is_none() {
             self.skips_line = true;
-            return self.give_up(failure);
+            return self.stop_or_report(failure);
         }
         failure.text.push_str(" (nothing of the transaction was done)");
-        self.give_up(failure)?;
-        (self.is_skipping, self.drafted) = (true, self.done);
+        self.stop_or_report(failure)?;
+        (self.is_skipping, self.executed) = (true, self.committed);
         if self.sender.roll_back(self.session).is_err() || self.sender.stream.is_open {
             let text = "the session is lost, so the rest of the script was not run";
-            return Err(self.at(line, &Failure::refused(text)));
+            return Err(self.at_line(line, &Failure::refused(text)));
         }
         Ok(())
     }
 
     /// Adds the line range of `statements` to a failure that concerns their whole request.
-    fn at_all(&self, statements: &[InputStatement], failure: &Failure) -> Failure {
-        let mut inner = statements.iter().filter(|it| !it.is_begin_or_end());
+    fn at_lines(&self, statements: &[InputStatement], failure: &Failure) -> Failure {
+        let mut inner = statements.iter().filter(|statement| !statement.is_begin_or_end());
         let first = inner.clone().next().unwrap_or(&statements[0]).line;
         let text =
             match inner.next_back().map(InputStatement::last_line).filter(|last| *last != first) {
                 Some(last) => format!("lines {first} to {last}: {}", failure.text),
                 None => failure.text.clone(),
             };
-        self.at(first, &Failure::new(failure.status, text))
+        self.at_line(first, &Failure::new(failure.status, text))
     }
 }

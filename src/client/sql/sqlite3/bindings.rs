@@ -44,7 +44,7 @@ impl ScriptParameters {
             // There is no table to create.
             ["init"] => {}
             ["clear"] => self.0.clear(),
-            ["unset", name] => self.0.retain(|it| it.name != name),
+            ["unset", name] => self.0.retain(|parameter| parameter.name != name),
             ["set", name, value] => match self.set(context, name, value) {
                 // A value that is not a valid expression is treated as text.
                 Err(failure) if failure.status == Status::Refused => {
@@ -53,7 +53,7 @@ impl ScriptParameters {
                 other => other?,
             },
             ["list"] => {
-                let longest = self.0.iter().map(|it| it.name.chars().count()).max();
+                let longest = self.0.iter().map(|parameter| parameter.name.chars().count()).max();
                 let width = longest.unwrap_or(0).min(NAME_COLUMNS_MAX);
                 for ScriptParameter { name, literal, .. } in &self.0 {
                     writeln!(context.out(), "{name:width$} {literal}")?;
@@ -78,11 +78,11 @@ impl ScriptParameters {
         let sql = format!("WITH p(v) AS MATERIALIZED (VALUES({value})) SELECT v, quote(v) FROM p");
         context.query(&sql, &mut |_, rows| {
             let Some([value, literal]) = rows.values.iter().next() else { return Ok(()) };
-            let CellValue::Text(literal) = CellValue::of(literal) else {
+            let CellValue::Text(literal) = CellValue::from_json(literal) else {
                 return Err(unsupported("a parameter that is not UTF-8"));
             };
             let typed = |kind: &str| format!(r#"{{"type":"{kind}","value":{value}}}"#);
-            let json = match CellValue::of(value) {
+            let json = match CellValue::from_json(value) {
                 CellValue::Null => NULL.to_owned(),
                 CellValue::Number(_) if literal.parse::<i64>().is_ok() => {
                     format!(r#"{{"type":"integer","value":"{literal}"}}"#)
@@ -93,10 +93,10 @@ impl ScriptParameters {
                 }
                 _ => typed("text"),
             };
-            self.0.retain(|it| it.name != name);
-            let place = self.0.partition_point(|it| it.name.as_str() < name);
+            self.0.retain(|parameter| parameter.name != name);
+            let index = self.0.partition_point(|parameter| parameter.name.as_str() < name);
             let (name, literal) = (name.to_owned(), literal.into_owned());
-            self.0.insert(place, ScriptParameter { name, json, literal });
+            self.0.insert(index, ScriptParameter { name, json, literal });
             Ok(())
         })
     }
@@ -123,9 +123,9 @@ impl ScriptParameters {
                 names.push(name.to_owned());
             }
         }
-        let find = |name: &String| self.0.iter().find(|it| it.name == *name);
+        let find = |name: &String| self.0.iter().find(|parameter| parameter.name == *name);
         let values: Vec<&str> =
-            names.iter().map(|name| find(name).map_or(NULL, |it| &it.json)).collect();
+            names.iter().map(|name| find(name).map_or(NULL, |parameter| &parameter.json)).collect();
         (!values.is_empty()).then(|| values.join(","))
     }
 }

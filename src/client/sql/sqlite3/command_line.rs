@@ -62,7 +62,7 @@ impl<'w> CommandLine<'w> {
     /// refused.
     fn read_file_name(&mut self, file: &str) -> Result<(), Failure> {
         let (path, query) = placeholder::path_and_query(file);
-        let has = |pair: &str| query.split('&').any(|it| it == pair);
+        let has = |pair: &str| query.split('&').any(|parameter| parameter == pair);
         if matches!(&*path, "" | ":memory:") || has("mode=memory") || has("vfs=memdb") {
             return Err(Failure::usage(
                 "without a file's name, or with :memory:, a script expects an empty database of \
@@ -76,7 +76,8 @@ impl<'w> CommandLine<'w> {
 
     /// Returns when this invocation reads standard input, judging by its commands.
     pub(super) fn input_use(&self) -> InputUse {
-        let commands = self.options.iter().filter(|it| it.0 == "cmd").filter_map(|it| it.1);
+        let commands =
+            self.options.iter().filter(|option| option.0 == "cmd").filter_map(|option| option.1);
         let mut work = self.init.into_iter().chain(commands).chain(self.arguments.iter().copied());
         let reads = |text: &str| INPUT_NAMES.iter().any(|name| text.contains(name));
         if work.next().is_none_or(reads) {

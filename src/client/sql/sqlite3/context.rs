@@ -53,7 +53,7 @@ impl DotContext<'_> {
         each: &mut RowsReader<'_>,
     ) -> Result<(), Failure> {
         let (replies, _) = self.send(&[statement], ErrorRule::Stop)?;
-        self.show(replies, each)
+        self.read_replies(replies, each)
     }
 
     /// Runs all `queries` on the same snapshot of the database.
@@ -63,12 +63,12 @@ impl DotContext<'_> {
         each: &mut RowsReader<'_>,
     ) -> Result<(), Failure> {
         if !self.reads_in_session() {
-            let form = [LOSSLESS.to_owned(), "transaction".to_owned()];
-            let options = SendOptions::new(ErrorRule::Continue, SqlRoute::Query, &form);
+            let url_parameters = [LOSSLESS.to_owned(), "transaction".to_owned()];
+            let options = SendOptions::new(ErrorRule::Continue, SqlRoute::Query, &url_parameters);
             let mut batch = SqlBatch::default();
             queries.iter().for_each(|sql| batch.push(sql, "", 1));
             let replies = self.sender.send_batch(self.session, batch, &[], options)?;
-            return self.show(replies, each);
+            return self.read_replies(replies, each);
         }
         self.execute("SAVEPOINT together")?;
         let ran = queries.iter().try_for_each(|sql| self.query(sql, each));
@@ -85,7 +85,7 @@ impl DotContext<'_> {
         let mut texts = Vec::new();
         self.query(sql, &mut |_, rows| {
             for raw in rows.values.iter().flatten() {
-                let text = String::from_utf8(ShownValue::of(raw).text(b"").into_owned());
+                let text = String::from_utf8(ShownValue::from_json(raw).text(b"").into_owned());
                 texts.push(text.map_err(|_| Failure::refused(NOT_UTF8))?);
             }
             Ok(())
@@ -93,7 +93,11 @@ impl DotContext<'_> {
         Ok(texts)
     }
 
-    fn show(&mut self, replies: SqlReplies, each: &mut RowsReader<'_>) -> Result<(), Failure> {
+    fn read_replies(
+        &mut self,
+        replies: SqlReplies,
+        each: &mut RowsReader<'_>,
+    ) -> Result<(), Failure> {
         replies.read(&mut |_, reply| match reply {
             StatementReply::Rows(rows) => {
                 ExportLoss::check_texts(rows)?;
@@ -124,7 +128,7 @@ impl DotContext<'_> {
                 return Ok((replies, sent.count));
             }
             Ok(replies) => {
-                let error = self.show(replies, &mut |_, _| Ok(())).err();
+                let error = self.read_replies(replies, &mut |_, _| Ok(())).err();
                 error.unwrap_or_else(|| Failure::refused("the transaction is lost"))
             }
             Err(SendError::RequestFailed(failure)) => return Err(failure),

@@ -10,7 +10,7 @@ use super::placeholder::path_and_query;
 use super::words::{check_no_options, expected, unsupported};
 use crate::client::connection::SideEffect;
 use crate::client::failure::Failure;
-use crate::client::input::{CheckedInput, FilesBeside, RawInput, SQLITE_MAGIC};
+use crate::client::input::{CheckedInput, CompanionCheck, RawInput, SQLITE_MAGIC};
 use crate::client::output::CellValue;
 use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
@@ -41,7 +41,8 @@ pub(in crate::client::sql) fn backup(
 }
 
 pub(in crate::client::sql) fn is_vacuum_into(statement: &InputStatement) -> bool {
-    statement.class == StatementClass::Vacuum && tokens(&statement.sql).any(|it| it.is_word("INTO"))
+    statement.class == StatementClass::Vacuum
+        && tokens(&statement.sql).any(|token| token.is_word("INTO"))
 }
 
 /// Runs `VACUUM INTO` by writing a backup on this host. The error messages use SQLite's wording,
@@ -50,9 +51,9 @@ pub(in crate::client::sql) fn vacuum_into(
     context: &mut DotContext<'_>,
     statement: &InputStatement,
 ) -> Result<(), Failure> {
-    let mut schema = tokens(&statement.sql).skip(1).take_while(|it| !it.is_word("INTO"));
+    let mut schema = tokens(&statement.sql).skip(1).take_while(|token| !token.is_word("INTO"));
     if let Some(other) =
-        schema.find(|it| !it.name().is_some_and(|it| it.eq_ignore_ascii_case("main")))
+        schema.find(|token| !token.name().is_some_and(|name| name.eq_ignore_ascii_case("main")))
     {
         return Err(unsupported(&format!("VACUUM INTO of the database {}", other.text)));
     }
@@ -80,7 +81,7 @@ fn name_after_into(
     statement: &InputStatement,
 ) -> Result<String, Failure> {
     let sql = &statement.sql;
-    let words: Vec<_> = tokens(sql).skip_while(|it| !it.is_word("INTO")).skip(1).collect();
+    let words: Vec<_> = tokens(sql).skip_while(|token| !token.is_word("INTO")).skip(1).collect();
     let Some((first, last)) = words.first().zip(words.last()) else {
         return Err(Failure::refused("VACUUM INTO needs the name of a file"));
     };
@@ -91,7 +92,7 @@ fn name_after_into(
     let mut name = None;
     context.run(query, &mut |_, rows| {
         if let Some([value]) = rows.values.iter().next()
-            && let CellValue::Text(text) = CellValue::of(value)
+            && let CellValue::Text(text) = CellValue::from_json(value)
         {
             name = Some(text.into_owned());
         }
@@ -105,11 +106,15 @@ pub(in crate::client::sql) fn restore(
     words: &[String],
 ) -> Result<(), Failure> {
     let path = file(context, words)?;
-    let source = CheckedInput::new(RawInput::of(path)?, FilesBeside::AllowEdits, context.session)?;
+    let source = CheckedInput::new(
+        RawInput::from_argument(path)?,
+        CompanionCheck::AllowEdits,
+        context.session,
+    )?;
     source.check_is_database()?;
     let sent = upload::send(context.session, "db/load", &source)?;
-    let body = ResponseBody::of_success(sent.response, SideEffect::Some)?;
-    body.results()?.failure().map_or(Ok(()), |(_, why)| Err(Failure::refused(why)))
+    let body = ResponseBody::from_success(sent.response, SideEffect::Some)?;
+    body.results()?.failure().map_or(Ok(()), |(_, error)| Err(Failure::refused(error)))
 }
 
 /// Returns the file argument of `.backup` or `.restore`. Fails if a transaction is open.

@@ -123,11 +123,12 @@ impl DotImport<'_> {
     fn create_table(&mut self) -> Result<String, Failure> {
         let (mut names, file) = (Vec::new(), self.file);
         for field in self.record()? {
-            let odd = |_| Failure::usage(format!("the header of {file} is not UTF-8: convert it"));
+            let not_utf8 =
+                |_| Failure::usage(format!("the header of {file} is not UTF-8: convert it"));
             names.push(if field.is_empty() {
                 "?".into()
             } else {
-                String::from_utf8(field).map_err(odd)?
+                String::from_utf8(field).map_err(not_utf8)?
             });
         }
         if names.is_empty() {
@@ -201,11 +202,13 @@ impl DotImport<'_> {
                 [only] if only.is_empty() && self.skips_empty_lines => continue,
                 _ => {}
             }
-            let (found, width) = (fields.len(), self.width);
-            if found != width {
-                let rest = if found < width { "NULL" } else { "left out" };
-                self.reader
-                    .warn(line, &format!("fields: {found}, columns: {width}; the rest is {rest}"));
+            let (field_count, width) = (fields.len(), self.width);
+            if field_count != width {
+                let rest = if field_count < width { "NULL" } else { "left out" };
+                self.reader.warn(
+                    line,
+                    &format!("fields: {field_count}, columns: {width}; the rest is {rest}"),
+                );
             }
             let mut sql = format!("INSERT INTO {} VALUES", self.target).into_bytes();
             for index in 0..width {
@@ -228,7 +231,7 @@ impl DotImport<'_> {
 /// zeros as are needed for all names to differ.
 fn distinct(names: &[String]) -> Vec<String> {
     let repeats = |all: &[String], name: &str| {
-        all.iter().filter(|it| it.eq_ignore_ascii_case(name)).nth(1).is_some()
+        all.iter().filter(|other| other.eq_ignore_ascii_case(name)).nth(1).is_some()
     };
     let (mut renamed, mut zeros) = (names.to_vec(), String::new());
     while renamed.iter().any(|name| repeats(&renamed, name)) {

@@ -137,11 +137,14 @@ impl OutputMode {
 
     fn push_row(&mut self, out: &mut Vec<u8>, names: &[String], row: &[&RawValue]) {
         let has_headers = self.headers == Some(true);
-        let mut values = row.iter().map(|raw| ShownValue::of(raw));
+        let mut values = row.iter().map(|raw| ShownValue::from_json(raw));
         match self.kind {
             ModeKind::Ascii | ModeKind::Csv | ModeKind::List | ModeKind::Quote => {
                 if has_headers && !self.has_rows {
-                    self.push_separated(out, &mut names.iter().map(|it| ShownValue::of_text(it)));
+                    self.push_separated(
+                        out,
+                        &mut names.iter().map(|name| ShownValue::from_text(name)),
+                    );
                 }
                 self.push_separated(out, &mut values);
             }
@@ -159,7 +162,7 @@ impl OutputMode {
                 out.extend_from_slice(if self.has_rows { b",\n" } else { b"[" });
                 for (index, (name, value)) in names.iter().zip(values).enumerate() {
                     out.push(if index == 0 { b'{' } else { b',' });
-                    ShownValue::of_text(name).push_json(out);
+                    ShownValue::from_text(name).push_json(out);
                     out.push(b':');
                     value.push_json(out);
                 }
@@ -205,7 +208,7 @@ pub(super) fn push_insert(out: &mut Vec<u8>, target: &str, row: &[&RawValue]) {
     out.extend_from_slice(target.as_bytes());
     for (index, raw) in row.iter().enumerate() {
         out.extend_from_slice(if index == 0 { b" VALUES(" } else { b"," });
-        ShownValue::of(raw).push_sql(out);
+        ShownValue::from_json(raw).push_sql(out);
     }
     out.extend_from_slice(b");\n");
 }
@@ -236,8 +239,8 @@ pub(in crate::client::sql) fn mode(
     };
     let prefix = if matches!(name, "lines" | "columns") { &name[..name.len() - 1] } else { name };
     // In `sqlite3`, `t` abbreviates the unsupported mode `tcl`, and not `tabs`.
-    let found = MODES.iter().find(|mode| mode.0.starts_with(prefix) && name != "t");
-    let &(_, kind, separators) = found.ok_or_else(|| unsupported(&format!(".mode {name}")))?;
+    let entry = MODES.iter().find(|mode| mode.0.starts_with(prefix) && name != "t");
+    let &(_, kind, separators) = entry.ok_or_else(|| unsupported(&format!(".mode {name}")))?;
     context.mode.set(kind, separators);
     context.mode.table = sql_name(table);
     if kind == ModeKind::Column {

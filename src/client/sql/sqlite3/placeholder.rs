@@ -23,7 +23,7 @@ use crate::client::connection::{self, ConnectionSettings};
 use crate::client::failure::Failure;
 use crate::client::input::SQLITE_MAGIC;
 use crate::client::inspect;
-use crate::db::mirror::beside;
+use crate::db::mirror::with_suffix;
 use crate::os::fs;
 
 const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
@@ -105,17 +105,18 @@ pub(in crate::client::sql) fn pass_on_other_file(words: &[String]) -> Result<(),
         matches!(word.as_str(), "-version" | "--version")
             || placeholders.contain(Path::new(&*path_and_query(word).0))
     };
-    if words.iter().any(is_ours) { Ok(()) } else { Err(become_sqlite3(words, &placeholders)) }
+    if words.iter().any(is_ours) { Ok(()) } else { Err(exec_sqlite3(words, &placeholders)) }
 }
 
-fn is_same_file(one: &Path, other: &Path) -> bool {
-    let [one, other] = [one, other].map(|it| fs::metadata(it).ok().map(|it| (it.dev(), it.ino())));
-    one.is_some() && one == other
+fn is_same_file(first: &Path, second: &Path) -> bool {
+    let [first, second] = [first, second]
+        .map(|path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino())));
+    first.is_some() && first == second
 }
 
 /// Fails unless `placeholder` is an absolute path to a file that SQLite cannot use as a database.
 fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
-    let why = if placeholder.is_relative() {
+    let problem = if placeholder.is_relative() {
         "is relative, and a script may change its folder: give the full path"
     } else if !fs::is_file(placeholder) {
         "is no file: correct the path, or write a line of text to it. Removing it deletes nothing \
@@ -130,31 +131,35 @@ fn check(placeholder: &Path, source: &str) -> Result<(), Failure> {
             start if start.len() < BYTES_MIN => {
                 "is empty, so other programs would use it as a database: write a line of text to it"
             }
-            _ if ["-wal", "-journal"].iter().any(|it| fs::is_file(&beside(placeholder, it))) => {
+            _ if ["-wal", "-journal"]
+                .iter()
+                .any(|suffix| fs::is_file(&with_suffix(placeholder, suffix))) =>
+            {
                 "has a -wal or -journal file beside it, from which SQLite would read old data: \
                  move that to the old database"
             }
             _ => return Ok(()),
         }
     };
-    Err(Failure::usage(format!("{source}: {} {why}", placeholder.display())))
+    Err(Failure::usage(format!("{source}: {} {problem}", placeholder.display())))
 }
 
 /// Whether `path` is a native executable other than this program. A wrapper script, or a link to or
 /// copy of this program, would call `quorlite sqlite3` again.
 fn is_real_sqlite3(path: &Path) -> bool {
-    let own_bytes = fs::metadata("/proc/self/exe").map_or(0, |it| it.len());
-    let is_ours = |it: &Path| it.ends_with("quorlite") || it.ends_with("quorlited");
-    fs::metadata(path).is_ok_and(|it| it.mode() & 0o111 != 0 && it.len() != own_bytes)
-        && fs::canonicalize(path).is_ok_and(|it| !is_ours(&it))
+    let own_bytes = fs::metadata("/proc/self/exe").map_or(0, |metadata| metadata.len());
+    let is_ours = |path: &Path| path.ends_with("quorlite") || path.ends_with("quorlited");
+    fs::metadata(path)
+        .is_ok_and(|metadata| metadata.mode() & 0o111 != 0 && metadata.len() != own_bytes)
+        && fs::canonicalize(path).is_ok_and(|path| !is_ours(&path))
         && inspect::starts_with(path, ELF_MAGIC)
 }
 
 /// Replaces this process with the real `sqlite3` from `PATH`. Returns only on failure.
-fn become_sqlite3(words: &[String], Placeholders { paths, source }: &Placeholders) -> Failure {
-    let folders = env::var_os("PATH").unwrap_or_default();
-    let mut programs = env::split_paths(&folders).map(|it| Path::new(".").join(it).join("sqlite3"));
-    let Some(program) = programs.find(|it| is_real_sqlite3(it)) else {
+fn exec_sqlite3(words: &[String], Placeholders { paths, source }: &Placeholders) -> Failure {
+    let dirs = env::var_os("PATH").unwrap_or_default();
+    let mut programs = env::split_paths(&dirs).map(|dir| Path::new(".").join(dir).join("sqlite3"));
+    let Some(program) = programs.find(|path| is_real_sqlite3(path)) else {
         let names: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
         return Failure::usage(format!(
             "only {} means the cluster ({source}). Another database needs the real sqlite3: \

@@ -17,7 +17,7 @@ const SHORT_HALF_UNIT: f64 = 5e-5 * 1e-10;
 
 /// The number of fractional bits in the fixed-point form of a number below 10. They are enough to
 /// represent `SHORT_HALF_UNIT` exactly.
-const PLACES: i32 = 120;
+const FRACTION_BITS: i32 = 120;
 
 /// The positive number `mantissa * 2^exponent`. The mantissa has exactly 64 bits.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -33,7 +33,7 @@ impl ExtendedReal {
         Self { exponent: exponent + 64 - zeros.cast_signed(), mantissa: mantissa << zeros >> 64 }
     }
 
-    fn of(real: f64) -> Self {
+    fn from_f64(real: f64) -> Self {
         let bits = u128::from(real.to_bits());
         let biased = i32::try_from(bits >> 52).expect("12 bits remain");
         let mantissa = (bits & ((1 << 52) - 1)) | (u128::from(biased > 0) << 52);
@@ -41,7 +41,7 @@ impl ExtendedReal {
     }
 
     fn times(self, factor: f64) -> Self {
-        let factor = Self::of(factor);
+        let factor = Self::from_f64(factor);
         Self::new(self.mantissa * factor.mantissa, self.exponent + factor.exponent)
     }
 
@@ -54,7 +54,7 @@ impl ExtendedReal {
     }
 
     fn fixed_point(self) -> u128 {
-        self.mantissa << (self.exponent + PLACES)
+        self.mantissa << (self.exponent + FRACTION_BITS)
     }
 }
 
@@ -87,7 +87,8 @@ pub(super) fn format(real: f64, count: u8) -> String {
 
 /// Returns the first `count` digits of a positive number, and the power of ten of the first digit.
 fn digits(size: f64, count: u8) -> (String, i16) {
-    let (mut value, mut scale, mut power) = (ExtendedReal::of(size), ExtendedReal::of(1.0), 0);
+    let (mut value, mut scale, mut power) =
+        (ExtendedReal::from_f64(size), ExtendedReal::from_f64(1.0), 0);
     for (factor, step) in [(1e100, 100), (1e10, 10), (10.0, 1)] {
         while value >= scale.times(factor) {
             (scale, power) = (scale.times(factor), power + step);
@@ -95,21 +96,23 @@ fn digits(size: f64, count: u8) -> (String, i16) {
     }
     value = value.divided_by(scale);
     for (bound, factor, step) in [(1e-8, 1e8, 8), (1.0, 10.0, 1)] {
-        while value < ExtendedReal::of(bound) {
+        while value < ExtendedReal::from_f64(bound) {
             (value, power) = (value.times(factor), power - step);
         }
     }
     let mut rest = value.fixed_point();
     if count == SHORT_DIGITS {
-        rest = rounded(rest + ExtendedReal::of(SHORT_HALF_UNIT).fixed_point());
+        rest = rounded(rest + ExtendedReal::from_f64(SHORT_HALF_UNIT).fixed_point());
     }
-    if rest >> PLACES >= 10 {
-        (rest, power) = (ExtendedReal::new(rest, -PLACES).times(0.1).fixed_point(), power + 1);
+    if rest >> FRACTION_BITS >= 10 {
+        (rest, power) =
+            (ExtendedReal::new(rest, -FRACTION_BITS).times(0.1).fixed_point(), power + 1);
     }
     let mut digits = String::new();
     for _ in 0..count {
-        digits.push(char::from(b'0' + u8::try_from(rest >> PLACES).expect("it is below 10")));
-        rest = rounded((rest & ((1 << PLACES) - 1)) * 10);
+        digits
+            .push(char::from(b'0' + u8::try_from(rest >> FRACTION_BITS).expect("it is below 10")));
+        rest = rounded((rest & ((1 << FRACTION_BITS) - 1)) * 10);
     }
     (digits, power)
 }

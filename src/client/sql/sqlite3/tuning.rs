@@ -33,15 +33,17 @@ impl Tuning {
     /// Returns the SQL to run in place of `sql`, which is empty if nothing should be printed.
     /// Returns `None` if `sql` is not one of these pragmas.
     pub(in crate::client::sql) fn answer(&mut self, sql: &str) -> Option<String> {
-        let pragma = Pragma::of(sql).filter(|pragma| pragma.is_exact)?;
+        let pragma = Pragma::parse(sql).filter(|pragma| pragma.is_exact)?;
         if pragma.name == "wal_checkpoint" {
             return Some("SELECT 0 AS busy, 0 AS log, 0 AS checkpointed".to_owned());
         }
-        let place = PRAGMAS.iter().position(|it| it.0 == pragma.name)?;
-        let ((name, prints, words), known) = (PRAGMAS[place], &mut self.0[place]);
+        let index = PRAGMAS.iter().position(|entry| entry.0 == pragma.name)?;
+        let ((name, prints, words), known) = (PRAGMAS[index], &mut self.0[index]);
         if let Some(value) = pragma.value {
             let mut value = value.to_ascii_lowercase();
-            value.extend(tokens(sql).skip_while(|it| !it.is_sign("-")).nth(1).map(|it| it.text));
+            value.extend(
+                tokens(sql).skip_while(|token| !token.is_sign("-")).nth(1).map(|token| token.text),
+            );
             let literal = match words.split_whitespace().position(|word| word == value) {
                 Some(_) if prints => Some(format!("'{value}'")),
                 Some(number) => Some(number.to_string()),

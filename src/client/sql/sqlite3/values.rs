@@ -24,20 +24,20 @@ pub(super) enum ShownValue<'a> {
 }
 
 impl<'a> ShownValue<'a> {
-    pub(super) fn of(raw: &'a RawValue) -> Self {
-        match CellValue::of(raw) {
+    pub(super) fn from_json(raw: &'a RawValue) -> Self {
+        match CellValue::from_json(raw) {
             CellValue::Null => Self::Null,
             CellValue::Boolean(is_true) => Self::Integer(if is_true { "1" } else { "0" }),
             CellValue::Number(digits) if digits.parse::<i64>().is_ok() => Self::Integer(digits),
             CellValue::Number(digits) => digits.parse().map_or(Self::Integer(digits), Self::Real),
-            CellValue::Text(Cow::Borrowed(text)) | CellValue::Other(text) => Self::of_text(text),
+            CellValue::Text(Cow::Borrowed(text)) | CellValue::Other(text) => Self::from_text(text),
             CellValue::Text(Cow::Owned(text)) => Self::Text(text.into_bytes().into()),
             CellValue::Bytes(bytes) => Self::Text(bytes.into()),
             CellValue::Blob(bytes) => Self::Blob(bytes),
         }
     }
 
-    pub(super) fn of_text(text: &'a str) -> Self {
+    pub(super) fn from_text(text: &'a str) -> Self {
         Self::Text(text.as_bytes().into())
     }
 
@@ -56,7 +56,8 @@ impl<'a> ShownValue<'a> {
     pub(super) fn push_csv(&self, out: &mut Vec<u8>, null: &[u8], separator: &[u8]) {
         let text = self.text(null);
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'');
-        let is_bare = !text.is_empty() && text.iter().all(is_plain) && !has(&text, separator);
+        let is_bare =
+            !text.is_empty() && text.iter().all(is_plain) && !contains_bytes(&text, separator);
         if is_bare || matches!(self, Self::Null) {
             out.extend_from_slice(&text);
         } else {
@@ -123,7 +124,7 @@ fn before_nul(bytes: &[u8]) -> &[u8] {
     &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
 }
 
-fn has(text: &[u8], part: &[u8]) -> bool {
+fn contains_bytes(text: &[u8], part: &[u8]) -> bool {
     part.is_empty() || text.windows(part.len()).any(|window| window == part)
 }
 
@@ -150,11 +151,11 @@ fn push_on_one_line(out: &mut Vec<u8>, text: &[u8]) {
             continue;
         }
         let (mut placeholder, mut tries) = (short.to_owned(), 0_u64);
-        while has(text, placeholder.as_bytes()) {
+        while contains_bytes(text, placeholder.as_bytes()) {
             placeholder = if tries == 0 { octal.into() } else { format!("({short}{})", tries - 1) };
             tries += 1;
         }
-        let lines: Vec<&[u8]> = escaped.split(|it| *it == byte).collect();
+        let lines: Vec<&[u8]> = escaped.split(|other| *other == byte).collect();
         escaped = Cow::Owned(lines.join(placeholder.as_bytes()));
         out.extend_from_slice(b"replace(");
         endings += &format!(",'{placeholder}',char({byte}))");

@@ -36,8 +36,8 @@ fn take_escape(rest: &mut &[u8]) -> u8 {
         return escape.iter().fold(0, |sum, digit| (sum << 3) | (digit - b'0'));
     }
     // These letters stand for the bytes 7 to 13.
-    let named = b"abtnvfr".iter().zip(7..).find(|(letter, _)| **letter == escape[0]);
-    named.map_or(escape[0], |(_, byte)| byte)
+    let control = b"abtnvfr".iter().zip(7..).find(|(letter, _)| **letter == escape[0]);
+    control.map_or(escape[0], |(_, byte)| byte)
 }
 
 /// Parses an on/off argument. Like `sqlite3`, warns about any other word and treats it as "off".
@@ -55,20 +55,20 @@ pub(in crate::client::sql) fn boolean(word: &str) -> bool {
 
 /// Parses the number at the start of `word`. As in `sqlite3`, returns 0 if there is none.
 pub(super) fn integer(word: &str) -> i32 {
-    let rest = word.trim_start_matches(|it: char| matches!(it, '0'..='9' | '-' | '+'));
+    let rest = word.trim_start_matches(|letter: char| matches!(letter, '0'..='9' | '-' | '+'));
     word[..word.len() - rest.len()].parse().unwrap_or(0)
 }
 
 /// Removes an option without a value, and returns whether it was there.
 pub(super) fn take_flag(words: &mut Vec<String>, name: &str) -> bool {
-    find_option(words, name).map(|place| words.remove(place)).is_some()
+    find_option(words, name).map(|index| words.remove(index)).is_some()
 }
 
 /// Removes an option, and returns its value.
 pub(super) fn take_option(words: &mut Vec<String>, name: &str) -> Option<String> {
-    let place = find_option(words, name).filter(|place| place + 1 < words.len())?;
-    words.remove(place);
-    Some(words.remove(place))
+    let index = find_option(words, name).filter(|index| index + 1 < words.len())?;
+    words.remove(index);
+    Some(words.remove(index))
 }
 
 fn find_option(words: &[String], name: &str) -> Option<usize> {

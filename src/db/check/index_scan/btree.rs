@@ -7,7 +7,7 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::Unproven;
+use super::Unverified;
 use super::record::varint;
 use crate::db::check::untrusted::CheckCancellation;
 use crate::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
@@ -29,10 +29,10 @@ pub(crate) const DEPTH_MAX: usize = 18;
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// Pages between cancellation checks: a few milliseconds of work.
-const WATCH_PAGES: u64 = 128;
+const CANCEL_CHECK_PAGES: u64 = 128;
 
 /// Called with the leading bytes of each entry, and whether they are the complete entry.
-type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], bool) -> Result<(), Unproven>;
+type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], bool) -> Result<(), Unverified>;
 
 /// A database file, opened for reading b-tree pages without SQLite.
 pub(super) struct BtreeFile {
@@ -45,12 +45,12 @@ pub(super) struct BtreeFile {
 }
 
 impl BtreeFile {
-    pub(super) fn open(path: &Path) -> Result<Self, Unproven> {
-        let file = File::open(path).or(Err(Unproven))?;
+    pub(super) fn open(path: &Path) -> Result<Self, Unverified> {
+        let file = File::open(path).or(Err(Unverified))?;
         let mut head = [0; HEADER_BYTES];
-        file.read_exact_at(&mut head, 0).or(Err(Unproven))?;
-        let header = DatabaseHeader::parse(&head).or(Err(Unproven))?;
-        let pages = file.metadata().or(Err(Unproven))?.len() / u64::from(header.page_bytes);
+        file.read_exact_at(&mut head, 0).or(Err(Unverified))?;
+        let header = DatabaseHeader::parse(&head).or(Err(Unverified))?;
+        let pages = file.metadata().or(Err(Unverified))?.len() / u64::from(header.page_bytes);
         let page_bytes = header.page_bytes as usize;
         let usable = page_bytes - usize::from(head[RESERVED_AT]);
         Ok(Self { file, pages, page_bytes, usable, encoding: header.encoding })
@@ -61,7 +61,7 @@ impl BtreeFile {
         root: u32,
         cancel: &CheckCancellation,
         visit: EntryVisitor<'_>,
-    ) -> Result<(), Unproven> {
+    ) -> Result<(), Unverified> {
         BtreeWalk { trees: self, cancel, visit, pages_read: 0 }.descend(root, 0)
     }
 }
@@ -74,60 +74,61 @@ struct BtreeWalk<'a, 'v> {
 }
 
 impl BtreeWalk<'_, '_> {
-    fn descend(&mut self, number: u32, depth: usize) -> Result<(), Unproven> {
+    fn descend(&mut self, number: u32, depth: usize) -> Result<(), Unverified> {
         let page = self.read(number)?;
         let (is_leaf, pointers_at) = match page[0] {
             LEAF => (true, 8),
             INTERIOR if depth < DEPTH_MAX => (false, 12),
-            _ => return Err(Unproven),
+            _ => return Err(Unverified),
         };
         let cells = usize::from(u16::from_be_bytes([page[3], page[4]]));
         // Only a root leaf may have no cells. SQLite fails on any other empty page, but
         // `quick_check` does not report it.
         if cells == 0 && !(is_leaf && depth == 0) {
-            return Err(Unproven);
+            return Err(Unverified);
         }
-        let pointers = page.get(pointers_at..pointers_at + 2 * cells).ok_or(Unproven)?;
+        let pointers = page.get(pointers_at..pointers_at + 2 * cells).ok_or(Unverified)?;
         for pointer in pointers.as_chunks().0 {
-            let mut cell = page.get(usize::from(u16::from_be_bytes(*pointer))..).ok_or(Unproven)?;
+            let mut cell =
+                page.get(usize::from(u16::from_be_bytes(*pointer))..).ok_or(Unverified)?;
             if !is_leaf {
-                self.descend(take_number(&mut cell)?, depth + 1)?;
+                self.descend(take_page_number(&mut cell)?, depth + 1)?;
             }
-            self.entry(cell)?;
+            self.visit_cell(cell)?;
         }
-        if is_leaf { Ok(()) } else { self.descend(take_number(&mut &page[8..])?, depth + 1) }
+        if is_leaf { Ok(()) } else { self.descend(take_page_number(&mut &page[8..])?, depth + 1) }
     }
 
-    fn entry(&mut self, mut cell: &[u8]) -> Result<(), Unproven> {
+    fn visit_cell(&mut self, mut cell: &[u8]) -> Result<(), Unverified> {
         let (bytes, usable) = (varint(&mut cell)?, self.trees.usable);
         let local = local_bytes(bytes, index_local_max(usable), usable);
         if bytes == local {
-            return (self.visit)(cell.get(..bytes).ok_or(Unproven)?, true);
+            return (self.visit)(cell.get(..bytes).ok_or(Unverified)?, true);
         }
-        let (start, mut rest) = cell.split_at_checked(local).ok_or(Unproven)?;
-        let (mut entry, mut next) = (start.to_vec(), take_number(&mut rest)?);
+        let (start, mut rest) = cell.split_at_checked(local).ok_or(Unverified)?;
+        let (mut entry, mut next) = (start.to_vec(), take_page_number(&mut rest)?);
         let wanted = bytes.min(ENTRY_BYTES_MAX);
         while entry.len() < wanted {
             let page = self.read(next)?;
             let mut rest = &page[..];
-            next = take_number(&mut rest)?;
+            next = take_page_number(&mut rest)?;
             entry.extend_from_slice(&rest[..rest.len().min(wanted - entry.len())]);
         }
         (self.visit)(&entry, wanted == bytes)
     }
 
     /// Returns the usable bytes of a page, which are at least 480.
-    fn read(&mut self, number: u32) -> Result<Vec<u8>, Unproven> {
+    fn read(&mut self, number: u32) -> Result<Vec<u8>, Unverified> {
         self.pages_read += 1;
         let is_stopped =
-            self.pages_read.is_multiple_of(WATCH_PAGES) && !self.cancel.should_continue();
+            self.pages_read.is_multiple_of(CANCEL_CHECK_PAGES) && !self.cancel.should_continue();
         // Page 1 belongs to the schema.
         if number < 2 || self.pages_read > self.trees.pages || is_stopped {
-            return Err(Unproven);
+            return Err(Unverified);
         }
         let mut page = vec![0; self.trees.usable];
         let at = u64::from(number - 1) * self.trees.page_bytes as u64;
-        self.trees.file.read_exact_at(&mut page, at).or(Err(Unproven))?;
+        self.trees.file.read_exact_at(&mut page, at).or(Err(Unverified))?;
         Ok(page)
     }
 }
@@ -148,8 +149,8 @@ pub(crate) fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usiz
 }
 
 /// Consumes a page number from the front of `bytes`.
-fn take_number(bytes: &mut &[u8]) -> Result<u32, Unproven> {
-    let (number, rest) = bytes.split_first_chunk().ok_or(Unproven)?;
+fn take_page_number(bytes: &mut &[u8]) -> Result<u32, Unverified> {
+    let (number, rest) = bytes.split_first_chunk().ok_or(Unverified)?;
     *bytes = rest;
     Ok(u32::from_be_bytes(*number))
 }

@@ -38,7 +38,7 @@ use super::untrusted::CheckCancellation;
 use crate::db::files::header::TextEncoding;
 
 pub(crate) use self::btree::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
-pub(super) use self::plan::filter_of;
+pub(super) use self::plan::partial_index_filter;
 pub(crate) use self::record::{IndexRecord, record_values, utf8};
 
 /// A scan reads each page once, so a larger cache would only waste memory.
@@ -46,9 +46,9 @@ const SMALL_CACHE: &str = "PRAGMA cache_size=-128";
 
 /// The scans could not verify an index or the schema. This does not imply corruption.
 #[derive(Debug)]
-struct Unproven;
+struct Unverified;
 
-impl From<rusqlite::Error> for Unproven {
+impl From<rusqlite::Error> for Unverified {
     fn from(_: rusqlite::Error) -> Self {
         Self
     }
@@ -56,7 +56,7 @@ impl From<rusqlite::Error> for Unproven {
 
 /// The tables that `integrity_check` must still check.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum UnprovenTables {
+pub(super) enum UnverifiedTables {
     /// Only these tables. The indexes of all other tables are intact.
     Tables(BTreeSet<String>),
     /// All tables, because the schema is not in the form that SQLite writes.
@@ -68,17 +68,17 @@ pub(super) enum UnprovenTables {
 pub(super) fn scan_during<T>(
     path: &Path,
     cancel: &CheckCancellation,
-    pages: impl FnOnce(&Connection) -> Result<T, LoadError>,
-) -> Result<(T, UnprovenTables), LoadError> {
+    check_pages: impl FnOnce(&Connection) -> Result<T, LoadError>,
+) -> Result<(T, UnverifiedTables), LoadError> {
     let connection = cancel.open(path)?;
     let planned = BtreeFile::open(path)
         .and_then(|trees| Ok((plan::read(&connection, trees.encoding)?, trees)));
     let Ok((plan, trees)) = planned else {
-        return Ok((pages(&connection)?, UnprovenTables::Everything));
+        return Ok((check_pages(&connection)?, UnverifiedTables::Everything));
     };
-    let mut tables = plan.unproven;
+    let mut tables = plan.unverified;
     if plan.indexes.is_empty() {
-        return Ok((pages(&connection)?, UnprovenTables::Tables(tables)));
+        return Ok((check_pages(&connection)?, UnverifiedTables::Tables(tables)));
     }
     let (indexes, next, key) = (&plan.indexes, AtomicUsize::new(0), RandomState::new());
     let scans = IndexScans { path, cancel, trees, indexes, next, key };
@@ -87,13 +87,13 @@ pub(super) fn scan_during<T>(
         // have no helper, because the code that an input reaches must not depend on a race.
         let helper = (!cfg!(fuzzing)).then(|| thread::Builder::new().name("check".to_owned()));
         let helper = helper.and_then(|helper| helper.spawn_scoped(scope, || scans.work()).ok());
-        let found = pages(&connection).inspect_err(|_| cancel.stop())?;
+        let page_result = check_pages(&connection).inspect_err(|_| cancel.stop())?;
         drop(connection);
         tables.extend(scans.work().inspect_err(|_| cancel.stop())?);
         if let Some(helper) = helper {
             tables.extend(helper.join().expect("a scan returns its errors")?);
         }
-        Ok((found, UnprovenTables::Tables(tables)))
+        Ok((page_result, UnverifiedTables::Tables(tables)))
     })
 }
 
@@ -127,33 +127,33 @@ impl IndexScans<'_> {
     fn work(&self) -> Result<Vec<String>, LoadError> {
         let connection = self.cancel.open(self.path)?;
         connection.execute_batch(SMALL_CACHE)?;
-        let mut unproven = Vec::new();
+        let mut unverified = Vec::new();
         while let Some(index) = self.indexes.get(self.next.fetch_add(1, Ordering::Relaxed)) {
-            if self.prove(&connection, index).is_err() {
-                unproven.push(index.table.clone());
+            if self.verify(&connection, index).is_err() {
+                unverified.push(index.table.clone());
             }
             if !self.cancel.should_continue() {
                 return Err(LoadError::Stopped);
             }
         }
-        Ok(unproven)
+        Ok(unverified)
     }
 
-    fn prove(&self, connection: &Connection, index: &IndexTree) -> Result<(), Unproven> {
-        let held = self.hash_stored(index)?;
+    fn verify(&self, connection: &Connection, index: &IndexTree) -> Result<(), Unverified> {
+        let stored = self.hash_stored(index)?;
         match &index.content {
             TreeContent::TableRows => Ok(()),
             TreeContent::IndexEntries { select, .. }
-                if self.hash_expected(connection, select)? == held =>
+                if self.hash_expected(connection, select)? == stored =>
             {
                 Ok(())
             }
-            TreeContent::IndexEntries { .. } => Err(Unproven),
+            TreeContent::IndexEntries { .. } => Err(Unverified),
         }
     }
 
     /// Hashes the entries stored in an index, and checks that they are in order.
-    fn hash_stored(&self, index: &IndexTree) -> Result<EntrySetHash, Unproven> {
+    fn hash_stored(&self, index: &IndexTree) -> Result<EntrySetHash, Unverified> {
         let (mut sum, mut record, mut last) =
             (EntrySetHash::default(), IndexRecord::default(), IndexRecord::default());
         self.trees.walk(index.root, self.cancel, &mut |bytes, is_whole| {
@@ -175,17 +175,17 @@ impl IndexScans<'_> {
         &self,
         connection: &Connection,
         select: &str,
-    ) -> Result<EntrySetHash, Unproven> {
+    ) -> Result<EntrySetHash, Unverified> {
         let mut statement = connection.prepare(select)?;
         let columns = statement.column_count();
-        let is_doubled = self.trees.encoding != TextEncoding::Utf8;
+        let is_utf16 = self.trees.encoding != TextEncoding::Utf8;
         let (mut sum, mut rows) = (EntrySetHash::default(), statement.query([])?);
         while let Some(row) = rows.next()? {
             let mut hasher = self.key.build_hasher();
-            for at in (0..columns).step_by(1 + usize::from(is_doubled)) {
+            for at in (0..columns).step_by(1 + usize::from(is_utf16)) {
                 let value = match row.get_ref(at)? {
-                    ValueRef::Text(_) if is_doubled => {
-                        ValueRef::Text(row.get_ref(at + 1)?.as_blob().or(Err(Unproven))?)
+                    ValueRef::Text(_) if is_utf16 => {
+                        ValueRef::Text(row.get_ref(at + 1)?.as_blob().or(Err(Unverified))?)
                     }
                     value => value,
                 };

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::{Connection, Row};
 
-use super::Unproven;
+use super::Unverified;
 use crate::db::export::dump::literal::quote_name;
 use crate::db::files::header::TextEncoding;
 use crate::db::run::extensions;
@@ -22,7 +22,7 @@ const ROW_ID: i64 = -1;
 pub(super) struct IndexScanPlan {
     pub(super) indexes: Vec<IndexTree>,
     /// Tables with an index that cannot be scanned.
-    pub(super) unproven: BTreeSet<String>,
+    pub(super) unverified: BTreeSet<String>,
 }
 
 /// An index b-tree.
@@ -93,20 +93,20 @@ struct IndexedTable<'a> {
     /// The name of each column, and whether it is NOT NULL.
     columns: Vec<(String, bool)>,
     /// The index that holds the rows of a WITHOUT ROWID table.
-    rows_in: Option<&'a str>,
+    row_index: Option<&'a str>,
     encoding: TextEncoding,
 }
 
 pub(super) fn read(
     connection: &Connection,
     encoding: TextEncoding,
-) -> Result<IndexScanPlan, Unproven> {
+) -> Result<IndexScanPlan, Unverified> {
     let schema = schema(connection)?;
-    let mut plan = IndexScanPlan { indexes: Vec::new(), unproven: BTreeSet::new() };
+    let mut plan = IndexScanPlan { indexes: Vec::new(), unverified: BTreeSet::new() };
     for stored in schema.values().filter(|stored| stored.is_table) {
         match indexes_of(connection, &schema, stored, encoding) {
             Ok(indexes) => plan.indexes.extend(indexes),
-            Err(Unproven) => plan.unproven.extend([stored.name.clone()]),
+            Err(Unverified) => plan.unverified.extend([stored.name.clone()]),
         }
     }
     Ok(plan)
@@ -114,7 +114,7 @@ pub(super) fn read(
 
 /// Reads the tables and indexes from `sqlite_schema`. Fails if SQLite might interpret the rows
 /// differently, and therefore use other root pages.
-fn schema(connection: &Connection) -> Result<BtreeObjects, Unproven> {
+fn schema(connection: &Connection) -> Result<BtreeObjects, Unverified> {
     let mut statement =
         connection.prepare("SELECT type, name, rootpage, sql FROM sqlite_schema")?;
     let (mut schema, mut rows) = (BtreeObjects::new(), statement.query([])?);
@@ -123,17 +123,17 @@ fn schema(connection: &Connection) -> Result<BtreeObjects, Unproven> {
         let sql = row.get::<_, Option<String>>(3)?.unwrap_or_default();
         // SQLite treats any row without SQL as the automatic index of a constraint.
         if name.contains('\0') || sql.contains('\0') || (sql.is_empty() && kind != "index") {
-            return Err(Unproven);
+            return Err(Unverified);
         }
         let is_table = match kind.as_str() {
             "table" => true,
             "index" => false,
             "view" | "trigger" => continue,
-            _ => return Err(Unproven),
+            _ => return Err(Unverified),
         };
         let stored = BtreeObject { name, is_table, root: row.get(2)?, sql };
         if schema.insert(stored.name.to_ascii_lowercase(), stored).is_some() {
-            return Err(Unproven);
+            return Err(Unverified);
         }
     }
     Ok(schema)
@@ -144,7 +144,7 @@ fn indexes_of(
     schema: &BtreeObjects,
     stored: &BtreeObject,
     encoding: TextEncoding,
-) -> Result<Vec<IndexTree>, Unproven> {
+) -> Result<Vec<IndexTree>, Unverified> {
     let listed = pragma(connection, "index_list", &stored.name, |row| {
         let (name, is_unique, is_partial) = (row.get(1)?, row.get(2)?, row.get(4)?);
         Ok(IndexListRow {
@@ -163,7 +163,7 @@ fn indexes_of(
     let has_row_id = pragma(connection, "index_info", &stored.name, |_| Ok(()))?.is_empty();
     let primary = listed.iter().find(|index| index.is_primary && !has_row_id);
     let table =
-        IndexedTable { stored, columns, rows_in: primary.map(|index| &*index.name), encoding };
+        IndexedTable { stored, columns, row_index: primary.map(|index| &*index.name), encoding };
     let plan = |index: &IndexListRow| {
         let parts = pragma(connection, "index_xinfo", &index.name, |row| {
             let (number, is_descending) = (row.get(1)?, row.get(3)?);
@@ -193,31 +193,31 @@ impl IndexedTable<'_> {
         listed: &IndexListRow,
         mut parts: Vec<IndexInfoRow>,
         stored: Option<&BtreeObject>,
-    ) -> Result<IndexTree, Unproven> {
+    ) -> Result<IndexTree, Unverified> {
         let keys = parts.iter().filter(|part| part.is_key).count();
-        let (root, content) = if self.rows_in == Some(&listed.name) {
+        let (root, content) = if self.row_index == Some(&listed.name) {
             // The primary key of a WITHOUT ROWID table has no separate row in the schema.
             if stored.is_some() {
-                return Err(Unproven);
+                return Err(Unverified);
             }
             parts.truncate(keys);
             (self.stored.root, TreeContent::TableRows)
         } else {
-            let stored = stored.ok_or(Unproven)?;
+            let stored = stored.ok_or(Unverified)?;
             let select = self.select(listed, &parts, &stored.sql)?;
             (
                 stored.root,
-                TreeContent::IndexEntries { select, ends_with_row_id: self.rows_in.is_none() },
+                TreeContent::IndexEntries { select, ends_with_row_id: self.row_index.is_none() },
             )
         };
         let column = |part: &IndexInfoRow| {
             Ok(SortColumn {
-                collation: Collation::named(&part.collation)?,
+                collation: Collation::from_name(&part.collation)?,
                 is_descending: part.is_descending,
                 may_be_null: !self.column(part).is_some_and(|(_, is_not_null)| *is_not_null),
             })
         };
-        let columns = parts.iter().map(column).collect::<Result<_, Unproven>>()?;
+        let columns = parts.iter().map(column).collect::<Result<_, Unverified>>()?;
         let unique = listed.is_unique.then_some(keys);
         Ok(IndexTree { table: self.stored.name.clone(), root, columns, unique, content })
     }
@@ -231,14 +231,14 @@ impl IndexedTable<'_> {
         listed: &IndexListRow,
         parts: &[IndexInfoRow],
         sql: &str,
-    ) -> Result<String, Unproven> {
+    ) -> Result<String, Unverified> {
         let (terms, condition) = split(sql);
         let mut values = Vec::new();
         for (at, part) in parts.iter().enumerate() {
             let value = match self.column(part) {
                 Some((name, _)) => quote_name(name),
                 None if part.number == ROW_ID => self.row_id()?.to_owned(),
-                None => format!("({})", terms.get(at).ok_or(Unproven)?),
+                None => format!("({})", terms.get(at).ok_or(Unverified)?),
             };
             values.push(match self.encoding {
                 TextEncoding::Utf8 => value,
@@ -248,10 +248,10 @@ impl IndexedTable<'_> {
             });
         }
         // SQLite ignores NOT INDEXED on a WITHOUT ROWID table, and would read the index itself.
-        let way = self.rows_in.map(|index| format!("INDEXED BY {}", quote_name(index)));
-        let way = way.as_deref().unwrap_or("NOT INDEXED");
+        let index_hint = self.row_index.map(|index| format!("INDEXED BY {}", quote_name(index)));
+        let index_hint = index_hint.as_deref().unwrap_or("NOT INDEXED");
         let (values, table) = (values.join(", "), quote_name(&self.stored.name));
-        let select = format!("SELECT {values} FROM main.{table} {way}");
+        let select = format!("SELECT {values} FROM main.{table} {index_hint}");
         if !listed.is_partial {
             return Ok(select);
         }
@@ -259,28 +259,28 @@ impl IndexedTable<'_> {
     }
 
     /// Returns an alias of the row id that no column name shadows.
-    fn row_id(&self) -> Result<&'static str, Unproven> {
+    fn row_id(&self) -> Result<&'static str, Unverified> {
         let is_taken =
-            |name| self.columns.iter().any(|(taken, _)| taken.eq_ignore_ascii_case(name));
-        ["rowid", "_rowid_", "oid"].into_iter().find(|name| !is_taken(name)).ok_or(Unproven)
+            |name| self.columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(name));
+        ["rowid", "_rowid_", "oid"].into_iter().find(|name| !is_taken(name)).ok_or(Unverified)
     }
 }
 
 impl Collation {
-    fn named(name: &str) -> Result<Self, Unproven> {
+    fn from_name(name: &str) -> Result<Self, Unverified> {
         match name.to_ascii_uppercase().as_str() {
             "BINARY" => Ok(Self::Binary),
             // An extension may have replaced the other two.
-            _ if extensions::are_loaded() => Err(Unproven),
+            _ if extensions::are_loaded() => Err(Unverified),
             "NOCASE" => Ok(Self::NoCase),
             "RTRIM" => Ok(Self::RightTrim),
-            _ => Err(Unproven),
+            _ => Err(Unverified),
         }
     }
 }
 
 /// The WHERE clause that selects the rows of a partial index. `None` for any other index.
-pub(in crate::db::check) fn filter_of(sql: &str) -> Option<String> {
+pub(in crate::db::check) fn partial_index_filter(sql: &str) -> Option<String> {
     let (_, condition) = split(sql);
     (!condition.is_empty()).then(|| filter(&condition))
 }
@@ -294,8 +294,8 @@ fn filter(condition: &str) -> String {
 /// Splits a valid CREATE INDEX statement into its indexed terms, without ASC and DESC, and its
 /// WHERE condition, which is empty if there is none.
 fn split(sql: &str) -> (Vec<String>, String) {
-    let solid = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
-    let mut tokens = solid.take_while(|token| !token.is_sign(";"));
+    let significant = Tokens::of(sql).filter(|token| token.kind != Kind::Blank);
+    let mut tokens = significant.take_while(|token| !token.is_sign(";"));
     tokens.find(|token| token.is_sign("("));
     let (mut terms, mut depth, mut start) = (Vec::new(), 0_usize, None);
     let mut end = 0;

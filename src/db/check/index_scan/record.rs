@@ -9,7 +9,7 @@ use std::hash::Hasher;
 
 use rusqlite::types::ValueRef;
 
-use super::Unproven;
+use super::Unverified;
 use super::plan::{Collation, IndexTree, TreeContent};
 use crate::db::files::header::TextEncoding;
 
@@ -41,32 +41,32 @@ impl IndexRecord {
         bytes: &[u8],
         is_whole: bool,
         index: &IndexTree,
-    ) -> Result<(), Unproven> {
+    ) -> Result<(), Unverified> {
         let is_all = self.decode(bytes, index.columns.len())?;
         let is_usual = match index.content {
             TreeContent::TableRows => {
                 !self.fields.iter().any(|field| matches!(field, RecordField::Null))
             }
             TreeContent::IndexEntries { ends_with_row_id, .. } => {
-                let ends_well = !ends_with_row_id
+                let has_valid_end = !ends_with_row_id
                     || matches!(self.fields.last(), Some(RecordField::Integer(_)));
-                ends_well && is_whole && is_all
+                has_valid_end && is_whole && is_all
             }
         };
-        if is_usual { Ok(()) } else { Err(Unproven) }
+        if is_usual { Ok(()) } else { Err(Unverified) }
     }
 
     /// Decodes the first `columns` columns of a record. `None` if `bytes` does not contain them.
-    pub(crate) fn beginning(bytes: &[u8], columns: usize) -> Option<Self> {
+    pub(crate) fn from_prefix(bytes: &[u8], columns: usize) -> Option<Self> {
         let mut record = Self::default();
         record.decode(bytes, columns).ok().and(Some(record))
     }
 
     /// Decodes the first `columns` columns. Returns true if `bytes` contains nothing else.
-    fn decode(&mut self, bytes: &[u8], columns: usize) -> Result<bool, Unproven> {
+    fn decode(&mut self, bytes: &[u8], columns: usize) -> Result<bool, Unverified> {
         let mut rest = bytes;
         let mut at = varint(&mut rest)?;
-        let mut types = bytes.get(bytes.len() - rest.len()..at).ok_or(Unproven)?;
+        let mut types = bytes.get(bytes.len() - rest.len()..at).ok_or(Unverified)?;
         self.fields.clear();
         for _ in 0..columns {
             self.fields.push(field(varint(&mut types)?, bytes, &mut at)?);
@@ -86,7 +86,7 @@ impl IndexRecord {
         last: &Self,
         index: &IndexTree,
         encoding: TextEncoding,
-    ) -> Result<(), Unproven> {
+    ) -> Result<(), Unverified> {
         let mut has_null = false;
         let pairs = last.values().zip(self.values()).zip(&index.columns);
         for (at, ((before, value), column)) in pairs.enumerate() {
@@ -101,7 +101,7 @@ impl IndexRecord {
                 Ordering::Equal => has_null |= column.may_be_null && value == ValueRef::Null,
             }
         }
-        Err(Unproven)
+        Err(Unverified)
     }
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn record_values(bytes: &[u8]) -> Option<Vec<ValueRef<'_>>> {
 }
 
 /// Consumes a varint from the front of `bytes`. Fails unless it is in its shortest form.
-pub(super) fn varint(bytes: &mut &[u8]) -> Result<usize, Unproven> {
+pub(super) fn varint(bytes: &mut &[u8]) -> Result<usize, Unverified> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {
         number = (number << 7) | usize::from(byte & 0x7f);
@@ -143,21 +143,21 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Result<usize, Unproven> {
             break;
         }
     }
-    Err(Unproven)
+    Err(Unverified)
 }
 
 /// Decodes the value of a serial type at `at`, and moves `at` past it.
-fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<RecordField, Unproven> {
+fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<RecordField, Unverified> {
     let length = match serial_type {
         0 | 8 | 9 => 0,
         1..=4 => serial_type,
         5 => 6,
         6 | 7 => 8,
-        10 | 11 => return Err(Unproven),
+        10 | 11 => return Err(Unverified),
         _ => (serial_type - 12) / 2,
     };
     let (start, end) = (*at, *at + length);
-    let body = bytes.get(start..end).ok_or(Unproven)?;
+    let body = bytes.get(start..end).ok_or(Unverified)?;
     *at = end;
     let integer = || {
         let first = i64::from(body[0].cast_signed());
@@ -167,7 +167,7 @@ fn field(serial_type: usize, bytes: &[u8], at: &mut usize) -> Result<RecordField
         0 => RecordField::Null,
         1..=6 => RecordField::Integer(integer()),
         7 => match f64::from_bits(integer().cast_unsigned()) {
-            real if real.is_nan() => return Err(Unproven),
+            real if real.is_nan() => return Err(Unverified),
             real => RecordField::Real(real),
         },
         8 => RecordField::Integer(0),
@@ -212,7 +212,7 @@ fn compare(
     right: ValueRef<'_>,
     collation: Collation,
     encoding: TextEncoding,
-) -> Result<Ordering, Unproven> {
+) -> Result<Ordering, Unverified> {
     let reals = |left: f64, right: f64| left.partial_cmp(&right).unwrap_or(Ordering::Equal);
     let mixed = |integer: i64, real: f64| {
         i128::from(integer).cmp(&whole_part(real)).then(reals(0.0, real.fract()))
@@ -234,7 +234,7 @@ fn compare(
             if collation == Collation::Binary || encoding == TextEncoding::Utf8 {
                 collate(left, right, collation)
             } else {
-                let converted = |text| utf8(text, encoding).ok_or(Unproven);
+                let converted = |text| utf8(text, encoding).ok_or(Unverified);
                 collate(&converted(left)?, &converted(right)?, collation)
             }
         }

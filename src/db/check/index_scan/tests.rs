@@ -8,15 +8,15 @@ use std::path::Path;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::{UnprovenTables, scan_during};
-use crate::db::check::integrity::is_of_rows;
+use super::{UnverifiedTables, scan_during};
+use crate::db::check::integrity::is_about_rows;
 use crate::db::check::load::{self, LoadError};
 use crate::db::check::untrusted::CheckCancellation;
 
 /// With small pages, a few rows are enough to produce deep trees and overflow pages.
 const PAGE_BYTES: usize = 512;
 
-const FORMS: [&str; 4] = [
+const FILE_FORMATS: [&str; 4] = [
     "",
     "PRAGMA encoding='UTF-16le'",
     "PRAGMA encoding='UTF-16be'; PRAGMA auto_vacuum=FULL",
@@ -77,9 +77,9 @@ const VALUES: &[&str] = &[
     "CAST('a#' AS BLOB)", "printf('%.*c', 80 + #, 'x')", "printf('%.*c', 600, 'X') || #",
 ];
 
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         usize::try_from(self.0 >> 33).unwrap() % limit
@@ -97,38 +97,38 @@ impl Dice {
 }
 
 /// Creates a valid database. Returns its bytes before and after a final set of changes.
-fn make(path: &Path, form: &str, schema: &str, dice: &mut Dice) -> [Vec<u8>; 2] {
+fn make(path: &Path, form: &str, schema: &str, rng: &mut Rng) -> [Vec<u8>; 2] {
     fs::write(path, []).unwrap();
     let connection = Connection::open(path).unwrap();
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_LEGACY_FILE_FORMAT, form == LEGACY).unwrap();
     let start = format!("PRAGMA page_size={PAGE_BYTES}; {form}\n; PRAGMA synchronous=OFF");
     connection.execute_batch(&start).unwrap();
     for part in schema.replace("||", "\0").split_terminator('|') {
-        connection.execute_batch(&(part.replace('\0', "||") + &dice.rows(100))).unwrap();
+        connection.execute_batch(&(part.replace('\0', "||") + &rng.rows(100))).unwrap();
     }
     let before = fs::read(path).unwrap();
     let changes = "DELETE FROM t WHERE a = 1; UPDATE OR IGNORE t SET c = 2 WHERE b = 0;";
-    connection.execute_batch(&(dice.rows(5) + changes)).unwrap();
+    connection.execute_batch(&(rng.rows(5) + changes)).unwrap();
     [before, fs::read(path).unwrap()]
 }
 
 /// Writes a corrupted version of `intact` to `path`.
-fn damage(path: &Path, [before, sound]: &[Vec<u8>; 2], dice: &mut Dice) {
-    let mut bytes = sound.clone();
+fn damage(path: &Path, [before, intact]: &[Vec<u8>; 2], rng: &mut Rng) {
+    let mut bytes = intact.clone();
     let pages = bytes.len() / PAGE_BYTES;
-    let [page, other] = [(); 2].map(|()| (1 + dice.below(pages - 1)) * PAGE_BYTES);
-    let at = page + PAGE_BYTES - 1 - dice.below(PAGE_BYTES / 2);
+    let [page, other] = [(); 2].map(|()| (1 + rng.below(pages - 1)) * PAGE_BYTES);
+    let at = page + PAGE_BYTES - 1 - rng.below(PAGE_BYTES / 2);
     let pointers = page + if bytes[page] < 10 { 12 } else { 8 };
-    let kind = dice.below(12);
+    let kind = rng.below(12);
     match kind {
-        0 | 1 => bytes[at] ^= 1 << dice.below(8),
+        0 | 1 => bytes[at] ^= 1 << rng.below(8),
         2 => bytes[at] ^= b'a' ^ b'A',
-        3 => bytes[at] = u8::try_from(dice.below(16)).unwrap(),
-        4 => bytes[page + dice.below(16)] = u8::try_from(dice.below(pages.min(256))).unwrap(),
-        5 => bytes[pointers + 2 * dice.below(3)..][..4].rotate_left(2),
+        3 => bytes[at] = u8::try_from(rng.below(16)).unwrap(),
+        4 => bytes[page + rng.below(16)] = u8::try_from(rng.below(pages.min(256))).unwrap(),
+        5 => bytes[pointers + 2 * rng.below(3)..][..4].rotate_left(2),
         6 => {
             bytes.copy_within(other..other + PAGE_BYTES, page);
-            bytes[other..][..PAGE_BYTES].copy_from_slice(&sound[page..][..PAGE_BYTES]);
+            bytes[other..][..PAGE_BYTES].copy_from_slice(&intact[page..][..PAGE_BYTES]);
         }
         // A page without cells.
         7 => bytes[page + 1..page + 8].copy_from_slice(&[0, 0, 0, 0, 2, 0, 0]),
@@ -137,7 +137,7 @@ fn damage(path: &Path, [before, sound]: &[Vec<u8>; 2], dice: &mut Dice) {
             let pairs = bytes.chunks_mut(PAGE_BYTES).zip(before.chunks(PAGE_BYTES)).skip(1);
             let mut changed: Vec<_> = pairs.filter(|(now, then)| now != then).collect();
             let count = changed.len();
-            let (now, then) = &mut changed[dice.below(count)];
+            let (now, then) = &mut changed[rng.below(count)];
             now.copy_from_slice(then);
         }
         _ => {}
@@ -147,18 +147,20 @@ fn damage(path: &Path, [before, sound]: &[Vec<u8>; 2], dice: &mut Dice) {
         let connection = Connection::open(path).unwrap();
         connection.execute_batch("PRAGMA synchronous=OFF; PRAGMA writable_schema=ON").unwrap();
         let sql = "UPDATE sqlite_schema SET sql = replace(sql, ?1, ?2) WHERE instr(sql, ?1)";
-        while connection.execute(sql, REWRITES[dice.below(REWRITES.len())]).unwrap() == 0 {}
+        while connection.execute(sql, REWRITES[rng.below(REWRITES.len())]).unwrap() == 0 {}
     }
 }
 
 /// Returns the first corruption that `integrity_check` reports for a file.
-fn judge(path: &Path) -> Option<String> {
-    let ask = |connection: Connection| {
+fn reference_check(path: &Path) -> Option<String> {
+    let run_check = |connection: Connection| {
         let mut statement = connection.prepare("PRAGMA integrity_check(1000000)")?;
         statement.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<Vec<String>>>()
     };
-    match load::open_untrusted(path).and_then(|connection| Ok(ask(connection)?)) {
-        Ok(messages) => messages.into_iter().find(|said| said != "ok" && !is_of_rows(said)),
+    match load::open_untrusted(path).and_then(|connection| Ok(run_check(connection)?)) {
+        Ok(messages) => {
+            messages.into_iter().find(|message| message != "ok" && !is_about_rows(message))
+        }
         Err(error) => Some(error.to_string()),
     }
 }
@@ -169,60 +171,63 @@ fn entries(path: &Path) -> i64 {
     load::open_untrusted(path).unwrap().query_row(sql, [], |row| row.get(0)).unwrap()
 }
 
-fn doubts(path: &Path) -> UnprovenTables {
+fn unverified_tables(path: &Path) -> UnverifiedTables {
     scan_during(path, &CheckCancellation::new(|| true), |_| Ok(())).unwrap().1
 }
 
 /// Creates `files` databases, corrupts each `times` times, and compares the two checks.
 fn compare(files: usize, times: usize) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.db");
-    let (mut harmless, mut of_indexes, mut mended, mut worse) = (0, 0, 0, 0);
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a.db");
+    let (mut harmless, mut bad_index, mut repaired, mut worse) = (0, 0, 0, 0);
     for seed in 0..files {
-        let mut dice = Dice(seed as u64);
-        let (form, schema) = (FORMS[seed / SCHEMAS.len() % 4], SCHEMAS[seed % SCHEMAS.len()]);
-        let versions = make(&path, form, schema, &mut dice);
-        assert_eq!(judge(&path), None, "seed {seed}");
+        let mut rng = Rng(seed as u64);
+        let (form, schema) =
+            (FILE_FORMATS[seed / SCHEMAS.len() % 4], SCHEMAS[seed % SCHEMAS.len()]);
+        let versions = make(&path, form, schema, &mut rng);
+        assert_eq!(reference_check(&path), None, "seed {seed}");
         assert_eq!(
-            doubts(&path),
-            UnprovenTables::Tables([].into()),
+            unverified_tables(&path),
+            UnverifiedTables::Tables([].into()),
             "the scans suffice for seed {seed}"
         );
         for time in 0..times {
-            damage(&path, &versions, &mut dice);
-            let found = load::examine(&path, || true);
-            match (judge(&path), found.map(|report| report.index_damage)) {
+            damage(&path, &versions, &mut rng);
+            let checked = load::examine(&path, || true);
+            match (reference_check(&path), checked.map(|report| report.index_damage)) {
                 (None, Ok(None)) => harmless += 1,
                 (Some(_), Err(LoadError::Damaged(_))) => worse += 1,
                 // The integrity check does not compare the rows of the schema with their SQL.
-                (None, Err(LoadError::Damaged(how))) if how.contains("of sqlite_schema") => {
+                (None, Err(LoadError::Damaged(damage))) if damage.contains("of sqlite_schema") => {
                     worse += 1;
                 }
                 // The integrity check does not count the entries of a partial index.
-                (None, Ok(Some(how))) if how.starts_with("wrong # of entries") => {
+                (None, Ok(Some(damage))) if damage.starts_with("wrong # of entries") => {
                     let before = entries(&path);
                     load::reindex(&path, || true).unwrap();
                     assert!(entries(&path) < before, "seed {seed}, time {time}");
-                    (of_indexes, mended) = (of_indexes + 1, mended + 1);
+                    (bad_index, repaired) = (bad_index + 1, repaired + 1);
                 }
                 (Some(_), Ok(Some(_))) => {
-                    of_indexes += 1;
+                    bad_index += 1;
                     match load::reindex(&path, || true) {
-                        Ok(()) => assert_eq!(judge(&path), None, "seed {seed}, time {time}"),
+                        Ok(()) => {
+                            assert_eq!(reference_check(&path), None, "seed {seed}, time {time}")
+                        }
                         Err(error) if error.to_string().contains("rows repeat") => continue,
                         // REINDEX lets NULL repeat in a column that is NOT NULL and UNIQUE.
                         Err(error) if error.to_string().contains("still: non-unique") => continue,
                         Err(error) => panic!("seed {seed}, time {time}: {error}"),
                     }
-                    mended += 1;
+                    repaired += 1;
                 }
                 both => panic!("seed {seed}, time {time}: {both:?}"),
             }
         }
     }
     let counts =
-        format!("{harmless} pass, {of_indexes} of indexes ({mended} mended), {worse} worse");
-    assert!(harmless.min(mended).min(worse) > files * times / 10, "{counts}");
+        format!("{harmless} pass, {bad_index} of indexes ({repaired} mended), {worse} worse");
+    assert!(harmless.min(repaired).min(worse) > files * times / 10, "{counts}");
     writeln!(io::stdout(), "{counts}").unwrap();
 }
 
@@ -238,8 +243,8 @@ fn the_check_agrees_with_integrity_check_on_thousands_of_files() {
 }
 
 #[test]
-fn sqlite_judges_what_the_scans_cannot() {
-    let folder = tempfile::tempdir().unwrap();
+fn sqlite_checks_tables_that_scans_cannot_verify() {
+    let dir = tempfile::tempdir().unwrap();
     let nulls = "WITH n(x) AS (VALUES(1) UNION ALL SELECT x + 1 FROM n WHERE x < 200)
                  INSERT INTO t SELECT NULL, NULL, x FROM n";
     for (name, table, rows) in [
@@ -252,7 +257,7 @@ fn sqlite_judges_what_the_scans_cannot() {
             &format!("{nulls}; INSERT INTO t VALUES(zeroblob(3e5), 1, 2)"),
         ),
     ] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         let run = |sql: &str| Connection::open(&path).unwrap().execute_batch(sql).unwrap();
         let rewrite = |from, to| {
             run(&format!(
@@ -262,7 +267,11 @@ fn sqlite_judges_what_the_scans_cannot() {
         };
         run(&format!("CREATE TABLE {table}; CREATE INDEX i ON t(a); {rows}"));
         rewrite("b, c /**/", "b NOT NULL, c");
-        assert_eq!(doubts(&path), UnprovenTables::Tables(["t".to_owned()].into()), "{name}");
+        assert_eq!(
+            unverified_tables(&path),
+            UnverifiedTables::Tables(["t".to_owned()].into()),
+            "{name}"
+        );
         load::check(&path, || true).unwrap();
         rewrite("ON t(a)", "ON t(b)");
         let error = load::check(&path, || true).unwrap_err().to_string();

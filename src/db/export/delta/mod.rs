@@ -58,12 +58,12 @@ pub struct Checksums {
 impl Checksums {
     /// Reads a complete stream that [`checksums`] produced.
     pub fn read(mut source: impl Read) -> io::Result<Self> {
-        let (block_bytes, blocks) = blocks_of(read_head(&mut source, CHECKSUMS_MAGIC)?);
+        let (block_bytes, blocks) = block_layout(read_head(&mut source, CHECKSUMS_MAGIC)?);
         let wanted = blocks * CHECKSUM_BYTES;
         crate::memory::charge(wanted).map_err(io::Error::other)?;
-        let sums = streams::start(&mut source, wanted as u64)?;
+        let sums = streams::read_prefix(&mut source, wanted as u64)?;
         if sums.len() < wanted {
-            return Err(cut_short());
+            return Err(truncated());
         }
         read_end(&mut source)?;
         Ok(Self { block_bytes, sums })
@@ -92,7 +92,7 @@ impl Checksums {
 
 /// Returns a reader that calls `next` to refill an empty buffer with each chunk. The stream ends
 /// when `next` leaves the buffer empty.
-pub(crate) fn in_pieces(mut next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) -> impl Read {
+pub(crate) fn chunk_reader(mut next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) -> impl Read {
     let mut piece = Cursor::new(Vec::new());
     streams::FnReader(move |buffer| {
         if piece.position() == piece.get_ref().len() as u64 {
@@ -106,7 +106,7 @@ pub(crate) fn in_pieces(mut next: impl FnMut(&mut Vec<u8>) -> io::Result<()>) ->
 
 /// Streams the checksums of `old`, which has `length` bytes.
 pub fn checksums(mut old: impl Read, length: u64) -> impl Read {
-    let (block_bytes, mut left) = blocks_of(length);
+    let (block_bytes, mut left) = block_layout(length);
     let mut chunk = vec![0; CHUNK_BYTES];
     let next = move |out: &mut Vec<u8>| {
         let blocks = left.min(CHUNK_BYTES / block_bytes);
@@ -116,12 +116,12 @@ pub fn checksums(mut old: impl Read, length: u64) -> impl Read {
         out.extend(chunk.chunks(block_bytes).flat_map(checksum));
         Ok(())
     };
-    head(CHECKSUMS_MAGIC, length).chain(in_pieces(next))
+    head(CHECKSUMS_MAGIC, length).chain(chunk_reader(next))
 }
 
 /// Returns the length of the [`checksums`] of a file of `length` bytes.
 pub fn checksums_bytes(length: u64) -> u64 {
-    let (_, blocks) = blocks_of(length);
+    let (_, blocks) = block_layout(length);
     HEAD_BYTES + (blocks * CHECKSUM_BYTES) as u64
 }
 
@@ -148,11 +148,11 @@ pub fn difference(old: Checksums, mut new: impl Read, length: u64) -> impl Read 
         }
         Ok(())
     };
-    head(DELTA_MAGIC, length).chain(in_pieces(next))
+    head(DELTA_MAGIC, length).chain(chunk_reader(next))
 }
 
 /// Returns the size and the number of the blocks that have a checksum.
-fn blocks_of(length: u64) -> (usize, usize) {
+fn block_layout(length: u64) -> (usize, usize) {
     let capped = |number: u64, max: usize| usize::try_from(number).unwrap_or(max).min(max);
     let needed = capped(length.div_ceil(BLOCKS_MAX as u64), CHUNK_BYTES);
     let block_bytes = needed.next_power_of_two().max(BLOCK_BYTES_MIN);
@@ -200,7 +200,7 @@ fn read_end(source: &mut impl Read) -> io::Result<()> {
 
 fn fill(source: &mut impl Read, buffer: &mut [u8]) -> io::Result<()> {
     source.read_exact(buffer).map_err(|error| match error.kind() {
-        ErrorKind::UnexpectedEof => cut_short(),
+        ErrorKind::UnexpectedEof => truncated(),
         _ => error,
     })
 }
@@ -210,10 +210,10 @@ fn at_most(buffer: &mut [u8], bytes: u64) -> &mut [u8] {
     &mut buffer[..count]
 }
 
-fn cut_short() -> io::Error {
+fn truncated() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "it is cut short")
 }
 
-fn damaged(why: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, why)
+fn damaged(reason: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, reason)
 }

@@ -90,7 +90,9 @@ impl<O: Read, D: Read> Patched<O, D> {
         let replaced = std::mem::take(&mut self.replaced);
         io::copy(&mut old.take(replaced), &mut io::sink())
             .and_then(|_| fill(old, buffer))
-            .map_err(|error| self.misfit(&format!("the old copy cannot be read: {error}")))?;
+            .map_err(|error| {
+                self.fail_as_mismatch(&format!("the old copy cannot be read: {error}"))
+            })?;
         self.kept -= buffer.len() as u64;
         Ok(())
     }
@@ -104,20 +106,20 @@ impl<O: Read, D: Read> Patched<O, D> {
         Ok(())
     }
 
-    fn prove(&mut self) -> io::Result<()> {
+    fn verify(&mut self) -> io::Result<()> {
         self.old = None;
         let announced: [u8; 32] = self.field()?;
         read_end(&mut self.delta)?;
         if self.hash.finalize_reset()[..] != announced {
-            return Err(self.misfit("the result does not have the announced SHA-256"));
+            return Err(self.fail_as_mismatch("the result does not have the announced SHA-256"));
         }
         self.sha256 = Some(announced);
         Ok(())
     }
 
-    fn misfit(&mut self, why: &str) -> io::Error {
+    fn fail_as_mismatch(&mut self, reason: &str) -> io::Error {
         self.is_misfit = true;
-        damaged(why)
+        damaged(reason)
     }
 }
 
@@ -130,17 +132,17 @@ impl<O: Read, D: Read> Read for Patched<O, D> {
             self.begin_step()?;
         }
         let is_kept = self.kept > 0;
-        let piece = at_most(buffer, if is_kept { self.kept } else { self.fresh });
+        let chunk = at_most(buffer, if is_kept { self.kept } else { self.fresh });
         if is_kept {
-            self.read_kept(piece)?;
+            self.read_kept(chunk)?;
         } else {
-            self.read_fresh(piece)?;
+            self.read_fresh(chunk)?;
         }
-        self.hash.update(&*piece);
-        self.left -= piece.len() as u64;
+        self.hash.update(&*chunk);
+        self.left -= chunk.len() as u64;
         if self.left == 0 {
-            self.prove()?;
+            self.verify()?;
         }
-        Ok(piece.len())
+        Ok(chunk.len())
     }
 }

@@ -113,5 +113,5 @@ fn is_number(text: &[u8]) -> bool {
 /// Whether `word` follows the columns of a `CREATE TABLE`, as STRICT and WITHOUT do.
 pub(super) fn has_option(sql: &str, word: &str) -> bool {
     let tokens = Tokens::of(sql).take_while(|token| !token.is_sign(";"));
-    tokens.fold(false, |found, token| !token.is_sign(")") && (found || token.is_word(word)))
+    tokens.fold(false, |is_found, token| !token.is_sign(")") && (is_found || token.is_word(word)))
 }

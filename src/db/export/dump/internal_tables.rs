@@ -11,7 +11,7 @@ use rusqlite::Connection;
 
 use super::literal::{literal_of, push_value};
 use super::plan::DumpPlan;
-use super::{DumpWriter, Selection, at};
+use super::{DumpWriter, Selection, table_error};
 
 /// Name prefix of a table that is created and dropped only to make SQLite create `sqlite_sequence`.
 const HELPER: &str = "quorlite_makes_sqlite_sequence";
@@ -64,7 +64,7 @@ impl DumpWriter<'_> {
             chunk.extend(format!("INSERT INTO \"{table}\" VALUES(").bytes());
             chunk.extend(row.join(&b','));
             chunk.extend_from_slice(b");\n");
-            self.sink.send_if_full(self.may_go_on)?;
+            self.sink.send_if_full(self.check_aborted)?;
         }
         Ok(())
     }
@@ -82,7 +82,7 @@ fn selected_rows(
         let sql = format!("SELECT {columns} FROM main.{table} ORDER BY rowid");
         let mut statement = connection.prepare(&sql)?;
         let count = statement.column_count();
-        let (mut rows, mut found) = (statement.query([])?, Vec::new());
+        let (mut rows, mut selected) = (statement.query([])?, Vec::new());
         while let Some(row) = rows.next()? {
             let name = row.get_ref(0)?;
             if !name.as_str().map_or(selection.is_all(), |name| selection.has(name)) {
@@ -92,9 +92,9 @@ fn selected_rows(
             for (column, literal) in literals.iter_mut().enumerate() {
                 push_value(literal, row.get_ref(column)?);
             }
-            found.push(literals);
+            selected.push(literals);
         }
-        Ok(found)
+        Ok(selected)
     };
-    read().map_err(|error| at(table, &error))
+    read().map_err(|error| table_error(table, &error))
 }

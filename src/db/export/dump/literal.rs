@@ -227,7 +227,7 @@ pub(super) fn is_plain(text: &[u8]) -> bool {
     // The sqlite3 shell drops a carriage return at the end of a line.
     let is_special = |byte: &u8| (*byte == 0) | (*byte == b'\r') | !byte.is_ascii();
     // A loop without an early exit lets the compiler use vector instructions.
-    !text.iter().fold(false, |found, byte| found | is_special(byte))
+    !text.iter().fold(false, |has_special, byte| has_special | is_special(byte))
         || (memchr::memchr2(0, b'\r', text).is_none() && std::str::from_utf8(text).is_ok())
 }
 
@@ -242,13 +242,13 @@ mod tests {
     }
 
     #[test]
-    fn a_special_byte_is_found_at_any_place() {
-        for place in 0..70 {
+    fn a_special_byte_is_found_at_any_position() {
+        for position in 0..70 {
             for byte in 0..=u8::MAX {
                 let mut text = [b'a'; 70];
-                text[place] = byte;
+                text[position] = byte;
                 let expected = matches!(byte, 1..=12 | 14..=127);
-                assert_eq!(is_plain(&text), expected, "{byte} at {place}");
+                assert_eq!(is_plain(&text), expected, "{byte} at {position}");
                 assert_eq!(is_plain(&[&text, "\u{e9}".as_bytes()].concat()), expected);
             }
         }

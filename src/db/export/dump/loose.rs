@@ -50,8 +50,9 @@ impl LoosenedTable {
         let find =
             "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1 AND rootpage > 0
                     AND NOT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'c')";
-        let found = connection.query_row(find, [name], |row| row.get::<_, String>(0)).optional()?;
-        let Some(current) = found else { return Ok(false) };
+        let stored =
+            connection.query_row(find, [name], |row| row.get::<_, String>(0)).optional()?;
+        let Some(current) = stored else { return Ok(false) };
         // The script's own text is never stored, so that a script cannot change how the b-trees are
         // interpreted.
         let next = if self.name == name && self.loose == current {
@@ -67,12 +68,12 @@ impl LoosenedTable {
             *self = Self { name: name.to_owned(), sql: current, loose: loose.clone() };
             loose
         };
-        connection.execute_batch(&loosening(name, &next)).map(|()| true)
+        connection.execute_batch(&redefine_sql(name, &next)).map(|()| true)
     }
 }
 
 /// Returns the statements that replace a table's definition in `sqlite_schema`.
-pub(super) fn loosening(name: &str, sql: &str) -> String {
+pub(super) fn redefine_sql(name: &str, sql: &str) -> String {
     let (name, sql) = (quote(name), quote(sql));
     with_writable_schema(&format!(
         "UPDATE sqlite_schema SET sql={sql} WHERE type='table' AND name={name};"
@@ -96,7 +97,7 @@ pub(super) fn loose_definition(
     // Normalise the text before the column list, because SQLite rewrites it when it loads the dump.
     let mut text = format!("CREATE TABLE {}", quote_name(name));
     // `position` counts the tokens within a column, and `column` the commas between columns.
-    let (mut depth, mut column, mut place, mut is_type) = (0_usize, 0, 0, false);
+    let (mut depth, mut column, mut position, mut is_type) = (0_usize, 0, 0, false);
     for (at, token) in tokens.iter().enumerate() {
         if token.kind == Kind::Blank {
             text.push_str(if text.ends_with(' ') { "" } else { " " });
@@ -110,10 +111,10 @@ pub(super) fn loose_definition(
             let next = tokens[at + 1..].iter().find(|next| next.kind != Kind::Blank);
             // Dropping NOT leaves the constraint NULL, which accepts the same conflict clause.
             is_dropped = token.is_word("NOT") && next.is_some_and(|next| next.is_word("NULL"));
-            is_type |= place == 1 && columns.get(column).is_some_and(loses_type);
+            is_type |= position == 1 && columns.get(column).is_some_and(loses_type);
             is_type &= !token.is_sign(",") && !CONSTRAINTS.iter().any(|word| token.is_word(word));
-            (column, place) =
-                if token.is_sign(",") { (column + 1, 0) } else { (column, place + 1) };
+            (column, position) =
+                if token.is_sign(",") { (column + 1, 0) } else { (column, position + 1) };
         }
         depth = depth + usize::from(token.is_sign("(")) - usize::from(token.is_sign(")"));
         if !is_dropped && !is_type {
@@ -129,7 +130,7 @@ pub(super) fn loose_definition(
 mod tests {
     use super::*;
 
-    const TRUE: &str =
+    const ORIGINAL: &str =
         "CREATE TABLE t(id INTEGER, a VARCHAR(1, 2) NOT NULL ON CONFLICT IGNORE, -- x
         b INT CHECK(b IS NOT NULL) UNIQUE, c TEXT AS (a), PRIMARY KEY(id)) WITHOUT ROWID";
     const LOOSE: &str = "CREATE TABLE \"t\"(id INTEGER, a NULL ON CONFLICT IGNORE, \
@@ -138,14 +139,14 @@ mod tests {
     #[test]
     fn a_script_can_only_loosen_a_table_and_undo_that() {
         let connection = Connection::open_in_memory().unwrap();
-        connection.execute_batch(TRUE).unwrap();
-        assert_eq!(loose_definition(&connection, "t", TRUE).unwrap(), LOOSE);
+        connection.execute_batch(ORIGINAL).unwrap();
+        assert_eq!(loose_definition(&connection, "t", ORIGINAL).unwrap(), LOOSE);
         let mut loosened = LoosenedTable::default();
         let mut define = |name, sql| loosened.define(&connection, name, sql).unwrap();
         assert!(!define("t", "CREATE TABLE t(a)") && !define("none", LOOSE));
         assert!(define("t", LOOSE));
         assert!(!define("t", "CREATE TABLE t(a)"));
-        assert!(define("t", TRUE));
+        assert!(define("t", ORIGINAL));
         connection.execute_batch("CREATE INDEX i ON t(b) WHERE b = '1'").unwrap();
         assert!(!define("t", LOOSE));
     }

@@ -65,14 +65,14 @@ pub enum Selection {
 /// `Unsupported` if the selection names a virtual table of an extension, or if a name is not UTF-8.
 pub fn dump(snapshot: Snapshot, selection: Selection) -> io::Result<Pipe> {
     Pipe::start("dump", move |sink| {
-        let may_go_on = || snapshot.check();
+        let check_aborted = || snapshot.check();
         let buffers = (4 * chunk_bytes()) as u64 + compress::memory_bytes();
         let mut job =
             MemoryJob::begin(buffers, MemoryTimeout::DEFAULT).map_err(io::Error::other)?;
         let write = |connection: &Connection| {
             let plan = DumpPlan::read(connection, &selection)?;
             let is_utf16 = plan.encoding != "UTF-8";
-            DumpWriter { connection, sink, is_utf16, may_go_on: &may_go_on }.write(&plan)
+            DumpWriter { connection, sink, is_utf16, check_aborted: &check_aborted }.write(&plan)
         };
         // rusqlite panics if SQLite has no memory for a value.
         let written = job.run(|| catch_unwind(AssertUnwindSafe(|| snapshot.read(write))));
@@ -89,7 +89,7 @@ struct DumpWriter<'a> {
     connection: &'a Connection,
     sink: &'a mut PipeSink,
     is_utf16: bool,
-    may_go_on: &'a dyn Fn() -> io::Result<()>,
+    check_aborted: &'a dyn Fn() -> io::Result<()>,
 }
 
 impl Selection {
@@ -131,7 +131,8 @@ impl DumpWriter<'_> {
         }
         let numbers =
             [("user_version", plan.user_version), ("application_id", plan.application_id)];
-        for (pragma, number) in numbers.iter().filter(|it| it.1 != 0 && plan.selection.is_all()) {
+        for (pragma, number) in numbers.iter().filter(|pair| pair.1 != 0 && plan.selection.is_all())
+        {
             self.line(&format!("PRAGMA {pragma}={number};"))?;
         }
         self.line("COMMIT;")
@@ -146,8 +147,8 @@ impl DumpWriter<'_> {
         }
         for table in tables {
             self.create(table)?;
-            let form = InsertFormat::of_table(self.connection, table);
-            self.rows(table, &form.map_err(|error| at(&table.name, &error))?)?;
+            let format = InsertFormat::for_table(self.connection, table);
+            self.rows(table, &format.map_err(|error| table_error(&table.name, &error))?)?;
         }
         if has_checks {
             self.line("PRAGMA ignore_check_constraints=OFF;")?;
@@ -156,10 +157,10 @@ impl DumpWriter<'_> {
     }
 
     fn virtual_table(&mut self, table: &DumpVirtualTable) -> io::Result<()> {
-        let Some(refill) = &table.inserts else { return self.schema_row(&table.element) };
+        let Some(inserts) = &table.inserts else { return self.schema_row(&table.element) };
         self.create(&table.element)?;
-        self.sink.write_all(&refill.settings)?;
-        refill.form.as_ref().map_or(Ok(()), |form| self.rows(&table.element, form))
+        self.sink.write_all(&inserts.settings)?;
+        inserts.format.as_ref().map_or(Ok(()), |format| self.rows(&table.element, format))
     }
 
     /// Declares a virtual table whose shadow tables already exist, by inserting its schema row as
@@ -183,6 +184,6 @@ impl DumpWriter<'_> {
 }
 
 /// Adds the table name to a SQLite error.
-fn at(table: &str, error: &rusqlite::Error) -> io::Error {
+fn table_error(table: &str, error: &rusqlite::Error) -> io::Error {
     io::Error::other(format!("table {table}: {error}"))
 }

@@ -36,19 +36,21 @@ pub(crate) struct ShadowTables(BTreeSet<String>);
 
 impl ShadowTables {
     /// Finds the shadow tables, given the name and SQL of every object in a schema.
-    pub(crate) fn of<'s>(schema: impl Iterator<Item = (&'s String, &'s String)> + Clone) -> Self {
+    pub(crate) fn from_schema<'s>(
+        schema: impl Iterator<Item = (&'s String, &'s String)> + Clone,
+    ) -> Self {
         let mut names = BTreeSet::new();
         for (name, sql) in schema.clone().filter(|(_, sql)| scan::is_virtual_table(sql)) {
             let suffixes = VirtualModule::parse(sql).map(|module| module.shadow_suffixes());
             let shadow = |suffix| format!("{name}_{suffix}").to_ascii_lowercase();
             names.extend(suffixes.into_iter().flatten().map(shadow));
         }
-        let found = schema
+        let shadows = schema
             .map(|(name, sql)| (name.to_ascii_lowercase(), sql))
             .filter(|(name, _)| names.contains(name))
             // `_stat` is created only if the name is free, and by FTS3 only on demand.
             .filter(|(name, sql)| !name.ends_with("_stat") || sql.ends_with(STAT_COLUMNS));
-        Self(found.map(|(name, _)| name).collect())
+        Self(shadows.map(|(name, _)| name).collect())
     }
 
     pub(crate) fn has(&self, table: &str) -> bool {
@@ -68,7 +70,7 @@ pub(crate) struct VirtualModule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RowStorage {
     /// In the table itself.
-    Own,
+    Internal,
     /// In the named table, from which the index can be rebuilt.
     External(String),
     /// The table has an index but no rows (`content=''`), so there is nothing to insert.
@@ -93,12 +95,12 @@ impl VirtualModule {
     pub(crate) fn storage(&self) -> RowStorage {
         match self.name.as_str() {
             "fts4" | "fts5" => match self.option("content") {
-                None => RowStorage::Own,
+                None => RowStorage::Internal,
                 Some(table) if table.is_empty() => RowStorage::Contentless,
                 Some(table) => RowStorage::External(table),
             },
             // FTS3 reads `content=` as a column.
-            "fts3" | "rtree" | "rtree_i32" | "geopoly" => RowStorage::Own,
+            "fts3" | "rtree" | "rtree_i32" | "geopoly" => RowStorage::Internal,
             "fts4aux" | "fts3tokenize" | "fts5vocab" | "dbstat" | "sqlite_dbpage" => {
                 RowStorage::None
             }
@@ -112,7 +114,7 @@ impl VirtualModule {
         match self.name.as_str() {
             "fts3" | "fts4" | "fts5" => {
                 OPTIONS_NOT_PORTABLE.iter().all(|option| self.option(option).is_none())
-                    && !self.arguments.iter().any(|argument| self.is_rare_tokenizer(argument))
+                    && !self.arguments.iter().any(|argument| self.is_unportable_tokenizer(argument))
             }
             // Debian's `sqlite3` has no geopoly, and `fts3tokenize` may name any tokenizer.
             name => ["rtree", "rtree_i32", "fts4aux", "fts5vocab", "dbstat"].contains(&name),
@@ -120,7 +122,7 @@ impl VirtualModule {
     }
 
     /// Whether an argument specifies a tokenizer that SQLite 3.40 does not have.
-    fn is_rare_tokenizer(&self, argument: &str) -> bool {
+    fn is_unportable_tokenizer(&self, argument: &str) -> bool {
         let argument = argument.to_ascii_lowercase();
         let words = argument.split(|sign: char| !sign.is_alphanumeric() && sign != '_');
         let mut words = words.filter(|word| !word.is_empty());
@@ -148,7 +150,7 @@ impl VirtualModule {
             "rtree" | "rtree_i32" | "geopoly" => return vec!["node", "parent", "rowid"],
             _ => return Vec::new(),
         };
-        let has_content = self.storage() == RowStorage::Own || self.keeps_unindexed();
+        let has_content = self.storage() == RowStorage::Internal || self.keeps_unindexed();
         suffixes.extend(has_content.then_some("content"));
         suffixes.extend(has_sizes.then_some("docsize"));
         suffixes
@@ -221,7 +223,7 @@ mod tests {
 
     #[test]
     fn finds_the_module_and_its_content() {
-        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(x, y)"), RowStorage::Own);
+        assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5(x, y)"), RowStorage::Internal);
         assert_eq!(
             rows("create virtual table [using, it] /* using */ using FTS5 (x, content = 'o''k')"),
             RowStorage::External("o'k".to_owned())
@@ -232,14 +234,14 @@ mod tests {
         );
         assert_eq!(
             rows("CREATE VIRTUAL TABLE a USING fts5(tokenize='a,content=b',x)"),
-            RowStorage::Own
+            RowStorage::Internal
         );
         assert_eq!(rows("CREATE VIRTUAL TABLE a USING fts5vocab(ft, row)"), RowStorage::None);
         assert_eq!(rows("CREATE VIRTUAL TABLE a USING \"mine\""), RowStorage::Unknown);
     }
 
     #[test]
-    fn only_what_every_sqlite_can_refill_is_portable() {
+    fn only_tables_that_every_sqlite_can_recreate_are_portable() {
         let is_portable = |module: &str| {
             VirtualModule::parse(&format!("CREATE VIRTUAL TABLE a USING {module}"))
                 .unwrap()

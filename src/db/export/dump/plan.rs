@@ -15,7 +15,7 @@ use super::column::{DumpColumn, lossy};
 use super::literal::{push_value, quote_name};
 use super::module::{RowStorage, ShadowTables, VirtualModule};
 use super::rows::InsertFormat;
-use super::{Selection, at};
+use super::{Selection, table_error};
 use crate::db::keys;
 use crate::db::sql::lexer::Tokens;
 use crate::db::sql::scan;
@@ -38,7 +38,7 @@ pub(super) struct DumpObject {
     table: String,
     pub(super) sql: String,
     /// Whether the stored name is not UTF-8, in which case `name` contains U+FFFD.
-    is_misnamed: bool,
+    has_invalid_name: bool,
 }
 
 /// A virtual table.
@@ -79,13 +79,16 @@ impl DumpPlan {
         }
         let (virtuals, elements): (Vec<_>, Vec<_>) =
             elements.into_iter().partition(|element| scan::is_virtual_table(&element.sql));
-        let shadows = ShadowTables::of(virtuals.iter().chain(&elements).map(DumpObject::pair));
+        let shadows = ShadowTables::from_schema(
+            virtuals.iter().chain(&elements).map(DumpObject::name_and_sql),
+        );
         for element in virtuals.into_iter().filter(|element| selection.has(&element.name)) {
-            plan.virtuals.push(DumpVirtualTable::of(connection, element, &shadows, selection)?);
+            plan.virtuals.push(DumpVirtualTable::new(connection, element, &shadows, selection)?);
         }
         let copied = plan.virtuals.iter().filter(|table| table.inserts.is_none());
         let copied = copied.map(|table| &table.element);
-        let copied = ShadowTables::of(copied.chain(&elements).map(DumpObject::pair));
+        let copied =
+            ShadowTables::from_schema(copied.chain(&elements).map(DumpObject::name_and_sql));
         for element in elements {
             let is_table = element.kind == "table";
             if is_table && copied.has(&element.name) {
@@ -102,8 +105,8 @@ impl DumpPlan {
                 _ => plan.others.push(element),
             }
         }
-        sort::by(&mut plan.tables, |one, other| one.name.cmp(&other.name));
-        sort::by(&mut plan.virtuals, |one, other| one.element.name.cmp(&other.element.name));
+        sort::by(&mut plan.tables, |left, right| left.name.cmp(&right.name));
+        sort::by(&mut plan.virtuals, |left, right| left.element.name.cmp(&right.element.name));
         Ok(plan)
     }
 
@@ -135,26 +138,26 @@ impl DumpObject {
     fn check_names(&self, connection: &Connection) -> io::Result<()> {
         let has_columns = self.kind == "table" && self.sql.contains(char::REPLACEMENT_CHARACTER);
         let columns = has_columns.then(|| DumpColumn::all(connection, &self.name));
-        let what = match columns {
-            _ if self.is_misnamed => "",
+        let prefix = match columns {
+            _ if self.has_invalid_name => "",
             Some(Err(rusqlite::Error::Utf8Error(..))) => "a column of ",
             Some(_) | None => return Ok(()),
         };
         let Self { kind, name, .. } = self;
-        let sentence = format!(
-            "the name of {what}the {kind} {name} is not UTF-8, which a dump must be: take a backup \
+        let message = format!(
+            "the name of {prefix}the {kind} {name} is not UTF-8, which a dump must be: take a backup \
              as a SQLite file instead, or rename it in such a file with sqlite3 and restore that"
         );
-        Err(io::Error::new(io::ErrorKind::Unsupported, sentence))
+        Err(io::Error::new(io::ErrorKind::Unsupported, message))
     }
 
-    fn pair(&self) -> (&String, &String) {
+    fn name_and_sql(&self) -> (&String, &String) {
         (&self.name, &self.sql)
     }
 }
 
 impl DumpVirtualTable {
-    fn of(
+    fn new(
         connection: &Connection,
         element: DumpObject,
         shadows: &ShadowTables,
@@ -164,15 +167,15 @@ impl DumpVirtualTable {
         let module = VirtualModule::parse(&element.sql)
             .ok_or_else(|| io::Error::other(format!("the schema of table {name} is damaged")))?;
         if module.storage() == RowStorage::Unknown && !selection.is_all() {
-            let sentence = format!(
+            let message = format!(
                 "table {name} belongs to the extension module {}, whose other tables are unknown: \
                  dump the whole database",
                 module.name
             );
-            return Err(io::Error::new(io::ErrorKind::Unsupported, sentence));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
-        let inserts = VirtualInserts::of(connection, name, &module, shadows);
-        Ok(Self { inserts: inserts.map_err(|error| at(name, &error))?, element })
+        let inserts = VirtualInserts::new(connection, name, &module, shadows);
+        Ok(Self { inserts: inserts.map_err(|error| table_error(name, &error))?, element })
     }
 }
 
@@ -183,7 +186,14 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
     let elements = statement.query_map([], |row| {
         let (name, table, sql) = (lossy(row, 1)?, lossy(row, 2)?, lossy(row, 3)?);
         let is_misnamed = row.get_ref(1)?.as_str().is_err();
-        Ok(DumpObject { kind: row.get(0)?, source: name.clone(), name, table, sql, is_misnamed })
+        Ok(DumpObject {
+            kind: row.get(0)?,
+            source: name.clone(),
+            name,
+            table,
+            sql,
+            has_invalid_name: is_misnamed,
+        })
     })?;
     let mut elements: Vec<DumpObject> = elements.collect::<Result<_, _>>()?;
     // A trigger may spell its table in a different case. SQL ignores case, but a selection does
@@ -201,13 +211,16 @@ fn elements(connection: &Connection) -> rusqlite::Result<Vec<DumpObject>> {
 
 /// Renames the hidden table of idempotency keys to a name that plain SQL can create.
 fn rename_keys(elements: &mut [DumpObject]) -> io::Result<()> {
-    let is_free = |name: &&str| !elements.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let is_free =
+        |name: &&str| !elements.iter().any(|object| object.name.eq_ignore_ascii_case(name));
     let free = [keys::PLAIN, keys::SPARE].into_iter().find(is_free);
-    let Some(table) = elements.iter_mut().find(|it| it.name == keys::HIDDEN) else { return Ok(()) };
+    let Some(table) = elements.iter_mut().find(|object| object.name == keys::HIDDEN) else {
+        return Ok(());
+    };
     let name = free.ok_or_else(|| {
-        let sentence =
+        let message =
             format!("a dump needs the name {} for the idempotency keys: rename yours", keys::SPARE);
-        io::Error::new(io::ErrorKind::Unsupported, sentence)
+        io::Error::new(io::ErrorKind::Unsupported, message)
     })?;
     (table.name, table.table, table.sql) = (name.into(), name.into(), keys::definition(name));
     Ok(())
@@ -219,12 +232,12 @@ pub(super) struct VirtualInserts {
     /// The special INSERTs that change the settings of a full-text index.
     pub(super) settings: Vec<u8>,
     /// `None` if the table stores no rows.
-    pub(super) form: Option<InsertFormat>,
+    pub(super) format: Option<InsertFormat>,
 }
 
 impl VirtualInserts {
     /// Returns `None` if the table can only be reproduced by dumping its shadow tables.
-    pub(super) fn of(
+    pub(super) fn new(
         connection: &Connection,
         name: &str,
         module: &VirtualModule,
@@ -234,14 +247,14 @@ impl VirtualInserts {
             return Ok(None);
         }
         let read = || {
-            let form = InsertFormat::of_virtual(connection, name, &module.name)?;
+            let format = InsertFormat::for_virtual_table(connection, name, &module.name)?;
             let settings = match module.name.as_str() {
                 "fts5" => fts5_settings(connection, name)?,
                 _ if shadows.has(&format!("{name}_stat")) => Some(automerge(connection, name)?),
                 _ => Some(Vec::new()),
             };
-            let form = (module.storage() == RowStorage::Own).then_some(form);
-            Ok::<_, rusqlite::Error>(settings.map(|settings| Self { settings, form }))
+            let format = (module.storage() == RowStorage::Internal).then_some(format);
+            Ok::<_, rusqlite::Error>(settings.map(|settings| Self { settings, format }))
         };
         match read() {
             // The module rejects the table's arguments, or a shadow table is missing.
@@ -310,7 +323,7 @@ mod tests {
             let sql = format!("{sql} CREATE TABLE {table}(a)");
             for selection in [Selection::All, Selection::Tables(vec![table.to_owned()])] {
                 let tables = plan(&sql, &selection).tables;
-                assert!(tables.iter().any(|one| one.name == table), "{module}");
+                assert!(tables.iter().any(|dumped| dumped.name == table), "{module}");
                 assert!(selection.is_all() || tables.len() == 1, "{module}");
             }
         }
@@ -319,7 +332,7 @@ mod tests {
     #[test]
     fn a_selected_table_may_be_referred_to_in_another_case() {
         let sql = "CREATE TABLE t(a); CREATE TRIGGER g AFTER INSERT ON T BEGIN SELECT 1; END";
-        let of = |name: &str| plan(sql, &Selection::Tables(vec![name.to_owned()]));
-        assert_eq!((of("t").others.len(), of("T").others.len()), (1, 0));
+        let plan_for = |name: &str| plan(sql, &Selection::Tables(vec![name.to_owned()]));
+        assert_eq!((plan_for("t").others.len(), plan_for("T").others.len()), (1, 0));
     }
 }

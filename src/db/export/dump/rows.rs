@@ -14,7 +14,7 @@ use super::literal::{
 };
 use super::loose;
 use super::plan::DumpObject;
-use super::{DumpWriter, at};
+use super::{DumpWriter, table_error};
 use crate::db::run::raw;
 
 /// Aliases for the row id. A column with the same name hides an alias.
@@ -24,7 +24,7 @@ const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 const COLUMNS_MAX: usize = 2_000;
 
 /// Larger values are written in chunks of this many bytes.
-const PIECE_BYTES: usize = 64 << 10;
+const VALUE_CHUNK_BYTES: usize = 64 << 10;
 
 /// How a table is read and its rows are written.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(super) struct InsertFormat {
 }
 
 impl InsertFormat {
-    pub(super) fn of_table(connection: &Connection, table: &DumpObject) -> rusqlite::Result<Self> {
+    pub(super) fn for_table(connection: &Connection, table: &DumpObject) -> rusqlite::Result<Self> {
         let mut columns = DumpColumn::all(connection, &table.source)?;
         // A key without an index is the row id. `INTEGER PRIMARY KEY DESC` has an index.
         let sql = "SELECT EXISTS(SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk')";
@@ -60,7 +60,7 @@ impl InsertFormat {
         Ok(Self { columns, rules, id, is_virtual: false })
     }
 
-    pub(super) fn of_virtual(
+    pub(super) fn for_virtual_table(
         connection: &Connection,
         name: &str,
         module: &str,
@@ -80,20 +80,20 @@ impl InsertFormat {
     }
 
     /// The comma-separated column names, preceded by `id` if there is one.
-    fn list(&self, id: Option<&str>) -> String {
+    fn column_list(&self, id: Option<&str>) -> String {
         let columns = self.columns.iter().map(|column| quote_name(column));
         id.map(str::to_owned).into_iter().chain(columns).collect::<Vec<_>>().join(",")
     }
 
     fn select(&self, name: &str) -> String {
-        let list = self.list(self.id);
+        let list = self.column_list(self.id);
         let not_indexed = if self.is_virtual { "" } else { " NOT INDEXED" };
         format!("SELECT {list} FROM main.{}{not_indexed}", quote_name(name))
     }
 
     /// Builds the INSERT prefix up to `VALUES(`, with or without the row id.
-    fn beginning(&self, name: &str, id: Option<&str>) -> Vec<u8> {
-        let list = (self.is_virtual || id.is_some()).then(|| format!("({})", self.list(id)));
+    fn insert_prefix(&self, name: &str, id: Option<&str>) -> Vec<u8> {
+        let list = (self.is_virtual || id.is_some()).then(|| format!("({})", self.column_list(id)));
         format!("INSERT INTO {}{} VALUES(", quote_name(name), list.unwrap_or_default()).into_bytes()
     }
 }
@@ -102,13 +102,14 @@ impl DumpWriter<'_> {
     /// Writes all rows of a table. From the first value that an INSERT would reject or convert, the
     /// rows are written under a loose definition, which has no types or NOT NULL (see
     /// `db::export::dump::loose`).
-    pub(super) fn rows(&mut self, table: &DumpObject, form: &InsertFormat) -> io::Result<()> {
+    pub(super) fn rows(&mut self, table: &DumpObject, format: &InsertFormat) -> io::Result<()> {
         let (connection, name) = (self.connection, &table.name);
-        let failed = |error| at(name, &error);
-        let select = form.select(&table.source);
+        let failed = |error| table_error(name, &error);
+        let select = format.select(&table.source);
         let mut statement = connection.prepare(&select).map_err(failed)?;
-        let plain = form.beginning(name, None);
-        let (with_id, first) = (form.beginning(name, form.id), usize::from(form.id.is_some()));
+        let plain = format.insert_prefix(name, None);
+        let (with_id, first) =
+            (format.insert_prefix(name, format.id), usize::from(format.id.is_some()));
         let (mut last_id, mut is_loose) = (0_i64, false);
         let mut rows = statement.query([]).map_err(failed)?;
         while let Some(row) = rows.next().map_err(failed)? {
@@ -117,7 +118,7 @@ impl DumpWriter<'_> {
             let lost = self.is_utf16.then(|| raw::utf16_texts(connection, &select, lost_in_utf16));
             let id: Option<i64> = (first > 0).then(|| row.get(0)).transpose().map_err(failed)?;
             let is_next = |id: i64| last_id >= 0 && last_id.checked_add(1) == Some(id);
-            let written = id.filter(|id| form.is_virtual || !is_next(*id));
+            let written = id.filter(|id| format.is_virtual || !is_next(*id));
             last_id = id.unwrap_or_default();
             let start = self.sink.chunk().len();
             self.sink.chunk().extend_from_slice(if written.is_some() { &with_id } else { &plain });
@@ -128,7 +129,7 @@ impl DumpWriter<'_> {
             let keeps = |(column, rule): (usize, &StorageRule)| {
                 row.get_ref(column).is_ok_and(|value| rule.keeps(value))
             };
-            for (column, rule) in (first..).zip(&form.rules) {
+            for (column, rule) in (first..).zip(&format.rules) {
                 if column > first {
                     self.sink.chunk().push(b',');
                 }
@@ -136,13 +137,13 @@ impl DumpWriter<'_> {
                 // Writing a large value flushes the start of the row, after which the loose
                 // definition could not be put before it. Check the whole row first.
                 let is_kept = rule.keeps(value)
-                    && (!is_large(value) || (first..).zip(&form.rules).all(keeps));
+                    && (!is_large(value) || (first..).zip(&format.rules).all(keeps));
                 if !is_kept && !is_loose {
                     let sql = loose::loose_definition(connection, &table.source, &table.sql)
                         .map_err(failed)?;
                     self.sink
                         .chunk()
-                        .splice(start..start, loose::loosening(name, &sql).into_bytes());
+                        .splice(start..start, loose::redefine_sql(name, &sql).into_bytes());
                     is_loose = true;
                 }
                 match (value, lost.as_ref().and_then(|lost| lost[column].as_ref())) {
@@ -153,10 +154,10 @@ impl DumpWriter<'_> {
                 }
             }
             self.sink.chunk().extend_from_slice(b");\n");
-            self.sink.send_if_full(self.may_go_on)?;
+            self.sink.send_if_full(self.check_aborted)?;
         }
         if is_loose {
-            self.sink.chunk().extend_from_slice(loose::loosening(name, &table.sql).as_bytes());
+            self.sink.chunk().extend_from_slice(loose::redefine_sql(name, &table.sql).as_bytes());
         }
         Ok(())
     }
@@ -164,7 +165,7 @@ impl DumpWriter<'_> {
     /// Writes a value. A large value is written in chunks to avoid buffering the whole literal.
     fn value(&mut self, value: ValueRef<'_>) -> io::Result<()> {
         type Push = fn(&mut Vec<u8>, &[u8]);
-        let (begin, pieces, push_piece, end): (_, _, Push, _) = match value {
+        let (begin, content, push_chunk, end): (_, _, Push, _) = match value {
             ValueRef::Blob(bytes) if is_large(value) => ("X'", bytes, push_digits, "'"),
             ValueRef::Text(text) if is_large(value) && is_plain(text) => {
                 ("'", text, push_doubled, "'")
@@ -178,9 +179,9 @@ impl DumpWriter<'_> {
             }
         };
         self.sink.chunk().extend_from_slice(begin.as_bytes());
-        for piece in pieces.chunks(PIECE_BYTES) {
-            push_piece(self.sink.chunk(), piece);
-            self.sink.send_if_full(self.may_go_on)?;
+        for chunk in content.chunks(VALUE_CHUNK_BYTES) {
+            push_chunk(self.sink.chunk(), chunk);
+            self.sink.send_if_full(self.check_aborted)?;
         }
         self.sink.chunk().extend_from_slice(end.as_bytes());
         Ok(())
@@ -188,7 +189,7 @@ impl DumpWriter<'_> {
 }
 
 fn is_large(value: ValueRef<'_>) -> bool {
-    matches!(value, ValueRef::Text(bytes) | ValueRef::Blob(bytes) if bytes.len() > PIECE_BYTES)
+    matches!(value, ValueRef::Text(bytes) | ValueRef::Blob(bytes) if bytes.len() > VALUE_CHUNK_BYTES)
 }
 
 /// Returns the first alias of the row id that no column name shadows.

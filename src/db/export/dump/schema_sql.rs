@@ -11,8 +11,8 @@ pub(super) fn terminated(sql: &str) -> String {
     let first = Splitter::pieces(sql).first().copied().unwrap_or(sql);
     let tokens: Vec<Token<'_>> = Tokens::of(first).collect();
     let mut text = String::new();
-    for (place, token) in tokens.iter().enumerate() {
-        if ends_a_statement_in_the_shell(&text, token, &tokens[place + 1..]) {
+    for (position, token) in tokens.iter().enumerate() {
+        if ends_a_statement_in_the_shell(&text, token, &tokens[position + 1..]) {
             text.push_str("/**/");
         }
         match token.text.strip_prefix("--").map(str::trim_end) {

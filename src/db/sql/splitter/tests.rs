@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn skipping_finds_the_ends_that_single_bytes_find() {
+fn find_end_agrees_with_bytewise_splitting() {
     let parts = ["a ", ";", "'", "[", "]", "-", "/", "*", "\n", ".", "CREATE TRIGGER ", "END"];
     let mut seed = 1_usize;
     let mut part = |_| {
@@ -44,29 +44,29 @@ fn statements_end_where_sqlite_ends_them() {
 }
 
 #[test]
-fn a_stream_is_cut_like_a_text() {
+fn a_stream_is_split_like_a_text() {
     let text = "SELECT 1;; SELECT '\u{e4}\n;';\n;\n-- two\nSELECT 3";
     let mut source = text.as_bytes();
     let mut statements = Statements::new(&mut source);
-    let mut found = Vec::new();
+    let mut parsed = Vec::new();
     while let Some(statement) = statements.next().unwrap() {
-        found.push((statements.line(), statement.trim().to_owned()));
+        parsed.push((statements.line(), statement.trim().to_owned()));
     }
-    let found: Vec<_> = found.iter().map(|(line, text)| (*line, text.as_str())).collect();
+    let parsed: Vec<_> = parsed.iter().map(|(line, text)| (*line, text.as_str())).collect();
     let last = "-- two\nSELECT 3";
-    assert_eq!(found, [(1, "SELECT 1;"), (1, "SELECT '\u{e4}\n;';"), (5, last)]);
+    assert_eq!(parsed, [(1, "SELECT 1;"), (1, "SELECT '\u{e4}\n;';"), (5, last)]);
 }
 
 #[test]
-fn settings_of_the_sqlite3_shell_are_passed_over() {
+fn settings_of_the_sqlite3_shell_are_skipped() {
     let read = |text: &str| {
         let mut source = text.as_bytes();
         let mut statements = Statements::new(&mut source);
-        let mut found = Vec::new();
+        let mut parsed = Vec::new();
         while let Some(statement) = statements.next()? {
-            found.push((statements.line(), statement));
+            parsed.push((statements.line(), statement));
         }
-        io::Result::Ok(found)
+        io::Result::Ok(parsed)
     };
     let text = ".dbconfig defensive off\r\n-- it's\n.print it's;\nSELECT 1;\n.timer on";
     assert_eq!(read(text).unwrap(), [(4, "SELECT 1;".to_owned())]);
@@ -75,23 +75,23 @@ fn settings_of_the_sqlite3_shell_are_passed_over() {
 }
 
 #[test]
-fn text_of_windows_is_cut_alike() {
+fn byte_order_marks_and_utf16_are_decoded() {
     let text = "\u{feff}SELECT 'K\u{fc}che';\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for bytes in [text.as_bytes(), &utf16] {
         let mut source = bytes;
-        let found = Statements::new(&mut source).next().unwrap();
-        assert_eq!(found.as_deref(), Some("SELECT 'K\u{fc}che';"));
+        let parsed = Statements::new(&mut source).next().unwrap();
+        assert_eq!(parsed.as_deref(), Some("SELECT 'K\u{fc}che';"));
     }
 }
 
 #[test]
-fn nothing_is_left_out_without_a_word() {
+fn text_that_sqlite_would_ignore_is_an_error() {
     let read = |text: &str| {
         let mut source = text.as_bytes();
         let mut statements = Statements::new(&mut source);
-        let found = std::iter::from_fn(|| statements.next().transpose());
-        found.collect::<io::Result<Vec<String>>>().map_err(|error| error.to_string())
+        let parsed = std::iter::from_fn(|| statements.next().transpose());
+        parsed.collect::<io::Result<Vec<String>>>().map_err(|error| error.to_string())
     };
     assert!(read("SELECT 1;\0\nSELECT 2;").unwrap_err().contains("NUL"));
     assert!(read("-- one\rSELECT 1;\rSELECT 2;").unwrap_err().contains("carriage return"));
@@ -99,7 +99,7 @@ fn nothing_is_left_out_without_a_word() {
 }
 
 #[test]
-fn what_lacks_its_end_is_open() {
+fn unterminated_constructs_are_open() {
     let trigger = "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1;";
     for text in ["SELECT 'a", "SELECT \"a;", "/* x", "SELECT [a", trigger] {
         assert!(is_open(text), "{text}");

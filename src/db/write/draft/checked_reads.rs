@@ -33,7 +33,7 @@ impl CheckedReads {
     }
 
     pub(super) fn get(&self, number: u32) -> Option<&[u8]> {
-        let position = self.numbers.iter().position(|found| *found == number)?;
+        let position = self.numbers.iter().position(|stored| *stored == number)?;
         self.pages.chunks(self.pages.len() / self.numbers.len()).nth(position)
     }
 

@@ -90,7 +90,7 @@ struct BatchPrefix {
 }
 
 impl BatchPrefix {
-    fn nothing(pages: u32) -> Self {
+    fn empty(pages: u32) -> Self {
         Self { written: BTreeMap::new(), pages, pages_min: pages }
     }
 }
@@ -144,7 +144,7 @@ pub(in crate::db) struct ChainStep {
 
 impl Draft {
     /// Creates an empty overlay on the current database.
-    pub(super) fn new(base: WriteBackCache, folder: &Path, chain: ChainChecksum) -> Self {
+    pub(super) fn new(base: WriteBackCache, dir: &Path, chain: ChainChecksum) -> Self {
         let (page_bytes, pages) = (base.version().page_bytes(), base.version().pages);
         Self {
             base,
@@ -157,9 +157,9 @@ impl Draft {
             pages,
             pages_min: pages,
             versions: BTreeMap::new(),
-            kept: BatchPrefix::nothing(pages),
+            kept: BatchPrefix::empty(pages),
             written: BTreeMap::new(),
-            store: OverlayStore::new(folder, page_bytes),
+            store: OverlayStore::new(dir, page_bytes),
             checked_reads: RefCell::default(),
             versions_max: memory::scaled(APPLIED_VERSIONS_MAX),
             batch: 0,
@@ -228,7 +228,7 @@ impl Draft {
     ) -> io::Result<(ChainStep, bool)> {
         let (from, pages) = (self.chain, self.kept.pages);
         let BatchPrefix { mut written, pages_min, .. } =
-            std::mem::replace(&mut self.kept, BatchPrefix::nothing(pages));
+            std::mem::replace(&mut self.kept, BatchPrefix::empty(pages));
         let nonce = self.nonce.wrapping_add(self.batch);
         let bytes = written.len().saturating_mul(self.page_bytes).min(BUFFER_BYTES_MAX);
         let into = BufWriter::with_capacity(bytes, into);
@@ -305,7 +305,7 @@ impl Draft {
         self.first_unapplied += 1;
         // A rollback can leave few versions in a large temporary file, so a spill also triggers
         // eviction.
-        let is_spilled = self.store.scratch.is_spilled();
+        let is_spilled = self.store.spool.is_spilled();
         let has_surplus = self.is_evicted || self.versions.len() > self.versions_max || is_spilled;
         let (first_unapplied, store) = (self.first_unapplied, &mut self.store);
         self.versions.retain(|_, version| {
@@ -365,7 +365,7 @@ impl Draft {
 
     /// Disk space in bytes that dropping the draft would free.
     pub(super) fn disk_bytes(&self) -> u64 {
-        self.store.scratch.disk_bytes()
+        self.store.spool.disk_bytes()
     }
 
     /// Whether all finished batches have been applied to the database.

@@ -17,7 +17,7 @@ use crate::db::cache::{CachedPage, PageSlots};
 /// counts against its budget.
 pub(super) enum PageContent {
     /// The offset in the temporary buffer, in pages.
-    Scratch(u32),
+    Spooled(u32),
     /// The index in the store's list of pages in the cache's memory.
     Shared(u32),
 }
@@ -26,7 +26,7 @@ pub(super) struct OverlayStore {
     page_bytes: usize,
     /// The cache's memory, if the draft may use it.
     pub(super) cache_slots: Weak<PageSlots>,
-    pub(super) scratch: SpooledFile,
+    pub(super) spool: SpooledFile,
     /// The unused slots of `spool`. `slots` is its total number of slots.
     free: Vec<u32>,
     slots: u32,
@@ -36,10 +36,10 @@ pub(super) struct OverlayStore {
 }
 
 impl OverlayStore {
-    pub(super) fn new(folder: &Path, page_bytes: usize) -> Self {
-        let scratch = SpooledFile::for_draft(folder);
+    pub(super) fn new(dir: &Path, page_bytes: usize) -> Self {
+        let spool = SpooledFile::for_draft(dir);
         let (cache_slots, free, shared, free_shared) = Default::default();
-        Self { page_bytes, cache_slots, scratch, free, slots: 0, shared, free_shared }
+        Self { page_bytes, cache_slots, spool, free, slots: 0, shared, free_shared }
     }
 
     /// Stores a page, in the cache's memory if `may_share` is set and the cache has space.
@@ -60,16 +60,16 @@ impl OverlayStore {
             self.free.push(std::mem::replace(&mut self.slots, slots));
         }
         let slot = self.free.pop().expect("a slot is free");
-        self.overwrite(slot, bytes).map(|()| PageContent::Scratch(slot))
+        self.overwrite(slot, bytes).map(|()| PageContent::Spooled(slot))
     }
 
     pub(super) fn overwrite(&mut self, slot: u32, bytes: &[u8]) -> io::Result<()> {
-        self.scratch.write_at(bytes, self.offset(slot))
+        self.spool.write_at(bytes, self.offset(slot))
     }
 
     pub(super) fn read(&self, content: &PageContent, into: &mut [u8]) -> io::Result<()> {
         match content {
-            PageContent::Scratch(slot) => self.scratch.read_at(into, self.offset(*slot)).map(drop),
+            PageContent::Spooled(slot) => self.spool.read_at(into, self.offset(*slot)).map(drop),
             PageContent::Shared(index) => self.shared_at(*index).read(into),
         }
     }
@@ -77,9 +77,7 @@ impl OverlayStore {
     /// Returns the page's bytes if they can be read without a copy.
     pub(super) fn bytes<'p>(&'p self, content: &'p PageContent) -> Option<&'p [u8]> {
         match content {
-            PageContent::Scratch(slot) => {
-                self.scratch.borrow_at(self.page_bytes, self.offset(*slot))
-            }
+            PageContent::Spooled(slot) => self.spool.borrow_at(self.page_bytes, self.offset(*slot)),
             PageContent::Shared(index) => self.shared_at(*index).bytes(),
         }
     }
@@ -95,7 +93,7 @@ impl OverlayStore {
 
     pub(super) fn release(&mut self, content: &PageContent) {
         match *content {
-            PageContent::Scratch(slot) => self.free.push(slot),
+            PageContent::Spooled(slot) => self.free.push(slot),
             PageContent::Shared(index) => {
                 self.shared[index as usize] = None;
                 self.free_shared.push(index);
@@ -107,7 +105,7 @@ impl OverlayStore {
     pub(super) fn clear(&mut self) {
         (self.slots, self.free, self.shared, self.free_shared) = Default::default();
         // Truncating to zero only closes the file, so it cannot fail.
-        drop(self.scratch.truncate(0));
+        drop(self.spool.truncate(0));
     }
 
     fn offset(&self, slot: u32) -> u64 {

@@ -62,16 +62,16 @@ pub(in crate::db) trait PagedFile: Send {
     fn write_at(&mut self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
         while !bytes.is_empty() {
             let (number, part) = self.locate(at, bytes.len())?;
-            let (now, rest) = bytes.split_at(part.len());
-            if now.len() == self.page_length() {
-                self.write_page(number, now)?;
+            let (chunk, rest) = bytes.split_at(part.len());
+            if chunk.len() == self.page_length() {
+                self.write_page(number, chunk)?;
             } else {
                 let mut page = vec![0; self.page_length()];
                 self.read_page(number, &mut page)?;
-                page[part].copy_from_slice(now);
+                page[part].copy_from_slice(chunk);
                 self.write_page(number, &page)?;
             }
-            (bytes, at) = (rest, at + now.len() as u64);
+            (bytes, at) = (rest, at + chunk.len() as u64);
             self.grow(at);
         }
         Ok(())

@@ -34,7 +34,7 @@ pub(crate) fn counting_spills<T>(work: impl FnOnce() -> T) -> (T, u64) {
 /// Random-access temporary storage.
 pub(crate) struct SpooledFile {
     /// The directory for the spill file.
-    folder: PathBuf,
+    dir: PathBuf,
     memory: Vec<u8>,
     memory_bytes_max: usize,
     file: Option<CheckedFile>,
@@ -44,23 +44,17 @@ pub(crate) struct SpooledFile {
 }
 
 impl SpooledFile {
-    pub(crate) fn new(folder: &Path) -> Self {
+    pub(crate) fn new(dir: &Path) -> Self {
         let memory_bytes_max = memory::scaled(MEMORY_BYTES_MAX);
         let counted = LACKING.get().map(|_| 0);
-        Self {
-            folder: folder.to_owned(),
-            memory: Vec::new(),
-            memory_bytes_max,
-            file: None,
-            counted,
-        }
+        Self { dir: dir.to_owned(), memory: Vec::new(), memory_bytes_max, file: None, counted }
     }
 
     /// Creates the storage for a draft's pages. A draft holds the pages of two entries under any
     /// memory budget, so it gets a double share of a small budget.
-    pub(super) fn for_draft(folder: &Path) -> Self {
+    pub(super) fn for_draft(dir: &Path) -> Self {
         let memory_bytes_max = memory::scaled(2 * MEMORY_BYTES_MAX).min(MEMORY_BYTES_MAX);
-        Self { memory_bytes_max, counted: None, ..Self::new(folder) }
+        Self { memory_bytes_max, counted: None, ..Self::new(dir) }
     }
 
     pub(in crate::db) fn len(&self) -> io::Result<u64> {
@@ -113,15 +107,15 @@ impl SpooledFile {
             if self.memory.len() < from {
                 self.memory.resize(from, 0);
             }
-            let (over, behind) = bytes.split_at(bytes.len().min(self.memory.len() - from));
-            self.memory[from..from + over.len()].copy_from_slice(over);
-            self.memory.extend_from_slice(behind);
+            let (overwritten, appended) = bytes.split_at(bytes.len().min(self.memory.len() - from));
+            self.memory[from..from + overwritten.len()].copy_from_slice(overwritten);
+            self.memory.extend_from_slice(appended);
             return Ok(());
         }
         let Some(length) = &mut self.counted else { return self.file()?.write_at(bytes, at) };
         *length = (*length).max(end as u64);
-        let lacking = length.saturating_sub(os::free_bytes(&self.folder)?);
-        LACKING.set(LACKING.get().map(|most| most.max(lacking)));
+        let shortfall = length.saturating_sub(os::free_bytes(&self.dir)?);
+        LACKING.set(LACKING.get().map(|most| most.max(shortfall)));
         Ok(())
     }
 
@@ -143,12 +137,12 @@ impl SpooledFile {
 
     /// Returns a reader positioned at the start.
     pub(crate) fn reader(&self) -> io::BufReader<SpooledReader<'_>> {
-        io::BufReader::with_capacity(BUFFER_BYTES, SpooledReader { scratch: self, at: 0 })
+        io::BufReader::with_capacity(BUFFER_BYTES, SpooledReader { source: self, at: 0 })
     }
 
     fn file(&mut self) -> io::Result<&CheckedFile> {
         if self.file.is_none() {
-            let file = CheckedFile::unnamed(&self.folder)?;
+            let file = CheckedFile::unnamed(&self.dir)?;
             file.write_at(&self.memory, 0)?;
             self.memory = Vec::new();
             self.file = Some(file);
@@ -171,13 +165,13 @@ impl Write for SpooledFile {
 
 /// A sequential reader of a `SpooledFile`.
 pub(crate) struct SpooledReader<'s> {
-    scratch: &'s SpooledFile,
+    source: &'s SpooledFile,
     at: u64,
 }
 
 impl Read for SpooledReader<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.scratch.read_at(into, self.at)?;
+        let count = self.source.read_at(into, self.at)?;
         self.at += count as u64;
         Ok(count)
     }
@@ -188,23 +182,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_same_in_memory_and_on_the_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut scratch = SpooledFile::new(folder.path());
+    fn behaves_the_same_in_memory_and_on_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut spool = SpooledFile::new(dir.path());
         let far = MEMORY_BYTES_MAX as u64;
         for (at, is_file) in [(3, false), (far, true)] {
-            scratch.write_at(b"abc", at).unwrap();
-            assert_eq!((scratch.file.is_some(), scratch.len().unwrap()), (is_file, at + 3));
+            spool.write_at(b"abc", at).unwrap();
+            assert_eq!((spool.file.is_some(), spool.len().unwrap()), (is_file, at + 3));
             let mut read = [9; 6];
-            assert_eq!(scratch.read_at(&mut read, at - 1).unwrap(), 4);
+            assert_eq!(spool.read_at(&mut read, at - 1).unwrap(), 4);
             assert_eq!(read, *b"\0abc\x09\x09");
-            assert_eq!(scratch.read_at(&mut read, 3).unwrap(), if is_file { 6 } else { 3 });
+            assert_eq!(spool.read_at(&mut read, 3).unwrap(), if is_file { 6 } else { 3 });
             assert_eq!(read[..3], *b"abc");
         }
-        scratch.truncate(4).unwrap();
-        assert_eq!((scratch.file.is_some(), scratch.len().unwrap()), (true, 4));
-        scratch.truncate(0).unwrap();
-        assert_eq!((scratch.file.is_some(), scratch.len().unwrap()), (false, 0));
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left");
+        spool.truncate(4).unwrap();
+        assert_eq!((spool.file.is_some(), spool.len().unwrap()), (true, 4));
+        spool.truncate(0).unwrap();
+        assert_eq!((spool.file.is_some(), spool.len().unwrap()), (false, 0));
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left");
     }
 }

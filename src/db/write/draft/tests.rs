@@ -44,12 +44,12 @@ const SCHEMA: &str = "
 
 fn begin(
     base: &BaseDatabase,
-    folder: &Path,
+    dir: &Path,
     chain: ChainChecksum,
 ) -> (WriteConnection, Arc<Mutex<Draft>>) {
-    let draft = Draft::new(base.cache.clone(), folder, chain);
+    let draft = Draft::new(base.cache.clone(), dir, chain);
     let draft = Arc::new(Mutex::new(draft));
-    let files = PagedFiles::new(&draft, folder);
+    let files = PagedFiles::new(&draft, dir);
     let settings = WriterSettings::default();
     let writer =
         connection::open_draft(files, settings, Interrupter::default(), Dialect::Plain).unwrap();
@@ -61,28 +61,29 @@ fn begin(
 /// Checks the database's integrity and summarises its content.
 fn dump(path: &Path) -> Vec<String> {
     let reader = Connection::open(path).unwrap();
-    let sound: String = reader.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
-    assert_eq!(sound, "ok");
+    let integrity: String =
+        reader.query_row("PRAGMA integrity_check", [], |row| row.get(0)).unwrap();
+    assert_eq!(integrity, "ok");
     let sql = "SELECT count(*) || ' ' || ifnull(sum(a + length(b) + id), 0) FROM t
         UNION ALL SELECT count(*) || '' FROM f UNION ALL SELECT count(*) || '' FROM r
         UNION ALL SELECT count(*) || '' FROM log UNION ALL SELECT group_concat(sql) FROM sqlite_schema";
-    let mut found = reader.prepare(sql).unwrap();
-    let found = found.query_map([], |row| row.get(0)).unwrap();
-    found.collect::<Result<_, _>>().unwrap()
+    let mut statement = reader.prepare(sql).unwrap();
+    let rows = statement.query_map([], |row| row.get(0)).unwrap();
+    rows.collect::<Result<_, _>>().unwrap()
 }
 
 fn run(seed: u64) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("database");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("database");
     if seed % 2 == 1 {
-        let made = Connection::open(&path).unwrap();
-        made.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
+        let setup = Connection::open(&path).unwrap();
+        setup.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
     }
     let mut base =
-        BaseDatabase::open(&crate::db::files::page_sums::PageSums::of_file(&path)).unwrap();
+        BaseDatabase::open(&crate::db::files::page_sums::PageSums::from_file(&path)).unwrap();
     let mut random = Random::new(seed);
     let mut chain = ChainChecksum::default();
-    let (mut writer, mut draft) = begin(&base, folder.path(), chain);
+    let (mut writer, mut draft) = begin(&base, dir.path(), chain);
     writer.connection.execute_batch(SCHEMA).unwrap();
     let mut ahead: VecDeque<(Vec<u8>, ChainStep)> = VecDeque::new();
     for batch in 0..120 {
@@ -113,17 +114,17 @@ fn run(seed: u64) {
             // Simulate losing leadership and all uncommitted batches.
             drop(writer);
             ahead.clear();
-            (writer, draft) = begin(&base, folder.path(), chain);
+            (writer, draft) = begin(&base, dir.path(), chain);
             if chain == ChainChecksum::default() {
                 writer.connection.execute_batch(SCHEMA).unwrap();
             }
             continue;
         }
-        let stays = usize::try_from(random.below(4)).unwrap();
-        while ahead.len() > stays {
+        let unapplied = usize::try_from(random.below(4)).unwrap();
+        while ahead.len() > unapplied {
             let mut sources: Vec<_> =
                 ahead.iter().map(|(changes, step)| (changes.as_slice(), *step)).collect();
-            sources.truncate(ahead.len() - stays);
+            sources.truncate(ahead.len() - unapplied);
             let changed = |(changes, step)| StepChanges { changes, step, change: None };
             let mut steps: Vec<StepChanges<'_>> =
                 sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
@@ -138,16 +139,16 @@ fn run(seed: u64) {
             }
         }
         if ahead.is_empty() {
-            let found = dump(&path);
-            let same = "SELECT count(*) || ' ' || ifnull(sum(a + length(b) + id), 0) FROM t";
-            let same: String = writer.connection.query_row(same, [], |row| row.get(0)).unwrap();
-            assert_eq!(found[0], same, "seed {seed} batch {batch}");
+            let summary = dump(&path);
+            let sql = "SELECT count(*) || ' ' || ifnull(sum(a + length(b) + id), 0) FROM t";
+            let in_draft: String = writer.connection.query_row(sql, [], |row| row.get(0)).unwrap();
+            assert_eq!(summary[0], in_draft, "seed {seed} batch {batch}");
         }
     }
 }
 
 #[test]
-fn the_database_becomes_what_the_draft_was() {
+fn the_database_matches_the_draft_after_applying_its_changes() {
     for seed in 1..=12 {
         run(seed);
     }

@@ -41,12 +41,12 @@ impl PagedFile for Draft {
         match self.versions.get_mut(&number) {
             // Overwrite in place, because a second copy in the temporary buffer could take disk
             // space.
-            Some(OverlayPage { content: PageContent::Scratch(slot), batch }) if is_rewritten => {
+            Some(OverlayPage { content: PageContent::Spooled(slot), batch }) if is_rewritten => {
                 *batch = self.batch;
                 self.store.overwrite(*slot, bytes)?;
             }
-            known => {
-                if known.is_none() {
+            existing => {
+                if existing.is_none() {
                     memory::charge(VERSION_BYTES).map_err(io::Error::other)?;
                 }
                 // The cache makes its own copy of page 1, without the counters.

@@ -17,13 +17,13 @@ impl World {
 
     /// Sends `question` to the leader as a `join` call.
     fn ask_leader(&self, question: &Value) -> Result<Value, JoinError> {
-        let at = self.at("a");
-        at.call(&at.1.join_state.own().raft_address, "join", question)
+        let fake_host = self.host("a");
+        fake_host.call(&fake_host.1.join_state.own().raft_address, "join", question)
     }
 
     /// Announces a copy of the directory of `id` at another address.
     fn announce_copy(&self, id: &str) -> Result<Value, JoinError> {
-        let mut question = json!(self.at(id).1.join_state.introduction());
+        let mut question = json!(self.host(id).1.join_state.introduction());
         question["member"]["raft"] = "copy:2".into();
         self.ask_leader(&question)
     }
@@ -36,18 +36,18 @@ impl World {
 #[test]
 fn only_a_voter_that_was_given_the_address_replaces_a_silent_voter() {
     for (is_discovered, is_voter) in [(true, true), (true, false), (false, false), (false, true)] {
-        let world = World { is_discovered, ..World::of_three() };
+        let world = World { is_discovered, ..World::three_node_cluster() };
         world.restart("c", false);
         world.start("d");
         world.relocate("d", "c:2", is_voter);
-        world.joined("d", &settings(&["a:2"], 0)).unwrap();
+        world.join_and_check("d", &settings(&["a:2"], 0)).unwrap();
         assert_eq!(world.listed().contains_key("c"), is_discovered || !is_voter);
     }
 }
 
 #[test]
 fn a_copy_is_refused_while_its_original_answers() {
-    let world = World::of_three();
+    let world = World::three_node_cluster();
     assert!(clones::is_refusal(&world.announce_copy("c").unwrap_err()));
     assert_eq!(world.listed()["c"].raft_address, "c:2");
     world.restart("c", false);
@@ -56,7 +56,7 @@ fn a_copy_is_refused_while_its_original_answers() {
 }
 
 #[test]
-fn a_clone_knows_its_refusal_by_the_status_or_by_the_words_of_an_older_leader() {
+fn a_clone_refusal_is_recognised_by_its_status_or_its_old_text() {
     let is_clone = |status, text: &str| {
         clones::is_refusal(&CallError::Refused { status, text: text.to_owned() }.into())
     };
@@ -71,8 +71,8 @@ fn a_clone_knows_its_refusal_by_the_status_or_by_the_words_of_an_older_leader() 
 
 /// Starts a copy of the directory of `c` at `copy:2`, and returns its introduction.
 fn start_copy(world: &World) -> Value {
-    let (original, directory) = (world.at("c").1, tempfile::tempdir().unwrap());
-    let file = |folder: &TempDir| folder.path().join("identity");
+    let (original, directory) = (world.host("c").1, tempfile::tempdir().unwrap());
+    let file = |dir: &TempDir| dir.path().join("identity");
     std::fs::copy(file(&original.directory), file(&directory)).unwrap();
     let identity = IdentityFile::read(directory.path()).unwrap().unwrap();
     let own = Member { raft_address: "copy:2".to_owned(), ..member("c", &identity) };
@@ -83,36 +83,38 @@ fn start_copy(world: &World) -> Value {
 }
 
 #[test]
-fn a_copy_that_lacks_confirmed_entries_is_refused_while_its_original_is_off() {
-    let world = World::of_three();
+fn a_copy_without_confirmed_entries_is_refused_while_its_original_is_down() {
+    let world = World::three_node_cluster();
     world.restart("c", false);
     let copy = start_copy(&world);
     lock(&world.confirmed).insert("c".to_owned(), 9);
     lock(&world.logs).insert("copy:2".to_owned(), 8);
-    let why = world.ask_leader(&copy).unwrap_err();
-    assert!(clones::is_refusal(&why) && why.to_string().contains("an old copy"), "{why}");
+    let error = world.ask_leader(&copy).unwrap_err();
+    assert!(clones::is_refusal(&error) && error.to_string().contains("an old copy"), "{error}");
     assert_eq!(world.listed()["c"].raft_address, "c:2");
     lock(&world.logs).insert("copy:2".to_owned(), 9);
     world.ask_leader(&copy).expect("it has lost nothing, so it is a move");
 }
 
 #[test]
-fn of_two_that_run_the_one_with_the_newer_log_is_the_member() {
-    for (held, wins) in [(Some(8), true), (Some(9), false), (Some(10), false), (None, false)] {
-        let world = World::of_three();
+fn the_running_copy_with_the_newer_log_is_the_member() {
+    for (listed_last_index, wins) in
+        [(Some(8), true), (Some(9), false), (Some(10), false), (None, false)]
+    {
+        let world = World::three_node_cluster();
         let (listed, other) =
-            (json!(world.at("c").1.join_state.introduction()), start_copy(&world));
+            (json!(world.host("c").1.join_state.introduction()), start_copy(&world));
         lock(&world.logs).insert("copy:2".to_owned(), 9);
-        lock(&world.logs).extend(held.map(|index| ("c:2".to_owned(), index)));
-        assert_eq!(world.ask_leader(&other).is_ok(), wins, "{held:?}");
-        let is_refused = world.ask_leader(&listed).is_err_and(|why| clones::is_refusal(&why));
-        assert_eq!(is_refused, wins, "{held:?}");
+        lock(&world.logs).extend(listed_last_index.map(|index| ("c:2".to_owned(), index)));
+        assert_eq!(world.ask_leader(&other).is_ok(), wins, "{listed_last_index:?}");
+        let is_refused = world.ask_leader(&listed).is_err_and(|error| clones::is_refusal(&error));
+        assert_eq!(is_refused, wins, "{listed_last_index:?}");
     }
 }
 
 #[test]
-fn who_has_seen_a_cluster_founds_none_even_after_a_restart() {
-    let world = World::of_three();
+fn a_node_that_has_seen_a_cluster_founds_none_even_after_a_restart() {
+    let world = World::three_node_cluster();
     let new = ["b", "c", "d"];
     for id in new {
         world.start(id);
@@ -124,36 +126,37 @@ fn who_has_seen_a_cluster_founds_none_even_after_a_restart() {
     world.restart("a", false);
     assert!(matches!(world.round("b", 3), RoundOutcome::Waits(JoinError::ClusterSeen(_))));
     world.start("b");
-    let RoundOutcome::Waits(why) = world.round("b", 3) else { panic!("the others have seen it") };
-    assert!(why.to_string().contains("node c has seen"), "{why}");
-    assert_eq!(world.sizes(), [3]);
+    let RoundOutcome::Waits(error) = world.round("b", 3) else { panic!("the others have seen it") };
+    assert!(error.to_string().contains("node c has seen"), "{error}");
+    assert_eq!(world.cluster_sizes(), [3]);
 }
 
 /// Node `a` leads throughout. The others reboot, get random addresses from a small pool, lose their
 /// disks and are cloned.
 #[test]
-fn random_mishaps_cost_no_member() {
+fn random_faults_remove_no_member() {
     let (mut reused, mut copies, mut wiped) = (0, 0, 0);
     for seed in seeds(20) {
-        let world = World { is_discovered: true, ..World::of_three() };
+        let world = World { is_discovered: true, ..World::three_node_cluster() };
         world.start("d");
         world.start("e");
-        let dice = World { chance: Mutex::new(seed), ..World::default() };
+        let rng = World { rng_state: Mutex::new(seed), ..World::default() };
         for _ in 0..30 {
-            let id = ["b", "c", "d", "e"][dice.draw(4)];
-            let (before, node) = (world.listed(), world.at(id).1.join_state.own().clone());
-            let address = format!("{}:2", ["b", "c", "d", "e", "f"][dice.draw(5)]);
-            let holds =
-                |one: &Arc<FakeNode>| one.is_up && one.join_state.own().raft_address == address;
+            let id = ["b", "c", "d", "e"][rng.draw(4)];
+            let (before, node) = (world.listed(), world.host(id).1.join_state.own().clone());
+            let address = format!("{}:2", ["b", "c", "d", "e", "f"][rng.draw(5)]);
+            let holds = |other: &Arc<FakeNode>| {
+                other.is_up && other.join_state.own().raft_address == address
+            };
             let is_free = !lock(&world.nodes).iter().any(holds);
             let is_in_place = before.get(id).is_some_and(|listed| {
                 listed.node_id() == node.node_id() && listed.raft_address == node.raft_address
             });
-            match dice.draw(8) {
+            match rng.draw(8) {
                 0..=2 => world.restart(id, false),
-                3 if is_in_place && world.at(id).1.is_up => {
-                    let why = world.announce_copy(id).unwrap_err();
-                    assert!(clones::is_refusal(&why), "seed {seed}: {why}");
+                3 if is_in_place && world.host(id).1.is_up => {
+                    let error = world.announce_copy(id).unwrap_err();
+                    assert!(clones::is_refusal(&error), "seed {seed}: {error}");
                     assert_eq!(world.listed(), before, "seed {seed}");
                     copies += 1;
                 }
@@ -164,15 +167,17 @@ fn random_mishaps_cost_no_member() {
                     }
                     world.relocate(id, &address, id != "e");
                     world.round(id, 2);
-                    let answer = world.ask_leader(&json!(world.at(id).1.join_state.introduction()));
+                    let answer =
+                        world.ask_leader(&json!(world.host(id).1.join_state.introduction()));
                     assert!(!answer.as_ref().is_err_and(clones::is_refusal), "seed {seed}");
                     if let Some(cluster) =
-                        answer.as_ref().ok().and_then(|it| it["cluster"].as_str())
+                        answer.as_ref().ok().and_then(|response| response["cluster"].as_str())
                     {
-                        let at = world.at(id);
-                        at.1.join_state.bind(cluster, &at).unwrap();
-                        let is_its = |one: &Member| one.id != id && one.raft_address == address;
-                        reused += usize::from(before.values().any(is_its));
+                        let fake_host = world.host(id);
+                        fake_host.1.join_state.bind(cluster, &fake_host).unwrap();
+                        let had_address =
+                            |member: &Member| member.id != id && member.raft_address == address;
+                        reused += usize::from(before.values().any(had_address));
                     }
                 }
                 _ => {}
@@ -180,7 +185,7 @@ fn random_mishaps_cost_no_member() {
             let after = world.listed();
             let mut others = before.iter().filter(|(other, _)| *other != id);
             assert!(others.all(|(other, old)| after.get(other) == Some(old)), "seed {seed}");
-            assert_eq!(world.sizes().len(), 1, "seed {seed}");
+            assert_eq!(world.cluster_sizes().len(), 1, "seed {seed}");
         }
     }
     assert!(reused.min(copies).min(wiped) > 5, "{reused} reused, {copies} copies, {wiped} wiped");

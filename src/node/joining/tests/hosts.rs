@@ -4,22 +4,28 @@ use super::*;
 
 impl JoinHost for FakeHost<'_> {
     fn membership(&self) -> Membership {
-        let own = self.1.join_state.cluster();
-        let of_own = |one: &&Membership| Some(&one.cluster) == own.as_ref();
+        let own_cluster = self.1.join_state.cluster();
+        let is_own_cluster =
+            |candidate: &&Membership| Some(&candidate.cluster) == own_cluster.as_ref();
         let clusters = lock(&self.0.clusters).clone();
-        let found = clusters.iter().find(of_own).cloned().unwrap_or_default();
+        let membership = clusters.iter().find(is_own_cluster).cloned().unwrap_or_default();
         // The founder has the membership immediately. The others get it by replication.
-        let founder = found.members.values().find(|one| one.incarnation == found.cluster);
+        let founder =
+            membership.members.values().find(|member| member.incarnation == membership.cluster);
         let is_founder = founder.is_some_and(|founder| *founder == *self.1.join_state.own());
-        if is_founder || self.0.is_live(&found) { found } else { Membership::default() }
+        if is_founder || self.0.is_live(&membership) { membership } else { Membership::default() }
     }
 
     /// The first voter that is up.
     fn leader(&self) -> Option<String> {
         let members = self.membership().members;
         let nodes = lock(&self.0.nodes);
-        let is_up = |id: &str| nodes.iter().any(|one| one.is_up && one.join_state.own().id == id);
-        members.values().find(|one| one.is_voter && is_up(&one.id)).map(|one| one.id.clone())
+        let is_up =
+            |id: &str| nodes.iter().any(|node| node.is_up && node.join_state.own().id == id);
+        members
+            .values()
+            .find(|member| member.is_voter && is_up(&member.id))
+            .map(|member| member.id.clone())
     }
 
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError> {
@@ -33,18 +39,19 @@ impl JoinHost for FakeHost<'_> {
             let membership = self.membership();
             // Compare incarnations, so that a new node does not count as the one it replaces.
             let nodes = lock(&self.0.nodes).clone();
-            let is_heard = |member: &Member| {
-                let mut up = nodes.iter().filter(|one| one.is_up);
-                up.any(|one| one.join_state.own().incarnation == member.incarnation)
+            let is_responsive = |member: &Member| {
+                let mut up = nodes.iter().filter(|node| node.is_up);
+                up.any(|node| node.join_state.own().incarnation == member.incarnation)
             };
-            match changes::next(&membership, &request, is_heard) {
+            match changes::next_change(&membership, &request, is_responsive) {
                 Ok(NextChange::Nothing) => return Ok(()),
                 Ok(NextChange::Propose(after)) => {
                     let mut clusters = lock(&self.0.clusters);
-                    let at = clusters.iter().position(|one| one.cluster == after.cluster);
-                    clusters[at.unwrap()] = after;
+                    let position =
+                        clusters.iter().position(|candidate| candidate.cluster == after.cluster);
+                    clusters[position.unwrap()] = after;
                 }
-                Err(ChangeRefused(why)) => return Err(MemberError::Refused(why)),
+                Err(ChangeRefused(reason)) => return Err(MemberError::Refused(reason)),
             }
         }
     }
@@ -55,7 +62,7 @@ impl JoinHost for FakeHost<'_> {
             assert_eq!(bound.get(&member.incarnation), Some(&membership.cluster), "bound first");
         }
         let mut clusters = lock(&self.0.clusters);
-        if clusters.iter().any(|one| one.cluster == membership.cluster) {
+        if clusters.iter().any(|candidate| candidate.cluster == membership.cluster) {
             return Err(JoinError::NotEmpty);
         }
         clusters.push(membership);
@@ -104,36 +111,36 @@ impl JoinHost for FakeHost<'_> {
     }
 
     fn set_cluster(&self, cluster: &str) {
-        let read = IdentityFile::read(self.1.directory.path()).unwrap().unwrap();
-        assert_eq!(read.cluster().unwrap_or_default(), cluster, "durable before it is told");
+        let identity = IdentityFile::read(self.1.directory.path()).unwrap().unwrap();
+        assert_eq!(identity.cluster().unwrap_or_default(), cluster, "durable before it is told");
         let mut bound = lock(&self.0.bound);
         if cluster.is_empty() {
-            let before = bound.remove(&read.incarnation);
-            let is_counted = lock(&self.0.clusters).iter().any(|one| {
-                Some(&one.cluster) == before.as_ref()
-                    && one.configuration().contains(&read.node_id())
+            let before = bound.remove(&identity.incarnation);
+            let is_counted = lock(&self.0.clusters).iter().any(|candidate| {
+                Some(&candidate.cluster) == before.as_ref()
+                    && candidate.configuration().contains(&identity.node_id())
             });
             assert!(!is_counted, "it might have been the majority of one");
             return;
         }
-        let first = bound.entry(read.incarnation).or_insert_with(|| cluster.to_owned());
+        let first = bound.entry(identity.incarnation).or_insert_with(|| cluster.to_owned());
         assert_eq!(first, cluster, "bound for good");
     }
 }
 
 impl PeerCaller for FakeHost<'_> {
     fn call(&self, address: &str, name: &str, question: &Value) -> Result<Value, JoinError> {
-        if *lock(&self.0.chance) != 0 {
+        if *lock(&self.0.rng_state) != 0 {
             self.0.inject_event(&self.1.join_state.own().id);
         }
         let nodes = lock(&self.0.nodes).clone();
-        let there =
-            nodes.iter().find(|one| one.is_up && one.join_state.own().raft_address == address);
-        let there =
-            there.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
-        let at = FakeHost(self.0, Arc::clone(there));
-        calls::answer(name, question, &at.1.join_state, &at).map_err(|why| {
-            CallError::Refused { status: why.status(), text: why.to_string() }.into()
+        let callee =
+            nodes.iter().find(|node| node.is_up && node.join_state.own().raft_address == address);
+        let callee =
+            callee.ok_or_else(|| CallError::ConnectionRefused { address: address.to_owned() })?;
+        let callee_host = FakeHost(self.0, Arc::clone(callee));
+        calls::answer(name, question, &callee_host.1.join_state, &callee_host).map_err(|error| {
+            CallError::Refused { status: error.status(), text: error.to_string() }.into()
         })
     }
 }

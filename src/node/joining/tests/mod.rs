@@ -45,7 +45,7 @@ struct World {
     /// The cluster that each incarnation (data directory) was first bound to.
     bound: Mutex<BTreeMap<String, String>>,
     /// Random generator state. If not 0, other nodes act between one node's calls.
-    chance: Mutex<u64>,
+    rng_state: Mutex<u64>,
     is_discovered: bool,
     /// The last index in the log at each address.
     logs: Mutex<BTreeMap<String, Index>>,
@@ -71,7 +71,7 @@ fn member(id: &str, identity: &IdentityFile) -> Member {
 }
 
 impl World {
-    fn of(ids: &[&str]) -> Self {
+    fn with_nodes(ids: &[&str]) -> Self {
         let world = Self::default();
         for id in ids {
             world.start(id);
@@ -104,11 +104,11 @@ impl World {
 
     fn take(&self, id: &str) -> Arc<FakeNode> {
         let mut nodes = lock(&self.nodes);
-        let at = nodes.iter().position(|node| node.join_state.own().id == id).unwrap();
-        nodes.remove(at)
+        let position = nodes.iter().position(|node| node.join_state.own().id == id).unwrap();
+        nodes.remove(position)
     }
 
-    fn at(&self, id: &str) -> FakeHost<'_> {
+    fn host(&self, id: &str) -> FakeHost<'_> {
         let nodes = lock(&self.nodes);
         FakeHost(
             self,
@@ -118,7 +118,7 @@ impl World {
 
     /// Returns a pseudo-random number less than `below`.
     fn draw(&self, below: u64) -> usize {
-        let mut state = lock(&self.chance);
+        let mut state = lock(&self.rng_state);
         *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         usize::try_from((*state >> 33) % below).unwrap()
     }
@@ -126,11 +126,11 @@ impl World {
     /// Applies a random event to another node during a round of `id`.
     fn inject_event(&self, id: &str) {
         let other = ["a", "b", "c", "d"][self.draw(4)];
-        let is_idle = Arc::strong_count(&self.at(other).1) == 2;
+        let is_idle = Arc::strong_count(&self.host(other).1) == 2;
         match self.draw(16) {
             _ if other == id => {}
             // A node runs its rounds on one thread.
-            0..=3 if is_idle && self.at(other).1.is_up => drop(self.round(other, 3)),
+            0..=3 if is_idle && self.host(other).1.is_up => drop(self.round(other, 3)),
             4 if is_idle => self.start(other),
             5..=6 if is_idle => self.restart(other, false),
             7..=8 if is_idle => self.restart(other, true),
@@ -139,32 +139,38 @@ impl World {
     }
 
     fn round(&self, id: &str, expected: usize) -> RoundOutcome {
-        let at = self.at(id);
+        let fake_host = self.host(id);
         let addresses = ["a:2", "b:2", "c:2", "d:2"].map(str::to_owned);
         bootstrap::round(
             expected,
             &addresses,
-            bootstrap::BootstrapNode { join_state: &at.1.join_state, host: &at, caller: &at },
+            bootstrap::BootstrapNode {
+                join_state: &fake_host.1.join_state,
+                host: &fake_host,
+                caller: &fake_host,
+            },
         )
     }
 
     /// Lets the node join or bootstrap, and then check its membership record once.
-    fn joined(&self, id: &str, settings: &ClusterSettings) -> Result<(), FatalJoinError> {
-        self.joining(id, settings, |one| {
-            one.join_or_bootstrap().map(|()| one.check_record(&mut MembershipWatch::default()))
+    fn join_and_check(&self, id: &str, settings: &ClusterSettings) -> Result<(), FatalJoinError> {
+        self.with_joiner(id, settings, |joiner| {
+            joiner
+                .join_or_bootstrap()
+                .map(|()| joiner.check_record(&mut MembershipWatch::default()))
         })
     }
 
-    fn joining<T>(
+    fn with_joiner<T>(
         &self,
         id: &str,
         settings: &ClusterSettings,
         act: impl FnOnce(&Joiner<'_>) -> T,
     ) -> T {
-        let at = self.at(id);
+        let fake_host = self.host(id);
         let (_running, stop) = crossbeam_channel::bounded(0);
-        let (join_state, host, caller) = (&at.1.join_state, &at, &at);
-        let leave_marker = &LeaveMarker::read(at.1.directory.path());
+        let (join_state, host, caller) = (&fake_host.1.join_state, &fake_host, &fake_host);
+        let leave_marker = &LeaveMarker::read(fake_host.1.directory.path());
         act(&Joiner { leave_marker, settings, join_state, host, caller, stop: &stop })
     }
 
@@ -212,8 +218,8 @@ fn settings(join: &[&str], bootstrap_expect: usize) -> ClusterSettings {
 }
 
 #[test]
-fn as_many_as_expected_make_one_cluster_and_the_next_one_joins_it() {
-    let world = World::of(&["c", "b"]);
+fn the_expected_nodes_found_one_cluster_and_a_later_node_joins_it() {
+    let world = World::with_nodes(&["c", "b"]);
     assert_eq!(
         world.round("c", 3),
         RoundOutcome::Waits(JoinError::TooFew { found: 2, expected: 3 })
@@ -225,25 +231,25 @@ fn as_many_as_expected_make_one_cluster_and_the_next_one_joins_it() {
     assert_eq!((cluster.voters(), world.is_live(&cluster)), (3, true));
     assert_eq!(world.round("b", 3), RoundOutcome::Done, "it has heard of it");
     world.start("d");
-    world.joined("d", &settings(&["c:2"], 3)).expect("sent on to the leader");
-    let members = world.at("d").membership().members;
+    world.join_and_check("d", &settings(&["c:2"], 3)).expect("sent on to the leader");
+    let members = world.host("d").membership().members;
     assert!(members["d"].is_joining && !members["d"].is_voter, "a learner at first");
 }
 
 #[test]
-fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
-    let world = World::of(&["a", "b", "c"]);
+fn a_founder_resumes_after_a_crash_or_a_lost_disk() {
+    let world = World::with_nodes(&["a", "b", "c"]);
     // b gets bound, but c goes down first, so no cluster is founded.
-    let at = world.at("b");
+    let fake_host = world.host("b");
     let question = json!({
-        "member": world.at("a").1.join_state.own(),
-        "cluster": world.at("a").1.join_state.own().incarnation,
-        "to": at.1.join_state.own().incarnation,
+        "member": world.host("a").1.join_state.own(),
+        "cluster": world.host("a").1.join_state.own().incarnation,
+        "to": fake_host.1.join_state.own().incarnation,
     });
-    assert!(world.at("a").call("b:2", "claim", &question).is_ok(), "bound");
-    let refused = world.at("a").call("c:2", "claim", &question).unwrap_err().to_string();
+    assert!(world.host("a").call("b:2", "claim", &question).is_ok(), "bound");
+    let refused = world.host("a").call("c:2", "claim", &question).unwrap_err().to_string();
     assert!(refused.contains("another data directory"), "{refused}");
-    drop(at);
+    drop(fake_host);
     world.restart("a", true);
     world.restart("c", false);
     assert_eq!(
@@ -256,116 +262,120 @@ fn a_founder_goes_on_where_a_crash_or_a_lost_disk_left_it() {
     // Now b is bound permanently.
     world.start("aa");
     let other = json!({
-        "member": world.at("aa").1.join_state.own(),
+        "member": world.host("aa").1.join_state.own(),
         "cluster": "other",
-        "to": world.at("b").1.join_state.own().incarnation,
+        "to": world.host("b").1.join_state.own().incarnation,
     });
-    assert!(world.at("aa").call("b:2", "claim", &other).is_err(), "no second cluster");
+    assert!(world.host("aa").call("b:2", "claim", &other).is_err(), "no second cluster");
 }
 
 #[test]
-fn whoever_has_members_is_joined_and_none_is_founded() {
-    let world = World::of(&["a", "b", "c"]);
-    world.joined("c", &settings(&[], 1)).expect("alone");
+fn an_existing_cluster_is_joined_instead_of_founding_another() {
+    let world = World::with_nodes(&["a", "b", "c"]);
+    world.join_and_check("c", &settings(&[], 1)).expect("alone");
     assert_eq!(
         world.round("a", 2),
         RoundOutcome::Join(vec!["c:2".to_owned()]),
         "though b would do"
     );
     for id in ["a", "b"] {
-        world.joined(id, &settings(&["a:2", "b:2", "c:2"], 3)).expect(id);
+        world.join_and_check(id, &settings(&["a:2", "b:2", "c:2"], 3)).expect(id);
     }
     assert_eq!(lock(&world.clusters).len(), 1);
-    assert_eq!(world.at("a").membership().members.len(), 3);
+    assert_eq!(world.host("a").membership().members.len(), 3);
 }
 
 #[test]
-fn who_finds_nobody_gives_up_and_says_so() {
-    let world = World::of(&["a", "b"]);
+fn a_node_that_finds_no_cluster_gives_up_with_an_error() {
+    let world = World::with_nodes(&["a", "b"]);
     let failed = "clustering failure: failed to join cluster: failed to join cluster";
     for join in [["b:2"], ["x:2"], ["a:2"]] {
         assert_eq!(
-            world.joined("a", &settings(&join, 0)).unwrap_err().to_string(),
+            world.join_and_check("a", &settings(&join, 0)).unwrap_err().to_string(),
             failed,
             "{join:?}"
         );
     }
-    let late = world.joined("a", &settings(&["b:2"], 3)).unwrap_err().to_string();
+    let late = world.join_and_check("a", &settings(&["b:2"], 3)).unwrap_err().to_string();
     assert!(late.contains("bootstrap") && late.contains("2 of 3 nodes are here"), "{late}");
-    let own = world.at("b").1.join_state.own().clone();
-    let same_id = Member { id: own.id, ..world.at("a").1.join_state.own().clone() };
-    let world = World::of(&["b"]);
+    let own = world.host("b").1.join_state.own().clone();
+    let same_id = Member { id: own.id, ..world.host("a").1.join_state.own().clone() };
+    let world = World::with_nodes(&["b"]);
     let directory = tempfile::tempdir().unwrap();
     let identity = IdentityFile::create(directory.path(), "a".to_owned(), None).unwrap();
     let join_state = JoinState::new(same_id, identity);
     lock(&world.nodes).push(Arc::new(FakeNode { join_state, directory, is_up: true }));
-    let RoundOutcome::Waits(why) = world.round("b", 2) else { panic!("two of one name") };
-    assert!(why.to_string().contains("two nodes are called b"), "{why}");
+    let RoundOutcome::Waits(error) = world.round("b", 2) else { panic!("two of one name") };
+    assert!(error.to_string().contains("two nodes are called b"), "{error}");
 }
 
 #[test]
 fn members_learn_of_new_addresses_and_of_nothing_else() {
-    let world = World::of(&["a", "b"]);
-    world.joined("a", &settings(&[], 1)).unwrap();
-    world.joined("b", &settings(&["a:2"], 0)).unwrap();
-    let before = world.at("a").membership();
-    world.joined("b", &settings(&["a:2"], 0)).expect("again");
-    assert_eq!(world.at("a").membership(), before);
+    let world = World::with_nodes(&["a", "b"]);
+    world.join_and_check("a", &settings(&[], 1)).unwrap();
+    world.join_and_check("b", &settings(&["a:2"], 0)).unwrap();
+    let before = world.host("a").membership();
+    world.join_and_check("b", &settings(&["a:2"], 0)).expect("again");
+    assert_eq!(world.host("a").membership(), before);
     let old = world.take("b");
     let moved = Member { http_address: "new:1".to_owned(), ..old.join_state.own().clone() };
     let identity = IdentityFile::read(old.directory.path()).unwrap().unwrap();
     let directory = Arc::into_inner(old).unwrap().directory;
     world.put(FakeNode { join_state: JoinState::new(moved, identity), directory, is_up: true });
-    world.joined("b", &settings(&[], 0)).expect("it knows the members");
-    assert_eq!(world.at("a").membership().members["b"].http_address, "new:1");
-    let at = world.at("b");
-    let info = NodeInfo::from_json(&at.call("b:2", "info", &Value::Null).unwrap()).unwrap();
+    world.join_and_check("b", &settings(&[], 0)).expect("it knows the members");
+    assert_eq!(world.host("a").membership().members["b"].http_address, "new:1");
+    let fake_host = world.host("b");
+    let info = NodeInfo::from_json(&fake_host.call("b:2", "info", &Value::Null).unwrap()).unwrap();
     assert_eq!((info.members, info.leader.as_deref()), (2, Some("a:2")));
-    assert_eq!(info.member, *at.1.join_state.own());
-    assert!(at.call("a:2", "nonsense", &Value::Null).is_err());
-    assert!(at.call("a:2", "join", &Value::Null).is_err(), "nobody");
+    assert_eq!(info.member, *fake_host.1.join_state.own());
+    assert!(fake_host.call("a:2", "nonsense", &Value::Null).is_err());
+    assert!(fake_host.call("a:2", "join", &Value::Null).is_err(), "nobody");
 }
 
 #[test]
 fn a_removed_node_returns_only_if_it_left_and_its_id_is_free() {
-    let world = World::of(&["a", "b"]);
-    world.joined("a", &settings(&[], 1)).unwrap();
-    let mut question = json!(world.at("b").1.join_state.introduction());
-    let ask = |question: &Value| world.at("b").call("a:2", "join", question);
+    let world = World::with_nodes(&["a", "b"]);
+    world.join_and_check("a", &settings(&[], 1)).unwrap();
+    let mut question = json!(world.host("b").1.join_state.introduction());
+    let ask = |question: &Value| world.host("b").call("a:2", "join", question);
     question["known"] = true.into();
     assert!(ask(&question).unwrap_err().to_string().contains("was removed"));
     question["left"] = true.into();
     assert!(ask(&question).is_ok());
     world.start("b");
-    world.joined("b", &settings(&["a:2"], 0)).unwrap();
+    world.join_and_check("b", &settings(&["a:2"], 0)).unwrap();
     world.restart("b", false);
     assert!(ask(&question).unwrap_err().to_string().contains("was removed"));
 }
 
 /// Two founders race: b has not seen a and claims c and d, while a also needs c.
 #[test]
-fn one_founder_too_many_joins_the_cluster_of_the_other() {
-    let world = World::of(&["b", "c", "d"]);
+fn a_founder_that_loses_the_race_joins_the_other_cluster() {
+    let world = World::with_nodes(&["b", "c", "d"]);
     assert_eq!(
         world.round("c", 4),
         RoundOutcome::Waits(JoinError::TooFew { found: 3, expected: 4 })
     );
     world.start("a");
-    let own = world.at("a").1.join_state.own().incarnation.clone();
-    let at = world.at("a");
-    at.1.join_state.bind(&own, &at).unwrap();
-    drop(at);
+    let incarnation = world.host("a").1.join_state.own().incarnation.clone();
+    let fake_host = world.host("a");
+    fake_host.1.join_state.bind(&incarnation, &fake_host).unwrap();
+    drop(fake_host);
     world.restart("a", false);
     assert_eq!(world.round("b", 3), RoundOutcome::Done);
     world.restart("a", true);
-    world.joined("a", &settings(&["b:2"], 3)).unwrap();
-    assert_eq!(world.at("a").membership().members.len(), 4, "it is one of them");
+    world.join_and_check("a", &settings(&["b:2"], 3)).unwrap();
+    assert_eq!(world.host("a").membership().members.len(), 4, "it is one of them");
     assert_eq!(lock(&world.clusters).len(), 1);
     // The same holds for a founder that is restarted with only `-join`.
     world.start("e");
-    let at = world.at("e");
-    at.1.join_state.bind(&at.1.join_state.own().incarnation.clone(), &at).unwrap();
-    world.joined("e", &settings(&["b:2"], 0)).unwrap();
+    let fake_host = world.host("e");
+    fake_host
+        .1
+        .join_state
+        .bind(&fake_host.1.join_state.own().incarnation.clone(), &fake_host)
+        .unwrap();
+    world.join_and_check("e", &settings(&["b:2"], 0)).unwrap();
 }
 
 /// Returns the seeds of a simulation. The environment variable `SIMULATE_JOINING` overrides their
@@ -379,15 +389,15 @@ fn seeds(usual: u64) -> std::ops::RangeInclusive<u64> {
 fn two_clusters_never_live_at_once() {
     let mut founded = 0;
     for seed in seeds(25) {
-        let world = World::of(&["a", "b", "c", "d"]);
-        *lock(&world.chance) = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let world = World::with_nodes(&["a", "b", "c", "d"]);
+        *lock(&world.rng_state) = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         for _ in 0..30 {
             let id = ["a", "b", "c", "d"][world.draw(4)];
             match world.draw(16) {
                 0 => world.start(id),
                 1..=3 => world.restart(id, false),
                 4..=7 => world.restart(id, true),
-                _ if world.at(id).1.is_up => drop(world.round(id, 3)),
+                _ if world.host(id).1.is_up => drop(world.round(id, 3)),
                 _ => {}
             }
             let clusters = lock(&world.clusters).clone();
@@ -400,7 +410,7 @@ fn two_clusters_never_live_at_once() {
 }
 
 #[test]
-fn info_has_the_bytes_of_the_releases() {
+fn the_encoding_of_info_matches_earlier_releases() {
     let member = r#""member":{"http":"a:1","id":"1","incarnation":"i","raft":"a:2","voter":true}"#;
     let read = |text: &str| NodeInfo::from_json(&serde_json::from_str(text).unwrap()).unwrap();
     for start in ["", r#""cluster":"c","leader":"a:2","#] {

@@ -19,7 +19,7 @@ CREATE TEMP TABLE quorlite_suspects(name COLLATE NOCASE,version,expression,label
 CREATE INDEX temp.quorlite_labels ON quorlite_suspects(name,version,expression,label)";
 
 /// An SQL expression for a suspect's reason, without the advice that follows the semicolon.
-const WHY: &str = "substr(s.why,1,instr(s.why||'; ','; ')-1)";
+const REASON: &str = "substr(s.why,1,instr(s.why||'; ','; ')-1)";
 
 const SAME_TABLE: &str = "its whole table stays, because of this conflict: ";
 const REUSED: &str = "it differs from the file's, and may be a newer row with a reused key";
@@ -45,20 +45,20 @@ impl RowLedger {
         // Excluding a derived row also excludes its source rows, so the other tables are tried
         // first, in case they explain all conflicts.
         let (derived, others): (Vec<_>, Vec<_>) = self.tables.iter().partition(|table| {
-            effects
-                .iter()
-                .any(|it| it.link.is_none() && it.target.eq_ignore_ascii_case(&table.name))
+            effects.iter().any(|effect| {
+                effect.link.is_none() && effect.target.eq_ignore_ascii_case(&table.name)
+            })
         });
         for tables in [others, derived] {
-            let left = tables.into_iter().map(|table| self.leave_suspects(table));
-            if left.sum::<rusqlite::Result<usize>>()? > 0 {
+            let excluded = tables.into_iter().map(|table| self.exclude_suspects(table));
+            if excluded.sum::<rusqlite::Result<usize>>()? > 0 {
                 return Ok(true);
             }
         }
         if matches!(failure, RevertError::Hidden(_)) {
             return Ok(false);
         }
-        self.leave_named(&plan.preview)
+        self.exclude_objects(&plan.preview)
     }
 
     fn read_suspects(&self, plan: &RevertPlan, failure: &RevertError) -> Result<(), RevertError> {
@@ -73,28 +73,30 @@ impl RowLedger {
                 Ok(insert.execute([ToSqlOutput::Borrowed(ValueRef::Text(line))]).map(drop)?)
             })?;
         } else if let RevertError::Conflicts { first, .. } = failure {
-            for RevertConflict { name, row, why } in first {
-                by_key.execute((name, row, why))?;
+            for RevertConflict { name, row, why: reason } in first {
+                by_key.execute((name, row, reason))?;
             }
         }
         if let (Some(entry), Err(_)) = (&plan.entry, plan.check_hidden()) {
-            for (table, why, labels) in &entry.hidden.doubted {
+            for (table, reason, labels) in &entry.hidden.conflicting {
                 let sql = "INSERT INTO quorlite_suspects SELECT ?,NULL,NULL,value,? FROM temp.json_each(?)";
                 self.connection
-                    .execute(sql, (table, why, ToSqlOutput::Borrowed(ValueRef::Text(labels))))?;
+                    .execute(sql, (table, reason, ToSqlOutput::Borrowed(ValueRef::Text(labels))))?;
             }
         }
         Ok(transaction.commit()?)
     }
 
-    fn leave_suspects(&self, table: &LedgerTable) -> rusqlite::Result<usize> {
+    fn exclude_suspects(&self, table: &LedgerTable) -> rusqlite::Result<usize> {
         let sql = "SELECT DISTINCT version,expression FROM quorlite_suspects WHERE name=? AND label NOTNULL ORDER BY 1";
         let mut select = self.connection.prepare(sql)?;
         let kinds = select.query_map([&table.name], |row| row.try_into())?;
         let kinds: Vec<(Option<u8>, Option<String>)> = kinds.collect::<Result<_, _>>()?;
         let (key, mut count) = (table.shape.label(&table.shape.values("l")), 0);
         for (only, expression) in &kinds {
-            for version in table.versions().filter(|it| only.is_none_or(|only| only == *it as u8)) {
+            for version in
+                table.versions().filter(|version| only.is_none_or(|only| only == *version as u8))
+            {
                 let rows =
                     format!("{} CROSS JOIN quorlite_suspects s", table.joined("r", version, "l"));
                 let label = expression.as_ref().unwrap_or(&key);
@@ -103,10 +105,10 @@ impl RowLedger {
                 );
                 // Preparing fails if a column had another name in that version. The next step then
                 // excludes the whole table.
-                if let Ok(mut leave) =
-                    self.connection.prepare(&self.leaving(table, WHY, &rows, &test))
+                if let Ok(mut exclude) =
+                    self.connection.prepare(&self.exclude_sql(table, REASON, &rows, &test))
                 {
-                    count += leave.execute((&table.name, only, expression))?;
+                    count += exclude.execute((&table.name, only, expression))?;
                 }
             }
         }
@@ -115,29 +117,35 @@ impl RowLedger {
 
     /// Excludes the whole tables that the conflicts mention, and the conflicting indexes, views and
     /// triggers that would be recreated. Returns whether anything was newly excluded.
-    fn leave_named(&mut self, preview: &Comparison) -> Result<bool, RevertError> {
-        let sql = format!("SELECT name,{WHY} FROM quorlite_suspects s GROUP BY name");
-        let named: Vec<(String, String)> = self
+    fn exclude_objects(&mut self, preview: &Comparison) -> Result<bool, RevertError> {
+        let sql = format!("SELECT name,{REASON} FROM quorlite_suspects s GROUP BY name");
+        let objects: Vec<(String, String)> = self
             .connection
             .prepare(&sql)?
             .query_map([], |row| row.try_into())?
             .collect::<Result<_, _>>()?;
         let before = self.count()?;
-        for (name, why) in named {
+        for (name, reason) in objects {
             let mut returning =
-                preview.differences.iter().filter(|it| it.change() == Change::Added);
-            if let Some(one) = returning.find(|it| it.kind != "table" && it.name == name) {
+                preview.differences.iter().filter(|diff| diff.change() == Change::Added);
+            if let Some(difference) =
+                returning.find(|diff| diff.kind != "table" && diff.name == name)
+            {
                 self.connection.execute_batch(&format!(
                     "DROP {} IF EXISTS main.{1}; DROP TRIGGER IF EXISTS temp.{1}",
-                    one.kind,
+                    difference.kind,
                     quote_name(&name)
                 ))?;
-                self.definitions.push([name, one.new_sql.clone().unwrap_or_default(), why]);
+                self.definitions.push([
+                    name,
+                    difference.new_sql.clone().unwrap_or_default(),
+                    reason,
+                ]);
                 continue;
             }
             let owner = preview.old.find("trigger", &name).map_or(&name, |trigger| &trigger.owner);
             if let Some(table) = self.find(owner) {
-                self.leave_table(table, &format!("{SAME_TABLE}{why}"))?;
+                self.exclude_table(table, &format!("{SAME_TABLE}{reason}"))?;
             }
         }
         Ok(self.count()? > before)

@@ -23,7 +23,7 @@ use crate::db::temporary_vfs;
 use crate::os::fs;
 use crate::storage::checked_file::CheckedFile;
 
-const BEGINNING: &str = "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; BEGIN;
+const SETUP_SQL: &str = "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; BEGIN;
 CREATE TABLE conflicts(table_name, key, reason, old, wrong, present);
 CREATE TABLE statements(entry, sql, parameters)";
 
@@ -48,7 +48,7 @@ pub(super) fn write(
     let checked = temporary_vfs::create(path)?;
     let file = Connection::open(path)?;
     compare::limit_cache(&file, "main")?;
-    file.execute_batch(BEGINNING)?;
+    file.execute_batch(SETUP_SQL)?;
     for statement in statements.in_order() {
         file.execute("INSERT INTO statements VALUES(?,?,nullif(?,''))", statement)?;
     }
@@ -59,13 +59,13 @@ pub(super) fn write(
         compare::attach(&ledger.connection, &ledger.seen, "other")?;
         let live = compare::open(live)?;
         for table in &ledger.tables {
-            if ledger.staying(table)? > 0 {
+            if ledger.count_excluded(table)? > 0 {
                 write_table(&file, ledger, table, &live)?;
             }
         }
-        for [name, sql, why] in &ledger.definitions {
-            let [key, old] = [json!([name]), json!({ "sql": sql })].map(|it| it.to_string());
-            file.execute(INSERT, ("sqlite_schema", key, why, old, None::<&str>, None::<&str>))?;
+        for [name, sql, reason] in &ledger.definitions {
+            let [key, old] = [json!([name]), json!({ "sql": sql })].map(|value| value.to_string());
+            file.execute(INSERT, ("sqlite_schema", key, reason, old, None::<&str>, None::<&str>))?;
         }
     }
     file.execute_batch("COMMIT")?;
@@ -103,8 +103,8 @@ fn write_table(
     let (mut select, mut insert) = (ledger.connection.prepare(&sql)?, file.prepare(INSERT)?);
     let mut rows = select.query([])?;
     while let Some(row) = rows.next()? {
-        let (all, mut shown) = (values(row), [None, None, None]);
-        let (why, key) = (ToSqlOutput::Borrowed(all[3]), &all[4..]);
+        let (fields, mut shown) = (values(row), [None, None, None]);
+        let (reason, key) = (ToSqlOutput::Borrowed(fields[3]), &fields[4..]);
         for (at, copier) in copiers.iter_mut().enumerate() {
             if let Some(copier) = copier
                 && row.get(at)?
@@ -112,9 +112,10 @@ fn write_table(
                 shown[at] = copier.copy(key)?;
             }
         }
-        let key = format!("[{}]", key.iter().map(|it| to_json(*it)).collect::<Vec<_>>().join(","));
+        let key =
+            format!("[{}]", key.iter().map(|value| to_json(*value)).collect::<Vec<_>>().join(","));
         let [old, wrong, present] = shown;
-        insert.execute((&table.name, key, why, old, wrong, present))?;
+        insert.execute((&table.name, key, reason, old, wrong, present))?;
     }
     Ok(())
 }
@@ -132,13 +133,14 @@ impl<'c> VersionCopier<'c> {
         }
         let (name, list) = (quote_name(&format!("{version}_{}", table.name)), columns.join(","));
         file.execute_batch(&format!("CREATE TABLE {name}({list})"))?;
-        let (key, marks) = (table.key_of("l").join("=? AND "), vec!["?"; columns.len()].join(","));
+        let (key, placeholders) =
+            (table.key_of("l").join("=? AND "), vec!["?"; columns.len()].join(","));
         Ok(Some(Self {
             select: from.prepare(&format!(
                 "SELECT {list} FROM {schema}.{} l WHERE {key}=?",
                 table.shape.name
             ))?,
-            insert: file.prepare(&format!("INSERT INTO {name} VALUES({marks})"))?,
+            insert: file.prepare(&format!("INSERT INTO {name} VALUES({placeholders})"))?,
         }))
     }
 
@@ -149,9 +151,9 @@ impl<'c> VersionCopier<'c> {
         let Some(row) = rows.next()? else { return Ok(None) };
         self.insert
             .execute(params_from_iter(values(row).into_iter().map(ToSqlOutput::Borrowed)))?;
-        let named = row.as_ref().column_names().zip(values(row));
+        let columns = row.as_ref().column_names().zip(values(row));
         let fields: Vec<_> =
-            named.map(|(name, value)| format!("{}:{}", json!(name), to_json(value))).collect();
+            columns.map(|(name, value)| format!("{}:{}", json!(name), to_json(value))).collect();
         Ok(Some(format!("{{{}}}", fields.join(","))))
     }
 }
@@ -161,8 +163,8 @@ fn to_json(value: ValueRef<'_>) -> String {
         ValueRef::Null => json!(null),
         ValueRef::Integer(number) => json!(number),
         ValueRef::Real(number) if number.is_finite() => json!(number),
-        ValueRef::Text(all) | ValueRef::Blob(all) if all.len() > SHOWN_BYTES_MAX => {
-            json!({ "bytes": all.len() })
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) if bytes.len() > SHOWN_BYTES_MAX => {
+            json!({ "bytes": bytes.len() })
         }
         ValueRef::Text(text) if let Ok(text) = std::str::from_utf8(text) => json!(text),
         other => json!({ "sql": literal_of(other) }),

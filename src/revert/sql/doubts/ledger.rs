@@ -22,12 +22,12 @@ use crate::compare::{self, Purpose};
 use crate::db::dump::RowStorage;
 use crate::db::dump::literal::literal_of;
 use crate::db::untrusted::harden;
-use crate::db::virtual_file::ScratchCopy;
+use crate::db::virtual_file::TempCopy;
 use crate::util::sort;
 
 pub(super) struct RowLedger {
     pub(super) connection: Connection,
-    pub(super) copy: ScratchCopy,
+    pub(super) copy: TempCopy,
     pub(super) seen: PathBuf,
     pub(super) tables: Vec<LedgerTable>,
     /// An SQL condition that holds for the rows `r` that the plan still changes.
@@ -70,7 +70,7 @@ impl RowVersion {
 }
 
 /// Opens a copy of a state for writing. Only temporary triggers run in it.
-pub(super) fn open_copy(copy: &ScratchCopy) -> rusqlite::Result<Connection> {
+pub(super) fn open_copy(copy: &TempCopy) -> rusqlite::Result<Connection> {
     let connection = harden(Connection::open(copy.path())?)?;
     connection.execute_batch(
         "PRAGMA journal_mode=OFF; PRAGMA synchronous=OFF; PRAGMA foreign_keys=OFF",
@@ -82,7 +82,7 @@ pub(super) fn open_copy(copy: &ScratchCopy) -> rusqlite::Result<Connection> {
 impl RowLedger {
     /// Lists the changed rows of `plan`. The copy of the wanted state may be stored in `file`.
     pub(super) fn new(plan: &RevertPlan, file: &Path) -> Result<Self, RevertError> {
-        let (preview, copy) = (&plan.preview, ScratchCopy::of(&plan.states[0], file)?);
+        let (preview, copy) = (&plan.preview, TempCopy::new(&plan.states[0], file)?);
         let connection = open_copy(&copy)?;
         for (version, path) in RowVersion::BOTH.iter().zip(&plan.states) {
             compare::attach(&connection, path, version.schema())?;
@@ -92,7 +92,7 @@ impl RowLedger {
             if only_adds { "r.reason ISNULL AND NOT r.has_wrong" } else { "r.reason ISNULL" };
         let (seen, tables, definitions) = (plan.states[1].clone(), Vec::new(), Vec::new());
         let mut ledger = Self { connection, copy, seen, tables, is_planned, definitions };
-        for name in preview.tables().map(|it| &it.name).chain(&plan.tables) {
+        for name in preview.tables().map(|diff| &diff.name).chain(&plan.tables) {
             if ledger.find(name).is_none()
                 && let Some(table) = LedgerTable::read(name, ledger.tables.len(), plan)?
             {
@@ -103,10 +103,13 @@ impl RowLedger {
         // Tables that triggers write to come last, because a trigger must create its rows before
         // the patch looks for them. Children come before parents, because a trigger may read a
         // parent.
-        sort::by_key(&mut ledger.tables, |it| {
+        sort::by_key(&mut ledger.tables, |table| {
             (
-                preview.new.triggers_writing_to(&it.name.to_ascii_lowercase()).next().is_some(),
-                !preview.new.find("table", &it.name).is_some_and(|it| it.has_word("references")),
+                preview.new.triggers_writing_to(&table.name.to_ascii_lowercase()).next().is_some(),
+                !preview
+                    .new
+                    .find("table", &table.name)
+                    .is_some_and(|object| object.has_word("references")),
             )
         });
         Ok(ledger)
@@ -125,17 +128,17 @@ impl RowLedger {
         if table.versions().count() == 1 || columns.is_empty() {
             return self.add_all(table);
         }
-        let own =
+        let key_columns =
             if shape.key.is_empty() { "id".to_owned() } else { shape.key_of(&columns).join(",") };
         for version in RowVersion::BOTH {
             // The row ids of an old backup cannot be used to match rows.
             if only_adds && shape.key.is_empty() && version == RowVersion::Wrong {
                 continue;
             }
-            let rows = shape.select_own([version.schema(), version.opposite().schema()]);
-            let named =
+            let rows = shape.select_differing([version.schema(), version.opposite().schema()]);
+            let cte =
                 format!("WITH quorlite_own(id,n,own,other,{}) AS ({rows})", columns.join(","));
-            self.add(table, version, &format!("{named} SELECT {own} FROM quorlite_own"))?;
+            self.add(table, version, &format!("{cte} SELECT {key_columns} FROM quorlite_own"))?;
         }
         Ok(())
     }
@@ -163,39 +166,49 @@ impl RowLedger {
 
     /// Returns the statement that excludes the still planned rows `r` among `rows` that pass
     /// `test`. `reason` is an SQL expression.
-    pub(super) fn leaving(&self, table: &LedgerTable, why: &str, rows: &str, test: &str) -> String {
+    pub(super) fn exclude_sql(
+        &self,
+        table: &LedgerTable,
+        reason: &str,
+        rows: &str,
+        test: &str,
+    ) -> String {
         let (list, is_planned) = (&table.list, self.is_planned);
         format!(
-            "UPDATE {list} SET reason=found.why FROM (SELECT r.rowid place,{why} why FROM {rows}
+            "UPDATE {list} SET reason=found.why FROM (SELECT r.rowid place,{reason} why FROM {rows}
              WHERE {is_planned} AND {test} GROUP BY 1) found WHERE {list}.rowid=+found.place"
         )
     }
 
     /// Excludes the whole table, and returns the number of newly excluded rows.
-    pub(super) fn leave_table(&self, table: &LedgerTable, why: &str) -> rusqlite::Result<usize> {
+    pub(super) fn exclude_table(
+        &self,
+        table: &LedgerTable,
+        reason: &str,
+    ) -> rusqlite::Result<usize> {
         let rows = format!("{} r", table.list);
-        self.connection.execute(&self.leaving(table, &literal_of(why), &rows, "1"), [])
+        self.connection.execute(&self.exclude_sql(table, &literal_of(reason), &rows, "1"), [])
     }
 
-    pub(super) fn leave_all(&self, why: &str) -> rusqlite::Result<()> {
+    pub(super) fn exclude_all(&self, reason: &str) -> rusqlite::Result<()> {
         for table in &self.tables {
             // The entry dropped a column, so every row has lost a value.
             if table.columns[0].len() > table.shape.columns.len() {
                 self.add_all(table)?;
             }
-            self.leave_table(table, why)?;
+            self.exclude_table(table, reason)?;
         }
         Ok(())
     }
 
-    pub(super) fn staying(&self, table: &LedgerTable) -> rusqlite::Result<u64> {
+    pub(super) fn count_excluded(&self, table: &LedgerTable) -> rusqlite::Result<u64> {
         let sql = format!("SELECT count(*) FROM {} WHERE reason NOTNULL", table.list);
         self.connection.query_row(&sql, [], |row| row.get(0)).map(i64::unsigned_abs)
     }
 
     /// Returns the number of excluded rows and schema definitions.
     pub(super) fn count(&self) -> rusqlite::Result<u64> {
-        let rows = self.tables.iter().map(|table| self.staying(table));
+        let rows = self.tables.iter().map(|table| self.count_excluded(table));
         rows.chain([Ok(self.definitions.len() as u64)]).sum()
     }
 }
@@ -204,14 +217,18 @@ impl LedgerTable {
     /// Returns `None` if the table stores no rows of its own in either state.
     fn read(name: &str, number: usize, plan: &RevertPlan) -> Result<Option<Self>, RevertError> {
         let read = |state: &FileSchema| {
-            let object = state.find("table", name).filter(|it| it.storage() == RowStorage::Own);
+            let object =
+                state.find("table", name).filter(|object| object.storage() == RowStorage::Internal);
             object.map(|object| TableShape::read(state, object)).transpose()
         };
         let mut shapes = [read(&plan.preview.new)?, read(&plan.preview.old)?];
         let Some(mut shape) = shapes.iter().flatten().next().cloned() else { return Ok(None) };
         if let Some(wrong) = &shapes[1] {
-            let has_key =
-                wrong.key.iter().map(|it| &it.column).eq(shape.key.iter().map(|it| &it.column));
+            let has_key = wrong
+                .key
+                .iter()
+                .map(|part| &part.column)
+                .eq(shape.key.iter().map(|part| &part.column));
             if has_key || wrong.rowid.is_some() && wrong.rowid == shape.rowid {
                 shape.columns.retain(|column| wrong.position(column).is_some());
                 shape.rowid.take_if(|id| wrong.rowid != Some(*id));
@@ -233,14 +250,14 @@ impl LedgerTable {
             list: format!("quorlite_rows_{number}"),
             shape,
             key,
-            columns: shapes.map(|it| it.map(|shape| shape.columns).unwrap_or_default()),
+            columns: shapes.map(|side| side.map(|shape| shape.columns).unwrap_or_default()),
             left_to_triggers: Vec::new(),
             sum_links: Vec::new(),
             resolves_conflicts: plan
                 .preview
                 .new
                 .find("table", name)
-                .is_some_and(|it| it.has_word("conflict")),
+                .is_some_and(|object| object.has_word("conflict")),
         }))
     }
 
@@ -257,16 +274,20 @@ impl LedgerTable {
     }
 
     /// Returns an SQL condition that matches the alias `row` of a state with the list row `listed`.
-    pub(super) fn finds(&self, row: &str, listed: &str) -> String {
+    pub(super) fn key_match(&self, row: &str, listed: &str) -> String {
         let tests = self.key_of(row).into_iter().enumerate();
-        tests.map(|(at, own)| format!("{own}=+{listed}.c{at}")).collect::<Vec<_>>().join(" AND ")
+        tests
+            .map(|(at, column)| format!("{column}=+{listed}.c{at}"))
+            .collect::<Vec<_>>()
+            .join(" AND ")
     }
 
     /// Returns a FROM clause that joins each list row `listed` with its `row` in `version`.
     pub(super) fn joined(&self, listed: &str, version: RowVersion, row: &str) -> String {
-        let (schema, flag, found) = (version.schema(), version.flag(), self.finds(row, listed));
+        let (schema, flag, key_match) =
+            (version.schema(), version.flag(), self.key_match(row, listed));
         format!(
-            "{} {listed} CROSS JOIN {schema}.{} {row} ON {listed}.{flag} AND {found}",
+            "{} {listed} CROSS JOIN {schema}.{} {row} ON {listed}.{flag} AND {key_match}",
             self.list, self.shape.name
         )
     }

@@ -42,5 +42,5 @@ mod rounds;
 mod ties;
 mod triggers;
 
-pub(crate) use rounds::RevertDoubts;
+pub(crate) use rounds::ConflictTracker;
 pub(super) use triggers::ROUNDING_MAX;

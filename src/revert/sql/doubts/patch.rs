@@ -24,7 +24,7 @@ impl RowLedger {
         for _ in 0..PASSES_MAX {
             let mut written = 0;
             for table in &self.tables {
-                if self.staying(table)? == 0 {
+                if self.count_excluded(table)? == 0 {
                     continue;
                 } else if !table.has(Old) {
                     return Ok(false);
@@ -32,13 +32,13 @@ impl RowLedger {
                 written += match self.patch_table(table) {
                     Ok(count) => count,
                     // A full-text index reports corruption when it is missing a row.
-                    Err(why) => {
-                        return match why.sqlite_error_code() {
+                    Err(error) => {
+                        return match error.sqlite_error_code() {
                             None
                             | Some(
                                 ConstraintViolation | DatabaseCorrupt | TypeMismatch | Unknown,
                             ) => Ok(false),
-                            Some(_) => Err(why),
+                            Some(_) => Err(error),
                         };
                     }
                 };
@@ -53,7 +53,7 @@ impl RowLedger {
     fn patch_table(&self, table: &LedgerTable) -> rusqlite::Result<usize> {
         let (list, mut written) = (&table.list, self.delete_relinked(table)?);
         let key: Vec<_> =
-            table.key.iter().map(|it| (it.column.clone(), it.collate.clone())).collect();
+            table.key.iter().map(|part| (part.column.clone(), part.collate.clone())).collect();
         let mut values = staged("s.", key.len());
         values[0] += " column1";
         let rows: i64 =
@@ -62,9 +62,12 @@ impl RowLedger {
         for portion in portions(rows.unsigned_abs()) {
             let gone = format!("{list} s WHERE {portion} AND reason NOTNULL AND NOT has_wrong");
             let filter =
-                RowFilter::of_query(&key, format!("SELECT {} FROM {gone}", values.join(",")));
-            let sql =
-                format!("DELETE FROM main.{} AS l WHERE {}", table.shape.name, filter.on("l."));
+                RowFilter::from_query(&key, format!("SELECT {} FROM {gone}", values.join(",")));
+            let sql = format!(
+                "DELETE FROM main.{} AS l WHERE {}",
+                table.shape.name,
+                filter.condition("l.")
+            );
             written += self.connection.execute(&sql, [])?;
         }
         if table.has(Wrong) {
@@ -83,7 +86,7 @@ impl RowLedger {
             "{} CROSS JOIN main.{} m ON {} WHERE r.reason NOTNULL AND (r.has_old OR {})",
             table.joined("r", Wrong, "w"),
             shape.name,
-            table.finds("m", "r"),
+            table.key_match("m", "r"),
             u8::from(!shape.key.is_empty())
         );
         let (mut sets, mut tests) = (Vec::new(), Vec::new());
@@ -108,7 +111,7 @@ impl RowLedger {
             sets.join(","),
             list.join(","),
             tests.join(" OR "),
-            table.finds("l", "s")
+            table.key_match("l", "s")
         );
         self.connection.execute(&sql, [])
     }
@@ -116,12 +119,12 @@ impl RowLedger {
     fn insert(&self, table: &LedgerTable, verb: &str) -> rusqlite::Result<usize> {
         let (shape, name) = (&table.shape, &table.shape.name);
         let (mut columns, mut values) = (shape.columns.clone(), shape.values("w"));
-        let mut is_there = table.finds("m", "r");
+        let mut is_present = table.key_match("m", "r");
         if let Some(id) = shape.rowid {
             columns.push(id.to_owned());
             if shape.key.is_empty() {
                 // If another row has the row id, the insertion must fail.
-                is_there += &format!(" AND {}", same(&shape.values("m"), &values));
+                is_present += &format!(" AND {}", same(&shape.values("m"), &values));
                 values.push(format!("w.{id}"));
             } else {
                 values.push(format!(
@@ -131,7 +134,7 @@ impl RowLedger {
         }
         let sql = format!(
             "INSERT {verb} INTO main.{name}({}) SELECT {} FROM {} WHERE r.reason NOTNULL
-             AND NOT EXISTS(SELECT 1 FROM main.{name} m WHERE {is_there}) ORDER BY {} NULLS LAST",
+             AND NOT EXISTS(SELECT 1 FROM main.{name} m WHERE {is_present}) ORDER BY {} NULLS LAST",
             columns.join(","),
             values.join(","),
             table.joined("r", Wrong, "w"),

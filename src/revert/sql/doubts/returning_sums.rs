@@ -43,7 +43,10 @@ impl RowLedger {
                 && let Some(source) = self.tables.iter_mut().find(is_source)
             {
                 // Without a known link, any column may select the row that holds the sum.
-                let columns = effect.link.as_ref().map_or(&source.shape.columns, |[own, _]| own);
+                let columns = effect
+                    .link
+                    .as_ref()
+                    .map_or(&source.shape.columns, |[source_columns, _]| source_columns);
                 let shared = columns.iter().filter(|name| source.shape.position(name).is_some());
                 source.sum_links.extend(shared.cloned());
             }
@@ -65,7 +68,7 @@ impl RowLedger {
             table.key_of("l").join(","),
             table.key_of("m").join(","),
             table.joined("r", Wrong, "w"),
-            table.finds("m", "r"),
+            table.key_match("m", "r"),
             tests.join(" OR "),
             name = table.shape.name,
         );

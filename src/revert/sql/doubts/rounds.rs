@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::error::{DoubtCounts, RevertError};
+use super::super::error::{ConflictCounts, RevertError};
 use super::super::hidden::StatementList;
 use super::super::later_writes::LaterWrites;
 use super::super::plan::RevertPlan;
@@ -19,33 +19,33 @@ use super::triggers::{self, TriggerEffect};
 use crate::compare::schema::SchemaObject;
 use crate::compare::{self, Change};
 use crate::db::history::LoggedStatement;
-use crate::db::virtual_file::ScratchCopy;
+use crate::db::virtual_file::TempCopy;
 use crate::storage::checked_file::CheckedFile;
 
 /// Two or three rounds are usual. After this many, all rows are excluded.
 const ROUNDS_MAX: u32 = 24;
 
 /// Tracks the rows and later statements that conflict with a revert or a restore of tables.
-pub(crate) struct RevertDoubts {
+pub(crate) struct ConflictTracker {
     /// The paths for the copy of the wanted state, the copy of the seen state (the state that the
     /// plan starts from), and the user's conflicts file.
     files: [PathBuf; 3],
     rows: Option<(RowLedger, RowTies, Vec<TriggerEffect>)>,
     /// The statements of the reverted entry itself.
-    own: LaterWrites,
+    entry_writes: LaterWrites,
     /// A copy of the seen state that includes the dropped tables which have since been recreated.
-    recreated: Option<ScratchCopy>,
+    recreated: Option<TempCopy>,
     statements: StatementList,
     rounds: u32,
 }
 
-impl RevertDoubts {
+impl ConflictTracker {
     /// `files` are three paths that the tracker may overwrite.
     pub(crate) fn new(files: [PathBuf; 3]) -> Self {
         Self {
             files,
             rows: None,
-            own: LaterWrites::of_entry(&[]),
+            entry_writes: LaterWrites::for_entry(&[]),
             recreated: None,
             statements: StatementList::default(),
             rounds: 0,
@@ -53,8 +53,8 @@ impl RevertDoubts {
     }
 
     /// Records a statement of the reverted entry, as listed in the history.
-    pub(crate) fn note_own(&mut self, change: &LoggedStatement) {
-        self.own.note(RevertTarget::entry(u64::MAX, None), change);
+    pub(crate) fn record_reverted(&mut self, change: &LoggedStatement) {
+        self.entry_writes.record(RevertTarget::entry(u64::MAX, None), change);
     }
 
     /// Treats a dropped table that has since been recreated as if the entry had only deleted its
@@ -66,28 +66,30 @@ impl RevertDoubts {
     ) -> Result<bool, RevertError> {
         let preview = &plan.preview;
         let was_dropped = |kind, name: &str| {
-            preview.find(kind, name).is_some_and(|it| it.change() == Change::Added)
+            preview.find(kind, name).is_some_and(|diff| diff.change() == Change::Added)
         };
         if self.rounds > 0
             || self.recreated.is_some()
-            || plan.is_taken_back()
-            || !preview.tables().any(|it| it.change() == Change::Added)
+            || plan.is_already_reverted()
+            || !preview.tables().any(|diff| diff.change() == Change::Added)
         {
             return Ok(false);
         }
         let live = compare::open(live)?;
-        let is_back = |it: &&SchemaObject| {
-            was_dropped("table", &it.owner)
-                && preview.old.find(&it.kind, &it.name).is_none()
-                && live.find(&it.kind, &it.name).is_some_and(|now| now.owner == it.owner)
+        let is_recreated = |object: &&SchemaObject| {
+            was_dropped("table", &object.owner)
+                && preview.old.find(&object.kind, &object.name).is_none()
+                && live
+                    .find(&object.kind, &object.name)
+                    .is_some_and(|now| now.owner == object.owner)
         };
-        let back: Vec<_> = preview.new.objects.iter().filter(is_back).collect();
-        if back.is_empty() {
+        let objects: Vec<_> = preview.new.objects.iter().filter(is_recreated).collect();
+        if objects.is_empty() {
             return Ok(false);
         }
-        let copy = ScratchCopy::of(&plan.states[1], &self.files[1])?;
-        let all: Vec<_> = back.iter().map(|it| it.sql.as_str()).collect();
-        open_copy(&copy)?.execute_batch(&all.join(";"))?;
+        let copy = TempCopy::new(&plan.states[1], &self.files[1])?;
+        let definitions: Vec<_> = objects.iter().map(|object| object.sql.as_str()).collect();
+        open_copy(&copy)?.execute_batch(&definitions.join(";"))?;
         copy.path().clone_into(&mut plan.states[1]);
         self.recreated = Some(copy);
         plan.renew()?;
@@ -96,18 +98,18 @@ impl RevertDoubts {
 
     /// Shrinks the plan until it is empty, or until `rehearse` finds nothing but statements that
     /// may need repeating. `failure` is the result of the plan's last dry run.
-    pub(crate) fn settle<E: From<RevertError>>(
+    pub(crate) fn exclude_conflicts<E: From<RevertError>>(
         &mut self,
         plan: &mut RevertPlan,
         failure: &RevertError,
         mut rehearse: impl FnMut(&mut RevertPlan) -> Result<Result<(), RevertError>, E>,
     ) -> Result<(), E> {
-        let mut is_new = self.narrow(plan, failure)?;
-        while is_new && !plan.is_empty() {
-            is_new = match rehearse(plan)? {
+        let mut has_changed = self.narrow(plan, failure)?;
+        while has_changed && !plan.is_empty() {
+            has_changed = match rehearse(plan)? {
                 Ok(()) => false,
-                Err(why) if plan.can_settle(&why) => self.narrow(plan, &why)?,
-                Err(why) => return Err(why.into()),
+                Err(error) if plan.can_exclude_rows(&error) => self.narrow(plan, &error)?,
+                Err(error) => return Err(error.into()),
             };
         }
         Ok(())
@@ -119,9 +121,9 @@ impl RevertDoubts {
         plan: &mut RevertPlan,
         failure: &RevertError,
     ) -> Result<bool, RevertError> {
-        self.note_statements(plan);
+        self.record_statements(plan);
         let only_statements = matches!(failure, RevertError::Hidden(_));
-        if only_statements && plan.entry.iter().all(|entry| entry.hidden.doubted.is_empty()) {
+        if only_statements && plan.entry.iter().all(|entry| entry.hidden.conflicting.is_empty()) {
             return Ok(false);
         }
         if matches!(failure, RevertError::Failed(_)) && !plan.options.rebuilds_indexes {
@@ -138,12 +140,12 @@ impl RevertDoubts {
             return Ok(false);
         }
         self.rounds += 1;
-        plan.options.leaves_rows = true;
+        plan.options.excludes_rows = true;
         if has_more && self.rounds < ROUNDS_MAX && patch(ledger, ties, effects)? {
             ledger.copy.path().clone_into(&mut plan.states[0]);
             plan.renew()?;
         } else {
-            ledger.leave_all(&format!(
+            ledger.exclude_all(&format!(
                 "nothing can be taken back while this stays: {}",
                 failure.first_reason()
             ))?;
@@ -157,22 +159,24 @@ impl RevertDoubts {
         plan: &RevertPlan,
     ) -> Result<(RowLedger, RowTies, Vec<TriggerEffect>), RevertError> {
         let (preview, effects) = (&plan.preview, TriggerEffect::all(&plan.preview.new)?);
-        let missed: Vec<_> =
-            effects.iter().map(|it| it.may_be_missed(plan, &self.own)).collect::<Result<_, _>>()?;
+        let missed: Vec<_> = effects
+            .iter()
+            .map(|effect| effect.may_be_missed(plan, &self.entry_writes))
+            .collect::<Result<_, _>>()?;
         let are_repeatable =
             !missed.contains(&true) && triggers::are_repeatable(plan, &effects, &self.files[0])?;
         let mut ledger = RowLedger::new(plan, &self.files[0])?;
         ledger.add_triggers(&preview.new, &effects, are_repeatable)?;
-        let mut ties = RowTies::find(&ledger, plan, &self.own)?;
+        let mut ties = RowTies::find(&ledger, plan, &self.entry_writes)?;
         for (effect, is_missed) in effects.iter().zip(missed) {
             let runs = effect.runs(are_repeatable);
-            ties.of_trigger(&ledger, effect, runs, preview);
+            ties.tie_trigger(&ledger, effect, runs, preview);
             // DROP TABLE fires no trigger.
             let was_dropped = self.recreated.is_some() || preview.replaces("table", &effect.source);
             // A restore has its own handling for sums in the tables that it does not restore.
             let is_written = plan.entry.is_some() || ledger.find(&effect.target).is_some();
             if !runs && !was_dropped && is_written && (is_missed || effect.may_fire(plan)) {
-                ties.of_shared_value(&ledger, effect, preview);
+                ties.tie_shared_value(&ledger, effect, preview);
             }
         }
         if are_repeatable {
@@ -181,15 +185,15 @@ impl RevertDoubts {
         Ok((ledger, ties, effects))
     }
 
-    fn note_statements(&mut self, plan: &RevertPlan) {
+    fn record_statements(&mut self, plan: &RevertPlan) {
         if let Some(entry) = &plan.entry {
             self.statements.extend(&entry.hidden.uncertain);
         }
     }
 
-    pub(crate) fn counts(&mut self, plan: &RevertPlan) -> Result<DoubtCounts, RevertError> {
-        self.note_statements(plan);
-        Ok(DoubtCounts {
+    pub(crate) fn counts(&mut self, plan: &RevertPlan) -> Result<ConflictCounts, RevertError> {
+        self.record_statements(plan);
+        Ok(ConflictCounts {
             proved: plan.rows(),
             in_doubt: self.rows.as_ref().map_or(Ok(0), |(ledger, ..)| ledger.count())?,
             statements: self.statements.in_order().len() as u64,
@@ -202,8 +206,8 @@ impl RevertDoubts {
         plan: &RevertPlan,
         live: &Path,
     ) -> Result<CheckedFile, RevertError> {
-        self.note_statements(plan);
-        file::write(&self.files[2], self.rows.as_ref().map(|it| &it.0), &self.statements, live)
+        self.record_statements(plan);
+        file::write(&self.files[2], self.rows.as_ref().map(|rows| &rows.0), &self.statements, live)
     }
 }
 
@@ -214,8 +218,8 @@ fn patch(
     ties: &mut RowTies,
     effects: &[TriggerEffect],
 ) -> rusqlite::Result<bool> {
-    while ties.follow(ledger)? && ledger.patch()? {
-        if ledger.leave_deleted(effects)? == 0 {
+    while ties.propagate(ledger)? && ledger.patch()? {
+        if ledger.exclude_deleted(effects)? == 0 {
             return Ok(true);
         }
     }

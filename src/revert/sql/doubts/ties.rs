@@ -34,7 +34,7 @@ struct RowTie {
     /// The table whose excluded rows this tie propagates.
     cause: String,
     /// The number of excluded rows in `cause` when the tie last ran.
-    known: u64,
+    last_count: u64,
     sql: String,
 }
 
@@ -47,17 +47,17 @@ impl RowTies {
     pub(super) fn find(
         ledger: &RowLedger,
         plan: &RevertPlan,
-        own: &LaterWrites,
+        entry_writes: &LaterWrites,
     ) -> rusqlite::Result<Self> {
         let (mut ties, preview) = (Self::default(), &plan.preview);
         for table in &ledger.tables {
             for version in table.versions() {
-                ties.of_parents(ledger, table, version, (preview, own))?;
+                ties.tie_foreign_keys(ledger, table, version, (preview, entry_writes))?;
             }
             if table.versions().count() < 2 {
                 continue;
             }
-            ties.of_unique_values(ledger, table, &preview.new)?;
+            ties.tie_unique_values(ledger, table, &preview.new)?;
             if preview.purpose == Purpose::Exact {
                 let any = |test| format!("EXISTS(SELECT 1 FROM {} WHERE {test})", table.list);
                 let tests =
@@ -65,7 +65,12 @@ impl RowTies {
                 let test = format!("r.has_old<>r.has_wrong AND {}", tests.map(any).join(" AND "));
                 ties.add(
                     table,
-                    ledger.leaving(table, &literal_of(MOVED), &format!("{} r", table.list), &test),
+                    ledger.exclude_sql(
+                        table,
+                        &literal_of(MOVED),
+                        &format!("{} r", table.list),
+                        &test,
+                    ),
                 );
             }
         }
@@ -74,11 +79,12 @@ impl RowTies {
 
     /// Excludes all rows that are tied to excluded rows. Returns false if that does not finish
     /// within `PASSES_MAX` passes.
-    pub(super) fn follow(&mut self, ledger: &RowLedger) -> rusqlite::Result<bool> {
+    pub(super) fn propagate(&mut self, ledger: &RowLedger) -> rusqlite::Result<bool> {
         for _ in 0..PASSES_MAX {
             let mut more = 0;
-            for RowTie { cause, known, sql } in &mut self.0 {
-                let count = ledger.staying(ledger.find(cause).expect("the tie was made for it"))?;
+            for RowTie { cause, last_count: known, sql } in &mut self.0 {
+                let count =
+                    ledger.count_excluded(ledger.find(cause).expect("the tie was made for it"))?;
                 if std::mem::replace(known, count) != count {
                     more += ledger.connection.execute(sql, [])?;
                 }
@@ -91,29 +97,29 @@ impl RowTies {
     }
 
     fn add(&mut self, cause: &LedgerTable, sql: String) {
-        if self.0.iter().all(|it| it.sql != sql) {
-            self.0.push(RowTie { cause: cause.name.clone(), known: 0, sql });
+        if self.0.iter().all(|tie| tie.sql != sql) {
+            self.0.push(RowTie { cause: cause.name.clone(), last_count: 0, sql });
         }
     }
 
     /// Adds the ties of foreign keys: a child is not reinserted without its parent, and a parent is
     /// not deleted without its child.
-    fn of_parents(
+    fn tie_foreign_keys(
         &mut self,
         ledger: &RowLedger,
         child: &LedgerTable,
         version: RowVersion,
-        (preview, own): (&Comparison, &LaterWrites),
+        (preview, entry_writes): (&Comparison, &LaterWrites),
     ) -> rusqlite::Result<()> {
-        let [state, opposite] = [version, version.opposite()].map(|it| state_of(preview, it));
+        let [state, opposite] = [version, version.opposite()].map(|side| state_of(preview, side));
         for link in state.foreign_keys(&child.name)? {
-            let parent = ledger.find(&link.parent).filter(|it| it.has(version));
+            let parent = ledger.find(&link.parent).filter(|table| table.has(version));
             let (Some(parent), Some(to)) = (parent, state.key_of(&link)?) else { continue };
             let mut test = "o.reason NOTNULL".to_owned();
             // The row with the same key in the other state may be a different parent.
             let may_be_another = match state.find("table", &parent.name) {
                 Some(table) if preview.purpose == Purpose::Exact => {
-                    own.reuse(table, &to, &[state]) != KeyReuse::None
+                    entry_writes.reuse(table, &to, &[state]) != KeyReuse::None
                 }
                 _ => version == Old,
             };
@@ -124,21 +130,23 @@ impl RowTies {
                     refers(&link.from, &to)
                 );
             }
-            let (cause, follower, kin, [of_child, of_parent]) = match version {
+            let (cause, follower, relation, [child_alias, parent_alias]) = match version {
                 Old => (parent, child, "its parent", ["r", "o"]),
                 Wrong => (child, parent, "a child", ["o", "r"]),
             };
-            let rows =
-                linked((child, of_child, version, &link.from), (parent, of_parent, version, &to));
-            let why = literal_of(format!("{kin} in {} is in doubt", cause.name).as_str());
-            self.add(cause, ledger.leaving(follower, &why, &rows, &test));
+            let rows = linked(
+                (child, child_alias, version, &link.from),
+                (parent, parent_alias, version, &to),
+            );
+            let reason = literal_of(format!("{relation} in {} is in doubt", cause.name).as_str());
+            self.add(cause, ledger.exclude_sql(follower, &reason, &rows, &test));
         }
         Ok(())
     }
 
     /// Adds the ties of a trigger: excluding derived data also excludes its source rows. Unless the
     /// trigger `runs` during the patch, the reverse holds too.
-    pub(super) fn of_trigger(
+    pub(super) fn tie_trigger(
         &mut self,
         ledger: &RowLedger,
         effect: &TriggerEffect,
@@ -157,21 +165,23 @@ impl RowTies {
             // them.
             EffectKind::Adds => {
                 effect.link.is_some()
-                    || preview.new.triggers().any(|it| {
-                        it.object.owner == effect.target
-                            && it.steps.iter().any(|step| step.target != effect.target)
+                    || preview.new.triggers().any(|trigger| {
+                        trigger.object.owner == effect.target
+                            && trigger.steps.iter().any(|step| step.target != effect.target)
                     })
             }
         };
-        let ways = [(is_derived, [target, source], [1, 0]), (!runs, [source, target], [0, 1])];
-        for (_, [cause, follower], sides) in ways.into_iter().filter(|way| way.0) {
-            let why = literal_of(
+        let directions =
+            [(is_derived, [target, source], [1, 0]), (!runs, [source, target], [0, 1])];
+        for (_, [cause, follower], sides) in directions.into_iter().filter(|direction| direction.0)
+        {
+            let reason = literal_of(
                 format!("a trigger ties it to a row of {} that is in doubt", cause.name).as_str(),
             );
             let Some(link) = &effect.link else {
                 self.add(
                     cause,
-                    ledger.leaving(follower, &why, &format!("{} r", follower.list), "1"),
+                    ledger.exclude_sql(follower, &reason, &format!("{} r", follower.list), "1"),
                 );
                 continue;
             };
@@ -179,18 +189,18 @@ impl RowTies {
             let has = |table: &LedgerTable, version, columns| {
                 state_of(preview, version).has(&table.name, columns)
             };
-            for one in cause.versions().filter(|it| has(cause, *it, from)) {
-                for other in follower.versions().filter(|it| has(follower, *it, to)) {
-                    let mut ends = [(cause, "o", one, from), (follower, "r", other, to)];
+            for cause_version in cause.versions().filter(|side| has(cause, *side, from)) {
+                for other in follower.versions().filter(|side| has(follower, *side, to)) {
+                    let mut ends = [(cause, "o", cause_version, from), (follower, "r", other, to)];
                     // The second end is looked up, so it must be the end that has the key.
                     if matches!(effect.kind, EffectKind::Column(_)) == (sides[0] == 1) {
                         ends.reverse();
                     }
                     self.add(
                         cause,
-                        ledger.leaving(
+                        ledger.exclude_sql(
                             follower,
-                            &why,
+                            &reason,
                             &linked(ends[0], ends[1]),
                             "o.reason NOTNULL",
                         ),
@@ -216,11 +226,11 @@ impl RowTies {
             ),
         };
         let test = "o.reason NOTNULL AND NOT r.has_wrong";
-        self.add(source, ledger.leaving(target, &literal_of(INCOMPLETE), &rows, test));
+        self.add(source, ledger.exclude_sql(target, &literal_of(INCOMPLETE), &rows, test));
     }
 
     /// Ties the source rows of one derived value together, even if their changes cancel out.
-    pub(super) fn of_shared_value(
+    pub(super) fn tie_shared_value(
         &mut self,
         ledger: &RowLedger,
         effect: &TriggerEffect,
@@ -232,23 +242,23 @@ impl RowTies {
             return;
         };
         let is_in_both = |columns: &&Vec<String>| {
-            source.versions().all(|it| state_of(preview, it).has(&source.name, columns))
+            source.versions().all(|side| state_of(preview, side).has(&source.name, columns))
         };
         let link = effect.link.as_ref().map(|[from, _]| from).filter(is_in_both);
         let value = |row| link.map_or("1".to_owned(), |from| format!("{row}.{}", from[0]));
-        let staying = |version| {
+        let excluded = |version| {
             format!(
                 "SELECT {} FROM {} WHERE o.reason NOTNULL",
                 value("b"),
                 source.joined("o", version, "b")
             )
         };
-        let all: Vec<_> = source.versions().map(staying).collect();
-        let test = format!("{} IN ({})", value("a"), all.join(" UNION "));
+        let queries: Vec<_> = source.versions().map(excluded).collect();
+        let test = format!("{} IN ({})", value("a"), queries.join(" UNION "));
         for version in source.versions() {
             self.add(
                 source,
-                ledger.leaving(
+                ledger.exclude_sql(
                     source,
                     &literal_of(SHARED),
                     &source.joined("r", version, "a"),
@@ -260,7 +270,7 @@ impl RowTies {
 
     /// Excludes an old row if an excluded row holds its unique value. Partial and expression
     /// indexes are not handled here, and make the patch fail instead.
-    fn of_unique_values(
+    fn tie_unique_values(
         &mut self,
         ledger: &RowLedger,
         table: &LedgerTable,
@@ -279,7 +289,7 @@ impl RowTies {
                 let rows = linked((table, "o", Wrong, &columns), (table, "r", Old, &columns));
                 self.add(
                     table,
-                    ledger.leaving(table, &literal_of(UNIQUE), &rows, "o.reason NOTNULL"),
+                    ledger.exclude_sql(table, &literal_of(UNIQUE), &rows, "o.reason NOTNULL"),
                 );
             }
         }
@@ -295,18 +305,18 @@ fn state_of(preview: &Comparison, version: RowVersion) -> &FileSchema {
 /// it refers to.
 fn linked(
     (table, listed, version, from): TieEnd<'_>,
-    (other, its_listed, its_version, to): TieEnd<'_>,
+    (other, to_listed, to_version, to): TieEnd<'_>,
 ) -> String {
     let key = other.key_of("b").into_iter().enumerate();
-    let found: Vec<_> = key.map(|(at, value)| format!("{its_listed}.c{at}=+{value}")).collect();
+    let tests: Vec<_> = key.map(|(at, value)| format!("{to_listed}.c{at}=+{value}")).collect();
     format!(
-        "{} CROSS JOIN {}.{} b ON {} CROSS JOIN {} {its_listed} ON {}",
+        "{} CROSS JOIN {}.{} b ON {} CROSS JOIN {} {to_listed} ON {}",
         table.joined(listed, version, "a"),
-        its_version.schema(),
+        to_version.schema(),
         other.shape.name,
         refers(from, to),
         other.list,
-        found.join(" AND ")
+        tests.join(" AND ")
     )
 }
 

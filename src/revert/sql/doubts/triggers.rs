@@ -64,15 +64,17 @@ impl TriggerEffect {
                     event,
                 });
             };
-            for one in derived.iter().filter(|it| it.ties_rows()) {
-                let link = one
-                    .link
-                    .as_ref()
-                    .map(|it| [&it.trigger_column, &it.target_column].map(|it| vec![it.clone()]));
-                match (&one.column, link_of_child(wanted, &one.target, source)?) {
-                    (Some(column), _) => add(&one.target, EffectKind::Column(column.clone()), link),
-                    (None, None) => add(&one.target, EffectKind::Rows, None),
-                    (None, link) => add(&one.target, EffectKind::Adds, link),
+            for column_rule in derived.iter().filter(|derived| derived.ties_rows()) {
+                let link = column_rule.link.as_ref().map(|derived| {
+                    [&derived.trigger_column, &derived.target_column]
+                        .map(|column| vec![column.clone()])
+                });
+                match (&column_rule.column, link_of_child(wanted, &column_rule.target, source)?) {
+                    (Some(column), _) => {
+                        add(&column_rule.target, EffectKind::Column(column.clone()), link)
+                    }
+                    (None, None) => add(&column_rule.target, EffectKind::Rows, None),
+                    (None, link) => add(&column_rule.target, EffectKind::Adds, link),
                 }
             }
             for WriteStatement { target, verb, .. } in &trigger.steps {
@@ -80,7 +82,9 @@ impl TriggerEffect {
                 let kind = match verb {
                     _ if table.module.is_some() => EffectKind::Index,
                     WriteVerb::Delete => EffectKind::Deletes,
-                    WriteVerb::Insert if derived.iter().all(|it| it.target != *target) => {
+                    WriteVerb::Insert
+                        if derived.iter().all(|derived| derived.target != *target) =>
+                    {
                         EffectKind::Adds
                     }
                     WriteVerb::Insert | WriteVerb::Update => continue,
@@ -92,11 +96,12 @@ impl TriggerEffect {
         // are treated alike.
         let added: Vec<_> = all
             .iter()
-            .filter(|it| it.kind == EffectKind::Adds)
-            .map(|it| it.target.clone())
+            .filter(|effect| effect.kind == EffectKind::Adds)
+            .map(|effect| effect.target.clone())
             .collect();
-        for effect in
-            all.iter_mut().filter(|it| it.kind == EffectKind::Deletes && added.contains(&it.target))
+        for effect in all
+            .iter_mut()
+            .filter(|effect| effect.kind == EffectKind::Deletes && added.contains(&effect.target))
         {
             effect.kind = EffectKind::Adds;
         }
@@ -114,7 +119,7 @@ impl TriggerEffect {
     pub(super) fn may_be_missed(
         &self,
         plan: &RevertPlan,
-        own: &LaterWrites,
+        entry_writes: &LaterWrites,
     ) -> rusqlite::Result<bool> {
         let wanted = &plan.preview.new;
         let (Some(table), Some(_)) = (wanted.find("table", &self.source), &plan.entry) else {
@@ -124,7 +129,8 @@ impl TriggerEffect {
             && !self.runs(false)
             && self.event != WriteVerb::Update
             && plan.preview.counts(&self.source).changed.rows > 0
-            && own.reuse(table, &wanted.columns(&self.source, "pk")?, &[wanted]) != KeyReuse::None)
+            && entry_writes.reuse(table, &wanted.columns(&self.source, "pk")?, &[wanted])
+                != KeyReuse::None)
     }
 
     /// Whether the entry or a patch may fire the trigger.
@@ -158,20 +164,23 @@ pub(super) fn are_repeatable(
     effects: &[TriggerEffect],
     file: &Path,
 ) -> Result<bool, RevertError> {
-    let tried = || effects.iter().filter(|it| it.runs(true) && !it.runs(false));
-    if !tried().any(|it| it.may_fire(plan)) {
+    let tried = || effects.iter().filter(|effect| effect.runs(true) && !effect.runs(false));
+    if !tried().any(|effect| effect.may_fire(plan)) {
         return Ok(false);
     }
     let (mut trial, wanted) = (RowLedger::new(plan, file)?, &plan.preview.new);
     trial.add_triggers(wanted, effects, true)?;
     for table in &mut trial.tables {
-        let own = || effects.iter().filter(|it| it.target.eq_ignore_ascii_case(&table.name));
-        for effect in own() {
+        let table_effects =
+            || effects.iter().filter(|effect| effect.target.eq_ignore_ascii_case(&table.name));
+        for effect in table_effects() {
             if let EffectKind::Column(column) = &effect.kind {
                 table.left_to_triggers.push(column.to_ascii_lowercase());
             }
         }
-        if !own().any(|it| matches!(it.kind, EffectKind::Rows | EffectKind::Index)) {
+        if !table_effects()
+            .any(|effect| matches!(effect.kind, EffectKind::Rows | EffectKind::Index))
+        {
             trial.connection.execute(&format!("UPDATE {} SET reason=''", table.list), [])?;
         }
     }
@@ -188,10 +197,10 @@ pub(super) fn are_repeatable(
             )
         };
         let test = match kind {
-            EffectKind::Column(it) => format!(
+            EffectKind::Column(column) => format!(
                 "EXISTS(SELECT 1 FROM main.{name} m CROSS JOIN other.{name} w ON (w.{})=(m.{})
-                 WHERE m.{it} IS NOT w.{it} AND NOT (typeof(m.{it})='real' AND typeof(w.{it})='real'
-                  AND abs(m.{it}-w.{it})<={ROUNDING_MAX:e}*max(1,abs(w.{it}))))",
+                 WHERE m.{column} IS NOT w.{column} AND NOT (typeof(m.{column})='real' AND typeof(w.{column})='real'
+                  AND abs(m.{column}-w.{column})<={ROUNDING_MAX:e}*max(1,abs(w.{column}))))",
                 key.join(",w."),
                 key.join(",m.")
             ),
@@ -218,12 +227,14 @@ impl RowLedger {
     ) -> rusqlite::Result<()> {
         self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, true)?;
         for trigger in wanted.triggers() {
-            let own = effects
-                .iter()
-                .filter(|it| it.source == trigger.object.owner && it.event == trigger.event);
+            let own_effects = effects.iter().filter(|effect| {
+                effect.source == trigger.object.owner && effect.event == trigger.event
+            });
             let runs = |step: &WriteStatement<'_>| {
                 wanted.find("view", &step.target).is_some()
-                    || own.clone().any(|it| it.target == step.target && it.runs(are_repeatable))
+                    || own_effects
+                        .clone()
+                        .any(|effect| effect.target == step.target && effect.runs(are_repeatable))
             };
             // Every trigger is created, because a view cannot be written without its trigger.
             // `SELECT 1` keeps the body from being empty.
@@ -236,20 +247,21 @@ impl RowLedger {
 
     /// Excludes the rows that triggers have deleted during the patch, unless they are only copies
     /// of other rows. Returns their number.
-    pub(super) fn leave_deleted(&self, effects: &[TriggerEffect]) -> rusqlite::Result<usize> {
+    pub(super) fn exclude_deleted(&self, effects: &[TriggerEffect]) -> rusqlite::Result<usize> {
         let mut count = 0;
         for table in &self.tables {
             let has = |kind| {
-                effects
-                    .iter()
-                    .any(|it| it.kind == kind && it.target.eq_ignore_ascii_case(&table.name))
+                effects.iter().any(|effect| {
+                    effect.kind == kind && effect.target.eq_ignore_ascii_case(&table.name)
+                })
             };
             if has(EffectKind::Deletes) && !has(EffectKind::Rows) {
-                let (name, found) = (&table.shape.name, table.finds("m", "r"));
-                let is_gone =
-                    format!("r.has_old AND NOT EXISTS(SELECT 1 FROM main.{name} m WHERE {found})");
+                let (name, key_match) = (&table.shape.name, table.key_match("m", "r"));
+                let is_gone = format!(
+                    "r.has_old AND NOT EXISTS(SELECT 1 FROM main.{name} m WHERE {key_match})"
+                );
                 count += self.connection.execute(
-                    &self.leaving(table, DELETED, &format!("{} r", table.list), &is_gone),
+                    &self.exclude_sql(table, DELETED, &format!("{} r", table.list), &is_gone),
                     [],
                 )?;
             }

@@ -60,7 +60,7 @@ pub(in crate::revert::sql) struct ReplayCandidates<'p> {
     renames: Renames,
     /// The statements seen since the memory limit was reached, without their values. A polling
     /// client repeats the same statement many times.
-    known: BTreeSet<String>,
+    redacted: BTreeSet<String>,
     /// The entry and number of the last request seen that failed without recorded outcomes. The
     /// failure may have rolled back the whole request.
     failed: Option<(u64, Option<usize>)>,
@@ -140,14 +140,14 @@ impl<'p> ReplayCandidates<'p> {
             tables: table_changes.iter().map(table).collect(),
             uncertain: StatementList::default(),
             renames: Renames::default(),
-            known: BTreeSet::new(),
+            redacted: BTreeSet::new(),
             failed: None,
             bytes: 0,
         }
     }
 
     /// Adds an SQL text as listed in the history. `later` must already have all newer texts.
-    pub(in crate::revert::sql) fn note(&mut self, change: &LoggedStatement, later: &LaterWrites) {
+    pub(in crate::revert::sql) fn record(&mut self, change: &LoggedStatement, later: &LaterWrites) {
         let (entry, statements) = (change.entry, change.statements());
         let request = Some((entry, change.request));
         if change.has_failed && !change.is_recorded() {
@@ -156,16 +156,16 @@ impl<'p> ReplayCandidates<'p> {
         // A rename that was reverted counts too, because writes may have used the new name in
         // between.
         for ExecutedStatement { sql, outcome, .. } in &statements {
-            if !outcome.is_undone() && StatementClass::of(sql) == StatementClass::Alter {
-                self.renames.note_rename(&tokens_of(sql));
+            if !outcome.is_undone() && StatementClass::from_sql(sql) == StatementClass::Alter {
+                self.renames.record_rename(&tokens_of(sql));
             }
         }
         // The scripts of reverts and restores write only what differs, so none of their writes is
         // hidden.
-        if let Some(comment) = change.own_comment() {
+        if let Some(comment) = change.script_comment() {
             self.has_own_script = true;
             if comment == part::RESTORE_COMMENT && !change.has_failed && !later.is_undone(change) {
-                self.note_restore(entry, later);
+                self.record_restore(entry, later);
             }
             return;
         }
@@ -186,7 +186,7 @@ impl<'p> ReplayCandidates<'p> {
                 !matches!(outcome, StatementOutcome::Unknown | StatementOutcome::PartlyFailed);
             let has_values =
                 !parameters.is_empty() || !lexer::non_blank(sql).any(redact::is_variable);
-            self.note_statement(ReplayCandidate {
+            self.record_statement(ReplayCandidate {
                 entry,
                 unix_ms: change.unix_ms,
                 sql: sql.to_owned(),
@@ -205,29 +205,30 @@ impl<'p> ReplayCandidates<'p> {
 
     /// Reports a later restore as uncertain, because newer writes can make the restored rows look
     /// as the entry left them. `later` has only those newer writes.
-    fn note_restore(&mut self, entry: u64, later: &LaterWrites) {
-        for TableChanges { table, .. } in self.tables.iter().map(|it| it.changes) {
-            let is_spared = |past| has_changed(past, entry, table) == Some(false);
-            if later.has_written(table) && !self.matched.past.as_ref().is_some_and(is_spared) {
+    fn record_restore(&mut self, entry: u64, later: &LaterWrites) {
+        for TableChanges { table, .. } in self.tables.iter().map(|table| table.changes) {
+            let is_untouched = |undo_log| has_changed(undo_log, entry, table) == Some(false);
+            if later.has_written(table) && !self.matched.undo_log.as_ref().is_some_and(is_untouched)
+            {
                 let text = format!("a restore, which may have taken it back in {table} already");
                 self.uncertain.add(entry, &text);
             }
         }
     }
 
-    fn note_statement(&mut self, mut write: ReplayCandidate) {
+    fn record_statement(&mut self, mut write: ReplayCandidate) {
         let tokens = tokens_of(&write.sql);
-        let Some(step) = WriteStatement::of(&tokens) else {
+        let Some(step) = WriteStatement::parse(&tokens) else {
             if self.repeats_definition(&tokens) {
                 self.uncertain.add_write(&write);
             }
             return;
         };
-        self.renames.note_write(write.clone());
-        self.note_triggers(&step, &write);
+        self.renames.record_write(write.clone());
+        self.record_triggers(&step, &write);
         let by_keys = self.by_keys(&step, &write);
         let mut tables = self.tables.iter_mut();
-        let Some(table) = tables.find(|it| it.changes.table == step.target) else { return };
+        let Some(table) = tables.find(|table| table.changes.table == step.target) else { return };
         table.has_grown |= step.verb == WriteVerb::Insert;
         let is_for_newer_rows = self.gives_new_ids
             && table.changes.changed.is_empty()
@@ -251,7 +252,7 @@ impl<'p> ReplayCandidates<'p> {
         }
         if write.matched == RowsMatched::None && !write.is_exact {
             self.uncertain.add_write(&write);
-        } else if !is_full || self.known.insert(write.sql.clone()) {
+        } else if !is_full || self.redacted.insert(write.sql.clone()) {
             let value_bytes = |value: &Value| size_of::<Value>() + value.to_string().len();
             self.bytes += size_of::<ReplayCandidate>() + write.sql.len();
             self.bytes += write.parameters.iter().map(value_bytes).sum::<usize>();
@@ -266,18 +267,19 @@ impl<'p> ReplayCandidates<'p> {
             return None;
         }
         let tables: Vec<_> = self.tables.iter().map(|table| table.changes).collect();
-        let is_target =
-            |it: &&TableChanges| it.table == step.target && it.may_hide(step, write.matched);
+        let is_target = |changes: &&TableChanges| {
+            changes.table == step.target && changes.may_hide(step, write.matched)
+        };
         let target = tables.iter().copied().find(is_target)?;
         self.matched.by_keys(&FilteredWrite { write, target, tables, preview: self.preview })
     }
 
-    fn note_triggers(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) {
+    fn record_triggers(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) {
         // SQLite reports no row count for a view.
         let is_view = self.preview.old.find("view", &step.target).is_some();
         if is_view || write.matched == RowsMatched::Perhaps {
             let fired = self.fired_by(step);
-            if fired.iter().any(|place| self.has_hidden_write(&self.triggers[*place])) {
+            if fired.iter().any(|index| self.has_hidden_write(&self.triggers[*index])) {
                 self.uncertain.add_write(write);
             }
             self.fired.extend(fired);
@@ -286,27 +288,29 @@ impl<'p> ReplayCandidates<'p> {
 
     /// Reports a write as uncertain if it may be hidden and used another name for a table or
     /// column, because it cannot be replayed.
-    fn note_renamed(&mut self, write: &ReplayCandidate, renames: &Renames) {
+    fn record_renamed(&mut self, write: &ReplayCandidate, renames: &Renames) {
         let tokens = tokens_of(&write.sql);
-        let Some(mut step) = WriteStatement::of(&tokens) else { return };
+        let Some(mut step) = WriteStatement::parse(&tokens) else { return };
         let target = step.target.clone();
         for name in renames.table_names(&target) {
             let is_table_renamed = name != target;
             step.target = name;
             if is_table_renamed {
-                self.note_triggers(&step, write);
+                self.record_triggers(&step, write);
             }
             let mut tables = self.tables.iter_mut();
-            let Some(table) = tables.find(|it| it.changes.table == step.target) else { continue };
+            let Some(table) = tables.find(|table| table.changes.table == step.target) else {
+                continue;
+            };
             let changes = table.changes;
             table.has_grown |= step.verb == WriteVerb::Insert;
             let written = changes.written(&step);
             let used = names(&tokens).chain(written.iter().cloned()).collect();
-            let renamed = renames.columns_behind(changes, &used);
+            let renamed = renames.renamed_columns(changes, &used);
             if changes.only_adds(&step) || !is_table_renamed && renamed.is_empty() {
                 continue;
             }
-            table.written_renamed.extend(renames.columns_behind(changes, &written));
+            table.written_renamed.extend(renames.renamed_columns(changes, &written));
             table.written_renamed.extend(written);
             let uses_changed = !renamed.is_disjoint(&(&changes.changed | &changes.generated));
             if uses_changed || changes.may_hide(&step, write.matched) {
@@ -320,7 +324,7 @@ impl<'p> ReplayCandidates<'p> {
     fn repeats_definition(&self, tokens: &[Token<'_>]) -> bool {
         let Some(first) = tokens.first() else { return false };
         if first.is_word("PRAGMA") {
-            let is_set = |name| tokens[..tokens.len() - 1].iter().any(|it| it.is_word(name));
+            let is_set = |name| tokens[..tokens.len() - 1].iter().any(|token| token.is_word(name));
             return self.preview.pragmas.iter().any(|(name, _)| is_set(name));
         }
         // `preview` is the difference from the state after the entry to the state before it, so a
@@ -331,20 +335,22 @@ impl<'p> ReplayCandidates<'p> {
             Some([name, ..]) => name_of(name),
             Some([]) | None => None,
         };
-        let mut all = self.preview.differences.iter().filter(|it| it.change() == undone);
-        name.is_some_and(|name| all.any(|it| it.name.eq_ignore_ascii_case(&name)))
+        let mut differences =
+            self.preview.differences.iter().filter(|diff| diff.change() == undone);
+        name.is_some_and(|name| differences.any(|diff| diff.name.eq_ignore_ascii_case(&name)))
     }
 
     /// Whether the entry may hide what a trigger writes. The module `derived` handles sums,
     /// timestamps, and data that triggers derive from the rows that the entry changed.
     fn has_hidden_write(&self, trigger: &Trigger<'_>) -> bool {
-        let changes =
-            |name: &str| self.tables.iter().map(|it| it.changes).find(|it| it.table == name);
+        let changes = |name: &str| {
+            self.tables.iter().map(|table| table.changes).find(|table| table.table == name)
+        };
         trigger.steps.iter().any(|step| {
             let Some(target) = changes(&step.target) else { return false };
             let set = step.assignments();
             let is_derived = |formula| matches!(formula, Formula::Sum | Formula::Clock);
-            if !set.is_empty() && set.iter().all(|one| is_derived(one.formula())) {
+            if !set.is_empty() && set.iter().all(|assignment| is_derived(assignment.formula())) {
                 return false;
             }
             match changes(&trigger.object.owner) {
@@ -353,7 +359,9 @@ impl<'p> ReplayCandidates<'p> {
                     source.table == target.table
                         && trigger.event == WriteVerb::Update
                         && !target.set_again(step).is_empty()
-                        && !set.iter().any(|one| source.reads(one.value, &source.changed))
+                        && !set
+                            .iter()
+                            .any(|assignment| source.reads(assignment.value, &source.changed))
                 }
             }
         })
@@ -364,10 +372,10 @@ impl<'p> ReplayCandidates<'p> {
     fn fired_by(&self, first: &WriteStatement<'_>) -> BTreeSet<usize> {
         let (mut open, mut fired) = (vec![first], BTreeSet::new());
         while let Some(step) = open.pop() {
-            for (place, trigger) in self.triggers.iter().enumerate() {
+            for (index, trigger) in self.triggers.iter().enumerate() {
                 let updates = trigger.event == WriteVerb::Update && step.has_word("SET");
                 let is_event = trigger.event == step.verb || updates;
-                if is_event && trigger.object.owner == step.target && fired.insert(place) {
+                if is_event && trigger.object.owner == step.target && fired.insert(index) {
                     open.extend(&trigger.steps);
                 }
             }
@@ -383,7 +391,7 @@ impl<'p> ReplayCandidates<'p> {
     ) -> (Vec<TableCandidates<'p>>, StatementList) {
         let renames = std::mem::take(&mut self.renames);
         for write in renames.writes() {
-            self.note_renamed(write, &renames);
+            self.record_renamed(write, &renames);
         }
         let mut tables = std::mem::take(&mut self.tables);
         for table in &mut tables {
@@ -408,7 +416,7 @@ impl<'p> ReplayCandidates<'p> {
         };
         let mut columns = ColumnSet::new();
         if self.has_own_script {
-            columns.extend(changes.shape.columns.iter().map(|it| it.to_ascii_lowercase()));
+            columns.extend(changes.shape.columns.iter().map(|column| column.to_ascii_lowercase()));
         } else {
             let set = later.set_by_foreign_keys(&self.preview.old, &changes.table);
             columns = set.unwrap_or_else(|_| changes.keys.clone());
@@ -416,8 +424,8 @@ impl<'p> ReplayCandidates<'p> {
         for part in &changes.shape.key {
             columns.remove(&part.column.to_ascii_lowercase());
         }
-        for (place, trigger) in self.triggers.iter().enumerate() {
-            if self.fired.contains(&place) || has(&trigger.object.owner, ["cascade", "set"]) {
+        for (index, trigger) in self.triggers.iter().enumerate() {
+            if self.fired.contains(&index) || has(&trigger.object.owner, ["cascade", "set"]) {
                 let steps = trigger.steps_to(&changes.table);
                 columns.extend(steps.flat_map(|step| changes.written(step)));
             }
@@ -429,15 +437,16 @@ impl<'p> ReplayCandidates<'p> {
 impl TableCandidates<'_> {
     /// Whether a row that disappears in a replay of `writes` has certainly been deleted.
     pub(super) fn shows_deletions(&self) -> bool {
-        let may_err = |it: &ReplayCandidate| self.changes.reads(&tokens_of(&it.sql), &self.missed);
+        let may_err =
+            |write: &ReplayCandidate| self.changes.reads(&tokens_of(&write.sql), &self.missed);
         self.is_traced && !self.writes.iter().any(may_err)
     }
 
     /// Removes the statements at `indexes` from the replay, along with those that read what they
     /// wrote.
-    pub(super) fn leave_out(&mut self, places: &[usize], uncertain: &mut StatementList) {
-        for place in places {
-            self.writes[*place].is_exact = false;
+    pub(super) fn leave_out(&mut self, indexes: &[usize], uncertain: &mut StatementList) {
+        for index in indexes {
+            self.writes[*index].is_exact = false;
         }
         self.choose(ColumnSet::new(), uncertain);
     }
@@ -451,7 +460,7 @@ impl TableCandidates<'_> {
         }
         for write in std::mem::take(&mut self.writes) {
             let tokens = tokens_of(&write.sql);
-            let Some(step) = WriteStatement::of(&tokens) else { continue };
+            let Some(step) = WriteStatement::parse(&tokens) else { continue };
             let (written, set_again) = (changes.written(&step), changes.set_again(&step));
             let is_needed = write.may_hide
                 || !written.is_disjoint(&needed)
@@ -494,13 +503,13 @@ fn unknown_after(
     let finds_others = match step.verb {
         WriteVerb::Delete => is_unknown(&step.rest),
         WriteVerb::Insert if step.rest.iter().any(is_volatile) => true,
-        _ => set.iter().any(|one| is_unknown(one.filter)),
+        _ => set.iter().any(|assignment| is_unknown(assignment.filter)),
     };
     if finds_others || has_query(&step.rest) {
         return None;
     }
-    let unknown = set.iter().filter(|one| is_unknown(one.value));
-    Some(unknown.map(|it| quote_name(&it.column)).collect())
+    let unknown = set.iter().filter(|assignment| is_unknown(assignment.value));
+    Some(unknown.map(|assignment| quote_name(&assignment.column)).collect())
 }
 
 pub(super) fn is_volatile(token: &Token<'_>) -> bool {

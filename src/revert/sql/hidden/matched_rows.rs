@@ -25,7 +25,7 @@ use crate::db::clock_reads;
 use crate::db::dump::literal::literal_of;
 use crate::db::history::{LEFT_OUT, LoggedStatement};
 use crate::db::lexer::{Token, Tokens};
-use crate::db::past::LocalPast;
+use crate::db::past::UndoReader;
 use crate::db::redact;
 
 /// The maximum number of statements to rewrite for one revert. Each opens a historical state and
@@ -45,8 +45,8 @@ const UNREPEATABLE: [&str; 2] = ["natural", "limit"];
 /// times.
 #[derive(Default)]
 pub(in crate::revert::sql) struct MatchedRows {
-    pub(in crate::revert::sql) past: Option<LocalPast>,
-    known: BTreeMap<(u64, String), Option<String>>,
+    pub(in crate::revert::sql) undo_log: Option<UndoReader>,
+    cache: BTreeMap<(u64, String), Option<String>>,
     bytes: usize,
 }
 
@@ -61,38 +61,39 @@ pub(super) struct FilteredWrite<'w> {
 impl MatchedRows {
     /// Returns the statement with keys in place of its WHERE clause, or `None` if that is not
     /// possible. The result accepts the same parameters.
-    pub(super) fn by_keys(&mut self, asked: &FilteredWrite<'_>) -> Option<String> {
-        let name = (asked.write.entry, asked.write.parts().concat());
-        if let Some(known) = self.known.get(&name) {
-            return known.clone();
+    pub(super) fn by_keys(&mut self, filtered: &FilteredWrite<'_>) -> Option<String> {
+        let cache_key = (filtered.write.entry, filtered.write.parts().concat());
+        if let Some(cached) = self.cache.get(&cache_key) {
+            return cached.clone();
         }
-        if self.known.len() == STATEMENTS_MAX || self.bytes > BYTES_MAX {
+        if self.cache.len() == STATEMENTS_MAX || self.bytes > BYTES_MAX {
             return None;
         }
-        let sql = asked.by_keys(self.past.as_ref()?);
-        self.bytes += name.1.len() + sql.as_ref().map_or(0, String::len);
-        self.known.entry(name).or_insert(sql).clone()
+        let sql = filtered.by_keys(self.undo_log.as_ref()?);
+        self.bytes += cache_key.1.len() + sql.as_ref().map_or(0, String::len);
+        self.cache.entry(cache_key).or_insert(sql).clone()
     }
 }
 
 impl FilteredWrite<'_> {
-    fn by_keys(&self, past: &LocalPast) -> Option<String> {
-        let tokens: Vec<_> = Tokens::of(&self.write.sql).filter(|it| !it.is_sign(";")).collect();
+    fn by_keys(&self, undo_log: &UndoReader) -> Option<String> {
+        let tokens: Vec<_> =
+            Tokens::of(&self.write.sql).filter(|token| !token.is_sign(";")).collect();
         let find = |word| top_level(&tokens).find(|at| tokens[*at].is_word(word));
         let (start, end) = (find("WHERE")?, find("RETURNING").unwrap_or(tokens.len()));
         let text = |part: &[Token<'_>]| part.iter().map(|token| token.text).collect::<String>();
         let (head, filter) = (text(&tokens[..start]), text(tokens.get(start + 1..end)?));
         let (head_tokens, filter_tokens) = (tokens_of(&head), tokens_of(&filter));
-        let rest = WriteStatement::of(&head_tokens)?.rest;
-        let is_simple = !has_query(&rest) && rest.first().is_none_or(|it| it.is_word("SET"));
+        let rest = WriteStatement::parse(&head_tokens)?.rest;
+        let is_simple = !has_query(&rest) && rest.first().is_none_or(|token| token.is_word("SET"));
         if !is_simple || self.target.shape.key.is_empty() || !is_repeatable(&filter_tokens) {
             return None;
         }
         let mut read: BTreeSet<_> = filter_tokens.iter().filter_map(name_of).collect();
         read.insert(self.target.table.clone());
-        let mut state = open_state(past.state(self.write.entry.checked_sub(1)?).ok()?)?;
+        let mut state = open_state(undo_log.state(self.write.entry.checked_sub(1)?).ok()?)?;
         state.connection.progress_handler(INSTRUCTIONS_MAX, Some(|| true)).ok()?;
-        let changes = past.entry(self.write.entry).ok()?.requests().concat();
+        let changes = undo_log.entry(self.write.entry).ok()?.requests().concat();
         let count = self.count_if_first(&changes, &state, &read)?;
         let without_entry = self.without_entry(&filter_tokens, &state, &read)?;
         let shape = &self.target.shape;
@@ -130,7 +131,7 @@ impl FilteredWrite<'_> {
             .iter()
             .flat_map(|text| text.statements().into_iter().map(move |statement| (text, statement)));
         let statements: Vec<_> = statements.collect();
-        let place = statements.iter().rposition(|(text, statement)| {
+        let index = statements.iter().rposition(|(text, statement)| {
             let parameters = text.parameters.iter().filter(|value| value[0] != LEFT_OUT);
             statement.sql == self.write.sql && parameters.eq(&self.write.parameters)
         })?;
@@ -139,16 +140,16 @@ impl FilteredWrite<'_> {
                 || table.has_word("set")
                 || state.triggers_writing_to(&table.owner).next().is_some()
         });
-        let is_apart = |sql: &str| {
-            if let Some(step) = WriteStatement::of(&tokens_of(sql)) {
+        let is_unrelated = |sql: &str| {
+            if let Some(step) = WriteStatement::parse(&tokens_of(sql)) {
                 return !has_actions && !read.contains(&step.target);
             }
-            let class = StatementClass::of(sql);
+            let class = StatementClass::from_sql(sql);
             class.is_control() || class.is_pragma() || class == StatementClass::Query
         };
-        let is_first = statements[..place].iter().all(|(_, statement)| is_apart(statement.sql));
-        let mut earlier = changes.iter().take_while(|text| !ptr::eq(*text, statements[place].0));
-        statements[place].1.rows.filter(|_| is_first && !earlier.any(LoggedStatement::is_partial))
+        let is_first = statements[..index].iter().all(|(_, statement)| is_unrelated(statement.sql));
+        let mut earlier = changes.iter().take_while(|text| !ptr::eq(*text, statements[index].0));
+        statements[index].1.rows.filter(|_| is_first && !earlier.any(LoggedStatement::is_partial))
     }
 
     /// Returns a WITH clause that adds the rows deleted by the reverted entry back to the tables in
@@ -172,7 +173,7 @@ impl FilteredWrite<'_> {
             if self.preview.find("table", &table.name).is_none() {
                 continue;
             }
-            let changes = self.tables.iter().find(|it| it.table == table.owner)?;
+            let changes = self.tables.iter().find(|changes| changes.table == table.owner)?;
             let shape = &changes.shape;
             let is_clear = changes.can_replay && !changes.has_inserted && !shape.key.is_empty();
             if !is_clear || changes.reads(filter, &changes.changed) {
@@ -204,7 +205,7 @@ impl FilteredWrite<'_> {
         let request = json!([([vec![json!(query)], self.write.parameters.clone()].concat())]);
         let (statements, _) = parse_statements(request.to_string().as_bytes()).ok()?;
         let mut compiled = state.connection.prepare(query).ok()?;
-        Bindings::of(&statements.first()?.parameters).bind(&mut compiled).ok()?;
+        Bindings::new(&statements.first()?.parameters).bind(&mut compiled).ok()?;
         let (mut rows, mut keys, mut bytes) = (compiled.raw_query(), BTreeSet::new(), 0);
         while let Some(row) = rows.next().ok()? {
             let key = values(row).into_iter().map(literal_of).collect::<Vec<_>>().join(",");

@@ -61,7 +61,7 @@ pub(super) struct HiddenWrites {
     kept: Vec<PreservedColumn>,
     /// The rows that the uncertain statements have written, as the table, the reason, and a JSON
     /// array of row labels.
-    pub(super) doubted: Vec<(String, String, Vec<u8>)>,
+    pub(super) conflicting: Vec<(String, String, Vec<u8>)>,
     /// The replay results, by table and quoted column, both in lower case.
     pub(super) replayed: BTreeMap<(String, String), ReplayedColumn>,
     /// For a table with later INSERTs, the keys of the entry's rows that were deleted since.
@@ -105,7 +105,7 @@ impl HiddenWrites {
         candidates: ReplayCandidates<'_>,
         later: &LaterWrites,
         states: (&Comparison, &[PathBuf; 2]),
-        scratch: &Path,
+        temp_file: &Path,
     ) -> Result<Self, RevertError> {
         let (mut tables, uncertain) = candidates.finish(later);
         let mut hidden = Self { uncertain, ..Self::default() };
@@ -113,7 +113,7 @@ impl HiddenWrites {
             if table.is_traced {
                 hidden.traced.insert(table.changes.table.clone());
             }
-            replay::analyze(table, number, states, scratch, &mut hidden)?;
+            replay::analyze(table, number, states, temp_file, &mut hidden)?;
         }
         Ok(hidden)
     }
@@ -152,8 +152,8 @@ impl HiddenWrites {
                 staged("k.", key.len()).join(","),
                 key.join(",")
             )?;
-            let (own, flag) = (staged("", key.len()).join(","), key.len() + 1);
-            let rows = format!("SELECT {own} FROM {} WHERE c{flag}", kept.rows.name);
+            let (key_columns, flag) = (staged("", key.len()).join(","), key.len() + 1);
+            let rows = format!("SELECT {key_columns} FROM {} WHERE c{flag}", kept.rows.name);
             saved.push((kept.column.as_str(), format!("({}) IN ({rows})", key.join(","))));
         }
         Ok(saved)
@@ -226,8 +226,8 @@ impl StatementList {
     pub(super) fn lines(&self) -> Vec<String> {
         let mut newest = BTreeMap::<String, u64>::new();
         for (parts, entries) in &self.entries {
-            let known = newest.entry(shortened(parts)).or_default();
-            *known = entries.last().copied().unwrap_or(0).max(*known);
+            let newest_entry = newest.entry(shortened(parts)).or_default();
+            *newest_entry = entries.last().copied().unwrap_or(0).max(*newest_entry);
         }
         let sorted: BTreeSet<_> = newest.iter().map(|(text, entry)| (entry, text)).collect();
         sorted.iter().map(|(entry, text)| format!("entry {entry}: {text}")).collect()

@@ -60,7 +60,7 @@ impl Origin {
     /// replay without it. `is_lost` holds if either replay ends without the row.
     pub(super) fn expression([old, new, real, meant]: [&str; 4], is_lost: &str) -> String {
         let [added, set, computed, unknown] =
-            [Self::Added, Self::Set, Self::Computed, Self::Unknown].map(|it| it as u8);
+            [Self::Added, Self::Set, Self::Computed, Self::Unknown].map(|origin| origin as u8);
         let depends = differs(real, meant);
         let sum = format!("({old}+({real}-{new}))");
         let margin = format!("iif(typeof({meant})='real',{ROUNDING_MAX:e}*abs({meant}),0)");

@@ -30,7 +30,7 @@ pub(super) struct Renames {
 }
 
 impl Renames {
-    pub(super) fn note_rename(&mut self, tokens: &[Token<'_>]) {
+    pub(super) fn record_rename(&mut self, tokens: &[Token<'_>]) {
         let Some(AlterTable { table, column, to: Some(to) }) = AlterTable::parse(tokens) else {
             return;
         };
@@ -42,7 +42,7 @@ impl Renames {
         }
     }
 
-    pub(super) fn note_write(&mut self, mut write: ReplayCandidate) {
+    pub(super) fn record_write(&mut self, mut write: ReplayCandidate) {
         if self.bytes > BYTES_MAX {
             (write.sql, write.parameters) = (redact::no_op_sql(&write.sql), Vec::new());
         }
@@ -62,21 +62,24 @@ impl Renames {
     }
 
     /// Returns the columns of the entry's table that appear in `used` under another name.
-    pub(super) fn columns_behind(&self, changes: &TableChanges, used: &ColumnSet) -> ColumnSet {
+    pub(super) fn renamed_columns(&self, changes: &TableChanges, used: &ColumnSet) -> ColumnSet {
         let tables = self.table_names(&changes.table);
         let pairs = tables.iter().filter_map(|table| self.columns.get(table));
         let pairs: Vec<_> = pairs.flatten().cloned().collect();
-        let stored = changes.shape.columns.iter().map(|it| it.to_ascii_lowercase());
+        let stored = changes.shape.columns.iter().map(|column| column.to_ascii_lowercase());
         let all = stored.chain(changes.generated.iter().cloned());
-        all.filter(|own| linked(own, &pairs).intersection(used).any(|name| name != own)).collect()
+        all.filter(|column| linked(column, &pairs).intersection(used).any(|name| name != column))
+            .collect()
     }
 }
 
 /// Returns the names that renames connect with `name`, in either direction.
 fn linked(name: &str, pairs: &[[String; 2]]) -> BTreeSet<String> {
-    let mut all = BTreeSet::from([name.to_owned()]);
-    while let Some(pair) = pairs.iter().find(|[old, new]| all.contains(old) != all.contains(new)) {
-        all.extend(pair.iter().cloned());
+    let mut names = BTreeSet::from([name.to_owned()]);
+    while let Some(pair) =
+        pairs.iter().find(|[old, new]| names.contains(old) != names.contains(new))
+    {
+        names.extend(pair.iter().cloned());
     }
-    all
+    names
 }

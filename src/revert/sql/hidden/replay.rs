@@ -40,7 +40,7 @@ const MADE: &str = "quorlite_made";
 /// fail, and each attempt copies the entry's rows.
 const ATTEMPTS_MAX: usize = 4;
 
-struct ScratchReplay<'r> {
+struct TableReplay<'r> {
     table: &'r TableCandidates<'r>,
     shape: &'r TableShape,
     preview: &'r Comparison,
@@ -55,7 +55,7 @@ pub(super) fn analyze(
     table: &mut TableCandidates<'_>,
     number: usize,
     (preview, states): (&Comparison, &[PathBuf; 2]),
-    scratch: &Path,
+    temp_file: &Path,
     hidden: &mut HiddenWrites,
 ) -> Result<(), RevertError> {
     for _ in 0..ATTEMPTS_MAX {
@@ -63,14 +63,14 @@ pub(super) fn analyze(
             break;
         }
         let mut shape = table.changes.shape.clone();
-        let touched = running::touched_rows(table, (preview, states), scratch)?;
+        let touched = running::touched_rows(table, (preview, states), temp_file)?;
         let has_untouched =
             touched.is_some() && preview.counts(&table.changes.table).changed.rows > 0;
         shape.changed = touched.or(shape.changed);
-        File::create(scratch)?;
-        let applier = running::open(scratch)?;
+        File::create(temp_file)?;
+        let applier = running::open(temp_file)?;
         let (shape, prefix) = (&shape, format!("quorlite_hidden_{number}"));
-        let mut replay = ScratchReplay { table, shape, preview, applier, prefix };
+        let mut replay = TableReplay { table, shape, preview, applier, prefix };
         replay.prepare()?;
         let mut failed = replay.run_with_entry(hidden)?;
         if failed.is_empty() {
@@ -85,17 +85,25 @@ pub(super) fn analyze(
         drop(replay);
         table.leave_out(&failed, &mut hidden.uncertain);
     }
-    table.writes.iter().filter(|it| it.may_hide).for_each(|it| hidden.uncertain.add_write(it));
+    table
+        .writes
+        .iter()
+        .filter(|write| write.may_hide)
+        .for_each(|write| hidden.uncertain.add_write(write));
     Ok(())
 }
 
-impl<'r> ScratchReplay<'r> {
+impl<'r> TableReplay<'r> {
     fn prepare(&mut self) -> Result<(), RevertError> {
         let (shape, preview, table) = (self.shape, self.preview, &self.table.changes.table);
         for kind in ["table", "index"] {
-            for one in preview.old.objects.iter().filter(|it| it.kind == kind && it.owner == *table)
+            for object in preview
+                .old
+                .objects
+                .iter()
+                .filter(|object| object.kind == kind && object.owner == *table)
             {
-                self.execute(&one.sql)?;
+                self.execute(&object.sql)?;
             }
         }
         let columns = staged("", shape.columns.len()).join(",");
@@ -106,7 +114,7 @@ impl<'r> ScratchReplay<'r> {
         ))?;
         for (stage, schema) in [(GONE, &preview.new), (MADE, &preview.old)] {
             self.execute(&format!("CREATE TABLE {stage}(id,n,own,other,{columns})"))?;
-            self.applier.as_trusted(|scratch| fill(stage, shape, schema, scratch))?;
+            self.applier.as_trusted(|connection| fill(stage, shape, schema, connection))?;
             self.execute(&format!(
                 "UPDATE {stage} SET other=NULL; CREATE INDEX {stage}_key ON {stage}({})",
                 self.staged_key("")
@@ -140,18 +148,18 @@ impl<'r> ScratchReplay<'r> {
                  WHERE {test} LIMIT 1;"
             );
         }
-        let (name, is_it) = (&shape.name, self.is_row_of("s."));
+        let (name, is_same_row) = (&shape.name, self.is_row_of("s."));
         let trigger =
             format!("CREATE TRIGGER quorlite_meet BEFORE INSERT ON {name} BEGIN {steps} END");
         let failed = self.run(MADE, &trigger)?;
         self.execute(&format!(
-            "INSERT INTO quorlite_result SELECT s.rowid,{} FROM {MADE} s CROSS JOIN {name} l ON {is_it};
+            "INSERT INTO quorlite_result SELECT s.rowid,{} FROM {MADE} s CROSS JOIN {name} l ON {is_same_row};
              DROP TRIGGER quorlite_meet; DELETE FROM {name}",
             shape.values("l").join(",")
         ))?;
         self.list_statements("SELECT DISTINCT statement FROM quorlite_met", &mut hidden.uncertain)?;
         let met = format!("{MADE} s WHERE s.rowid IN (SELECT made FROM quorlite_met)");
-        self.doubt(&met, "a later statement would have inserted it too", hidden)?;
+        self.record_conflicts(&met, "a later statement would have inserted it too", hidden)?;
         let deleted = format!("{MADE} s WHERE s.rowid NOT IN (SELECT made FROM quorlite_result)");
         if self.table.has_grown && !shape.key.is_empty() && self.has(&deleted)? {
             let keys = self.export_rows("deleted", &shape.key_of(&self.values("s.")), &deleted)?;
@@ -212,11 +220,9 @@ impl<'r> ScratchReplay<'r> {
     /// to build after loading the rows than to maintain.
     fn plain_indexes(&self) -> impl Iterator<Item = &'r SchemaObject> + use<'r> {
         let table = &self.table.changes.table;
-        self.preview
-            .old
-            .objects
-            .iter()
-            .filter(move |it| it.kind == "index" && it.owner == *table && !it.has_word("unique"))
+        self.preview.old.objects.iter().filter(move |object| {
+            object.kind == "index" && object.owner == *table && !object.has_word("unique")
+        })
     }
 
     /// Reports the statements that, without the entry, would have changed a row that it deleted or
@@ -328,7 +334,11 @@ impl<'r> ScratchReplay<'r> {
                 rows += &format!(" AND NOT {is_same}");
             }
             self.list_statements(&writers_of(&rows), &mut hidden.uncertain)?;
-            self.doubt(&rows, &format!("a later statement has set {column} again"), hidden)?;
+            self.record_conflicts(
+                &rows,
+                &format!("a later statement has set {column} again"),
+                hidden,
+            )?;
         }
         Ok(())
     }
@@ -338,7 +348,8 @@ impl<'r> ScratchReplay<'r> {
     fn was_saved(&self) -> String {
         let saves = |at: &usize| {
             let tokens = tokens_of(&self.table.writes[*at].sql);
-            WriteStatement::of(&tokens).is_some_and(|step| self.table.changes.may_save_row(&step))
+            WriteStatement::parse(&tokens)
+                .is_some_and(|step| self.table.changes.may_save_row(&step))
         };
         let numbers: Vec<_> = (0..self.table.writes.len()).filter(saves).collect();
         let saving = format!("SELECT value FROM temp.json_each('{}')", json!(numbers));
@@ -346,16 +357,21 @@ impl<'r> ScratchReplay<'r> {
     }
 
     /// Records the rows `s` of `rows` (the part of a query after FROM) as conflicting.
-    fn doubt(&mut self, rows: &str, why: &str, hidden: &mut HiddenWrites) -> rusqlite::Result<()> {
+    fn record_conflicts(
+        &mut self,
+        rows: &str,
+        reason: &str,
+        hidden: &mut HiddenWrites,
+    ) -> rusqlite::Result<()> {
         let sql = format!(
             "SELECT json_group_array({}) FROM {rows}",
             self.shape.label(&self.values("s."))
         );
-        let labels = self.applier.as_trusted(|it| {
-            it.query_row(&sql, [], |row| Ok(row.get_ref(0)?.as_bytes()?.to_vec()))
+        let labels = self.applier.as_trusted(|connection| {
+            connection.query_row(&sql, [], |row| Ok(row.get_ref(0)?.as_bytes()?.to_vec()))
         })?;
         if labels != b"[]" {
-            hidden.doubted.push((self.table.changes.table.clone(), why.to_owned(), labels));
+            hidden.conflicting.push((self.table.changes.table.clone(), reason.to_owned(), labels));
         }
         Ok(())
     }
@@ -378,8 +394,8 @@ impl<'r> ScratchReplay<'r> {
         let (mut keys, mut key) = (Vec::new(), self.shape.key.clone());
         let mut statement = self.preview.old.connection.prepare(sql)?;
         for part in statement.query_map([&self.table.changes.table], |row| row.try_into())? {
-            let (place, column, collation): (i64, String, String) = part?;
-            if place == 0 {
+            let (position, column, collation): (i64, String, String) = part?;
+            if position == 0 {
                 keys.push(std::mem::take(&mut key));
             }
             let collate = format!(" COLLATE {}", quote_name(&collation));
@@ -410,21 +426,27 @@ impl<'r> ScratchReplay<'r> {
     }
 
     fn execute(&mut self, sql: &str) -> rusqlite::Result<()> {
-        self.applier.as_trusted(|scratch| scratch.execute_batch(sql))
+        self.applier.as_trusted(|connection| connection.execute_batch(sql))
     }
 
     /// Whether `rows`, the part of a query after FROM, selects any row.
     fn has(&mut self, rows: &str) -> rusqlite::Result<bool> {
-        self.applier.as_trusted(|it| it.prepare(&format!("SELECT 1 FROM {rows}"))?.exists([]))
+        self.applier.as_trusted(|connection| {
+            connection.prepare(&format!("SELECT 1 FROM {rows}"))?.exists([])
+        })
     }
 
     /// Adds the statements whose indexes `query` returns to `statements`, if they may be hidden.
-    fn list_statements(&mut self, query: &str, named: &mut StatementList) -> rusqlite::Result<()> {
-        self.applier.as_trusted(|scratch| {
-            for number in scratch.prepare(query)?.query_map([], |row| row.get::<_, u32>(0))? {
+    fn list_statements(
+        &mut self,
+        query: &str,
+        statements: &mut StatementList,
+    ) -> rusqlite::Result<()> {
+        self.applier.as_trusted(|connection| {
+            for number in connection.prepare(query)?.query_map([], |row| row.get::<_, u32>(0))? {
                 let write = &self.table.writes[number? as usize];
                 if write.may_hide {
-                    named.add_write(write);
+                    statements.add_write(write);
                 }
             }
             Ok(())
@@ -442,8 +464,9 @@ impl<'r> ScratchReplay<'r> {
         let columns = staged("", values.len()).join(",");
         writeln!(sql, "CREATE TEMP TABLE {name}({columns},UNIQUE({columns}));")?;
         let query = format!("SELECT {} FROM {rows}", values.join(","));
-        self.applier
-            .as_trusted(|it| staging::InsertBatch::new(&name).copy(it, &query, &mut sql))?;
+        self.applier.as_trusted(|connection| {
+            staging::InsertBatch::new(&name).copy(connection, &query, &mut sql)
+        })?;
         Ok(TempTableSql { name, sql })
     }
 }
@@ -453,12 +476,12 @@ fn fill(
     stage: &str,
     shape: &TableShape,
     state: &FileSchema,
-    scratch: &Connection,
+    connection: &Connection,
 ) -> rusqlite::Result<()> {
-    let mut select = state.connection.prepare(&shape.select(StagedRows::Own))?;
-    let marks = vec!["?"; select.column_count()].join(",");
-    let mut insert = scratch.prepare(&format!("INSERT INTO {stage} VALUES({marks})"))?;
-    let (transaction, mut rows) = (scratch.unchecked_transaction()?, select.query([])?);
+    let mut select = state.connection.prepare(&shape.select(StagedRows::Differing))?;
+    let placeholders = vec!["?"; select.column_count()].join(",");
+    let mut insert = connection.prepare(&format!("INSERT INTO {stage} VALUES({placeholders})"))?;
+    let (transaction, mut rows) = (connection.unchecked_transaction()?, select.query([])?);
     while let Some(row) = rows.next()? {
         insert.execute(params_from_iter(
             staging::values(row).into_iter().map(ToSqlOutput::Borrowed),

@@ -22,12 +22,12 @@ use crate::db::apply::{Applier, Task};
 use crate::db::dump::literal::{literal_of, quote_name};
 use crate::db::outcome::StatementResult;
 use crate::db::rehearse;
-use crate::db::virtual_file::{self, ScratchCopy};
+use crate::db::virtual_file::{self, TempCopy};
 use crate::raft::EntryId;
 
 /// The number of statements that may share a transaction, because a commit costs more than a small
 /// statement.
-const STATEMENTS_AT_ONCE: usize = 256;
+const STATEMENTS_PER_COMMIT: usize = 256;
 
 /// Running a statement two more times costs about as much as copying and comparing this many rows.
 /// It is 0 in unit tests, so that they compare both methods on small tables.
@@ -42,10 +42,10 @@ const KEY_VALUES_MAX: usize = 10_000;
 /// Opens a database for [`run_all`]. Its table `quorlite_running` holds the index of the running
 /// statement.
 pub(super) fn open(path: &Path) -> Result<Applier, RevertError> {
-    let mut applier = rehearse::open_scratch(path, false).map_err(io::Error::other)?;
+    let mut applier = rehearse::open_temp_database(path, false).map_err(io::Error::other)?;
     // A statement may write every row, so the journal may be too large for memory.
     let sql = "PRAGMA journal_mode=DELETE; CREATE TABLE quorlite_running AS SELECT 0 statement";
-    applier.as_trusted(|it| it.execute_batch(sql))?;
+    applier.as_trusted(|connection| connection.execute_batch(sql))?;
     Ok(applier)
 }
 
@@ -56,7 +56,7 @@ pub(super) fn run_all(
 ) -> Result<Vec<usize>, RevertError> {
     let (mut done, mut failed) = (0, Vec::new());
     while done < writes.len() {
-        let next = writes.iter().enumerate().skip(done).take(STATEMENTS_AT_ONCE);
+        let next = writes.iter().enumerate().skip(done).take(STATEMENTS_PER_COMMIT);
         let batches: Vec<_> = next.map_while(batch_of).collect();
         if batches.is_empty() {
             failed.push(done);
@@ -66,8 +66,12 @@ pub(super) fn run_all(
         let id = EntryId::default();
         let tasks = batches.iter().map(|(stamp, batch)| Task { id, stamp: *stamp, batch });
         let applied = applier.apply(&Vec::from_iter(tasks)).map_err(io::Error::other)?;
-        for one in &applied {
-            if one.outcomes.iter().any(|it| matches!(it.result, StatementResult::Failed(_))) {
+        for result in &applied {
+            if result
+                .outcomes
+                .iter()
+                .any(|outcome| matches!(outcome.result, StatementResult::Failed(_)))
+            {
                 failed.push(done);
             }
             done += 1;
@@ -82,14 +86,14 @@ pub(super) fn run_all(
 pub(super) fn touched_rows(
     table: &TableCandidates<'_>,
     (preview, states): (&Comparison, &[PathBuf; 2]),
-    scratch: &Path,
+    temp_file: &Path,
 ) -> Result<Option<RowFilter>, RevertError> {
     let TableCandidates { changes, writes, .. } = table;
     let (shape, counts) = (&changes.shape, preview.counts(&changes.table));
     // Any other statement depends on rows that it does not write.
     let is_plain = |write: &ReplayCandidate| {
-        WriteStatement::of(&tokens_of(&write.sql))
-            .is_some_and(|it| it.verb != WriteVerb::Insert && !it.ignores && !it.replaces)
+        WriteStatement::parse(&tokens_of(&write.sql))
+            .is_some_and(|step| step.verb != WriteVerb::Insert && !step.ignores && !step.replaces)
     };
     if counts.total() < ROWS_MIN + ROWS_PER_STATEMENT * writes.len() as u64
         || shape.key.is_empty()
@@ -103,9 +107,10 @@ pub(super) fn touched_rows(
     let [old, new] = ["old", "new"].map(|row| shape.key_of(&shape.values(row)).join(","));
     let (name, columns) = (&shape.name, staged("", shape.key.len()).join(","));
     for (schema, state) in [&preview.new, &preview.old].into_iter().zip(states) {
-        let own = schema.triggers().filter(|it| it.object.owner == changes.table);
-        let drops: Vec<_> =
-            own.map(|it| format!("DROP TRIGGER {};", quote_name(&it.object.name))).collect();
+        let triggers = schema.triggers().filter(|trigger| trigger.object.owner == changes.table);
+        let drops: Vec<_> = triggers
+            .map(|trigger| format!("DROP TRIGGER {};", quote_name(&trigger.object.name)))
+            .collect();
         let sql = format!(
             "{}CREATE TABLE quorlite_touched({columns});
              CREATE TRIGGER quorlite_update AFTER UPDATE ON {name}
@@ -114,20 +119,20 @@ pub(super) fn touched_rows(
              BEGIN INSERT INTO quorlite_touched VALUES({old}); END",
             drops.concat()
         );
-        let copy = ScratchCopy::of(state, scratch)?;
+        let copy = TempCopy::new(state, temp_file)?;
         let mut applier = open(copy.path())?;
-        applier.as_trusted(|it| it.execute_batch(&sql))?;
+        applier.as_trusted(|connection| connection.execute_batch(&sql))?;
         if !run_all(&mut applier, writes)?.is_empty() {
             return Ok(None);
         }
         let is_known = format!("{} NOTNULL", columns.replace(',', " NOTNULL AND "));
         let sql =
             format!("SELECT DISTINCT * FROM quorlite_touched WHERE {is_known} LIMIT {keys_max}");
-        applier.as_trusted(|it| -> rusqlite::Result<()> {
+        applier.as_trusted(|connection| -> rusqlite::Result<()> {
             let literals = |row: &rusqlite::Row<'_>| {
                 Ok(values(row).into_iter().map(literal_of).collect::<Vec<_>>().join(","))
             };
-            for key in it.prepare(&sql)?.query_map([], literals)? {
+            for key in connection.prepare(&sql)?.query_map([], literals)? {
                 keys.insert(key?);
             }
             Ok(())
@@ -136,7 +141,8 @@ pub(super) fn touched_rows(
             return Ok(None);
         }
     }
-    let key: Vec<_> = shape.key.iter().map(|it| (it.column.clone(), it.collate.clone())).collect();
+    let key: Vec<_> =
+        shape.key.iter().map(|part| (part.column.clone(), part.collate.clone())).collect();
     Ok(Some(RowFilter::new(&key, &Vec::from_iter(keys))))
 }
 

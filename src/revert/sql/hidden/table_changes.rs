@@ -54,7 +54,7 @@ impl TableChanges {
         let mut all = Vec::new();
         for table in preview.tables() {
             if let [Some(after), Some(before)] = preview.sides("table", &table.name)
-                && [after, before].iter().all(|side| side.storage() == RowStorage::Own)
+                && [after, before].iter().all(|side| side.storage() == RowStorage::Internal)
             {
                 all.extend(Self::read(preview, [before, after], table.change())?);
             }
@@ -69,7 +69,7 @@ impl TableChanges {
     ) -> rusqlite::Result<Option<Self>> {
         let (wanted, seen) = (&preview.new, &preview.old);
         let (old, mut shape) = (TableShape::read(wanted, before)?, TableShape::read(seen, after)?);
-        if !old.key.iter().map(|it| &it.column).eq(shape.key.iter().map(|it| &it.column)) {
+        if !old.key.iter().map(|part| &part.column).eq(shape.key.iter().map(|part| &part.column)) {
             shape.key.clear();
         }
         shape.rowid.take_if(|id| old.rowid != Some(*id));
@@ -77,11 +77,13 @@ impl TableChanges {
         if shape.columns.is_empty() {
             return Ok(None);
         }
-        let lower = |all: Vec<String>| all.iter().map(|it| it.to_ascii_lowercase()).collect();
+        let lower = |columns: Vec<String>| {
+            columns.iter().map(|column| column.to_ascii_lowercase()).collect()
+        };
         let mut keys = seen.columns(&after.name, "pk")?;
         keys.extend(seen.foreign_keys(&after.name)?.into_iter().flat_map(|link| link.from));
         let has_ids = !shape.key.is_empty() || shape.rowid.is_some();
-        let mut own = Self {
+        let mut changes = Self {
             table: after.owner.clone(),
             changed: ColumnSet::new(),
             has_deleted: false,
@@ -92,27 +94,28 @@ impl TableChanges {
             can_replay: change == Change::Changed && after.module.is_none() && has_ids,
             shape,
         };
-        own.compare(preview)?;
-        Ok(Some(own))
+        changes.compare(preview)?;
+        Ok(Some(changes))
     }
 
     fn compare(&mut self, preview: &Comparison) -> rusqlite::Result<()> {
         let (shape, wanted, seen) = (&self.shape, &preview.new, &preview.old);
         if shape.key.is_empty() {
-            self.has_deleted = shape.has_own_rows(wanted)?;
-            self.has_inserted = shape.has_own_rows(seen)?;
+            self.has_deleted = shape.has_differing_rows(wanted)?;
+            self.has_inserted = shape.has_differing_rows(seen)?;
             return Ok(());
         }
         let (name, has_key) = (&shape.name, shape.has_key(&shape.values("s")));
         let (among, order) = (shape.may_differ(), shape.in_order());
-        let own = format!(
+        let unmatched = format!(
             "SELECT 1 FROM main.{name} s {order}
              WHERE {among} AND NOT EXISTS(SELECT 1 FROM other.{name} l WHERE {has_key})"
         );
-        self.has_deleted = wanted.connection.prepare(&own)?.exists([])?;
-        self.has_inserted = seen.connection.prepare(&own)?.exists([])?;
-        let differs =
-            |it| format!("total(NOT {})>0", same(&[format!("s.{it}")], &[format!("l.{it}")]));
+        self.has_deleted = wanted.connection.prepare(&unmatched)?.exists([])?;
+        self.has_inserted = seen.connection.prepare(&unmatched)?.exists([])?;
+        let differs = |column| {
+            format!("total(NOT {})>0", same(&[format!("s.{column}")], &[format!("l.{column}")]))
+        };
         let list = shape.columns.iter().map(differs).collect::<Vec<_>>().join(",");
         let sql = format!(
             "SELECT {list} FROM main.{name} s {order} CROSS JOIN other.{name} l ON {has_key}
@@ -134,17 +137,18 @@ impl TableChanges {
     }
 
     /// Whether the rows that kept their keys also kept their values in these quoted columns.
-    pub(in crate::revert::sql) fn spares(&self, columns: &[String]) -> bool {
-        let mut columns = columns.iter().map(|it| it.to_ascii_lowercase());
+    pub(in crate::revert::sql) fn preserves_columns(&self, columns: &[String]) -> bool {
+        let mut columns = columns.iter().map(|column| column.to_ascii_lowercase());
         self.can_replay
             && !self.shape.key.is_empty()
-            && !columns.any(|it| self.changed.contains(&it) || self.generated.contains(&it))
+            && !columns
+                .any(|column| self.changed.contains(&column) || self.generated.contains(&column))
     }
 
     /// Whether `step` is a plain INSERT, which fails on a conflicting row. Its effect is therefore
     /// always visible.
     pub(super) fn only_adds(&self, step: &WriteStatement<'_>) -> bool {
-        let has_condition = ["CONFLICT", "WHERE", "EXCEPT"].iter().any(|it| step.has_word(it));
+        let has_condition = ["CONFLICT", "WHERE", "EXCEPT"].iter().any(|word| step.has_word(word));
         step.verb == WriteVerb::Insert && !(self.replaces(step) || step.ignores || has_condition)
     }
 
@@ -155,17 +159,19 @@ impl TableChanges {
     /// Returns the columns that a statement may write in an existing row.
     pub(super) fn written(&self, step: &WriteStatement<'_>) -> ColumnSet {
         if self.replaces(step) {
-            return self.shape.columns.iter().map(|it| it.to_ascii_lowercase()).collect();
+            return self.shape.columns.iter().map(|column| column.to_ascii_lowercase()).collect();
         }
-        step.assignments().iter().map(|one| quote_name(&one.column)).collect()
+        step.assignments().iter().map(|assignment| quote_name(&assignment.column)).collect()
     }
 
     /// Returns the written columns that the entry also changed. Additions are omitted, because
     /// their effect remains visible.
     pub(super) fn set_again(&self, step: &WriteStatement<'_>) -> ColumnSet {
         let mut set = &self.written(step) & &self.changed;
-        for one in step.assignments().iter().filter(|it| it.formula() == Formula::Sum) {
-            set.remove(&quote_name(&one.column));
+        for assignment in
+            step.assignments().iter().filter(|assignment| assignment.formula() == Formula::Sum)
+        {
+            set.remove(&quote_name(&assignment.column));
         }
         set
     }
@@ -183,7 +189,7 @@ impl TableChanges {
     /// `id IN (1, 2)`.
     pub(super) fn keys_named_by(&self, step: &WriteStatement<'_>) -> Option<u64> {
         let start = top_level(&step.rest).find(|at| step.rest[*at].is_word("WHERE"))?;
-        let mut filter = step.rest[start + 1..].split(|it| it.is_word("RETURNING")).next()?;
+        let mut filter = step.rest[start + 1..].split(|token| token.is_word("RETURNING")).next()?;
         while let [_, dot, rest @ ..] = filter
             && dot.is_sign(".")
         {
@@ -215,7 +221,8 @@ impl TableChanges {
             (WriteVerb::Insert, _) => !self.only_adds(step) && (self.has_inserted || sets_again),
             (WriteVerb::Delete, _) => self.has_deleted || is_misled(&step.rest),
             (_, RowsMatched::None) => {
-                let was_misled = step.assignments().iter().any(|one| is_misled(one.filter));
+                let was_misled =
+                    step.assignments().iter().any(|assignment| is_misled(assignment.filter));
                 self.has_deleted || sets_again && was_misled || step.ignores && self.has_inserted
             }
             // A statement that only changes keys moves a row and its children away from the keys
@@ -238,7 +245,7 @@ pub(super) fn has_query(tokens: &[Token<'_>]) -> bool {
     (0..tokens.len()).any(|at| {
         let is_from = tokens[at].is_word("FROM") && !tokens[at.max(1) - 1].is_word("DISTINCT");
         let is_in =
-            tokens[at].is_word("IN") && tokens.get(at + 1).is_some_and(|it| !it.is_sign("("));
+            tokens[at].is_word("IN") && tokens.get(at + 1).is_some_and(|token| !token.is_sign("("));
         is_from || is_in || tokens[at].is_word("LIMIT")
     })
 }

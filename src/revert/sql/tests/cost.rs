@@ -39,9 +39,10 @@ const LATER: &str = "UPDATE sale SET pad = 1 WHERE id = 900";
 
 #[test]
 fn no_table_is_scanned() {
-    let scenario = RevertScenario::of(LARGE, "", "");
+    let scenario = RevertScenario::new(LARGE, "", "");
     scenario.branch("before", "expected", LATER);
-    let [before, expected] = ["before", "expected"].map(|it| MemoryState::of(&scenario.file(it)));
+    let [before, expected] =
+        ["before", "expected"].map(|name| MemoryState::from_file(&scenario.file(name)));
     let mut costs = Vec::new();
     for mistake in [
         "DELETE FROM user WHERE id = 7",
@@ -55,12 +56,13 @@ fn no_table_is_scanned() {
     ] {
         scenario.branch("before", "after", mistake);
         scenario.branch("after", "live", LATER);
-        let [after, live] = ["after", "live"].map(|it| MemoryState::of(&scenario.file(it)));
+        let [after, live] =
+            ["after", "live"].map(|name| MemoryState::from_file(&scenario.file(name)));
         let states = MemoryState::related([&before, &after]);
         let paths = states.each_ref().map(VirtualDatabase::path);
         let copy = VirtualDatabase::writable(live.shared(), scenario.0.path());
         scenario.dry_run(paths, copy.path(), RevertOptions::default(), Some(LATER)).unwrap();
-        let reads = [&before, &after, &live].map(|it| it.reads.swap(0, Ordering::Relaxed));
+        let reads = [&before, &after, &live].map(|state| state.reads.swap(0, Ordering::Relaxed));
         costs.push((mistake, reads));
         super::run(copy.path(), "INSERT INTO mails(mails, rank) VALUES('integrity-check', 1)");
         let expected = VirtualDatabase::read_only(expected.shared());

@@ -32,7 +32,7 @@ fn all_options() -> RevertOptions {
 }
 
 #[test]
-fn a_sum_is_right_or_its_trigger_is_named_whatever_the_options() {
+fn a_sum_is_correct_or_its_trigger_is_reported_whatever_the_options() {
     let (delete, pay) = ("DELETE FROM m WHERE a = 1", "INSERT INTO m(a, n) VALUES(1, 5)");
     for (mistake, later, expected) in [
         (delete, pay, "1005,1"),
@@ -71,19 +71,19 @@ fn a_sum_is_right_or_its_trigger_is_named_whatever_the_options() {
         (delete, TOP, "high: it is newer than the entry"),
     ] {
         for options in [RevertOptions::default(), all_options()] {
-            let found = super::outcome([BANK, mistake, later], &options, SUMS);
-            let is_it =
-                if found.contains(": ") { found.contains(expected) } else { found == expected };
+            let actual = super::outcome([BANK, mistake, later], &options, SUMS);
+            let is_expected =
+                if actual.contains(": ") { actual.contains(expected) } else { actual == expected };
             assert!(
-                is_it && !found.contains("--keep") && !found.contains("--skip"),
-                "{later}: {found}"
+                is_expected && !actual.contains("--keep") && !actual.contains("--skip"),
+                "{later}: {actual}"
             );
         }
     }
 }
 
 #[test]
-fn the_advice_for_a_sum_leads_to_the_rows() {
+fn dropping_the_triggers_as_advised_lets_the_revert_succeed() {
     let later = "UPDATE a SET sum = 7; DROP TRIGGER paid; DROP TRIGGER back; DROP TRIGGER moved";
     let (scenario, query) = ([BANK, "DELETE FROM m", later], "SELECT '' || sum(n) FROM m");
     check(scenario, &all_options(), query, "1001");
@@ -92,16 +92,16 @@ fn the_advice_for_a_sum_leads_to_the_rows() {
 #[test]
 fn a_sum_needs_the_whole_history() {
     let scenario =
-        RevertScenario::of(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
+        RevertScenario::new(BANK, "UPDATE a SET sum = 0", "INSERT INTO m(a, n) VALUES(1, 5)");
     for later in [None, Some("-- a file of SQL was run")] {
-        let said = scenario.revert_with("live", all_options(), later).unwrap_err().to_string();
-        assert!(said.contains("the trigger paid keeps a.sum"), "{said}");
+        let message = scenario.revert_with("live", all_options(), later).unwrap_err().to_string();
+        assert!(message.contains("the trigger paid keeps a.sum"), "{message}");
     }
 }
 
 #[test]
-fn no_entry_is_taken_back_twice() {
-    let scenario = RevertScenario::of(BANK, "UPDATE a SET sum = sum - 1", "");
+fn no_entry_is_reverted_twice() {
+    let scenario = RevertScenario::new(BANK, "UPDATE a SET sum = sum - 1", "");
     let again = scenario.revert_with(
         "live",
         RevertOptions::default(),
@@ -111,7 +111,7 @@ fn no_entry_is_taken_back_twice() {
 }
 
 #[test]
-fn a_trigger_is_named_if_its_result_depends_on_the_order_of_rows() {
+fn a_trigger_is_reported_if_its_result_depends_on_the_order_of_rows() {
     let (mistake, query) = ("INSERT INTO m(a, n) VALUES(1, 900)", "SELECT '' || count(*) FROM m");
     for (step, n) in [
         ("UPDATE a SET top = new.n WHERE id = new.a AND new.n > coalesce(top, 0)", 700),
@@ -132,21 +132,22 @@ fn a_trigger_is_named_if_its_result_depends_on_the_order_of_rows() {
 }
 
 #[test]
-fn a_row_that_was_put_back_gets_no_old_sum() {
+fn a_reinserted_row_is_not_merged_as_a_sum() {
     let start =
         "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, n); INSERT INTO t(n) VALUES(9), (9)";
     let later = "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES(1, 7); UPDATE t SET n = n + 1 WHERE id = 2";
-    let why = "t, row 1: it has been changed again in \"n\"; a later statement may have computed";
+    let expected_error =
+        "t, row 1: it has been changed again in \"n\"; a later statement may have computed";
     check(
         [start, "UPDATE t SET n = 0", later],
         &RevertOptions::default(),
         "SELECT '' || sum(n) FROM t",
-        why,
+        expected_error,
     );
 }
 
 #[test]
-fn a_value_that_is_computed_anew_is_refused_even_if_it_looks_unchanged() {
+fn a_recomputed_value_is_refused_even_if_it_looks_unchanged() {
     let (start, query) = (format!("{BANK}{TOP}"), "SELECT group_concat(top) FROM a");
     let mistake = "DELETE FROM m WHERE id = 2";
     for (later, expected) in [
@@ -158,7 +159,7 @@ fn a_value_that_is_computed_anew_is_refused_even_if_it_looks_unchanged() {
 }
 
 #[test]
-fn a_dropped_column_comes_back_to_rows_that_have_changed() {
+fn a_dropped_column_is_restored_in_rows_that_have_changed() {
     let start =
         "CREATE TABLE t(k TEXT PRIMARY KEY, a, b); INSERT INTO t VALUES(1, 1, 'x'), (2, 2, 'y')";
     let query = "SELECT group_concat(k || a || coalesce(b, '-')) FROM t";
@@ -182,10 +183,10 @@ fn a_dropped_column_comes_back_to_rows_that_have_changed() {
 }
 
 #[test]
-fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
+fn a_request_is_separated_only_if_its_replay_gives_the_same_rows() {
     let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 1), (2, 2)";
     let (random, delete) = ("INSERT INTO t VALUES(3, random())", "DELETE FROM t WHERE id = 1");
-    for (requests, is_apart) in [
+    for (requests, is_separable) in [
         ([random, delete, "INSERT INTO t VALUES(4, unixepoch('subsec'))"], true),
         (["UPDATE t SET v = 5 WHERE id = 1", delete, random], true),
         (["UPDATE t SET v = random() WHERE id = 1", delete, random], false),
@@ -193,7 +194,7 @@ fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
         ([delete, "UPDATE t SET v = random() WHERE id = 2", random], false),
         ([delete, "DELETE FROM t WHERE v = 77", random], false),
     ] {
-        let scenario = RevertScenario::of(start, &requests.join(";"), "");
+        let scenario = RevertScenario::new(start, &requests.join(";"), "");
         let requests = json!(requests.map(|sql| [json!({ "sql": sql, "rows": 1 })]));
         let requests = serde_json::from_value(requests).unwrap();
         let files = ["wanted", "seen", "spare"].map(|name| scenario.file(name));
@@ -202,8 +203,8 @@ fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
         let states = scenario.virtual_states();
         for paths in [[&*real[0], &*real[1]], [states[0].path(), states[1].path()]] {
             match shared.separate(1, paths, &files).map(drop) {
-                Ok(()) if is_apart => {}
-                Err(RevertError::Inseparable(_)) if !is_apart => {}
+                Ok(()) if is_separable => {}
+                Err(RevertError::Inseparable(_)) if !is_separable => {}
                 done => panic!("{:?}: {done:?}", shared.requests),
             }
         }
@@ -211,18 +212,18 @@ fn a_request_is_told_apart_only_if_its_rows_come_out_the_same() {
 }
 
 #[test]
-fn what_was_added_to_null_or_a_huge_number_is_not_lost_in_silence() {
+fn additions_to_null_or_a_huge_number_are_not_lost_silently() {
     let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, n); INSERT INTO t(n) VALUES(9), (NULL)";
     let (later, query) = ("UPDATE t SET n = n + 1", "SELECT '' || sum(n) FROM t");
     for mistake in ["UPDATE t SET n = NULL", "UPDATE t SET n = 1e20 WHERE id = 1"] {
-        let why = "t, row 1: in \"n\", the entry left NULL";
-        check([start, mistake, later], &RevertOptions::default(), query, why);
+        let expected_error = "t, row 1: in \"n\", the entry left NULL";
+        check([start, mistake, later], &RevertOptions::default(), query, expected_error);
         check([start, mistake, later], &all_options(), query, "9");
     }
 }
 
 #[test]
-fn a_trigger_that_sets_other_rows_of_its_table_is_named() {
+fn a_trigger_that_sets_other_rows_of_its_table_is_reported() {
     let query = "SELECT '' || count(*) FROM t WHERE until IS NULL";
     for (value, test) in
         [("new.id", " AND until IS NULL"), ("date('now')", " AND until IS NULL"), ("0", "")]
@@ -243,7 +244,7 @@ fn a_trigger_that_sets_other_rows_of_its_table_is_named() {
 }
 
 #[test]
-fn a_rule_with_raise_counts_if_later_writes_make_the_revert_break_it() {
+fn a_raise_rule_blocks_a_revert_that_later_writes_make_violate_it() {
     let start = "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, room, n);
         CREATE TRIGGER debt BEFORE UPDATE OF n ON t WHEN new.n < 0
           BEGIN SELECT RAISE(ABORT, 'overdrawn'); END;

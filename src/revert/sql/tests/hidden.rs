@@ -21,11 +21,11 @@ const START: &str = "
 const ZERO: &str = "UPDATE t SET a = 0 WHERE id < 4";
 const DELETE: &str = "DELETE FROM t WHERE id < 3";
 const INSERT: &str = "INSERT INTO t VALUES(5, 'ed', 5, 5)";
-const MEANT: &str = "UPDATE t SET a = 0 WHERE id = 2";
+const INTENDED: &str = "UPDATE t SET a = 0 WHERE id = 2";
 
 /// Cases that must be reverted exactly: a mistake, and the statements that follow it.
 const EXACT: &[(&str, &str)] = &[
-    (ZERO, MEANT),
+    (ZERO, INTENDED),
     (ZERO, "UPDATE t SET a = 0 WHERE b = 2"),
     (ZERO, "UPDATE t SET a = 0 WHERE b = 2 AND a <> 0"),
     (ZERO, "UPDATE t SET a = 7 WHERE id = 2; UPDATE t SET a = 0 WHERE id = 2"),
@@ -43,7 +43,7 @@ const EXACT: &[(&str, &str)] = &[
 ];
 
 /// Cases in which the revert must report the last statement as uncertain.
-const NAMED: &[(&str, &str)] = &[
+const REPORTED: &[(&str, &str)] = &[
     (ZERO, ZERO),
     (ZERO, "/* revert of entry 3 */ DELETE FROM p; UPDATE t SET a = 0 WHERE b = 2"),
     (ZERO, "UPDATE t SET a = 0 WHERE id = 2 AND a <> 0"),
@@ -56,7 +56,7 @@ const NAMED: &[(&str, &str)] = &[
     (ZERO, "DELETE FROM t WHERE a > 2"),
     (ZERO, "INSERT INTO bans VALUES(2)"),
     (ZERO, "UPDATE tv SET a = 0 WHERE id = 2"),
-    ("ALTER TABLE t ADD c; UPDATE t SET a = 0", MEANT),
+    ("ALTER TABLE t ADD c; UPDATE t SET a = 0", INTENDED),
     (DELETE, "DELETE FROM t WHERE id = 2"),
     (DELETE, "DELETE FROM t WHERE id IN (2, 3)"),
     (DELETE, "UPDATE t SET a = 100 * a"),
@@ -72,30 +72,30 @@ const NAMED: &[(&str, &str)] = &[
 ];
 
 /// Runs statements on the live file, and returns them as the history would list them.
-pub(super) fn play(scenario: &RevertScenario, later: &str) -> Vec<LoggedStatement> {
+pub(super) fn run_later(scenario: &RevertScenario, later: &str) -> Vec<LoggedStatement> {
     let live = Connection::open(scenario.file("live")).unwrap();
-    let play = |(sql, entry): (&str, u64)| {
+    let execute = |(sql, entry): (&str, u64)| {
         let total = live.total_changes();
         live.prepare(sql).unwrap().query_map([], |_| Ok(())).unwrap().for_each(Result::unwrap);
         let sql = if live.total_changes() == total { redact::no_op_sql(sql) } else { sql.into() };
         LoggedStatement { entry, sql, rows: Some(live.changes()), ..LoggedStatement::default() }
     };
-    later.split("; ").zip(8..).map(play).collect()
+    later.split("; ").zip(8..).map(execute).collect()
 }
 
 pub(super) fn plan(scenario: &RevertScenario, options: RevertOptions) -> RevertPlan {
-    RevertPlan::of_entry((7, None), [&scenario.file("before"), &scenario.file("after")], options)
+    RevertPlan::for_entry((7, None), [&scenario.file("before"), &scenario.file("after")], options)
         .unwrap()
 }
 
 /// Passes `history` to the plan, and returns whether its script is still valid.
-pub(super) fn holds(
+pub(super) fn read_history(
     plan: &mut RevertPlan,
     scenario: &RevertScenario,
     history: &[LoggedStatement],
 ) -> bool {
-    let read = plan.read_later(&scenario.file("replay"), |note| -> Result<(), RevertError> {
-        history.iter().rev().for_each(note);
+    let read = plan.read_later(&scenario.file("replay"), |record| -> Result<(), RevertError> {
+        history.iter().rev().for_each(record);
         Ok(())
     });
     read.unwrap().unwrap()
@@ -107,7 +107,7 @@ fn revert(
     options: RevertOptions,
 ) -> Result<String, RevertError> {
     let mut plan = plan(scenario, options);
-    holds(&mut plan, scenario, history);
+    read_history(&mut plan, scenario, history);
     fs::copy(scenario.file("live"), scenario.file("copy")).unwrap();
     plan.dry_run(&scenario.file("copy"), &scenario.file("script"))?;
     Ok(rows(scenario, "copy"))
@@ -121,42 +121,47 @@ fn rows(scenario: &RevertScenario, file: &str) -> String {
 }
 
 #[test]
-fn a_value_that_was_saved_with_others_stays_only_if_the_user_says_so() {
+fn a_value_saved_with_its_whole_row_is_kept_only_with_keep_columns() {
     for later in [
         "UPDATE main.\"T\" SET \"A\" = 0, b = 9 WHERE name = 'BOB' RETURNING *",
         "REPLACE INTO t VALUES(2, 'bob', 0, 1)",
     ] {
-        let scenario = RevertScenario::of(START, ZERO, "");
+        let scenario = RevertScenario::new(START, ZERO, "");
         scenario.branch("before", "expected", &later.replace("RETURNING *", ""));
-        let history = play(&scenario, later);
-        let said = revert(&scenario, &history, RevertOptions::default()).unwrap_err().to_string();
-        assert!(said.contains("row 2: a later statement has saved it"), "{said}");
+        let history = run_later(&scenario, later);
+        let message =
+            revert(&scenario, &history, RevertOptions::default()).unwrap_err().to_string();
+        assert!(message.contains("row 2: a later statement has saved it"), "{message}");
         let keeps = RevertOptions { keep_columns: true, ..RevertOptions::default() };
         assert_eq!(revert(&scenario, &history, keeps).unwrap(), rows(&scenario, "expected"));
     }
 }
 
 #[test]
-fn a_value_that_was_set_again_stays() {
+fn a_value_that_was_set_again_is_kept() {
     for (mistake, later) in EXACT {
-        let scenario = RevertScenario::of(START, mistake, "");
+        let scenario = RevertScenario::new(START, mistake, "");
         scenario.branch("before", "expected", &later.replace("RETURNING *", ""));
-        let found = revert(&scenario, &play(&scenario, later), RevertOptions::default());
-        assert_eq!(found.map_err(|it| it.to_string()), Ok(rows(&scenario, "expected")), "{later}");
+        let result = revert(&scenario, &run_later(&scenario, later), RevertOptions::default());
+        assert_eq!(
+            result.map_err(|error| error.to_string()),
+            Ok(rows(&scenario, "expected")),
+            "{later}"
+        );
     }
 }
 
 #[test]
-fn a_statement_whose_effect_is_not_certain_is_named() {
-    for (mistake, later) in NAMED {
-        let scenario = RevertScenario::of(START, mistake, "");
-        let history = play(&scenario, later);
-        let (last, found) =
+fn a_statement_with_an_uncertain_effect_is_reported() {
+    for (mistake, later) in REPORTED {
+        let scenario = RevertScenario::new(START, mistake, "");
+        let history = run_later(&scenario, later);
+        let (last, result) =
             (history.last().unwrap(), revert(&scenario, &history, RevertOptions::default()));
         let line = format!("entry {}: {}", last.entry, last.sql);
         assert!(
-            matches!(&found, Err(RevertError::Hidden(all)) if *all == [line]),
-            "{later}: {found:?}"
+            matches!(&result, Err(RevertError::Hidden(all)) if *all == [line]),
+            "{later}: {result:?}"
         );
         revert(
             &scenario,
@@ -168,41 +173,45 @@ fn a_statement_whose_effect_is_not_certain_is_named() {
 }
 
 #[test]
-fn a_row_that_was_deleted_and_inserted_again_is_named() {
+fn a_row_that_was_deleted_and_inserted_again_is_reported() {
     for (mistake, row) in [(ZERO, "2, 'bob', 0, 1"), (INSERT, "5, 'ed', 5, 5")] {
-        let scenario = RevertScenario::of(START, mistake, "");
+        let scenario = RevertScenario::new(START, mistake, "");
         let later = format!("DELETE FROM t WHERE id = {row:.1}; INSERT INTO t VALUES({row})");
-        let said =
-            revert(&scenario, &play(&scenario, &later), RevertOptions::default()).unwrap_err();
-        assert!(said.to_string().contains("deleted and inserted again"), "{said}");
+        let error =
+            revert(&scenario, &run_later(&scenario, &later), RevertOptions::default()).unwrap_err();
+        assert!(error.to_string().contains("deleted and inserted again"), "{error}");
     }
 }
 
 #[test]
-fn a_value_does_not_stay_without_what_a_trigger_has_made_of_it() {
+fn a_value_is_not_kept_if_a_trigger_derives_data_from_it() {
     let sum =
         "CREATE TRIGGER s AFTER UPDATE ON t BEGIN UPDATE p SET v = v + 9 * (new.a - old.a); END";
-    let scenario = RevertScenario::of(&format!("{START}{sum}"), ZERO, "");
-    let found = revert(&scenario, &play(&scenario, MEANT), RevertOptions::default());
-    assert!(matches!(found, Err(RevertError::Hidden(_))), "{found:?}");
+    let scenario = RevertScenario::new(&format!("{START}{sum}"), ZERO, "");
+    let result = revert(&scenario, &run_later(&scenario, INTENDED), RevertOptions::default());
+    assert!(matches!(result, Err(RevertError::Hidden(_))), "{result:?}");
 }
 
 #[test]
-fn a_statement_runs_again_at_its_own_time() {
-    let scenario = RevertScenario::of(START, "UPDATE t SET a = '1970-01-02'", "");
+fn a_statement_is_replayed_with_its_original_time() {
+    let scenario = RevertScenario::new(START, "UPDATE t SET a = '1970-01-02'", "");
     let sql = "UPDATE t SET a = date() WHERE id = 2".to_owned();
     let meant = LoggedStatement { sql, unix_ms: 90_000_000, ..LoggedStatement::default() };
-    let found = revert(&scenario, &[meant], RevertOptions::default()).unwrap();
-    assert_eq!(found, rows(&scenario, "before").replace("\"bob\",2", "\"bob\",\"1970-01-02\""));
+    let result = revert(&scenario, &[meant], RevertOptions::default()).unwrap();
+    assert_eq!(result, rows(&scenario, "before").replace("\"bob\",2", "\"bob\",\"1970-01-02\""));
 }
 
 #[test]
-fn a_hidden_write_after_the_rehearsal_outdates_the_script() {
+fn a_hidden_write_after_the_dry_run_invalidates_the_script() {
     for (later, expected) in
-        [(MEANT, false), ("DELETE FROM t WHERE a = 2", false), ("UPDATE t SET b = 0", true)]
+        [(INTENDED, false), ("DELETE FROM t WHERE a = 2", false), ("UPDATE t SET b = 0", true)]
     {
-        let scenario = RevertScenario::of(START, ZERO, "");
+        let scenario = RevertScenario::new(START, ZERO, "");
         let mut plan = plan(&scenario, RevertOptions::default());
-        assert_eq!(holds(&mut plan, &scenario, &play(&scenario, later)), expected, "{later}");
+        assert_eq!(
+            read_history(&mut plan, &scenario, &run_later(&scenario, later)),
+            expected,
+            "{later}"
+        );
     }
 }

@@ -43,7 +43,7 @@ const SHOP: &str = "
     INSERT INTO box VALUES(1, 0.1, 0.7), (2, 1, 2);";
 
 /// Cases that must be reverted: a mistake, and the writes that follow it.
-const TAKEN_BACK: &[(&str, &str)] = &[
+const REVERTED: &[(&str, &str)] = &[
     ("DELETE FROM c WHERE id > 1", "INSERT INTO c(name) VALUES('di'); INSERT INTO o VALUES(9, 4)"),
     ("DELETE FROM c WHERE id > 1", "ALTER TABLE c ADD age DEFAULT 7; VACUUM"),
     ("UPDATE o SET c = 1", "ALTER TABLE o ADD note; UPDATE o SET note = id"),
@@ -139,10 +139,10 @@ fn contents(path: &Path) -> Vec<String> {
         .execute_batch("INSERT INTO names(names, rank) VALUES('integrity-check', 1)")
         .unwrap();
     let mut queries = vec!["SELECT name, sql FROM sqlite_schema".to_owned()];
-    queries.extend(["integrity_check", "user_version"].map(|it| format!("PRAGMA {it}")));
+    queries.extend(["integrity_check", "user_version"].map(|pragma| format!("PRAGMA {pragma}")));
     let tables = ["c", "o", "log", "w", "p", "box", "sqlite_sequence"];
-    queries.extend(tables.map(|it| format!("SELECT * FROM {it}")));
-    queries.extend(["notes", "old"].map(|it| format!("SELECT rowid, * FROM {it}")));
+    queries.extend(tables.map(|table| format!("SELECT * FROM {table}")));
+    queries.extend(["notes", "old"].map(|table| format!("SELECT rowid, * FROM {table}")));
     let mut lines = Vec::new();
     for query in queries {
         // A missing table is skipped, because the definitions already show that it is gone.
@@ -159,9 +159,9 @@ fn contents(path: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_mistake_is_taken_back_once_and_later_writes_stay() {
-    for (mistake, later) in TAKEN_BACK {
-        let scenario = RevertScenario::of("", mistake, later);
+fn a_mistake_is_reverted_once_and_later_writes_are_kept() {
+    for (mistake, later) in REVERTED {
+        let scenario = RevertScenario::new("", mistake, later);
         scenario.branch("before", "expected", later);
         scenario.revert("live").unwrap_or_else(|error| panic!("{mistake}: {error}"));
         let expected = contents(&scenario.file("expected"));
@@ -173,21 +173,21 @@ fn a_mistake_is_taken_back_once_and_later_writes_stay() {
 }
 
 #[test]
-fn a_conflict_is_named_and_changes_nothing() {
-    for (mistake, later, why) in REFUSED {
-        let scenario = RevertScenario::of("", mistake, later);
+fn a_conflict_is_reported_and_changes_nothing() {
+    for (mistake, later, expected_error) in REFUSED {
+        let scenario = RevertScenario::new("", mistake, later);
         let expected = contents(&scenario.file("live"));
-        let said = scenario.revert("live").expect_err(mistake).to_string();
-        assert!(said.contains(why), "{mistake}: {said}");
+        let message = scenario.revert("live").expect_err(mistake).to_string();
+        assert!(message.contains(expected_error), "{mistake}: {message}");
         assert_eq!(contents(&scenario.file("live")), expected, "{mistake}");
     }
 }
 
 #[test]
-fn writes_after_the_rehearsal_are_checked_too() {
-    let scenario = RevertScenario::of("", "DELETE FROM c WHERE id > 1", "");
+fn writes_after_the_dry_run_are_checked_too() {
+    let scenario = RevertScenario::new("", "DELETE FROM c WHERE id > 1", "");
     scenario.revert("live").unwrap();
-    for (number, (meanwhile, why)) in [
+    for (number, (meanwhile, expected_error)) in [
         ("INSERT INTO o VALUES(9, 1); DELETE FROM log WHERE rowid = 1; VACUUM; ANALYZE", None),
         ("INSERT INTO o VALUES(2, 1)", Some("o, row 2: another row")),
         ("CREATE TRIGGER t AFTER INSERT ON o BEGIN DELETE FROM p; END", Some("try again")),
@@ -198,30 +198,36 @@ fn writes_after_the_rehearsal_are_checked_too() {
         scenario.branch("after", &number.to_string(), meanwhile);
         let mut script = File::open(scenario.file("script")).unwrap();
         let done = rehearse_on_copy(&mut script, &scenario.file(&number.to_string()));
-        let said =
+        let message =
             done.err().map(|error| RevertError::since_preview(&error.to_string()).to_string());
-        assert_eq!(said.is_some(), why.is_some(), "{meanwhile}: {said:?}");
-        assert!(said.iter().zip(why).all(|(said, why)| said.contains(why)), "{said:?}");
+        assert_eq!(message.is_some(), expected_error.is_some(), "{meanwhile}: {message:?}");
+        assert!(
+            message
+                .iter()
+                .zip(expected_error)
+                .all(|(message, expected_error)| message.contains(expected_error)),
+            "{message:?}"
+        );
     }
 }
 
 #[test]
-fn old_flaws_are_no_reason_to_refuse() {
+fn existing_orphans_and_broken_views_do_not_block_a_revert() {
     let flaws = "PRAGMA foreign_keys=OFF; INSERT INTO o VALUES(8, 8); CREATE VIEW u AS SELECT z";
     let later = "PRAGMA foreign_keys=OFF; INSERT INTO w VALUES(9, 9, 9, 9)";
-    RevertScenario::of(flaws, "DROP TABLE o; INSERT INTO c(name) VALUES('di')", later)
+    RevertScenario::new(flaws, "DROP TABLE o; INSERT INTO c(name) VALUES('di')", later)
         .revert("live")
         .unwrap();
 }
 
 #[test]
-fn no_row_gets_another_parent_under_the_same_key() {
+fn a_reused_parent_key_is_refused() {
     let start = "CREATE TABLE a(id INTEGER PRIMARY KEY, n, login UNIQUE);
         CREATE TABLE b(id INTEGER PRIMARY KEY, a REFERENCES a, login REFERENCES a(login));
         INSERT INTO a VALUES(1, 'a', 'a'), (2, 'old', 'b'), (3, 'guest', 'c');
         INSERT INTO b VALUES(1, 2, NULL), (2, NULL, 'a')";
     let reuse = "REPLACE INTO a VALUES(2, 'new', 'b')";
-    for (mistake, later, why) in [
+    for (mistake, later, expected_error) in [
         ("DELETE FROM b", reuse.to_owned(), "a, row 2: a row of b may get the wrong parent"),
         (
             "DELETE FROM b",
@@ -237,9 +243,9 @@ fn no_row_gets_another_parent_under_the_same_key() {
             "a, row 2: a row of b may get the wrong parent, because this one comes back",
         ),
     ] {
-        let scenario = RevertScenario::of(start, mistake, &later);
-        let said = scenario.revert("live").expect_err(&later).to_string();
-        assert!(said.contains(why), "{later}: {said}");
+        let scenario = RevertScenario::new(start, mistake, &later);
+        let message = scenario.revert("live").expect_err(&later).to_string();
+        assert!(message.contains(expected_error), "{later}: {message}");
         scenario
             .revert_with(
                 "live",
@@ -249,16 +255,16 @@ fn no_row_gets_another_parent_under_the_same_key() {
             .unwrap();
     }
     let orphans = "PRAGMA foreign_keys=OFF; DELETE FROM a";
-    RevertScenario::of(start, orphans, "").revert("live").unwrap();
+    RevertScenario::new(start, orphans, "").revert("live").unwrap();
 }
 
 #[test]
-fn no_value_comes_back_under_a_name_that_has_passed_on() {
+fn a_reused_table_or_column_name_is_refused() {
     let start = "CREATE TABLE t(id INTEGER PRIMARY KEY, a, b);
         INSERT INTO t VALUES(1, 1, 2), (2, 3, 4)";
     let rotate = "ALTER TABLE t RENAME TO u; CREATE TABLE t(id INTEGER PRIMARY KEY, a, b)";
     let back = "ALTER TABLE t RENAME a TO z; ALTER TABLE t RENAME COLUMN z TO a";
-    for (later, is_in_history, why) in [
+    for (later, is_in_history, expected_error) in [
         ("ALTER TABLE t RENAME b TO z; ALTER TABLE t ADD b", false, Some("may be another")),
         ("ALTER TABLE t DROP a; ALTER TABLE t RENAME b TO a", false, Some("may be another")),
         ("ALTER TABLE main.t DROP COLUMN \"B\"; ALTER TABLE t ADD b;", true, Some("b was dropped")),
@@ -266,13 +272,13 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
         ("ALTER TABLE t DROP b", true, None),
         (back, true, None),
     ] {
-        let scenario = RevertScenario::of(start, "DELETE FROM t WHERE id = 2", later);
-        let said =
+        let scenario = RevertScenario::new(start, "DELETE FROM t WHERE id = 2", later);
+        let message =
             scenario.revert_with("live", RevertOptions::default(), is_in_history.then_some(later));
-        let said = said.err().map(|error| error.to_string());
-        assert_eq!(said.is_some(), why.is_some(), "{later}: {said:?}");
-        if let Some((said, why)) = said.zip(why) {
-            assert!(said.contains(why), "{later}: {said}");
+        let message = message.err().map(|error| error.to_string());
+        assert_eq!(message.is_some(), expected_error.is_some(), "{later}: {message:?}");
+        if let Some((message, expected_error)) = message.zip(expected_error) {
+            assert!(message.contains(expected_error), "{later}: {message}");
             scenario
                 .revert_with(
                     "live",
@@ -285,8 +291,8 @@ fn no_value_comes_back_under_a_name_that_has_passed_on() {
 }
 
 #[test]
-fn a_counter_never_falls() {
-    let scenario = RevertScenario::of("", "INSERT INTO c(name) VALUES('di')", "");
+fn an_autoincrement_counter_never_decreases() {
+    let scenario = RevertScenario::new("", "INSERT INTO c(name) VALUES('di')", "");
     scenario.revert("live").unwrap();
     let counter = "SELECT * FROM sqlite_sequence [Text(\"c\"), Integer(4)]".to_owned();
     assert!(contents(&scenario.file("live")).contains(&counter));
@@ -298,7 +304,7 @@ const FOUND: &str = "SELECT group_concat(rowid) FROM f('a OR a1 OR a3')";
 
 /// Reverts `mistake`, and returns the result of `query` afterwards, or the refusal.
 fn outcome([start, mistake, later]: [&str; 3], options: &RevertOptions, query: &str) -> String {
-    let scenario = RevertScenario::of(start, mistake, later);
+    let scenario = RevertScenario::new(start, mistake, later);
     match scenario.revert_with("live", options.clone(), Some(later)) {
         Ok(()) => {
             let live = Connection::open(scenario.file("live")).unwrap();
@@ -310,31 +316,32 @@ fn outcome([start, mistake, later]: [&str; 3], options: &RevertOptions, query: &
 
 #[track_caller]
 fn check(scenario: [&str; 3], options: &RevertOptions, query: &str, expected: &str) {
-    let found = outcome(scenario, options, query);
-    let is_refusal = expected.contains(": ") && found.contains(expected);
-    assert!(found == expected || is_refusal, "{scenario:?}: {found}");
+    let actual = outcome(scenario, options, query);
+    let is_refusal = expected.contains(": ") && actual.contains(expected);
+    assert!(actual == expected || is_refusal, "{scenario:?}: {actual}");
 }
 
 /// Returns a schema whose triggers index `value` for the rows that pass `condition`. `$` stands for
 /// the row.
-fn fed(condition: &str, value: &str) -> String {
-    let of = |text: &str, row: &str| text.replace('$', row);
+fn indexed_schema(condition: &str, value: &str) -> String {
+    let substitute = |text: &str, row: &str| text.replace('$', row);
     format!(
         "{DOCS} CREATE VIRTUAL TABLE f USING fts5(body, content=d, content_rowid=id);
          CREATE TRIGGER i AFTER INSERT ON d {} BEGIN INSERT INTO log VALUES(1);
            INSERT INTO f(rowid, body) VALUES(new.id, {}); END;
          CREATE TRIGGER x AFTER DELETE ON d {} BEGIN
            INSERT INTO f(f, rowid, body) VALUES('delete', old.id, {}); END; {ROWS}",
-        of(condition, "new"),
-        of(value, "new"),
-        of(condition, "old"),
-        of(value, "old")
+        substitute(condition, "new"),
+        substitute(value, "new"),
+        substitute(condition, "old"),
+        substitute(value, "old")
     )
 }
 
 #[test]
-fn an_index_is_rebuilt_only_if_it_holds_every_row_as_it_is() {
-    let (partial, computed) = (fed("WHEN $.pub", "$.body"), fed("", "replace($.body, '-', '')"));
+fn an_index_is_rebuilt_only_if_it_holds_every_row_unmodified() {
+    let (partial, computed) =
+        (indexed_schema("WHEN $.pub", "$.body"), indexed_schema("", "replace($.body, '-', '')"));
     let unfed = |module: &str, content: &str, rows: &str| {
         format!(
             "{DOCS} {ROWS} CREATE VIEW dv AS SELECT id rowid, * FROM d;
@@ -365,8 +372,8 @@ fn an_index_is_rebuilt_only_if_it_holds_every_row_as_it_is() {
 }
 
 #[test]
-fn an_index_misses_no_write_when_its_trigger_comes_back() {
-    let own = format!(
+fn an_index_misses_no_write_when_its_trigger_is_restored() {
+    let standalone = format!(
         "{DOCS} CREATE VIRTUAL TABLE f USING fts5(body);
          CREATE TRIGGER i AFTER INSERT ON d BEGIN
            INSERT INTO f(rowid, body) VALUES(new.id, new.body); END;
@@ -375,38 +382,43 @@ fn an_index_misses_no_write_when_its_trigger_comes_back() {
     let (all, insert) =
         ("DROP TRIGGER i; DROP TRIGGER x; DROP TABLE f", "INSERT INTO d VALUES(4, 'a', 1)");
     for (start, mistake, later, expected) in [
-        (&own, all, "DELETE FROM p", "1,2,3"),
-        (&own, all, insert, "f: the index would miss"),
-        (&own, all, "UPDATE d SET body = 'b'", "f: the index would miss"),
-        (&own, "DROP TRIGGER x", "DELETE FROM d WHERE id = 3", "f: the index would miss"),
-        (&fed("", "$.body"), "DROP TRIGGER i", insert, "1,2,3,4"),
-        (&fed("WHEN $.pub", "$.body"), "DROP TRIGGER i", insert, "f: the index would miss"),
+        (&standalone, all, "DELETE FROM p", "1,2,3"),
+        (&standalone, all, insert, "f: the index would miss"),
+        (&standalone, all, "UPDATE d SET body = 'b'", "f: the index would miss"),
+        (&standalone, "DROP TRIGGER x", "DELETE FROM d WHERE id = 3", "f: the index would miss"),
+        (&indexed_schema("", "$.body"), "DROP TRIGGER i", insert, "1,2,3,4"),
+        (
+            &indexed_schema("WHEN $.pub", "$.body"),
+            "DROP TRIGGER i",
+            insert,
+            "f: the index would miss",
+        ),
     ] {
         check([start, mistake, later], &RevertOptions::default(), FOUND, expected);
     }
 }
 
 #[test]
-fn only_the_columns_of_the_entry_are_set_back() {
+fn only_the_columns_that_the_entry_changed_are_reset() {
     let (start, none) = (format!("{DOCS} {ROWS}"), &RevertOptions::default());
     let same = &RevertOptions { same_rows: true, ..RevertOptions::default() };
     let keep = &RevertOptions { keep_columns: true, ..RevertOptions::default() };
     let skip = &RevertOptions { skip_rows: true, ..RevertOptions::default() };
     let reuse = "DELETE FROM d WHERE id = 3; INSERT INTO d(body, pub) VALUES('new', 7)";
     let twice = "UPDATE d SET pub = 8 WHERE id = 2";
-    let (one, both) = ("UPDATE d SET pub = 7", "UPDATE d SET pub = 7, body = 'x'");
+    let (one_column, both) = ("UPDATE d SET pub = 7", "UPDATE d SET pub = 7, body = 'x'");
     for (mistake, later, options, expected) in [
-        (one, "UPDATE d SET body = 'b' WHERE id = 2", none, "a-1 1,b 0,a-3 1"),
-        (one, "UPDATE d SET body = 'b'", same, "b 1,b 0,b 1"),
-        (one, reuse, none, "d, row 3: it has been changed, or is a new row"),
-        (one, reuse, keep, "d, row 3: it has been changed, or is a new row"),
-        (one, reuse, skip, "a-1 1,a-2 0,new 7"),
+        (one_column, "UPDATE d SET body = 'b' WHERE id = 2", none, "a-1 1,b 0,a-3 1"),
+        (one_column, "UPDATE d SET body = 'b'", same, "b 1,b 0,b 1"),
+        (one_column, reuse, none, "d, row 3: it has been changed, or is a new row"),
+        (one_column, reuse, keep, "d, row 3: it has been changed, or is a new row"),
+        (one_column, reuse, skip, "a-1 1,a-2 0,new 7"),
         (both, twice, none, "d, row 2: it has been changed again in \"pub\";"),
         (both, twice, keep, "a-1 1,a-2 8,a-3 1"),
         (both, twice, skip, "a-1 1,x 8,a-3 1"),
-        (one, "DELETE FROM d WHERE id = 2", none, "a-1 1,a-3 1"),
-        (one, "DELETE FROM d WHERE id = 2 AND pub", none, "d, row 2: it has been deleted"),
-        (one, "DELETE FROM d WHERE id = 2", skip, "a-1 1,a-3 1"),
+        (one_column, "DELETE FROM d WHERE id = 2", none, "a-1 1,a-3 1"),
+        (one_column, "DELETE FROM d WHERE id = 2 AND pub", none, "d, row 2: it has been deleted"),
+        (one_column, "DELETE FROM d WHERE id = 2", skip, "a-1 1,a-3 1"),
     ] {
         let query = "SELECT group_concat(body || ' ' || pub) FROM d";
         check([&start, mistake, later], options, query, expected);

@@ -46,9 +46,12 @@ fn revert(scenario: &RevertScenario) -> Result<(), RevertError> {
 #[test]
 fn newer_rows_move_with_their_own_children_only() {
     for mistake in ["DELETE FROM a", "PRAGMA foreign_keys=OFF; DELETE FROM a"] {
-        let scenario = RevertScenario::of(START, mistake, NEWER);
-        let said = scenario.revert("live").unwrap_err().to_string();
-        assert!(said.contains("a, row 1: another row has taken its key; --new-ids"), "{said}");
+        let scenario = RevertScenario::new(START, mistake, NEWER);
+        let message = scenario.revert("live").unwrap_err().to_string();
+        assert!(
+            message.contains("a, row 1: another row has taken its key; --new-ids"),
+            "{message}"
+        );
         revert(&scenario).unwrap_or_else(|error| panic!("{mistake}: {error}"));
         scenario.branch("before", "expected", NEWER);
         let [live, expected] = ["live", "expected"].map(|name| scenario.file(name));
@@ -63,17 +66,17 @@ fn newer_rows_move_with_their_own_children_only() {
 fn no_row_moves_if_a_reference_would_be_wrong() {
     let copies = "CREATE TRIGGER t AFTER INSERT ON a BEGIN INSERT INTO log VALUES(new.id); END";
     let loose = "CREATE TABLE k(a REFERENCES a, n); INSERT INTO k VALUES(1, 1)";
-    for (start, later, why) in [
+    for (start, later, expected_error) in [
         (copies, "", "log: it holds ids of a"),
         (loose, "UPDATE k SET n = 2", "k: without a key"),
         ("", "ALTER TABLE b RENAME a TO owner", "b: it had children"),
     ] {
-        let scenario = RevertScenario::of(
+        let scenario = RevertScenario::new(
             &format!("{START}{start}"),
             "PRAGMA foreign_keys=OFF; DELETE FROM a",
             &format!("{NEWER}{later}"),
         );
-        let said = revert(&scenario).expect_err(why).to_string();
-        assert!(said.contains(why), "{said}");
+        let message = revert(&scenario).expect_err(expected_error).to_string();
+        assert!(message.contains(expected_error), "{message}");
     }
 }

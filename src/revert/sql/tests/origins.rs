@@ -4,7 +4,7 @@
 use rusqlite::Connection;
 
 use super::super::RevertOptions;
-use super::hidden::{holds, plan, play};
+use super::hidden::{plan, read_history, run_later};
 use super::{RevertScenario, check};
 
 const START: &str = "CREATE TABLE s(id INTEGER PRIMARY KEY, n, m);
@@ -43,7 +43,7 @@ fn each_row_gets_what_plain_sqlite_gives_without_the_entry() {
         ),
     ] {
         let later = format!("{ADD}; {SET}; {more}");
-        let plain = RevertScenario::of(START, "", &later);
+        let plain = RevertScenario::new(START, "", &later);
         let plain = Connection::open(plain.file("live")).unwrap();
         assert_eq!(plain.query_row(VALUES, [], |row| row.get(0)), Ok(expected.to_owned()));
         for options in [keep(), skip()] {
@@ -59,13 +59,13 @@ fn a_value_that_was_set_outside_the_rows_of_the_entry_is_no_conflict() {
 }
 
 #[test]
-fn a_wrong_value_stays_only_with_its_own_option() {
+fn a_value_computed_from_the_mistake_is_kept_only_with_keep_computed() {
     let computed = "s, row 2: it has been changed again in \"n\"; a later statement has read";
     let unknown = "s, row 2: it has been changed again in \"n\"; a later statement may have";
     let copy = "CREATE TRIGGER t AFTER UPDATE ON s BEGIN
         UPDATE s SET m = new.n WHERE id = new.id; END";
     let (both, null) = ("UPDATE s SET n = 100, m = 7", "UPDATE s SET n = NULL");
-    for (trigger, mistake, later, why, kept) in [
+    for (trigger, mistake, later, expected_error, kept) in [
         ("", MISTAKE, "UPDATE s SET n = n * 2 WHERE id = 2", computed, "10,200,50"),
         ("", MISTAKE, "UPDATE s SET n = n - 20 WHERE id = 2 AND n > 20", computed, "10,80,50"),
         ("", both, "UPDATE s SET n = m WHERE id = 2", computed, "10,7,50"),
@@ -76,14 +76,14 @@ fn a_wrong_value_stays_only_with_its_own_option() {
         let scenario = [&format!("{START}{trigger}"), mistake, &format!("{later}; {SET}")];
         for options in [keep(), skip()] {
             let options = RevertOptions { same_rows: true, ..options };
-            check(scenario, &options, VALUES, why);
+            check(scenario, &options, VALUES, expected_error);
             check(scenario, &RevertOptions { keep_computed: true, ..options }, VALUES, kept);
         }
     }
 }
 
 #[test]
-fn a_write_after_the_rehearsal_outdates_the_script_if_it_changes_an_origin() {
+fn a_write_after_the_dry_run_invalidates_the_script_if_it_changes_an_origin() {
     let both = format!("{ADD}; {SET}");
     for (first, then, expected) in [
         (both.as_str(), "UPDATE s SET n = n - 1", true),
@@ -91,12 +91,12 @@ fn a_write_after_the_rehearsal_outdates_the_script_if_it_changes_an_origin() {
         (SET, "UPDATE s SET n = 7 WHERE id = 2", true),
         (SET, ADD, false),
     ] {
-        let scenario = RevertScenario::of(START, MISTAKE, "");
-        let (mut history, mut plan) = (play(&scenario, first), plan(&scenario, keep()));
-        holds(&mut plan, &scenario, &history);
+        let scenario = RevertScenario::new(START, MISTAKE, "");
+        let (mut history, mut plan) = (run_later(&scenario, first), plan(&scenario, keep()));
+        read_history(&mut plan, &scenario, &history);
         scenario.branch("live", "copy", "");
         plan.dry_run(&scenario.file("copy"), &scenario.file("script")).unwrap();
-        history.extend(play(&scenario, then));
-        assert_eq!(holds(&mut plan, &scenario, &history), expected, "{first}; {then}");
+        history.extend(run_later(&scenario, then));
+        assert_eq!(read_history(&mut plan, &scenario, &history), expected, "{first}; {then}");
     }
 }

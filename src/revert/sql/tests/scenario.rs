@@ -9,14 +9,14 @@ use crate::compare::Comparison;
 use crate::db::history::LoggedStatement;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::db::virtual_file::tests::MemoryState;
-use crate::revert::sql::RevertDoubts;
+use crate::revert::sql::ConflictTracker;
 
 /// A temporary directory with the `SHOP` database in three states: `before` a mistake, `after` it,
 /// and `live` after later writes.
 pub(super) struct RevertScenario(pub(super) tempfile::TempDir);
 
 impl RevertScenario {
-    pub(super) fn of(start: &str, mistake: &str, later: &str) -> Self {
+    pub(super) fn new(start: &str, mistake: &str, later: &str) -> Self {
         let scenario = Self(tempfile::tempdir().unwrap());
         run(
             &scenario.file("before"),
@@ -53,7 +53,7 @@ impl RevertScenario {
         let [before, after, copy] = ["before", "after", "copy"].map(|name| self.file(name));
         fs::copy(self.file(name), &copy).unwrap();
         let states = self.virtual_states();
-        let overlay = VirtualDatabase::writable(MemoryState::of(&copy), self.0.path());
+        let overlay = VirtualDatabase::writable(MemoryState::from_file(&copy), self.0.path());
         let paths = states.each_ref().map(VirtualDatabase::path);
         let narrowed = self.dry_run(paths, overlay.path(), options.clone(), later);
         let whole = self.dry_run([&before, &after], &copy, options.clone(), later);
@@ -73,19 +73,21 @@ impl RevertScenario {
     fn check_conflicts(&self, name: &str, options: RevertOptions, later: Option<&str>) {
         let (states, copy) = (self.virtual_states(), self.file("settled"));
         let paths = states.each_ref().map(VirtualDatabase::path);
-        let Ok(mut plan) = RevertPlan::of_entry((7, None), paths, options) else { return };
+        let Ok(mut plan) = RevertPlan::for_entry((7, None), paths, options) else { return };
         let rehearse = |plan: &mut RevertPlan| {
             fs::copy(self.file(name), &copy).unwrap();
             self.rehearse(plan, &copy, later)
         };
-        let why = rehearse(&mut plan).unwrap_err();
-        if !plan.can_settle(&why) {
+        let failure = rehearse(&mut plan).unwrap_err();
+        if !plan.can_exclude_rows(&failure) {
             return;
         }
-        let mut doubts = RevertDoubts::new(["wanted", "seen", "conflicts"].map(|it| self.file(it)));
-        let settled = doubts.settle(&mut plan, &why, |plan| Ok::<_, RevertError>(rehearse(plan)));
-        let written = settled.and_then(|()| doubts.write_file(&plan, &self.file(name)));
-        drop(written.unwrap_or_else(|error| panic!("{error}, after {why}")));
+        let mut tracker =
+            ConflictTracker::new(["wanted", "seen", "conflicts"].map(|file| self.file(file)));
+        let excluded = tracker
+            .exclude_conflicts(&mut plan, &failure, |plan| Ok::<_, RevertError>(rehearse(plan)));
+        let written = excluded.and_then(|()| tracker.write_file(&plan, &self.file(name)));
+        drop(written.unwrap_or_else(|error| panic!("{error}, after {failure}")));
         let count = |file: &str, rows: &str| -> Option<u32> {
             let sql = format!("SELECT count(*) FROM {rows}");
             rusqlite::Connection::open(self.file(file))
@@ -95,15 +97,15 @@ impl RevertScenario {
         };
         assert_eq!(
             count("conflicts", "conflicts").map(u64::from),
-            Some(doubts.counts(&plan).unwrap().in_doubt),
-            "{why}"
+            Some(tracker.counts(&plan).unwrap().in_doubt),
+            "{failure}"
         );
         for flaws in
             ["pragma_foreign_key_check", "pragma_integrity_check WHERE integrity_check<>'ok'"]
         {
             assert!(
                 count("settled", flaws) <= count(name, flaws).max(count("before", flaws)),
-                "{why}"
+                "{failure}"
             );
         }
     }
@@ -111,7 +113,7 @@ impl RevertScenario {
     /// Returns the states before and after the mistake as virtual databases that track their
     /// changed pages.
     pub(super) fn virtual_states(&self) -> [VirtualDatabase; 2] {
-        let states = ["before", "after"].map(|name| MemoryState::of(&self.file(name)));
+        let states = ["before", "after"].map(|name| MemoryState::from_file(&self.file(name)));
         MemoryState::related(states.each_ref())
     }
 
@@ -122,7 +124,7 @@ impl RevertScenario {
         options: RevertOptions,
         later: Option<&str>,
     ) -> Result<(), RevertError> {
-        self.rehearse(&mut RevertPlan::of_entry((7, None), states, options)?, copy, later)
+        self.rehearse(&mut RevertPlan::for_entry((7, None), states, options)?, copy, later)
     }
 
     fn rehearse(
@@ -132,8 +134,8 @@ impl RevertScenario {
         later: Option<&str>,
     ) -> Result<(), RevertError> {
         if let Some(sql) = later {
-            plan.read_later(&self.file("replay"), |note| -> Result<(), RevertError> {
-                note(&LoggedStatement { sql: sql.to_owned(), ..LoggedStatement::default() });
+            plan.read_later(&self.file("replay"), |record| -> Result<(), RevertError> {
+                record(&LoggedStatement { sql: sql.to_owned(), ..LoggedStatement::default() });
                 Ok(())
             })??;
         }

@@ -60,7 +60,7 @@ impl ProgressRecord for PipeBookmark<'_> {
         Ok([checks, change_record(key, &change)].concat())
     }
 
-    fn explain(&mut self, guard: usize, is_in_doubt: bool) -> Option<Delivery> {
+    fn explain(&mut self, guard: usize, may_be_stored: bool) -> Option<Delivery> {
         if guard > 1 {
             return Some(Delivery::Stored);
         }
@@ -74,7 +74,7 @@ impl ProgressRecord for PipeBookmark<'_> {
         }
         if guard == 1 && line > 0 {
             None
-        } else if is_in_doubt {
+        } else if may_be_stored {
             Some(Delivery::Unknown)
         } else {
             self.key = None;

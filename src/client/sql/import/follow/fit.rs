@@ -17,7 +17,7 @@ const SLOW_GREETING_MAX: (u64, Duration) = (3, Duration::from_secs(60));
 pub(super) struct FitWatch {
     /// Whether any line has fitted the table.
     pub(super) has_fitted: bool,
-    bad: u64,
+    bad_lines: u64,
     first_bad_at: Option<Instant>,
 }
 
@@ -25,7 +25,7 @@ impl FitWatch {
     /// Whether to give up, given the number of bad lines so far. Returns true only when that number
     /// has changed, because a silent input is no evidence.
     pub(super) fn is_hopeless(&mut self, bad: u64, now: Instant) -> bool {
-        if self.has_fitted || std::mem::replace(&mut self.bad, bad) == bad {
+        if self.has_fitted || std::mem::replace(&mut self.bad_lines, bad) == bad {
             return false;
         }
         let time = now - *self.first_bad_at.get_or_insert(now);
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_sensor_is_given_up_at_a_bad_line_and_not_in_a_pause() {
+    fn gives_up_on_slow_input_only_when_a_bad_line_arrives() {
         let (mut watch, start) = (FitWatch::default(), Instant::now());
         let verdicts = [(0, 0), (20, 100), (21, 159), (21, 900), (22, 901)]
             .map(|(bad, time)| watch.is_hopeless(bad, start + Duration::from_secs(time)));

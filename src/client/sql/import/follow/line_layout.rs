@@ -43,7 +43,7 @@ impl LineLayout {
         };
         let is_new_column = |before: &str| {
             before.starts_with(char::is_alphabetic)
-                && before.bytes().last().is_some_and(|it| self.separator == Some(it))
+                && before.bytes().last().is_some_and(|byte| self.separator == Some(byte))
         };
         !header.is_empty()
             && (header.contains(&*line)

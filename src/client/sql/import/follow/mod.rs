@@ -42,10 +42,10 @@ use std::time::{Duration, Instant};
 
 use self::bookmark::PipeBookmark;
 pub(in crate::client) use self::file::followed_tables;
-pub(super) use self::file::{from_file, is_of_file};
+pub(super) use self::file::{from_file, is_file_input};
 use self::line_layout::LineLayout;
 use self::parser::LineParser;
-use self::requests::TransactionAnswer;
+use self::requests::TransactionResult;
 use self::sender::{OnceSender, REQUEST_BYTES_MAX, REQUEST_ROWS_MAX};
 use self::table::FollowedTable;
 use super::options::ImportCommand;
@@ -61,7 +61,7 @@ use crate::util::advice::advice;
 /// How long to keep reading a pipe after concluding that none of its lines fits the table. A device
 /// may print a long boot log just before its first measurement, and lines that are not read from a
 /// pipe are lost.
-const LAST_CHANCE: Duration = Duration::from_secs(5);
+const NO_FIT_GRACE: Duration = Duration::from_secs(5);
 
 /// Stores the lines of a pipe until the pipe ends or a signal arrives.
 pub(super) fn from_pipe(
@@ -77,7 +77,7 @@ pub(super) fn from_pipe(
     let table = FollowedTable::fetch(import, session, pipe)?;
     let mut parser = LineParser::new(&table, name, LineLayout::default())?;
     let (mut sender, mut bookmark) = (OnceSender::new(&table), PipeBookmark::new(name));
-    let (mut number, mut verdict) = (0, None);
+    let (mut number, mut pending_failure) = (0, None);
     loop {
         let has_more = gather(&table, &mut input, &mut parser, &mut number);
         sender.send(session, &mut bookmark, &parser.rows)?;
@@ -90,8 +90,8 @@ pub(super) fn from_pipe(
         if pipe.is_closed() || sender.has_fitted() {
             continue;
         }
-        verdict =
-            verdict.or_else(|| Some((sender.check_fit().err()?, Instant::now() + LAST_CHANCE)));
+        pending_failure = pending_failure
+            .or_else(|| Some((sender.check_fit().err()?, Instant::now() + NO_FIT_GRACE)));
         let has_expired = |(_, deadline): &mut (Failure, Instant)| {
             if input.buffer().is_empty() {
                 !pipe.await_input(*deadline)
@@ -99,7 +99,7 @@ pub(super) fn from_pipe(
                 Instant::now() > *deadline
             }
         };
-        if let Some((failure, _)) = verdict.take_if(has_expired) {
+        if let Some((failure, _)) = pending_failure.take_if(has_expired) {
             return Err(failure);
         }
     }
@@ -108,10 +108,10 @@ pub(super) fn from_pipe(
         let trial = parser.trial()?;
         let trial: Vec<&str> = trial.iter().map(String::as_str).collect();
         if !trial.is_empty()
-            && let TransactionAnswer::Failed(_, StatementError { message: why, .. })
-            | TransactionAnswer::TooLarge(why) = requests::post(session, &trial, None)?
+            && let TransactionResult::Failed(_, StatementError { message: message, .. })
+            | TransactionResult::TooLarge(message) = requests::post(session, &trial, None)?
         {
-            return Err(Failure::refused(format!("{name}: {why}")));
+            return Err(Failure::refused(format!("{name}: {message}")));
         }
         let count = pipe.state().counts.stored;
         import.report_count(session, count);

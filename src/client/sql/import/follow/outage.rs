@@ -39,16 +39,17 @@ impl Outage {
         &mut self,
         session: &mut Session,
         pipe: &Pipe,
-        why: &Failure,
+        failure: &Failure,
     ) -> Result<(), Failure> {
         pipe.state().is_in_outage = true;
         // The usual message for an unknown outcome asks the user to check, but here the next
         // attempt does that.
-        let why = if why.status == Status::Unknown { "an answer is missing" } else { &why.text };
-        let cause: String = why.chars().filter(|letter| !letter.is_ascii_digit()).collect();
+        let message =
+            if failure.status == Status::Unknown { "an answer is missing" } else { &failure.text };
+        let cause: String = message.chars().filter(|letter| !letter.is_ascii_digit()).collect();
         if !self.reported.contains(&cause) && self.reported.len() < REPORTS_MAX {
             self.reported.push(cause);
-            terminal::print_error(format_args!("{why}; keeping the lines and trying again"));
+            terminal::print_error(format_args!("{message}; keeping the lines and trying again"));
         }
         choose_next_node(session);
         std::thread::sleep(os::backoff(PAUSES.0, PAUSES.1, self.failures));
@@ -75,7 +76,7 @@ fn choose_next_node(session: &mut Session) {
 }
 
 /// Repeats `attempt` until it succeeds or fails with an error that is not retryable.
-pub(super) fn outlast<T>(
+pub(super) fn retry<T>(
     session: &mut Session,
     pipe: &Pipe,
     mut attempt: impl FnMut(&mut Session) -> Result<T, Failure>,
@@ -83,10 +84,10 @@ pub(super) fn outlast<T>(
     let mut outage = Outage::default();
     loop {
         match attempt(session) {
-            Err(why) if why.is_retryable() => outage.wait(session, pipe, &why)?,
-            answer => {
+            Err(error) if error.is_retryable() => outage.wait(session, pipe, &error)?,
+            result => {
                 outage.end(pipe);
-                return answer;
+                return result;
             }
         }
     }

@@ -18,7 +18,7 @@ use std::path::Path;
 
 use super::inserts::{LineInsert, LineRows};
 use super::line_layout::LineLayout;
-use super::signs::SignedRow;
+use super::signs::RowContext;
 use super::table::{CsvReading, FollowedTable};
 use crate::client::failure::{Failure, Status};
 use crate::client::sql::import::csv::CsvRecord;
@@ -31,7 +31,7 @@ use crate::os::fs;
 
 /// Without a header, the separator may change until this many lines have fitted it, because the
 /// first line may be truncated or be a device's greeting.
-const SEPARATOR_PROOFS: u8 = 3;
+const SEPARATOR_CONFIRMATIONS: u8 = 3;
 
 const CHECK_COLUMNS: &str = "this line looks like a header: check that --columns still fits";
 
@@ -112,8 +112,8 @@ impl<'t> LineParser<'t> {
                 self.rows.inserts.push(LineInsert { line: number, sql, values });
                 (self.has_rows, self.assumed_header) = (true, None);
             }
-            Err(why) if why.status == Status::BadFile => self.table.pipe.leave_out(&why.text),
-            Err(why) => return Err(why),
+            Err(error) if error.status == Status::BadFile => self.table.pipe.leave_out(&error.text),
+            Err(error) => return Err(error),
         }
         Ok(())
     }
@@ -155,7 +155,7 @@ impl<'t> LineParser<'t> {
         }
         if self.is_object(line)? {
             self.json_row(line).map(Some)
-        } else if !import.no_header && self.takes_as_header(line)? {
+        } else if !import.no_header && self.handle_header(line)? {
             Ok(None)
         } else if self.layout.is_json {
             self.json_row(line).map(Some)
@@ -168,7 +168,8 @@ impl<'t> LineParser<'t> {
     /// a header where the first file had its title.
     fn skips(&mut self, line: &[u8]) -> bool {
         let (table, number) = (self.table, self.number);
-        let Some(lines) = table.import.skip_lines.as_ref().filter(|it| it.has(number)) else {
+        let Some(lines) = table.import.skip_lines.as_ref().filter(|ranges| ranges.has(number))
+        else {
             return false;
         };
         if !self.layout.skipped.is_changed(number, line) {
@@ -179,13 +180,14 @@ impl<'t> LineParser<'t> {
         let fits = |CsvReading { separator, inserts }: &CsvReading| {
             let record = table.record(line, *separator);
             // Require two filled fields, because a spreadsheet pads a title line with separators.
-            record
-                .is_some_and(|it| it.filled().count() >= it.len().clamp(1, 2) && inserts.fits(&it))
+            record.is_some_and(|record| {
+                record.filled().count() >= record.len().clamp(1, 2) && inserts.fits(&record)
+            })
         };
         let is_row = self.readings.iter().any(fits)
             || (self.layout.is_json && line.trim_ascii_start().starts_with(b"{"));
         if is_row && !lines.has(number - 1) {
-            terminal::print_error(self.bad(
+            terminal::print_error(self.bad_line(
                 "--skip-lines does not apply here: this line fits the table, and the first file \
                  had another one",
             ));
@@ -211,9 +213,9 @@ impl<'t> LineParser<'t> {
         let is_csv = has_header
             || self.rows.is_csv
             || self.table.separators(self.layout.separator).len() == 1;
-        let signs: Vec<u8> =
-            line.iter().copied().filter(|it| !it.is_ascii_whitespace()).take(2).collect();
-        match &signs[..] {
+        let prefix: Vec<u8> =
+            line.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).take(2).collect();
+        match &prefix[..] {
             _ if is_csv => Ok(false),
             b"[" | b"[{" | b"[]" | b"[[" | b"[\"" if self.number == 1 => {
                 Err(Failure::usage(format!(
@@ -221,7 +223,7 @@ impl<'t> LineParser<'t> {
                     self.rows.name
                 )))
             }
-            signs => Ok(matches!(signs, b"{\"" | b"{}")),
+            prefix => Ok(matches!(prefix, b"{\"" | b"{}")),
         }
     }
 
@@ -231,14 +233,16 @@ impl<'t> LineParser<'t> {
         self.objects.line = self.number;
         let statement = self.objects.statement(line)?;
         if let Some(number) = self.assumed_header.take() {
-            let why = "each line of JSON Lines must be one whole object";
-            self.table.pipe.leave_out(&rows::bad(&self.rows.name, number, why).text);
+            let reason = "each line of JSON Lines must be one whole object";
+            self.table.pipe.leave_out(&rows::bad_line(&self.rows.name, number, reason).text);
         }
         self.layout = LineLayout { is_json: true, ..self.layout.without_format() };
         self.readings.clear();
         if import.create && self.rows.create.is_none() {
             if self.objects.names.is_empty() {
-                return Err(self.bad("--create needs the names of the columns in the first object"));
+                return Err(
+                    self.bad_line("--create needs the names of the columns in the first object")
+                );
             }
             self.rows.create = Some(rows::create(import, &self.objects.names, ""));
         }
@@ -247,13 +251,14 @@ impl<'t> LineParser<'t> {
 
     /// Handles the line if it is the first header, a repeated header or a new header, and returns
     /// whether it was one.
-    fn takes_as_header(&mut self, line: &[u8]) -> Result<bool, Failure> {
+    fn handle_header(&mut self, line: &[u8]) -> Result<bool, Failure> {
         let (table, name) = (self.table, &self.table.import.table);
         let width = self.readings.first().map_or(0, |reading| reading.inserts.names.len());
         let has_given_names = !table.import.columns.is_empty();
-        if width > 0 && self.layout.header.as_ref().is_some_and(|it| it.as_bytes() == line) {
+        if width > 0 && self.layout.header.as_ref().is_some_and(|header| header.as_bytes() == line)
+        {
             if self.number > 1 && (has_given_names || width == 1) {
-                terminal::print_error(self.bad("this line repeats the header, and is no row"));
+                terminal::print_error(self.bad_line("this line repeats the header, and is no row"));
             }
             return Ok(true);
         }
@@ -265,39 +270,39 @@ impl<'t> LineParser<'t> {
         }
         let is_first = is_awaited || self.number == 1;
         // On line 1 the known separator is ignored, because a new file may use a different one.
-        let shown = if self.number == 1 { None } else { self.layout.separator };
-        let all = self.columns();
-        if !is_first && !table.may_be_header(line, shown, &all) {
+        let detected = if self.number == 1 { None } else { self.layout.separator };
+        let column_names = self.columns();
+        if !is_first && !table.may_be_header(line, detected, &column_names) {
             return Ok(false);
         }
         let is_cut = !is_first && self.layout.has_cut_header(line);
-        let (count, other) = match table.match_names(line, shown, &all) {
+        let (count, other) = match table.match_names(line, detected, &column_names) {
             (count, None) if is_awaited || (count > 1 && (count >= width || !is_cut)) => {
                 if has_given_names && !is_awaited {
-                    terminal::print_error(self.bad(CHECK_COLUMNS));
+                    terminal::print_error(self.bad_line(CHECK_COLUMNS));
                 }
-                return self.set_header(line, shown).map(|()| true);
+                return self.set_header(line, detected).map(|()| true);
             }
             (_, None) => return Ok(false),
             (count, Some(other)) => (count, other),
         };
-        let why = self.bad(format!("table {name} has no column named {other}")).text;
+        let message = self.bad_line(format!("table {name} has no column named {other}")).text;
         if is_awaited {
             if count > 0 {
-                return Err(Failure::refused(why));
+                return Err(Failure::refused(message));
             }
-            let text = format!("{why}, so this is no header: if none comes, give --no-header");
-            self.no_header.get_or_insert(why);
+            let text = format!("{message}, so this is no header: if none comes, give --no-header");
+            self.no_header.get_or_insert(message);
             return Err(Failure::bad_file(text));
         }
-        let is_like = width > 0 && table.is_like_header(line, shown, &all);
-        let begins_anew = is_first && count > 0 && !has_given_names && !self.is_first_row(line);
-        if !is_like && !begins_anew {
+        let is_like_header = width > 0 && table.is_like_header(line, detected, &column_names);
+        let starts_new_file = is_first && count > 0 && !has_given_names && !self.is_first_row(line);
+        if !is_like_header && !starts_new_file {
             Ok(false)
         } else if is_cut {
-            Err(self.bad("this line has a piece of the header, and is no row"))
+            Err(self.bad_line("this line has a piece of the header, and is no row"))
         } else if has_given_names {
-            Err(self.bad(CHECK_COLUMNS))
+            Err(self.bad_line(CHECK_COLUMNS))
         } else {
             Err(self.unusable_header((count > 0).then_some(other.as_str())))
         }
@@ -319,30 +324,30 @@ impl<'t> LineParser<'t> {
     /// the wrong columns. `unknown` is a name in the header that is not a column.
     fn unusable_header(&self, unknown: Option<&str>) -> Failure {
         let import = self.table.import;
-        let why = match unknown {
+        let reason = match unknown {
             Some(name) => format!("table {} has no column named {name}: add it", import.table),
             None => "a name in it is missing or repeated: correct it".to_owned(),
         };
-        let mut text = format!("this is a new header, and {why}, and start the import again");
+        let mut text = format!("this is a new header, and {reason}, and start the import again");
         if fs::is_file(Path::new(&import.file)) && !import.skipped().has(self.number) {
             let skip = import.skipped().option_with(self.number..=self.number);
             text = format!("{text}. If the line is only damaged, give {skip}");
         }
-        Failure::refused(self.bad(text).text)
+        Failure::refused(self.bad_line(text).text)
     }
 
     fn set_header(&mut self, line: &[u8], separator: Option<u8>) -> Result<(), Failure> {
         let readings = self.table.readings(line, separator)?;
         let Some(first) = readings.first() else {
-            return Err(self.bad("a header needs a different name in UTF-8 for each column"));
+            return Err(self.bad_line("a header needs a different name in UTF-8 for each column"));
         };
         let mut header = String::from_utf8_lossy(line).into_owned();
         let mut record = self.table.record(line, first.separator).unwrap_or_default();
         record.line = self.number;
         if !self.table.import.columns.is_empty()
-            && let Some(doubt) = first.inserts.header_warning(&self.rows.name, &record)
+            && let Some(warning) = first.inserts.header_warning(&self.rows.name, &record)
         {
-            terminal::warn(doubt);
+            terminal::warn(warning);
             if first.inserts.first_value(&record).is_some() {
                 header.clear();
             }
@@ -376,17 +381,20 @@ impl<'t> LineParser<'t> {
             [(separator, record)] => {
                 self.layout.separator = Some(*separator);
                 if self.table.import.no_header {
-                    self.layout.proofs_missing = SEPARATOR_PROOFS - 1;
+                    self.layout.proofs_missing = SEPARATOR_CONFIRMATIONS - 1;
                 }
                 self.layout.is_spaced |= self.table.import.no_header;
                 self.layout.is_spaced &= record.is_spaced();
                 self.readings.retain(|reading| reading.separator == *separator);
             }
-            [(one, _), (other, _), ..] => {
-                let [one, other] = [one, other].map(|sign| {
-                    SEPARATORS.iter().find(|(it, _)| it == sign).map_or("", |(_, name)| *name)
+            [(first, _), (second, _), ..] => {
+                let [first, second] = [first, second].map(|separator| {
+                    SEPARATORS
+                        .iter()
+                        .find(|(candidate, _)| candidate == separator)
+                        .map_or("", |(_, name)| *name)
                 });
-                return Err(Failure::usage(self.bad(AmbiguousSeparator(one, other)).text));
+                return Err(Failure::usage(self.bad_line(AmbiguousSeparator(first, second)).text));
             }
         }
         Ok(())
@@ -400,14 +408,14 @@ impl<'t> LineParser<'t> {
             return Ok(());
         }
         let earlier = std::mem::replace(&mut self.readings, self.table.readings(b"", None)?);
-        let has_rival = self.fitting(line).len() == 1;
-        self.layout.proofs_missing += u8::from(has_rival);
-        if self.layout.proofs_missing <= SEPARATOR_PROOFS {
+        let fits_other = self.fitting(line).len() == 1;
+        self.layout.proofs_missing += u8::from(fits_other);
+        if self.layout.proofs_missing <= SEPARATOR_CONFIRMATIONS {
             self.readings = earlier;
             return Ok(());
         }
-        let why = "this line has another separator than the first rows, which may be wrong";
-        terminal::print_error(self.bad(why));
+        let warning = "this line has another separator than the first rows, which may be wrong";
+        terminal::print_error(self.bad_line(warning));
         self.decide_separator(line)
     }
 
@@ -422,14 +430,16 @@ impl<'t> LineParser<'t> {
             self.review_separator(line)?;
         }
         let (table, import, number) = (self.table, self.table.import, self.number);
-        let parse = |it: &CsvReading| CsvRecord::of_line(line, table.dialect(it.separator, number));
-        let as_wide = self.readings.iter().enumerate().find_map(|(index, reading)| {
+        let parse = |reading: &CsvReading| {
+            CsvRecord::from_line(line, table.dialect(reading.separator, number))
+        };
+        let matching_width = self.readings.iter().enumerate().find_map(|(index, reading)| {
             let record = parse(reading).ok()?;
             (reading.inserts.width == Some(record.len())).then_some((index, record))
         });
-        let (index, record) = match as_wide {
-            Some(found) => found,
-            None => (0, parse(&self.readings[0]).map_err(|why| self.bad(why))?),
+        let (index, record) = match matching_width {
+            Some(matched) => matched,
+            None => (0, parse(&self.readings[0]).map_err(|error| self.bad_line(error))?),
         };
         let (inserts, name) = (&mut self.readings[index].inserts, &self.rows.name);
         let is_empty = record.is_empty() || (record.is_blank() && inserts.width == Some(1));
@@ -446,7 +456,8 @@ impl<'t> LineParser<'t> {
             inserts.sums.add(&record);
         }
         inserts.is_spaced = self.layout.is_spaced && !import.tsv;
-        let row = SignedRow { table, input: name, reading: &self.readings[index], record: &record };
+        let row =
+            RowContext { table, input: name, reading: &self.readings[index], record: &record };
         let new_sample = || {
             let lines = if number > self.sampled.get() { sample() } else { return Vec::new() };
             self.sampled.set(number + lines.split(|byte| *byte == b'\n').skip(1).count() as u64);
@@ -454,8 +465,9 @@ impl<'t> LineParser<'t> {
         };
         let signs = self.layout.signs.choose(row, &new_sample);
         let inserts = &mut self.readings[index].inserts;
-        inserts.types.signs = signs.map_err(|error| rows::bad(name, number, error))?;
-        let statement = inserts.statement(&record).map_err(|why| rows::bad(name, number, why))?;
+        inserts.types.signs = signs.map_err(|error| rows::bad_line(name, number, error))?;
+        let statement =
+            inserts.statement(&record).map_err(|error| rows::bad_line(name, number, error))?;
         table.check_row(name, &record, &inserts.names)?;
         if import.create && self.rows.create.is_none() {
             self.rows.create = Some(rows::create(import, &inserts.names, " TEXT"));
@@ -466,7 +478,7 @@ impl<'t> LineParser<'t> {
         Ok(Some(statement))
     }
 
-    fn bad(&self, why: impl std::fmt::Display) -> Failure {
-        rows::bad(&self.rows.name, self.number, why)
+    fn bad_line(&self, reason: impl std::fmt::Display) -> Failure {
+        rows::bad_line(&self.rows.name, self.number, reason)
     }
 }

@@ -27,7 +27,7 @@ const NO_SPACE: u16 = 507;
 const NO_KEYS: &str = "--follow needs Quorlite 0.4.0 or later, on the node and on its leader: \
                        upgrade them, or import with --batch";
 
-pub(super) enum TransactionAnswer {
+pub(super) enum TransactionResult {
     Committed,
     /// The statement with this index has failed.
     Failed(usize, StatementError),
@@ -41,7 +41,7 @@ pub(super) fn post(
     session: &mut Session,
     statements: &[&str],
     key: Option<String>,
-) -> Result<TransactionAnswer, Failure> {
+) -> Result<TransactionResult, Failure> {
     let mut batch = SqlBatch::default();
     for sql in statements {
         batch.push(sql, "", 1);
@@ -54,15 +54,18 @@ pub(super) fn post(
     if header.is_some() && response.lacks_route() {
         return Err(Failure::refused(NO_KEYS));
     }
-    let received = match (response.status, ResponseBody::of(response, SideEffect::Some)) {
-        (TOO_LARGE, Err(why)) => return Ok(TransactionAnswer::TooLarge(why.text)),
-        (NO_SPACE, Err(why)) if !why.is_retryable() => return Err(Failure::not_ready(why.text)),
+    let received = match (response.status, ResponseBody::from_response(response, SideEffect::Some))
+    {
+        (TOO_LARGE, Err(error)) => return Ok(TransactionResult::TooLarge(error.text)),
+        (NO_SPACE, Err(error)) if !error.is_retryable() => {
+            return Err(Failure::not_ready(error.text));
+        }
         (_, received) => received?,
     };
     match received.results_of(statements.len())?.error() {
-        None => Ok(TransactionAnswer::Committed),
-        Some((_, why)) if why.cause == Some(SqlCause::Full) => Err(Failure::not_ready(why)),
-        Some((index, why)) => Ok(TransactionAnswer::Failed(index, why.clone())),
+        None => Ok(TransactionResult::Committed),
+        Some((_, error)) if error.cause == Some(SqlCause::Full) => Err(Failure::not_ready(error)),
+        Some((index, error)) => Ok(TransactionResult::Failed(index, error.clone())),
     }
 }
 
@@ -76,12 +79,12 @@ pub(super) fn query<const N: usize>(
     batch.push(sql, "", 1);
     let body = batch.into_body();
     let call = ClientCall::post("db/query?codes", CallBody::Json(&body), SideEffect::None);
-    let received = ResponseBody::of(send(session, call)?, SideEffect::None)?;
+    let received = ResponseBody::from_response(send(session, call)?, SideEffect::None)?;
     let results = received.results_of(1)?;
-    if let Some((_, why)) = results.error()
-        && why.cause != Some(SqlCause::NoTable)
+    if let Some((_, error)) = results.error()
+        && error.cause != Some(SqlCause::NoTable)
     {
-        return Err(Failure::refused(why));
+        return Err(Failure::refused(error));
     }
     let rows = results.rows().flat_map(|rows| rows.values.iter()).map(|row| {
         let texts = row.iter().filter_map(|raw| serde_json::from_str(raw.get()).ok());
@@ -105,10 +108,12 @@ pub(super) fn add_record(session: &mut Session, key: &str, values: &str) -> Resu
     // First send a request with an idempotency key, because that makes the server create the table
     // and remove expired rows from it.
     for (sql, request_key) in [(IMPORT_START, Some(os::random_name())), (insert.as_str(), None)] {
-        if let TransactionAnswer::Failed(_, StatementError { message: why, .. })
-        | TransactionAnswer::TooLarge(why) = post(session, &[sql], request_key)?
+        if let TransactionResult::Failed(_, StatementError { message: message, .. })
+        | TransactionResult::TooLarge(message) = post(session, &[sql], request_key)?
         {
-            return Err(Failure::refused(format!("cannot note the progress in {PLAIN}: {why}")));
+            return Err(Failure::refused(format!(
+                "cannot note the progress in {PLAIN}: {message}"
+            )));
         }
     }
     Ok(())
@@ -124,10 +129,10 @@ pub(super) fn require_record(key: &str, condition: &str) -> String {
 /// Returns a statement that applies `assignments` to the record, and a second statement that renews
 /// the record if that is due.
 pub(super) fn change_record(key: &str, assignments: &str) -> [String; 2] {
-    let own = format!("WHERE user = '' AND key = '{key}'");
+    let filter = format!("WHERE user = '' AND key = '{key}'");
     let renewal = format!(
-        "UPDATE {PLAIN} SET at = unixepoch(), place = (SELECT max(place) + 1 FROM {PLAIN}) {own} \
+        "UPDATE {PLAIN} SET at = unixepoch(), place = (SELECT max(place) + 1 FROM {PLAIN}) {filter} \
          AND abs(unixepoch() - at) > {RENEWAL_SECONDS}"
     );
-    [format!("UPDATE {PLAIN} SET {assignments} {own}"), renewal]
+    [format!("UPDATE {PLAIN} SET {assignments} {filter}"), renewal]
 }

@@ -14,7 +14,7 @@ use std::time::Instant;
 use super::fit::FitWatch;
 use super::inserts::{LineInsert, LineRows, MissingColumns};
 use super::outage::Outage;
-use super::requests::{TransactionAnswer, post};
+use super::requests::{TransactionResult, post};
 use super::table::FollowedTable;
 use crate::client::failure::{Failure, Status};
 use crate::client::results::StatementError;
@@ -44,7 +44,7 @@ pub(super) trait ProgressRecord {
     /// Interprets the failure of the guard with index `guard`. `may_be_stored` is true if an
     /// earlier attempt for these lines has an unknown outcome. Returns `None` if the request should
     /// be sent again.
-    fn explain(&mut self, guard: usize, is_in_doubt: bool) -> Option<Delivery>;
+    fn explain(&mut self, guard: usize, may_be_stored: bool) -> Option<Delivery>;
 
     /// Records that the latest request, which ends with `line`, is stored.
     fn advance(&mut self, line: u64);
@@ -113,11 +113,11 @@ impl<'t> OnceSender<'t> {
                     parts.extend([late, early]);
                     continue;
                 }
-                Delivery::BadRow(why) => {
+                Delivery::BadRow(reason) => {
                     // A duplicate counts as fitting the table, because a writer may begin by
                     // repeating all its old lines and rely on a unique column to reject them.
-                    self.fit.has_fitted |= why.starts_with("UNIQUE constraint failed");
-                    self.pipe.leave_out(&format!("{name}:{last}: {why}: {sql}"));
+                    self.fit.has_fitted |= reason.starts_with("UNIQUE constraint failed");
+                    self.pipe.leave_out(&format!("{name}:{last}: {reason}: {sql}"));
                     0
                 }
                 Delivery::Unknown => {
@@ -169,7 +169,7 @@ impl<'t> OnceSender<'t> {
         let mut outage = Outage::default();
         loop {
             self.pipe.check_grace()?;
-            let is_in_doubt = self.pipe.state().counts.in_doubt >= inserts[0].line;
+            let may_be_stored = self.pipe.state().counts.unconfirmed >= inserts[0].line;
             let has_worked = self.pipe.state().counts.stored > 0;
             match self.attempt(session, record, rows, inserts) {
                 Ok(None) => {}
@@ -177,13 +177,13 @@ impl<'t> OnceSender<'t> {
                     outage.end(self.pipe);
                     return Ok(delivery);
                 }
-                Err(why) if why.is_killed() => return Err(why),
+                Err(error) if error.is_killed() => return Err(error),
                 // A refusal at the start is a mistake in the command. After a later refusal the
                 // import waits, because the operator can fix the cause.
-                Err(why) if why.is_retryable() || has_worked || is_in_doubt => {
-                    outage.wait(session, self.pipe, &why)?;
+                Err(error) if error.is_retryable() || has_worked || may_be_stored => {
+                    outage.wait(session, self.pipe, &error)?;
                 }
-                Err(why) => return Err(why),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -204,36 +204,36 @@ impl<'t> OnceSender<'t> {
         let sql: Vec<_> = inserts.iter().map(|insert| self.missing.statement(insert)).collect();
         statements.extend(sql.iter().map(|sql| &**sql));
 
-        let earlier_doubt = self.pipe.state().counts.in_doubt;
-        self.pipe.state().counts.in_doubt = earlier_doubt.max(last);
-        let answer = post(session, &statements, None);
-        self.pipe.state().counts.in_doubt = match &answer {
-            Err(Failure { status: Status::Unknown, .. }) => earlier_doubt.max(last),
+        let earlier_unconfirmed = self.pipe.state().counts.unconfirmed;
+        self.pipe.state().counts.unconfirmed = earlier_unconfirmed.max(last);
+        let result = post(session, &statements, None);
+        self.pipe.state().counts.unconfirmed = match &result {
+            Err(Failure { status: Status::Unknown, .. }) => earlier_unconfirmed.max(last),
             // The guards passed, which shows that no earlier attempt was stored.
-            Ok(TransactionAnswer::Failed(index, _)) if *index >= guards.len() => 0,
-            _ => earlier_doubt,
+            Ok(TransactionResult::Failed(index, _)) if *index >= guards.len() => 0,
+            _ => earlier_unconfirmed,
         };
-        let (index, why) = match answer? {
-            TransactionAnswer::Committed => {
+        let (index, error) = match result? {
+            TransactionResult::Committed => {
                 self.has_table = true;
                 return Ok(Some(Delivery::Stored));
             }
-            TransactionAnswer::TooLarge(why) => return Ok(Some(Delivery::BadRow(why))),
-            TransactionAnswer::Failed(index, why) => (index, why),
+            TransactionResult::TooLarge(message) => return Ok(Some(Delivery::BadRow(message))),
+            TransactionResult::Failed(index, error) => (index, error),
         };
-        let is_guard = why.cause == Some(SqlCause::NotNull) && index < guards.len();
-        if is_guard || (index == 0 && why.cause == Some(SqlCause::NoTable)) {
-            Ok(record.explain(index, earlier_doubt >= first))
-        } else if why.cause == Some(SqlCause::NoInsertColumn)
+        let is_guard = error.cause == Some(SqlCause::NotNull) && index < guards.len();
+        if is_guard || (index == 0 && error.cause == Some(SqlCause::NoTable)) {
+            Ok(record.explain(index, earlier_unconfirmed >= first))
+        } else if error.cause == Some(SqlCause::NoInsertColumn)
             && index >= first_row
-            && self.missing.learn(&inserts[index - first_row], &why.message)
+            && self.missing.learn(&inserts[index - first_row], &error.message)
         {
             Ok(None)
-        } else if index < first_row || concerns_all_rows(&why, rows) {
+        } else if index < first_row || concerns_all_rows(&error, rows) {
             self.has_table = false;
-            Err(Failure::refused(why.message))
+            Err(Failure::refused(error.message))
         } else {
-            Ok(Some(Delivery::BadRow(why.message)))
+            Ok(Some(Delivery::BadRow(error.message)))
         }
     }
 }

@@ -56,7 +56,7 @@ enum AssumedSign {
 
 /// A CSV row, and the context that is needed to choose the decimal separators of its numbers.
 #[derive(Clone, Copy)]
-pub(super) struct SignedRow<'r> {
+pub(super) struct RowContext<'r> {
     pub(super) table: &'r FollowedTable<'r>,
     /// The name of the input for messages.
     pub(super) input: &'r str,
@@ -72,7 +72,7 @@ struct RowNumber<'r> {
     hint: SeparatorHint,
 }
 
-impl<'r> SignedRow<'r> {
+impl<'r> RowContext<'r> {
     /// Returns the numbers that contain a point or a comma, or nothing if the row has the wrong
     /// number of fields.
     fn numbers(self) -> Vec<RowNumber<'r>> {
@@ -101,7 +101,7 @@ impl DecimalSigns {
     /// row, and is only called if they are needed.
     pub(super) fn choose(
         &mut self,
-        row: SignedRow<'_>,
+        row: RowContext<'_>,
         sample: &dyn Fn() -> Vec<u8>,
     ) -> Result<Vec<Option<Decimal>>, BadNumber> {
         if row.table.fixed_decimal(row.reading.separator).is_some() {
@@ -110,12 +110,12 @@ impl DecimalSigns {
         let numbers = row.numbers();
         self.count(&numbers);
         self.check_assumption(row, &numbers);
-        let is_open = |number: &RowNumber<'_>| {
+        let is_undecided = |number: &RowNumber<'_>| {
             !matches!(number.hint, SeparatorHint::Decimal(_))
                 && (!self.leads.contains_key(number.column)
                     || self.majority(number.column).is_none())
         };
-        if self.assumed == AssumedSign::Nothing && numbers.iter().any(is_open) {
+        if self.assumed == AssumedSign::Nothing && numbers.iter().any(is_undecided) {
             self.count_sample(row, &numbers, &sample());
         }
         let mut signs = vec![None; row.record.len()];
@@ -127,7 +127,7 @@ impl DecimalSigns {
 
     /// Warns if decimal commas appear after numbers like `1.234` were stored as fractions. Drops
     /// the assumption of a decimal point after several decimal commas in a row.
-    fn check_assumption(&mut self, row: SignedRow<'_>, numbers: &[RowNumber<'_>]) {
+    fn check_assumption(&mut self, row: RowContext<'_>, numbers: &[RowNumber<'_>]) {
         if self.assumed != AssumedSign::Point {
             return;
         }
@@ -135,7 +135,7 @@ impl DecimalSigns {
             let Some(lead) = self.leads.get_mut(number.column).filter(|lead| **lead < 0) else {
                 continue;
             };
-            if number.hint == SeparatorHint::PointInDoubt {
+            if number.hint == SeparatorHint::AmbiguousPoint {
                 *lead = 0;
                 continue;
             }
@@ -164,9 +164,9 @@ impl DecimalSigns {
 
     /// Counts the votes in `sample`, the lines after the row. The row's own `numbers` have been
     /// counted already.
-    fn count_sample(&mut self, row: SignedRow<'_>, numbers: &[RowNumber<'_>], sample: &[u8]) {
+    fn count_sample(&mut self, row: RowContext<'_>, numbers: &[RowNumber<'_>], sample: &[u8]) {
         let before = self.leads.clone();
-        let (mut clear, mut ambiguous) = (0, 0);
+        let (mut unambiguous, mut ambiguous) = (0, 0);
         let skipped = row.table.import.skipped();
         let lines = sample.split_inclusive(|byte| *byte == b'\n');
         for (line, number) in lines.zip(row.record.line + 1..) {
@@ -174,15 +174,15 @@ impl DecimalSigns {
                 && !skipped.has(number)
                 && let Some(record) = row.table.record(line, row.reading.separator)
             {
-                let numbers = SignedRow { record: &record, ..row }.numbers();
-                let is_clear =
+                let numbers = RowContext { record: &record, ..row }.numbers();
+                let is_unambiguous =
                     |number: &RowNumber<'_>| matches!(number.hint, SeparatorHint::Decimal(_));
-                clear += usize::from(numbers.iter().any(is_clear));
-                ambiguous += usize::from(!numbers.iter().all(is_clear));
+                unambiguous += usize::from(numbers.iter().any(is_unambiguous));
+                ambiguous += usize::from(!numbers.iter().all(is_unambiguous));
                 self.count(&numbers);
             }
         }
-        if clear == 1 && ambiguous > DECIDED_BY_ONE_MAX {
+        if unambiguous == 1 && ambiguous > DECIDED_BY_ONE_MAX {
             self.leads = before;
         }
         // An entry also records that the column has been sampled.
@@ -206,11 +206,11 @@ impl DecimalSigns {
 
     /// Returns the decimal separator for one number. Fails if the number is ambiguous and no
     /// assumption may be made.
-    fn sign(&mut self, row: SignedRow<'_>, number: &RowNumber<'_>) -> Result<Decimal, BadNumber> {
+    fn sign(&mut self, row: RowContext<'_>, number: &RowNumber<'_>) -> Result<Decimal, BadNumber> {
         let (written, assumption) = match number.hint {
             SeparatorHint::Decimal(sign) => return Ok(sign),
-            SeparatorHint::CommaInDoubt => (Decimal::Comma, AssumedSign::Comma),
-            SeparatorHint::PointInDoubt | SeparatorHint::Nothing => {
+            SeparatorHint::AmbiguousComma => (Decimal::Comma, AssumedSign::Comma),
+            SeparatorHint::AmbiguousPoint | SeparatorHint::Nothing => {
                 (Decimal::Point, AssumedSign::Point)
             }
         };
@@ -224,7 +224,7 @@ impl DecimalSigns {
         }
         let may_assume = written == Decimal::Point || row.reading.separator == b';';
         if self.assumed != AssumedSign::Nothing || !may_assume {
-            return Err(BadNumber::InDoubt(number.text.into()));
+            return Err(BadNumber::Ambiguous(number.text.into()));
         }
         row.warn(number, "may have decimals or thousands, and is read with decimals");
         self.assumed = assumption;

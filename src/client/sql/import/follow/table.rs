@@ -35,7 +35,7 @@ pub(super) struct FollowedTable<'i> {
     /// The INTEGER PRIMARY KEY, which SQLite can fill itself.
     id: Option<String>,
     /// The error that prevented reading the table's columns. It is cleared by the first row.
-    unread: Cell<Option<Failure>>,
+    schema_error: Cell<Option<Failure>>,
     /// Whether any row has arrived without a field for the id (index 0), and with one (index 1).
     id_uses: Cell<[bool; 2]>,
     /// The kinds of notes that `report_new_notes` has reported.
@@ -58,21 +58,26 @@ impl<'i> FollowedTable<'i> {
     ) -> Result<Self, Failure> {
         let table = literal::literal_of(import.table.as_str());
         let sql = format!("SELECT name, type, '' || pk FROM pragma_table_info({table})");
-        let (rows, unread) =
-            match outage::outlast(session, pipe, |it| requests::query::<3>(it, &sql)) {
+        let (rows, schema_error) =
+            match outage::retry(session, pipe, |session| requests::query::<3>(session, &sql)) {
                 Ok(rows) => (rows, None),
-                Err(why) if why.status == Status::Interrupted => return Err(why),
-                Err(why) => (Vec::new(), Some(why)),
+                Err(error) if error.status == Status::Interrupted => return Err(error),
+                Err(error) => (Vec::new(), Some(error)),
             };
-        let id = match rows.iter().filter(|[.., place]| place != "0").collect::<Vec<_>>()[..] {
+        let id = match rows
+            .iter()
+            .filter(|[.., key_position]| key_position != "0")
+            .collect::<Vec<_>>()[..]
+        {
             [[name, declared, _]] if declared.eq_ignore_ascii_case("INTEGER") => Some(name.clone()),
             _ => None,
         };
         let columns: Vec<_> =
             rows.into_iter().map(|[name, declared, _]| (name, declared)).collect();
-        let stamp = import.stamp.as_ref().map(|it| ArrivalStamp::new(it, &columns)).transpose()?;
+        let stamp =
+            import.stamp.as_ref().map(|column| ArrivalStamp::new(column, &columns)).transpose()?;
         let mut types = ValueConverter::new(NumberParser::new(None, true), import.misfits);
-        types.set_columns(unread.is_none().then_some(&columns[..]));
+        types.set_columns(schema_error.is_none().then_some(&columns[..]));
         let (id_uses, reported, has_reported_thousands) = Default::default();
         Ok(Self {
             import,
@@ -80,7 +85,7 @@ impl<'i> FollowedTable<'i> {
             types,
             stamp,
             id,
-            unread: Cell::new(unread),
+            schema_error: Cell::new(schema_error),
             id_uses,
             reported,
             has_reported_thousands,
@@ -89,9 +94,12 @@ impl<'i> FollowedTable<'i> {
 
     /// Returns the possible separators: the one from the options, or else `detected`, or else all
     /// candidates.
-    pub(super) fn separators(&self, shown: Option<u8>) -> Vec<u8> {
-        let known = self.import.separator.or(self.import.tsv.then_some(b'\t')).or(shown);
-        known.map_or_else(|| SEPARATORS.map(|(it, _)| it).to_vec(), |it| vec![it])
+    pub(super) fn separators(&self, detected: Option<u8>) -> Vec<u8> {
+        let known = self.import.separator.or(self.import.tsv.then_some(b'\t')).or(detected);
+        known.map_or_else(
+            || SEPARATORS.map(|(separator, _)| separator).to_vec(),
+            |separator| vec![separator],
+        )
     }
 
     /// The decimal sign, if an option or the separator leaves no choice.
@@ -104,7 +112,7 @@ impl<'i> FollowedTable<'i> {
     }
 
     pub(super) fn record(&self, line: &[u8], separator: u8) -> Option<CsvRecord> {
-        CsvRecord::of_line(line, self.dialect(separator, 0)).ok()
+        CsvRecord::from_line(line, self.dialect(separator, 0)).ok()
     }
 
     /// Parses `line` as a header, using the separator that matches `column_names` best. Returns the
@@ -112,13 +120,13 @@ impl<'i> FollowedTable<'i> {
     pub(super) fn match_names(
         &self,
         line: &[u8],
-        shown: Option<u8>,
-        all: &[&str],
+        detected: Option<u8>,
+        column_names: &[&str],
     ) -> (usize, Option<String>) {
-        let matches = self.separators(shown).into_iter().filter_map(|separator| {
+        let matches = self.separators(detected).into_iter().filter_map(|separator| {
             let names = columns::names(&self.record(line, separator)?).ok()?;
             let (known, others): (Vec<_>, Vec<_>) =
-                names.into_iter().partition(|name| columns::is_column(name, all));
+                names.into_iter().partition(|name| columns::is_column(name, column_names));
             Some((known.len(), others.into_iter().next()))
         });
         let best = matches.rev().max_by_key(|(count, other)| (other.is_none(), *count));
@@ -127,34 +135,50 @@ impl<'i> FollowedTable<'i> {
 
     /// Whether two fields each begin with the same letter as some column. This cheap test avoids
     /// `match_names` for most rows.
-    pub(super) fn may_be_header(&self, line: &[u8], shown: Option<u8>, all: &[&str]) -> bool {
+    pub(super) fn may_be_header(
+        &self,
+        line: &[u8],
+        detected: Option<u8>,
+        column_names: &[&str],
+    ) -> bool {
         let first = |text: &[u8]| {
-            text.iter().find(|it| it.is_ascii_alphanumeric()).map(u8::to_ascii_lowercase)
+            text.iter().find(|byte| byte.is_ascii_alphanumeric()).map(u8::to_ascii_lowercase)
         };
-        let separators = self.separators(shown);
-        let mut fields = line.split(|sign| separators.contains(sign)).map(first);
-        let mut has_next = || fields.any(|it| all.iter().any(|name| first(name.as_bytes()) == it));
+        let separators = self.separators(detected);
+        let mut fields = line.split(|byte| separators.contains(byte)).map(first);
+        let mut has_next = || {
+            fields.any(|initial| column_names.iter().any(|name| first(name.as_bytes()) == initial))
+        };
         has_next() && has_next()
     }
 
     /// Whether the line looks like a header: at least two fields, and at least half of all, are the
     /// names of different columns. No other field may begin with a digit, because a row that
     /// contains such words also has a time or a number.
-    pub(super) fn is_like_header(&self, line: &[u8], shown: Option<u8>, all: &[&str]) -> bool {
-        let mut records = self.separators(shown).into_iter().filter_map(|it| self.record(line, it));
+    pub(super) fn is_like_header(
+        &self,
+        line: &[u8],
+        detected: Option<u8>,
+        column_names: &[&str],
+    ) -> bool {
+        let mut records = self
+            .separators(detected)
+            .into_iter()
+            .filter_map(|separator| self.record(line, separator));
         records.any(|record| {
             // Count only fields with a letter, because a column may be called `1` and a row may
             // hold that number.
             let words = record.texts().filter(|(_, text)| text.contains(char::is_alphabetic));
-            let named: BTreeSet<&str> =
-                words.filter_map(|(_, text)| columns::find_column(text.trim(), all)).collect();
+            let matched: BTreeSet<&str> = words
+                .filter_map(|(_, text)| columns::find_column(text.trim(), column_names))
+                .collect();
             let is_value = |text: &str| {
                 text.starts_with(|first: char| first.is_ascii_digit())
-                    && !columns::is_column(text, all)
+                    && !columns::is_column(text, column_names)
             };
             !record.texts().any(|(_, text)| is_value(text.trim()))
-                && named.len() > 1
-                && named.len() * 2 >= record.filled().count()
+                && matched.len() > 1
+                && matched.len() * 2 >= record.filled().count()
         })
     }
 
@@ -163,52 +187,59 @@ impl<'i> FollowedTable<'i> {
     pub(super) fn readings(
         &self,
         header: &[u8],
-        shown: Option<u8>,
+        detected: Option<u8>,
     ) -> Result<Vec<CsvReading>, Failure> {
         let (given, all) = (&self.import.columns, self.types.names());
         // Each candidate has a rank, and only those that suit the header best are kept.
-        let mut ways = Vec::new();
-        for separator in self.separators(shown) {
+        let mut candidates = Vec::new();
+        for separator in self.separators(detected) {
             let record = self.record(header, separator).unwrap_or_default();
             if !given.is_empty() {
-                ways.push((
+                candidates.push((
                     (record.len() == given.len(), false),
                     separator,
                     given.clone(),
                     given.len(),
                 ));
             } else if self.import.no_header {
-                for names in self.own_orders()? {
+                for names in self.headerless_column_lists()? {
                     let width = names.len();
-                    ways.push(((true, true), separator, names, width));
+                    candidates.push(((true, true), separator, names, width));
                 }
             } else if let Ok(names) = columns::names(&record)
                 && !names.is_empty()
             {
                 let are_known = names.iter().all(|name| columns::is_column(name, &all));
-                ways.push(((are_known, record.len() > 1), separator, names, record.len()));
+                candidates.push(((are_known, record.len() > 1), separator, names, record.len()));
             }
         }
-        let best = ways.iter().map(|(rank, ..)| *rank).max();
-        let first = self.separators(shown)[0];
+        let best = candidates.iter().map(|(rank, ..)| *rank).max();
+        let first = self.separators(detected)[0];
         // With a single column, there is no reason to consider any separator but the default.
-        let has_first = ways.iter().any(|(rank, it, ..)| Some(*rank) == best && *it == first);
-        ways.retain(|(rank, it, _, width)| {
-            Some(*rank) == best && (*width > 1 || *it == first || !has_first)
+        let has_first = candidates
+            .iter()
+            .any(|(rank, separator, ..)| Some(*rank) == best && *separator == first);
+        candidates.retain(|(rank, separator, _, width)| {
+            Some(*rank) == best && (*width > 1 || *separator == first || !has_first)
         });
-        ways.iter()
+        candidates
+            .iter()
             .map(|(_, separator, names, width)| self.reading(*separator, names, *width))
             .collect()
     }
 
     /// Returns the possible column lists for a line without a header: the table's columns without
     /// the INTEGER PRIMARY KEY, and with it.
-    fn own_orders(&self) -> Result<Vec<Vec<String>>, Failure> {
+    fn headerless_column_lists(&self) -> Result<Vec<Vec<String>>, Failure> {
         let mut all: Vec<String> = self.types.names().into_iter().map(str::to_owned).collect();
         all.retain(|name| self.stamp.as_ref().is_none_or(|stamp| stamp.column != *name));
         if all.is_empty() {
-            let unread = "without a table that it can read, --follow";
-            return Err(record::names_needed(if self.import.create { "--create" } else { unread }));
+            let context = "without a table that it can read, --follow";
+            return Err(record::names_needed(if self.import.create {
+                "--create"
+            } else {
+                context
+            }));
         }
         let mut others = all.clone();
         others.retain(|name| Some(name) != self.id.as_ref());
@@ -223,10 +254,10 @@ impl<'i> FollowedTable<'i> {
     ) -> Result<CsvReading, Failure> {
         let mut inserts = CsvInserts::new(self.import, self.types.clone());
         inserts.types.numbers = NumberParser::new(self.fixed_decimal(separator), true);
-        (inserts.names, inserts.width) = (inserts.types.choose(names), Some(width));
+        (inserts.names, inserts.width) = (inserts.types.map_fields(names), Some(width));
         let mut names = inserts.names.clone();
         if let Some(stamp) = &self.stamp {
-            stamp.push_name(&mut names).map_err(|why| Failure::usage(why.to_string()))?;
+            stamp.push_name(&mut names).map_err(|error| Failure::usage(error.to_string()))?;
         }
         inserts.head = insert_head(&self.import.table, &names);
         Ok(CsvReading { separator, inserts })
@@ -240,10 +271,12 @@ impl<'i> FollowedTable<'i> {
         row: &CsvRecord,
         names: &[String],
     ) -> Result<(), Failure> {
-        if let Some(unread) = self.unread.take()
-            && row.fields().any(|(it, _)| numbers::needs_conversion(it, self.import.decimal, true))
+        if let Some(schema_error) = self.schema_error.take()
+            && row
+                .fields()
+                .any(|(field, _)| numbers::needs_conversion(field, self.import.decimal, true))
         {
-            return Err(record::types_needed(&unread));
+            return Err(record::types_needed(&schema_error));
         }
         let (Some(id), true) = (&self.id, self.import.no_header) else { return Ok(()) };
         let mut uses = self.id_uses.get();

@@ -27,19 +27,21 @@ const EXTENSIONS: [&str; 5] = [".db", ".db3", ".s3db", ".sqlite", ".sqlite3"];
 /// absolute and free of symbolic links. The directory in which the script was started and the home
 /// directory never count as temporary.
 pub(super) fn is_from_mktemp(path: &Path, script: Option<&CallingScript>) -> bool {
-    let real = |folder: Option<PathBuf>| folder.and_then(|it| fs::canonicalize(it).ok());
+    let real = |dir: Option<PathBuf>| dir.and_then(|path| fs::canonicalize(path).ok());
     let home = real(env::var_os("HOME").map(PathBuf::from));
-    let first = real(script.and_then(CallingScript::first_folder));
+    let start_dir = real(script.and_then(CallingScript::initial_dir));
     let text =
         LazyCell::new(|| script.into_iter().flat_map(CallingScript::texts).collect::<String>());
     let current = env::current_dir().ok();
-    let temporary = real(Some(env::temp_dir())).filter(|it| Some(it) != home.as_ref());
+    let temporary = real(Some(env::temp_dir())).filter(|path| Some(path) != home.as_ref());
     let age = script.map_or(Duration::MAX, CallingScript::session_age);
-    let mut candidates = path.ancestors().take_while(|it| !holds(it, &home) && !holds(it, &first));
+    let mut candidates = path
+        .ancestors()
+        .take_while(|path| !is_ancestor(path, &home) && !is_ancestor(path, &start_dir));
     candidates.any(|entry| {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
         let is_temporary = entry.parent() == temporary.as_deref();
-        let is_derived = EXTENSIONS.iter().any(|it| name.contains(&format!("{it}.")));
+        let is_derived = EXTENSIONS.iter().any(|extension| name.contains(&format!("{extension}.")));
         let is_spelled = || text.contains(&*name);
         let is_from_template = if entry == path && !fs::is_present(entry) {
             // After `mktemp -u` or `rm` the file does not exist, so only its name can be examined.
@@ -51,12 +53,12 @@ pub(super) fn is_from_mktemp(path: &Path, script: Option<&CallingScript>) -> boo
         // The current directory is excluded like the starting directory, unless the script uses
         // `mktemp` and may thus have changed into its temporary directory.
         has_default_name(&name)
-            || is_from_template && (!holds(entry, &current) || text.contains("mktemp"))
+            || is_from_template && (!is_ancestor(entry, &current) || text.contains("mktemp"))
     })
 }
 
-fn holds(folder: &Path, inner: &Option<PathBuf>) -> bool {
-    inner.as_ref().is_some_and(|it| it.starts_with(folder))
+fn is_ancestor(dir: &Path, inner: &Option<PathBuf>) -> bool {
+    inner.as_ref().is_some_and(|path| path.starts_with(dir))
 }
 
 /// GNU's `mktemp` appends ten characters to `tmp.`, and that of BusyBox six.
@@ -70,11 +72,11 @@ fn has_default_name(name: &str) -> bool {
 /// same length in the script's `text` counts too. A date is not random.
 fn has_random_suffix(name: &str, text: &str) -> bool {
     let last = suffix(name);
-    let fits_template = text.split(|it| it != 'X').any(|run| run.len() == last.len())
+    let fits_template = text.split(|letter| letter != 'X').any(|run| run.len() == last.len())
         && !text.contains(last)
-        && !last.bytes().all(|it| it.is_ascii_digit());
+        && !last.bytes().all(|byte| byte.is_ascii_digit());
     last.len() >= RANDOM_BYTES_MIN
-        && (fits_template || last.bytes().skip(1).any(|it| it.is_ascii_uppercase()))
+        && (fits_template || last.bytes().skip(1).any(|byte| byte.is_ascii_uppercase()))
 }
 
 fn suffix(name: &str) -> &str {
@@ -83,16 +85,17 @@ fn suffix(name: &str) -> &str {
 
 fn looks_random(name: &str) -> bool {
     let stem = stem(name).trim_start_matches('.');
-    stem.bytes().any(|it| it == b'.' || it.is_ascii_digit() || it.is_ascii_uppercase())
+    stem.bytes().any(|byte| byte == b'.' || byte.is_ascii_digit() || byte.is_ascii_uppercase())
 }
 
 fn stem(name: &str) -> &str {
-    EXTENSIONS.iter().find_map(|it| name.strip_suffix(it)).unwrap_or(name)
+    EXTENSIONS.iter().find_map(|extension| name.strip_suffix(extension)).unwrap_or(name)
 }
 
 fn is_new_and_private(entry: &Path, age_max: Duration) -> bool {
-    let Ok(found) = fs::metadata(entry) else { return false };
-    let is_private = found.mode() & 0o777 == if found.is_dir() { 0o700 } else { 0o600 };
+    let Ok(metadata) = fs::metadata(entry) else { return false };
+    let is_private = metadata.mode() & 0o777 == if metadata.is_dir() { 0o700 } else { 0o600 };
     let since = UNIX_EPOCH + os::wall_clock().saturating_sub(age_max).saturating_sub(CLOCK_LAG_MAX);
-    is_private && found.created().or_else(|_| found.modified()).is_ok_and(|made| made >= since)
+    is_private
+        && metadata.created().or_else(|_| metadata.modified()).is_ok_and(|made| made >= since)
 }

@@ -54,13 +54,13 @@ const REMEDY: &str = "name the cluster's files in QUORLITE_PLACEHOLDER, as `quor
 pub(in crate::client::sql) struct GuessedName {
     name: String,
     /// Set if the name may be a throwaway database. `None` for the script's first name.
-    doubt: Option<Doubt>,
+    suspicion: Option<NameSuspicion>,
     has_warned: bool,
     has_written: bool,
 }
 
 /// Why a name may not mean the cluster, and whether it has been accepted anyway.
-struct Doubt {
+struct NameSuspicion {
     path: PathBuf,
     records: NameRecords,
     /// The reason for the suspicion, worded to follow the name in a message.
@@ -83,7 +83,7 @@ impl GuessedName {
         settings: &ConnectionSettings,
     ) -> Result<Self, Failure> {
         let path = resolved(name.as_ref());
-        let script = CallingScript::find(&|outer| passes_on(outer, words));
+        let script = CallingScript::find(&|outer| is_wrapper(outer, words));
         if fs::is_file(&path) && Sidecar::read(&path).is_some() {
             return Err(refusal(name, "is a backup, not the cluster"));
         }
@@ -99,10 +99,10 @@ impl GuessedName {
         drop(texts);
         let script = script.ok_or_else(|| io::Error::other("/proc is missing"));
         let records = script.and_then(|script| NameRecords::open(&script, settings));
-        let doubt = if is_from_mktemp {
+        let suspicion = if is_from_mktemp {
             let reason = "looks like a scratch file from mktemp".to_owned();
             let records = records.map_err(|_| refusal(name, &reason))?;
-            Some(Doubt {
+            Some(NameSuspicion {
                 may_mean_cluster: !fs::is_present(&path),
                 path,
                 records,
@@ -110,12 +110,13 @@ impl GuessedName {
                 is_accepted: false,
             })
         } else {
-            Doubt::for_second_name(path, records, input).unwrap_or_else(|error| {
+            NameSuspicion::for_second_name(path, records, input).unwrap_or_else(|error| {
                 terminal::warn(format_args!("every name means the cluster ({error}): {REMEDY}"));
                 None
             })
         };
-        let doubt = doubt.map(|doubt| doubt.with_earlier_calls(name)).transpose()?;
+        let suspicion =
+            suspicion.map(|suspicion| suspicion.with_earlier_calls(name)).transpose()?;
         // Only warn, because this may be the file that the script used before it was moved to
         // Quorlite.
         if is_local {
@@ -123,17 +124,17 @@ impl GuessedName {
                 "{name} is a local database, but this call goes to the cluster: {REMEDY}"
             ));
         }
-        Ok(Self { name: name.to_owned(), doubt, has_warned: is_local, has_written: false })
+        Ok(Self { name: name.to_owned(), suspicion, has_warned: is_local, has_written: false })
     }
 
     /// Whether [`Self::check_statement`] may query the session. If so, the caller must send all
     /// earlier statements first.
     pub(in crate::client::sql) fn may_query(&self) -> bool {
-        self.doubt.is_some() && !self.has_written
+        self.suspicion.is_some() && !self.has_written
     }
 
     fn is_undecided(&self) -> bool {
-        self.doubt.as_ref().is_some_and(|doubt| !doubt.is_accepted)
+        self.suspicion.as_ref().is_some_and(|suspicion| !suspicion.is_accepted)
     }
 
     /// Applies rules 2 to 4 to a statement that is about to run.
@@ -170,9 +171,9 @@ impl GuessedName {
         &mut self,
         is_destructive: bool,
     ) -> Result<(), Failure> {
-        match &self.doubt {
-            Some(doubt) if is_destructive && !self.has_written || !doubt.is_accepted => {
-                return Err(doubt.refuse(&self.name));
+        match &self.suspicion {
+            Some(suspicion) if is_destructive && !self.has_written || !suspicion.is_accepted => {
+                return Err(suspicion.refuse(&self.name));
             }
             Some(_) => self.warn_once("is taken for the cluster, so this call changes live data"),
             None => {}
@@ -195,19 +196,19 @@ impl GuessedName {
     /// At the end of a successful call, warns if no statement has shown that the name means the
     /// cluster.
     pub(in crate::client::sql) fn warn_if_undecided(&mut self) {
-        if let Some(Doubt { reason, is_accepted: false, .. }) = &self.doubt {
+        if let Some(NameSuspicion { reason, is_accepted: false, .. }) = &self.suspicion {
             self.warn_once(&format!("{reason}, but this call ran on the cluster"));
         }
     }
 
     /// Records that the name means the cluster, because a statement needs the cluster's `table`.
     fn accept(&mut self, table: &str) -> Result<(), Failure> {
-        let Some(doubt) = &mut self.doubt else { return Ok(()) };
-        if !doubt.may_mean_cluster {
-            return Err(doubt.refuse(&self.name));
+        let Some(suspicion) = &mut self.suspicion else { return Ok(()) };
+        if !suspicion.may_mean_cluster {
+            return Err(suspicion.refuse(&self.name));
         }
-        doubt.is_accepted = true;
-        doubt.records.mark_as_cluster(&doubt.path);
+        suspicion.is_accepted = true;
+        suspicion.records.mark_as_cluster(&suspicion.path);
         self.warn_once(&format!(
             "is taken for the cluster, because this call needs its table {table}"
         ));
@@ -221,7 +222,7 @@ impl GuessedName {
     }
 }
 
-impl Doubt {
+impl NameSuspicion {
     /// Returns a suspicion unless `path` is the script's first name. Registers `path` as the first
     /// name if the script has none yet.
     fn for_second_name(
@@ -259,7 +260,7 @@ impl Doubt {
     /// script may continue, and those calls would expect the tables that this call should have
     /// left.
     fn refuse(&self, name: &str) -> Failure {
-        self.records.mark_as_scratch(&self.path);
+        self.records.mark_as_throwaway(&self.path);
         refusal(name, &self.reason)
     }
 }
@@ -315,7 +316,7 @@ fn changes_database(statement: &InputStatement) -> bool {
     };
     matches!(statement.class, Insert | Change | Create | Alter | Drop)
         && !creates_temporary(&statement.sql)
-        || statement.class.is_pragma() && Pragma::of(&statement.sql).is_some_and(sets_file)
+        || statement.class.is_pragma() && Pragma::parse(&statement.sql).is_some_and(sets_file)
 }
 
 /// Whether the statement drops a column, or deletes or updates all rows. The result only selects a
@@ -349,7 +350,7 @@ fn pipes_into_copy(line: &str) -> bool {
 
 /// Whether `outer`, the command line of a parent process, is a wrapper such as `timeout` that only
 /// passes on `words`. A script whose only argument is the name of its database is not a wrapper.
-fn passes_on(outer: &[String], words: &[String]) -> bool {
+fn is_wrapper(outer: &[String], words: &[String]) -> bool {
     let program = outer.strip_suffix(words).and_then(<[String]>::last);
     program.is_some_and(|name| words.len() > 1 || name.ends_with("sqlite3"))
 }

@@ -29,7 +29,7 @@ use crate::util::hex;
 
 /// Where to create the directory of records, in order of preference. A directory in memory avoids
 /// wear on an SD card. TMPDIR is tried after these, because a script may change it.
-const PLACES: [&str; 2] = ["/dev/shm", "/tmp"];
+const PARENT_DIRS: [&str; 2] = ["/dev/shm", "/tmp"];
 
 /// How long a call waits for its first byte of input if it has other commands to run first. The
 /// wait is limited because the pipe's writer may be waiting for those commands.
@@ -53,12 +53,12 @@ pub(in crate::client::sql::sqlite3) enum InputUse {
 #[derive(Clone, Copy)]
 pub(super) enum NameMeaning {
     Cluster,
-    Scratch,
+    Throwaway,
 }
 
 /// The records of one script for one cluster.
 pub(super) struct NameRecords {
-    folder: PathBuf,
+    dir: PathBuf,
     space: String,
     cluster: String,
     own_run: String,
@@ -72,10 +72,10 @@ impl NameRecords {
         // jobs apart.
         let cluster = (&settings.nodes[0], &settings.socket, &settings.prefix, env::var_os("HOME"));
         Ok(Self {
-            folder: private_folder()?,
+            dir: private_dir()?,
             space: short_hash(&ancestors::id_space().unwrap_or_default()),
             cluster: short_hash(&format!("{cluster:?}")),
-            own_run: script.run(),
+            own_run: script.run_id(),
             enclosing_runs: script.enclosing_runs().collect(),
         })
     }
@@ -98,11 +98,11 @@ impl NameRecords {
     /// Returns the recorded decision about `path`, if any. A name that was refused once remains a
     /// throwaway database.
     pub(super) fn meaning(&self, path: &Path) -> Option<NameMeaning> {
-        let has_mark = |mark| self.read(&suffix_for(path, mark)).is_some();
-        if has_mark("scratch") {
-            return Some(NameMeaning::Scratch);
+        let has_marker = |marker| self.read(&suffix_for(path, marker)).is_some();
+        if has_marker("scratch") {
+            return Some(NameMeaning::Throwaway);
         }
-        has_mark("cluster").then_some(NameMeaning::Cluster)
+        has_marker("cluster").then_some(NameMeaning::Cluster)
     }
 
     /// Records that `path` means the cluster. Errors are ignored, because the next call then simply
@@ -111,7 +111,7 @@ impl NameRecords {
         self.create(&suffix_for(path, "cluster"), path).ok();
     }
 
-    pub(super) fn mark_as_scratch(&self, path: &Path) {
+    pub(super) fn mark_as_throwaway(&self, path: &Path) {
         self.create(&suffix_for(path, "scratch"), path).ok();
     }
 
@@ -122,7 +122,7 @@ impl NameRecords {
     /// Creates a record and returns its value. If another call created the record first, returns
     /// that call's value.
     fn create(&self, suffix: &str, value: &Path) -> io::Result<PathBuf> {
-        remove_ended(&self.folder, &self.space);
+        remove_ended(&self.dir, &self.space);
         let link = self.link(&self.own_run, suffix);
         match symlink(value, &link) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => fs::read_link(link),
@@ -131,23 +131,23 @@ impl NameRecords {
     }
 
     fn link(&self, run: &str, suffix: &str) -> PathBuf {
-        self.folder.join(format!("{}.{run}.{}{suffix}", self.space, self.cluster))
+        self.dir.join(format!("{}.{run}.{}{suffix}", self.space, self.cluster))
     }
 }
 
-fn suffix_for(path: &Path, mark: &str) -> String {
-    format!(".{}.{mark}", short_hash(&path.to_string_lossy()))
+fn suffix_for(path: &Path, marker: &str) -> String {
+    format!(".{}.{marker}", short_hash(&path.to_string_lossy()))
 }
 
-fn private_folder() -> io::Result<PathBuf> {
+fn private_dir() -> io::Result<PathBuf> {
     let user = geteuid().as_raw();
-    let places = PLACES.into_iter().map(PathBuf::from).chain([env::temp_dir()]);
-    let found = places.map(|it| it.join(format!(".quorlite-names-{user}"))).find(|folder| {
+    let parents = PARENT_DIRS.into_iter().map(PathBuf::from).chain([env::temp_dir()]);
+    let usable = parents.map(|parent| parent.join(format!(".quorlite-names-{user}"))).find(|dir| {
         // Ignore errors, because the directory usually exists already.
-        fs::DirBuilder::new().mode(0o700).create(folder).ok();
-        fs::symlink_metadata(folder).is_ok_and(|it| it.is_dir() && it.uid() == user)
+        fs::DirBuilder::new().mode(0o700).create(dir).ok();
+        fs::symlink_metadata(dir).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
     });
-    found.ok_or_else(|| io::Error::other("/dev/shm, /tmp and TMPDIR cannot be written"))
+    usable.ok_or_else(|| io::Error::other("/dev/shm, /tmp and TMPDIR cannot be written"))
 }
 
 fn short_hash(text: &str) -> String {
@@ -157,14 +157,15 @@ fn short_hash(text: &str) -> String {
 /// Waits for `event` on standard input, for at most `limit`. Also returns when all writers have
 /// closed the pipe.
 fn await_input(event: PollFlags, limit: Option<Duration>) -> io::Result<()> {
-    let (input, limit) = (io::stdin(), limit.and_then(|it| Timespec::try_from(it).ok()));
+    let (input, limit) =
+        (io::stdin(), limit.and_then(|duration| Timespec::try_from(duration).ok()));
     retry_on_intr(|| poll(&mut [PollFd::new(&input, event)], limit.as_ref()))?;
     Ok(())
 }
 
 /// Removes the records of scripts that are no longer running.
-fn remove_ended(folder: &Path, space: &str) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn remove_ended(dir: &Path, space: &str) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let run = name.strip_prefix(space).and_then(|rest| rest.split('.').nth(1));
         if run.is_some_and(|run| !script::is_running(run)) {

@@ -10,13 +10,13 @@
 
 use std::io::{self, Read, Seek as _, SeekFrom};
 
-use super::folder::{self, FolderFile, PACKED, RotationRole};
+use super::folder::{self, COMPRESSED_EXTENSIONS, DirectoryFile, RotationRole};
 use super::position::{DENSE_LINES, FilePoint, WINDOW_BYTES, checksum};
 use crate::client::sql::import::lines::{self, LineSplitter};
 use crate::os::fs::UnwatchedFile;
 
 /// The number of bytes to read at a time. The rows of one chunk fill a few requests.
-pub(super) const PIECE_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 type Unpacker = fn(UnwatchedFile) -> io::Result<Box<dyn Read>>;
 
@@ -34,23 +34,24 @@ pub(super) struct FileText {
 
 impl FileText {
     /// Opens a listed file. Fails with `NotFound` if its path now refers to a different file.
-    pub(super) fn open(listed: &FolderFile) -> io::Result<Self> {
+    pub(super) fn open(listed: &DirectoryFile) -> io::Result<Self> {
         let file = UnwatchedFile::open(&listed.path)?;
         if folder::inode_of(&file.metadata()?) != listed.inode {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let unpacker: Option<Unpacker> = match listed.path.extension().and_then(|it| it.to_str()) {
-            _ if listed.role == RotationRole::Live => None,
-            Some("gz") => Some(|file| Ok(Box::new(flate2::read::MultiGzDecoder::new(file)))),
-            Some("zst") => Some(|file| Ok(Box::new(zstd::Decoder::new(file)?))),
-            Some(other) if PACKED.contains(&other) => {
-                return Err(io::Error::new(
-                    io::ErrorKind::Unsupported,
-                    "only gzip and zstd are unpacked",
-                ));
-            }
-            Some(_) | None => None,
-        };
+        let unpacker: Option<Unpacker> =
+            match listed.path.extension().and_then(|extension| extension.to_str()) {
+                _ if listed.role == RotationRole::Live => None,
+                Some("gz") => Some(|file| Ok(Box::new(flate2::read::MultiGzDecoder::new(file)))),
+                Some("zst") => Some(|file| Ok(Box::new(zstd::Decoder::new(file)?))),
+                Some(other) if COMPRESSED_EXTENSIONS.contains(&other) => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::Unsupported,
+                        "only gzip and zstd are unpacked",
+                    ));
+                }
+                Some(_) | None => None,
+            };
         Ok(Self { unpacker, ..Self::plain(file) })
     }
 
@@ -75,9 +76,9 @@ impl FileText {
     pub(super) fn end(&mut self) -> io::Result<FilePoint> {
         let mut offset = if self.unpacker.is_some() { 0 } else { self.file.metadata()?.len() };
         loop {
-            let (bytes, window) = self.around(offset, PIECE_BYTES)?;
+            let (bytes, window) = self.around(offset, CHUNK_BYTES)?;
             offset += bytes.len().saturating_sub(window) as u64;
-            if bytes.len() < window + PIECE_BYTES {
+            if bytes.len() < window + CHUNK_BYTES {
                 return Ok(FilePoint { line: 0, offset, checksum: checksum(&bytes) });
             }
         }
@@ -87,24 +88,24 @@ impl FileText {
     /// line end matches. The result ends with the moved point, and begins with the points of the
     /// preceding lines, which may be needed after the next edit.
     pub(super) fn find(&mut self, point: FilePoint) -> io::Result<Option<Vec<FilePoint>>> {
-        let encoding = lines::encoding_of(&self.read_at(0, PIECE_BYTES)?, None);
+        let encoding = lines::encoding_of(&self.read_at(0, CHUNK_BYTES)?, None);
         let (mut splitter, mut latest) = (LineSplitter::new(encoding), Vec::<FilePoint>::new());
-        let (mut offset, mut line, mut found) = (0, 0, None);
+        let (mut offset, mut line, mut matched) = (0, 0, None);
         loop {
-            let (bytes, window) = self.around(offset, PIECE_BYTES)?;
+            let (bytes, window) = self.around(offset, CHUNK_BYTES)?;
             for whole in splitter.split(bytes.get(window..).unwrap_or_default()) {
                 line += 1;
                 let checksum = checksum(&bytes[..window + whole.end]);
                 latest.retain(|earlier| line - earlier.line < DENSE_LINES);
                 latest.push(FilePoint { line, offset: offset + whole.end as u64, checksum });
-                if checksum == point.checksum && found.replace(latest.clone()).is_some() {
+                if checksum == point.checksum && matched.replace(latest.clone()).is_some() {
                     return Ok(None);
                 }
             }
-            if bytes.len() < window + PIECE_BYTES {
-                return Ok(found);
+            if bytes.len() < window + CHUNK_BYTES {
+                return Ok(matched);
             }
-            offset += PIECE_BYTES as u64;
+            offset += CHUNK_BYTES as u64;
         }
     }
 
@@ -130,7 +131,7 @@ impl FileText {
             *start += passed as u64;
             let had = bytes.len();
             if had < length
-                && let Err(error) = unpacked.take(PIECE_BYTES as u64).read_to_end(bytes)
+                && let Err(error) = unpacked.take(CHUNK_BYTES as u64).read_to_end(bytes)
             {
                 self.damage = Some(error);
                 *unpacked = Box::new(io::empty());

@@ -9,15 +9,15 @@ use std::io;
 
 use encoding_rs::Encoding;
 
-use super::content::{FileText, PIECE_BYTES};
-use super::folder::{self, FolderFile};
+use super::content::{CHUNK_BYTES, FileText};
+use super::folder::{self, DirectoryFile};
 use super::position::{FileMark, FilePoint, checksum, keeps_point};
 use crate::client::sql::import::follow::line_layout::LineLayout;
 use crate::client::sql::import::lines::{self, BadLine, LineSplitter, WholeLine};
 
 /// An open file and the read position in it.
 pub(super) struct FileCursor {
-    pub(super) listed: FolderFile,
+    pub(super) listed: DirectoryFile,
     pub(super) text: FileText,
     pub(super) mark: FileMark,
     /// Whether the file has produced a row. Until then its mark is not stored, because a header
@@ -32,7 +32,7 @@ pub(super) struct FileCursor {
 }
 
 /// A chunk of complete lines that follow the mark of a cursor.
-pub(super) struct FilePiece {
+pub(super) struct FileChunk {
     pub(super) lines: Vec<WholeLine>,
     /// The line number of the first row, which the caller fills in after parsing.
     pub(super) first_row: Option<u64>,
@@ -45,7 +45,7 @@ pub(super) struct FilePiece {
 }
 
 impl FileCursor {
-    pub(super) fn new(listed: FolderFile, text: FileText, mark: FileMark) -> Self {
+    pub(super) fn new(listed: DirectoryFile, text: FileText, mark: FileMark) -> Self {
         let mark = FileMark { inode: listed.inode, modified: listed.modified, ..mark };
         let has_rows = !mark.points.is_empty();
         Self { listed, text, mark, has_rows, rest: None, encoding: None, idle_at: None }
@@ -57,10 +57,10 @@ impl FileCursor {
     pub(super) fn read(
         &mut self,
         given: Option<&'static Encoding>,
-    ) -> io::Result<Option<FilePiece>> {
-        let found = self.text.file.metadata()?;
+    ) -> io::Result<Option<FileChunk>> {
+        let metadata = self.text.file.metadata()?;
         let (state, mut offset) =
-            ((found.len(), folder::modified_of(&found)), self.mark.end().offset);
+            ((metadata.len(), folder::modified_of(&metadata)), self.mark.end().offset);
         if self.idle_at == Some(state) {
             return Ok(None);
         }
@@ -69,47 +69,47 @@ impl FileCursor {
         }
         let encoding = match self.encoding {
             Some(encoding) if offset > 0 => encoding,
-            Some(_) | None => lines::encoding_of(&self.text.around(0, PIECE_BYTES)?.0, given),
+            Some(_) | None => lines::encoding_of(&self.text.around(0, CHUNK_BYTES)?.0, given),
         };
         self.encoding = Some(encoding);
         let mut splitter = LineSplitter::in_file(encoding, &self.text.around(offset, 0)?.0);
         loop {
-            let (bytes, window) = self.text.around(offset, PIECE_BYTES)?;
+            let (bytes, window) = self.text.around(offset, CHUNK_BYTES)?;
             let lines = splitter.split(bytes.get(window..).unwrap_or_default());
             if !lines.is_empty() {
                 let (first_row, layouts) = (None, Vec::new());
-                return Ok(Some(FilePiece { lines, first_row, layouts, offset, bytes, window }));
-            } else if bytes.len() < window + PIECE_BYTES {
+                return Ok(Some(FileChunk { lines, first_row, layouts, offset, bytes, window }));
+            } else if bytes.len() < window + CHUNK_BYTES {
                 (self.rest, self.idle_at) = (splitter.rest().fault, Some(state));
                 return Ok(None);
             }
-            offset += PIECE_BYTES as u64;
+            offset += CHUNK_BYTES as u64;
         }
     }
 
     /// Returns the cursor's mark as it would be after line `last` of `chunk`.
-    pub(super) fn mark_at(&self, piece: &FilePiece, last: u64) -> FileMark {
+    pub(super) fn mark_at(&self, chunk: &FileChunk, last: u64) -> FileMark {
         let first = match self.mark.points.first() {
             Some(point) if self.has_rows => point.line,
-            Some(_) | None => piece.first_row.unwrap_or(last),
+            Some(_) | None => chunk.first_row.unwrap_or(last),
         };
         let is_kept = |line: u64| line == first || (line > first && keeps_point(line, last - line));
         let mut mark = self.mark.clone();
         mark.points.retain(|point| is_kept(point.line));
-        let numbered = piece.lines.iter().zip(self.mark.end().line + 1..=last);
+        let numbered = chunk.lines.iter().zip(self.mark.end().line + 1..=last);
         for (WholeLine { end, .. }, line) in numbered.filter(|(_, line)| is_kept(*line)) {
-            let checksum = checksum(&piece.bytes[..piece.window + end]);
-            mark.points.push(FilePoint { line, offset: piece.offset + *end as u64, checksum });
+            let checksum = checksum(&chunk.bytes[..chunk.window + end]);
+            mark.points.push(FilePoint { line, offset: chunk.offset + *end as u64, checksum });
         }
-        if let Some((_, layout)) = piece.layouts.iter().rfind(|(line, _)| *line <= last) {
+        if let Some((_, layout)) = chunk.layouts.iter().rfind(|(line, _)| *line <= last) {
             mark.layout.clone_from(layout);
         }
         mark
     }
 }
 
-impl FilePiece {
+impl FileChunk {
     pub(super) fn is_at_end(&self) -> bool {
-        self.bytes.len() < self.window + PIECE_BYTES
+        self.bytes.len() < self.window + CHUNK_BYTES
     }
 }

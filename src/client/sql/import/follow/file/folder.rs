@@ -16,7 +16,7 @@ use crate::os::fs::{self, Metadata};
 use crate::util::sort;
 
 /// The extensions of compressed files.
-pub(super) const PACKED: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];
+pub(super) const COMPRESSED_EXTENSIONS: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];
 
 /// The minimum number of digits in a date. With fewer digits, `meter-2.csv` is the file of another
 /// meter, and not a rotated file of `meter.csv`.
@@ -27,7 +27,7 @@ const DATE_ENDINGS: [&str; 3] = ["Z", ".bak", ".old"];
 
 /// A file and its metadata at the time when the directory was listed.
 #[derive(Clone)]
-pub(super) struct FolderFile {
+pub(super) struct DirectoryFile {
     pub(super) path: PathBuf,
     pub(super) role: RotationRole,
     pub(super) inode: InodeBirth,
@@ -46,40 +46,42 @@ pub(super) enum RotationRole {
 }
 
 /// Lists the live file and its rotated files, oldest first.
-pub(super) fn family(live: &Path) -> io::Result<Vec<FolderFile>> {
+pub(super) fn family(live: &Path) -> io::Result<Vec<DirectoryFile>> {
     list(live, |role| *role != RotationRole::Other)
 }
 
 /// Lists the files in the directory that are neither the live file nor its rotated files.
-pub(super) fn neighbours(live: &Path) -> io::Result<Vec<FolderFile>> {
+pub(super) fn neighbours(live: &Path) -> io::Result<Vec<DirectoryFile>> {
     list(live, |role| *role == RotationRole::Other)
 }
 
-pub(super) fn folder_of(live: &Path) -> &Path {
-    live.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+pub(super) fn parent_dir(live: &Path) -> &Path {
+    live.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn list(live: &Path, is_wanted: fn(&RotationRole) -> bool) -> io::Result<Vec<FolderFile>> {
-    let (own, mut files) = (live.file_name().unwrap_or_default().to_string_lossy(), Vec::new());
-    for entry in fs::read_dir(folder_of(live))? {
+fn list(live: &Path, is_wanted: fn(&RotationRole) -> bool) -> io::Result<Vec<DirectoryFile>> {
+    let (live_name, mut files) =
+        (live.file_name().unwrap_or_default().to_string_lossy(), Vec::new());
+    for entry in fs::read_dir(parent_dir(live))? {
         let name = entry?.file_name();
-        let (role, path) = (role_of(&own, &name.to_string_lossy()), live.with_file_name(name));
+        let (role, path) =
+            (role_of(&live_name, &name.to_string_lossy()), live.with_file_name(name));
         if is_wanted(&role)
-            && let Ok(found) = fs::metadata(&path)
-            && found.is_file()
+            && let Ok(metadata) = fs::metadata(&path)
+            && metadata.is_file()
         {
-            let (inode, modified) = (inode_of(&found), modified_of(&found));
-            files.push(FolderFile { path, role, inode, modified, length: found.len() });
+            let (inode, modified) = (inode_of(&metadata), modified_of(&metadata));
+            files.push(DirectoryFile { path, role, inode, modified, length: metadata.len() });
         }
     }
-    sort::by(&mut files, |one, other| (&one.role, &one.path).cmp(&(&other.role, &other.path)));
+    sort::by(&mut files, |a, b| (&a.role, &a.path).cmp(&(&b.role, &b.path)));
     // While a file is being compressed, both forms exist and only the plain file is complete.
     files.dedup_by(|packed, plain| {
         packed.role == plain.role && packed.path.with_extension("") == plain.path
     });
     // The live name may be a link to a dated name, which must not be listed a second time.
-    let linked = files.iter().find(|it| it.role == RotationRole::Live).map(|it| it.inode);
-    files.retain(|it| it.role == RotationRole::Live || Some(it.inode) != linked);
+    let linked = files.iter().find(|file| file.role == RotationRole::Live).map(|file| file.inode);
+    files.retain(|file| file.role == RotationRole::Live || Some(file.inode) != linked);
     Ok(files)
 }
 
@@ -87,7 +89,8 @@ fn role_of(live: &str, name: &str) -> RotationRole {
     if name == live {
         return RotationRole::Live;
     }
-    let packed = name.rsplit_once('.').filter(|(_, extension)| PACKED.contains(extension));
+    let packed =
+        name.rsplit_once('.').filter(|(_, extension)| COMPRESSED_EXTENSIONS.contains(extension));
     let name = packed.map_or(name, |(plain, _)| plain);
     let (stem, extension) = live.split_at(live.rfind('.').unwrap_or(live.len()));
     let added =
@@ -118,7 +121,8 @@ pub(super) fn modified_of(file: &Metadata) -> u64 {
 }
 
 fn microseconds(time: Option<SystemTime>) -> u64 {
-    time.and_then(|it| it.duration_since(UNIX_EPOCH).ok()?.as_micros().try_into().ok()).unwrap_or(0)
+    time.and_then(|time| time.duration_since(UNIX_EPOCH).ok()?.as_micros().try_into().ok())
+        .unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -126,10 +130,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rotated_names_sort_by_age_and_other_loggers_are_left_alone() {
+    fn rotated_names_sort_by_age_and_unrelated_names_are_ignored() {
         let names =
             ["m.csv.10.gz", "m.2.csv", "m.csv.1", "m.csv-20260501", "m-20260502.csv", "m.csv"];
-        assert!(names.map(|name| role_of("m.csv", name)).is_sorted_by(|one, other| one < other));
+        assert!(names.map(|name| role_of("m.csv", name)).is_sorted_by(|a, b| a < b));
         let dated = [
             "m.csv.2027-01-29.bak",
             "m.csv.2027-01-30T22:00:00+00:00",
@@ -137,7 +141,7 @@ mod tests {
             "m20270131.csv",
             "m.csv",
         ];
-        assert!(dated.map(|name| role_of("m.csv", name)).is_sorted_by(|one, other| one < other));
+        assert!(dated.map(|name| role_of("m.csv", name)).is_sorted_by(|a, b| a < b));
         for name in [
             "m-2.csv",
             "m2.csv",

@@ -29,9 +29,9 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use self::cursor::FilePiece;
+use self::cursor::FileChunk;
 use self::folder::RotationRole;
-use self::plan::{FileDoubt, ReadingPlan};
+use self::plan::{FileWarning, ReadingPlan};
 use self::position::{FollowPosition, InodeBirth};
 use self::stored::StoredPosition;
 pub(in crate::client) use self::stored::followed_tables;
@@ -57,10 +57,10 @@ const REWRITE_TIME_MAX: Duration = Duration::from_mins(1);
 
 /// Whether the input is a regular file. A missing file also counts if it has rotated files, because
 /// the writer may not have recreated it yet.
-pub(in crate::client::sql::import) fn is_of_file(import: &ImportCommand) -> bool {
+pub(in crate::client::sql::import) fn is_file_input(import: &ImportCommand) -> bool {
     let path = Path::new(&import.file);
     let is_rotated =
-        || !fs::is_present(path) && folder::family(path).is_ok_and(|it| !it.is_empty());
+        || !fs::is_present(path) && folder::family(path).is_ok_and(|files| !files.is_empty());
     import.file != "-" && (fs::is_file(path) || is_rotated())
 }
 
@@ -78,25 +78,25 @@ pub(in crate::client::sql::import) fn from_file(
         sender: OnceSender::new(&table),
         stored: StoredPosition::new(import).map_err(unreadable)?,
         plan: ReadingPlan::default(),
-        cut_files: BTreeSet::new(),
-        has_rested: false,
+        reported_files: BTreeSet::new(),
+        has_waited: false,
     };
     follower.resume(session)?;
     while !pipe.is_signalled() {
-        let piece = follower.next_piece().map_err(unreadable)?;
+        let chunk = follower.next_chunk().map_err(unreadable)?;
         // Check the plan after the read, because only that shows that the lines came from the
         // intended file.
         if !follower.plan.is_current(follower.path).map_err(unreadable)? {
             follower.replan(&follower.plan.position(None))?;
-        } else if let Some((index, piece)) = piece {
-            let is_at_end = piece.is_at_end() && index + 1 == follower.plan.cursors.len();
-            follower.store(session, index, piece)?;
+        } else if let Some((index, chunk)) = chunk {
+            let is_at_end = chunk.is_at_end() && index + 1 == follower.plan.cursors.len();
+            follower.store(session, index, chunk)?;
             table.report_new_notes(session);
             if is_at_end {
-                follower.rest(session)?;
+                follower.wait_for_lines(session)?;
             }
         } else {
-            follower.rest(session)?;
+            follower.wait_for_lines(session)?;
         }
     }
     Ok(())
@@ -110,14 +110,15 @@ struct FileFollower<'t> {
     stored: StoredPosition<'t>,
     plan: ReadingPlan,
     /// The rotated files whose damaged or incomplete end has already been reported.
-    cut_files: BTreeSet<InodeBirth>,
-    has_rested: bool,
+    reported_files: BTreeSet<InodeBirth>,
+    has_waited: bool,
 }
 
 impl FileFollower<'_> {
     /// Fetches the position from the cluster, and continues reading from there.
     fn resume(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let position = outage::outlast(session, self.table.pipe, |it| self.stored.fetch(it))?;
+        let position =
+            outage::retry(session, self.table.pipe, |session| self.stored.fetch(session))?;
         self.replan(&position)?;
         if let Some(cursor) = self.plan.cursors.iter().rfind(|cursor| cursor.has_rows) {
             let (path, line) = (cursor.listed.path.display(), cursor.mark.end().line);
@@ -133,11 +134,12 @@ impl FileFollower<'_> {
         let start = Instant::now();
         let plan = loop {
             let awaited = open.filter(|_| start.elapsed() < REWRITE_TIME_MAX);
-            let made = ReadingPlan::new(self.path, position, open).and_then(|mut plan| {
-                let waits = awaited.map_or(Ok(false), |it| plan.may_be_half_rewritten(&it.mark))?;
+            let attempt = ReadingPlan::new(self.path, position, open).and_then(|mut plan| {
+                let waits =
+                    awaited.map_or(Ok(false), |cursor| plan.may_be_half_rewritten(&cursor.mark))?;
                 Ok((!waits && plan.is_current(self.path)?).then_some(plan))
             });
-            match made {
+            match attempt {
                 Ok(Some(plan)) => break plan,
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(Failure::unreadable(self.path.display(), &error));
@@ -148,9 +150,9 @@ impl FileFollower<'_> {
                 Ok(None) | Err(_) => std::thread::sleep(POLL_TIME),
             }
         };
-        for doubt in &plan.doubts {
-            if matches!(doubt, FileDoubt::Gone(..)) || !self.plan.doubts.contains(doubt) {
-                terminal::print_error(doubt);
+        for warning in &plan.warnings {
+            if matches!(warning, FileWarning::Gone(..)) || !self.plan.warnings.contains(warning) {
+                terminal::print_error(warning);
             }
         }
         self.plan = plan;
@@ -159,7 +161,7 @@ impl FileFollower<'_> {
 
     /// Reads from the oldest file that has more lines. Returns the index of its cursor and the
     /// lines, or `None` if no file has any.
-    fn next_piece(&mut self) -> io::Result<Option<(usize, FilePiece)>> {
+    fn next_chunk(&mut self) -> io::Result<Option<(usize, FileChunk)>> {
         let mut layout = None;
         for (index, cursor) in self.plan.cursors.iter_mut().enumerate() {
             // A new file inherits the format of the previous file, because a writer that does not
@@ -169,17 +171,17 @@ impl FileFollower<'_> {
             {
                 cursor.mark.layout = layout;
             }
-            if let Some(piece) = cursor.read(self.table.import.encoding)? {
-                return Ok(Some((index, piece)));
+            if let Some(chunk) = cursor.read(self.table.import.encoding)? {
+                return Ok(Some((index, chunk)));
             }
             layout = Some(cursor.mark.layout.clone());
             let damage = cursor.text.damage.as_ref().map(ToString::to_string);
-            if let Some(why) = damage.or(cursor.rest.as_ref().map(ToString::to_string))
+            if let Some(reason) = damage.or(cursor.rest.as_ref().map(ToString::to_string))
                 && cursor.listed.role != RotationRole::Live
-                && self.cut_files.insert(cursor.listed.inode)
+                && self.reported_files.insert(cursor.listed.inode)
             {
                 terminal::print_error(format_args!(
-                    "{}:{}: {why}. The end of this rotated file is not stored, and the next file \
+                    "{}:{}: {reason}. The end of this rotated file is not stored, and the next file \
                      may begin with the rest of a line",
                     cursor.listed.path.display(),
                     cursor.mark.end().line + 1
@@ -194,7 +196,7 @@ impl FileFollower<'_> {
         &mut self,
         session: &mut Session,
         index: usize,
-        mut piece: FilePiece,
+        mut chunk: FileChunk,
     ) -> Result<(), Failure> {
         let (cursor, pipe) = (&self.plan.cursors[index], self.table.pipe);
         let (name, now) = (cursor.listed.path.display().to_string(), os::unix_milliseconds());
@@ -205,19 +207,19 @@ impl FileFollower<'_> {
         // dropped bytes between them.
         if last == 0
             && self.plan.begins_within_line(index)
-            && let Some(line) = piece.lines.first_mut()
+            && let Some(line) = chunk.lines.first_mut()
         {
             let text = std::mem::take(&mut line.text);
             line.fault = Some(BadLine::Rest(String::from_utf8_lossy(&text).into_owned()));
         }
         let parsed: Result<(), Failure> =
-            piece.lines.iter().zip(1..).try_for_each(|(line, next)| {
+            chunk.lines.iter().zip(1..).try_for_each(|(line, next)| {
                 last += 1;
-                if let Some(why) = &line.fault {
-                    pipe.leave_out(&format!("{name}:{last}: {why}"));
+                if let Some(fault) = &line.fault {
+                    pipe.leave_out(&format!("{name}:{last}: {fault}"));
                 }
                 if !matches!(line.fault, Some(BadLine::Rest(_))) {
-                    let later = piece.lines[next..].iter();
+                    let later = chunk.lines[next..].iter();
                     let sample = || {
                         later
                             .clone()
@@ -227,20 +229,20 @@ impl FileFollower<'_> {
                     };
                     parser.read(last, &line.text, || now, &sample)?;
                 }
-                if piece.layouts.last().is_none_or(|(_, layout)| *layout != parser.layout) {
-                    piece.layouts.push((last, parser.layout.clone()));
+                if chunk.layouts.last().is_none_or(|(_, layout)| *layout != parser.layout) {
+                    chunk.layouts.push((last, parser.layout.clone()));
                 }
                 Ok(())
             });
-        piece.first_row = parser.rows.inserts.first().map(|insert| insert.line);
+        chunk.first_row = parser.rows.inserts.first().map(|insert| insert.line);
         // Sync the file first, so that a power cut cannot remove lines that are already stored. Not
         // every file system supports this. On those that do not, the checksums in the mark detect
         // the lost lines.
         fs::sync_foreign(&cursor.text.file).ok();
-        let position_at = |line| self.plan.position(Some((index, &cursor.mark_at(&piece, line))));
+        let position_at = |line| self.plan.position(Some((index, &cursor.mark_at(&chunk, line))));
         let is_sent =
             self.sender.send(session, &mut self.stored.change(&position_at), &parser.rows)?;
-        pipe.state().counts.in_doubt = 0;
+        pipe.state().counts.unconfirmed = 0;
         if !is_sent {
             terminal::print_error(format_args!(
                 "{name}: a restore or another import has changed the stored position, so this \
@@ -249,16 +251,16 @@ impl FileFollower<'_> {
             return self.resume(session);
         }
         let cursor = &mut self.plan.cursors[index];
-        cursor.mark = cursor.mark_at(&piece, last);
-        cursor.has_rows |= piece.first_row.is_some();
+        cursor.mark = cursor.mark_at(&chunk, last);
+        cursor.has_rows |= chunk.first_row.is_some();
         parsed
     }
 
     /// Sleeps to let more lines accumulate. Fails if no line fits the table. That is checked only
     /// here, at the end of the file, because good lines may follow many bad lines.
-    fn rest(&mut self, session: &Session) -> Result<(), Failure> {
+    fn wait_for_lines(&mut self, session: &Session) -> Result<(), Failure> {
         self.sender.check_fit()?;
-        if !std::mem::replace(&mut self.has_rested, true) {
+        if !std::mem::replace(&mut self.has_waited, true) {
             session.terminal.remark(format_args!(
                 "waiting for more lines in {}, until a signal. Only an import from standard input \
                  stops at the end of a file",

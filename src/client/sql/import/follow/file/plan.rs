@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 
 use super::content::FileText;
 use super::cursor::FileCursor;
-use super::folder::{self, FolderFile, RotationRole};
+use super::folder::{self, DirectoryFile, RotationRole};
 use super::position::{FileMark, FilePoint, FollowPosition};
 use crate::client::sql::import::lines::BadLine;
 use crate::util::sort;
@@ -39,11 +39,11 @@ const ROUNDING: u64 = 2_000_000;
 pub(super) struct ReadingPlan {
     /// One cursor for each file, oldest file first.
     pub(super) cursors: Vec<FileCursor>,
-    pub(super) doubts: Vec<FileDoubt>,
+    pub(super) warnings: Vec<FileWarning>,
     /// The position without its marks, which are kept in the cursors.
     base: FollowPosition,
     /// The live file and its rotated files when planning began, oldest first.
-    family: Vec<FolderFile>,
+    family: Vec<DirectoryFile>,
     /// The live file, and its end when planning began. A later truncation is detected because the
     /// file no longer matches that point.
     live: Option<(FileText, FilePoint)>,
@@ -51,7 +51,7 @@ pub(super) struct ReadingPlan {
 
 /// A warning that lines may be missing or stored twice, or that a file was changed or skipped.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum FileDoubt {
+pub(super) enum FileWarning {
     #[error(
         "{0}: the file that was read up to line {1} is gone or rewritten, so later lines of it may \
          be missing. A new file is read from line 1. If boxes share a name, give each its own --source"
@@ -107,10 +107,10 @@ impl ReadingPlan {
             plan.live = Some((text, end));
         }
         let files = [plan.family.clone(), folder::neighbours(path)?].concat();
-        let mut unfound = Vec::new();
+        let mut unmatched = Vec::new();
         for (age, mark) in position.marks.iter().rev().enumerate() {
             if !plan.find_by_inode(&files, mark)? {
-                unfound.push((mark, age == 0));
+                unmatched.push((mark, age == 0));
             }
         }
         for mark in &position.gone {
@@ -119,7 +119,7 @@ impl ReadingPlan {
             }
         }
         let mut older = Vec::new();
-        for (mark, is_newest) in unfound.into_iter().rev() {
+        for (mark, is_newest) in unmatched.into_iter().rev() {
             let mut likely = likely_files(path, &files, mark);
             likely.retain(|file| is_newest || file.role != RotationRole::Live);
             if plan.find_by_content(&likely, mark)? {
@@ -130,7 +130,7 @@ impl ReadingPlan {
                 && !plan.keep_open(open, mark)?
                 && !plan.find_beginning(&likely, mark)?
             {
-                plan.doubts.push(FileDoubt::Gone(path.to_owned(), mark.end().line));
+                plan.warnings.push(FileWarning::Gone(path.to_owned(), mark.end().line));
                 let is_rewritten = files.iter().any(|file| file.inode == mark.inode);
                 plan.base.gone.extend((!is_rewritten).then(|| mark.clone()));
             }
@@ -139,7 +139,7 @@ impl ReadingPlan {
             // Look for a partial match between the matched files. Otherwise a changed file there
             // would be treated as new, without a warning.
             let marked: Vec<usize> =
-                (0..plan.family.len()).filter(|at| plan.has(&files[*at])).collect();
+                (0..plan.family.len()).filter(|at| plan.has_cursor(&files[*at])).collect();
             let between =
                 if let [first, .., last] = marked[..] { &files[first..last] } else { &[][..] };
             if !plan.find_beginning(&between.iter().collect::<Vec<_>>(), mark)? {
@@ -156,9 +156,9 @@ impl ReadingPlan {
     /// Whether no file was renamed, added, removed or truncated since planning began.
     pub(super) fn is_current(&mut self, path: &Path) -> io::Result<bool> {
         let now = folder::family(path)?;
-        let is_same = |(old, new): (&FolderFile, &FolderFile)| {
+        let is_same = |(old, new): (&DirectoryFile, &DirectoryFile)| {
             (&old.path, old.inode) == (&new.path, new.inode)
-                && (old.length == new.length || self.has(old))
+                && (old.length == new.length || self.has_cursor(old))
         };
         if now.len() != self.family.len() || !self.family.iter().zip(&now).all(is_same) {
             return Ok(false);
@@ -174,10 +174,12 @@ impl ReadingPlan {
     /// Whether the live file may be in the middle of being rewritten: it was truncated in place, no
     /// copy was found, and so far it contains only a prefix of its old lines.
     pub(super) fn may_be_half_rewritten(&mut self, mark: &FileMark) -> io::Result<bool> {
-        let is_lost = |it: &FileDoubt| matches!(it, FileDoubt::Gone(..) | FileDoubt::Shortened(..));
+        let is_lost = |warning: &FileWarning| {
+            matches!(warning, FileWarning::Gone(..) | FileWarning::Shortened(..))
+        };
         let is_in_place = self.live_file().is_some_and(|live| live.inode == mark.inode);
         let Some((text, end)) = &mut self.live else { return Ok(false) };
-        if !is_in_place || end.offset >= mark.end().offset || !self.doubts.iter().any(is_lost) {
+        if !is_in_place || end.offset >= mark.end().offset || !self.warnings.iter().any(is_lost) {
             return Ok(false);
         }
         for point in mark.points.iter().filter(|point| point.offset <= end.offset) {
@@ -192,7 +194,7 @@ impl ReadingPlan {
     /// cursor with the given index.
     pub(super) fn position(&self, moved: Option<(usize, &FileMark)>) -> FollowPosition {
         let marks = self.cursors.iter().enumerate().filter_map(|(index, cursor)| match moved {
-            Some((own, mark)) if own == index => Some(mark.clone()),
+            Some((moved_index, mark)) if moved_index == index => Some(mark.clone()),
             Some(_) | None => cursor.has_rows.then(|| cursor.mark.clone()),
         });
         self.base.with(marks.collect())
@@ -209,11 +211,11 @@ impl ReadingPlan {
         })
     }
 
-    fn live_file(&self) -> Option<&FolderFile> {
+    fn live_file(&self) -> Option<&DirectoryFile> {
         self.family.last().filter(|file| file.role == RotationRole::Live)
     }
 
-    fn has(&self, file: &FolderFile) -> bool {
+    fn has_cursor(&self, file: &DirectoryFile) -> bool {
         self.cursors.iter().any(|cursor| cursor.listed.inode == file.inode)
     }
 
@@ -221,11 +223,11 @@ impl ReadingPlan {
     /// all `points`. Returns whether it did.
     fn claim(
         &mut self,
-        file: &FolderFile,
+        file: &DirectoryFile,
         mark: &FileMark,
         points: &[FilePoint],
     ) -> io::Result<bool> {
-        let text = if self.has(file) { None } else { open_holding(file, points)? };
+        let text = if self.has_cursor(file) { None } else { open_if_matching(file, points)? };
         let Some(text) = text else { return Ok(false) };
         self.cursors.push(FileCursor::new(file.clone(), text, mark.clone()));
         Ok(true)
@@ -233,13 +235,13 @@ impl ReadingPlan {
 
     /// Matches `mark` to the file with the same inode, if that file still matches the mark's last
     /// point. Like the other `find_*` methods, adds a cursor and returns true on success.
-    fn find_by_inode(&mut self, files: &[FolderFile], mark: &FileMark) -> io::Result<bool> {
-        let own = files.iter().find(|file| file.inode == mark.inode);
-        own.map_or(Ok(false), |file| self.claim(file, mark, &[mark.end()]))
+    fn find_by_inode(&mut self, files: &[DirectoryFile], mark: &FileMark) -> io::Result<bool> {
+        let same_inode = files.iter().find(|file| file.inode == mark.inode);
+        same_inode.map_or(Ok(false), |file| self.claim(file, mark, &[mark.end()]))
     }
 
     /// Matches `mark` to the first of `files` that matches all its points.
-    fn find_by_content(&mut self, files: &[&FolderFile], mark: &FileMark) -> io::Result<bool> {
+    fn find_by_content(&mut self, files: &[&DirectoryFile], mark: &FileMark) -> io::Result<bool> {
         for file in files {
             if self.claim(file, mark, &mark.points)? {
                 return Ok(true);
@@ -250,22 +252,24 @@ impl ReadingPlan {
 
     /// Matches `mark` to the live file, assuming that lines were changed or removed in that file.
     fn find_edited(&mut self, open: Option<&FileCursor>, mark: &FileMark) -> io::Result<bool> {
-        let Some(live) = self.live_file().filter(|it| !self.has(it)).cloned() else {
+        let Some(live) = self.live_file().filter(|file| !self.has_cursor(file)).cloned() else {
             return Ok(false);
         };
         let mut text = FileText::open(&live)?;
         let Some(points) = text.find(mark.end())? else {
-            let old = open.and_then(|it| it.text.file.metadata().ok());
-            let Some(replaced) = old.filter(|it| it.nlink() == 0) else { return Ok(false) };
+            let old = open.and_then(|cursor| cursor.text.file.metadata().ok());
+            let Some(replaced) = old.filter(|metadata| metadata.nlink() == 0) else {
+                return Ok(false);
+            };
             let is_found = self.find_beginning(&[&live], mark)?;
             if is_found && replaced.len() > mark.end().offset {
-                let why = "it was replaced before its end was stored".to_owned();
-                self.doubts.push(FileDoubt::Unreadable(live.path, why));
+                let reason = "it was replaced before its end was stored".to_owned();
+                self.warnings.push(FileWarning::Unreadable(live.path, reason));
             }
             return Ok(is_found);
         };
         let mark = FileMark { points, ..mark.clone() };
-        self.doubts.push(FileDoubt::Edited(live.path.clone(), mark.end().line));
+        self.warnings.push(FileWarning::Edited(live.path.clone(), mark.end().line));
         self.cursors.push(FileCursor::new(live, text, mark));
         Ok(true)
     }
@@ -273,11 +277,13 @@ impl ReadingPlan {
     /// Continues to read the marked file through the descriptor of the previous cursor, which works
     /// even if the file was moved or deleted. Returns whether that is possible.
     fn keep_open(&mut self, open: Option<&FileCursor>, mark: &FileMark) -> io::Result<bool> {
-        let Some(open) = open.filter(|it| it.listed.inode == mark.inode) else { return Ok(false) };
+        let Some(open) = open.filter(|cursor| cursor.listed.inode == mark.inode) else {
+            return Ok(false);
+        };
         let mut text = FileText::plain(open.text.file.try_clone()?);
         let is_whole = text.holds(mark.end())?;
         if is_whole {
-            let listed = FolderFile {
+            let listed = DirectoryFile {
                 role: RotationRole::Other,
                 modified: mark.modified,
                 ..open.listed.clone()
@@ -289,10 +295,12 @@ impl ReadingPlan {
 
     /// Matches a mark whose last point is in no file to the file that matches the most leading
     /// points. Reading continues after the last matching point, with a warning.
-    fn find_beginning(&mut self, files: &[&FolderFile], mark: &FileMark) -> io::Result<bool> {
-        let mut best: Option<(usize, &FolderFile, FileText)> = None;
-        for file in files.iter().filter(|it| !self.has(it) && it.role != RotationRole::Other) {
-            let Some(mut text) = open_holding(file, &[])? else { continue };
+    fn find_beginning(&mut self, files: &[&DirectoryFile], mark: &FileMark) -> io::Result<bool> {
+        let mut best: Option<(usize, &DirectoryFile, FileText)> = None;
+        for file in
+            files.iter().filter(|file| !self.has_cursor(file) && file.role != RotationRole::Other)
+        {
+            let Some(mut text) = open_if_matching(file, &[])? else { continue };
             let mut held = 0;
             while held + 1 < mark.points.len() && text.holds(mark.points[held])? {
                 held += 1;
@@ -310,11 +318,15 @@ impl ReadingPlan {
             && self.live_file().is_some_and(|live| live.inode == mark.inode);
         if is_copy && end.offset < next.offset {
             mark.points.push(FilePoint { line: next.line, ..end });
-            self.doubts.push(FileDoubt::ShortCopy(path.clone()));
+            self.warnings.push(FileWarning::ShortCopy(path.clone()));
         } else {
-            self.doubts.push(FileDoubt::Shortened(path.clone(), last.line));
+            self.warnings.push(FileWarning::Shortened(path.clone(), last.line));
             if next.line > last.line + 1 && end.offset > last.offset {
-                self.doubts.push(FileDoubt::Repeated(path.clone(), last.line + 1, next.line - 1));
+                self.warnings.push(FileWarning::Repeated(
+                    path.clone(),
+                    last.line + 1,
+                    next.line - 1,
+                ));
             }
         }
         self.cursors.push(FileCursor::new(file.clone(), text, mark));
@@ -325,8 +337,9 @@ impl ReadingPlan {
     /// by name and by modification time. If name and time disagree, the file is skipped with a
     /// warning.
     fn add_unmarked(&mut self) -> io::Result<()> {
-        let oldest = self.family.iter().find(|file| self.has(file)).cloned();
-        let unmarked: Vec<_> = self.family.iter().filter(|it| !self.has(it)).cloned().collect();
+        let oldest = self.family.iter().find(|file| self.has_cursor(file)).cloned();
+        let unmarked: Vec<_> =
+            self.family.iter().filter(|file| !self.has_cursor(file)).cloned().collect();
         for file in unmarked {
             let (is_live, is_recent) =
                 (file.role == RotationRole::Live, file.modified > self.base.since);
@@ -342,8 +355,8 @@ impl ReadingPlan {
                 continue;
             }
             let mut text = match FileText::open(&file) {
-                Err(why) if is_closed_to_us(&why) && !is_live => {
-                    self.doubts.push(FileDoubt::Unreadable(file.path, why.to_string()));
+                Err(error) if is_inaccessible(&error) && !is_live => {
+                    self.warnings.push(FileWarning::Unreadable(file.path, error.to_string()));
                     continue;
                 }
                 text => text?,
@@ -351,12 +364,12 @@ impl ReadingPlan {
             if !is_live && text.around(0, 1)?.0.is_empty() && text.damage.is_none() {
                 continue;
             } else if !is_live && self.is_copy(&file, &mut text)? {
-                self.doubts.push(FileDoubt::Copy(file.path));
+                self.warnings.push(FileWarning::Copy(file.path));
             } else if by_name && by_time {
                 let mark = FileMark { layout: self.base.layout.clone(), ..FileMark::default() };
                 self.cursors.push(FileCursor::new(file, text, mark));
             } else {
-                self.doubts.push(FileDoubt::Unordered(file.path));
+                self.warnings.push(FileWarning::Unordered(file.path));
             }
         }
         Ok(())
@@ -364,7 +377,7 @@ impl ReadingPlan {
 
     /// Whether `file` only duplicates the start of another file. It may be a manual copy, or come
     /// from a copy-and-truncate rotation that has not truncated the original yet.
-    fn is_copy(&mut self, file: &FolderFile, text: &mut FileText) -> io::Result<bool> {
+    fn is_copy(&mut self, file: &DirectoryFile, text: &mut FileText) -> io::Result<bool> {
         // The original may have grown and been rotated since.
         for FileCursor { listed, text: original, .. } in &mut self.cursors {
             if listed.role != RotationRole::Live
@@ -389,49 +402,58 @@ impl ReadingPlan {
     /// rotated files that were modified before it. Adds a warning if the newest marked file has
     /// such a name.
     fn sort(&mut self, path: &Path) {
-        let marked = self.cursors.iter().filter(|it| it.has_rows).map(|it| it.listed.clone());
-        let rotated: Vec<FolderFile> = marked.filter(|it| it.role < RotationRole::Live).collect();
+        let marked = self
+            .cursors
+            .iter()
+            .filter(|cursor| cursor.has_rows)
+            .map(|cursor| cursor.listed.clone());
+        let rotated: Vec<DirectoryFile> =
+            marked.filter(|file| file.role < RotationRole::Live).collect();
         sort::by_key(&mut self.cursors, |FileCursor { listed, .. }| {
             if listed.role != RotationRole::Other {
                 return (Some(listed.role.clone()), 0);
             }
-            let earlier = rotated.iter().filter(|it| it.modified <= listed.modified);
-            (earlier.map(|it| it.role.clone()).max(), listed.modified)
+            let earlier = rotated.iter().filter(|file| file.modified <= listed.modified);
+            (earlier.map(|file| file.role.clone()).max(), listed.modified)
         });
         let newest = self.cursors.iter().rfind(|cursor| cursor.has_rows);
         if newest.is_some_and(|cursor| cursor.listed.role == RotationRole::Other) {
-            self.doubts.push(FileDoubt::Moved(path.to_owned()));
+            self.warnings.push(FileWarning::Moved(path.to_owned()));
         }
     }
 }
 
 /// Returns the files that may be a copy of the marked file, most likely first. If several contain
 /// its lines, the first is used.
-fn likely_files<'f>(path: &Path, files: &'f [FolderFile], mark: &FileMark) -> Vec<&'f FolderFile> {
-    let own = path.file_name().unwrap_or_default().as_encoded_bytes();
-    let mut likely: Vec<&FolderFile> = files.iter().collect();
+fn likely_files<'f>(
+    path: &Path,
+    files: &'f [DirectoryFile],
+    mark: &FileMark,
+) -> Vec<&'f DirectoryFile> {
+    let live_name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    let mut likely: Vec<&DirectoryFile> = files.iter().collect();
     likely.retain(|file| {
         let name = file.path.file_name().unwrap_or_default().as_encoded_bytes();
         file.role != RotationRole::Other
-            || name.strip_prefix(own).is_some_and(|it| it.starts_with(b"."))
+            || name.strip_prefix(live_name).is_some_and(|suffix| suffix.starts_with(b"."))
     });
-    sort::by_key(&mut likely, |it| {
+    sort::by_key(&mut likely, |file| {
         (
-            it.role == RotationRole::Other,
-            it.modified + ROUNDING < mark.modified,
-            it.modified != mark.modified,
+            file.role == RotationRole::Other,
+            file.modified + ROUNDING < mark.modified,
+            file.modified != mark.modified,
         )
     });
     likely
 }
 
 /// Opens `file`. Returns `None` if it is inaccessible or does not match all `points`.
-pub(super) fn open_holding(
-    file: &FolderFile,
+pub(super) fn open_if_matching(
+    file: &DirectoryFile,
     points: &[FilePoint],
 ) -> io::Result<Option<FileText>> {
     let mut text = match FileText::open(file) {
-        Err(why) if is_closed_to_us(&why) => return Ok(None),
+        Err(error) if is_inaccessible(&error) => return Ok(None),
         text => text?,
     };
     for point in points {
@@ -442,6 +464,6 @@ pub(super) fn open_holding(
     Ok(Some(text))
 }
 
-fn is_closed_to_us(error: &io::Error) -> bool {
+fn is_inaccessible(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported)
 }

@@ -19,8 +19,8 @@ use std::path::Path;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 
-use super::folder::{self, FolderFile, RotationRole};
-use super::plan::open_holding;
+use super::folder::{self, DirectoryFile, RotationRole};
+use super::plan::open_if_matching;
 use super::position::FollowPosition;
 use crate::client::failure::Failure;
 use crate::client::session::Session;
@@ -65,7 +65,7 @@ pub(super) struct PositionChange<'c, 'i> {
 impl<'i> StoredPosition<'i> {
     pub(super) fn new(import: &'i ImportCommand) -> io::Result<Self> {
         let source =
-            import.source.clone().map_or_else(|| own_source(Path::new(&import.file)), Ok)?;
+            import.source.clone().map_or_else(|| default_source(Path::new(&import.file)), Ok)?;
         let prefix = key_prefix(&import.table);
         let source = utf8_percent_encode(&source, ESCAPED).to_string();
         Ok(Self { import, prefix, source, version: String::new() })
@@ -82,17 +82,19 @@ impl<'i> StoredPosition<'i> {
         );
         loop {
             let rows = requests::query::<3>(session, &sql)?;
-            if let Some([_, version, json]) = rows.iter().find(|[it, ..]| *it == self.source) {
+            if let Some([_, version, json]) =
+                rows.iter().find(|[source, ..]| *source == self.source)
+            {
                 self.version.clone_from(version);
-                return serde_json::from_str(json).map_err(|why| {
+                return serde_json::from_str(json).map_err(|error| {
                     Failure::refused(format!(
-                        "the stored position in {name} is damaged ({why}): a new name with \
+                        "the stored position in {name} is damaged ({error}): a new name with \
                          --source begins at line 1"
                     ))
                 });
             }
-            let family =
-                folder::family(Path::new(name)).map_err(|why| Failure::unreadable(name, &why))?;
+            let family = folder::family(Path::new(name))
+                .map_err(|error| Failure::unreadable(name, &error))?;
             match self.earlier_source(&rows, &family)? {
                 Some(source) => self.source = source,
                 None => self.add(session, &family)?,
@@ -113,26 +115,27 @@ impl<'i> StoredPosition<'i> {
     fn earlier_source(
         &self,
         rows: &[[String; 3]],
-        family: &[FolderFile],
+        family: &[DirectoryFile],
     ) -> Result<Option<String>, Failure> {
         if self.import.source.is_some() {
             return Ok(None);
         }
-        let mut alike = None;
+        let mut same_content = None;
         for [source, _, json] in rows {
             let position: FollowPosition = serde_json::from_str(json).unwrap_or_default();
             let Some(mark) = position.marks.last() else { continue };
             let has_path = source.split(':').skip(1).eq(self.source.split(':').skip(1));
-            for file in
-                family.iter().filter(|it| matches!(open_holding(it, &mark.points), Ok(Some(_))))
+            for file in family
+                .iter()
+                .filter(|file| matches!(open_if_matching(file, &mark.points), Ok(Some(_))))
             {
                 if has_path && file.inode == mark.inode && mark.inode.1 > 0 {
                     return Ok(Some(source.clone()));
                 }
-                alike = Some((source, file.path.display(), mark.end().line));
+                same_content = Some((source, file.path.display(), mark.end().line));
             }
         }
-        let Some((source, path, line)) = alike else { return Ok(None) };
+        let Some((source, path, line)) = same_content else { return Ok(None) };
         Err(Failure::usage(format!(
             "{path} begins with {line} lines that are stored from another box or path. If it is \
              the same file, go on with --source {source}. If not, store it whole with --source {}",
@@ -141,7 +144,7 @@ impl<'i> StoredPosition<'i> {
     }
 
     /// Creates a position at line 1 that excludes the existing rotated files, and tells the user.
-    fn add(&self, session: &mut Session, family: &[FolderFile]) -> Result<(), Failure> {
+    fn add(&self, session: &mut Session, family: &[DirectoryFile]) -> Result<(), Failure> {
         let rotated = family.iter().filter(|file| file.role != RotationRole::Live);
         let since = rotated.map(|file| file.modified).max();
         let json =
@@ -223,9 +226,9 @@ fn to_json(position: &FollowPosition) -> String {
 
 /// Returns the default source, `HOST-DIGEST:PATH`. The digest of the machine id is included because
 /// hosts often keep the host name of their disk image.
-fn own_source(path: &Path) -> io::Result<String> {
+fn default_source(path: &Path) -> io::Result<String> {
     let path =
-        fs::canonicalize(folder::folder_of(path))?.join(path.file_name().unwrap_or_default());
+        fs::canonicalize(folder::parent_dir(path))?.join(path.file_name().unwrap_or_default());
     let machine = crc32c::crc32c(&fs::read("/etc/machine-id").unwrap_or_default());
     let system = rustix::system::uname();
     Ok(format!("{}-{machine:08x}:{}", system.nodename().to_string_lossy(), path.display()))
