@@ -23,7 +23,7 @@ use crate::auth::{Credentials, Denial, Needed, Permission, Verdict};
 use crate::db::query_log;
 use crate::http::{Handler, Method, Reply, Request};
 use crate::memory;
-use crate::node::past_terms;
+use crate::node::undo_policy;
 use crate::os::UndoTrimming;
 use crate::stats::latency::RequestTimer;
 use crate::stats::{self, Stat};
@@ -304,8 +304,8 @@ fn run_with_undo_warnings(call: &mut RouteCall<'_, '_>, route: &Route) -> Dispat
     let keeps_undo_log =
         call.has(QueryFlag::KeepUndoLog) || call.request.path.starts_with("/db/archive");
     let undo_use = if keeps_undo_log { UndoTrimming::Keep } else { UndoTrimming::MayShorten };
-    let (mut reply, has_loss) = past_terms::run(undo_use, || run_within_limits(call, route));
-    if past_terms::take_shrunk() {
+    let (mut reply, has_loss) = undo_policy::run(undo_use, || run_within_limits(call, route));
+    if undo_policy::take_shrunk() {
         let bytes = call.node.undo_log().bytes();
         reply = reply.map(|reply| reply.with(UNDO_BYTES_HEADER, bytes.to_string()));
     }

@@ -53,9 +53,9 @@ mod queue;
 mod remote;
 mod routes;
 pub(crate) mod running;
-mod scratch;
 mod settings;
 mod sql;
+mod temp_db;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -71,7 +71,7 @@ use self::guards::connections::DatabaseRequests;
 pub(crate) use self::guards::connections::RequestLimits;
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
-use self::monitoring::differences::known::SettingsCache;
+use self::monitoring::differences::cache::SettingsCache;
 use self::monitoring::{activity, health};
 use self::queue::WriteQueue;
 use crate::auth::Users;
@@ -180,7 +180,7 @@ pub struct Api {
     tickets: hrana::Tickets,
     lost_pragmas: hrana::LostPragmas,
     forwarded_sessions: hrana::ForwardedSessions,
-    temp_db: Arc<scratch::TempWorkspace>,
+    temp_db: Arc<temp_db::TempWorkspace>,
     /// The current step of the running revert, or an empty string if there is none.
     revert_step: Mutex<String>,
     /// The caller ids of the most recent senders of writes. They are kept here because a write that
@@ -227,7 +227,7 @@ pub fn start(
         forwarded_sessions: hrana::ForwardedSessions::new(),
         revert_step: Mutex::default(),
         recent_senders: Mutex::default(),
-        temp_db: scratch::TempWorkspace::new(node.folder(), move || handle.disk().free_bytes_min),
+        temp_db: temp_db::TempWorkspace::new(node.folder(), move || handle.disk().free_bytes_min),
         node,
         listener,
         nodes_listener: OnceLock::new(),

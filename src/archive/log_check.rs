@@ -19,7 +19,7 @@ use super::receipts::{LogReceipt, LogReceipts};
 use super::status::SharedArchiveStatus;
 use crate::backends::{BackendError, BackendKind, ListedFile, optional};
 use crate::os::fs;
-use crate::restore::file_mark::{FileFingerprint, FingerprintingReader};
+use crate::restore::file_fingerprint::{FileFingerprint, FingerprintingReader};
 use crate::restore::index::{ArchiveIndex, BaseBackup, LogRun};
 use crate::restore::log_file::FileDefect;
 use crate::restore::loss::ArchiveLoss;

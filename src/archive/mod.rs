@@ -30,12 +30,12 @@ mod drain;
 mod error;
 mod expiry;
 mod log_check;
-mod proof;
 mod receipts;
 mod report;
 mod status;
 mod thread;
 mod timeline_lookup;
+mod verification;
 mod writer;
 
 pub use cluster::Peers;

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::report::SharedReceipts;
 use crate::os;
 use crate::os::fs;
-use crate::restore::file_mark::FileFingerprint;
+use crate::restore::file_fingerprint::FileFingerprint;
 use crate::restore::index::MERGED;
 use crate::restore::log_file::LogFileSummary;
 use crate::storage::durable;

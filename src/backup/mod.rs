@@ -50,7 +50,6 @@
 mod acceptance;
 mod answers;
 mod backup_check;
-mod box_checks;
 mod carry;
 mod chain;
 mod cold_storage;
@@ -65,6 +64,7 @@ mod heartbeat;
 mod host;
 mod lifecycle;
 mod local_catalogue;
+mod local_checks;
 mod needs;
 mod on_demand;
 mod page_repair;

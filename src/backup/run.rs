@@ -22,7 +22,7 @@ use std::time::Instant;
 use super::config::{BackupCompression, BackupPlan};
 use super::error::BackupError;
 use super::host::BackupHost;
-use super::shared::folder::check_no_foreign_file;
+use super::shared::directory::check_no_foreign_file;
 use super::stage::{self, StagedBackup};
 use super::target::{BackupTarget, Found};
 use super::target_status::TargetStatus;

@@ -4,7 +4,7 @@
 //! All health probes of the backups, such as `/readyz` and the heartbeat, use
 //! [`TargetStatus::failure`].
 
-use super::box_checks::pinned_disk;
+use super::local_checks::pinned_disk;
 use super::target_status::{TargetState, TargetStatus};
 use crate::findings::{Finding, FindingKind, Probe};
 

@@ -21,7 +21,7 @@ use super::backup_targets::{self, AddTargetOptions};
 use super::connection::{ClientCall, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::point_in_time::{self, FoundTargets, config_file, targets_required};
-use super::private_folder;
+use super::private_dir;
 use super::screen::message;
 use super::session::{self, Session};
 use super::sidecar::Sidecar;
@@ -358,7 +358,7 @@ pub(super) struct PruneCommand {
 
 impl VerifyCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
-        let (dir, terminal) = (private_folder::enter()?, session.terminal);
+        let (dir, terminal) = (private_dir::enter()?, session.terminal);
         let from = self.from.iter().map(|file| advice!("--from {}", target_url::reader_part(file)));
         let command =
             session.client.settings().aim(advice!("quorlite restore").and(from)).to_string();

@@ -10,7 +10,7 @@ use super::failure::{Failure, Status};
 use super::inspect::unwritable;
 use super::interrupt::TempPath;
 use super::session::Session;
-use super::{inspect, private_folder};
+use super::{inspect, private_dir};
 use crate::encrypt::{self, DecryptionError, KeyError};
 use crate::util::streams;
 
@@ -32,7 +32,7 @@ pub(super) fn copy(
 ) -> Result<TempPath, Failure> {
     let mut plaintext =
         session.identities()?.open(source).map_err(|error| open_failure(name, &error))?;
-    let (mut file, copy) = private_folder::make_file(bytes.unwrap_or(0))?;
+    let (mut file, copy) = private_dir::make_file(bytes.unwrap_or(0))?;
     let progress = session.terminal.progress("decrypting", bytes);
     let mut buffer = vec![0; COPY_BYTES];
     let read_failure = |error| {

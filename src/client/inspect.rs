@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
 use super::terminal::Terminal;
-use super::{private_folder, statement_limit};
+use super::{private_dir, statement_limit};
 use crate::db::inventory::{self, Element, Form};
 use crate::db::load::{self, IntegrityReport, LoadError};
 use crate::db::mirror::with_suffix;
@@ -150,7 +150,7 @@ pub(super) fn first_sql_error(
 /// because `/tmp` may be in memory. Once the process handles the plaintext of an encrypted backup,
 /// it is a private subdirectory of that directory.
 pub(super) fn temp_file_dir() -> PathBuf {
-    if let Some(dir) = private_folder::entered() {
+    if let Some(dir) = private_dir::entered() {
         return dir;
     }
     let configured = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_dir());

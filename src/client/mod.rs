@@ -97,7 +97,7 @@ mod node;
 mod output;
 mod parts;
 mod point_in_time;
-mod private_folder;
+mod private_dir;
 mod read_ahead;
 mod restore;
 mod results;
@@ -141,9 +141,9 @@ use crate::manual as pages;
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     if let [_, first, dir] = &args[..]
-        && first == private_folder::SWEEP
+        && first == private_dir::SWEEP
     {
-        private_folder::sweep(dir.as_ref(), FlockOperation::LockExclusive);
+        private_dir::sweep(dir.as_ref(), FlockOperation::LockExclusive);
         return ExitCode::SUCCESS;
     }
     if args.get(1).is_some_and(|first| first == lock::guard::GUARD) {
@@ -173,7 +173,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     {
         failure.status = failure::Status::Interrupted;
     }
-    private_folder::leave();
+    private_dir::leave();
     interrupt::unwatch();
     let status = status(outcome);
     ctrl_c::die_if_pressed();

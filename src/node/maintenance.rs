@@ -7,10 +7,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::handle::Handle;
-use super::past_terms;
 use super::proposals::internal_statement;
 use super::requests::ProposeError;
 use super::settings::Settings;
+use super::undo_policy;
 use crate::db::outcome::StatementResult;
 use crate::os::UndoTrimming;
 use crate::os::Worker;
@@ -80,7 +80,7 @@ fn perform(handle: &Handle, job: &MaintenanceJob) {
     let (batch, payload) = internal_statement(job.sql);
     let began = Instant::now();
     let (result, _) =
-        past_terms::run(UndoTrimming::Keep, || handle.execute(batch, &payload, WAIT_MAX));
+        undo_policy::run(UndoTrimming::Keep, || handle.execute(batch, &payload, WAIT_MAX));
     let failure = match result {
         Ok(answer) => answer.outcomes.into_iter().find_map(|outcome| match outcome.result {
             StatementResult::Failed(text) => Some(text),

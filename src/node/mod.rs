@@ -101,7 +101,6 @@ mod loads;
 mod maintenance;
 mod messages;
 mod page_source;
-pub(crate) mod past_terms;
 mod peer_requests;
 mod proposals;
 pub(crate) mod queue_losses;
@@ -118,6 +117,7 @@ mod snapshot_transfers;
 mod start;
 mod status;
 mod unarchived;
+pub(crate) mod undo_policy;
 mod writer;
 
 #[cfg(test)]

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{SendError, Sender, unbounded};
 
 use super::loads::StagedBody;
-use super::past_terms;
 use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::request::SessionRequest;
 use super::shared::SharedState;
+use super::undo_policy;
 use crate::command::sender::WriteSender;
 use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user};
 use crate::db::idempotency::IdempotencyKey;
@@ -178,7 +178,7 @@ impl WriterRequest {
             reply,
             bytes,
             allowance,
-            undo_use: past_terms::undo_use(),
+            undo_use: undo_policy::undo_use(),
             options,
             work,
         }
@@ -195,7 +195,7 @@ impl WriterRequest {
             reply,
             bytes: 0,
             allowance,
-            undo_use: past_terms::undo_use(),
+            undo_use: undo_policy::undo_use(),
             options,
             work,
         }

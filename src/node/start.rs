@@ -33,9 +33,9 @@ use super::settings::{Capture, ClusterSettings, HostSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
-use crate::db::past;
 use crate::db::readers::Readers;
 use crate::db::stopped;
+use crate::db::undo_log;
 use crate::db::work::Interrupter;
 use crate::os;
 use crate::storage::Reader;
@@ -354,7 +354,7 @@ pub(super) fn assemble<T>(
         .shared
         .writer
         .undo_log
-        .set(machine.open_undo_log(settings.directory.join(past::DIR_NAME)));
+        .set(machine.open_undo_log(settings.directory.join(undo_log::DIR_NAME)));
     let backups = BackupTracker::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.writer.cluster_state.set(machine.standing().cluster_state());

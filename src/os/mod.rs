@@ -6,6 +6,7 @@
 
 pub(crate) mod ancestors;
 mod clock;
+mod disk_space;
 mod files;
 pub(crate) mod fs;
 mod guest;
@@ -16,7 +17,6 @@ pub(crate) mod network;
 mod process;
 pub(crate) mod process_tree;
 mod random;
-mod room;
 pub(crate) mod script;
 mod send_window;
 #[cfg(test)]
@@ -28,6 +28,10 @@ mod worker;
 
 pub(crate) use clock::{backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds};
 pub use clock::{now, patience, since, wall_clock};
+pub(crate) use disk_space::{
+    SpaceManager, UndoTrimming, check_unclaimed, reclaim_space, reclaim_space_with,
+    register_space_manager, space_advice, undo_log_advice, undo_log_bytes, unnamed_bytes,
+};
 pub(crate) use files::{
     FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared,
     margin, unlock, write_out,
@@ -41,10 +45,6 @@ pub(crate) use mounts::{MountTable, is_unmounted};
 pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
 pub(crate) use process::{become_user, exec};
 pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
-pub(crate) use room::{
-    SpaceManager, UndoTrimming, check_unclaimed, reclaim_space, reclaim_space_with,
-    register_space_manager, space_advice, undo_log_advice, undo_log_bytes, unnamed_bytes,
-};
 pub(crate) use send_window::SendWindow;
 pub(crate) use spin::SpinWait;
 pub use threads::{

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::types::{Index, NodeId};
 
 /// The members of a cluster, as the protocol knows them.

@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::configuration::{Configuration, Configurations};
-use super::doubt::PeerLogs;
 use super::durable::{HeldMessage, PendingInstall, UNWRITTEN, UnsavedReady};
-use super::flaw::{RaftBug, planted};
 use super::fork_state::ForkDetector;
 use super::history::{LeadershipId, NO_ID};
+use super::injected_bugs::{RaftBug, planted};
+use super::log_loss::PeerLogs;
 use super::log_terms::LogTerms;
 use super::message::{Content, Message, Payload};
 use super::progress::PeerProgress;

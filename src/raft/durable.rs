@@ -11,7 +11,7 @@
 
 use super::configuration::Configurations;
 use super::core::{Core, Role};
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::log_terms::LogTerms;
 use super::message::{Message, Payload};
 use super::types::{EntryId, Index, NodeId};

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use super::core::{Core, Role};
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::message::{Content, Message, Payload};
 use super::progress::PeerProgress;
 use super::types::{EntryId, HardState, NodeId, Term};

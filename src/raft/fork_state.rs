@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::flaw::{RaftBug, planted};
 use super::history::{History, LeadershipId, Point};
+use super::injected_bugs::{RaftBug, planted};
 use super::types::{Index, NodeId, Term};
 
 /// A leader whose log does not contain an entry that this node has committed.

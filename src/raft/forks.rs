@@ -26,9 +26,9 @@
 use std::collections::BTreeSet;
 
 use super::core::{Core, Role};
-use super::flaw::{RaftBug, planted};
 use super::fork_state::Fork;
 use super::history::{History, LeadershipId, Point};
+use super::injected_bugs::{RaftBug, planted};
 use super::message::{Message, Payload};
 use super::provenance::{HistoryTag, Provenance};
 use super::types::{EntryId, Index, NodeId, Term};

@@ -13,7 +13,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::types::{EntryId, Index, Term};
 
 /// A random number that distinguishes two leaders of the same term.

@@ -11,7 +11,7 @@
 
 use super::configuration::Configuration;
 use super::core::{Core, LeaderTransfer, Refusal};
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::message::{Content, Payload};
 use super::types::{EntryId, HardState, NodeId, Term};
 

@@ -80,16 +80,16 @@
 
 mod configuration;
 mod core;
-mod doubt;
 mod durable;
 mod election;
-mod flaw;
 mod fork_state;
 mod forks;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod history;
+mod injected_bugs;
 mod invariants;
+mod log_loss;
 mod log_terms;
 mod membership;
 mod message;

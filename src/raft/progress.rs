@@ -7,7 +7,7 @@
 //! At most one append is in flight to a peer, and the next append carries all entries proposed in
 //! the meantime. A slow peer or link therefore causes larger appends instead of a queue.
 
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::types::Index;
 
 /// The replication state of one peer. Invariant: `matched < next`.

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 
 use super::core::{Core, Role};
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::message::Payload;
 use super::types::{Index, NodeId};
 

@@ -14,8 +14,8 @@
 use super::configuration::{Configuration, Configurations};
 use super::core::{Core, Refusal, Role};
 use super::durable::PendingInstall;
-use super::flaw::{RaftBug, planted};
 use super::history::{History, NO_ID, Point};
+use super::injected_bugs::{RaftBug, planted};
 use super::log_terms::LogTerms;
 use super::message::{Content, Head, Payload};
 use super::progress::{InflightAppend, ReplicationMode};

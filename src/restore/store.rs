@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::catalogue::Catalogue;
 use super::downloads::Downloads;
-use super::file_mark::{FileFingerprint, FingerprintingReader};
+use super::file_fingerprint::{FileFingerprint, FingerprintingReader};
 use super::index::{ArchiveIndex, ReplayCheck, SMALL_FILES_MAX, is_name};
 use super::log_file::{self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary};
 use crate::backends::{

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parts::PARTS_MAX;
 use super::sql::{RevertError, RevertTarget};
-use crate::db::past::UndoError;
+use crate::db::undo_log::UndoError;
 use crate::restore::store::ArchiveError;
 use crate::util::advice::{Advice, advice};
 

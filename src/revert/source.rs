@@ -20,7 +20,7 @@ use super::sql::{RevertTarget, SharedEntry};
 use crate::command::{Command, Work};
 use crate::compare::Comparison;
 use crate::db::history::{self, HistoryPage, LoggedStatement};
-use crate::db::past::{UndoKind, UndoReader};
+use crate::db::undo_log::{UndoKind, UndoReader};
 use crate::db::virtual_file::{self, TempCopy, VirtualDatabase};
 use crate::node::Handle;
 use crate::os::fs;

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::client::{PeerHttpClient, PostError, PostOptions};
 use super::limits::CALL_BYTES_MAX;
-use super::own::Secret;
+use super::local_node::Secret;
 use crate::http::{Header, Reply};
 use crate::tls::Caller;
 

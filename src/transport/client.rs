@@ -21,7 +21,7 @@ use super::call::MARK;
 use super::limits::{
     CONNECT_ENCRYPTED_MAX, CONNECT_MAX, KEEPALIVE_EVERY, PROBE_MAX, RATE_MIN, UNACKNOWLEDGED_MAX,
 };
-use super::own::{HISTORY_HEADER, RECOVERY_HEADER, SECRET_HEADER, Secret};
+use super::local_node::{HISTORY_HEADER, RECOVERY_HEADER, SECRET_HEADER, Secret};
 use super::quiescence::QUIESCE_HEADER;
 use crate::http;
 use crate::outbound::{self, CoalescingSocket};

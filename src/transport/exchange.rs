@@ -14,7 +14,7 @@ use super::contents::FrameContents;
 use super::frame::{self, FrameEnvelope};
 use super::interfaces::{BodySource, Events, SnapshotSource};
 use super::limits::{BULK_MAX, END_MAX, RESPONSE_BYTES_MAX, URGENT_MAX};
-use super::own::Own;
+use super::local_node::Own;
 use super::peer::{Lane, Peer};
 use crate::raft::{HistoryTag, Index, Message, Term};
 use crate::stats::{self, Stat};

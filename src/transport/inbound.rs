@@ -24,7 +24,7 @@ use super::limits::{
     URGENT_REPLY_MAX,
 };
 use super::links::MESSAGE_PATH;
-use super::own::{HISTORY_HEADER, OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
+use super::local_node::{HISTORY_HEADER, OTHER_CLUSTER, Own, RECOVERY_HEADER, SECRET_HEADER};
 use super::quiescence::QUIESCE_HEADER;
 use super::receiving::{
     BUSY, FilePiece, InboundError, IncomingTransfers, MALFORMED, NO_SPACE, SnapshotMeta,

@@ -21,7 +21,7 @@ use super::contents::FrameContents;
 use super::exchange::{OutboundState, PeerConnection, PeerReply};
 use super::interfaces::{BodySource, Events, Outbound, PeerStatus, SnapshotSource};
 use super::limits::{NAME_BYTES_MAX, SNAPSHOT_KEPT, STACK_BYTES, URGENT_PAUSE};
-use super::own::Own;
+use super::local_node::Own;
 use super::peer::{Lane, Peer, QueuedAppend, QueuedMessage, QueuedSnapshot, Urgent};
 use crate::os::{self, SpinWait};
 use crate::raft::{Append, HistoryTag, Index, Message, NodeId, Payload, Term};

@@ -69,7 +69,7 @@ mod inbound;
 mod interfaces;
 mod limits;
 mod links;
-mod own;
+mod local_node;
 mod peer;
 mod quiescence;
 mod receiving;
@@ -91,8 +91,8 @@ pub use interfaces::{
 };
 pub use limits::{APPEND_BYTES_MAX, NAME_BYTES_MAX, PIECE_BYTES};
 pub use links::Links;
-pub(crate) use own::id_of;
-pub use own::{Own, SECRET_HEADER, Secret};
+pub(crate) use local_node::id_of;
+pub use local_node::{Own, SECRET_HEADER, Secret};
 
 #[cfg(test)]
 pub(crate) use inbound::{body_needed, heads};

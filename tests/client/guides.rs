@@ -1,7 +1,7 @@
 //! Runs the commands in the manual's guides that are outside `console` blocks. The tests in
 //! `manual` replay those blocks.
 //!
-//! Other guides have their own tests: `tests/cluster/boxes.rs` runs the guide to a three-node
+//! Other guides have their own tests: `tests/cluster/three_hosts.rs` runs the guide to a three-node
 //! cluster, `tests/server/moving.rs` runs "Moving in", and `tests/applications/test_python.py` runs
 //! the programs of "Applications".
 

@@ -7,6 +7,8 @@ mod common_errors;
 mod conflicts;
 mod connection;
 #[cfg(test)]
+mod conventions;
+#[cfg(test)]
 mod doctor;
 mod fake;
 mod findings;
@@ -14,13 +16,11 @@ mod findings;
 mod guesses;
 #[cfg(test)]
 pub(crate) mod guides;
-#[cfg(test)]
-mod habits;
 mod hashing;
 mod key_table;
+mod large_results;
 #[cfg(test)]
 mod locks;
-mod long;
 mod manual;
 #[cfg(test)]
 mod mirrors;

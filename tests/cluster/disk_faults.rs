@@ -5,7 +5,7 @@
 //! test follows as an operator would. `DISK_FAULTS` sets the number of trials, and `CLUSTER_SEED`
 //! seeds their choice.
 
-mod cards;
+mod sd_cards;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -18,8 +18,6 @@ mod watching;
 mod workload;
 
 mod bad_peers;
-#[cfg(test)]
-mod boxes;
 mod changes;
 #[cfg(test)]
 mod checkpoints;
@@ -50,8 +48,6 @@ mod members;
 mod moments;
 mod partitions;
 #[cfg(test)]
-mod past;
-#[cfg(test)]
 mod planned_stops;
 #[cfg(test)]
 mod power_cuts;
@@ -71,4 +67,8 @@ mod soak;
 #[cfg(test)]
 mod state;
 mod takeover;
+#[cfg(test)]
+mod three_hosts;
+#[cfg(test)]
+mod time_travel;
 mod torture;

@@ -4,9 +4,9 @@
 //! that the process has grown by at most 64 MB.
 
 mod bodies;
-mod crowds;
 mod descriptors;
 mod framing;
+mod many_clients;
 mod replies;
 mod shutdown;
 mod support;

@@ -24,7 +24,7 @@ use tempfile::TempDir;
 
 use super::generator::Request;
 use super::plain::Answer;
-use super::play::Subject;
+use super::runner::Subject;
 
 /// The most requests in one entry. The leader drafts a round's further entries before it applies
 /// any of them.

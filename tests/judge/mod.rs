@@ -15,14 +15,14 @@ mod grammar;
 mod machines;
 mod migrations;
 mod plain;
-mod play;
+mod runner;
 mod servers;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use self::machines::Machines;
-use self::play::{Tally, run_seed};
+use self::runner::{Tally, run_seed};
 use self::servers::Servers;
 use crate::support::environment_number;
 use crate::support::golden::print_stderr;

@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use super::generator::Request;
 use super::plain::{Answer, has_failed};
-use super::play::Subject;
+use super::runner::Subject;
 use crate::cluster::harness::{CONVERGE_MAX, Cluster, NetworkKind, Plan};
 use crate::cluster::node::{ANSWER_MAX, Node};
 use crate::support::client::Client;

@@ -2,6 +2,7 @@
 //! HTTP and signals.
 
 mod abuse;
+mod alter_column;
 mod backup;
 mod backup_http;
 mod bad_bodies;
@@ -13,8 +14,8 @@ mod damage;
 mod data_version;
 mod digest;
 mod disk_full;
+mod disk_guards;
 mod disk_space;
-mod filling;
 mod framing;
 mod golden;
 mod held_checkpoint;
@@ -23,7 +24,7 @@ mod hrana;
 mod injected;
 mod installing;
 mod interactions;
-mod long_answers;
+mod long_responses;
 mod lost_pages;
 mod members;
 mod memory;
@@ -37,7 +38,6 @@ mod parameters;
 mod power_cut;
 mod process;
 mod queued;
-mod redefining;
 mod released;
 mod same_log;
 mod scrub;

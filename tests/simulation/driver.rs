@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::flaw::{RaftBug, planted};
+use super::super::injected_bugs::{RaftBug, planted};
 use super::super::message::{Content, Head, Message, Payload};
 use super::super::provenance::Provenance;
 use super::super::ready::{Append, Ready};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::flaw::{RaftBug, planted};
+use super::super::injected_bugs::{RaftBug, planted};
 use super::super::types::{EntryId, HardState, NodeId};
 use super::disk::Disk;
 use super::node::Node;

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use super::super::flaw::{RaftBug, plant};
+use super::super::injected_bugs::{RaftBug, plant};
 use super::plan::IMAGES_FROM;
 use super::runs::run;
 

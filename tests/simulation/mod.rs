@@ -29,5 +29,5 @@ mod plan;
 mod runs;
 mod world;
 
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use crate::chance as random;

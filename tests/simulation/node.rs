@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::super::configuration::Configuration;
 use super::super::core::{Core, Start};
-use super::super::flaw::{RaftBug, planted};
+use super::super::injected_bugs::{RaftBug, planted};
 use super::super::types::{EntryId, HardState, Index, NodeId, Term};
 use super::ancestry::Serial;
 use super::disk::{Disk, Write};

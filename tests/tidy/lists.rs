@@ -154,7 +154,7 @@ pub(super) const FENCES: [(&str, &[&str]); 16] = [
             "transport/",
         ],
     ),
-    ("rustls", &["client/connection/lost.rs", "tls/"]),
+    ("rustls", &["client/connection/send_failure.rs", "tls/"]),
     ("rcgen", &["tls/"]),
     ("rustls_native_certs", &["tls/"]),
     ("rustls_platform_verifier", &["tls/"]),

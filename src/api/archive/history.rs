@@ -7,7 +7,7 @@
 
 use serde_json::json;
 
-use super::newest;
+use super::freshness;
 use super::source::{self, ARCHIVE_ENCRYPTED, NO_UNDO_LOG};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
@@ -34,7 +34,7 @@ const SEARCHED_MAX: usize = 20_000;
 /// newest entry.
 pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    newest::ensure_current(call)?;
+    freshness::ensure_current(call)?;
     let board = source::archives(call);
     let archive = board.map(|board| source::cluster_archive(call, board, &Stop::default()));
     // An unreachable backup target must not prevent listing the writes in the undo log.
@@ -139,7 +139,7 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.has(QueryFlag::Leader) {
         call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
     }
-    newest::ensure_current(call)?;
+    freshness::ensure_current(call)?;
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (changes, next, has_more) = source::history_page(call.api, last)?;
     let clock = || call.node.time_travel().and_then(|past| past.clock_record()).ok();

@@ -19,10 +19,10 @@
 
 pub(super) mod borrowing;
 pub(super) mod diff;
+mod freshness;
 pub(super) mod history;
 pub(super) mod keys;
 pub(super) mod moments;
-mod newest;
 pub(super) mod revert;
 pub(super) mod source;
 pub(super) mod states;

@@ -24,8 +24,8 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::api::scratch;
 use crate::api::sql::sender::{last_write, upload_options};
+use crate::api::temp_db;
 use crate::compare::{Counts, DiffError, Difference};
 use crate::db::history::{HistoryPage, Listing};
 use crate::db::outcome::StatementResult;
@@ -103,7 +103,7 @@ fn build_response(
     match run(call, goal, &mut report, file) {
         Err(RevertFailure::Refused(RevertRefusal::Script(RevertError::File(error)))) => {
             return Err(match error {
-                DiffError::Output(error) => scratch::write_failed(call.node.folder())(error),
+                DiffError::Output(error) => temp_db::write_failed(call.node.folder())(error),
                 error => ApiError::Text(500, format!("cannot rehearse the revert: {error}")),
             });
         }
@@ -136,8 +136,8 @@ fn run(
     let mut guard = call.api.temp_db.lock(call.params.timeout())?;
     let source_of_state = source::find(call, Moment::Before(target.first), &stop)?;
     let temp_source = match source_of_state {
-        StateSource::Local(_) => scratch::TempSource::UndoLog,
-        StateSource::Archive(_) => scratch::TempSource::External,
+        StateSource::Local(_) => temp_db::TempSource::UndoLog,
+        StateSource::Archive(_) => temp_db::TempSource::External,
     };
     let only_describes = goal == RevertGoal::Preview && !call.has(QueryFlag::Report);
     let rehearse = |temp_space: &Room| -> NodeResult<_> {
@@ -317,12 +317,12 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<TempCopy, ApiError> {
         archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
         let dir = self.scratch()?;
-        fs::create_dir(&dir).map_err(scratch::write_failed(self.call.node.folder()))?;
+        fs::create_dir(&dir).map_err(temp_db::write_failed(self.call.node.folder()))?;
         let (_, file) = archive.build_checked(entry, &dir, &mut drop).map_err(|error| {
             error.with_dir_advice(self.call.node.folder(), source::REBUILD_ELSEWHERE)
         })?;
         self.bytes = file.length();
-        VirtualDatabase::from_file(file).map(TempCopy::Virtual).map_err(scratch::failed)
+        VirtualDatabase::from_file(file).map(TempCopy::Virtual).map_err(temp_db::failed)
     }
 
     fn copy_live(&mut self) -> Result<PathBuf, ApiError> {
@@ -330,14 +330,14 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
         self.bytes = live.length.unwrap_or(0);
         let copy = self.scratch()?;
         let copied = File::create(&copy).and_then(|mut file| io::copy(&mut live.source, &mut file));
-        copied.map(|_| copy).map_err(scratch::write_failed(self.call.node.folder()))
+        copied.map(|_| copy).map_err(temp_db::write_failed(self.call.node.folder()))
     }
 
     fn scratch(&mut self) -> Result<PathBuf, ApiError> {
         let Room { folder: dir, reserve, .. } = &self.temp_space;
-        let free = os::free_bytes(dir).map_err(scratch::failed)?;
+        let free = os::free_bytes(dir).map_err(temp_db::failed)?;
         if free < reserve.saturating_add(self.bytes) {
-            return Err(scratch::no_space(self.call.node.folder(), *reserve));
+            return Err(temp_db::no_space(self.call.node.folder(), *reserve));
         }
         self.files += 1;
         Ok(dir.join(self.files.to_string()))

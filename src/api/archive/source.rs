@@ -17,11 +17,11 @@ use crate::api::Api;
 use crate::api::call::RouteCall;
 use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
-use crate::api::scratch::{self, RebuiltState, TempGuard, TempSource};
+use crate::api::temp_db::{self, RebuiltState, TempGuard, TempSource};
 use crate::backup::Board;
 use crate::db::history::{self, HistoryPage, Listing};
-use crate::db::past::{UndoError, UndoReader};
 use crate::db::state_pages::StatePages;
+use crate::db::undo_log::{UndoError, UndoReader};
 use crate::db::upload::Room;
 use crate::db::virtual_file::VirtualDatabase;
 use crate::node::{EarlierState, Level};
@@ -358,7 +358,7 @@ fn find_or_build(
         Ok(built.map_err(|error| error.with_dir_advice(call.node.folder(), REBUILD_ELSEWHERE))?)
     };
     let (_, file) = guard.fill(TempSource::External, call.gone(), move || stop.set(), build)?;
-    let database = Arc::new(VirtualDatabase::from_file(file).map_err(scratch::failed)?);
+    let database = Arc::new(VirtualDatabase::from_file(file).map_err(temp_db::failed)?);
     let state = RebuiltState { timeline, point, database };
     guard.keep(state.clone())?;
     Ok(state)

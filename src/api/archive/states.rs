@@ -20,7 +20,7 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::results::{ResultOptions, SqlEndpoint};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
-use crate::api::{Api, body, scratch};
+use crate::api::{Api, body, temp_db};
 use crate::db::pages::{Journal, Pages};
 use crate::db::snapshot::Snapshot;
 use crate::node::Accept;
@@ -86,7 +86,7 @@ pub(in crate::api) fn restore(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let pages = Snapshot::open_immutable(&database.path, point.entry)
         .and_then(|snapshot| Pages::new(snapshot, Journal::Wal));
     source::check(&virtual_database)?;
-    let mut remaining = Some((pages.map_err(scratch::failed)?, virtual_database));
+    let mut remaining = Some((pages.map_err(temp_db::failed)?, virtual_database));
     let read = |buffer: &mut [u8]| {
         let count = remaining.as_mut().map_or(Ok(0), |(pages, _)| pages.read(buffer))?;
         // Release the state at the end of its pages. A state from the undo log pins the live

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::api::scratch;
+use crate::api::temp_db;
 use crate::db::inventory::{self, Element};
 use crate::db::lexer::{self, Token, Tokens};
 use crate::db::load::{self, LoadError};
@@ -38,7 +38,7 @@ pub(in crate::api) fn inspect(call: &mut RouteCall<'_, '_>) -> RouteResult {
         cancellers.0.set();
         cancellers.1.interrupt();
     };
-    let (dir, source) = (call.node.folder().to_owned(), scratch::TempSource::External);
+    let (dir, source) = (call.node.folder().to_owned(), temp_db::TempSource::External);
     let work = |temp_space: &Room| {
         inspect_upload(&mut call.request.body, temp_space, stop, interrupter)
             .map_err(|error| source.with_advice(error, &dir))
@@ -56,11 +56,11 @@ fn inspect_upload(
 ) -> Result<Value, ApiError> {
     let path = temp_space.folder.join("upload");
     let mut upload = Upload::new(body, temp_space.clone())?;
-    let mut file = BufWriter::new(File::create(&path).map_err(scratch::failed)?);
+    let mut file = BufWriter::new(File::create(&path).map_err(temp_db::failed)?);
     io::copy(&mut upload, &mut file).map_err(|error| {
-        if os::is_no_room(&error) { scratch::failed(error) } else { LoadError::from(error).into() }
+        if os::is_no_room(&error) { temp_db::failed(error) } else { LoadError::from(error).into() }
     })?;
-    file.flush().map_err(scratch::failed)?;
+    file.flush().map_err(temp_db::failed)?;
     let (kind, warnings, mut described) = match upload.kind() {
         Kind::Empty => return Err(ApiError::Text(400, "the file is empty".to_owned())),
         Kind::Database => {
@@ -80,18 +80,18 @@ fn describe_script(
     temp_space: &Room,
     interrupter: Interrupter,
 ) -> Result<Value, ApiError> {
-    let mut script = File::open(script).map_err(scratch::failed)?;
-    let free = os::free_bytes(&temp_space.folder).map_err(scratch::failed)?;
+    let mut script = File::open(script).map_err(temp_db::failed)?;
+    let free = os::free_bytes(&temp_space.folder).map_err(temp_db::failed)?;
     let (path, bytes_max) =
         (temp_space.folder.join("database"), free.saturating_sub(temp_space.reserve));
     match rehearse::rehearse_within(&mut script, &path, Some(bytes_max), interrupter) {
         Ok(()) => {
             let mut described = describe_upload(&path)?;
-            script.rewind().map_err(scratch::failed)?;
+            script.rewind().map_err(temp_db::failed)?;
             described["risks"] = list_destructive(&mut script)?;
             Ok(described)
         }
-        Err(error) if error.is_full() => Err(scratch::too_large(temp_space.reserve)),
+        Err(error) if error.is_full() => Err(temp_db::too_large(temp_space.reserve)),
         Err(RehearsalError::Failed(error)) => {
             Err(ApiError::Text(400, format!("the SQL fails in an empty database: {error}")))
         }
@@ -112,7 +112,7 @@ fn describe_upload(path: &Path) -> Result<Value, ApiError> {
 /// not reveal them.
 fn list_destructive(script: &mut dyn Read) -> Result<Value, ApiError> {
     let (mut statements, mut targets, mut bytes) = (Statements::new(script), BTreeSet::new(), 0);
-    while let Some(sql) = statements.next().map_err(scratch::failed)? {
+    while let Some(sql) = statements.next().map_err(temp_db::failed)? {
         let Some(risk) = destructive_target(&sql).filter(|risk| !targets.contains(risk)) else {
             continue;
         };

@@ -9,10 +9,10 @@
 //! | `json`, `chunked`, `dates` | single values |
 //! | `tag` | the `ETag` of a result |
 
+pub(super) mod chunked;
 pub(super) mod dates;
 pub(super) mod errors;
 pub(super) mod json;
-pub(super) mod pieces;
 pub(super) mod reply;
 pub(super) mod results;
 pub(super) mod rows;

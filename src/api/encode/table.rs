@@ -3,11 +3,11 @@
 //! A column's declared type determines how its values are formatted; see [`Rendering`]. Output
 //! starts only with the first row, because that row supplies the types of undeclared columns.
 
+use super::chunked::{self, Spill};
 use super::dates;
 use super::json::{
     push_array, push_base64, push_byte_array, push_double, push_integer, push_real, push_string,
 };
-use super::pieces::{self, Spill};
 use super::results::ResultOptions;
 use crate::db::outcome::{Cell, Columns, Row};
 
@@ -196,24 +196,24 @@ fn push_large(
     spill: Spill<'_>,
 ) {
     spill(out);
-    let is_large = |bytes: &&[u8]| bytes.len() > pieces::CHUNK_BYTES;
+    let is_large = |bytes: &&[u8]| bytes.len() > chunked::CHUNK_BYTES;
     if let Some(bytes) = row.text_bytes(at).filter(is_large) {
         let is_exact = str::from_utf8(bytes).is_ok_and(|text| !text.contains('\u{fffd}'));
         if column.rendering != Rendering::Lossless || is_exact {
-            return pieces::push_text(out, bytes, spill);
+            return chunked::push_text(out, bytes, spill);
         }
         out.extend(b"{\"$text\":");
-        pieces::push_base64(out, bytes, spill);
+        chunked::push_base64(out, bytes, spill);
         return out.push(b'}');
     }
     match &row.cell(at) {
         Cell::Text(text) if is_large(&text.as_bytes()) => {
-            pieces::push_text(out, text.as_bytes(), spill);
+            chunked::push_text(out, text.as_bytes(), spill);
         }
         Cell::Blob(bytes) if is_large(bytes) => match column.rendering {
-            Rendering::Text => pieces::push_text(out, bytes, spill),
-            _ if column.blob_array => pieces::push_byte_array(out, bytes, spill),
-            _ => pieces::push_base64(out, bytes, spill),
+            Rendering::Text => chunked::push_text(out, bytes, spill),
+            _ if column.blob_array => chunked::push_byte_array(out, bytes, spill),
+            _ => chunked::push_base64(out, bytes, spill),
         },
         _ => push_cell(out, row, at, column),
     }

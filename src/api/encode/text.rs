@@ -8,9 +8,9 @@ use std::io::{self, ErrorKind};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::chunked;
 use super::errors::ApiError;
 use super::json::{push_double, push_integer, push_real};
-use super::pieces;
 use super::reply::{PLAIN, SQL_FAILED};
 use super::results::{ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
@@ -128,7 +128,7 @@ impl<'s> TextEncoder<'s> {
                     if self.form.no_formulas {
                         self.buffer.extend(formula_guard(&STANDARD.encode(&bytes[..1])).as_bytes());
                     }
-                    for chunk in bytes.chunks(pieces::CHUNK_BYTES) {
+                    for chunk in bytes.chunks(chunked::CHUNK_BYTES) {
                         self.push_chunk(&STANDARD.encode(chunk), spills);
                     }
                 }
@@ -155,7 +155,7 @@ impl<'s> TextEncoder<'s> {
             self.buffer.extend(formula_guard(text).as_bytes());
         }
         while !text.is_empty() {
-            let (chunk, rest) = text.split_at(text.floor_char_boundary(pieces::CHUNK_BYTES));
+            let (chunk, rest) = text.split_at(text.floor_char_boundary(chunked::CHUNK_BYTES));
             match self.text {
                 TextFormat::Csv => self.push_chunk(&within_quotes(chunk), spills),
                 TextFormat::Tsv => self.push_chunk(&escaped(chunk), spills),

@@ -9,9 +9,9 @@ use std::io::{self, ErrorKind, Write as _};
 
 use super::encode::{self, VEC_WRITE_INFALLIBLE};
 use super::stream::{HranaCaller, HranaResponse, PipelineResponse};
+use crate::api::encode::chunked::{self, Spill};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::json::push_array;
-use crate::api::encode::pieces::{self, Spill};
 use crate::api::encode::reply;
 use crate::api::encode::results::{ResponseSink, RowWithTexts};
 use crate::api::encode::rows::BUFFER_BYTES_MAX;
@@ -195,7 +195,7 @@ fn push_row(out: &mut Vec<u8>, row: &dyn Row, columns: Option<usize>, spill: Spi
         out.extend(br#","stored_texts":"#);
         push_array(out, stored_texts, |out, (column, bytes)| {
             write!(out, "[{column},").expect(VEC_WRITE_INFALLIBLE);
-            pieces::push_base64(out, bytes, spill);
+            chunked::push_base64(out, bytes, spill);
             out.push(b']');
         });
     }

@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::stream::HranaResponse;
+use crate::api::encode::chunked::{self, Spill};
 use crate::api::encode::json::{push_array, push_integer, push_string, push_unsigned};
-use crate::api::encode::pieces::{self, Spill};
 use crate::command::Value;
 use crate::db::outcome::{Cell, Rows};
 use crate::db::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
@@ -127,7 +127,7 @@ fn push_output(out: &mut Vec<u8>, output: &StepOutput, spill: Spill<'_>) {
         out.extend(br#","stored_texts":"#);
         push_array(out, &output.stored_texts, |out, (index, bytes)| {
             write!(out, "[{index},").expect(VEC_WRITE_INFALLIBLE);
-            pieces::push_base64(out, bytes, spill);
+            chunked::push_base64(out, bytes, spill);
             out.push(b']');
         });
     }
@@ -205,12 +205,12 @@ pub(super) fn push_value(out: &mut Vec<u8>, value: &Cell<'_>, spill: Spill<'_>) 
         }
         Cell::Text(text) => {
             out.extend(br#"{"type":"text","value":"#);
-            pieces::push_text(out, text.as_bytes(), spill);
+            chunked::push_text(out, text.as_bytes(), spill);
         }
         // No base64 padding, because the Go client reads a padded blob as NULL.
         Cell::Blob(bytes) => {
             out.extend(br#"{"type":"blob","base64":""#);
-            for chunk in bytes.chunks(pieces::CHUNK_BYTES) {
+            for chunk in bytes.chunks(chunked::CHUNK_BYTES) {
                 out.extend(STANDARD_NO_PAD.encode(chunk).as_bytes());
                 spill(out);
             }

@@ -24,7 +24,7 @@ use crate::db::outcome::StatementResult;
 use crate::db::report::RequestReport;
 use crate::db::running::{QUEUED, WorkKind};
 use crate::http::{Content, Method, Reply};
-use crate::node::past_terms;
+use crate::node::undo_policy;
 use crate::node::{Allowance, ProposeError, WriteOptions};
 use crate::settings::Setting;
 use crate::stats::{self, Stat};
@@ -179,7 +179,7 @@ fn no_leader(stat: Stat) -> BatchWriteError {
 /// Derives the batch's outcome from the leader's response.
 fn classify(reply: Reply) -> BatchWriteResult {
     if reply.headers.iter().any(|(name, _)| *name == UNDO_LOST_HEADER) {
-        past_terms::record_loss();
+        undo_policy::record_loss();
     }
     // 500 means a failure during execution. Release 0.1.0 adds no outcome header to it.
     let is_unknown = reply.is_of_unknown_outcome() || reply.status == 500;

@@ -22,7 +22,7 @@ use crate::api::sql::sender::read_caller_id;
 use crate::api::sql::statements::check_legacy;
 use crate::command::BadBody;
 use crate::db::query_log;
-use crate::node::past_terms;
+use crate::node::undo_policy;
 use crate::os;
 use crate::stats::{self, Stat};
 
@@ -117,7 +117,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let undo_losses = || call.api.queue.shared.undo_losses.load(Ordering::Relaxed);
     let (before, reply) = (undo_losses(), put(call, submission, form, started));
     if waits && undo_losses() > before {
-        past_terms::record_loss();
+        undo_policy::record_loss();
     }
     reply
 }

@@ -38,8 +38,8 @@ use crate::auth::Users;
 use crate::command::{Statement, parse_statements};
 use crate::db::query_log;
 use crate::db::running::killed_position;
-use crate::node::past_terms;
 use crate::node::queue_losses::QueueLosses;
+use crate::node::undo_policy;
 use crate::os;
 use crate::stats::{self, Stat};
 use crate::util::error_code::ErrorCode;
@@ -395,7 +395,7 @@ impl QueueWriter {
                 ));
             }
             let write = || self.delivery.write(statements, payload, credentials);
-            let (written, has_loss) = past_terms::run(os::UndoTrimming::MayShorten, write);
+            let (written, has_loss) = undo_policy::run(os::UndoTrimming::MayShorten, write);
             self.shared.undo_losses.fetch_add(has_loss.into(), Ordering::Relaxed);
             let reason = match written {
                 Ok(failures) => {

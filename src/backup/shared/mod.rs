@@ -21,8 +21,8 @@
 pub(super) mod access;
 pub(super) mod combination;
 pub(super) mod destination;
+pub(super) mod directory;
 pub(super) mod file;
-pub(super) mod folder;
 pub(super) mod inherited;
 pub(super) mod record;
 pub(super) mod summary;

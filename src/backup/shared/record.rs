@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::destination::TargetDestination;
-use super::folder;
+use super::directory;
 use super::inherited::InheritedTargets;
 use super::summary::TargetSummary;
 use crate::backends::{BackendConfig, S3_REGION_DEFAULT};
@@ -240,7 +240,7 @@ impl ClusterTarget {
             _ if !recipients.as_array().into_iter().flatten().chain([recipients]).all(is_key) => {
                 "recipients must be the public keys themselves, such as \"age1...\""
             }
-            _ => return folder::check_names(&TargetDestination::from_address(&address)),
+            _ => return directory::check_names(&TargetDestination::from_address(&address)),
         };
         Err(TargetError::HostOnly(reason))
     }
@@ -255,7 +255,7 @@ impl ClusterTarget {
     pub(in crate::backup) fn plan(&self, data_dir: &Path) -> Result<BackupPlan, TargetError> {
         self.check_rules()?;
         let (address, mut value) = (self.address()?, self.0.clone());
-        folder::check_outside(&address, data_dir)?;
+        directory::check_outside(&address, data_dir)?;
         if self.lacks_region() {
             // Falling back to the host's `AWS_REGION` would make the region depend on which node
             // leads.

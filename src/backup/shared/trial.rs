@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::access::{self, DirAccessError};
 use super::destination::{TargetDestination, real_path, short_hash};
-use super::folder;
+use super::directory;
 use super::record::{ClusterTarget, TargetError};
 use super::summary::{TargetSource, TargetSummary};
 use crate::backends::BackupDisk;
@@ -215,7 +215,7 @@ fn try_one(
     }
     let destination = TargetDestination::from_address(&plan.address);
     if let TargetDestination::Directory { dir, name } = &destination {
-        folder::check_not_below(&real_path(dir), data_dir).map_err(TargetError::from)?;
+        directory::check_not_below(&real_path(dir), data_dir).map_err(TargetError::from)?;
         // Check the mount first, or the advice about access would create the directory below an
         // empty mount point.
         check_mounted(dir)?;
@@ -223,7 +223,7 @@ fn try_one(
     }
     let target =
         plan.open(&Context { folder: data_dir.to_owned(), stop }).map_err(TargetError::from)?;
-    folder::check_no_foreign_file(&plan, &target)?;
+    directory::check_no_foreign_file(&plan, &target)?;
     target.backend.probe()?;
     target.backend.check()?;
     if let TargetDestination::Directory { dir, .. } = destination {

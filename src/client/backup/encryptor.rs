@@ -19,7 +19,7 @@ use super::download::Downloaded;
 use crate::client::failure::Failure;
 use crate::client::inspect::unwritable;
 use crate::client::interrupt::TempPath;
-use crate::client::{inspect, private_folder};
+use crate::client::{inspect, private_dir};
 use crate::encrypt::Recipients;
 use crate::os;
 use crate::os::fs::{self, File};
@@ -90,7 +90,7 @@ pub(super) fn prepare_check(backup_dir: &Path) -> Result<(), Failure> {
             )));
         }
     }
-    private_folder::enter().map(drop)
+    private_dir::enter().map(drop)
 }
 
 impl BackupEncryptor {

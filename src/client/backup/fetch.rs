@@ -26,7 +26,7 @@ use crate::client::connection::{
 };
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
-use crate::client::{decrypt, private_folder};
+use crate::client::{decrypt, private_dir};
 use crate::db::lineage::{self, Lineage};
 use crate::db::verdict::DataVersion;
 use crate::encrypt::Recipients;
@@ -211,7 +211,7 @@ impl BackupRequest<'_> {
         check_space(response.length().unwrap_or(0)).map_err(DownloadError::Failed)?;
         if let Some(recipients) = self.recipients {
             let plain = (!self.options.no_verify)
-                .then(|| private_folder::make_file(response.length().unwrap_or(0)));
+                .then(|| private_dir::make_file(response.length().unwrap_or(0)));
             let plain = plain.transpose().map_err(DownloadError::Failed)?;
             let output = file.try_clone().map_err(|error| DownloadError::Failed(failed(error)))?;
             let started = BackupEncryptor::start(recipients, output, Some(&path), plain);

@@ -35,7 +35,7 @@ use crate::client::inspect::{self, VerifiedFile};
 use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
 use crate::client::terminal::{Terminal, warn};
-use crate::client::{decrypt, private_folder, read_ahead};
+use crate::client::{decrypt, private_dir, read_ahead};
 use crate::db::upload::Kind;
 use crate::db::verdict::{CopyVerdict, DataVersion};
 use crate::encrypt::Recipients;
@@ -370,7 +370,7 @@ impl BackupRequest<'_> {
         plaintext: &Path,
         destination: &FileDestination,
     ) -> Result<VerifiedFile, Failure> {
-        let dir = private_folder::enter()?;
+        let dir = private_dir::enter()?;
         let disk = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
         let free_min = if disk(&dir) == disk(destination.dir()) { self.free_min() } else { 0 };
         inspect::examine_with_reserve(plaintext, &dir, free_min, self.terminal).map_err(

@@ -20,12 +20,12 @@ use ureq::unversioned::transport::Connector as _;
 use ureq::{Agent, SendBody, Timeout};
 
 use super::address::SOCKET;
+use super::caller_id;
 use super::liveness::LivenessProbe;
-use super::lost::{self, SendFailure};
-use super::own_mark;
 use super::redirect;
 use super::request::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::response::{ServerResponse, TOO_MANY};
+use super::send_failure::{self, SendFailure};
 use super::send_state::{SendState, TrackingConnector, UnixConnector};
 use super::settings::{ConnectionSettings, Scheme};
 use crate::client::cancel;
@@ -255,7 +255,7 @@ impl Client {
                     break;
                 }
                 Err(SendFailure::Unanswered(reason)) if call.effect == SideEffect::Some => {
-                    return Err(lost::unknown(&reason));
+                    return Err(send_failure::unknown(&reason));
                 }
                 Err(SendFailure::Unsent(reason) | SendFailure::Unanswered(reason)) => {
                     let is_first_failure = !std::mem::replace(&mut self.unreachable[at], true);
@@ -421,11 +421,12 @@ impl Client {
                 ) => Some(late(time)),
                 _ => None,
             };
-            let reason = reason.unwrap_or_else(|| format!("{node}: {}", lost::describe(&error)));
+            let reason =
+                reason.unwrap_or_else(|| format!("{node}: {}", send_failure::describe(&error)));
             // A server that closed the connection early has an incomplete request, and runs none of
             // it.
             let is_whole = self.send_state.has_sent() && !self.send_state.has_stopped_sending();
-            if is_whole && !lost::is_refused_by_tls(&error) {
+            if is_whole && !send_failure::is_refused_by_tls(&error) {
                 SendFailure::Unanswered(reason)
             } else {
                 SendFailure::Unsent(reason)
@@ -467,7 +468,7 @@ fn head(
         request = request.header(*name, value);
     }
     if call.method == "POST"
-        && let Some(sender_id) = own_mark::next_header(call.effect == SideEffect::Some)
+        && let Some(sender_id) = caller_id::next_header(call.effect == SideEffect::Some)
     {
         request = request.header(SENDER_HEADER, sender_id);
     }

@@ -22,16 +22,16 @@
 //! | redirect     | resolves redirects                                       |
 
 mod address;
+mod caller_id;
 mod client;
 mod killable;
 mod liveness;
-mod lost;
 mod no_leader;
-mod own_mark;
 mod password;
 mod redirect;
 mod request;
 mod response;
+mod send_failure;
 mod send_state;
 mod settings;
 mod sources;
@@ -39,11 +39,11 @@ mod sources;
 mod tests;
 
 pub(super) use address::{BadAddress, PORT, PasswordScope, host_and_port, read_url, with_query};
+pub(super) use caller_id::{begin_command, jobs_header};
 pub(super) use client::Client;
-pub(super) use lost::unknown;
-pub(super) use own_mark::{begin_command, jobs_header};
 pub(super) use password::{first_line, prompt, without_user, without_users};
 pub(super) use request::{CallBody, ClientCall, OpenedBody, SideEffect, TimeoutPolicy};
 pub(super) use response::{ServerResponse, cut_short};
+pub(super) use send_failure::unknown;
 pub(super) use settings::{ConnectionArguments, ConnectionSettings, Scheme};
 pub(super) use sources::placeholder_in_file;

@@ -8,8 +8,8 @@ use serde_json::Value;
 use ureq::http::{self, Uri};
 
 use super::client::node_name;
-use super::lost;
 use super::request::SideEffect;
+use super::send_failure;
 use super::settings::ConnectionSettings;
 use super::sources;
 use crate::auth::Denial;
@@ -195,10 +195,10 @@ impl ServerResponse {
             matches!(code, 502 | 504) || (code >= 500 && error_code::leaves_outcome_unknown(&text));
         let is_unknown = is_unknown || (self.effect == SideEffect::Some && may_have_run);
         let status = match code {
-            _ if is_unknown => return Err(lost::unknown(&message(&line, &text))),
+            _ if is_unknown => return Err(send_failure::unknown(&message(&line, &text))),
             // The queue or a proxy timed out, but the write may still be applied.
             408 if self.effect == SideEffect::Some => {
-                return Err(lost::unknown(&message(&line, &text)));
+                return Err(send_failure::unknown(&message(&line, &text)));
             }
             401 | 403 => Status::Unauthorised,
             503 | TOO_MANY => Status::NotReady,
@@ -219,7 +219,7 @@ impl ServerResponse {
 /// Returns the failure for a truncated response body. For a write, the outcome is unknown.
 pub(in crate::client) fn cut_short(effect: SideEffect, reason: &dyn Display) -> Failure {
     match effect {
-        SideEffect::Some => lost::unknown(&reason.to_string()),
+        SideEffect::Some => send_failure::unknown(&reason.to_string()),
         SideEffect::None => Failure::unreachable(format!("the answer was cut short: {reason}")),
     }
 }

@@ -13,7 +13,7 @@
 //! | `raw`        | a file or a stream that is not checked yet |
 //! | `companions` | compares a backup with its companion files |
 
-mod beside;
+mod companions;
 mod raw;
 
 use std::io;
@@ -30,7 +30,7 @@ use crate::db::mirror;
 use crate::db::upload::GZIP;
 use crate::encrypt;
 
-pub(super) use beside::{described_path, warn_of_changed_dump};
+pub(super) use companions::{described_path, warn_of_changed_dump};
 pub(super) use raw::RawInput;
 
 /// How every SQLite file begins.
@@ -120,13 +120,13 @@ impl CheckedInput {
         session: &Session,
     ) -> Result<Option<Sidecar>, Failure> {
         let Some(path) = self.path() else { return Ok(None) };
-        let sidecar = beside::check_sidecar(path, rule, session.terminal)?;
+        let sidecar = companions::check_sidecar(path, rule, session.terminal)?;
         if self.is_database()? {
-            beside::check_closed(path)?;
+            companions::check_closed(path)?;
         }
         // A catalogue may be stale, so it does not overrule the checksums of gzip and age.
         if sidecar.is_none() && !self.was_encrypted && !start.starts_with(&GZIP) {
-            beside::check_catalogue(path, rule, session.terminal)?;
+            companions::check_catalogue(path, rule, session.terminal)?;
         }
         Ok(sidecar)
     }

@@ -17,7 +17,7 @@ use super::files::DIR_MODE;
 use super::state::StateInArchive;
 use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
-use crate::client::{inspect, private_folder};
+use crate::client::{inspect, private_dir};
 use crate::os;
 use crate::os::fs::{self, DirBuilder, File};
 use crate::storage::copies;
@@ -52,7 +52,7 @@ impl StateInArchive {
     /// Returns the path of this state in the cache, and builds it there first if needed. A state
     /// from an encrypted archive is not cached, because it would stay on disk unencrypted.
     pub(in crate::client) fn cached(&self) -> Result<(PathBuf, StateGuard), Failure> {
-        let Some(dir) = cache_dir().filter(|_| private_folder::entered().is_none()) else {
+        let Some(dir) = cache_dir().filter(|_| private_dir::entered().is_none()) else {
             let (file, temp_dir) = self.build(&inspect::temp_file_dir())?;
             return Ok((file, StateGuard::Temporary { _directory: temp_dir }));
         };

@@ -22,22 +22,22 @@
 //! | files           | the output file and temporary directories         |
 
 mod cache;
+mod cluster_targets;
 mod files;
-mod found;
-mod moment;
-mod of_cluster;
+mod locate;
 mod on_node;
+mod options;
 mod predecessors;
 mod search;
 mod state;
 mod targets;
 
 pub(super) use cache::StateGuard;
+pub(super) use cluster_targets::targets_required;
 pub(super) use files::{temp_dir_in, write_new};
-pub(super) use found::FoundState;
-pub(super) use moment::PointInTimeOptions;
-pub(super) use of_cluster::targets_required;
+pub(super) use locate::FoundState;
 pub(super) use on_node::NodeState;
+pub(super) use options::PointInTimeOptions;
 pub(super) use predecessors::Predecessors;
 pub(super) use search::{ArchiveOptions, POLL_EVERY, WAIT_MAX};
 pub(super) use state::StateInArchive;

@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
 
-use super::of_cluster::targets_required;
+use super::cluster_targets::targets_required;
 use super::state::StateInArchive;
 use super::targets::{ARCHIVE_VARIABLE, config_file, targets};
 use crate::client::failure::Failure;
 use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::{command_line, warn};
-use crate::client::{live_cluster, private_folder};
+use crate::client::{live_cluster, private_dir};
 use crate::db::history::LoggedStatement;
 use crate::os;
 use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
@@ -99,7 +99,7 @@ impl ArchiveOptions {
         WARNED.call_once(|| resolved.unread.iter().for_each(warn));
         let locations: Vec<_> = resolved.specs.into_iter().map(|spec| spec.location).collect();
         if locations.iter().any(TargetLocation::has_keys) {
-            private_folder::enter()?;
+            private_dir::enter()?;
         }
         Ok(locations)
     }

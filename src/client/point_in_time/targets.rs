@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::of_cluster;
+use super::cluster_targets;
 use crate::backup::TargetSpec;
 use crate::client::failure::Failure;
 use crate::client::inspect;
@@ -52,7 +52,7 @@ pub(super) fn targets_without_waiting(
     let file = config_file(from);
     let mut targets = match &file {
         Some(file) => FoundTargets { specs: read_specs(file)?, unread: Vec::new() },
-        None => of_cluster::find(session)?,
+        None => cluster_targets::find(session)?,
     };
     crate::client::terminal::show_logged_warnings();
     for spec in &mut targets.specs {

@@ -21,11 +21,11 @@ use super::draft::ChainStep;
 use super::page_writer::PageWriter;
 use crate::db::cache::{OldReads, PageSlots, StoredPages, UnflushedPins, WriteBackCache};
 use crate::db::files::page_sums::PageSums;
-use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::checksum_vfs::{self, ChecksumRegistration};
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::vfs::WriterVfs;
 use crate::db::run::{connection, meanwhile, raw};
+use crate::db::undo_log::recorder::UndoRecorder;
 use crate::memory;
 
 /// The page that contains this offset is reserved for SQLite's locks (SQLite: fileformat2.html,

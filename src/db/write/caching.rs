@@ -19,10 +19,10 @@ use super::prepared::PreparedPages;
 use crate::db::cache::{CacheVersion, CachedPage, CachedPages, ReadPurpose, StoredPages};
 use crate::db::files::header::HEADER_BYTES;
 use crate::db::files::wal;
-use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::connection::WRITER_CACHE_KIB;
 use crate::db::run::fault::Fault;
 use crate::db::run::meanwhile;
+use crate::db::undo_log::recorder::UndoRecorder;
 use crate::os;
 
 /// The WAL's disk space is reserved in increments of this size, so that few entries pay for it.

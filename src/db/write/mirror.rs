@@ -41,10 +41,10 @@ use crate::db::export::copy;
 use crate::db::export::delta::{self, Patched};
 use crate::db::files::header::WAL_BYTES;
 pub(crate) use crate::db::files::wal::with_suffix;
-use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::fault::{Fault, FaultKind};
 use crate::db::run::{raw, schema};
 use crate::db::session::copy_all;
+use crate::db::undo_log::recorder::UndoRecorder;
 use crate::os::fs::{self, File, OpenOptions};
 
 /// The suffix of the file that identifies a database as a mirror.

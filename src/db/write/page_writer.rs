@@ -12,8 +12,8 @@ use std::ops::Range;
 use super::base::{PENDING_BYTE, PageFile, PageWriteError, SCHEMA_COOKIE};
 use super::changes::{ChangeDecoder, without_counters};
 use super::draft::ChainStep;
-use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::meanwhile;
+use crate::db::undo_log::recorder::UndoRecorder;
 
 /// The most pages that are buffered in memory. Few steps change more.
 const BUFFERED_MAX: usize = 1024;

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::db::cache::{CachedPage, PageSlots};
-use crate::db::past::packing;
+use crate::db::undo_log::packing;
 use crate::memory;
 
 /// A larger entry is a bulk change, which usually goes straight to the WAL.

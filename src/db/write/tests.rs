@@ -14,7 +14,6 @@ use super::draft::ChainStep;
 use crate::command::{Batch, Stamp, Statement, Value};
 use crate::db::check::rehearse;
 use crate::db::export::snapshot::Limits;
-use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::connection::WriterSettings;
 use crate::db::run::instruction_limit::Interrupter;
 use crate::db::run::outcome::StatementResult;
@@ -22,6 +21,7 @@ use crate::db::run::session_step::ResultBudget;
 use crate::db::run::vfs;
 use crate::db::session::{self, SessionContext, SessionStepResult, StepError};
 use crate::db::state_machine::{Options, StateMachine};
+use crate::db::undo_log::recorder::UndoRecorder;
 use crate::raft::EntryId;
 
 struct Database {

@@ -1,6 +1,6 @@
 //! Decides when a leader transfers leadership to a voter with a higher `-raft-priority`.
 //!
-//! This is a pure state machine, which `consensus::handover` drives with ticks and reports.
+//! This is a pure state machine, which `consensus::leadership_transfer` drives with ticks and reports.
 //!
 //! Priorities are not stored in the log. The leader asks each voter for a [`RankReport`] once per
 //! term, and again after that voter restarts. It keeps polling only the voters that outrank it,

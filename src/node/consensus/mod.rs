@@ -27,7 +27,7 @@ mod clock_watch;
 mod divergence;
 mod draining;
 mod driver;
-mod handover;
+mod leadership_transfer;
 mod page_chain;
 mod peers;
 mod proposing;
@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 
 use self::clock_watch::ClockWatch;
-use self::handover::LeaderTransferState;
+use self::leadership_transfer::LeaderTransferState;
 use self::page_chain::PendingPages;
 use self::peers::PeerTracker;
 use self::proposing::AcceptedEntry;

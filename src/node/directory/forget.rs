@@ -13,7 +13,7 @@ use super::plan::StartPlan;
 use super::writes::may_write;
 use super::{SCAN_BYTES, StartError, start_error};
 use crate::db::mark::Mark;
-use crate::db::past;
+use crate::db::undo_log;
 use crate::memory;
 use crate::node::cluster::identity_file;
 use crate::node::identity::facts::LocalData;
@@ -35,7 +35,7 @@ const CONTENT: [&str; 11] = [
     "db",
     "bodies",
     "cdc",
-    past::DIR_NAME,
+    undo_log::DIR_NAME,
     "damage",
     "left",
     CLAIMED,

@@ -39,8 +39,8 @@ use super::cluster::peers_file;
 use super::identity::files::SUPERSEDED;
 use super::settings::{Capture, HostSettings, Settings};
 use crate::command::{Command, Pages, Work};
-use crate::db::past;
 use crate::db::state_machine::StateMachine;
+use crate::db::undo_log;
 use crate::os;
 use crate::os::fs;
 use crate::raft::{Configuration, EntryId, EntryKind, HardState, History, Index, NO_ID, Term};
@@ -127,7 +127,7 @@ impl DataDirectory {
         let (directory, distrusts_log) = (&settings.directory, plan.distrusts_log());
         let StoredState { database, log, repair, content } = plan.stored;
         if is_full(directory)
-            && let Err(error) = durable::remove_dir_tree(&directory.join(past::DIR_NAME))
+            && let Err(error) = durable::remove_dir_tree(&directory.join(undo_log::DIR_NAME))
         {
             log::warn!("the disk is full, and the local past cannot be removed: {error}");
         }

@@ -12,7 +12,7 @@
 //! | other entries after the checkpoint | distrusts its log | reads an archive, or stops |
 //!
 //! A node that distrusts its log starts, but fetches the missing entries before it votes normally;
-//! see `raft::doubt`. A sole voter never continues with fewer entries than it has seen in an
+//! see `raft::log_loss`. A sole voter never continues with fewer entries than it has seen in an
 //! archive; see `archive_recovery`.
 
 use std::path::{Path, PathBuf};

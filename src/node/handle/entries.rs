@@ -16,7 +16,7 @@ use crate::command::Command;
 use crate::db::history::later_writes::LaterWrites;
 use crate::db::history::{self, HistoryPage, Listing};
 use crate::db::lineage::Lineage;
-use crate::db::past::UndoError;
+use crate::db::undo_log::UndoError;
 use crate::node::requests::Content;
 use crate::os::fs::{File, UnwatchedFile};
 use crate::raft::{EntryKind, Index};

@@ -30,12 +30,12 @@ use crate::db::running;
 use crate::memory;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
-use crate::node::past_terms;
 use crate::node::proposals::{Proposal, WriteOptions, WriterRequest, internal_statement};
 use crate::node::requests::{
     Accept, Allowance, Answer, AnswerReceiver, LoadError, ProposeError, TRANSFERRING_LEADERSHIP,
 };
 use crate::node::shared::SharedState;
+use crate::node::undo_policy;
 use crate::util::error_code::ErrorCode;
 
 /// How often a waiting caller checks whether its proposal has stalled or is killed.
@@ -210,7 +210,7 @@ impl Handle {
         if replaces == Replaces::Anything {
             self.check_ready().map_err(LoadError::Propose)?;
         }
-        let Some(staged) = self.inner.loads.stage(upload, accept, past_terms::undo_use())? else {
+        let Some(staged) = self.inner.loads.stage(upload, accept, undo_policy::undo_use())? else {
             return Ok(Answer { index: 0, outcomes: Vec::new() });
         };
         let work = staged.work(replaces);
@@ -416,7 +416,7 @@ pub(super) fn wait(
     if waiting.is_alone && !shared.consensus.replication.get().has_others {
         for _ in 0..POLLS_ALONE {
             if let Ok(result) = answer.try_recv() {
-                return past_terms::record_result(shared, result);
+                return undo_policy::record_result(shared, result);
             }
             std::thread::yield_now();
         }
@@ -424,7 +424,7 @@ pub(super) fn wait(
     let mut waited = Duration::ZERO;
     loop {
         match answer.recv_timeout(STALL_CHECK_EVERY) {
-            Ok(result) => return past_terms::record_result(shared, result),
+            Ok(result) => return undo_policy::record_result(shared, result),
             Err(oneshot::RecvTimeoutError::Disconnected) => return Err(stopped_meanwhile()),
             Err(oneshot::RecvTimeoutError::Timeout) => {}
         }

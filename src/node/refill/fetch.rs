@@ -22,7 +22,7 @@ use crate::db::delta::{self, Patched};
 use crate::db::lineage::TermRange;
 use crate::db::mark::{Mark, Standing};
 use crate::db::partial::OldDatabase;
-use crate::db::{alone, owner, past};
+use crate::db::{alone, owner, undo_log};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::joining::calls::PeerCaller as _;
@@ -239,7 +239,7 @@ impl Refill {
             return Err(io::Error::other(format!("node {} runs a later release", source.id)));
         };
         if self.check_free_space(length).is_err() {
-            durable::remove_dir_tree(&directory.join(past::DIR_NAME))?;
+            durable::remove_dir_tree(&directory.join(undo_log::DIR_NAME))?;
             self.check_free_space(length)?;
         }
         log::warn!("this node overwrites its database with that of node {}", source.id);

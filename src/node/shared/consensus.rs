@@ -19,7 +19,7 @@ pub(in crate::node) struct RaftView {
     pub(in crate::node) commit: Index,
     pub(in crate::node) last: EntryId,
     pub(in crate::node) log: LogSummary,
-    /// This node may have lost log entries or its vote. See `raft::doubt`.
+    /// This node may have lost log entries or its vote. See `raft::log_loss`.
     pub(in crate::node) distrusts_log: bool,
     pub(in crate::node) membership: Membership,
     pub(in crate::node) membership_index: Index,

@@ -10,7 +10,7 @@ use super::SharedValue;
 use crate::db::cluster_state::state_in;
 use crate::db::fault::Fault;
 use crate::db::mark::Standing;
-use crate::db::past::UndoLog;
+use crate::db::undo_log::UndoLog;
 use crate::node::sessions::request::SessionClient;
 use crate::node::status::DiskStatus;
 use crate::os::{self, lock};

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::Writer;
 use super::disk_space::SMALL_BYTES;
-use super::ration::FlushLimiter;
+use super::wear_limits::FlushLimiter;
 use crate::db::WriteBackGoal;
 use crate::db::checkpoint::Checkpoint;
 use crate::db::fault::{Fault, FaultKind};

@@ -23,7 +23,6 @@
 //! `shrinking` manage disk space, `retention` and `compaction` trim the log, and `replacing`
 //! installs a whole new database.
 
-mod account;
 mod applying;
 mod change_events;
 mod checkpoints;
@@ -35,7 +34,7 @@ mod differences;
 mod disk_space;
 mod entry;
 mod entry_bodies;
-mod holding;
+mod free_space;
 mod locks;
 mod maintenance;
 mod named_settings;
@@ -43,15 +42,16 @@ mod outbox_opener;
 mod overdue;
 mod pending;
 mod pinning;
-mod ration;
 mod replacing;
 mod retention;
-mod room;
 mod running;
 mod saving;
 mod shrinking;
+mod space_policy;
 mod sync_latency;
 mod transactions;
+mod wear_limits;
+mod write_hold;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -65,9 +65,9 @@ use self::disk_space::{DiskSpace, IdleTimer};
 use self::entry_bodies::EntryBodies;
 use self::maintenance::Maintenance;
 use self::outbox_opener::OutboxOpener;
-use self::ration::FreedSpace;
 use self::saving::LogSaver;
 use self::transactions::OpenTransaction;
+use self::wear_limits::FreedSpace;
 use super::consensus::ConsensusDriver;
 use super::directory::DataDirectory;
 use super::messages::{ApplyHold, NodeChannels, PinAt, WriteHoldRequest, WriterMessage};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::Writer;
-use crate::db::past::UndoLimits;
+use crate::db::undo_log::UndoLimits;
 use crate::db::{connection, redact};
 use crate::node::sessions::write_lease::SessionLimits;
 use crate::os;

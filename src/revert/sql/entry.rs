@@ -25,7 +25,7 @@ use crate::compare::schema::{FileSchema, SchemaObject, TableMigration};
 use crate::compare::{self, Change, Comparison, Difference};
 use crate::db::dump::RowStorage;
 use crate::db::history::LoggedStatement;
-use crate::db::past::UndoReader;
+use crate::db::undo_log::UndoReader;
 use crate::util::advice::advice;
 
 const REVERT_ADVICE: &str = "Revert the later entries first, or move what is in the way. Unless the entry \

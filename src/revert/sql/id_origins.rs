@@ -11,7 +11,7 @@ use super::reverted_entry::RevertedEntry;
 use super::taken_ids::TakenIds;
 use crate::compare::changed_rows::{Presence, RowFinder, TableRows};
 use crate::compare::schema::FileSchema;
-use crate::db::past::{UndoKind, UndoStep};
+use crate::db::undo_log::{UndoKind, UndoStep};
 
 impl TakenIds {
     /// Groups the ids, as JSON arrays, by the last entry after which no row had them. Returns

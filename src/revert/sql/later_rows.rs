@@ -26,9 +26,9 @@ use crate::db::class::StatementClass;
 use crate::db::dump::literal::literal_of;
 use crate::db::history::LoggedStatement;
 use crate::db::lexer;
-use crate::db::past::{UndoKind, UndoReader, UndoStep};
 use crate::db::splitter::Splitter;
 use crate::db::state_pages::StatePages;
+use crate::db::undo_log::{UndoKind, UndoReader, UndoStep};
 use crate::db::virtual_file::VirtualDatabase;
 use crate::memory;
 

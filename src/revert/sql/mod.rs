@@ -55,9 +55,9 @@
 //! | `error` | the reasons for a refusal |
 
 mod bulk;
+mod conflicts;
 mod counted_deletes;
 mod derived;
-mod doubts;
 mod ended_rows;
 mod entry;
 mod error;
@@ -90,7 +90,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use doubts::ConflictTracker;
+pub(crate) use conflicts::ConflictTracker;
 pub(crate) use error::{ALREADY_REVERTED, ConflictCounts, RevertError, list_statements};
 pub(crate) use later_rows::{ReusedParents, tables_with_same_rows};
 pub(crate) use plan::RevertPlan;

@@ -16,8 +16,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 
+use super::conflicts::ROUNDING_MAX;
 use super::derived::DerivedColumn;
-use super::doubts::ROUNDING_MAX;
 use super::restore_tables::TableRestorePlanner;
 use super::script::SumDifference;
 use super::staging::staged;

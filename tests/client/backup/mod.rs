@@ -5,12 +5,12 @@ mod clusters;
 pub(crate) mod crashes;
 mod deltas;
 mod encrypted;
-mod loads;
 mod options;
 mod ranges;
 mod retention;
 mod runs;
 mod survivor;
+mod under_load;
 
 use std::fs;
 use std::io::{Read as _, Write as _};

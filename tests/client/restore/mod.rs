@@ -1,18 +1,18 @@
 //! Tests of `restore`: a valid file replaces the database, and an invalid one changes nothing.
 
-mod bad;
-mod broken;
 mod cluster;
 mod comparing;
 mod confirmation;
 mod describe;
+mod interrupted;
+mod invalid_files;
 #[cfg(test)]
 mod ordinary_input;
 #[cfg(test)]
-mod past;
-#[cfg(test)]
 mod rows;
 mod tables;
+#[cfg(test)]
+mod time_travel;
 mod undo;
 
 use std::fs;

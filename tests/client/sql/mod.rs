@@ -2,8 +2,6 @@
 //! and `sqlite3`.
 
 #[cfg(test)]
-mod beside_sqlite3;
-#[cfg(test)]
 mod dumps;
 mod error_codes;
 mod exit_statuses;
@@ -27,6 +25,8 @@ mod round_trips;
 mod row_ids;
 #[cfg(test)]
 mod shell_scripts;
+#[cfg(test)]
+mod versus_sqlite3;
 
 use std::path::Path;
 

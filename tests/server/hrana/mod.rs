@@ -2,9 +2,9 @@
 //! equivalent of one SQLite connection.
 
 #[cfg(test)]
-mod beside_sqlite;
-#[cfg(test)]
 mod cursors;
+#[cfg(test)]
+mod differential;
 mod limits;
 mod migrations;
 mod protocol;

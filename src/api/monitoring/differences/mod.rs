@@ -11,9 +11,9 @@
 //!
 //! `compare` and `disks` evaluate the responses, and `cache` stores them.
 
+pub(in crate::api) mod cache;
 pub(in crate::api) mod compare;
 mod disks;
-pub(in crate::api) mod known;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use std::{io, thread};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use self::cache::ComparisonInputs;
 use self::compare::{MemberSettings, SettingsInEffect, differences, lagging};
-use self::known::ComparisonInputs;
 use crate::api::Api;
 use crate::api::forward::NodeCallError;
 use crate::findings::Finding;

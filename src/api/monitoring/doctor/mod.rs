@@ -9,7 +9,7 @@
 //!
 //! This module does no I/O. A state that is unknown never counts as healthy.
 
-mod duties;
+mod leader_tasks;
 mod members;
 pub(super) mod reports;
 #[cfg(test)]
@@ -131,7 +131,7 @@ fn cluster_checks(facts: &ClusterFacts<'_>) -> Vec<HealthCheck> {
     }
     let leader = facts.nodes.iter().find(|node| Some(node.id.as_str()) == facts.leader);
     let mut checks = vec![majority(facts)];
-    checks.extend(duties::evaluate(
+    checks.extend(leader_tasks::evaluate(
         facts,
         leader.map_or(&MemberReport::default(), |node| &node.report),
     ));

@@ -8,7 +8,7 @@ use super::ScriptRunner;
 use crate::client::failure::{Failure, Status};
 use crate::client::interpreter::{Dialect, Input, InputItem, ItemKind};
 use crate::client::sender::InputStatement;
-use crate::client::{interrupt, private_folder};
+use crate::client::{interrupt, private_dir};
 use crate::db::class::StatementClass;
 
 impl Dialect for ScriptRunner<'_> {
@@ -70,7 +70,7 @@ impl ScriptRunner<'_> {
         let closed = self.redirect.close().and(self.flush());
         if let Some(status) = self.exit_status {
             closed?;
-            private_folder::leave();
+            private_dir::leave();
             interrupt::unwatch();
             // Exit directly, because `Status` cannot represent an arbitrary exit status.
             signal_hook::low_level::exit(status);

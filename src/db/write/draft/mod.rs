@@ -16,7 +16,7 @@ mod encoding;
 mod file;
 mod overlay_store;
 mod paged_file;
-mod scratch;
+mod spooled_file;
 mod virtual_file;
 
 use std::cell::RefCell;
@@ -39,8 +39,8 @@ use crate::{memory, os};
 pub(crate) use file::unless_files_fail;
 pub(in crate::db) use file::{DraftFiles, FILE_BYTES, PagedFiles, open, open_temporary};
 pub(in crate::db) use paged_file::PagedFile;
-pub(crate) use scratch::SpooledFile;
-pub(crate) use scratch::counting_spills;
+pub(crate) use spooled_file::SpooledFile;
+pub(crate) use spooled_file::counting_spills;
 
 /// The number of already applied pages that stay in the overlay, because later requests often
 /// change them again. They must fit into the overlay's memory together with a batch, so a small

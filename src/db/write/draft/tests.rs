@@ -8,10 +8,10 @@ use rusqlite::Connection;
 
 use super::*;
 use crate::chance::Random;
-use crate::db::past::recorder::UndoRecorder;
 use crate::db::run::authorizer::Dialect;
 use crate::db::run::connection::{self, WriteConnection, WriterSettings};
 use crate::db::run::instruction_limit::Interrupter;
+use crate::db::undo_log::recorder::UndoRecorder;
 use crate::db::write::base::{BaseDatabase, StepChanges};
 
 /// Statement templates. `?` is replaced by a random number.

@@ -25,8 +25,8 @@ use crate::db::clock_reads;
 use crate::db::dump::literal::literal_of;
 use crate::db::history::{LEFT_OUT, LoggedStatement};
 use crate::db::lexer::{Token, Tokens};
-use crate::db::past::UndoReader;
 use crate::db::redact;
+use crate::db::undo_log::UndoReader;
 
 /// The maximum number of statements to rewrite for one revert. Each opens a historical state and
 /// runs its query again.

@@ -10,7 +10,7 @@
 
 use std::io::{self, Read, Seek as _, SeekFrom};
 
-use super::folder::{self, COMPRESSED_EXTENSIONS, DirectoryFile, RotationRole};
+use super::directory::{self, COMPRESSED_EXTENSIONS, DirectoryFile, RotationRole};
 use super::position::{DENSE_LINES, FilePoint, WINDOW_BYTES, checksum};
 use crate::client::sql::import::lines::{self, LineSplitter};
 use crate::os::fs::UnwatchedFile;
@@ -36,7 +36,7 @@ impl FileText {
     /// Opens a listed file. Fails with `NotFound` if its path now refers to a different file.
     pub(super) fn open(listed: &DirectoryFile) -> io::Result<Self> {
         let file = UnwatchedFile::open(&listed.path)?;
-        if folder::inode_of(&file.metadata()?) != listed.inode {
+        if directory::inode_of(&file.metadata()?) != listed.inode {
             return Err(io::ErrorKind::NotFound.into());
         }
         let unpacker: Option<Unpacker> =

@@ -10,7 +10,7 @@ use std::io;
 use encoding_rs::Encoding;
 
 use super::content::{CHUNK_BYTES, FileText};
-use super::folder::{self, DirectoryFile};
+use super::directory::{self, DirectoryFile};
 use super::position::{FileMark, FilePoint, checksum, keeps_point};
 use crate::client::sql::import::follow::line_layout::LineLayout;
 use crate::client::sql::import::lines::{self, BadLine, LineSplitter, WholeLine};
@@ -60,7 +60,7 @@ impl FileCursor {
     ) -> io::Result<Option<FileChunk>> {
         let metadata = self.text.file.metadata()?;
         let (state, mut offset) =
-            ((metadata.len(), folder::modified_of(&metadata)), self.mark.end().offset);
+            ((metadata.len(), directory::modified_of(&metadata)), self.mark.end().offset);
         if self.idle_at == Some(state) {
             return Ok(None);
         }

@@ -19,7 +19,7 @@
 
 mod content;
 mod cursor;
-mod folder;
+mod directory;
 mod plan;
 mod position;
 mod stored;
@@ -30,7 +30,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use self::cursor::FileChunk;
-use self::folder::RotationRole;
+use self::directory::RotationRole;
 use self::plan::{FileWarning, ReadingPlan};
 use self::position::{FollowPosition, InodeBirth};
 use self::stored::StoredPosition;
@@ -60,7 +60,7 @@ const REWRITE_TIME_MAX: Duration = Duration::from_mins(1);
 pub(in crate::client::sql::import) fn is_file_input(import: &ImportCommand) -> bool {
     let path = Path::new(&import.file);
     let is_rotated =
-        || !fs::is_present(path) && folder::family(path).is_ok_and(|files| !files.is_empty());
+        || !fs::is_present(path) && directory::family(path).is_ok_and(|files| !files.is_empty());
     import.file != "-" && (fs::is_file(path) || is_rotated())
 }
 

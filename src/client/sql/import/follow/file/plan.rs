@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 
 use super::content::FileText;
 use super::cursor::FileCursor;
-use super::folder::{self, DirectoryFile, RotationRole};
+use super::directory::{self, DirectoryFile, RotationRole};
 use super::position::{FileMark, FilePoint, FollowPosition};
 use crate::client::sql::import::lines::BadLine;
 use crate::util::sort;
@@ -100,13 +100,13 @@ impl ReadingPlan {
         open: Option<&FileCursor>,
     ) -> io::Result<Self> {
         let base = FollowPosition { marks: Vec::new(), gone: Vec::new(), ..position.clone() };
-        let mut plan = Self { base, family: folder::family(path)?, ..Self::default() };
+        let mut plan = Self { base, family: directory::family(path)?, ..Self::default() };
         if let Some(listed) = plan.live_file() {
             let mut text = FileText::open(listed)?;
             let end = text.end()?;
             plan.live = Some((text, end));
         }
-        let files = [plan.family.clone(), folder::neighbours(path)?].concat();
+        let files = [plan.family.clone(), directory::neighbours(path)?].concat();
         let mut unmatched = Vec::new();
         for (age, mark) in position.marks.iter().rev().enumerate() {
             if !plan.find_by_inode(&files, mark)? {
@@ -155,7 +155,7 @@ impl ReadingPlan {
 
     /// Whether no file was renamed, added, removed or truncated since planning began.
     pub(super) fn is_current(&mut self, path: &Path) -> io::Result<bool> {
-        let now = folder::family(path)?;
+        let now = directory::family(path)?;
         let is_same = |(old, new): (&DirectoryFile, &DirectoryFile)| {
             (&old.path, old.inode) == (&new.path, new.inode)
                 && (old.length == new.length || self.has_cursor(old))

@@ -19,7 +19,7 @@ use std::path::Path;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 
-use super::folder::{self, DirectoryFile, RotationRole};
+use super::directory::{self, DirectoryFile, RotationRole};
 use super::plan::open_if_matching;
 use super::position::FollowPosition;
 use crate::client::failure::Failure;
@@ -93,7 +93,7 @@ impl<'i> StoredPosition<'i> {
                     ))
                 });
             }
-            let family = folder::family(Path::new(name))
+            let family = directory::family(Path::new(name))
                 .map_err(|error| Failure::unreadable(name, &error))?;
             match self.earlier_source(&rows, &family)? {
                 Some(source) => self.source = source,
@@ -228,7 +228,7 @@ fn to_json(position: &FollowPosition) -> String {
 /// hosts often keep the host name of their disk image.
 fn default_source(path: &Path) -> io::Result<String> {
     let path =
-        fs::canonicalize(folder::parent_dir(path))?.join(path.file_name().unwrap_or_default());
+        fs::canonicalize(directory::parent_dir(path))?.join(path.file_name().unwrap_or_default());
     let machine = crc32c::crc32c(&fs::read("/etc/machine-id").unwrap_or_default());
     let system = rustix::system::uname();
     Ok(format!("{}-{machine:08x}:{}", system.nodename().to_string_lossy(), path.display()))

@@ -39,25 +39,25 @@ mod cost;
 mod error;
 mod format;
 mod lending;
-mod local_past;
 pub(super) mod packing;
 mod page_index;
+mod reader;
 pub(super) mod recorder;
 mod records;
 mod retention;
 mod segment;
+mod segment_list;
 mod state;
 #[cfg(test)]
 mod tests;
 mod times;
-mod undo_log;
 
 pub(crate) use cost::{DiskCost, StepSizes};
 pub(crate) use error::{UndoError, UndoPoint};
 pub(crate) use format::UndoKind;
-pub(crate) use local_past::{UndoReader, UndoStep};
+pub(crate) use reader::{UndoReader, UndoStep};
 pub(crate) use retention::UndoLimits;
-pub(crate) use undo_log::UndoLog;
+pub(crate) use segment_list::UndoLog;
 
 /// The name of the undo log's directory, inside the data directory.
 pub(crate) const DIR_NAME: &str = "past";

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, HandleInner};
-use crate::db::past::{UndoError, UndoLog, UndoPoint, UndoReader};
+use crate::db::undo_log::{UndoError, UndoLog, UndoPoint, UndoReader};
 use crate::node::messages::WriterMessage;
 use crate::os::{self, SpaceManager, UndoTrimming};
 use crate::raft::Index;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::error::{UndoError, UndoPoint};
 use super::records::UndoView;
 use super::segment::{self, SegmentCut, UndoSegment};
-use super::undo_log::UndoLog;
+use super::segment_list::UndoLog;
 use crate::raft::Index;
 use crate::storage::durable::TemporaryPath;
 use crate::{os, stats};

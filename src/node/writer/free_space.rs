@@ -21,13 +21,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Writer;
-use super::account::{SpaceCheck, SpaceUsage};
 use super::deposed::DraftError;
 use super::disk_space::{DiskSpace, MARGIN_BYTES, SMALL_BYTES};
+use super::space_policy::{SpaceCheck, SpaceUsage};
 use crate::db::drafting::{Drafted, counting_spills};
 use crate::db::fault::{Fault, FaultKind};
 use crate::db::meanwhile;
-use crate::db::past::{DiskCost, StepSizes};
+use crate::db::undo_log::{DiskCost, StepSizes};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::Allowance;
 use crate::os::{self, UndoTrimming, fs};

@@ -21,7 +21,7 @@
 use std::collections::BTreeMap;
 
 use super::core::Core;
-use super::flaw::{RaftBug, planted};
+use super::injected_bugs::{RaftBug, planted};
 use super::types::{EntryId, HardState, Index, NodeId, Term};
 
 /// What a node has learned about the logs of its peers since it started.

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use super::files::{output_dir, temp_dir_in};
-use super::found::FoundState;
+use super::locate::FoundState;
 use super::on_node::NodeState;
 use super::search::ArchiveOptions;
 use super::state::StateInArchive;

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use super::error::UndoError;
 use super::format::{PageHead, UndoPosition, UndoRecord, damaged};
 use super::segment::{self, UndoSegment};
-use super::undo_log::UndoLog;
+use super::segment_list::UndoLog;
 use crate::db::history;
 use crate::os::fs::File;
 use crate::raft::Index;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::error::{UndoError, UndoPoint};
-use super::local_past::UndoReader;
 use super::page_index::{PageIndex, PageRef};
+use super::reader::UndoReader;
 use super::retention::UndoLimits;
 use super::times::TimeSearch;
 use super::{format, packing, segment, state};
@@ -196,7 +196,7 @@ fn damage_loses_only_older_states_and_a_copied_segment_restores_them() {
     fixture.machine.checkpoint(Duration::ZERO).unwrap();
     let lender = dir.path().join("lender");
     fs::rename(dir.path().join("past"), &lender).unwrap();
-    let lender = super::undo_log::UndoLog::open(lender, fixture.machine.undo.head);
+    let lender = super::segment_list::UndoLog::open(lender, fixture.machine.undo.head);
     assert_eq!(fixture.exact_states(), 1);
     for round in 0..60 {
         let log = std::sync::Arc::clone(&fixture.machine.undo.log);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::format::{UndoKind, UndoPosition};
 use super::retention::UndoLimits;
-use super::undo_log::UndoLog;
+use super::segment_list::UndoLog;
 use crate::command::sender::WriteSender;
 use crate::command::{Command, Stamp, Work, clock_step};
 use crate::db::cache::ReadPurpose;

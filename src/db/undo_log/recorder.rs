@@ -29,7 +29,7 @@ use super::format::{
 use super::packing;
 use super::retention::UndoLimits;
 use super::segment::{self, UndoSegment};
-use super::undo_log::{self, OpenReads, UndoLog};
+use super::segment_list::{self, OpenReads, UndoLog};
 use crate::db::files::mark::Standing;
 use crate::db::write::changes::sums;
 use crate::os::fs::File;
@@ -373,7 +373,7 @@ impl UndoRecorder {
             self.stop_on_error(written);
             self.continue_at(head);
         } else if let Some(BlockFile { path, offset: 0, .. }) = self.block.file.take() {
-            undo_log::discard(&path, OpenReads::Finish);
+            segment_list::discard(&path, OpenReads::Finish);
         }
     }
 
@@ -389,7 +389,7 @@ impl UndoRecorder {
     /// Deletes all records, and records nothing until `continue_at` is called.
     pub(super) fn stop(&mut self) {
         if let Some(open) = std::mem::take(&mut self.block).file {
-            undo_log::discard(&open.path, OpenReads::Fail);
+            segment_list::discard(&open.path, OpenReads::Fail);
         }
         self.head = None;
         self.log.lock().end_at(None);
