@@ -5,7 +5,11 @@
 //! input must not change the result. `scripts/fuzz` generates inputs. The most useful ones, and
 //! those that found a bug, are kept in `tests/fuzz/corpus` and replayed by `cargo test`.
 
-use crate::{api, auth, backup, command, db, http, node, raft, storage, transport};
+use crate::common::{auth, http};
+use crate::engine::db;
+use crate::recovery::backup;
+use crate::replication::{command, raft, storage, transport};
+use crate::{api, node};
 
 /// A fuzz target. It accepts any bytes, and a panic indicates a bug.
 pub type Target = fn(&[u8]);
@@ -24,7 +28,7 @@ pub const TARGETS: [(&str, Target); 17] = [
     ("messages", raft::fuzz::messages),
     ("query", api::fuzz::query),
     ("question", node::fuzz::node_call),
-    ("s3_answer", crate::backends::fuzz::parse_response),
+    ("s3_answer", crate::recovery::backends::fuzz::parse_response),
     ("sql", db::fuzz::sql),
     ("statements", api::fuzz::statements),
     ("upload", db::fuzz::upload),

@@ -34,72 +34,56 @@
 //!
 //! [`client::run`] is the whole program `quorlite`. It takes over the process's signals.
 //!
-//! Other public modules keep working, but are internals. The manual's page `internals` is a tour
-//! through them, and says how to build their documentation.
+//! # A map of the source
+//!
+//! The other public modules keep working, but are internals. The source has nine components, and
+//! each one imports only from those below it in this table. `tests/tidy` enforces that.
+//!
+//! | component | purpose |
+//! |---|---|
+//! | `server` | the program `quorlited`: starts and stops everything else |
+//! | `client` | the program `quorlite`: commands for scripts, and the interactive shell |
+//! | `api` | the HTTP API. `api::routes` is the table of all routes |
+//! | `integrations` | change data capture, discovery, SQLite extensions and OpenTelemetry |
+//! | `recovery` | backups and their storage backends, the log archive, restore and revert |
+//! | `node` | the threads that connect Raft, the log and SQLite, and cluster membership |
+//! | `engine` | SQLite: running SQL, applying pages, checkpoints, snapshots and the undo log |
+//! | `replication` | Raft, the log on disk, and the protocol between nodes |
+//! | `common` | the operating system, the memory budget, HTTP, TLS, users and flags |
+//!
+//! Four directories are outside this order. `bin` has the two `main` functions, `manual` the pages
+//! that `quorlite help` prints, `python` the Python driver, and `released` adapters that keep the
+//! Rust items of earlier releases working.
+//!
+//! The manual's page `internals` describes the design, and where to add a feature.
 
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod api;
-mod archive;
+pub mod client;
+mod common;
+mod engine;
+mod integrations;
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod auth;
-mod backends;
+pub mod manual;
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod backup;
-mod cdc;
+pub mod node;
+mod recovery;
+mod released;
+mod replication;
+pub mod server;
+
 #[cfg(test)]
 #[path = "../tests/simulation/random.rs"]
 mod chance;
-pub mod client;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod command;
-mod compare;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod config;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod db;
-mod discovery;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod duration;
-mod encrypt;
-mod extensions;
-mod fields;
-mod findings;
 #[cfg(any(test, fuzzing))]
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
 pub mod fuzz;
+
+// Releases have offered these modules directly under the crate, so those paths must remain.
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod http;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod inspect;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod manual;
-mod memory;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod node;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod os;
-mod otlp;
-mod outbound;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod proxy;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod raft;
-mod released;
-mod restore;
-mod revert;
-mod salvage;
-pub mod server;
-mod settings;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod size;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod stats;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod storage;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod text;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod tls;
-#[cfg_attr(all(doc, not(internals)), doc(hidden))]
-pub mod transport;
-mod util;
+pub use self::{
+    common::{auth, config, duration, http, os, proxy, size, stats, text, tls},
+    engine::db,
+    recovery::backup,
+    replication::{command, inspect, raft, storage, transport},
+};

@@ -21,9 +21,9 @@ use serde::Deserialize;
 
 use super::forward::{Fate, NOT_LEADER_STATUS, Passed};
 use super::params::{Params, QueryFlag, RequestOrigin};
-use crate::auth::{Credentials, Users, Verdict};
-use crate::http::{Method, Reply, Request};
-use crate::os;
+use crate::common::auth::{Credentials, Users, Verdict};
+use crate::common::http::{Method, Reply, Request};
+use crate::common::os;
 
 /// The longest value that is logged. It exceeds a host name with a port, so a longer value cannot
 /// be a valid name.

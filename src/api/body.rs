@@ -11,10 +11,10 @@ use super::Limits;
 use super::encode::json::push_string;
 use super::encode::reply;
 use super::guards::memory::{self, refusal};
-use crate::command::{BadBody, Statement, parse_statements_up_to};
-use crate::http::{Reply, Request};
-use crate::memory::{MemoryPool, MemoryTimeout, Reservation};
-use crate::text::{self, Utf8};
+use crate::common::http::{Reply, Request};
+use crate::common::memory::{MemoryPool, MemoryTimeout, Reservation};
+use crate::common::text::{self, Utf8};
+use crate::replication::command::{BadBody, Statement, parse_statements_up_to};
 
 /// Body size limit for cluster management requests, which carry only a name or two.
 const SMALL_BODY_BYTES_MAX: u64 = 64 * 1024;
@@ -156,14 +156,14 @@ pub(super) fn parse_text(body: BufferedBody) -> Result<Submission, BadBody> {
 #[cfg(any(test, fuzzing))]
 impl From<&[u8]> for BufferedBody {
     fn from(bytes: &[u8]) -> Self {
-        Self { bytes: bytes.to_vec(), held: crate::memory::work().hold() }
+        Self { bytes: bytes.to_vec(), held: crate::common::memory::work().hold() }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::parse_statements;
+    use crate::replication::command::parse_statements;
 
     #[test]
     fn payload_is_the_json_array_as_received() {

@@ -20,15 +20,15 @@ use super::encode::reply::{self, NOT_DONE};
 use super::encode::results::{self, ResponseEnvelope, ResultOptions};
 use super::guards::memory::{BODY_COPIES, refusal};
 use super::params::{Params, QueryFlag};
-use crate::command::Statement;
-use crate::db::readers::Gone;
-use crate::db::running;
-use crate::db::scan::disallowed_pragma;
-use crate::http::{Client, Reply, Request};
-use crate::memory::{MemoryJob, MemoryTimeout};
+use crate::common::http::{Client, Reply, Request};
+use crate::common::memory::{MemoryJob, MemoryTimeout};
+use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::readers::Gone;
+use crate::engine::db::running;
+use crate::engine::db::scan::disallowed_pragma;
 use crate::node::{Admission, Handle};
-use crate::restore::OLDEST_HEADER;
-use crate::util::error_code::ErrorCode;
+use crate::recovery::restore::OLDEST_HEADER;
+use crate::replication::command::Statement;
 
 /// Status of a request rejected for lack of disk space (RFC 4918, section 11.5).
 const NO_SPACE: u16 = 507;
@@ -41,7 +41,7 @@ pub(super) struct RouteCall<'a, 'c> {
     pub(super) request: &'a mut Request<'c>,
     pub(super) params: &'a Params,
     /// The files that this request has downloaded from an archive.
-    pub(super) downloads: &'a std::sync::OnceLock<crate::restore::Downloads>,
+    pub(super) downloads: &'a std::sync::OnceLock<crate::recovery::restore::Downloads>,
     /// While this is held, a leadership transfer waits for the request.
     pub(super) admission: Option<Arc<Admission>>,
     /// `None` unless the route is administrative.

@@ -19,15 +19,15 @@ use super::params::{Params, QueryFlag, RequestOrigin};
 use super::routes::{self, BY_STATEMENT, Route, RouteMatch};
 use super::sql::keys;
 use super::{Api, RQLITE_VERSION, VERSION, hrana, mangled, remote};
-use crate::auth::{Credentials, Denial, Needed, Permission, Verdict};
-use crate::db::query_log;
-use crate::http::{Handler, Method, Reply, Request};
-use crate::memory;
+use crate::common::auth::{Credentials, Denial, Needed, Permission, Verdict};
+use crate::common::http::{Handler, Method, Reply, Request};
+use crate::common::memory;
+use crate::common::os::UndoTrimming;
+use crate::common::stats::latency::RequestTimer;
+use crate::common::stats::{self, Stat};
+use crate::common::util::error_code::{UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
+use crate::engine::db::query_log;
 use crate::node::undo_policy;
-use crate::os::UndoTrimming;
-use crate::stats::latency::RequestTimer;
-use crate::stats::{self, Stat};
-use crate::util::error_code::{UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
 
 /// The authentication challenge, with rqlite's realm.
 const CHALLENGE: (&str, &str) = ("WWW-Authenticate", "Basic realm=\"rqlite\"");

@@ -8,10 +8,10 @@ use super::hrana::Baton;
 use super::hrana::parse::{self, HranaEndpoint, HranaRequest};
 use super::params::Params;
 use super::queue::array_contents;
-use crate::command::{Batch, Command, Stamp, Statement, Work, parse_statements};
-use crate::db::session::SessionStep;
-use crate::duration::Span;
-use crate::text::is_utf16;
+use crate::common::duration::Span;
+use crate::common::text::is_utf16;
+use crate::engine::db::session::SessionStep;
+use crate::replication::command::{Batch, Command, Stamp, Statement, Work, parse_statements};
 
 pub(crate) fn query(data: &[u8]) {
     let text = String::from_utf8_lossy(data);

@@ -10,10 +10,10 @@
 //! the key `warning` if statements were hidden by a comment or if the text is a dump. Otherwise the
 //! text was probably written on one line, and the body stays as in earlier releases.
 
-use crate::db::class::StatementClass;
-use crate::db::splitter::Splitter;
-use crate::http::{Content, Reply, Request};
-use crate::util::error_code::WARNING_HEADER;
+use crate::common::http::{Content, Reply, Request};
+use crate::common::util::error_code::WARNING_HEADER;
+use crate::engine::db::class::StatementClass;
+use crate::engine::db::splitter::Splitter;
 
 pub(super) const SEND_FILE: &str = "With curl, send a file with --data-binary @FILE";
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use super::encode::results::{self, ResponseEnvelope, ResultOptions, SqlEndpoint};
 use super::encode::table::ResultSetEncoder;
 use super::params::{BadParam, Params};
-use crate::command::parse_statements;
-use crate::db::outcome::{Columns, Outcome, Receiver, Row};
-use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
+use crate::engine::db::outcome::{Columns, Outcome, Receiver, Row};
+use crate::engine::db::readers::{Gone, QueryOptions, ReadError, Readers};
+use crate::replication::command::parse_statements;
 
 /// The number of bytes that are buffered before writing, which is the capacity of a pipe.
 const BUFFER_BYTES_MAX: usize = 64 << 10;

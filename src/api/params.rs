@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-use crate::db::lineage::Lineage;
-use crate::duration::{self, Span};
+use crate::common::duration::{self, Span};
+use crate::common::stats::{self, Stat};
+use crate::engine::db::lineage::Lineage;
 use crate::node::Freshness;
-use crate::stats::{self, Stat};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 

@@ -16,9 +16,9 @@ use super::forward::{
 use super::guards::memory::FORWARD_BYTES;
 use super::params::{QueryFlag, RequestOrigin};
 use super::sql::keys;
-use crate::db::running::{self, RunningWork};
-use crate::http::{Method, Reply, Request};
-use crate::stats::{self, Stat};
+use crate::common::http::{Method, Reply, Request};
+use crate::common::stats::{self, Stat};
+use crate::engine::db::running::{self, RunningWork};
 
 /// How long the leader may take for a request of a Hrana session, such as a migration. The wait
 /// also ends when the client disconnects or the leader changes.

@@ -20,16 +20,16 @@ use super::running::routes as running;
 use super::settings::users::{self, UserRoute};
 use super::settings::{accepted, forget, import, restore, targets, values};
 use super::sql::{analyze, statements, watch};
-use crate::auth::Needed::{self, All};
-use crate::auth::Permission::{
+use crate::common::auth::Needed::{self, All};
+use crate::common::auth::Permission::{
     Backup, Execute, LeaderOps, Load, Query, Ready, Remove, Snapshot, Status, Ui,
 };
-use crate::auth::{DEMOTE, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
-use crate::db::running::WorkKind;
-use crate::http::{Content, Method, Reply};
+use crate::common::auth::{DEMOTE, OWN_WORK, PROMOTE, SETTINGS, SETTINGS_NAME, SETTINGS_OR_BACKUP};
+use crate::common::http::{Content, Method, Reply};
+use crate::common::stats::Stat;
+use crate::common::stats::latency::RequestClass;
+use crate::engine::db::running::WorkKind;
 use crate::node::RecoveryCommand;
-use crate::stats::Stat;
-use crate::stats::latency::RequestClass;
 
 /// The permission of the Hrana routes, which check for each statement whether it needs `query` or
 /// `execute`.

@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::encode::errors::ApiError;
-use crate::db::readers::Gone;
-use crate::db::upload::Room;
-use crate::db::virtual_file::VirtualDatabase;
-use crate::os;
-use crate::os::fs;
-use crate::restore::Point;
+use crate::common::os;
+use crate::common::os::fs;
+use crate::engine::db::readers::Gone;
+use crate::engine::db::upload::Room;
+use crate::engine::db::virtual_file::VirtualDatabase;
+use crate::recovery::restore::Point;
 
 /// The name of the temporary directory within the data directory.
 const DIR_NAME: &str = "scratch";
@@ -261,7 +261,7 @@ pub(super) fn failed(error: io::Error) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::state_pages::StatePages;
+    use crate::engine::db::state_pages::StatePages;
 
     struct UnreadState;
 

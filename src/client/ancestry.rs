@@ -13,8 +13,8 @@ use std::path::Path;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use super::sidecar::Sidecar;
-use crate::db::lineage::{Ancestor, Lineage, SOURCES_MAX};
-use crate::os;
+use crate::common::os;
+use crate::engine::db::lineage::{Ancestor, Lineage, SOURCES_MAX};
 
 /// The extended attribute that holds the origin. Unlike a second file, it survives a rename.
 const ATTRIBUTE: &str = "user.quorlite.origin";

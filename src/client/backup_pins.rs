@@ -13,8 +13,8 @@ use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::failure::Failure;
 use super::point_in_time;
 use super::session::{self, Session};
-use crate::backup::{self, OnDemandAnswer, PinRefusal, TargetOutcome};
-use crate::restore::PinName;
+use crate::recovery::backup::{self, OnDemandAnswer, PinRefusal, TargetOutcome};
+use crate::recovery::restore::PinName;
 
 /// Takes a pinned backup at each target, and returns the server's report.
 pub(super) fn pin(name: &PinName, session: &mut Session) -> Result<Value, Failure> {

@@ -23,9 +23,9 @@ use super::interrupt;
 use super::screen::message;
 use super::session::Session;
 use super::terminal::{Spinner, warn};
-use crate::backup::{SyncAnswer, SyncProgress, SyncRequest, TargetOutcome};
-use crate::duration;
-use crate::util::advice::advice;
+use crate::common::duration;
+use crate::common::util::advice::advice;
+use crate::recovery::backup::{SyncAnswer, SyncProgress, SyncRequest, TargetOutcome};
 
 const ROUTE: &str = "backups/sync";
 

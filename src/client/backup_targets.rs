@@ -22,12 +22,12 @@ use super::stored_settings;
 use super::terminal::warn;
 use super::url_options::UrlOptions;
 use super::values::read_duration;
-use crate::backup::{
+use crate::common::duration;
+use crate::common::util::advice::advice;
+use crate::common::util::target_url::{self, TargetUrl};
+use crate::recovery::backup::{
     ClusterTarget, FileTargets, Safeguards, TargetOutcome, TargetSource, TargetSpec, TargetSummary,
 };
-use crate::duration;
-use crate::util::advice::advice;
-use crate::util::target_url::{self, TargetUrl};
 
 const ROUTE: &str = "backups/targets";
 

@@ -27,16 +27,16 @@ use super::session::{self, Session};
 use super::sidecar::Sidecar;
 use super::terminal::warn;
 use super::values::read_duration;
-use crate::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
-use crate::os::fs;
-use crate::restore::{
+use crate::common::os::fs;
+use crate::common::util::advice::advice;
+use crate::common::util::stop::Stop;
+use crate::common::util::target_url;
+use crate::common::{duration, os};
+use crate::recovery::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
+use crate::recovery::restore::{
     ArchiveError, BackupInventory, PinName, VerifiedBackup, inventory, local_time, verify,
     verify_pins,
 };
-use crate::util::advice::advice;
-use crate::util::stop::Stop;
-use crate::util::target_url;
-use crate::{duration, os};
 
 const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so a restore of the \
     newest state asks for --timeline. That ends when you restore one by its name, or when the \

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::ctrl_c;
 use super::failure::{Failure, Status};
-use crate::os;
+use crate::common::os;
 
 /// How long Ctrl-C tries to kill the request, and then how long it waits for the response.
 pub(super) const CANCEL_WAIT_MAX: Duration = Duration::from_secs(5);

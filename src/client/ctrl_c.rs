@@ -14,7 +14,7 @@ use signal_hook::consts::SIGINT;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use crate::os;
+use crate::common::os;
 
 /// The SIGINTs received so far. The signal handler records them directly, because a thread might be
 /// too late if Ctrl-C ends a child process or closes a pipe.

@@ -11,8 +11,8 @@ use super::inspect::unwritable;
 use super::interrupt::TempPath;
 use super::session::Session;
 use super::{inspect, private_dir};
-use crate::encrypt::{self, DecryptionError, KeyError};
-use crate::util::streams;
+use crate::common::encrypt::{self, DecryptionError, KeyError};
+use crate::common::util::streams;
 
 /// The size of age's chunks.
 const COPY_BYTES: usize = 64 << 10;

@@ -12,11 +12,11 @@ use super::failure::Failure;
 use super::local::{COPY_BYTES, LIVE, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use super::point_in_time::{ArchiveOptions, FoundState};
 use super::session::Session;
-use crate::compare::report::{DiffAnswer, DiffRequest};
-use crate::compare::{Comparison, DiffError};
-use crate::restore::{Moment, Point};
+use crate::engine::compare::report::{DiffAnswer, DiffRequest};
+use crate::engine::compare::{Comparison, DiffError};
+use crate::recovery::restore::{Moment, Point};
 
-pub(super) use crate::compare::report::{json, write};
+pub(super) use crate::engine::compare::report::{json, write};
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::util::error_code::ErrorCode;
+use crate::common::util::error_code::ErrorCode;
 
 /// The exit status of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Failure {
     pub(super) fn local(context: impl fmt::Display, error: &io::Error) -> Failure {
         let hint =
             ". Make room there, or choose another disk; TMPDIR chooses it for temporary files";
-        let hint = if crate::os::is_no_room(error) { hint } else { "" };
+        let hint = if crate::common::os::is_no_room(error) { hint } else { "" };
         Failure::new(Status::LocalFile, format!("{context}: {error}{hint}"))
     }
 

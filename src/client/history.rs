@@ -19,9 +19,9 @@ use super::point_in_time::{ArchiveOptions, Predecessors};
 use super::session::Session;
 use super::terminal::warn;
 use super::{forget, live_cluster};
-use crate::db::history::{LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED};
-use crate::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
-use crate::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
+use crate::common::util::clock_record::{ClockRecord, DatedEntry, WantedTime};
+use crate::engine::db::history::{LEFT_OUT, LoggedStatement, RepeatFilter, TRUNCATED};
+use crate::recovery::restore::{Archive, HistoryAnswer, Moment, local_time, parse_time};
 
 /// Maximum number of characters of a statement on one line. `--json` shows the whole statement.
 const SHOWN_MAX: usize = 200;
@@ -272,7 +272,7 @@ impl HistoryCommand {
     /// Whether a statement and all earlier ones were certainly written before `--since`.
     fn is_too_old(&self, change: &LoggedStatement) -> bool {
         let dated = DatedEntry { entry: change.entry, time: change.unix_ms };
-        let (record, now) = (&*self.clock.borrow(), crate::os::unix_milliseconds());
+        let (record, now) = (&*self.clock.borrow(), crate::common::os::unix_milliseconds());
         self.since.is_some_and(|time| !WantedTime { record, time, now }.may_precede(dated))
     }
 

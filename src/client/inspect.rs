@@ -15,15 +15,15 @@ use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
 use super::terminal::Terminal;
 use super::{private_dir, statement_limit};
-use crate::db::inventory::{self, Element, Form};
-use crate::db::load::{self, IntegrityReport, LoadError};
-use crate::db::mirror::with_suffix;
-use crate::db::rehearse::{self, RehearsalError};
-use crate::db::upload::{Kind, Room, Upload, judge_length};
-use crate::os;
-use crate::os::fs::{self, File, OpenOptions};
-use crate::util::sql_cause::SqlCause;
-use crate::util::streams;
+use crate::common::os;
+use crate::common::os::fs::{self, File, OpenOptions};
+use crate::common::util::sql_cause::SqlCause;
+use crate::common::util::streams;
+use crate::engine::db::inventory::{self, Element, Form};
+use crate::engine::db::load::{self, IntegrityReport, LoadError};
+use crate::engine::db::mirror::with_suffix;
+use crate::engine::db::rehearse::{self, RehearsalError};
+use crate::engine::db::upload::{Kind, Room, Upload, judge_length};
 
 /// Bytes that a check must leave free on the disk of its temporary files.
 const FREE_BYTES_MIN: u64 = 8 << 20;
@@ -335,7 +335,7 @@ impl FileCheck<'_> {
             RehearsalError::Failed(message) => FileCheckError::Text(message),
             RehearsalError::Fault(fault) => {
                 let mut text = format!("cannot run {} in {}: {fault}", self.name, path.display());
-                if fault.kind == crate::db::fault::FaultKind::DiskFull {
+                if fault.kind == crate::engine::db::fault::FaultKind::DiskFull {
                     text = format!("{text}; {}", os::SET_TMPDIR);
                 }
                 FileCheckError::Local(Failure::local_file(text))

@@ -19,8 +19,8 @@ use signal_hook::iterator::Signals;
 
 use super::failure::Status;
 use super::{cancel, ctrl_c};
-use crate::os::fs;
-use crate::os::{self, process_tree};
+use crate::common::os::fs;
+use crate::common::os::{self, process_tree};
 
 /// Files to remove when the program is interrupted.
 static TEMP_PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());

@@ -11,8 +11,8 @@ use serde_json::json;
 
 use super::connection::{Client, ServerResponse, SideEffect};
 use super::failure::Failure;
-use crate::db::history::{LoggedStatement, is_between};
-use crate::restore::{Archive, ArchiveAnswer, ArchiveSet, HistoryAnswer};
+use crate::engine::db::history::{LoggedStatement, is_between};
+use crate::recovery::restore::{Archive, ArchiveAnswer, ArchiveSet, HistoryAnswer};
 
 /// Fetches a page of `/db/history` or `/db/archive`.
 pub(super) fn page<T: DeserializeOwned>(target: &str, client: &mut Client) -> Result<T, Failure> {

@@ -17,9 +17,9 @@ use super::interrupt::TempPath;
 use super::point_in_time::{StateGuard, StateInArchive};
 use super::session::Session;
 use super::terminal::{Terminal, warn};
-use crate::db::load;
-use crate::os::fs::File;
-use crate::util::streams;
+use crate::common::os::fs::File;
+use crate::common::util::streams;
+use crate::engine::db::load;
 
 /// The argument that means the cluster's database. A file of this name must be given as `./live`.
 pub(super) const LIVE: &str = "live";

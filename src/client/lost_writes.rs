@@ -8,9 +8,9 @@ use std::cmp::Reverse;
 
 use super::connection::ConnectionSettings;
 use super::screen::message;
-use crate::restore::{BackupInventory, ListedTimeline};
-use crate::util::advice::advice;
-use crate::util::sort;
+use crate::common::util::advice::advice;
+use crate::common::util::sort;
+use crate::recovery::restore::{BackupInventory, ListedTimeline};
 
 /// Returns one line for each timeline with lost writes, starting with the one that reaches the
 /// highest log entry.

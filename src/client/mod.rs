@@ -134,7 +134,7 @@ use self::failure::Failure;
 use self::screen::Screen;
 use self::session::Session;
 use self::terminal::Terminal;
-use crate::extensions;
+use crate::integrations::extensions;
 use crate::manual as pages;
 
 /// Runs the client. `args` is the command line, starting with the program name.
@@ -234,7 +234,7 @@ fn perform(arguments: Arguments) -> Result<(), Failure> {
         command.pass_on_other_file()?;
     }
     if getrlimit(Resource::As).current.is_some() {
-        crate::os::share_memory_if_little();
+        crate::common::os::share_memory_if_little();
     }
     interrupt::watch().map_err(|error| Failure::local("cannot wait for signals", &error))?;
     let mut output = Screen::new(io::stdout().lock());

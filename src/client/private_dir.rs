@@ -20,8 +20,8 @@ use rustix::process::geteuid;
 use super::failure::Failure;
 use super::inspect;
 use super::interrupt::TempPath;
-use crate::os;
-use crate::os::fs::{self, File};
+use crate::common::os;
+use crate::common::os::fs::{self, File};
 
 /// The first argument of the sweeper process. The second is the directory.
 pub(super) const SWEEP: &str = "--sweep-private-folder";

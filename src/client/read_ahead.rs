@@ -14,9 +14,9 @@ use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 
 use super::failure::Failure;
 use super::spool::{Spool, SpoolReader};
-use crate::os;
-use crate::os::fs::File;
-use crate::util::streams;
+use crate::common::os;
+use crate::common::os::fs::File;
+use crate::common::util::streams;
 
 /// Bytes read at a time. A socket's buffer holds this much, so a shorter response needs no thread.
 pub(super) const AHEAD_BYTES: usize = 64 << 10;

@@ -13,8 +13,8 @@ use serde_json::value::RawValue;
 
 use super::connection::{self, ServerResponse, SideEffect};
 use super::failure::{Failure, Status};
-use crate::util::error_code::{leaves_outcome_unknown, means_not_ready};
-use crate::util::sql_cause::SqlCause;
+use crate::common::util::error_code::{leaves_outcome_unknown, means_not_ready};
+use crate::common::util::sql_cause::SqlCause;
 
 /// Appended to the message of a failure that occurs after part of the response was printed.
 const INCOMPLETE: &str = "; the output is incomplete";

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Write};
 
-pub(super) use crate::text::escaped;
+pub(super) use crate::common::text::escaped;
 
 /// Switches to red.
 pub(super) const RED: &str = "\u{fdd1}";

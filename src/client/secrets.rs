@@ -18,10 +18,10 @@ use super::failure::{Failure, Status};
 use super::interrupt::TempPath;
 use super::sidecar::format_time;
 use super::terminal::{Terminal, warn};
-use crate::auth::{Scheme, hash};
-use crate::os::fs::File;
-use crate::storage::{copies, durable};
-use crate::{encrypt, os};
+use crate::common::auth::{Scheme, hash};
+use crate::common::os::fs::File;
+use crate::common::{encrypt, os};
+use crate::replication::storage::{copies, durable};
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -10,8 +10,8 @@ use super::connection::Client;
 use super::failure::{Failure, Status};
 use super::screen::{self, Screen};
 use super::terminal::Terminal;
-use crate::encrypt::Identities;
-use crate::restore::Downloads;
+use crate::common::encrypt::Identities;
+use crate::recovery::restore::Downloads;
 
 /// The state shared by all commands.
 pub(super) struct Session {

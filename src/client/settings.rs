@@ -16,9 +16,9 @@ use super::screen::message;
 use super::session::{Session, confirm, is_interactive};
 use super::terminal::warn;
 use super::{backups, settings_call, stored_settings};
-use crate::cdc::{self, CdcConfigError};
-use crate::settings::routes::{ImportReport, ImportRequest, SettingList, ValueRequest};
-use crate::settings::{CDC_OFF, Setting};
+use crate::common::settings::routes::{ImportReport, ImportRequest, SettingList, ValueRequest};
+use crate::common::settings::{CDC_OFF, Setting};
+use crate::integrations::cdc::{self, CdcConfigError};
 
 const DRY_RUN: &str = "a dry run: nothing was changed";
 

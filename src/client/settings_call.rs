@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use super::failure::Failure;
 use super::session::Session;
-use crate::backup::TargetSummary;
+use crate::recovery::backup::TargetSummary;
 
 /// The timeout of a change. It is long because the members first test a new backup target, and the
 /// leader then waits for its running backup to finish.

@@ -21,15 +21,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::failure::Failure;
 use super::terminal::Terminal;
-use crate::db::lineage::Lineage;
-use crate::db::mirror::with_suffix;
-use crate::db::verdict::DataVersion;
-use crate::os::fs::{self, File};
-use crate::restore::edits::ModificationTime;
-use crate::restore::hidden_sidecar::{self, FileIdentity};
-use crate::restore::sidecar_attribute;
-use crate::util::hex;
-use crate::util::streams;
+use crate::common::os::fs::{self, File};
+use crate::common::util::hex;
+use crate::common::util::streams;
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::mirror::with_suffix;
+use crate::engine::db::verdict::DataVersion;
+use crate::recovery::restore::edits::ModificationTime;
+use crate::recovery::restore::hidden_sidecar::{self, FileIdentity};
+use crate::recovery::restore::sidecar_attribute;
 
 /// The read limit. Real sidecars have at most 4 KiB.
 const BYTES_MAX: u64 = 64 << 10;

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::failure::Failure;
 use super::inspect::temp_file_dir;
-use crate::os;
-use crate::os::fs::{self, File};
+use crate::common::os;
+use crate::common::os::fs::{self, File};
 
 /// The size at which a spool spills to disk. An ordinary request is smaller, and so causes no disk
 /// wear.

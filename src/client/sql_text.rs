@@ -8,10 +8,10 @@
 
 use std::io::{self, Read};
 
-use crate::db::header::MAGIC_PREFIX;
-use crate::db::upload::may_be_file;
-use crate::encrypt;
-use crate::text::Utf8;
+use crate::common::encrypt;
+use crate::common::text::Utf8;
+use crate::engine::db::header::MAGIC_PREFIX;
+use crate::engine::db::upload::may_be_file;
 
 /// Completes the phrase "the file is ...".
 pub(super) const ENCRYPTED: &str = "encrypted: load a backup with \"quorlite restore --identity \

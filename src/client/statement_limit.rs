@@ -7,10 +7,10 @@
 use std::io;
 use std::sync::LazyLock;
 
-use crate::db::splitter::{
+use crate::common::os::MachineMemory;
+use crate::engine::db::splitter::{
     DUMPED_BYTES_MAX, STATEMENT_BYTES_MAX, Splitter, UNCLOSED_BYTES_MAX, UNCLOSED_QUOTE, invalid,
 };
-use crate::os::MachineMemory;
 
 /// A statement of this length is always allowed, because it fits on any machine that can run the
 /// client.
@@ -52,7 +52,7 @@ pub(super) fn check_dumped_length(bytes: usize) -> io::Result<()> {
 /// Whether `copies` times `bytes` can be allocated right now. A cgroup's limit does not make
 /// allocations fail, so it is checked separately.
 pub(super) fn has_memory_for(bytes: usize, copies: usize) -> bool {
-    static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(crate::os::memory_bytes);
+    static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(crate::common::os::memory_bytes);
     let mut probe = Vec::<u8>::new();
     let is_granted = probe.try_reserve_exact(bytes * copies).is_ok();
     // The optimizer would otherwise remove the unused allocation.

@@ -17,12 +17,12 @@ use super::screen::message;
 use super::session::{Session, confirm, is_interactive};
 use super::terminal::{show_logged_warnings, warn};
 use super::{backups, live_cluster, settings_call};
-use crate::backup::ClusterTarget;
-use crate::db::lineage::Lineage;
-use crate::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
-use crate::settings::routes::RestoredSettings;
-use crate::util::advice::{Advice, advice};
-use crate::util::stop::Stop;
+use crate::common::settings::routes::RestoredSettings;
+use crate::common::util::advice::{Advice, advice};
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::Lineage;
+use crate::recovery::backup::ClusterTarget;
+use crate::recovery::restore::{NO_SETTINGS, StoredSettings, TargetLocation, local_time};
 
 /// What remains to be done about the settings after the data has been restored.
 #[derive(Default)]

@@ -10,8 +10,8 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::screen;
-use crate::os::Worker;
-use crate::util::advice::shell_word;
+use crate::common::os::Worker;
+use crate::common::util::advice::shell_word;
 
 /// The redraw interval of a spinner.
 const TICK: Duration = Duration::from_millis(200);

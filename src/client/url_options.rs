@@ -2,7 +2,7 @@
 //! parameter of the backup target's URL.
 
 use super::failure::Failure;
-use crate::util::target_url::{TargetUrl, UrlError, is_url};
+use crate::common::util::target_url::{TargetUrl, UrlError, is_url};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct UrlOptions {

@@ -14,10 +14,10 @@ use super::screen::message;
 use super::session::Session;
 use super::terminal::warn;
 use super::{backups, secrets, settings_call};
-use crate::auth::{NewSecret, hash_chosen};
-use crate::os::fs::File;
-use crate::settings::routes::{ChangedUser, ListedUser, UserList, UserRequest};
-use crate::util::advice::advice;
+use crate::common::auth::{NewSecret, hash_chosen};
+use crate::common::os::fs::File;
+use crate::common::settings::routes::{ChangedUser, ListedUser, UserList, UserRequest};
+use crate::common::util::advice::advice;
 
 const DETAILS: &str = "\
 A change reaches all members without a restart. add, password and token print the new secret,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::duration::Span;
-use crate::size;
+use crate::common::duration::Span;
+use crate::common::size;
 
 /// The reason why a value is invalid. `clap` prints the option and the value before this message.
 #[derive(Debug, thiserror::Error)]

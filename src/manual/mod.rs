@@ -7,7 +7,7 @@
 
 use std::fmt::Write as _;
 
-use crate::util::packed::{PackedText, include_packed};
+use crate::common::util::packed::{PackedText, include_packed};
 
 /// One topic.
 pub struct Page {

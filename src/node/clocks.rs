@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::os;
+use crate::common::os;
 
 /// Milliseconds of skew above which a clock counts as wrong. Unsynchronised clocks drift by seconds
 /// a day.

@@ -13,7 +13,7 @@ use super::joining::calls::{self, JoinHost, JoinState};
 use super::joining::error::JoinError;
 use super::joining::permissions::{self, Reach};
 use super::requests::MemberError;
-use crate::storage::fuzz::FuzzDir;
+use crate::replication::storage::fuzz::FuzzDir;
 
 fn member(id: &str, is_voter: bool) -> Member {
     Member {

@@ -13,11 +13,11 @@ use super::loads::Replaces;
 use super::proposals::{PreparedEntry, Proposal, WriteJob, WriterRequest};
 use super::requests::{Allowance, ProposeError};
 use super::shared::SharedState;
-use crate::command::{Command, Stamp, Work};
-use crate::db::fault::Fault;
-use crate::db::mark::Standing;
-use crate::db::state_machine::StateMachine;
-use crate::util::error_code::NOT_UPGRADED;
+use crate::common::util::error_code::NOT_UPGRADED;
+use crate::engine::db::fault::Fault;
+use crate::engine::db::mark::Standing;
+use crate::engine::db::state_machine::StateMachine;
+use crate::replication::command::{Command, Stamp, Work};
 
 /// What the leader's writer does with the queued requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,14 +117,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::command::{Batch, parse_statements};
-    use crate::db::outcome::StatementResult;
+    use crate::engine::db::outcome::StatementResult;
     use crate::node::directory::DataDirectory;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
     use crate::node::{Accept, Member, Node, Settings};
-    use crate::raft::{EntryId, EntryKind};
-    use crate::storage::Entry;
+    use crate::replication::command::{Batch, parse_statements};
+    use crate::replication::raft::{EntryId, EntryKind};
+    use crate::replication::storage::Entry;
 
     const WAIT: Duration = Duration::from_secs(30);
 

@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use super::bodies::BodyRefs;
 use super::requests::{Accept, LoadError, ProposeError};
-use crate::command::Work;
-use crate::db::lineage::Ancestor;
-use crate::db::load::{self, LoadError as FileError};
-use crate::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
-use crate::db::running;
-use crate::db::upload::{Kind, Room, Upload};
-use crate::os;
-use crate::os::fs::File;
-use crate::raft::EntryId;
-use crate::storage::bodies::{Body, Staging, sha256_of};
-use crate::util::streams;
+use crate::common::os;
+use crate::common::os::fs::File;
+use crate::common::util::streams;
+use crate::engine::db::lineage::Ancestor;
+use crate::engine::db::load::{self, LoadError as FileError};
+use crate::engine::db::replace::{JOURNAL_BYTES_AT, ROLLBACK_BYTES};
+use crate::engine::db::running;
+use crate::engine::db::upload::{Kind, Room, Upload};
+use crate::replication::command::Work;
+use crate::replication::raft::EntryId;
+use crate::replication::storage::bodies::{Body, Staging, sha256_of};
 
 /// Disk space kept free for the log while an upload is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;

@@ -11,11 +11,11 @@ use super::proposals::internal_statement;
 use super::requests::ProposeError;
 use super::settings::Settings;
 use super::undo_policy;
-use crate::db::outcome::StatementResult;
-use crate::os::UndoTrimming;
-use crate::os::Worker;
-use crate::settings::Setting;
-use crate::stats::{self, Stat};
+use crate::common::os::UndoTrimming;
+use crate::common::os::Worker;
+use crate::common::settings::Setting;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::outcome::StatementResult;
 
 /// How long a maintenance write waits while a fault, such as a full disk, stalls the writer.
 const WAIT_MAX: Duration = Duration::from_secs(10);

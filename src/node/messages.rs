@@ -24,15 +24,15 @@ use super::scrub::error::{RepairError, RepairRefusal, ScrubError};
 use super::sessions::table::Sessions;
 use super::shared::SharedState;
 use super::status::PeerStatus;
-use crate::db::fault::Fault;
-use crate::db::mark::Standing;
-use crate::db::running::CurrentWork;
-use crate::db::scrub::Slice;
-use crate::db::snapshot::{Snapshot, Unpinned};
-use crate::os::UndoTrimming;
-use crate::raft::{EntryId, HardState, HistoryTag, Index, Message, NodeId, Term};
-use crate::storage::Entry;
-use crate::transport::ReplySlot;
+use crate::common::os::UndoTrimming;
+use crate::engine::db::fault::Fault;
+use crate::engine::db::mark::Standing;
+use crate::engine::db::running::CurrentWork;
+use crate::engine::db::scrub::Slice;
+use crate::engine::db::snapshot::{Snapshot, Unpinned};
+use crate::replication::raft::{EntryId, HardState, HistoryTag, Index, Message, NodeId, Term};
+use crate::replication::storage::Entry;
+use crate::replication::transport::ReplySlot;
 
 /// An input to the consensus thread.
 pub(super) enum ConsensusEvent {

@@ -15,8 +15,8 @@ use serde_json::json;
 
 use super::cluster::membership::{Member, Membership};
 use super::settings::ClusterSettings;
-use crate::db::{PageId, PageSource};
-use crate::transport::{self, Way};
+use crate::engine::db::{PageId, PageSource};
+use crate::replication::transport::{self, Way};
 
 /// How long to wait for a silent peer. The waiting thread may be the writer, so the timeout is
 /// shorter than the time after which a leader is replaced.

@@ -18,14 +18,14 @@ use super::consensus::EventSender;
 use super::handle::backups;
 use super::messages::{ConsensusEvent, IncomingMessage, LeaderSnapshot, WriterMessage};
 use super::shared::SharedState;
-use crate::db::mark::Standing;
-use crate::db::pages::{Journal, Pages};
-use crate::db::readers::Readers;
-use crate::db::snapshot::Unpinned;
-use crate::os::fs::{self, File};
-use crate::raft::{Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term};
-use crate::storage::Entry;
-use crate::transport::{
+use crate::common::os::fs::{self, File};
+use crate::engine::db::mark::Standing;
+use crate::engine::db::pages::{Journal, Pages};
+use crate::engine::db::readers::Readers;
+use crate::engine::db::snapshot::Unpinned;
+use crate::replication::raft::{Configuration, EntryId, HistoryTag, Index, Message, NodeId, Term};
+use crate::replication::storage::Entry;
+use crate::replication::transport::{
     BodySource, Events, Inbox, Known, ReceivedSnapshot, ReplySlot, SnapshotSource, SnapshotStream,
 };
 

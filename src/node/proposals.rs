@@ -20,19 +20,21 @@ use super::requests::{Allowance, Answer, AnswerSender, ProposeError};
 use super::sessions::request::SessionRequest;
 use super::shared::SharedState;
 use super::undo_policy;
-use crate::command::sender::WriteSender;
-use crate::command::{Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user};
-use crate::db::idempotency::IdempotencyKey;
-use crate::db::outcome::Outcome;
-use crate::db::readers::Gone;
-use crate::db::report::RequestReport;
-use crate::db::running::{self, CurrentWork, WorkKind, WorkPhase, WorkSql};
-use crate::memory::{self, Reservation};
-use crate::os::{self, UndoTrimming};
-use crate::raft::{EntryId, Term};
-use crate::settings::StateChange;
-use crate::stats::{self, Stat};
-use crate::storage::Entry;
+use crate::common::memory::{self, Reservation};
+use crate::common::os::{self, UndoTrimming};
+use crate::common::settings::StateChange;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::idempotency::IdempotencyKey;
+use crate::engine::db::outcome::Outcome;
+use crate::engine::db::readers::Gone;
+use crate::engine::db::report::RequestReport;
+use crate::engine::db::running::{self, CurrentWork, WorkKind, WorkPhase, WorkSql};
+use crate::replication::command::sender::WriteSender;
+use crate::replication::command::{
+    Batch, Command, HEAD_LENGTH, Stamp, Statement, Work, split_user,
+};
+use crate::replication::raft::{EntryId, Term};
+use crate::replication::storage::Entry;
 
 /// A command to append to the log, with its reply channel.
 pub(super) struct Proposal {

@@ -8,8 +8,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::os::fs::{self, File};
-use crate::storage::durable;
+use crate::common::os::fs::{self, File};
+use crate::replication::storage::durable;
 
 const NAME: &str = "queued";
 

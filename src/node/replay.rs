@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::directory::skipped;
-use crate::command::{Changes, Command, Pages, Stamp, Work};
-use crate::db::apply::Task;
-use crate::db::drafting::{PagesTask, Written};
-use crate::db::fault::{Fault, FaultKind};
-use crate::db::replace;
-use crate::db::snapshot::{self, Limits};
-use crate::db::state_machine::{Options, StateMachine};
-use crate::os::fs::{self, File};
-use crate::raft::{EntryId, EntryKind, Index};
-use crate::storage::{Entry, durable};
+use crate::common::os::fs::{self, File};
+use crate::engine::db::apply::Task;
+use crate::engine::db::drafting::{PagesTask, Written};
+use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::db::replace;
+use crate::engine::db::snapshot::{self, Limits};
+use crate::engine::db::state_machine::{Options, StateMachine};
+use crate::replication::command::{Changes, Command, Pages, Stamp, Work};
+use crate::replication::raft::{EntryId, EntryKind, Index};
+use crate::replication::storage::{Entry, durable};
 
 /// Maximum number of page entries in one transaction. More would hardly save time.
 const ENTRIES_AT_ONCE: usize = 1024;

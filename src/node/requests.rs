@@ -6,12 +6,12 @@
 use std::io::Read;
 use std::time::Duration;
 
-use crate::command::Statement;
-use crate::db::outcome::Outcome;
-use crate::db::readers;
-use crate::db::snapshot::Snapshot;
-use crate::raft::{EntryId, Index};
-use crate::util::error_code::ErrorCode;
+use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::outcome::Outcome;
+use crate::engine::db::readers;
+use crate::engine::db::snapshot::Snapshot;
+use crate::replication::command::Statement;
+use crate::replication::raft::{EntryId, Index};
 
 pub(super) const TRANSFERRING_LEADERSHIP: &str = "leadership is being handed over; try again";
 

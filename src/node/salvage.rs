@@ -9,12 +9,12 @@
 use std::io::{self, BufRead, BufReader};
 
 use super::replay::{BodyOf, Unapplied};
-use crate::command::{Changes, Command, Pages, Work};
-use crate::db::remains::{DatabaseRemains, EntryFit};
-use crate::db::state_pages::StatePages as _;
-use crate::os::fs::File;
-use crate::raft::Index;
-use crate::storage::{Entry, Reader};
+use crate::common::os::fs::File;
+use crate::engine::db::remains::{DatabaseRemains, EntryFit};
+use crate::engine::db::state_pages::StatePages as _;
+use crate::replication::command::{Changes, Command, Pages, Work};
+use crate::replication::raft::Index;
+use crate::replication::storage::{Entry, Reader};
 
 /// Bytes of entries that are read at a time.
 const READ_BYTES: usize = 256 << 10;

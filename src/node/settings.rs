@@ -8,9 +8,9 @@ use std::time::Duration;
 use super::cluster::identity_file::IdentityFile;
 use super::cluster::membership::Member;
 use super::joining::discovery::Discovery;
-use crate::db::capture::Wanted;
-use crate::tls::Caller;
-use crate::transport::Secret;
+use crate::common::tls::Caller;
+use crate::engine::db::capture::Wanted;
+use crate::replication::transport::Secret;
 
 /// The settings that a node starts with.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub struct Settings {
     /// Refuses writes until [`super::Handle::end_restoring`] is called.
     pub restores: bool,
     /// Limits at which the oldest running backup is cancelled.
-    pub backup_limits: crate::db::snapshot::Limits,
+    pub backup_limits: crate::engine::db::snapshot::Limits,
     /// Settings for background corruption checks.
     pub scrub: ScrubSettings,
     /// Disk space limits.
@@ -159,7 +159,7 @@ pub struct Capture {
 #[derive(Default)]
 pub(crate) struct HostSettings {
     /// The values of named settings that were given as flags on this host.
-    pub(crate) flags: crate::settings::NamedValues,
+    pub(crate) flags: crate::common::settings::NamedValues,
     /// Whether this is the host on which `init` created the cluster.
     pub(crate) is_founder: bool,
     /// Parses a value of the setting `cdc-config`.

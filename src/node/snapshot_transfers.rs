@@ -13,8 +13,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use super::cluster::membership::id_of;
-use crate::os::{self, lock};
-use crate::raft::{Index, NodeId};
+use crate::common::os::{self, lock};
+use crate::replication::raft::{Index, NodeId};
 
 /// How long the log is kept for a member that does not respond. This equals the transport's timeout
 /// for a stalled snapshot. A member that is silent for longer rarely returns.

@@ -33,14 +33,14 @@ use super::settings::{Capture, ClusterSettings, HostSettings, Settings};
 use super::shared::SharedState;
 use super::writer::Writer;
 use super::{clocks, maintenance, page_source, scrub};
-use crate::db::readers::Readers;
-use crate::db::stopped;
-use crate::db::undo_log;
-use crate::db::work::Interrupter;
-use crate::os;
-use crate::storage::Reader;
-use crate::storage::lock::DirectoryLock;
-use crate::transport::{Inbound, Links, Outbound, Own};
+use crate::common::os;
+use crate::engine::db::readers::Readers;
+use crate::engine::db::stopped;
+use crate::engine::db::undo_log;
+use crate::engine::db::work::Interrupter;
+use crate::replication::storage::Reader;
+use crate::replication::storage::lock::DirectoryLock;
+use crate::replication::transport::{Inbound, Links, Outbound, Own};
 
 /// Stack size of the writer thread. SQLite compiles nested triggers recursively, up to 1000 deep at
 /// about 2 KiB each, and a logged write must never crash the process. Unused stack takes no memory.

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::cluster::membership::Member;
 use super::settings::ScrubSettings;
-use crate::db::connection::Pragmas;
-use crate::db::scrub::Finding;
-use crate::raft::{EntryId, Index, Term};
+use crate::engine::db::connection::Pragmas;
+use crate::engine::db::scrub::Finding;
+use crate::replication::raft::{EntryId, Index, Term};
 
 /// The members and the leader of the cluster.
 #[derive(Clone, Debug)]
@@ -76,7 +76,7 @@ pub struct PeerStatus {
     /// On a leader, the last entry that the member is known to hold.
     pub matched: Option<Index>,
     /// The status of the connections to the member.
-    pub link: crate::transport::PeerStatus,
+    pub link: crate::replication::transport::PeerStatus,
 }
 
 /// The SQLite section of `/status`.

@@ -17,15 +17,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::command::Command;
-use crate::db::snapshot::Snapshot;
-use crate::memory;
-use crate::os::fs::{self, File};
-use crate::os::{self, lock};
-use crate::raft::{EntryId, Index};
-use crate::storage::bodies::Bodies;
-use crate::storage::{Entry, Log, Options, Reader, durable};
-use crate::util::sort;
+use crate::common::memory;
+use crate::common::os::fs::{self, File};
+use crate::common::os::{self, lock};
+use crate::common::util::sort;
+use crate::engine::db::snapshot::Snapshot;
+use crate::replication::command::Command;
+use crate::replication::raft::{EntryId, Index};
+use crate::replication::storage::bodies::Bodies;
+use crate::replication::storage::{Entry, Log, Options, Reader, durable};
 
 /// Log size up to which entries are kept for the archive: a day of 30 small writes a second.
 pub(super) const BYTES_MAX: u64 = 512 << 20;

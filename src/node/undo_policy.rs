@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use super::requests::{Answer, ProposeError};
 use super::shared::SharedState;
-use crate::os::UndoTrimming;
+use crate::common::os::UndoTrimming;
 
 thread_local! {
     static PAST_USE: Cell<UndoTrimming> = const { Cell::new(UndoTrimming::MayShorten) };

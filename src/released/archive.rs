@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::backup::{Board, TargetSpec};
-use crate::restore::{self, Archive, ArchiveSet, Moment, Point, Step, TimelineOptions};
-use crate::util::stop::Stop;
+use crate::common::util::stop::Stop;
+use crate::recovery::backup::{Board, TargetSpec};
+use crate::recovery::restore::{self, Archive, ArchiveSet, Moment, Point, Step, TimelineOptions};
 
 /// The reason why a request to an archive failed. Each variant holds the message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

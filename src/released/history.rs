@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::db::history;
+use crate::engine::db::history;
 
 /// Returns one object for each statement of an entry, the last statement first. The list is empty
 /// for an entry without a write. If the entry's writes changed no byte, each object has the key

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::db::load::{LoadError, check};
+use crate::engine::db::load::{LoadError, check};
 
 /// The same as [`check`].
 pub fn check_stranger(

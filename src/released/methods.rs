@@ -7,14 +7,14 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::api::Api;
-use crate::auth::Users;
-use crate::backup::{Restore, Stop};
-use crate::command::Batch;
-use crate::db::lineage::Lineage;
+use crate::common::auth::Users;
+use crate::common::tls::{Caller, Doorkeeper};
+use crate::engine::db::lineage::Lineage;
 use crate::node::{
     Allowance, Answer, Content, Handle, LoadError, ProposeError, Restored, WriteOptions,
 };
-use crate::tls::{Caller, Doorkeeper};
+use crate::recovery::backup::{Restore, Stop};
+use crate::replication::command::Batch;
 
 impl Handle {
     /// Like `execute`, but accepted even when disk space is low. Use it for requests that free

@@ -9,8 +9,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use crate::config::{self, Config, Failure, Parsed, ServerArguments};
-use crate::os;
+use crate::common::config::{self, Config, Failure, Parsed, ServerArguments};
+use crate::common::os;
 use crate::server::{self, RunMode, ServerError};
 
 /// The last command line that was parsed for each data directory. `Config` has no fields for the

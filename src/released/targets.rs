@@ -1,6 +1,6 @@
 //! The released traits for targets and sources of backups, kept for compatibility.
 //!
-//! Quorlite's own programs use [`crate::backends`] directly. `Adapter` implements the traits on top
+//! Quorlite's own programs use [`crate::recovery::backends`] directly. `Adapter` implements the traits on top
 //! of those backends, and converts their typed errors to strings. The *catalogue* is the file that
 //! lists a target's backups.
 
@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::archive::Peers;
-use crate::backends::{
+use crate::common::fields::Fields;
+use crate::recovery::archive::Peers;
+use crate::recovery::backends::{
     BackendConfig, BackendError, BackendKind, Copy, GuardedReader, IDLE_TIMEOUT, Seen,
 };
-use crate::backup::target::{self, Context, Found};
-use crate::fields::Fields;
-use crate::restore::{BackupCandidates, BackupListing, TargetLocation, TimelineOptions};
+use crate::recovery::backup::target::{self, Context, Found};
+use crate::recovery::restore::{BackupCandidates, BackupListing, TargetLocation, TimelineOptions};
 
 /// The released traits report errors as strings.
 type TextResult<T> = Result<T, String>;

@@ -15,11 +15,12 @@ use super::ServerError;
 use super::error::to_error;
 use super::services::PollTask;
 use super::setup::{self, Locator, SetupDir};
-use crate::config::{Config, DiscoveryConfig, DiscoveryMode};
-use crate::findings::warn_until_restart;
+use crate::common::config::{Config, DiscoveryConfig, DiscoveryMode};
+use crate::common::findings::warn_until_restart;
+use crate::common::os::network::LocalAddress;
+use crate::common::{os, outbound};
+use crate::integrations::discovery;
 use crate::node::Handle;
-use crate::os::network::LocalAddress;
-use crate::{discovery, os, outbound};
 
 /// Interval between checks for an address and for signals.
 const POLL_EVERY: Duration = Duration::from_millis(250);

@@ -22,14 +22,14 @@ use rustix::io::Errno;
 use serde_json::Value;
 
 use self::raft_db::EntryEffect;
-use crate::backup::Restore;
-use crate::config::{self, Config};
-use crate::db::{load, mark};
-use crate::extensions;
-use crate::os::fs::{self, DirBuilder, File};
-use crate::storage::durable;
-use crate::storage::lock::{DirectoryLock, LockError};
-use crate::util::advice::advice;
+use crate::common::config::{self, Config};
+use crate::common::os::fs::{self, DirBuilder, File};
+use crate::common::util::advice::advice;
+use crate::engine::db::{load, mark};
+use crate::integrations::extensions;
+use crate::recovery::backup::Restore;
+use crate::replication::storage::durable;
+use crate::replication::storage::lock::{DirectoryLock, LockError};
 
 /// rqlite's Raft log. Every version of rqlite has this file, locks it while running, and changes it
 /// with each write.

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use super::error::{ServerError, failed_to, to_error};
 use super::services::PollTask;
 use super::setup::SetupDir;
-use crate::auth::{Credentials, Users};
-use crate::backup::{ReloadingBackups, StartingBackups};
-use crate::cdc;
-use crate::config::extras::ExtraConfig;
-use crate::config::{Config, DiscoveryMode, Tls};
-use crate::discovery::DiscoveryClient;
+use crate::common::auth::{Credentials, Users};
+use crate::common::config::extras::ExtraConfig;
+use crate::common::config::{Config, DiscoveryMode, Tls};
+use crate::common::tls::{Caller, Demands, Doorkeeper, Trust};
+use crate::integrations::cdc;
+use crate::integrations::discovery::DiscoveryClient;
+use crate::integrations::otlp::Collector;
 use crate::node::{Capture, JoinAs};
-use crate::otlp::Collector;
-use crate::tls::{Caller, Demands, Doorkeeper, Trust};
+use crate::recovery::backup::{ReloadingBackups, StartingBackups};
 
 /// The parts of a server that are built from its configuration files.
 pub(super) struct Components {

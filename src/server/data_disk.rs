@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::ServerError;
-use crate::os;
+use crate::common::os;
 
 /// Fails if `dir` is missing or empty, and `/etc/fstab` puts it on an unmounted disk. A node that
 /// started there would have no data and no access control, and mounting the disk later would hide

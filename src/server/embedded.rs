@@ -8,8 +8,8 @@ use signal_hook::iterator::{Handle, Signals};
 
 use super::error::{ServerError, to_error};
 use super::{RunMode, serve};
-use crate::config::{self, Config, FlagValues, Parsed, remembered};
-use crate::os;
+use crate::common::config::{self, Config, FlagValues, Parsed, remembered};
+use crate::common::os;
 
 /// A running node. Dropping it stops the node.
 ///

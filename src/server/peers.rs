@@ -19,15 +19,17 @@ use super::components::Components;
 use super::error::{ServerError, to_error};
 use super::settings;
 use super::setup::SetupHandler;
+use crate::api;
 use crate::api::forward::Gate;
-use crate::auth::{CDC, CLOSED, Credentials, Needed, Permission, Users, Verdict};
-use crate::config::Config;
-use crate::http::{Content, Handler, Listener, Method, Reply, Request, Server};
+use crate::common::auth::{CDC, CLOSED, Credentials, Needed, Permission, Users, Verdict};
+use crate::common::config::Config;
+use crate::common::http::{Content, Handler, Listener, Method, Reply, Request, Server};
+use crate::common::stats::{self, Stat};
+use crate::common::util::streams;
+use crate::integrations::cdc;
 use crate::node::{self, Node, Reach};
-use crate::stats::{self, Stat};
-use crate::transport::{self, Inbound, SECRET_HEADER};
-use crate::util::streams;
-use crate::{api, backup, cdc};
+use crate::recovery::backup;
+use crate::replication::transport::{self, Inbound, SECRET_HEADER};
 
 /// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;

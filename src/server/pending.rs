@@ -15,10 +15,10 @@ use serde_json::json;
 use super::services::PollTask;
 use super::setup::SetupDir;
 use crate::api::Api;
-use crate::backup::Board;
-use crate::config::{Config, FlagValues, remembered};
-use crate::os;
-use crate::text::FileDigest;
+use crate::common::config::{Config, FlagValues, remembered};
+use crate::common::os;
+use crate::common::text::FileDigest;
+use crate::recovery::backup::Board;
 
 /// Maps each pending flag, without its dash, to a message that tells the operator what to do.
 pub(super) type PendingReasons = BTreeMap<String, String>;

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::sync::Mutex;
 
 use super::error::ServerError;
-use crate::os;
+use crate::common::os;
 
 /// The value of each flag that has taken effect.
 static INSTALLED: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());

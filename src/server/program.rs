@@ -8,10 +8,13 @@ use std::process::ExitCode;
 
 use super::setup::SetupDir;
 use super::{adopt, restart, serve_and_restart, setup};
-use crate::config::{self, Parsed, logging, remembered};
-use crate::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
-use crate::util::guess;
-use crate::{client, db, inspect, node, os};
+use crate::common::config::{self, Parsed, logging, remembered};
+use crate::common::os;
+use crate::common::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
+use crate::common::util::guess;
+use crate::engine::db;
+use crate::replication::inspect;
+use crate::{client, node};
 
 /// Exit code when a part of a log could not be rescued.
 const INCOMPLETE: u8 = 3;

@@ -14,9 +14,9 @@ use super::error::{ServerError, to_error};
 use super::peers::{is_browser, read_question, reply, text};
 use super::restart::AfterStop;
 use super::supervisor;
-use crate::http::{Handler, Listener, Reply, Request};
+use crate::common::http::{Handler, Listener, Reply, Request};
 use crate::node::{Refill, Settings};
-use crate::transport::{self, Own, SECRET_HEADER};
+use crate::replication::transport::{self, Own, SECRET_HEADER};
 
 /// Runs a refill if one is needed. Returns `None` if startup can continue. A signal interrupts the
 /// refill with `Stop`, and a change of this host's address interrupts it with `Restart`.

@@ -15,12 +15,12 @@ use super::components::Components;
 use super::setup::SetupDir;
 use super::{ServerError, socket, supervisor};
 use crate::api::UnwrittenBatch;
-use crate::backup::Board;
-use crate::config::extras::ExtraConfig;
-use crate::config::{self, Config, Failure, FlagValues, Parsed, remembered};
+use crate::common::config::extras::ExtraConfig;
+use crate::common::config::{self, Config, Failure, FlagValues, Parsed, remembered};
+use crate::common::os;
+use crate::common::os::fs::{self, File};
 use crate::node::{Handle, ProcessHooks, StartError};
-use crate::os;
-use crate::os::fs::{self, File};
+use crate::recovery::backup::Board;
 
 /// The running executable, even if an upgrade has removed its file. It is only a fallback, because
 /// a process started from this path is named `exe`.

@@ -13,12 +13,13 @@ use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
 use super::error::{ServerError, to_error};
-use crate::auth::Users;
-use crate::backup::{Installing, Restore, Stop};
-use crate::config::Config;
+use crate::common::auth::Users;
+use crate::common::config::Config;
+use crate::common::os;
+use crate::common::util::target_url::url_in;
 use crate::node::Node;
-use crate::util::target_url::url_in;
-use crate::{os, restore};
+use crate::recovery::backup::{Installing, Restore, Stop};
+use crate::recovery::restore;
 
 /// Interval between checks for signals.
 const POLL_EVERY: Duration = Duration::from_millis(50);

@@ -8,10 +8,10 @@ use std::path::Path;
 use super::components::Components;
 use super::setup::SetupDir;
 use crate::api::FindingSource;
-use crate::config::{Also, Config, remembered};
-use crate::findings::{self, Finding, FindingKind};
-use crate::os::{self, fs};
-use crate::util::advice::{absolute, advice};
+use crate::common::config::{Also, Config, remembered};
+use crate::common::findings::{self, Finding, FindingKind};
+use crate::common::os::{self, fs};
+use crate::common::util::advice::{absolute, advice};
 
 /// Returns a function that lists the current findings. The API calls it on demand.
 pub(super) fn source(config: &Config, components: &Components) -> FindingSource {
@@ -80,7 +80,7 @@ pub(super) fn readable_directory(dir: &Path) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Parsed;
+    use crate::common::config::Parsed;
 
     #[test]
     fn the_raft_address_is_open_until_it_demands_a_secret() {

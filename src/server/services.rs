@@ -14,13 +14,13 @@ use serde_json::{Value, json};
 use super::components::Components;
 use crate::api::forward::NodeCallError;
 use crate::api::{self, Api};
-use crate::cdc::CdcService;
-use crate::config::Config;
-use crate::db;
-use crate::extensions::{self, ExtensionMonitor};
+use crate::common::config::Config;
+use crate::common::os::{self, Worker};
+use crate::engine::db;
+use crate::integrations::cdc::CdcService;
+use crate::integrations::extensions::{self, ExtensionMonitor};
+use crate::integrations::otlp::{Collector, MetricsPusher};
 use crate::node::Handle;
-use crate::os::{self, Worker};
-use crate::otlp::{Collector, MetricsPusher};
 
 /// The polling interval.
 const POLL_EVERY: Duration = Duration::from_secs(1);

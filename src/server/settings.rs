@@ -12,13 +12,16 @@ use serde_json::{Value, json};
 use super::ServerError;
 use super::components::Components;
 use super::process_flags::install_once;
-use crate::backup::BackupNeeds;
-use crate::cdc::CDC_BYTES;
-use crate::config::extras::ExtraConfig;
-use crate::config::{Also, Config, DiskLimits, Queue, Secret};
-use crate::findings::warn_until_restart;
-use crate::memory::{self, BudgetOptions, MemoryShares};
-use crate::{api, db, duration, http, node, os, transport};
+use crate::common::config::extras::ExtraConfig;
+use crate::common::config::{Also, Config, DiskLimits, Queue, Secret};
+use crate::common::findings::warn_until_restart;
+use crate::common::memory::{self, BudgetOptions, MemoryShares};
+use crate::common::{duration, http, os};
+use crate::engine::db;
+use crate::integrations::cdc::CDC_BYTES;
+use crate::recovery::backup::BackupNeeds;
+use crate::replication::transport;
+use crate::{api, node};
 
 const MIB: u64 = 1 << 20;
 

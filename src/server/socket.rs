@@ -13,13 +13,13 @@ use std::sync::Arc;
 use super::error::{failed_to, to_error};
 use super::{GRACE, ServerError};
 use crate::api::Api;
-use crate::auth::{ClusterUser, Credentials, EVERYBODY, Users};
-use crate::config::Config;
-use crate::config::extras::{ExtraConfig, SocketFlags};
-use crate::db::mark::Mark;
-use crate::http::{self, Handler, Reply, Request};
-use crate::os::fs::{self, Permissions};
-use crate::util::advice::advice;
+use crate::common::auth::{ClusterUser, Credentials, EVERYBODY, Users};
+use crate::common::config::Config;
+use crate::common::config::extras::{ExtraConfig, SocketFlags};
+use crate::common::http::{self, Handler, Reply, Request};
+use crate::common::os::fs::{self, Permissions};
+use crate::common::util::advice::advice;
+use crate::engine::db::mark::Mark;
 
 /// The server on the socket. Dropping it removes the socket file and stops the server.
 pub(super) struct UnixSocketServer {

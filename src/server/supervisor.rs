@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use sd_notify::NotifyState;
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use crate::config::Config;
+use crate::common::config::Config;
+use crate::common::os::{Guest, Worker};
 use crate::node::{Dead, Handle, Pulse};
-use crate::os::{Guest, Worker};
 
 /// Health checks per watchdog timeout, so that three may be late on a busy machine.
 const CHECKS_PER_DEADLINE: u32 = 4;

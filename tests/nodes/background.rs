@@ -16,14 +16,14 @@ use super::clients::propose;
 use super::network::{InFlight, Packet};
 use super::node::ELECTION;
 use super::world::World;
+use crate::common::os::lock;
 use crate::node::identity::files;
 use crate::node::identity::monitor::PollState;
 use crate::node::joining::leave::LeaveMarker;
 use crate::node::joining::{Joiner, MembershipWatch};
 use crate::node::messages::ConsensusEvent;
 use crate::node::{Handle, ProcessHooks};
-use crate::os::lock;
-use crate::transport::{Inbox as _, Known};
+use crate::replication::transport::{Inbox as _, Known};
 
 /// The SQL that stands in for the backup of `-auto-restore`. In a cluster without that flag, it is
 /// the first write.

@@ -9,10 +9,10 @@ use rusqlite::Connection;
 use super::invariants::read_state;
 use super::node::{PendingPin, RunningNode};
 use super::world::World;
-use crate::db::pages::{Journal, Pages};
-use crate::db::snapshot::{self, Snapshot};
+use crate::engine::db::pages::{Journal, Pages};
+use crate::engine::db::snapshot::{self, Snapshot};
 use crate::node::messages::WriterMessage;
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// The longest time that a snapshot stays pinned, in milliseconds. Several transactions commit
 /// meanwhile.

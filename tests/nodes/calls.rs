@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 
+use crate::common::os::lock;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::identity::facts::LocalData;
@@ -15,9 +16,8 @@ use crate::node::joining::error::JoinError;
 use crate::node::joining::info::{LastEntry, NodeInfo};
 use crate::node::messages::ConsensusEvent;
 use crate::node::{Handle, MemberError, Neighbours};
-use crate::os::lock;
-use crate::raft::Index;
-use crate::transport::CallError;
+use crate::replication::raft::Index;
+use crate::replication::transport::CallError;
 
 /// The state that the callers of all nodes share.
 #[derive(Default)]

@@ -12,13 +12,13 @@ use serde_json::json;
 use super::node::Node;
 use super::random::Random;
 use super::serializability::TABLES;
-use crate::command::{Command, Stamp, Work};
-use crate::db::outcome::{Outcome, StatementResult};
+use crate::engine::db::outcome::{Outcome, StatementResult};
 use crate::node::loads::{Replaces, StagedBody};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::{self, Proposal};
 use crate::node::requests::{Accept, Allowance, AnswerReceiver, ProposeError};
-use crate::raft::Index;
+use crate::replication::command::{Command, Stamp, Work};
+use crate::replication::raft::Index;
 
 /// Maximum number of pending requests.
 const WAITING_MAX: usize = 12;
@@ -120,8 +120,11 @@ impl Clients {
             self.waiting.push(PendingRequest::Table(reply));
         } else if random.chance(loads) {
             let upload = &mut self.file.as_slice();
-            let staged =
-                inner.loads.stage(upload, Accept::File, crate::os::UndoTrimming::MayShorten);
+            let staged = inner.loads.stage(
+                upload,
+                Accept::File,
+                crate::common::os::UndoTrimming::MayShorten,
+            );
             // The same file may be staged already.
             let Ok(Some(staged)) = staged else { return };
             let (reply, held) = bounded(1);
@@ -228,8 +231,12 @@ impl Clients {
 }
 
 pub(super) fn propose(inner: &super::super::handle::HandleInner, payload: &str) -> Reply {
-    let (statements, _) = crate::command::parse_statements(payload.as_bytes()).expect("it is SQL");
-    let batch = crate::command::Batch { statements, ..crate::command::Batch::default() };
+    let (statements, _) =
+        crate::replication::command::parse_statements(payload.as_bytes()).expect("it is SQL");
+    let batch = crate::replication::command::Batch {
+        statements,
+        ..crate::replication::command::Batch::default()
+    };
     let command = Command { stamp: Stamp::default(), work: Work::Batch(batch) };
     let body = command.encode(payload.as_bytes());
     let (reply, answer) = oneshot::channel();

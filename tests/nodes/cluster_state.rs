@@ -13,13 +13,13 @@ use oneshot::TryRecvError;
 use serde::{Deserialize, Serialize};
 
 use super::world::World;
-use crate::command::Command;
+use crate::common::settings::{ClusterState, LOCK_KINDS, Record};
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::AnswerReceiver;
 use crate::node::{Handle, WriteOptions};
-use crate::raft::{Index, NodeId};
-use crate::settings::{ClusterState, LOCK_KINDS, Record};
+use crate::replication::command::Command;
+use crate::replication::raft::{Index, NodeId};
 
 /// The chance per step, in thousandths, that the leader is asked for changes.
 const RATE: u64 = 25;

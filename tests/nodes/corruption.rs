@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex, Weak};
 
 use super::random::{Random, to_usize};
 use super::world::World;
-use crate::db::mark::Mark;
-use crate::db::readers::Readers;
-use crate::db::{PageId, PageSource};
+use crate::common::os::lock;
+use crate::engine::db::mark::Mark;
+use crate::engine::db::readers::Readers;
+use crate::engine::db::{PageId, PageSource};
 use crate::node::cluster::identity_file::IdentityFile;
-use crate::os::lock;
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 const PAGE_BYTES: usize = 4096;
 

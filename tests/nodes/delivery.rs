@@ -10,13 +10,13 @@ use std::io::Write as _;
 use super::network::{Endpoint, FullSnapshot, InFlight, OutboxItem, Packet};
 use super::node::{ELECTION, Node, RunningNode, WaitingPeer, read_body};
 use super::world::World;
-use crate::os::lock;
-use crate::raft::{Message, NodeId, Payload};
-use crate::storage::bodies::{Body, Staging};
-use crate::transport::{
+use crate::common::os::lock;
+use crate::common::util::hex;
+use crate::replication::raft::{Message, NodeId, Payload};
+use crate::replication::storage::bodies::{Body, Staging};
+use crate::replication::transport::{
     Events as _, Inbox as _, Known, ReceivedSnapshot, ReplySlot, body_needed, heads,
 };
-use crate::util::hex;
 
 /// Timeout in milliseconds for an unanswered append. `MESSAGE_MAX` applies to small messages.
 const APPEND_MAX: u64 = 8_000;
@@ -132,7 +132,7 @@ impl World {
                     return self.send_body(&from, to, &hex::encode(&digest), before);
                 }
                 let heads = heads(&**inbox, &entries).expect("members can be read");
-                let crate::raft::Append { term, prev, commit, round, .. } = append;
+                let crate::replication::raft::Append { term, prev, commit, round, .. } = append;
                 let payload = Payload::Append { prev, entries: heads, commit, round };
                 let (sender, answer) = ReplySlot::open();
                 let message = Message { term, payload };

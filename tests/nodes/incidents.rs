@@ -22,12 +22,12 @@ use super::cluster_state::add_user;
 use super::node::{ELECTION, Node, copy_dir};
 use super::random::to_usize;
 use super::world::World;
+use crate::common::os::{self, lock};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::identity::facts::LocalData;
 use crate::node::identity::files::RecoveryOrder;
 use crate::node::joining::calls::JoinHost as _;
 use crate::node::{Handle, RecoveryCommand, forget};
-use crate::os::{self, lock};
 
 /// Milliseconds without cut links after which the nodes must have noticed each other.
 const NOTICE_MAX: u64 = 12 * ELECTION;

@@ -15,7 +15,7 @@ use rusqlite::Connection;
 use super::clients::Clients;
 use super::node::Node;
 use super::serializability::{READ, SerialChecker};
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// Number of indexes whose state is remembered.
 const REMEMBERED: usize = 20_000;

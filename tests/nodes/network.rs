@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::os::lock;
-use crate::raft::{Append, EntryId, HistoryTag, Index, Message, NodeId, Term};
-use crate::storage::Entry;
-use crate::transport::{Outbound, PeerStatus};
+use crate::common::os::lock;
+use crate::replication::raft::{Append, EntryId, HistoryTag, Index, Message, NodeId, Term};
+use crate::replication::storage::Entry;
+use crate::replication::transport::{Outbound, PeerStatus};
 
 /// An outgoing item, which a link thread would send in a real node.
 pub(super) enum OutboxItem {

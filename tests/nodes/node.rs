@@ -21,20 +21,20 @@ use super::corruption::SparePages;
 use super::network::{
     Endpoint, FullSnapshot, InFlight, OutboxItem, Packet, SimulatedLinks, SimulatedOutbox,
 };
-use crate::db::fault::Fault;
-use crate::db::meanwhile::do_meanwhile;
-use crate::db::snapshot::Limits;
+use crate::common::os::lock;
+use crate::engine::db::fault::Fault;
+use crate::engine::db::meanwhile::do_meanwhile;
+use crate::engine::db::snapshot::Limits;
 use crate::node::bodies::BodyRefs;
 use crate::node::identity::startup;
 use crate::node::peer_requests::PeerInbox;
 use crate::node::settings::{ClusterSettings, Settings};
 use crate::node::start::{NodeParts, TransportParts, assemble};
 use crate::node::{DiskLimits, ScrubSettings, StartError};
-use crate::os::lock;
-use crate::raft::{HistoryTag, NodeId, Term};
-use crate::storage::Reader;
-use crate::storage::watermark::StoredWatermark;
-use crate::transport::{APPEND_BYTES_MAX, BodySource, gather};
+use crate::replication::raft::{HistoryTag, NodeId, Term};
+use crate::replication::storage::Reader;
+use crate::replication::storage::watermark::StoredWatermark;
+use crate::replication::transport::{APPEND_BYTES_MAX, BodySource, gather};
 
 /// Milliseconds without a leader after which a node campaigns.
 pub(super) const ELECTION: u64 = 1_000;
@@ -43,12 +43,13 @@ pub(super) const ELECTION: u64 = 1_000;
 const ANY_NODE: &str = "any-node:2";
 
 /// A snapshot requested from the writer.
-pub(super) type PendingPin = oneshot::Receiver<Result<crate::db::snapshot::Snapshot, Fault>>;
+pub(super) type PendingPin =
+    oneshot::Receiver<Result<crate::engine::db::snapshot::Snapshot, Fault>>;
 
 /// A peer that is waiting for this node's response.
 pub(super) struct WaitingPeer {
     pub(super) peer: Endpoint,
-    pub(super) answer: crate::transport::ReplyReceiver,
+    pub(super) answer: crate::replication::transport::ReplyReceiver,
     pub(super) until: u64,
     pub(super) is_append: bool,
 }
@@ -158,9 +159,10 @@ impl Node {
         let directory = startup::open(&settings, &*caller, None)?;
         let outbox = Arc::new(Mutex::new(SimulatedOutbox::default()));
         let links = SimulatedLinks(Arc::clone(&outbox));
-        let connect = |ends: TransportParts| -> (Box<dyn crate::transport::Outbound>, _) {
-            (Box::new(links), (ends.inbox, ends.log, ends.body_refs))
-        };
+        let connect =
+            |ends: TransportParts| -> (Box<dyn crate::replication::transport::Outbound>, _) {
+                (Box::new(links), (ends.inbox, ends.log, ends.body_refs))
+            };
         let (parts, (inbox, log, body_refs)) =
             assemble(directory, &settings, caller, connect).expect("its parts fit");
         let damage = parts.handle.inner.shared.damage();
@@ -314,7 +316,7 @@ pub(super) fn read_body(source: &dyn BodySource, sha256: &str) -> Option<Arc<[u8
 impl RunningNode {
     pub(super) fn append_ended(&self, to: &NodeId) {
         lock(&self.outbox).appends_out.remove(to);
-        crate::transport::Events::append_ended(&*self.inbox, to);
+        crate::replication::transport::Events::append_ended(&*self.inbox, to);
     }
 
     fn finished_snapshots(&mut self, now: u64, from: &Endpoint) -> Vec<InFlight> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::cluster_state::StateClients;
 use super::world::World;
-use crate::util::injected_bug::{InjectedBug, plant};
+use crate::common::util::injected_bug::{InjectedBug, plant};
 
 /// Number of seeds that the tests run.
 const SEEDS: u64 = 6;

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// The tables that transactions use. The restored file has them in the same initial state.
 pub(super) const TABLES: [&str; 3] = [

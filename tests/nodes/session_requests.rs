@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use crate::db::session::SessionStep;
-use crate::db::session_step::ResultBudget;
-use crate::memory::MemoryTimeout;
+use crate::common::memory::MemoryTimeout;
+use crate::engine::db::session::SessionStep;
+use crate::engine::db::session_step::ResultBudget;
 use crate::node::handle::HandleInner;
 use crate::node::messages::ConsensusEvent;
 use crate::node::requests::{AnswerReceiver, ProposeError, ReadError};
 use crate::node::sessions::request::{SessionClient, SessionRequest};
 use crate::node::sessions::session::Session;
 use crate::node::sessions::session::{BatchProgress, BatchWait, ClientRequestState, SessionError};
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 enum Wait {
     ReadIndex(Receiver<Index>),

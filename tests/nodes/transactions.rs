@@ -10,14 +10,14 @@ use super::scripts::{self, Effect, Script};
 use super::serializability::{TransactionOutcome, TransactionRecord};
 use super::session_requests::{PolledRequest, no_answer};
 use super::world::World;
-use crate::command::{Statement, Value};
-use crate::db::session::{SessionContext, SessionStep, SessionStepResult, StepCondition};
+use crate::engine::db::session::{SessionContext, SessionStep, SessionStepResult, StepCondition};
 use crate::node::requests::ProposeError;
 use crate::node::sessions::request::{LOST, lost};
 use crate::node::sessions::session::Session;
 use crate::node::sessions::session::SessionError;
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::write_lease::SessionLimits;
+use crate::replication::command::{Statement, Value};
 
 /// The usual limit for a client's pause between requests, in milliseconds. It is about one round
 /// trip, so that requests arrive while entries are in flight.

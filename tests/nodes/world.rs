@@ -21,11 +21,11 @@ use super::node::{ELECTION, Node, WaitingPeer};
 use super::plan::FaultPlan;
 use super::random::{Random, to_usize};
 use super::transactions::Transactions;
+use crate::common::os::lock;
+use crate::common::os::simulated::{self, Machine};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::messages::ConsensusEvent;
-use crate::os::lock;
-use crate::os::simulated::{self, Machine};
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// Milliseconds between two ticks of a node.
 const TICK: u64 = ELECTION / 20;

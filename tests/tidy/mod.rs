@@ -256,7 +256,7 @@ fn words_stay_behind_their_fences() {
 fn files_are_reached_through_one_layer() {
     assert_tidy(&all("src", ".rs", file_access));
     let planted = "use std::fs::File;\nuse std::{fs, io};\na.exists()\nuse crate::os::fs;";
-    assert_eq!(file_access("db/x.rs", planted).len(), 3);
+    assert_eq!(file_access("engine/db/x.rs", planted).len(), 3);
 }
 
 #[test]
@@ -307,7 +307,8 @@ fn every_module_of_the_tree_has_its_layer() {
 
 #[test]
 fn every_counter_is_counted_by_somebody() {
-    for (table, prefix) in [("stats/table.rs", "Stat"), ("http/counters.rs", "Count")] {
+    for (table, prefix) in [("common/stats/table.rs", "Stat"), ("common/http/counters.rs", "Count")]
+    {
         let texts = each("src", ".rs");
         let rows = texts.iter().find(|(path, _)| path == table).expect("the table is there");
         let start = format!("{prefix}::");

@@ -9,11 +9,11 @@ use super::model::StateKey;
 use super::target::{TakenBackup, Target};
 use super::world::World;
 use super::{DAY, MINUTE};
-use crate::backup::target_status::TargetStatus;
-use crate::db::lineage::Lineage;
-use crate::os;
-use crate::restore::{BackupCandidates, TimelineOptions};
-use crate::util::stop::Stop;
+use crate::common::os;
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::Lineage;
+use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::restore::{BackupCandidates, TimelineOptions};
 
 /// Number of fault-free days after which a new backup must exist.
 const HEALTHY_DAYS: u32 = 3;

@@ -10,17 +10,17 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::model::{DescentModel, StateKey};
-use crate::archive::NotLeading;
-use crate::backup::error::BackupError;
-use crate::backup::host::BackupHost;
 use crate::chance::Random;
-use crate::command::Stamp;
-use crate::db::lineage::Lineage;
-use crate::db::mark::Standing;
-use crate::db::snapshot::{self, Limits, Pins};
+use crate::common::os;
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::mark::Standing;
+use crate::engine::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
-use crate::os;
-use crate::raft::EntryId;
+use crate::recovery::archive::NotLeading;
+use crate::recovery::backup::error::BackupError;
+use crate::recovery::backup::host::BackupHost;
+use crate::replication::command::Stamp;
+use crate::replication::raft::EntryId;
 
 /// The state shared by all nodes of the cluster.
 pub(super) struct SimulatedCluster {

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 
 use tempfile::TempDir;
 
-use crate::backends::{
+use crate::common::os;
+use crate::recovery::backends::{
     BackendError, BackendKind, BoxedReader, FileMetadata, FileRole, PutRequest, StorageBackend,
 };
-use crate::os;
 
 /// The disk's current fault mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,7 +135,10 @@ impl StorageBackend for FaultyBackend {
         self.inner.read(name)
     }
 
-    fn list(&self, prefix: &str) -> Result<Option<Vec<crate::backends::ListedFile>>, BackendError> {
+    fn list(
+        &self,
+        prefix: &str,
+    ) -> Result<Option<Vec<crate::recovery::backends::ListedFile>>, BackendError> {
         self.step(false)?;
         self.inner.list(prefix)
     }

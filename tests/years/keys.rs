@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::encrypt::{self, Identities};
+use crate::common::encrypt::{self, Identities};
 
 struct KeyPair {
     public: String,

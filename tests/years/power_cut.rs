@@ -10,10 +10,10 @@ use serde_json::json;
 
 use super::cluster::{SimulatedCluster, SimulatedNode};
 use super::disks::{DiskFaults, FaultyBackend};
-use crate::backup::config;
-use crate::backup::run::{BackupOutcome, BackupRunner};
-use crate::backup::target_status::TargetStatus;
-use crate::os;
+use crate::common::os;
+use crate::recovery::backup::config;
+use crate::recovery::backup::run::{BackupOutcome, BackupRunner};
+use crate::recovery::backup::target_status::TargetStatus;
 
 fn runner(dir: &Path, site: &Arc<Mutex<SimulatedCluster>>, power: Option<u32>) -> BackupRunner {
     let sub = json!({ "dir": dir, "name": "b" });

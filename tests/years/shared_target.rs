@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::archive::NotLeading;
-use crate::backup::config;
-use crate::backup::error::BackupError;
-use crate::backup::host::BackupHost;
-use crate::backup::run::BackupRunner;
-use crate::backup::target_status::TargetStatus;
-use crate::db::lineage::Lineage;
-use crate::db::snapshot::{self, Limits, Pins};
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::snapshot::{self, Limits, Pins};
 use crate::node::Content;
-use crate::raft::EntryId;
-use crate::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::archive::NotLeading;
+use crate::recovery::backup::config;
+use crate::recovery::backup::error::BackupError;
+use crate::recovery::backup::host::BackupHost;
+use crate::recovery::backup::run::BackupRunner;
+use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::replication::raft::EntryId;
 
 /// A leader whose backups lose a race. As soon as it has recorded an upload as begun, another
 /// cluster creates a file with that name.

@@ -18,12 +18,12 @@ use super::disks::{DiskFaults, Disks};
 use super::keys::Keyring;
 use super::model::{DescentModel, StateKey};
 use super::{DAY, HOUR};
-use crate::backup::{PruneOptions, prune};
 use crate::chance::Random;
-use crate::encrypt::is_encrypted;
-use crate::fields::Fields;
-use crate::os;
-use crate::restore::TargetLocation;
+use crate::common::encrypt::is_encrypted;
+use crate::common::fields::Fields;
+use crate::common::os;
+use crate::recovery::backup::{PruneOptions, prune};
+use crate::recovery::restore::TargetLocation;
 
 /// The configured backup name.
 const NAME: &str = "app.db";

@@ -18,13 +18,13 @@ use super::disks::{DiskFaults, DiskMode, FaultyBackend, MEANWHILE};
 use super::keys::Keyring;
 use super::target::{LIFETIME, Remover, Target};
 use super::{DAY, HOUR, MINUTE};
-use crate::backup::config;
-use crate::backup::run::BackupRunner;
-use crate::backup::target_status::TargetStatus;
-use crate::backup::thread::BackupScheduler;
 use crate::chance::Random;
-use crate::os;
-use crate::os::simulated::{self, Machine as Clocks};
+use crate::common::os;
+use crate::common::os::simulated::{self, Machine as Clocks};
+use crate::recovery::backup::config;
+use crate::recovery::backup::run::BackupRunner;
+use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::backup::thread::BackupScheduler;
 
 /// Event counts by name.
 pub(super) type Counts = BTreeMap<&'static str, u64>;

@@ -25,12 +25,12 @@ use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::api::settings::members::{POLL_EVERY, SETTINGS_ANSWER_MAX};
+use crate::common::settings::UndoLogCutoff;
+use crate::common::util::sort;
+use crate::common::util::streams;
+use crate::common::{memory, os};
 use crate::node::Member;
-use crate::restore::{Moment, Point};
-use crate::settings::UndoLogCutoff;
-use crate::util::sort;
-use crate::util::streams;
-use crate::{memory, os};
+use crate::recovery::restore::{Moment, Point};
 
 /// The name of the node-to-node call that this module implements.
 pub(in crate::api) const UNDO_LOG_CALL: &str = "past";

@@ -14,11 +14,11 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::compare::report::{self, DiffAnswer, DiffRequest};
-use crate::compare::{Comparison, DiffError};
-use crate::db::virtual_file::{self, VirtualDatabase};
-use crate::http::Outlet;
-use crate::restore::{MOMENT_HEADER, Moment, Point};
+use crate::common::http::Outlet;
+use crate::engine::compare::report::{self, DiffAnswer, DiffRequest};
+use crate::engine::compare::{Comparison, DiffError};
+use crate::engine::db::virtual_file::{self, VirtualDatabase};
+use crate::recovery::restore::{MOMENT_HEADER, Moment, Point};
 
 /// A comparison together with the two states that it reads, in the order old, new.
 struct ComparedStates {

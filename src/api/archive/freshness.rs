@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::api::call::RouteCall;
 use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::http::Reply;
+use crate::common::http::Reply;
 use crate::node::Level;
 
 /// The timeout for confirming leadership. A leader that takes longer is about to lose its

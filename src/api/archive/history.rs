@@ -14,14 +14,14 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::backup::Board;
-use crate::db::history::{self, LoggedStatement};
-use crate::db::lineage::Ancestor;
+use crate::common::util::stop::Stop;
+use crate::engine::db::history::{self, LoggedStatement};
+use crate::engine::db::lineage::Ancestor;
 use crate::node::Handle;
-use crate::restore::{
+use crate::recovery::backup::Board;
+use crate::recovery::restore::{
     Archive, ArchiveAnswer, ArchiveError, ClusterOrigin, HistoryAnswer, LockedEntries, Point,
 };
-use crate::util::stop::Stop;
 
 /// A page ends after the entry that brings it to this many statements. Entries are never split.
 const LISTED_MAX: usize = 100;

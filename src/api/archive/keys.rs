@@ -12,8 +12,8 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::restore::Moment;
-use crate::revert::{SameRowsRequest, SameRowsResponse, tables_with_same_rows};
+use crate::recovery::restore::Moment;
+use crate::recovery::revert::{SameRowsRequest, SameRowsResponse, tables_with_same_rows};
 
 pub(in crate::api) fn same_rows(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let body = call.body()?;

@@ -21,11 +21,11 @@ use crate::api::guards::limits::shorter;
 use crate::api::guards::memory::FILE_BYTES;
 use crate::api::params::{Params, QueryFlag, RequestOrigin};
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::db::readers::{QueryOptions, Readers};
-use crate::http::Reply;
-use crate::memory::MemoryJob;
+use crate::common::http::Reply;
+use crate::common::memory::MemoryJob;
+use crate::engine::db::readers::{QueryOptions, Readers};
 use crate::node::Reading;
-use crate::restore::{MOMENT_HEADER, Moment};
+use crate::recovery::restore::{MOMENT_HEADER, Moment};
 
 const NO_MOMENT: &str = "name one moment: before=ENTRY, at=TIME or at=latest";
 

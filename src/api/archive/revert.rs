@@ -26,22 +26,22 @@ use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::{last_write, upload_options};
 use crate::api::temp_db;
-use crate::compare::{Counts, DiffError, Difference};
-use crate::db::history::{HistoryPage, Listing};
-use crate::db::outcome::StatementResult;
-use crate::db::running::{self, RunningWork};
-use crate::db::upload::Room;
-use crate::db::virtual_file::{TempCopy, VirtualDatabase};
+use crate::common::os;
+use crate::common::os::fs::{self, File};
+use crate::common::util::stop::Stop;
+use crate::common::util::streams;
+use crate::engine::compare::{Counts, DiffError, Difference};
+use crate::engine::db::history::{HistoryPage, Listing};
+use crate::engine::db::outcome::StatementResult;
+use crate::engine::db::running::{self, RunningWork};
+use crate::engine::db::upload::Room;
+use crate::engine::db::virtual_file::{TempCopy, VirtualDatabase};
 use crate::node::{Accept, Format, Level, WriteOptions};
-use crate::os;
-use crate::os::fs::{self, File};
-use crate::restore::{Archive, Moment};
-use crate::revert::{
+use crate::recovery::restore::{Archive, Moment};
+use crate::recovery::revert::{
     CheckedFile, PlannedRevert, RefusalKind, Remedy, RevertError, RevertFailure, RevertHost,
     RevertOptions, RevertRefusal, RevertReport, RevertSource, RevertStep, RevertTarget,
 };
-use crate::util::stop::Stop;
-use crate::util::streams;
 
 const NO_ENTRY: &str = "name the entry: index=ENTRY, or entries=FROM..TO without request. A \
     preview also takes entries=last";

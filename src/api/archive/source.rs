@@ -18,18 +18,18 @@ use crate::api::call::RouteCall;
 use crate::api::encode::errors::ApiError;
 use crate::api::params::QueryFlag;
 use crate::api::temp_db::{self, RebuiltState, TempGuard, TempSource};
-use crate::backup::Board;
-use crate::db::history::{self, HistoryPage, Listing};
-use crate::db::state_pages::StatePages;
-use crate::db::undo_log::{UndoError, UndoReader};
-use crate::db::upload::Room;
-use crate::db::virtual_file::VirtualDatabase;
+use crate::common::util::advice::advice;
+use crate::common::util::stop::Stop;
+use crate::engine::db::history::{self, HistoryPage, Listing};
+use crate::engine::db::state_pages::StatePages;
+use crate::engine::db::undo_log::{UndoError, UndoReader};
+use crate::engine::db::upload::Room;
+use crate::engine::db::virtual_file::VirtualDatabase;
 use crate::node::{EarlierState, Level};
-use crate::restore::{
+use crate::recovery::backup::Board;
+use crate::recovery::restore::{
     Archive, ArchiveError, Downloads, Moment, Point, SourceChoice, SourceFacts, Step, choose_source,
 };
-use crate::util::advice::advice;
-use crate::util::stop::Stop;
 
 pub(super) const ARCHIVE_ENCRYPTED: &str = "the archive is encrypted, and the leader lacks the key. Use the \
     client with --identity, or give \"encrypt\" an \"identity_file\" with old and new keys";

@@ -21,11 +21,11 @@ use crate::api::encode::results::{ResultOptions, SqlEndpoint};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
 use crate::api::{Api, body, temp_db};
-use crate::db::pages::{Journal, Pages};
-use crate::db::snapshot::Snapshot;
+use crate::common::util::streams;
+use crate::engine::db::pages::{Journal, Pages};
+use crate::engine::db::snapshot::Snapshot;
 use crate::node::Accept;
-use crate::restore::MOMENT_HEADER;
-use crate::util::streams;
+use crate::recovery::restore::MOMENT_HEADER;
 
 const STATE_CHANGED: &str = "this is not the state that was shown, because the history has changed; \
     nothing was done, so look at it again";

@@ -29,12 +29,12 @@ use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::params::{self, Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::db::lineage;
-use crate::db::pages::Journal;
-use crate::http::{Method, Reply};
+use crate::common::http::{Method, Reply};
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::lineage;
+use crate::engine::db::pages::Journal;
 use crate::node::{self, Backup, BackupHead, EarlierState, Format};
-use crate::os;
-use crate::stats::{self, Stat};
 
 /// Header with the index of the last entry in the backup.
 const INDEX_HEADER: &str = "X-QUORLITE-RAFT-INDEX";

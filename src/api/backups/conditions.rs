@@ -3,7 +3,7 @@
 //! In this module, a tag is a complete `ETag` value, including its quotes and, if it is weak, the
 //! `W/` prefix.
 
-use crate::http::Request;
+use crate::common::http::Request;
 
 /// The prefix of a weak tag, which identifies the content but not its exact bytes.
 pub(in crate::api) const WEAK: &str = "W/";

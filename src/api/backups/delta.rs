@@ -23,13 +23,13 @@ use crate::api::encode::reply;
 use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
 use crate::api::sql::sender::upload_options;
-use crate::auth::{Needed, Permission};
-use crate::db::delta::{self, Checksums, Patched};
-use crate::db::lineage::Lineage;
-use crate::db::mirror::MirrorPosition;
-use crate::http::Reply;
+use crate::common::auth::{Needed, Permission};
+use crate::common::http::Reply;
+use crate::common::{memory, os};
+use crate::engine::db::delta::{self, Checksums, Patched};
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::mirror::MirrorPosition;
 use crate::node::{Accept, Backup, Format, Level, LoadError, MirrorSteps};
-use crate::{memory, os};
 
 const UNSUPPORTED_FORMAT: &str = "a delta compares the pages of the database: ask without fmt=sql, vacuum \
                         and compress";

@@ -16,16 +16,16 @@ use serde_json::{Value, json};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::temp_db;
-use crate::db::inventory::{self, Element};
-use crate::db::lexer::{self, Token, Tokens};
-use crate::db::load::{self, LoadError};
-use crate::db::rehearse::{self, RehearsalError};
-use crate::db::splitter::Statements;
-use crate::db::upload::{Kind, Room, Upload};
-use crate::db::work::Interrupter;
-use crate::os;
-use crate::os::fs::File;
-use crate::util::stop::Stop;
+use crate::common::os;
+use crate::common::os::fs::File;
+use crate::common::util::stop::Stop;
+use crate::engine::db::inventory::{self, Element};
+use crate::engine::db::lexer::{self, Token, Tokens};
+use crate::engine::db::load::{self, LoadError};
+use crate::engine::db::rehearse::{self, RehearsalError};
+use crate::engine::db::splitter::Statements;
+use crate::engine::db::upload::{Kind, Room, Upload};
+use crate::engine::db::work::Interrupter;
 
 /// The limit on the total length of the names that a script drops or rewrites, which are held in
 /// memory. No real schema comes close to it.

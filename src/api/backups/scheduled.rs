@@ -13,11 +13,11 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::queue::FLUSH_MAX;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::backup::{SyncAnswer, SyncRequest};
-use crate::db::verdict::DataVersion;
-use crate::http::{Method, Reply};
+use crate::common::http::{Method, Reply};
+use crate::engine::db::verdict::DataVersion;
 use crate::node::{Level, Member};
-use crate::restore::PinName;
+use crate::recovery::backup::{SyncAnswer, SyncRequest};
+use crate::recovery::restore::PinName;
 
 const NO_TARGET: &str = "start it with -auto-backup, or run quorlite backups add URL";
 

@@ -24,12 +24,12 @@ use crate::api::encode::reply;
 use crate::api::monitoring::differences::compare::differences;
 use crate::api::params::QueryFlag;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::duration;
-use crate::http::{Method, Reply};
+use crate::common::duration;
+use crate::common::http::{Method, Reply};
+use crate::common::stats::{self, Stat};
 use crate::node::{
     Cluster, Member, MemberError, PRIORITY_DEFAULT, RecoveryCommand, RecoveryProgress,
 };
-use crate::stats::{self, Stat};
 
 /// Polling interval while waiting for a leadership transfer.
 const POLL_EVERY: Duration = Duration::from_millis(10);

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::findings::Finding;
+use crate::common::findings::Finding;
 
 /// The response to `/nodes?ver=2`.
 #[derive(Serialize, Deserialize)]

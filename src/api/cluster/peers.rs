@@ -15,10 +15,11 @@ use serde_json::{Value, json};
 
 use crate::api::forward::{NodeCallError, NodeCallResult};
 use crate::api::{Api, RQLITE_VERSION, VERSION};
-use crate::backup::BackupsReport;
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::engine::db;
 use crate::node::{Cluster, Member};
-use crate::stats::{self, Stat};
-use crate::{db, os};
+use crate::recovery::backup::BackupsReport;
 
 /// Timeout for a probe.
 pub(super) const ASK_MAX: Duration = Duration::from_secs(1);

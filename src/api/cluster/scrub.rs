@@ -19,9 +19,9 @@ use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
 use crate::api::{Api, body};
-use crate::db::scrub::Finding;
-use crate::duration;
-use crate::http::Reply;
+use crate::common::duration;
+use crate::common::http::Reply;
+use crate::engine::db::scrub::Finding;
 use crate::node::{Comparison, DigestError, ScrubReport};
 
 /// The body limit of `/repair/page`, which fits the largest page when encoded as base64 in JSON.

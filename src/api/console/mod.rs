@@ -11,10 +11,12 @@ use super::backups::conditions;
 use super::call::{RouteCall, RouteResult};
 use super::dispatch;
 use super::encode::reply;
-use crate::auth::{Credentials, KILL, Needed, Permission, SETTINGS, SETTINGS_NAME, Verdict};
-use crate::backup::Board;
-use crate::http::{Reply, Request};
-use crate::util::packed::{PackedText, include_packed};
+use crate::common::auth::{
+    Credentials, KILL, Needed, Permission, SETTINGS, SETTINGS_NAME, Verdict,
+};
+use crate::common::http::{Reply, Request};
+use crate::common::util::packed::{PackedText, include_packed};
+use crate::recovery::backup::Board;
 
 /// The Content Security Policy: only the console's own files run, no string can be turned into
 /// markup, and no other page can frame the console.

@@ -9,7 +9,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use crate::util::utc;
+use crate::common::util::utc;
 
 /// Larger integers are Unix milliseconds: as seconds they would be past the year 33,000.
 const SECONDS_MAX: u64 = 1_000_000_000_000;

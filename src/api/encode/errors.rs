@@ -5,11 +5,11 @@
 //! module never produces the last kind, because an SQL error is an ordinary outcome of a statement.
 
 use super::reply::{NOT_DONE, status_for};
-use crate::db::running;
-use crate::memory::MemoryShortage;
+use crate::common::memory::MemoryShortage;
+use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::running;
 use crate::node::{BackupError, LoadError, MemberError, ProposeError, ReadError, SessionError};
-use crate::restore::Point;
-use crate::util::error_code::ErrorCode;
+use crate::recovery::restore::Point;
 
 /// How a failure is reported to the client.
 #[derive(Debug, PartialEq, Eq)]

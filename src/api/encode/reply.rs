@@ -7,9 +7,9 @@ use std::borrow::Cow;
 use std::io::Read;
 use std::time::Duration;
 
-use crate::http::{Content, Push, Reply};
-use crate::util::error_code::{self, ErrorCode};
-use crate::util::streams::ReaderWithPermit;
+use crate::common::http::{Content, Push, Reply};
+use crate::common::util::error_code::{self, ErrorCode};
+use crate::common::util::streams::ReaderWithPermit;
 
 /// The JSON content type, spelled as in rqlite.
 pub(in crate::api) const JSON: &str = "application/json; charset=utf-8";
@@ -72,7 +72,8 @@ pub(in crate::api) fn killed(message: &str) -> Reply {
 
 /// A 429 response for an address that sent too many wrong passwords.
 pub(in crate::api) fn throttled(remaining: Duration) -> Reply {
-    text(429, crate::auth::CLOSED).with("Retry-After", (remaining.as_secs() + 1).to_string())
+    text(429, crate::common::auth::CLOSED)
+        .with("Retry-After", (remaining.as_secs() + 1).to_string())
 }
 
 /// A 200 response. The route supplies the content type.

@@ -16,13 +16,13 @@ use super::reply::SQL_FAILED;
 use super::table::ResultSetEncoder;
 use super::text::TextFormat;
 use crate::api::params::{Params, QueryFlag};
-use crate::command::Value;
-use crate::db::codes;
-use crate::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
-use crate::db::report::ResultCodes;
-use crate::db::session::StoredTexts;
-use crate::http::{Header, Outlet, Reply};
-use crate::util::sql_cause::SqlCause;
+use crate::common::http::{Header, Outlet, Reply};
+use crate::common::util::sql_cause::SqlCause;
+use crate::engine::db::codes;
+use crate::engine::db::outcome::{Cell, Columns, Outcome, Row, StatementResult};
+use crate::engine::db::report::ResultCodes;
+use crate::engine::db::session::StoredTexts;
+use crate::replication::command::Value;
 
 /// The endpoint being served. Each formats errors and writes slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -314,7 +314,7 @@ impl ResponseSink for Outlet<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::outcome::Rows;
+    use crate::engine::db::outcome::Rows;
 
     const PLAIN: ResultOptions = ResultOptions {
         endpoint: SqlEndpoint::Request,

@@ -22,11 +22,11 @@ use super::table::ResultSetEncoder;
 use super::tag::{EtagReceiver, ResultEtag};
 use super::text::TextEncoder;
 use crate::api::sql::warnings;
-use crate::command::Statement;
-use crate::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
-use crate::db::running::{self, ListedWork, WorkSql};
-use crate::http::Outlet;
+use crate::common::http::Outlet;
+use crate::engine::db::outcome::{Columns, Outcome, Receiver, Row, Rows, StatementResult};
+use crate::engine::db::running::{self, ListedWork, WorkSql};
 use crate::node::{ReadError, Reading};
+use crate::replication::command::Statement;
 
 /// Bytes buffered per response before sending. A larger buffer is no faster.
 pub(in crate::api) const BUFFER_BYTES_MAX: usize = 64 * 1024;

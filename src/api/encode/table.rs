@@ -9,7 +9,7 @@ use super::json::{
     push_array, push_base64, push_byte_array, push_double, push_integer, push_real, push_string,
 };
 use super::results::ResultOptions;
-use crate::db::outcome::{Cell, Columns, Row};
+use crate::engine::db::outcome::{Cell, Columns, Row};
 
 /// The encoder for one result set.
 pub(in crate::api) struct ResultSetEncoder {

@@ -15,11 +15,11 @@ use super::reply::{PLAIN, SQL_FAILED};
 use super::results::{ResponseSink, ResultOptions};
 use super::rows::{BUFFER_BYTES_MAX, OutcomeCounts};
 use crate::api::sql::warnings;
-use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
-use crate::node::ReadError;
-use crate::util::separated::{
+use crate::common::util::separated::{
     TSV_NULL, escaped, formula_guard, name_needs_quotes, needs_quotes, within_quotes,
 };
+use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row, StatementResult};
+use crate::node::ReadError;
 
 /// A value of the parameter `format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,8 +14,8 @@ use super::connection::SendSignals;
 use super::pool::{LeaderPool, PooledAgent};
 use super::retry::{AttemptFacts, Fate};
 use super::{Outgoing, SecretHeader, Terms, Upload, headers};
-use crate::http::{Content, Method, Reply};
-use crate::tls;
+use crate::common::http::{Content, Method, Reply};
+use crate::common::tls;
 
 /// Connect timeout. A running machine responds within one round trip.
 const CONNECT_MAX: Duration = Duration::from_secs(3);

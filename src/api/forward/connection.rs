@@ -32,9 +32,9 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Error, Timeout};
 
-use crate::tls::{self, Caller, Session};
-use crate::util::sort;
-use crate::{os, outbound};
+use crate::common::tls::{self, Caller, Session};
+use crate::common::util::sort;
+use crate::common::{os, outbound};
 
 /// Interval between cancellation checks while waiting.
 const POLL_EVERY: Duration = Duration::from_millis(500);

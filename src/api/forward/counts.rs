@@ -1,7 +1,7 @@
 //! Counts forwarded requests by their kind, on the sending and on the receiving node.
 
-use crate::http::Method;
-use crate::stats::{self, Stat};
+use crate::common::http::Method;
+use crate::common::stats::{self, Stat};
 
 /// A path prefix, and the counters for its requests: received, served, failed and retried.
 type PathCounters = (&'static str, Stat, Stat, Option<Stat>, Option<Stat>);

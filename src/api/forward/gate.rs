@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use super::{POLL_EVERY, PREFIX, counts};
 use crate::api::Api;
 use crate::api::encode::reply;
-use crate::http::{Handler, Reply, Request};
-use crate::memory;
+use crate::common::http::{Handler, Reply, Request};
+use crate::common::memory;
 
 const BAD_SECRET: &str = "this node does not know you: the cluster secret is missing or wrong";
 

@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ureq::http::HeaderMap;
 
-use crate::http::Header;
-use crate::restore::{MOMENT_HEADER, OLDEST_HEADER};
-use crate::util::error_code;
+use crate::common::http::Header;
+use crate::common::util::error_code;
+use crate::recovery::restore::{MOMENT_HEADER, OLDEST_HEADER};
 
 /// Header set by a node that gets a forwarded request but is not the leader.
 pub(in crate::api) const NOT_LEADER: &str = "X-QUORLITE-NOT-LEADER";
@@ -54,7 +54,7 @@ const RELAYED: [&str; 28] = [
     "X-Content-Type-Options",
     error_code::FOREIGN_KEYS_HEADER,
     error_code::HEADER,
-    crate::db::lineage::HEADER,
+    crate::engine::db::lineage::HEADER,
     error_code::UNDO_BYTES_HEADER,
     error_code::UNDO_LOST_HEADER,
     error_code::WARNING_HEADER,

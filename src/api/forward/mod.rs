@@ -34,11 +34,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::http::{Client, Method, Reply};
+use crate::common::http::{Client, Method, Reply};
+use crate::common::os;
+use crate::common::tls::Caller;
+use crate::common::util::streams;
 use crate::node::Handle;
-use crate::os;
-use crate::tls::Caller;
-use crate::util::streams;
 use attempt::{AttemptError, ForwardAttempt};
 use pool::LeaderPool;
 use retry::RetryBudget;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use ureq::Agent;
 
 use super::connection::{LeaderConnector, NoResolver, SendSignals};
-use crate::tls::Caller;
-use crate::{memory, os, outbound};
+use crate::common::tls::Caller;
+use crate::common::{memory, os, outbound};
 
 /// Limit on idle connections. Each costs buffers here and a thread on the leader.
 const IDLE_MAX: usize = 128;

@@ -16,9 +16,9 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use crate::http::{Method, Request};
-use crate::os;
-use crate::util::advice::advice;
+use crate::common::http::{Method, Request};
+use crate::common::os;
+use crate::common::util::advice::advice;
 
 /// Error returned for a `Host` header that is not allowed.
 pub const REFUSAL: &str = "the name in the Host header is not allowed on a node without \

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use crate::{http, memory, os};
+use crate::common::{http, memory, os};
 
 /// The number of reserved connections, enough for a few operators and monitoring systems at the
 /// same time.

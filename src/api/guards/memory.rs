@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::limits::Limits;
 use crate::api::encode::reply;
-use crate::http::Reply;
-use crate::memory::{self, MemoryPool, MemoryShortage};
+use crate::common::http::Reply;
+use crate::common::memory::{self, MemoryPool, MemoryShortage};
 
 /// A body is in memory three times: as received, as parsed statements, and encoded for the log.
 pub(in crate::api) const BODY_COPIES: u64 = 3;
@@ -62,7 +62,7 @@ pub(in crate::api) fn status(requests: &MemoryPool, resident_bytes: u64) -> Valu
         "lent_to_cache_bytes": memory::spare().lent_bytes(),
         "body_max_bytes": requests.size_for_one() / BODY_COPIES,
         "schema_max_bytes": shares.schema_bytes_max(),
-        "value_max_bytes": crate::db::connection::written_bytes_max(),
+        "value_max_bytes": crate::engine::db::connection::written_bytes_max(),
     });
     for (name, pool) in [("requests", requests.stats()), ("work", memory::work().stats())] {
         status[name] = json!({

@@ -11,8 +11,8 @@ use std::sync::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use crate::api::encode::reply;
-use crate::http::{Reply, Request};
-use crate::os;
+use crate::common::http::{Reply, Request};
+use crate::common::os;
 
 /// The number of values remembered. Far fewer requests arrive between a request and its repeat.
 const REMEMBERED_MAX: usize = 1024;

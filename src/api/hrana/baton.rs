@@ -19,9 +19,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::db::session::SessionContext;
+use crate::common::os;
+use crate::engine::db::session::SessionContext;
 use crate::node::SessionKey;
-use crate::os;
 
 const CHECKSUM_BYTES: usize = 12;
 

@@ -9,10 +9,12 @@
 //! Therefore, a statement (step) that only sets up state that the close would discard is refused
 //! before it runs, and a write that the close rolls back is reported as failed.
 
-use crate::db::class::{self, StatementClass};
-use crate::db::connection::has_recursive_triggers;
-use crate::db::pragmas::{Pragma, PragmaPolicy, is_on};
-use crate::db::session::{SESSION_CLOSES, SessionStep, SessionStepResult, StepAction, StepError};
+use crate::engine::db::class::{self, StatementClass};
+use crate::engine::db::connection::has_recursive_triggers;
+use crate::engine::db::pragmas::{Pragma, PragmaPolicy, is_on};
+use crate::engine::db::session::{
+    SESSION_CLOSES, SessionStep, SessionStepResult, StepAction, StepError,
+};
 
 const ROLLED_BACK: &str = "the client closes its session with this request, inside a transaction, \
                            so all of that transaction was rolled back: send COMMIT first; for \

@@ -16,9 +16,9 @@ use crate::api::encode::reply;
 use crate::api::encode::results::{ResponseSink, RowWithTexts};
 use crate::api::encode::rows::BUFFER_BYTES_MAX;
 use crate::api::sql::warnings;
-use crate::db::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
-use crate::db::session::{SessionStepResult, StepError, StepOutput};
-use crate::http::Reply;
+use crate::common::http::Reply;
+use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
+use crate::engine::db::session::{SessionStepResult, StepError, StepOutput};
 
 pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineResponse) -> Reply {
     let HranaCaller { api, mut request_state, held, streamed, .. } = caller;

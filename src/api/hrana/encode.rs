@@ -11,9 +11,9 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use super::stream::HranaResponse;
 use crate::api::encode::chunked::{self, Spill};
 use crate::api::encode::json::{push_array, push_integer, push_string, push_unsigned};
-use crate::command::Value;
-use crate::db::outcome::{Cell, Rows};
-use crate::db::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
+use crate::engine::db::outcome::{Cell, Rows};
+use crate::engine::db::session::{SessionStepResult, StatementDescription, StepError, StepOutput};
+use crate::replication::command::Value;
 
 pub(super) const VEC_WRITE_INFALLIBLE: &str = "a Vec takes everything";
 

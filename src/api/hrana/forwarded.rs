@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use crate::api::Api;
 use crate::api::call::RouteCall;
 use crate::api::remote::ForwardKind;
-use crate::http::{Reply, Request};
-use crate::os;
+use crate::common::http::{Reply, Request};
+use crate::common::os;
 
 const FORWARDER_HEADER: &str = "X-QUORLITE-FORWARDER";
 

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::os;
+use crate::common::os;
 
 /// How long a lost pragma is remembered. A migration sends its statements in quick succession, and
 /// one that never re-enables foreign keys must not block an application's deletes for long.

@@ -27,15 +27,15 @@ use crate::api::params::Params;
 use crate::api::running::listing::tag;
 use crate::api::sql::sender::recorded_sender;
 use crate::api::sql::warnings;
-use crate::auth::{Credentials, Needed, Permission, Verdict};
-use crate::db::session::{SessionStepResult, StepError};
-use crate::db::session_step::ResultBudget;
-use crate::db::state_warning::StateWarnings;
-use crate::http::{Content, Reply, Request};
-use crate::memory::Reservation;
+use crate::common::auth::{Credentials, Needed, Permission, Verdict};
+use crate::common::http::{Content, Reply, Request};
+use crate::common::memory::Reservation;
+use crate::common::settings::Setting;
+use crate::common::util::error_code::FOREIGN_KEYS_HEADER;
+use crate::engine::db::session::{SessionStepResult, StepError};
+use crate::engine::db::session_step::ResultBudget;
+use crate::engine::db::state_warning::StateWarnings;
 use crate::node::{ClientRequestState, SessionClient};
-use crate::settings::Setting;
-use crate::util::error_code::FOREIGN_KEYS_HEADER;
 
 /// The content type has no charset, because the JavaScript client otherwise does not read an error
 /// body.

@@ -15,20 +15,20 @@ use super::lost_pragmas::ClientKind;
 use super::parse::{HranaRequest, HranaStatement, Pipeline, SqlSource};
 use crate::api::Api;
 use crate::api::guards::memory::BODY_COPIES;
-use crate::command::{self, Parameters};
-use crate::db::class::StatementClass;
-use crate::db::counters::CounterOrigin;
-use crate::db::running::WorkClient;
-use crate::db::session::{
+use crate::common::memory::{MemoryShortage, Reservation};
+use crate::common::os;
+use crate::common::util::error_code::ErrorCode;
+use crate::common::util::sql_cause::NOT_PERMITTED;
+use crate::engine::db::class::StatementClass;
+use crate::engine::db::counters::CounterOrigin;
+use crate::engine::db::running::WorkClient;
+use crate::engine::db::session::{
     SessionContext, SessionStep, SessionStepResult, StepAction, StepCondition, StepError,
 };
-use crate::db::splitter::Splitter;
-use crate::db::state_warning::{StateWarning, StateWarnings};
-use crate::memory::{MemoryShortage, Reservation};
+use crate::engine::db::splitter::Splitter;
+use crate::engine::db::state_warning::{StateWarning, StateWarnings};
 use crate::node::{ClientRequestState, LOST, Session, SessionError, lost};
-use crate::os;
-use crate::util::error_code::ErrorCode;
-use crate::util::sql_cause::NOT_PERMITTED;
+use crate::replication::command::{self, Parameters};
 
 /// The number of SQL texts that a session may store. The JavaScript client stores up to 30.
 const STORED_MAX: usize = 128;

@@ -26,9 +26,9 @@ use serde_json::{Value, json};
 
 use super::baton;
 use super::stream::{HranaCaller, PipelineError};
-use crate::db::session::StepError;
+use crate::common::os;
+use crate::engine::db::session::StepError;
 use crate::node::{ActiveTicket, CommitReceipt, ReadError, SessionError, TicketOutcome};
-use crate::os;
 
 /// The number of used tickets that are remembered, at about 80 bytes each. Older tickets expire,
 /// which costs their clients one more request.

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::api::Api;
-use crate::os::{self, Sleeper, Worker};
-use crate::stats;
+use crate::common::os::{self, Sleeper, Worker};
+use crate::common::stats;
 
 /// The sampling interval. It gives about one pixel per sample in a small chart, and rarely wakes an
 /// idle node.

@@ -20,10 +20,10 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::api::params::{Params, QueryFlag};
-use crate::backup::{self, BackupsReport};
-use crate::findings::Probe;
-use crate::http::Reply;
-use crate::{duration, os};
+use crate::common::findings::Probe;
+use crate::common::http::Reply;
+use crate::common::{duration, os};
+use crate::recovery::backup::{self, BackupsReport};
 
 /// How long the node reports not ready after a disk read error. This exceeds typical probe
 /// intervals and gives other nodes time to take over.

@@ -18,14 +18,14 @@ use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::guards::memory;
-use crate::backup::Board;
-use crate::findings::check::{DoctorReport, FindingLevel, ListedFinding};
-use crate::http::{Count, Counters};
+use crate::common::findings::check::{DoctorReport, FindingLevel, ListedFinding};
+use crate::common::http::{Count, Counters};
+use crate::common::os::fs;
+use crate::common::stats::latency::{self, LatencySnapshot, RequestClass};
+use crate::common::stats::{self, Sample};
+use crate::common::util::packed::PackedText;
 use crate::node::{Cluster, Status};
-use crate::os::fs;
-use crate::stats::latency::{self, LatencySnapshot, RequestClass};
-use crate::stats::{self, Sample};
-use crate::util::packed::PackedText;
+use crate::recovery::backup::Board;
 
 /// Content type of the Prometheus text format.
 pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -352,7 +352,7 @@ pub(in crate::api) fn resident_bytes() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::Tally;
+    use crate::common::http::Tally;
 
     #[test]
     fn resident_memory_is_reported() {

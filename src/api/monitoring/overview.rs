@@ -24,8 +24,8 @@ use super::own_report::{ReportRequest, own_report};
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::cluster::members;
-use crate::findings::FindingKind;
-use crate::findings::check::{DoctorReport, ListedFinding};
+use crate::common::findings::FindingKind;
+use crate::common::findings::check::{DoctorReport, ListedFinding};
 use crate::node::{Cluster, Member};
 
 /// The timeout for a member's report. The member's own checks wait for one second at most.

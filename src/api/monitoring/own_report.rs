@@ -14,12 +14,13 @@ use super::health;
 use crate::api::Api;
 use crate::api::encode::dates::format_time;
 use crate::api::settings::members::is_loopback;
-use crate::auth::{Credentials, Needed, Permission, Verdict};
-use crate::backup::{Board, ClusterTarget};
-use crate::findings::{Finding, FindingKind};
-use crate::settings::Setting;
-use crate::util::advice::advice;
-use crate::{cdc, os};
+use crate::common::auth::{Credentials, Needed, Permission, Verdict};
+use crate::common::findings::{Finding, FindingKind};
+use crate::common::os;
+use crate::common::settings::Setting;
+use crate::common::util::advice::advice;
+use crate::integrations::cdc;
+use crate::recovery::backup::{Board, ClusterTarget};
 
 /// The request body of `/node/overview`. Release 0.6.0 ignores it, and always checks its backup
 /// targets.

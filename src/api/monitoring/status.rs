@@ -18,9 +18,10 @@ use crate::api::encode::reply;
 use crate::api::guards::memory;
 use crate::api::routes::ROUTES;
 use crate::api::{Api, RQLITE_VERSION, VERSION};
+use crate::common::util::utc;
+use crate::common::{auth, duration, os, stats};
+use crate::engine::db;
 use crate::node::{DatabaseStatus, Status};
-use crate::util::utc;
-use crate::{auth, db, duration, os, stats};
 
 /// Timeout for probing the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -179,7 +180,7 @@ fn runtime() -> Value {
         "GOMAXPROCS": processors,
         "GOOS": std::env::consts::OS,
         "num_cpu": processors,
-        "optimised": crate::util::build::IS_OPTIMISED,
+        "optimised": crate::common::util::build::IS_OPTIMISED,
         "version": "rust",
         "resident_bytes": metrics::resident_bytes(),
     })

@@ -17,18 +17,18 @@ use crate::api::forward::{Fate, LeaderClient, Outgoing, Passed, Terms, Upload};
 use crate::api::guards::limits::instructions;
 use crate::api::running::owner::work_client;
 use crate::api::sql::warnings;
-use crate::auth::{Needed, Permission, Users};
-use crate::command::sender::{SENDER_HEADER, WriteSender, split_sender};
-use crate::command::{Batch, Statement};
-use crate::db::outcome::StatementResult;
-use crate::db::report::RequestReport;
-use crate::db::running::{QUEUED, WorkKind};
-use crate::http::{Content, Method, Reply};
+use crate::common::auth::{Needed, Permission, Users};
+use crate::common::http::{Content, Method, Reply};
+use crate::common::settings::Setting;
+use crate::common::stats::{self, Stat};
+use crate::common::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER};
+use crate::engine::db::outcome::StatementResult;
+use crate::engine::db::report::RequestReport;
+use crate::engine::db::running::{QUEUED, WorkKind};
 use crate::node::undo_policy;
 use crate::node::{Allowance, ProposeError, WriteOptions};
-use crate::settings::Setting;
-use crate::stats::{self, Stat};
-use crate::util::error_code::{ErrorCode, QUEUED_HEADER, UNDO_LOST_HEADER};
+use crate::replication::command::sender::{SENDER_HEADER, WriteSender, split_sender};
+use crate::replication::command::{Batch, Statement};
 
 /// Timeout for a batch forwarded to the leader.
 const FORWARD_MAX: Duration = Duration::from_secs(60);

@@ -20,11 +20,11 @@ use crate::api::params::QueryFlag;
 use crate::api::sql::foreign_keys;
 use crate::api::sql::sender::read_caller_id;
 use crate::api::sql::statements::check_legacy;
-use crate::command::BadBody;
-use crate::db::query_log;
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::query_log;
 use crate::node::undo_policy;
-use crate::os;
-use crate::stats::{self, Stat};
+use crate::replication::command::BadBody;
 
 /// How long a flush waits for the queue. The leader can repeat its request if that is not enough.
 pub(in crate::api) const FLUSH_MAX: Duration = Duration::from_secs(5);

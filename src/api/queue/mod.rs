@@ -34,15 +34,15 @@ use self::deliver::{BatchSender, BatchWriteError, FailedStatement};
 use self::pending::{QueuedBatch, QueuedWriteError, WriteQueueItem};
 use super::Limits;
 use super::forward::LeaderClient;
-use crate::auth::Users;
-use crate::command::{Statement, parse_statements};
-use crate::db::query_log;
-use crate::db::running::killed_position;
+use crate::common::auth::Users;
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::query_log;
+use crate::engine::db::running::killed_position;
 use crate::node::queue_losses::QueueLosses;
 use crate::node::undo_policy;
-use crate::os;
-use crate::stats::{self, Stat};
-use crate::util::error_code::ErrorCode;
+use crate::replication::command::{Statement, parse_statements};
 
 pub(super) use enqueue::{FLUSH_MAX, enqueue};
 #[cfg(any(test, fuzzing))]

@@ -7,14 +7,14 @@ use crossbeam_channel::Sender;
 use super::deliver::FailedStatement;
 use crate::api::Limits;
 use crate::api::body::Submission;
-use crate::command::sender::{CALLER_IDS_BYTES_MAX, WriteSender};
-use crate::command::{Asked, Statement, parse_statements};
-use crate::db::history::REQUEST_SEPARATOR;
-use crate::db::lexer::{Kind, Tokens};
-use crate::db::query_log::SqlSender;
-use crate::db::scan::must_run_alone;
-use crate::http::Reply;
-use crate::memory::Reservation;
+use crate::common::http::Reply;
+use crate::common::memory::Reservation;
+use crate::engine::db::history::REQUEST_SEPARATOR;
+use crate::engine::db::lexer::{Kind, Tokens};
+use crate::engine::db::query_log::SqlSender;
+use crate::engine::db::scan::must_run_alone;
+use crate::replication::command::sender::{CALLER_IDS_BYTES_MAX, WriteSender};
+use crate::replication::command::{Asked, Statement, parse_statements};
 
 /// A request in the queue.
 pub(super) struct WriteQueueItem {
@@ -347,7 +347,9 @@ mod tests {
     fn a_request_that_only_waits_survives_the_split_of_its_batch() {
         let write = parse_json(b"[\"a\"]"[..].into(), &Limits::default()).ok().unwrap();
         let (mut pending, mut counts) = (QueuedBatch::default(), Vec::new());
-        for submission in [write, Submission::without_body(Vec::new(), crate::memory::work())] {
+        for submission in
+            [write, Submission::without_body(Vec::new(), crate::common::memory::work())]
+        {
             pending.add(WriteQueueItem {
                 submission,
                 credentials: None,

@@ -8,11 +8,11 @@ use super::owner::work_client;
 use crate::api::call::RouteCall;
 use crate::api::encode::reply;
 use crate::api::params::RequestOrigin;
-use crate::auth::{Needed, Permission};
-use crate::db::running::{ListedWork, QUEUED, WorkClient, WorkKind, WorkPhase};
-use crate::http::{Content, Reply, Request};
-use crate::util::error_code::{QUEUED_HEADER, TAG_HEADER};
-use crate::util::streams::FnReader;
+use crate::common::auth::{Needed, Permission};
+use crate::common::http::{Content, Reply, Request};
+use crate::common::util::error_code::{QUEUED_HEADER, TAG_HEADER};
+use crate::common::util::streams::FnReader;
+use crate::engine::db::running::{ListedWork, QUEUED, WorkClient, WorkKind, WorkPhase};
 
 impl RouteCall<'_, '_> {
     /// Registers the work of a request that was authorised with `permission`.

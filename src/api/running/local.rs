@@ -12,11 +12,11 @@ use serde_json::{Map, Value, json};
 use super::messages::WorkRow;
 use crate::api::Api;
 use crate::api::encode::reply;
-use crate::auth::{Credentials, KILL, OWN_WORK, Verdict};
-use crate::db::running::{KillOutcome, RunningWork, WorkId, WorkPhase};
-use crate::findings::{Finding, FindingKind};
-use crate::http::{Reply, Request};
-use crate::os;
+use crate::common::auth::{Credentials, KILL, OWN_WORK, Verdict};
+use crate::common::findings::{Finding, FindingKind};
+use crate::common::http::{Reply, Request};
+use crate::common::os;
+use crate::engine::db::running::{KillOutcome, RunningWork, WorkId, WorkPhase};
 
 /// Work that has blocked writes for this long is reported by `doctor`. No ordinary write takes
 /// nearly as long.

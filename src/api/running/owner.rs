@@ -3,8 +3,8 @@
 
 use std::net::Ipv4Addr;
 
-use crate::auth::{Credentials, Needed, Users, Verdict};
-use crate::db::running::WorkClient;
+use crate::common::auth::{Credentials, Needed, Users, Verdict};
+use crate::engine::db::running::WorkClient;
 
 /// Identifies the sender of an already authorised request from its `Authorization` header. The name
 /// counts as verified only if an anonymous caller would have been refused, because otherwise the

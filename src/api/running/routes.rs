@@ -18,9 +18,9 @@ use super::messages::{KilledWork, WorkList};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
-use crate::db::running::{KillOutcome, WorkId};
-use crate::os;
-use crate::util::sort;
+use crate::common::os;
+use crate::common::util::sort;
+use crate::engine::db::running::{KillOutcome, WorkId};
 
 /// The longest time for which an unresponsive member delays the list.
 const LIST_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -9,8 +9,8 @@ use std::time::Duration;
 use crossbeam_channel::RecvTimeoutError;
 
 use crate::api::Api;
-use crate::db::running::QUEUED;
-use crate::os;
+use crate::common::os;
+use crate::engine::db::running::QUEUED;
 
 /// Work that blocks writes for this long is killed. No ordinary write takes as long, even on a slow
 /// SD card.

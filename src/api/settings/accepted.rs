@@ -10,7 +10,7 @@ use serde_json::json;
 use super::values::refusal;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::monitoring::overview;
-use crate::findings::AcceptedFinding;
+use crate::common::findings::AcceptedFinding;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

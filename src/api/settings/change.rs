@@ -18,12 +18,12 @@ use crate::api::call::{EarlyReturn, RouteCall};
 use crate::api::encode::errors::ApiError;
 use crate::api::params::RequestOrigin;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::auth::{Credentials, SETTINGS};
+use crate::common::auth::{Credentials, SETTINGS};
+use crate::common::os;
+use crate::common::settings::calls::SettingsQuery;
+use crate::common::settings::{ClusterState, STATE_BYTES_MAX};
+use crate::common::util::hex;
 use crate::node::{StateError, WriteOptions};
-use crate::os;
-use crate::settings::calls::SettingsQuery;
-use crate::settings::{ClusterState, STATE_BYTES_MAX};
-use crate::util::hex;
 
 /// The header of a forwarded request. Its value is a random string, a space, and the hex-encoded id
 /// of the forwarding member.

@@ -11,8 +11,8 @@ use serde_json::json;
 use super::members::SETTINGS_ANSWER_MAX;
 use crate::api::archive::borrowing::UNDO_LOG_CALL;
 use crate::api::call::{RouteCall, RouteResult};
+use crate::common::settings::UndoLogCutoff;
 use crate::node::Level;
-use crate::settings::UndoLogCutoff;
 
 const IN_FREE_PAGES: &str = "the unused space of the database and its WAL, until it is written \
     again. VACUUM clears the database, but its old pages go into the local past: forget after it";

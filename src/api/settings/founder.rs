@@ -16,11 +16,11 @@ use super::members::SETTINGS_ANSWER_MAX;
 use super::values::validate;
 use crate::api::Api;
 use crate::api::encode::errors::ApiError;
-use crate::backup::{ClusterTarget, InheritedTargets};
+use crate::common::os;
+use crate::common::settings::{ClusterState, ClusterValue, Record};
+use crate::common::util::advice::advice;
 use crate::node::{StateError, WriteOptions};
-use crate::os;
-use crate::settings::{ClusterState, ClusterValue, Record};
-use crate::util::advice::advice;
+use crate::recovery::backup::{ClusterTarget, InheritedTargets};
 
 /// A record in the cluster state which shows that `init` has copied the founder's configuration, so
 /// that a restart after a crash does not copy it again.

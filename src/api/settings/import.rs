@@ -18,15 +18,15 @@ use crate::api::monitoring::differences::compare::{
     MemberSettings, SettingsInEffect, differences, lagging,
 };
 use crate::api::params::{QueryFlag, RequestOrigin};
-use crate::auth::UsersImport;
-use crate::backup::{
+use crate::common::auth::UsersImport;
+use crate::common::settings::routes::{ImportReport, ImportRequest, ImportedRecord};
+use crate::common::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
+use crate::common::util::advice::advice;
+use crate::integrations::cdc;
+use crate::node::StateError;
+use crate::recovery::backup::{
     Board, ClusterTarget, FileTargets, InheritedTargets, TargetChange, TargetError,
 };
-use crate::cdc;
-use crate::node::StateError;
-use crate::settings::routes::{ImportReport, ImportRequest, ImportedRecord};
-use crate::settings::{CDC_OFF, ClusterState, ClusterValue, NamedValues, Setting};
-use crate::util::advice::advice;
 
 /// The part of a host's configuration that can be stored in the cluster state.
 #[derive(Default, Serialize, Deserialize)]

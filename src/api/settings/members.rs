@@ -21,10 +21,12 @@ use super::founder::FounderStatus;
 use crate::api::Api;
 use crate::api::encode::errors::ApiError;
 use crate::api::forward::NodeCallError;
-use crate::auth::Users;
+use crate::common::auth::Users;
+use crate::common::os;
+use crate::common::settings::calls::{
+    RecordsAnswer, SettingsQuery, TicketAnswer, UserAnswer, ValueAnswer,
+};
 use crate::node::Member;
-use crate::os;
-use crate::settings::calls::{RecordsAnswer, SettingsQuery, TicketAnswer, UserAnswer, ValueAnswer};
 
 const SETTINGS_CALL: &str = "settings";
 

@@ -6,9 +6,9 @@ use serde_json::json;
 
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::restore::StoredSettings;
-use crate::settings::ClusterState;
-use crate::settings::routes::RestoredSettings;
+use crate::common::settings::ClusterState;
+use crate::common::settings::routes::RestoredSettings;
+use crate::recovery::restore::StoredSettings;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

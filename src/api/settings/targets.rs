@@ -16,13 +16,13 @@ use super::trial::try_on_members;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::backup::{
+use crate::common::os;
+use crate::common::settings::ClusterState;
+use crate::common::util::hex;
+use crate::node::{Member, StateError};
+use crate::recovery::backup::{
     self, BackupsReport, Board, ClusterTarget, TargetError, TargetSource, TargetSummary,
 };
-use crate::node::{Member, StateError};
-use crate::os;
-use crate::settings::ClusterState;
-use crate::util::hex;
 
 /// The timeout for a member's response, which allows for the member rereading its file first.
 const ANSWER_MAX: Duration = Duration::from_secs(5);

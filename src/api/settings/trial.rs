@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::members::SETTINGS_ANSWER_MAX;
 use crate::api::Api;
 use crate::api::encode::errors::ApiError;
-use crate::backup::{ClusterTarget, TargetTrial, TrialStep};
+use crate::common::os;
 use crate::node::Member;
-use crate::os;
+use crate::recovery::backup::{ClusterTarget, TargetTrial, TrialStep};
 
 /// Each member with the result of its trial, or `None` if it did not respond.
 type Trials = Vec<(Member, Option<TargetTrial>)>;

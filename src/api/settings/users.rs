@@ -11,10 +11,10 @@ use super::change::parse_request;
 use crate::api::Api;
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
-use crate::auth::{self, EVERYBODY, UserChange, UserError};
+use crate::common::auth::{self, EVERYBODY, UserChange, UserError};
+use crate::common::settings::calls::{SettingsQuery, UserAnswer};
+use crate::common::settings::routes::{ChangedUser, UserRequest};
 use crate::node::Member;
-use crate::settings::calls::{SettingsQuery, UserAnswer};
-use crate::settings::routes::{ChangedUser, UserRequest};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum UserRoute {

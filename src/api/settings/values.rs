@@ -10,12 +10,12 @@ use serde_json::{Value, json};
 use crate::api::call::{EarlyReturn, RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::{Api, Limits};
-use crate::cdc::{self, CdcConfig};
+use crate::common::settings::calls::{SettingsQuery, ValueAnswer};
+use crate::common::settings::routes::{ListedSetting, SettingList, ValueRequest};
+use crate::common::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
+use crate::common::util::advice::advice;
+use crate::integrations::cdc::{self, CdcConfig};
 use crate::node::Level;
-use crate::settings::calls::{SettingsQuery, ValueAnswer};
-use crate::settings::routes::{ListedSetting, SettingList, ValueRequest};
-use crate::settings::{CDC_OFF, ClusterState, ClusterValue, Setting, SettingValues};
-use crate::util::advice::advice;
 
 /// How long a request that turns off change data capture waits for pending events to be delivered,
 /// unless `timeout` is shorter. It allows for one failed attempt and a retry.

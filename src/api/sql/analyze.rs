@@ -15,12 +15,12 @@ use crate::api::encode::json::{indent, push_array, push_double, push_string};
 use crate::api::encode::reply;
 use crate::api::guards::memory::{READ_BYTES, refusal};
 use crate::api::params::{Params, QueryFlag};
-use crate::command::Statement;
-use crate::db::lexer::{Kind, Token, Tokens};
-use crate::http::Method;
+use crate::common::http::Method;
+use crate::common::os;
+use crate::common::util::sql_cause::SqlCause;
+use crate::engine::db::lexer::{Kind, Token, Tokens};
 use crate::node::ReadError;
-use crate::os;
-use crate::util::sql_cause::SqlCause;
+use crate::replication::command::Statement;
 
 /// Largest `N` for which `randomblob(N)` is replaced.
 const BLOB_BYTES_MAX: usize = 4096;

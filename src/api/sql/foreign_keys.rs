@@ -4,15 +4,15 @@
 //! rqlite's clients rely on that cluster-wide effect of `PRAGMA foreign_keys`. Some of them reject
 //! an unknown field in a response, so the warning is a header and a line in the log.
 
-use crate::command::Statement;
-use crate::db::class::StatementClass;
-use crate::db::report::RequestFacts;
-use crate::db::scan::contains;
-use crate::db::splitter::Splitter;
-use crate::http::Header;
-use crate::util::error_code::{
+use crate::common::http::Header;
+use crate::common::util::error_code::{
     FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, KEYS_TURNED_ON, WARNING_HEADER,
 };
+use crate::engine::db::class::StatementClass;
+use crate::engine::db::report::RequestFacts;
+use crate::engine::db::scan::contains;
+use crate::engine::db::splitter::Splitter;
+use crate::replication::command::Statement;
 
 /// Returns the response headers for a request that has run. `shows_setting` (the query parameter
 /// `codes`) adds a header with the current setting.

@@ -12,12 +12,12 @@ use sha2::{Digest as _, Sha256};
 use crate::api::call::RouteCall;
 use crate::api::encode::reply;
 use crate::api::params::QueryFlag;
-use crate::command::Batch;
-use crate::db::idempotency::{
+use crate::common::http::{Reply, Request};
+use crate::engine::db::idempotency::{
     AGE_SECONDS, ANSWER_BYTES_MAX, IdempotencyKey, KEY_RULE, SLOTS_MAX, SkipReason, is_key,
 };
-use crate::db::keys::PLAIN;
-use crate::http::{Reply, Request};
+use crate::engine::db::keys::PLAIN;
+use crate::replication::command::Batch;
 
 const HEADER: &str = "Idempotency-Key";
 

@@ -6,13 +6,13 @@
 //! commas.
 
 use crate::api::call::RouteCall;
-use crate::auth::{Needed, Permission};
-use crate::command::sender::{
+use crate::common::auth::{Needed, Permission};
+use crate::common::os;
+use crate::node::WriteOptions;
+use crate::recovery::revert::LastWrite;
+use crate::replication::command::sender::{
     CallerId, JOBS_HEADER, JOBS_MAX, SENDER_HEADER, WriteSender, are_caller_ids,
 };
-use crate::node::WriteOptions;
-use crate::os;
-use crate::revert::LastWrite;
 
 /// The start of the `User-Agent` of the `quorlite` client. Without a user, its writes are recorded
 /// with an empty name, by which older releases distinguish them from an application's writes.

@@ -20,18 +20,18 @@ use crate::api::mangled::{self, TextInspector};
 use crate::api::params::{self, Params, QueryFlag, RequestOrigin};
 use crate::api::queue;
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::auth::{Needed, Permission};
-use crate::command::{Batch, Statement};
-use crate::db::history::REQUEST_SEPARATOR;
-use crate::db::idempotency::SkipReason;
-use crate::db::outcome::{Outcome, StatementResult};
-use crate::db::report::{RequestFacts, RequestReport};
-use crate::db::running::{WorkKind, WorkSql};
-use crate::http::{Method, Reply};
-use crate::memory::{self, MemoryJob, MemoryShortage, Reservation};
+use crate::common::auth::{Needed, Permission};
+use crate::common::http::{Method, Reply};
+use crate::common::memory::{self, MemoryJob, MemoryShortage, Reservation};
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::history::REQUEST_SEPARATOR;
+use crate::engine::db::idempotency::SkipReason;
+use crate::engine::db::outcome::{Outcome, StatementResult};
+use crate::engine::db::report::{RequestFacts, RequestReport};
+use crate::engine::db::running::{WorkKind, WorkSql};
 use crate::node::{Allowance, Answer, Handle, Level, ProposeError, Query, ReadError, WriteOptions};
-use crate::os;
-use crate::stats::{self, Stat};
+use crate::replication::command::{Batch, Statement};
 
 /// The results of a write are buffered up to this size. Larger results are encoded while they are
 /// sent.

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::db::state_warning::StateWarnings;
-use crate::http::Header;
-use crate::os;
-use crate::util::error_code::WARNING_HEADER;
+use crate::common::http::Header;
+use crate::common::os;
+use crate::common::util::error_code::WARNING_HEADER;
+use crate::engine::db::state_warning::StateWarnings;
 
 /// The minimum time between two log lines with the same warning, because an application may cause
 /// it with every request.

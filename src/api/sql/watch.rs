@@ -22,10 +22,10 @@ use crate::api::guards::limits::ConcurrencyLimit;
 use crate::api::guards::memory::{FORWARD_BYTES, refusal};
 use crate::api::params::{QueryFlag, RequestOrigin};
 use crate::api::remote::{ForwardBody, ForwardKind};
-use crate::auth::{Needed, Permission};
-use crate::http::{Header, Method, Reply};
+use crate::common::auth::{Needed, Permission};
+use crate::common::http::{Header, Method, Reply};
+use crate::common::{memory, os};
 use crate::node::{Level, ReadError};
-use crate::{memory, os};
 
 /// The longest wait of one request, which also bounds how long a vanished client keeps its permit.
 const WAIT_MAX: Duration = Duration::from_mins(10);

@@ -20,9 +20,9 @@ use super::retention::BackupDir;
 use super::source::BackupSpec;
 use crate::client::connection::{OpenedBody, ServerResponse};
 use crate::client::failure::{Failure, Status};
-use crate::db::delta::{self, Patched};
-use crate::os::fs::File;
-use crate::util::streams;
+use crate::common::os::fs::File;
+use crate::common::util::streams;
+use crate::engine::db::delta::{self, Patched};
 
 /// The old backup that a delta builds on.
 pub(super) struct DeltaBase {

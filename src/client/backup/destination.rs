@@ -31,9 +31,9 @@ use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::sidecar::{self, SidecarLocation};
-use crate::os;
-use crate::os::fs::{self, File, Metadata, OpenOptions};
-use crate::storage::copies;
+use crate::common::os;
+use crate::common::os::fs::{self, File, Metadata, OpenOptions};
+use crate::replication::storage::copies;
 
 /// Suffix of the temporary directory that verification uses.
 const CHECK_DIR_SUFFIX: &str = ".check";

@@ -15,7 +15,7 @@ use super::source::BackupSpec;
 use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
-use crate::util::streams;
+use crate::common::util::streams;
 
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
 

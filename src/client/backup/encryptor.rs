@@ -20,10 +20,10 @@ use crate::client::failure::Failure;
 use crate::client::inspect::unwritable;
 use crate::client::interrupt::TempPath;
 use crate::client::{inspect, private_dir};
-use crate::encrypt::Recipients;
-use crate::os;
-use crate::os::fs::{self, File};
-use crate::storage::durable;
+use crate::common::encrypt::Recipients;
+use crate::common::os;
+use crate::common::os::fs::{self, File};
+use crate::replication::storage::durable;
 
 /// Maximum number of chunks queued in memory. These 2 MiB even out the pace of the two threads.
 const IN_MEMORY_MAX: usize = 8;

@@ -27,11 +27,11 @@ use crate::client::connection::{
 use crate::client::failure::{Failure, Status};
 use crate::client::terminal::Terminal;
 use crate::client::{decrypt, private_dir};
-use crate::db::lineage::{self, Lineage};
-use crate::db::verdict::DataVersion;
-use crate::encrypt::Recipients;
-use crate::os;
-use crate::storage::pacing::WriteBehind;
+use crate::common::encrypt::Recipients;
+use crate::common::os;
+use crate::engine::db::lineage::{self, Lineage};
+use crate::engine::db::verdict::DataVersion;
+use crate::replication::storage::pacing::WriteBehind;
 
 /// A broken transfer is retried once, because the leader may have changed. More immediate retries
 /// are unlikely to help.

@@ -13,7 +13,7 @@ use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::sidecar::SidecarLocation;
 use crate::client::values::{BadValue, read_duration, read_size};
-use crate::encrypt::Recipients;
+use crate::common::encrypt::Recipients;
 
 const PLAIN: BackupSpec = BackupSpec {
     format: BackupFileFormat::Binary,

@@ -19,11 +19,11 @@ use crate::client::connection::ConnectionSettings;
 use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar, SidecarLocation};
 use crate::client::terminal::Terminal;
-use crate::db::mirror::with_suffix;
-use crate::db::upload;
-use crate::db::verdict::{CopyVerdict, DataVersion};
-use crate::encrypt::is_encrypted;
-use crate::os::fs::{self, File, Metadata};
+use crate::common::encrypt::is_encrypted;
+use crate::common::os::fs::{self, File, Metadata};
+use crate::engine::db::mirror::with_suffix;
+use crate::engine::db::upload;
+use crate::engine::db::verdict::{CopyVerdict, DataVersion};
 
 /// Bytes read to detect the file type.
 const START_BYTES: u64 = 100;

@@ -30,10 +30,10 @@ use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
 use crate::client::sidecar::{Sidecar, SidecarLocation};
 use crate::client::terminal::{Terminal, warn};
-use crate::os::fs::{self, File};
-use crate::restore::edits::ModificationTime;
-use crate::restore::hidden_sidecar;
-use crate::storage::{copies, durable};
+use crate::common::os::fs::{self, File};
+use crate::recovery::restore::edits::ModificationTime;
+use crate::recovery::restore::hidden_sidecar;
+use crate::replication::storage::{copies, durable};
 
 /// Suffixes of the hidden names of the new and the old sidecar.
 const NEW_SIDECAR: &str = ".json.part";

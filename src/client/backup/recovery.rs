@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::client::connection::ConnectionSettings;
 use crate::client::sidecar::Sidecar;
-use crate::util::advice::{Advice, absolute, advice};
+use crate::common::util::advice::{Advice, absolute, advice};
 
 /// Returns advice on comparing the file `copy` with the live database. It needs no sidecar.
 pub(super) fn how_to_compare(copy: &Path, settings: &ConnectionSettings) -> String {

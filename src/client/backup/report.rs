@@ -16,10 +16,10 @@ use crate::client::failure::Failure;
 use crate::client::sidecar::{BackupFacts, BackupForm, Sidecar, format_time};
 use crate::client::terminal::warn;
 use crate::client::values::name_of;
-use crate::db::load;
-use crate::duration::Span;
-use crate::encrypt::Recipients;
-use crate::util::hex;
+use crate::common::duration::Span;
+use crate::common::encrypt::Recipients;
+use crate::common::util::hex;
+use crate::engine::db::load;
 
 /// A backup that has been downloaded completely.
 pub(super) struct FinishedBackup {

@@ -19,10 +19,10 @@ use super::destination::{DirLock, FileDestination};
 use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
-use crate::db::verdict::{CopyVerdict, DataVersion};
-use crate::os::fs;
-use crate::storage::copies;
-use crate::util::sort;
+use crate::common::os::fs;
+use crate::common::util::sort;
+use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::replication::storage::copies;
 
 /// The backups in a directory that match the destination's pattern.
 pub(super) struct BackupDir<'a> {

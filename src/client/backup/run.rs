@@ -36,12 +36,12 @@ use crate::client::session::Session;
 use crate::client::sidecar::Sidecar;
 use crate::client::terminal::{Terminal, warn};
 use crate::client::{decrypt, private_dir, read_ahead};
-use crate::db::upload::Kind;
-use crate::db::verdict::{CopyVerdict, DataVersion};
-use crate::encrypt::Recipients;
-use crate::os;
-use crate::os::fs::File;
-use crate::storage::{copies, durable};
+use crate::common::encrypt::Recipients;
+use crate::common::os;
+use crate::common::os::fs::File;
+use crate::engine::db::upload::Kind;
+use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::replication::storage::{copies, durable};
 
 /// Runs one backup. On error the target is unchanged, unless the message says otherwise.
 pub(super) fn run(

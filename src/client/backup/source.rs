@@ -13,8 +13,8 @@ use crate::client::connection::{
 };
 use crate::client::failure::Failure;
 use crate::client::values::name_of;
-use crate::db::load::LoadError;
-use crate::db::upload;
+use crate::engine::db::load::LoadError;
+use crate::engine::db::upload;
 
 /// The format of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use crate::client::interrupt::TempPath;
-use crate::os::fs::{self, File, Metadata, OpenOptions};
+use crate::common::os::fs::{self, File, Metadata, OpenOptions};
 
 /// Default permissions of a backup that replaces no other file. Databases are private.
 pub(super) const MODE: u32 = 0o600;

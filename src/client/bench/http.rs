@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use super::url::BenchUrl;
-use crate::util::streams;
+use crate::common::util::streams;
 
 /// Applies to each address of a server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

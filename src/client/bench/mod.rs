@@ -43,7 +43,7 @@ use super::failure::Failure;
 use super::session::Session;
 use super::terminal;
 use super::values::{BadValue, read_size};
-use crate::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
+use crate::common::util::build::{IS_OPTIMISED, UNOPTIMISED_NOTICE};
 
 /// Help text below the options.
 const DETAILS: &str = "\

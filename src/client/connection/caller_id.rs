@@ -11,9 +11,11 @@ use std::sync::{LazyLock, Mutex};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::command::sender::{CallerCommand, CallerId, CallerProcess, JOBS_HEADER, JOBS_MAX};
-use crate::os;
-use crate::os::ancestors::{self, SessionProcess};
+use crate::common::os;
+use crate::common::os::ancestors::{self, SessionProcess};
+use crate::replication::command::sender::{
+    CallerCommand, CallerId, CallerProcess, JOBS_HEADER, JOBS_MAX,
+};
 
 /// All commands with the same value of this variable count as one caller, on any machine.
 const CALLER_VARIABLE: &str = "QUORLITE_CALLER";

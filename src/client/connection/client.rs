@@ -33,11 +33,11 @@ use crate::client::failure::Failure;
 use crate::client::interrupt::InFlightWrite;
 use crate::client::spool::SpoolReader;
 use crate::client::terminal::warn;
-use crate::command::sender::SENDER_HEADER;
-use crate::util::advice::advice;
-use crate::util::error_code::{TAG_HEADER, UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
-use crate::util::streams;
-use crate::{duration, outbound, proxy, tls};
+use crate::common::util::advice::advice;
+use crate::common::util::error_code::{TAG_HEADER, UNDO_BYTES_HEADER, UNDO_LOST_HEADER};
+use crate::common::util::streams;
+use crate::common::{duration, outbound, proxy, tls};
+use crate::replication::command::sender::SENDER_HEADER;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -13,7 +13,7 @@ use super::response::ServerResponse;
 use super::settings::ConnectionSettings;
 use crate::client::cancel::{self, CANCEL_WAIT_MAX, KillReply};
 use crate::client::failure::{Failure, Status};
-use crate::util::error_code::ErrorCode;
+use crate::common::util::error_code::ErrorCode;
 
 /// The timeout for asking what has blocked a write. A frozen member delays the answer by two
 /// seconds.

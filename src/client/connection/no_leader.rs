@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::{Client, ClientCall, TimeoutPolicy};
 use crate::client::failure::{Failure, Status};
-use crate::util::advice::advice;
-use crate::util::error_code::NO_LEADER;
+use crate::common::util::advice::advice;
+use crate::common::util::error_code::NO_LEADER;
 
 /// The timeout of the `/readyz` request. The node probes the other voters for up to a second, but a
 /// frozen node must not delay the error for long.

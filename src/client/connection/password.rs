@@ -11,8 +11,8 @@ use super::settings::UserAndPassword;
 use crate::client::failure::{Failure, Status};
 use crate::client::interrupt;
 use crate::client::terminal::warn;
-use crate::os::fs::{self, File};
-use crate::text::Utf8;
+use crate::common::os::fs::{self, File};
+use crate::common::text::Utf8;
 
 /// Maximum length of a password line. A longer line suggests the wrong file.
 const LINE_BYTES_MAX: u64 = 4096;

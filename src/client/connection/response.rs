@@ -12,13 +12,13 @@ use super::request::SideEffect;
 use super::send_failure;
 use super::settings::ConnectionSettings;
 use super::sources;
-use crate::auth::Denial;
 use crate::client::failure::{Failure, Status};
 use crate::client::read_ahead::{AHEAD_BYTES, ReadAhead};
 use crate::client::terminal::print_error;
-use crate::util::advice::advice;
-use crate::util::error_code::{self, ErrorCode};
-use crate::util::streams;
+use crate::common::auth::Denial;
+use crate::common::util::advice::advice;
+use crate::common::util::error_code::{self, ErrorCode};
+use crate::common::util::streams;
 
 /// Maximum bytes shown of an error body.
 const ERROR_BYTES_MAX: u64 = 64 << 10;

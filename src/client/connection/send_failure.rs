@@ -9,8 +9,8 @@ use ureq::{Error, Timeout};
 
 use super::client::{CONNECT_TIMEOUT, TRANSFER_IDLE_TIMEOUT};
 use crate::client::failure::{Failure, Status};
-use crate::duration;
-use crate::tls::{NOTHING_IN_COMMON, is_of_handshake};
+use crate::common::duration;
+use crate::common::tls::{NOTHING_IN_COMMON, is_of_handshake};
 
 /// How far a failed request got, which decides whether it can be retried.
 #[derive(Debug)]

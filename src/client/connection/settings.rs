@@ -17,8 +17,8 @@ use super::{password, sources};
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
 use crate::client::values::read_duration;
-use crate::tls::Trust;
-use crate::util::advice::{Advice, absolute, advice};
+use crate::common::tls::Trust;
+use crate::common::util::advice::{Advice, absolute, advice};
 
 /// The default host.
 const HOST: &str = "127.0.0.1";

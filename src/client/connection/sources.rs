@@ -28,8 +28,8 @@ use super::password::{without_user, without_users};
 use super::settings::ConnectionArguments;
 use crate::client::failure::Failure;
 use crate::client::terminal::Terminal;
-use crate::os::fs;
-use crate::text;
+use crate::common::os::fs;
+use crate::common::text;
 
 /// The file for all users of the machine.
 const SYSTEM_FILE: &str = "/etc/quorlite/config";

@@ -8,8 +8,8 @@ use super::settings::{ConnectionSettings, Scheme, TIMEOUT};
 use super::{CallBody, Client, ClientCall, PasswordScope, SideEffect, TimeoutPolicy};
 use crate::client::failure::Status;
 use crate::client::terminal::Terminal;
-use crate::os;
-use crate::tls::Trust;
+use crate::common::os;
+use crate::common::tls::Trust;
 
 /// Upload size, larger than the socket buffers.
 const BYTES: u64 = 64 << 20;

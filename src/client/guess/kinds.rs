@@ -8,14 +8,14 @@ use std::path::Path;
 
 use clap::ValueEnum as _;
 
-use crate::auth;
 use crate::client::output::RowFormat;
-use crate::db::class::StatementClass;
-use crate::restore::{self, parse_time};
-use crate::util::advice::absolute;
-use crate::util::guess::WORD_SEPARATOR;
-use crate::util::target_url;
-use crate::{duration, os};
+use crate::common::auth;
+use crate::common::util::advice::absolute;
+use crate::common::util::guess::WORD_SEPARATOR;
+use crate::common::util::target_url;
+use crate::common::{duration, os};
+use crate::engine::db::class::StatementClass;
+use crate::recovery::restore::{self, parse_time};
 
 /// File extensions that indicate compression or encryption, and not the content.
 const PACKED: [&str; 3] = ["age", "gz", "zst"];

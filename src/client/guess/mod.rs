@@ -21,10 +21,11 @@ use clap::Command;
 use clap::error::ErrorKind;
 
 use super::{arguments, help};
-use crate::settings::Setting;
-use crate::util::advice::advice;
-use crate::util::guess::{self, CommandLine, Hint, Program, WORD_SEPARATOR};
-use crate::{config, manual};
+use crate::common::config;
+use crate::common::settings::Setting;
+use crate::common::util::advice::advice;
+use crate::common::util::guess::{self, CommandLine, Hint, Program, WORD_SEPARATOR};
+use crate::manual;
 
 /// First words that show that the user meant to run the server, `quorlited`.
 const SERVER_WORDS: [&str; 12] = [

@@ -12,8 +12,8 @@ use crate::client::failure::{Failure, Status};
 use crate::client::inspect;
 use crate::client::sidecar::{self, Sidecar, SidecarLocation};
 use crate::client::terminal::{Terminal, warn};
-use crate::db::inventory;
-use crate::restore::RecordedChecksum;
+use crate::engine::db::inventory;
+use crate::recovery::restore::RecordedChecksum;
 
 /// Returns the file that a symbolic link points to, or else `path` as the user wrote it.
 fn resolve_link(path: &Path) -> PathBuf {

@@ -25,10 +25,10 @@ use super::interrupt::TempPath;
 use super::session::Session;
 use super::sidecar::Sidecar;
 use super::{ancestry, decrypt, inspect};
-use crate::db::lineage::Lineage;
-use crate::db::mirror;
-use crate::db::upload::GZIP;
-use crate::encrypt;
+use crate::common::encrypt;
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::mirror;
+use crate::engine::db::upload::GZIP;
 
 pub(super) use companions::{described_path, warn_of_changed_dump};
 pub(super) use raw::RawInput;

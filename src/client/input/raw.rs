@@ -10,8 +10,8 @@ use std::rc::Rc;
 use crate::client::connection::OpenedBody;
 use crate::client::failure::Failure;
 use crate::client::inspect::{self, InodeStamp};
-use crate::os::fs::File;
-use crate::util::streams;
+use crate::common::os::fs::File;
+use crate::common::util::streams;
 
 /// A file or a stream that has been opened, but not checked.
 pub(in crate::client) struct RawInput {
@@ -127,7 +127,7 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
-    use crate::os::fs;
+    use crate::common::os::fs;
 
     #[test]
     fn a_file_that_changed_after_opening_is_refused() {

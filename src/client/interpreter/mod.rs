@@ -13,7 +13,7 @@ use super::cancel;
 use super::failure::Failure;
 use super::sender::InputStatement;
 use super::spool::{Spool, SpoolReader, spool_failure};
-use crate::db::splitter::is_shell_setting;
+use crate::engine::db::splitter::is_shell_setting;
 
 pub(super) use reader::{InputItem, ItemKind, Syntax, unreadable};
 

@@ -9,8 +9,8 @@ use std::io::{self, BufRead as _, BufReader, Read};
 use crate::client::failure::Failure;
 use crate::client::sql_text::SqlText;
 use crate::client::statement_limit;
-use crate::db::scan::first_word;
-use crate::db::splitter::{self, Splitter, count_lines};
+use crate::engine::db::scan::first_word;
+use crate::engine::db::splitter::{self, Splitter, count_lines};
 
 /// The size of the read buffer. It is larger than a chunk of [`SqlText`], so that no pending line
 /// stays hidden in that reader's own buffer. A longer line of SQL is processed in parts.

@@ -27,7 +27,7 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use crate::client::{interrupt, terminal};
-use crate::os::{self, process_tree};
+use crate::common::os::{self, process_tree};
 
 /// The first argument that makes the program run as a guard.
 pub(in crate::client) const GUARD: &str = "--guard-a-lock";

@@ -10,7 +10,7 @@ use super::row::{self, ListedLock};
 use crate::client::failure::Failure;
 use crate::client::node::write_aligned;
 use crate::client::session::Session;
-use crate::duration;
+use crate::common::duration;
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -30,8 +30,8 @@ use super::failure::{Failure, Status};
 use super::session::Session;
 use super::values::read_duration;
 use super::{ctrl_c, terminal};
-use crate::duration;
-use crate::os::process_tree::uptime;
+use crate::common::duration;
+use crate::common::os::process_tree::uptime;
 
 /// The allowed leases. The shortest outlasts an election, and the longest fits in the lock's row.
 const LEASES: std::ops::RangeInclusive<Duration> =

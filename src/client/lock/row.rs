@@ -15,9 +15,9 @@ use crate::client::failure::Failure;
 use crate::client::results::{ResponseBody, StatementReply};
 use crate::client::session::Session;
 use crate::client::sql::WatchRequest;
-use crate::db::locks::CREATE;
-use crate::os;
-use crate::util::sql_cause::SqlCause;
+use crate::common::os;
+use crate::common::util::sql_cause::SqlCause;
+use crate::engine::db::locks::CREATE;
 
 /// The leader's clock in milliseconds.
 const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";

@@ -27,12 +27,12 @@ use super::failure::{Failure, Status};
 use super::interrupt::{self, TempPath};
 use super::session::Session;
 use super::terminal;
-use crate::db::delta::{self, Patched};
-use crate::db::mirror as file;
-use crate::db::mirror::{MirrorError, MirrorPosition, with_suffix};
-use crate::os;
-use crate::os::fs::{self, File};
-use crate::storage::durable;
+use crate::common::os;
+use crate::common::os::fs::{self, File};
+use crate::engine::db::delta::{self, Patched};
+use crate::engine::db::mirror as file;
+use crate::engine::db::mirror::{MirrorError, MirrorPosition, with_suffix};
+use crate::replication::storage::durable;
 
 /// How long one request waits for a change. Between requests, the file is checked and its age is
 /// updated.

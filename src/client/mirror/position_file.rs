@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use crate::client::backup::PreserveReason;
 use crate::client::connection::ServerResponse;
 use crate::client::failure::Failure;
-use crate::db::lineage::{Ancestor, Lineage, TermRange};
-use crate::db::mirror::{MirrorPosition, with_suffix};
-use crate::db::verdict::DataVersion;
-use crate::os::fs::{self, File};
-use crate::storage::durable;
+use crate::common::os::fs::{self, File};
+use crate::engine::db::lineage::{Ancestor, Lineage, TermRange};
+use crate::engine::db::mirror::{MirrorPosition, with_suffix};
+use crate::engine::db::verdict::DataVersion;
+use crate::replication::storage::durable;
 
 const ENDING: &str = "-mirror-origin";
 

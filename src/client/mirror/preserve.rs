@@ -12,9 +12,9 @@ use crate::client::backup::{PreserveReason, PreservedFile};
 use crate::client::connection::ConnectionSettings;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal;
-use crate::db::mirror::{Mirror, MirrorError, with_suffix};
-use crate::os::fs::File;
-use crate::storage::durable;
+use crate::common::os::fs::File;
+use crate::engine::db::mirror::{Mirror, MirrorError, with_suffix};
+use crate::replication::storage::durable;
 
 const ADVICE: &str = "it stays as it is until that works; or give mirror another file";
 

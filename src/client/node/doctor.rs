@@ -12,9 +12,9 @@ use crate::client::connection::ClientCall;
 use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::{backups, settings_call};
-use crate::findings::check::{DoctorReport, HealthCheck, ListedAcceptance, ListedFinding};
-use crate::findings::{AcceptedFinding, FindingKind};
-use crate::util::advice::advice;
+use crate::common::findings::check::{DoctorReport, HealthCheck, ListedAcceptance, ListedFinding};
+use crate::common::findings::{AcceptedFinding, FindingKind};
+use crate::common::util::advice::advice;
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -20,8 +20,8 @@ use crate::client::failure::{self, Failure};
 use crate::client::session::Session;
 use crate::client::terminal;
 use crate::client::values::read_duration;
-use crate::duration;
-use crate::util::advice::advice;
+use crate::common::duration;
+use crate::common::util::advice::advice;
 
 /// Help text below the options.
 const EXAMPLE: &str = "\

@@ -14,7 +14,7 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::{backups, terminal};
-use crate::duration;
+use crate::common::duration;
 
 const PS_DETAILS: &str = "\
 It asks all members, and needs no leader. Texts, blobs and parameters are hidden. The work of other

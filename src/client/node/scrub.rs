@@ -19,7 +19,6 @@ use serde_json::json;
 use crate::api::cluster::messages::{
     LastScrub, PageOffer, PageOutcome, ScrubComparison, ScrubFinding, ScrubState, SkippedTable,
 };
-use crate::backup;
 use crate::client::backups::read;
 use crate::client::connection::{CallBody, ClientCall, ServerResponse, SideEffect};
 use crate::client::failure::Failure;
@@ -28,10 +27,11 @@ use crate::client::local::LocalDatabase;
 use crate::client::point_in_time::{self, ArchiveOptions};
 use crate::client::session::Session;
 use crate::client::{inspect, terminal};
-use crate::db::scrub::Finding;
-use crate::os::fs::File;
-use crate::util::stop::Stop;
-use crate::util::target_url::url_in;
+use crate::common::os::fs::File;
+use crate::common::util::stop::Stop;
+use crate::common::util::target_url::url_in;
+use crate::engine::db::scrub::Finding;
+use crate::recovery::backup;
 
 /// The request for the node's scrub state.
 const STATE: &str = "status?key=store.quorlite.scrub";
@@ -176,7 +176,7 @@ fn heal_from(from: Option<&Path>, session: &mut Session) -> Result<(), Failure> 
         let unread = backup::offer_targets((&locations, applied), context, &mut wanted, &mut offer);
         has_unread_target = !unread.is_empty();
         for error in unread {
-            terminal::warn(error.with_dir_advice(&temp_dir, crate::os::SET_TMPDIR));
+            terminal::warn(error.with_dir_advice(&temp_dir, crate::common::os::SET_TMPDIR));
         }
     }
     failure.map_or(Ok(()), Err)?;

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::duration;
+use crate::common::duration;
 
 /// A longer line would wrap on a terminal of the usual width.
 const WIDTH_MAX: usize = 80;

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
-use crate::db::dump::literal;
+use crate::engine::db::dump::literal;
 
 /// The only key of an object that holds a blob, in base64.
 pub(super) const BLOB: &str = "$blob";

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use super::RowStyle;
 use super::cell::CellValue;
 use crate::client::results::Rows;
-use crate::db::dump::literal;
+use crate::engine::db::dump::literal;
 
 /// How far a decimal may be from the float that it represents, as a fraction of the gap between
 /// adjacent floats. At 0.5 it would be read as the neighbouring float, and `sqlite3` 3.40 parses

@@ -13,8 +13,8 @@ use std::io::{self, Write};
 use super::cell::CellValue;
 use super::{RowFormat, RowStyle};
 use crate::client::results::Rows;
-use crate::util::holes::has_hole;
-use crate::util::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
+use crate::common::util::holes::has_hole;
+use crate::common::util::separated::{self, TSV_NULL, escaped, formula_guard, within_quotes};
 
 /// Writes CSV (RFC 4180) in which NULL can be distinguished from every text. A text is quoted if it
 /// contains a comma, a quote or a line break, is empty, or would be read as NULL.

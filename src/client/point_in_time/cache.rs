@@ -18,10 +18,10 @@ use super::state::StateInArchive;
 use crate::client::failure::Failure;
 use crate::client::interrupt::TempPath;
 use crate::client::{inspect, private_dir};
-use crate::os;
-use crate::os::fs::{self, DirBuilder, File};
-use crate::storage::copies;
-use crate::util::sort;
+use crate::common::os;
+use crate::common::os::fs::{self, DirBuilder, File};
+use crate::common::util::sort;
+use crate::replication::storage::copies;
 
 /// The number of states that stay in the cache when no command uses them. A diff needs two.
 const CACHED_MAX: usize = 2;

@@ -10,13 +10,13 @@ use std::path::Path;
 use jiff::Timestamp;
 
 use super::targets::{ARCHIVE_VARIABLE, FoundTargets};
-use crate::backup::{TargetSpec, TargetSummary};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::settings_call;
-use crate::restore::{ArchiveError, BackupInventory, ListedTarget, inventory};
-use crate::util::stop::Stop;
-use crate::util::target_url::TargetUrl;
+use crate::common::util::stop::Stop;
+use crate::common::util::target_url::TargetUrl;
+use crate::recovery::backup::{TargetSpec, TargetSummary};
+use crate::recovery::restore::{ArchiveError, BackupInventory, ListedTarget, inventory};
 
 /// Why this client does not read a target of the cluster.
 #[derive(Debug, thiserror::Error)]

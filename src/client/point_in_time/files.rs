@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
-use crate::os;
-use crate::os::fs::{self, DirBuilder};
-use crate::storage::copies;
+use crate::common::os;
+use crate::common::os::fs::{self, DirBuilder};
+use crate::replication::storage::copies;
 
 /// Permissions of directories that hold databases, which are private.
 pub(super) const DIR_MODE: u32 = 0o700;

@@ -23,7 +23,7 @@ use crate::client::interrupt::TempPath;
 use crate::client::local::{LocalDatabase, OnBrokenIndex};
 use crate::client::session::Session;
 use crate::client::{inspect, live_cluster};
-use crate::restore::{ArchiveAnswer, Moment, Point};
+use crate::recovery::restore::{ArchiveAnswer, Moment, Point};
 
 /// A historical state that has been located, by its source.
 pub(in crate::client) enum FoundState {

@@ -15,9 +15,9 @@ use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::local::{self, LocalDatabase, OnBrokenIndex, RESPONSE_TIMEOUT};
 use crate::client::session::Session;
-use crate::db::lineage::{self, Lineage};
-use crate::os::fs;
-use crate::restore::{MOMENT_HEADER, Moment, Point, local_time};
+use crate::common::os::fs;
+use crate::engine::db::lineage::{self, Lineage};
+use crate::recovery::restore::{MOMENT_HEADER, Moment, Point, local_time};
 
 /// An example of a timestamp in a node's messages. Only its length is used.
 const TIME_SAMPLE: &str = "2026-12-18 10:42:00.000+01:00";
@@ -101,7 +101,7 @@ impl NodeState {
         // Fall back to copying, because a reindexed database may be on another disk.
         fs::rename(&contents, &file)
             .or_else(|_| fs::copy(&contents, &file).map(drop))
-            .and_then(|()| crate::storage::durable::sync_file(&file))
+            .and_then(|()| crate::replication::storage::durable::sync_file(&file))
             .map_err(|error| Failure::unwritable(&file, &error))?;
         Ok((file, temp_dir))
     }

@@ -17,11 +17,13 @@ use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
 use crate::client::terminal::show_logged_warnings;
-use crate::db::lineage::Lineage;
-use crate::os;
-use crate::restore::{self, ArchiveError, BackupCandidates, FetchedBackup, Moment, PinName};
-use crate::storage::copies;
-use crate::util::stop::Stop;
+use crate::common::os;
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::Lineage;
+use crate::recovery::restore::{
+    self, ArchiveError, BackupCandidates, FetchedBackup, Moment, PinName,
+};
+use crate::replication::storage::copies;
 
 /// The options that name a moment.
 #[derive(Debug, clap::Args)]

@@ -17,10 +17,12 @@ use crate::client::failure::Failure;
 use crate::client::live_cluster;
 use crate::client::session::Session;
 use crate::client::terminal::{command_line, warn};
-use crate::restore::{ArchiveSet, ClusterOrigin, HistoryAnswer, TimelineOptions, local_time};
-use crate::util::advice::advice;
-use crate::util::sort;
-use crate::util::stop::Stop;
+use crate::common::util::advice::advice;
+use crate::common::util::sort;
+use crate::common::util::stop::Stop;
+use crate::recovery::restore::{
+    ArchiveSet, ClusterOrigin, HistoryAnswer, TimelineOptions, local_time,
+};
 
 /// Maximum number of timelines to list. A node without a persistent disk begins a new timeline at
 /// every start.

@@ -20,12 +20,14 @@ use crate::client::history::warn_of_shared_entry;
 use crate::client::session::Session;
 use crate::client::terminal::{command_line, warn};
 use crate::client::{live_cluster, private_dir};
-use crate::db::history::LoggedStatement;
-use crate::os;
-use crate::restore::{Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions};
-use crate::util::advice::{Advice, advice};
-use crate::util::stop::Stop;
-use crate::util::target_url;
+use crate::common::os;
+use crate::common::util::advice::{Advice, advice};
+use crate::common::util::stop::Stop;
+use crate::common::util::target_url;
+use crate::engine::db::history::LoggedStatement;
+use crate::recovery::restore::{
+    Archive, ArchiveError, ArchiveSet, Moment, TargetLocation, TimelineOptions,
+};
 
 /// How long to wait for an entry to reach the archive. This is six times the usual interval of the
 /// target setting `log`.

@@ -15,9 +15,9 @@ use crate::client::live_cluster;
 use crate::client::local::OnBrokenIndex;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, warn};
-use crate::os::fs;
-use crate::restore::{Archive, ArchiveError, Point, Step};
-use crate::storage::copies;
+use crate::common::os::fs;
+use crate::recovery::restore::{Archive, ArchiveError, Point, Step};
+use crate::replication::storage::copies;
 
 /// A historical state of the database that has been located in an archive.
 pub(in crate::client) struct StateInArchive {

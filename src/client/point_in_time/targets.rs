@@ -7,12 +7,12 @@
 use std::path::{Path, PathBuf};
 
 use super::cluster_targets;
-use crate::backup::TargetSpec;
 use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::session::Session;
-use crate::restore::{ArchiveError, Downloads, FetchError, TargetLocation};
-use crate::util::target_url::{TargetUrl, url_in};
+use crate::common::util::target_url::{TargetUrl, url_in};
+use crate::recovery::backup::TargetSpec;
+use crate::recovery::restore::{ArchiveError, Downloads, FetchError, TargetLocation};
 
 /// The environment variable that is the default for `--from`.
 pub(super) const ARCHIVE_VARIABLE: &str = "QUORLITE_ARCHIVE";

@@ -11,7 +11,7 @@ use super::{FinishedUpload, UploadOptions};
 use crate::client::failure::Failure;
 use crate::client::local::OnBrokenIndex;
 use crate::client::session::Session;
-use crate::db::upload::Kind;
+use crate::engine::db::upload::Kind;
 
 /// Help text below the options of `boot`.
 const BOOT_HELP: &str = "\

@@ -16,8 +16,8 @@ use crate::client::input::CheckedInput;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::session::Session;
-use crate::db::delta::{self, Checksums};
-use crate::db::upload::{GZIP, may_be_file};
+use crate::engine::db::delta::{self, Checksums};
+use crate::engine::db::upload::{GZIP, may_be_file};
 
 /// A second attempt succeeds after a single concurrent write. Continuous writes would make further
 /// attempts fail too.

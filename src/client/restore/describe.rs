@@ -15,8 +15,8 @@ use super::live::LiveSummary;
 use crate::client::input;
 use crate::client::inspect::VerifiedFile;
 use crate::client::sidecar::{self, Sidecar, format_time};
-use crate::db::inventory::Element;
-use crate::db::upload::Kind;
+use crate::engine::db::inventory::Element;
+use crate::engine::db::upload::Kind;
 
 const LABEL_WIDTH: usize = 16;
 

@@ -16,11 +16,11 @@ use crate::client::inspect::{self, VerifiedFile};
 use crate::client::local::LocalDatabase;
 use crate::client::session::Session;
 use crate::client::terminal::print_error;
-use crate::db::inventory::Element;
-use crate::db::lineage::Lineage;
-use crate::db::upload::Kind;
-use crate::util::advice::{absolute, advice};
-use crate::util::sql_cause::SqlCause;
+use crate::common::util::advice::{absolute, advice};
+use crate::common::util::sql_cause::SqlCause;
+use crate::engine::db::inventory::Element;
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::upload::Kind;
 
 /// For `--replace`: returns the database that verifying the dump has built, as the file to upload.
 pub(super) fn as_database(

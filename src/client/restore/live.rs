@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::client::connection::{Client, ClientCall, SideEffect};
 use crate::client::failure::Failure;
 use crate::client::results::{Results, Rows, StatementReply};
-use crate::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
+use crate::engine::db::inventory::{Element, SCHEMA_SQL, count_sql, remove_shadows};
 
 /// A summary of the live database.
 #[derive(Clone, Debug, PartialEq)]

@@ -49,10 +49,10 @@ use super::point_in_time::{self, FoundState, PointInTimeOptions};
 use super::results::{ResponseBody, StatementReply};
 use super::session::Session;
 use super::stored_settings::SettingsPlan;
-use crate::db::lineage::Lineage;
-use crate::db::upload::Kind;
-use crate::restore::{FetchedBackup, PinName, Point};
-use crate::util::target_url::url_in;
+use crate::common::util::target_url::url_in;
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::upload::Kind;
+use crate::recovery::restore::{FetchedBackup, PinName, Point};
 
 pub(super) use boot::BootCommand;
 pub(super) use table::Confirmations;

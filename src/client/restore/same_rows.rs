@@ -13,8 +13,8 @@ use serde_json::json;
 use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy};
 use crate::client::live_cluster;
 use crate::client::session::Session;
-use crate::restore::Point;
-use crate::revert::{ReusedParents, SameRowsRequest, SameRowsResponse};
+use crate::recovery::restore::Point;
+use crate::recovery::revert::{ReusedParents, SameRowsRequest, SameRowsResponse};
 
 /// The node's findings on key reuse in the restored tables and their foreign key parents, since the
 /// state `since`.

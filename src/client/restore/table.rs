@@ -8,7 +8,7 @@
 //!
 //! If some rows cannot be restored safely, the command changes nothing. With `--conflicts`, it
 //! restores the conflict-free rows and writes the conflicting rows to a file. The planning is
-//! shared with `crate::revert`.
+//! shared with `crate::recovery::revert`.
 
 use std::io::Write as _;
 
@@ -25,13 +25,13 @@ use crate::client::session::{self, Session};
 use crate::client::sql::followed_tables;
 use crate::client::terminal::warn;
 use crate::client::{diff, inspect, revert};
-use crate::compare::{Change, Purpose};
-use crate::db::rehearse;
-use crate::restore::Point;
-use crate::revert::{
+use crate::common::util::advice::{Advice, advice};
+use crate::engine::compare::{Change, Purpose};
+use crate::engine::db::rehearse;
+use crate::recovery::restore::Point;
+use crate::recovery::revert::{
     ATTEMPTS_MAX, ConflictCounts, ConflictTracker, RevertError, RevertOptions, RevertPlan,
 };
-use crate::util::advice::{Advice, advice};
 
 /// The advice at the end of a refusal if `--conflicts` would restore nothing either.
 const BY_HAND: &str = "\nNothing can be restored while these conflicts remain. Correct the rows by \

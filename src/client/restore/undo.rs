@@ -15,8 +15,8 @@ use crate::client::connection::{CallBody, ClientCall, SideEffect, TimeoutPolicy}
 use crate::client::failure::{Failure, Status};
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
-use crate::db::history::later_writes::LaterWrites;
-use crate::util::advice::advice;
+use crate::common::util::advice::advice;
+use crate::engine::db::history::later_writes::LaterWrites;
 
 /// Help text below the options.
 const DETAILS: &str = "\

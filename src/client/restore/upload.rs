@@ -15,8 +15,8 @@ use crate::client::failure::{Failure, Status};
 use crate::client::input::CheckedInput;
 use crate::client::session::Session;
 use crate::client::terminal::{Terminal, print_error};
-use crate::util::error_code::{ErrorCode, NOTHING_LOADED, WARNING_HEADER};
-use crate::util::streams;
+use crate::common::util::error_code::{ErrorCode, NOTHING_LOADED, WARNING_HEADER};
+use crate::common::util::streams;
 
 /// Maximum time for a server to check a file and replicate it to a quorum. A terabyte takes some
 /// hours on a slow disk.

@@ -5,7 +5,7 @@
 
 use super::dialogue::command_for;
 use crate::client::connection::ConnectionSettings;
-use crate::revert::RevertReport;
+use crate::recovery::revert::RevertReport;
 
 pub(super) fn add_commands(report: &mut RevertReport, settings: &ConnectionSettings) {
     let Some(ambiguity) = &mut report.doubt else { return };

@@ -13,7 +13,7 @@ use crate::client::failure::Failure;
 use crate::client::point_in_time::ArchiveOptions;
 use crate::client::restore::Confirmations;
 use crate::client::session::{self, Session};
-use crate::revert::{RevertOptions, RevertTarget};
+use crate::recovery::revert::{RevertOptions, RevertTarget};
 
 /// Help text below the options.
 const DETAILS: &str = "\

@@ -12,10 +12,10 @@ use crate::client::failure::Failure;
 use crate::client::inspect;
 use crate::client::interrupt::TempPath;
 use crate::client::terminal::warn;
-use crate::os::fs::{self, File};
-use crate::revert::{ConflictCounts, RevertOptions};
-use crate::storage::{copies, durable};
-use crate::util::advice::{Advice, advice};
+use crate::common::os::fs::{self, File};
+use crate::common::util::advice::{Advice, advice};
+use crate::recovery::revert::{ConflictCounts, RevertOptions};
+use crate::replication::storage::{copies, durable};
 
 /// A new conflicts file, which has a temporary name until the database has been changed.
 pub(in crate::client) struct ConflictsFile {

@@ -15,12 +15,12 @@ use crate::client::failure::{Failure, Status};
 use crate::client::screen;
 use crate::client::session::{self, Session};
 use crate::client::terminal::warn;
-use crate::db::dump::literal::quote_name;
-use crate::revert::{
+use crate::common::util::advice::{Advice, advice};
+use crate::engine::db::dump::literal::quote_name;
+use crate::recovery::revert::{
     ConflictCounts, NewId, RefusalKind, Remedy, RevertFields, RevertOptions, RevertReport,
     RevertTarget, list_statements,
 };
-use crate::util::advice::{Advice, advice};
 
 const KEPT_WARNING: &str = "these later statements set values of the entry again, and those values stay. \
     --reset-columns sets them back too. To use it after the revert, first revert the revert's own \

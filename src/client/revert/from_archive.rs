@@ -22,17 +22,17 @@ use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
 use crate::client::terminal::warn;
-use crate::compare::DiffError;
-use crate::db::history::HistoryPage;
-use crate::db::rehearse;
-use crate::db::virtual_file::TempCopy;
-use crate::os;
-use crate::restore::{Archive, Moment};
-use crate::revert::{
+use crate::common::os;
+use crate::engine::compare::DiffError;
+use crate::engine::db::history::HistoryPage;
+use crate::engine::db::rehearse;
+use crate::engine::db::virtual_file::TempCopy;
+use crate::recovery::restore::{Archive, Moment};
+use crate::recovery::revert::{
     HostResult, PlannedRevert, RevertError, RevertFailure, RevertHost, RevertRefusal, RevertSource,
     RevertTarget,
 };
-use crate::storage::checked_file::CheckedFile;
+use crate::replication::storage::checked_file::CheckedFile;
 
 const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \
     the revert may undo them. quorlite history --from CONFIG lists them; repeat them afterwards";

@@ -1,7 +1,7 @@
 //! The client's `revert` command, which reverses the effect of a Raft log entry, of one request in
 //! an entry, or of a range of entries, and keeps all later writes.
 //!
-//! The steps of a revert (plan, rehearse on a copy, apply) are implemented in `crate::revert`. The
+//! The steps of a revert (plan, rehearse on a copy, apply) are implemented in `crate::recovery::revert`. The
 //! leader normally runs them. The client runs them itself if it has to read an archive (the copy of
 //! the log at a backup target). Both produce the same `RevertReport`, so the output is the same.
 //!

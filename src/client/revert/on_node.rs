@@ -22,9 +22,9 @@ use crate::client::restore::upload::LOAD_TIMEOUT;
 use crate::client::screen;
 use crate::client::session::Session;
 use crate::client::terminal::Spinner;
-use crate::os;
-use crate::os::Worker;
-use crate::revert::{RefusalKind, RevertReport, RevertStep};
+use crate::common::os;
+use crate::common::os::Worker;
+use crate::recovery::revert::{RefusalKind, RevertReport, RevertStep};
 
 /// How often the leader's progress is polled. A spinner also appears after this time.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);

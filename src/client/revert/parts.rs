@@ -11,7 +11,7 @@ use super::command::RevertCommand;
 use super::dialogue::{AfterPreview, RevertDialogue, command_for};
 use crate::client::failure::Failure;
 use crate::client::session::{self, Session};
-use crate::revert::RevertTarget;
+use crate::recovery::revert::RevertTarget;
 
 impl RevertCommand {
     /// Reverts all parts, newest first. `search` holds the report that found them.

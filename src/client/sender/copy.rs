@@ -8,8 +8,8 @@ use std::io::{self, Write as _};
 
 use super::statement::{InputStatement, SessionNeed};
 use crate::client::spool::Spool;
-use crate::db::class::{StatementClass, creates_temporary};
-use crate::db::dump::terminator;
+use crate::engine::db::class::{StatementClass, creates_temporary};
+use crate::engine::db::dump::terminator;
 
 pub(super) struct TransactionCopy {
     /// The SQL for `/db/load`, or the error that prevented storing it.

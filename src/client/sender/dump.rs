@@ -22,7 +22,7 @@ use crate::client::restore::upload::LOAD_TIMEOUT;
 use crate::client::results::{ResponseBody, StatementError, StatementReply, WriteCounts};
 use crate::client::session::Session;
 use crate::client::spool::{SpoolReader, spool_failure};
-use crate::db::class::{StatementClass, statement as tokens};
+use crate::engine::db::class::{StatementClass, statement as tokens};
 
 const NOT_A_DUMP: &str = "the schema can be written directly only in the transaction of a dump, \
                           which has no errors, queries or foreign keys: load the dump with \

@@ -43,7 +43,7 @@ use self::stream::{HranaOutcome, HranaStream};
 use super::failure::Failure;
 use super::session::Session;
 
-pub(super) use crate::db::nesting::TransactionNesting;
+pub(super) use crate::engine::db::nesting::TransactionNesting;
 pub(super) use batch::{CODES, SqlBatch};
 pub(super) use once::OnceOptions;
 pub(super) use pending::{PendingStatements, unfold};

@@ -18,10 +18,10 @@ use crate::client::results::{PartPosition, ResponseBody};
 use crate::client::session::Session;
 use crate::client::spool::Spool;
 use crate::client::values::read_duration;
-use crate::db::idempotency::is_key;
-use crate::util::advice::shell_word;
-use crate::util::hex;
-use crate::{duration, os};
+use crate::common::util::advice::shell_word;
+use crate::common::util::hex;
+use crate::common::{duration, os};
+use crate::engine::db::idempotency::is_key;
 
 /// The first and the longest pause between two attempts. An election takes about a second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));

@@ -12,7 +12,7 @@ use super::stored::StoredRows;
 use super::stream::SHARED_BYTES_MAX;
 use crate::client::failure::Failure;
 use crate::client::spool::{Spool, spool_failure};
-use crate::db::class::StatementClass;
+use crate::engine::db::class::StatementClass;
 
 /// The memory that statements may use before INSERTs move to disk. Requests outside a transaction
 /// stay below it.

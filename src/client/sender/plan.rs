@@ -7,7 +7,7 @@
 use super::rules::{ErrorRule, PragmaRule, SendOptions};
 use super::statement::InputStatement;
 use super::stream::HranaStream;
-use crate::db::class::StatementClass;
+use crate::engine::db::class::StatementClass;
 
 /// How the next request is sent, or why it cannot be.
 pub(super) enum SendMethod {

@@ -19,11 +19,11 @@ use crate::client::results::StatementReply;
 use crate::client::session::Session;
 use crate::client::spool::Spool;
 use crate::client::terminal;
-use crate::db::class::StatementClass;
-use crate::util::advice::advice;
-use crate::util::error_code::{
+use crate::common::util::advice::advice;
+use crate::common::util::error_code::{
     FOREIGN_KEYS_HEADER, KEYS_TURNED_OFF, KEYS_TURNED_ON, WARNING_HEADER,
 };
+use crate::engine::db::class::StatementClass;
 
 const UNAUTHORISED: u16 = 401;
 

@@ -8,10 +8,10 @@ use std::borrow::Cow;
 use std::io;
 
 use super::stored::StoredRows;
-use crate::db::class::{self, StatementClass, statement as tokens};
-use crate::db::lexer::{Token, non_blank};
-use crate::db::pragmas::{self, Pragma};
-use crate::db::scan::contains;
+use crate::engine::db::class::{self, StatementClass, statement as tokens};
+use crate::engine::db::lexer::{Token, non_blank};
+use crate::engine::db::pragmas::{self, Pragma};
+use crate::engine::db::scan::contains;
 
 /// The SQL functions whose value depends on earlier statements.
 const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
@@ -140,7 +140,8 @@ impl InputStatement {
 
     /// Whether this is a pragma that makes rqlite's routes refuse the whole request.
     pub(in crate::client) fn is_forbidden(&self) -> bool {
-        self.class == StatementClass::Pragma && crate::db::scan::disallowed_pragma(&self.sql)
+        self.class == StatementClass::Pragma
+            && crate::engine::db::scan::disallowed_pragma(&self.sql)
     }
 }
 

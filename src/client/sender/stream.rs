@@ -25,9 +25,9 @@ use crate::client::connection::{
 use crate::client::failure::{Failure, Status};
 use crate::client::results::{PartPosition, ResponseBody, StatementError, WriteCounts};
 use crate::client::spool::{Spool, spool_failure};
-use crate::db::class::StatementClass;
-use crate::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STEP};
-use crate::util::sql_cause::SqlCause;
+use crate::common::util::error_code::{ErrorCode, FOREIGN_KEYS_HEADER, KILLED_STEP};
+use crate::common::util::sql_cause::SqlCause;
+use crate::engine::db::class::StatementClass;
 
 /// A shorter run of INSERTs gets one step each, which avoids a refused request on an older server.
 const SHARED_STATEMENTS_MIN: usize = 16;

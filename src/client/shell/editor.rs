@@ -19,9 +19,9 @@ use super::{Shell, script};
 use crate::client::connection;
 use crate::client::failure::Failure;
 use crate::client::{cancel, interpreter, interrupt};
-use crate::db::incomplete::is_incomplete;
-use crate::db::lexer::{Token, non_blank};
-use crate::db::splitter::Splitter;
+use crate::engine::db::incomplete::is_incomplete;
+use crate::engine::db::lexer::{Token, non_blank};
+use crate::engine::db::splitter::Splitter;
 
 /// The continuation prompt, right-aligned.
 const CONTINUED: &str = "...> ";

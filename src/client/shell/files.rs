@@ -17,8 +17,8 @@ use crate::client::restore::upload::{transfer, warn_of_empty};
 use crate::client::results::{self, ResponseBody};
 use crate::client::session::Session;
 use crate::client::terminal::print_error;
-use crate::db::upload;
-use crate::os::fs::File;
+use crate::common::os::fs::File;
+use crate::engine::db::upload;
 
 pub(super) fn backup(shell: &mut Shell<'_>, argument: &str) -> ShellResult {
     let path = file(argument, "please specify an output file for the backup")?;

@@ -14,7 +14,7 @@ use crate::client::connection::{
 };
 use crate::client::failure::{Failure, Status};
 use crate::client::node::NodeStatus;
-use crate::os::fs::File;
+use crate::common::os::fs::File;
 
 /// The endpoints that `.sysdump` fetches from every node.
 const SYSDUMP_TARGETS: [&str; 4] = ["status?pretty", "nodes?pretty", "readyz", "debug/vars"];

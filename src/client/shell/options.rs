@@ -10,7 +10,7 @@ use crate::client::failure::Failure;
 use crate::client::output::{RowFormat, RowStyle};
 use crate::client::sql::LevelOption;
 use crate::client::values::name_of;
-use crate::os::fs::File;
+use crate::common::os::fs::File;
 
 /// The settings that `.show` prints.
 #[derive(Default)]

@@ -22,9 +22,9 @@ use crate::client::sender::InputStatement;
 use crate::client::sql::is_stdin_ready;
 use crate::client::sql_text::SqlText;
 use crate::client::statement_limit;
-use crate::db::incomplete::is_incomplete;
-use crate::db::lexer::{Token, non_blank};
-use crate::db::splitter::{Splitter, invalid};
+use crate::engine::db::incomplete::is_incomplete;
+use crate::engine::db::lexer::{Token, non_blank};
+use crate::engine::db::splitter::{Splitter, invalid};
 
 /// How long to wait for a continuation line: long enough for a piped file, and too short to notice.
 const GRACE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };

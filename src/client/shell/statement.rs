@@ -19,10 +19,10 @@ use crate::client::sender::{
 use crate::client::sql::LevelOption;
 use crate::client::terminal;
 use crate::client::values::name_of;
-use crate::db::class::StatementClass;
-use crate::db::lexer::{Kind, Tokens};
-use crate::db::splitter::Splitter;
-use crate::util::error_code::ErrorCode;
+use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::class::StatementClass;
+use crate::engine::db::lexer::{Kind, Tokens};
+use crate::engine::db::splitter::Splitter;
 
 /// The end of the error message for a transaction on a server that is too old for sessions.
 pub(super) const NO_SESSIONS: &str = "needs a session, and this server has none: upgrade all \

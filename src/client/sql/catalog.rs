@@ -11,7 +11,7 @@ use crate::client::failure::Failure;
 use crate::client::results::{ResponseBody, StatementReply};
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
-use crate::db::dump::{ShadowTables, literal};
+use crate::engine::db::dump::{ShadowTables, literal};
 
 /// Lists the schema without SQLite's internal objects.
 const SCHEMA: &str = "SELECT sql, lower(name), lower(tbl_name) FROM sqlite_schema \

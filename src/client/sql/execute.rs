@@ -22,8 +22,8 @@ use crate::client::sender::{
 use crate::client::session::Session;
 use crate::client::spool::{Spool, SpoolReader, spool_failure};
 use crate::client::values::read_duration;
-use crate::db::class::{StatementClass, statement as tokens};
-use crate::db::scan::contains;
+use crate::engine::db::class::{StatementClass, statement as tokens};
+use crate::engine::db::scan::contains;
 
 /// Help text below the options.
 const DETAILS: &str = "\

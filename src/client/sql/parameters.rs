@@ -13,8 +13,8 @@ use serde_json::value::RawValue;
 
 use crate::client::failure::Failure;
 use crate::client::values::{PARAMETERS, read_parameter};
-use crate::command::hex_literal;
-use crate::db::lexer::{Kind, Tokens};
+use crate::engine::db::lexer::{Kind, Tokens};
+use crate::replication::command::hex_literal;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct ParameterOptions {

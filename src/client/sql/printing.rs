@@ -9,7 +9,7 @@ use crate::client::results::{Results, Rows, StatementError, StatementReply, Writ
 use crate::client::sender::SqlReplies;
 use crate::client::session::Session;
 use crate::client::terminal::{self, print_error};
-use crate::util::sql_cause::SqlCause;
+use crate::common::util::sql_cause::SqlCause;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Output")]

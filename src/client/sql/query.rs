@@ -27,7 +27,7 @@ use crate::client::sender::{
     CODES, ErrorRule, InputStatement, SendOptions, SqlBatch, SqlReplies, SqlRoute, StatementSender,
 };
 use crate::client::session::Session;
-use crate::os;
+use crate::common::os;
 
 /// The stack size of the thread that queries a local file. It equals that of a main thread, because
 /// SQLite recurses.

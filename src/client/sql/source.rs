@@ -18,9 +18,9 @@ use crate::client::sender::{InputStatement, PragmaRule};
 use crate::client::sql_text::SqlText;
 use crate::client::statement_limit;
 use crate::client::terminal::{ProgressMeter, Terminal};
-use crate::db::splitter::{Statements, invalid};
-use crate::os::fs::{self, File};
-use crate::util::streams;
+use crate::common::os::fs::{self, File};
+use crate::common::util::streams;
+use crate::engine::db::splitter::{Statements, invalid};
 
 /// Size limit of the SQL of one request. `script` has no such limit.
 pub(super) const SQL_BYTES_MAX: u64 = 64 << 20;

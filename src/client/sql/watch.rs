@@ -21,7 +21,7 @@ use crate::client::results::{PartPosition, ResponseBody, Results, Rows};
 use crate::client::sender::{CODES, InputStatement, SqlBatch};
 use crate::client::session::Session;
 use crate::client::values::read_duration;
-use crate::duration;
+use crate::common::duration;
 
 /// How long the server may hold one request. Proxies commonly give up after a minute of silence.
 const WAIT_MAX: Duration = Duration::from_secs(30);

@@ -29,7 +29,7 @@
 use std::time::Duration;
 
 use super::membership::{Member, Membership, is_address};
-use crate::transport::NAME_BYTES_MAX;
+use crate::replication::transport::NAME_BYTES_MAX;
 
 /// A requested membership change. Each `id` is a node id without the incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,8 +25,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 
-use crate::raft::{Configuration, NodeId, Term};
-pub(in crate::node) use crate::transport::id_of;
+use crate::replication::raft::{Configuration, NodeId, Term};
+pub(in crate::node) use crate::replication::transport::id_of;
 
 /// Limit on an address's length, because every membership entry holds all addresses.
 const ADDRESS_BYTES_MAX: usize = 512;

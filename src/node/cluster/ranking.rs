@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::node::settings::TICKS_PER_ELECTION;
-use crate::raft::{Index, NodeId};
+use crate::replication::raft::{Index, NodeId};
 
 /// The priority of a node without `-raft-priority`, and of a release that does not have the flag.
 pub(crate) const PRIORITY_DEFAULT: u32 = 1;

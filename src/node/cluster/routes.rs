@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::membership::Member;
-use crate::raft::NodeId;
+use crate::replication::raft::NodeId;
 
 /// The known routes to peers, keyed by Raft id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

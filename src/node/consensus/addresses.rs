@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::cluster::routes::PeerRoutes;
-use crate::raft::NodeId;
+use crate::replication::raft::NodeId;
 
 /// The addresses to use in place of those in the membership.
 #[derive(Debug, Default)]

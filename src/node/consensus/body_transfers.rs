@@ -15,11 +15,11 @@ use crossbeam_channel::Sender;
 
 use super::Consensus;
 use super::peers::BodyTransfer;
+use crate::common::os;
 use crate::node::cluster::membership::id_of;
 use crate::node::requests::ProposeError;
 use crate::node::settings::TICKS_PER_ELECTION;
-use crate::os;
-use crate::raft::NodeId;
+use crate::replication::raft::NodeId;
 
 /// Minimum wait for the remaining responsive members once a majority holds a body.
 const STRAGGLERS_WAIT_MIN: Duration = Duration::from_secs(1);

@@ -9,11 +9,11 @@
 
 use std::time::{Duration, Instant};
 
+use crate::common::os;
+use crate::common::util::clock_record::ClockStep;
+use crate::common::util::clock_steps::STEP_MIN_MS;
 use crate::node::clocks::SKEW_MAX;
-use crate::os;
-use crate::raft::{EntryId, Term};
-use crate::util::clock_record::ClockStep;
-use crate::util::clock_steps::STEP_MIN_MS;
+use crate::replication::raft::{EntryId, Term};
 
 /// A clock reading that takes longer than this was interrupted. It is discarded because it would
 /// look like a step.

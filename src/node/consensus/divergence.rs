@@ -12,14 +12,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Consensus;
-use crate::db::lineage::Lineage;
-use crate::db::mark::Standing;
-use crate::db::verdict::CopyVerdict;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::mark::Standing;
+use crate::engine::db::verdict::CopyVerdict;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::shared::Divergence;
-use crate::raft::{Message, NodeId, Provenance};
-use crate::stats::{self, Stat};
+use crate::replication::raft::{Message, NodeId, Provenance};
 
 /// Interval between log lines about dropped messages, so that a bad peer cannot fill the disk.
 const LOG_DROPPED_EVERY: Duration = Duration::from_mins(1);

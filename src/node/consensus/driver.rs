@@ -17,15 +17,15 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
 
 use super::Consensus;
+use crate::common::os;
 use crate::node::directory::DataDirectory;
 use crate::node::messages::{ConsensusEvent, NodeChannels, WriterMessage};
 use crate::node::proposals::Proposal;
 use crate::node::settings::{
     Settings, TICKS_PER_ELECTION, TICKS_PER_IDLE_HEARTBEAT, TICKS_TO_MISS_HEARTBEAT,
 };
-use crate::os;
-use crate::raft::{NodeId, Payload};
-use crate::transport::{Outbound, Own};
+use crate::replication::raft::{NodeId, Payload};
+use crate::replication::transport::{Outbound, Own};
 
 /// Limit on events per turn. Larger batches for one write and sync would not pay off.
 const EVENTS_PER_TURN: usize = 1024;
@@ -282,7 +282,7 @@ mod simulated {
             });
         }
 
-        pub(in crate::node) fn last(&self) -> Option<crate::raft::Index> {
+        pub(in crate::node) fn last(&self) -> Option<crate::replication::raft::Index> {
             self.with_state(|consensus| consensus.core.last().index)
         }
 

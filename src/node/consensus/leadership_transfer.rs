@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 use super::Consensus;
 use super::draining::{DrainStep, HOLD_MAX, LeaderWork, RequestDrain};
 use super::reconfiguration::{ChangeReply, answer};
+use crate::common::os;
 use crate::node::cluster::membership::{Member, id_of};
 use crate::node::cluster::ranking::{RankReport, Ranking};
 use crate::node::requests::MemberError;
 use crate::node::settings::TICKS_PER_ELECTION;
 use crate::node::shared::RankQuery;
-use crate::os;
-use crate::raft::{Index, NodeId, Refusal};
+use crate::replication::raft::{Index, NodeId, Refusal};
 
 /// How long new requests are held back for running writes before a transfer by priority is
 /// postponed.

@@ -54,11 +54,11 @@ use super::messages::{AppendBatch, ConsensusEvent, NodeChannels, WriterMessage};
 use super::requests::{AnswerReceiver, ProposeError};
 use super::settings::{Settings, TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT};
 use super::shared::SharedState;
-use crate::db::lineage::TermRange;
-use crate::os;
-use crate::raft::{Core, Index, LogSummary, NO_ID, NodeId, Ready, Role, Start, Term};
-use crate::stats::{self, Stat};
-use crate::transport::{Outbound, Own};
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::lineage::TermRange;
+use crate::replication::raft::{Core, Index, LogSummary, NO_ID, NodeId, Ready, Role, Start, Term};
+use crate::replication::transport::{Outbound, Own};
 
 pub(super) use driver::{ConsensusDriver, EventSender};
 

@@ -12,8 +12,8 @@
 
 use std::collections::VecDeque;
 
-use crate::command::Work;
-use crate::raft::{EntryId, Index, Term};
+use crate::replication::command::Work;
+use crate::replication::raft::{EntryId, Index, Term};
 
 /// The entries of one term that change pages and are not known to be applied.
 #[derive(Default)]

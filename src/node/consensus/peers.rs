@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Consensus;
-use crate::memory;
+use crate::common::memory;
 use crate::node::clocks::is_due;
 use crate::node::cluster::membership::{Membership, id_of};
 use crate::node::messages::{IncomingMessage, LeaderSnapshot, WriterMessage};
@@ -24,12 +24,12 @@ use crate::node::settings::{TICKS_PER_ELECTION, TICKS_TO_MISS_HEARTBEAT};
 use crate::node::shared::ReplicationState;
 use crate::node::snapshot_transfers::ReceiverState;
 use crate::node::status::PeerStatus;
-use crate::raft::{
+use crate::replication::raft::{
     Append, EntryId, EntryKind, HistoryTag, Index, Message, NodeId, Payload, Provenance, Term,
     leadership_in,
 };
-use crate::storage::Entry;
-use crate::transport::{APPEND_BYTES_MAX, ReplySlot};
+use crate::replication::storage::Entry;
+use crate::replication::transport::{APPEND_BYTES_MAX, ReplySlot};
 
 /// Bytes of the newest entries that are sent from memory. Older ones are read from the log.
 const RECENT_BYTES_MAX: usize = 4 << 20;

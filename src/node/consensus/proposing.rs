@@ -14,7 +14,6 @@ use std::time::Duration;
 use oneshot::TryRecvError;
 
 use super::Consensus;
-use crate::command::{Command, Stamp, Work, clock_step, restamp};
 use crate::node::cluster::membership::Member;
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::{
@@ -23,8 +22,9 @@ use crate::node::proposals::{
 use crate::node::requests::{
     Allowance, AnswerReceiver, MemberError, ProposeError, TRANSFERRING_LEADERSHIP,
 };
-use crate::raft::{EntryId, EntryKind, Index, NO_ID, Refusal, noop_body};
-use crate::storage::Entry;
+use crate::replication::command::{Command, Stamp, Work, clock_step, restamp};
+use crate::replication::raft::{EntryId, EntryKind, Index, NO_ID, Refusal, noop_body};
+use crate::replication::storage::Entry;
 
 /// An entry that the core has accepted but not yet listed in a `Ready`.
 pub(super) struct AcceptedEntry {
@@ -258,7 +258,7 @@ mod tests {
     use crossbeam_channel::{Receiver, unbounded};
 
     use super::*;
-    use crate::db::readers::Readers;
+    use crate::engine::db::readers::Readers;
     use crate::node::bodies::BodyRefs;
     use crate::node::clocks::{self, SkewReading};
     use crate::node::cluster::membership::Membership;
@@ -269,9 +269,9 @@ mod tests {
     use crate::node::legacy;
     use crate::node::messages::{ConsensusEvent, IncomingMessage, WriterMessage};
     use crate::node::peer_requests::{PeerInbox, SnapshotProvider};
-    use crate::raft::{Content, Core, HardState, Head, Message, Payload, Start};
-    use crate::storage::{Log, Options};
-    use crate::transport::{Links, Own};
+    use crate::replication::raft::{Content, Core, HardState, Head, Message, Payload, Start};
+    use crate::replication::storage::{Log, Options};
+    use crate::replication::transport::{Links, Own};
 
     /// Creates the leader of a single-node cluster. Its log is fully saved and ends with its no-op,
     /// entry 2.
@@ -331,7 +331,7 @@ mod tests {
             transport,
             links: Box::new(links),
             peers: PeerTracker::default(),
-            changed_before_start: crate::db::lineage::TermRange::default(),
+            changed_before_start: crate::engine::db::lineage::TermRange::default(),
             changes: ChangeQueue::default(),
             state: WorkingState::default(),
         };
@@ -402,7 +402,7 @@ mod tests {
         // The other leader has a different no-op at index 2, and so do the leaders of its later
         // terms.
         for term in [2, 3, 4] {
-            let tag = crate::raft::HistoryTag::parse("c=2:bb:2 l=bb");
+            let tag = crate::replication::raft::HistoryTag::parse("c=2:bb:2 l=bb");
             let message = Message { term, payload: Payload::Heartbeat { commit: 9, round: 1 } };
             let from = "z/i".into();
             let arrival = IncomingMessage { from, message, tag, entries: Vec::new(), reply: None };
@@ -468,7 +468,7 @@ mod tests {
         let (from, message, reply) = (
             "z/i".into(),
             Message { term, payload },
-            Some(crate::transport::ReplySlot::from_sender(reply)),
+            Some(crate::replication::transport::ReplySlot::from_sender(reply)),
         );
         consensus.step(ConsensusEvent::Message(IncomingMessage {
             from,

@@ -14,6 +14,10 @@ use std::time::Instant;
 
 use super::Consensus;
 use super::addresses::AddressOverrides;
+use crate::common::os;
+use crate::common::os::fs;
+use crate::common::settings::Setting;
+use crate::common::stats::{self, Stat};
 use crate::node::cluster::changes::{self, ChangeRequest, NextChange, ReapAfter};
 use crate::node::cluster::describe;
 use crate::node::cluster::membership::{Member, Membership};
@@ -23,11 +27,7 @@ use crate::node::joining::leave;
 use crate::node::proposals::NewEntry;
 use crate::node::requests::MemberError;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
-use crate::os;
-use crate::os::fs;
-use crate::raft::{EntryId, EntryKind, Index, NodeId, Refusal, Term};
-use crate::settings::Setting;
-use crate::stats::{self, Stat};
+use crate::replication::raft::{EntryId, EntryKind, Index, NodeId, Refusal, Term};
 
 /// Limit on queued requests, far above the size of a cluster.
 const WAITING_MAX: usize = 64;

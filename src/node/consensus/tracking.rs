@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use crate::node::cluster::describe;
 use crate::node::cluster::membership::Membership;
-use crate::raft::{EntryId, Index};
+use crate::replication::raft::{EntryId, Index};
 
 /// Memberships by ascending log index. Never empty, but the first may have no members.
 #[derive(Clone, Debug)]

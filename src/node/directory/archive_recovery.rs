@@ -20,17 +20,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::command::Command;
-use crate::db::lineage::{Lineage, TermRange};
-use crate::db::mark::Standing;
-use crate::memory;
-use crate::os::fs::File;
-use crate::raft::{EntryId, HardState, Index};
-use crate::settings::ClusterState;
-use crate::storage::bodies::Bodies;
-use crate::storage::{Entry, Log, durable};
-use crate::util::advice::Advice;
-use crate::util::sort;
+use crate::common::memory;
+use crate::common::os::fs::File;
+use crate::common::settings::ClusterState;
+use crate::common::util::advice::Advice;
+use crate::common::util::sort;
+use crate::engine::db::lineage::{Lineage, TermRange};
+use crate::engine::db::mark::Standing;
+use crate::replication::command::Command;
+use crate::replication::raft::{EntryId, HardState, Index};
+use crate::replication::storage::bodies::Bodies;
+use crate::replication::storage::{Entry, Log, durable};
 
 /// How long a start waits for the targets if its log shows no damage. After a power cut, the
 /// network is often not back yet.

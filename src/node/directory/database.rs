@@ -11,18 +11,18 @@ use std::path::PathBuf;
 use super::archive_recovery::{ArchiveRecovery, ArchiveSource};
 use super::opening::{has_peers, timeline_name};
 use super::{StartError, TempDirGuard, start_error};
-use crate::db::checkpoint::Marked;
-use crate::db::mark::{Mark, Standing};
-use crate::db::partial::QUARANTINE_DIR;
-use crate::db::recovery::{self, RecoveryError};
-use crate::db::replace;
-use crate::db::state_machine::{OpenError, Options, StateMachine};
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::checkpoint::Marked;
+use crate::engine::db::mark::{Mark, Standing};
+use crate::engine::db::partial::QUARANTINE_DIR;
+use crate::engine::db::recovery::{self, RecoveryError};
+use crate::engine::db::replace;
+use crate::engine::db::state_machine::{OpenError, Options, StateMachine};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::page_source;
 use crate::node::settings::Settings;
-use crate::os;
-use crate::stats::{self, Stat};
 
 /// The temporary directory in which the database is built from an archive.
 const BUILD_DIR: &str = "raft/database";

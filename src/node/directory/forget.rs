@@ -12,17 +12,17 @@ use super::database::DatabasePlan;
 use super::plan::StartPlan;
 use super::writes::may_write;
 use super::{SCAN_BYTES, StartError, start_error};
-use crate::db::mark::Mark;
-use crate::db::undo_log;
-use crate::memory;
+use crate::common::memory;
+use crate::common::os::fs;
+use crate::engine::db::mark::Mark;
+use crate::engine::db::undo_log;
 use crate::node::cluster::identity_file;
 use crate::node::identity::facts::LocalData;
 use crate::node::identity::files::{CLAIMED, SUPERSEDED, remove_order};
 use crate::node::settings::Settings;
-use crate::os::fs;
-use crate::raft::EntryKind;
-use crate::storage::durable;
-use crate::storage::lock::DirectoryLock;
+use crate::replication::raft::EntryKind;
+use crate::replication::storage::durable;
+use crate::replication::storage::lock::DirectoryLock;
 
 /// Name prefix of the directory that receives the old data.
 const ASIDE_PREFIX: &str = "forgotten-";

@@ -38,17 +38,19 @@ use super::cluster::membership::{Member, Membership};
 use super::cluster::peers_file;
 use super::identity::files::SUPERSEDED;
 use super::settings::{Capture, HostSettings, Settings};
-use crate::command::{Command, Pages, Work};
-use crate::db::state_machine::StateMachine;
-use crate::db::undo_log;
-use crate::os;
-use crate::os::fs;
-use crate::raft::{Configuration, EntryId, EntryKind, HardState, History, Index, NO_ID, Term};
-use crate::stats::{self, Stat};
-use crate::storage::lock::DirectoryLock;
-use crate::storage::outbox::{Opening, Outbox};
-use crate::storage::reserve::Reserve;
-use crate::storage::{Entry, Log, durable};
+use crate::common::os;
+use crate::common::os::fs;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::state_machine::StateMachine;
+use crate::engine::db::undo_log;
+use crate::replication::command::{Command, Pages, Work};
+use crate::replication::raft::{
+    Configuration, EntryId, EntryKind, HardState, History, Index, NO_ID, Term,
+};
+use crate::replication::storage::lock::DirectoryLock;
+use crate::replication::storage::outbox::{Opening, Outbox};
+use crate::replication::storage::reserve::Reserve;
+use crate::replication::storage::{Entry, Log, durable};
 
 /// Bytes read at a time when scanning the log at startup.
 const SCAN_BYTES: usize = 4 << 20;

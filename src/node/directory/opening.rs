@@ -19,16 +19,16 @@ use std::path::{Path, PathBuf};
 
 use super::archive_recovery::{ArchiveComparison, ArchiveRecovery, ArchiveSource, LogTail};
 use super::{StartError, TempDirGuard, start_error};
-use crate::db::mark::Standing;
-use crate::db::stopped;
+use crate::common::util::advice::advice;
+use crate::engine::db::mark::Standing;
+use crate::engine::db::stopped;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::settings::Settings;
-use crate::raft::HardState;
-use crate::storage::salvage::{self, DAMAGED, REBUILDING, Salvage};
-use crate::storage::watermark::Watermark;
-use crate::storage::{Entry, Log, OpenError, Options, Recovered};
-use crate::util::advice::advice;
+use crate::replication::raft::HardState;
+use crate::replication::storage::salvage::{self, DAMAGED, REBUILDING, Salvage};
+use crate::replication::storage::watermark::Watermark;
+use crate::replication::storage::{Entry, Log, OpenError, Options, Recovered};
 
 /// The pending changes to the files of a log that has been read.
 pub(super) struct LogRepair {

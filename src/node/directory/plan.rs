@@ -18,23 +18,23 @@ use super::database::DatabasePlan;
 use super::opening::{self, LogOpener, LogRepair};
 use super::scan::{self, LogContent};
 use super::{StartError, is_full, skipped, start_error};
-use crate::db::checkpoint::Marked;
-use crate::db::mark::{self, Standing};
-use crate::db::recovery::{self, RecoveryError};
-use crate::db::wal_state::{UnmarkedFrames, WalState};
+use crate::common::os;
+use crate::common::os::fs;
+use crate::engine::db::checkpoint::Marked;
+use crate::engine::db::mark::{self, Standing};
+use crate::engine::db::recovery::{self, RecoveryError};
+use crate::engine::db::wal_state::{UnmarkedFrames, WalState};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::Membership;
 use crate::node::cluster::peers_file;
 use crate::node::settings::Settings;
-use crate::os;
-use crate::os::fs;
-use crate::raft::{EntryId, Index, LogSummary, Term};
-use crate::storage::bodies::Bodies;
-use crate::storage::lock::DirectoryLock;
-use crate::storage::reserve::Reserve;
-use crate::storage::watermark::{StoredWatermark, Watermark};
-use crate::storage::{Log, Options, durable};
-use crate::transport::NAME_BYTES_MAX;
+use crate::replication::raft::{EntryId, Index, LogSummary, Term};
+use crate::replication::storage::bodies::Bodies;
+use crate::replication::storage::lock::DirectoryLock;
+use crate::replication::storage::reserve::Reserve;
+use crate::replication::storage::watermark::{StoredWatermark, Watermark};
+use crate::replication::storage::{Log, Options, durable};
+use crate::replication::transport::NAME_BYTES_MAX;
 
 /// A data directory as it will be after [`super::DataDirectory::carry_out`]. Most fields are
 /// documented on `DataDirectory`.

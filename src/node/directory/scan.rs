@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::{SCAN_BYTES, StartError, start_error};
-use crate::command::Command;
-use crate::db::mark::Standing;
-use crate::memory;
+use crate::common::memory;
+use crate::engine::db::mark::Standing;
 use crate::node::cluster::membership::Membership;
-use crate::raft::{EntryId, EntryKind, History, Index, LeadershipId, NO_ID, Term, leadership_in};
-use crate::storage::bodies::Bodies;
-use crate::storage::{Entry, Log};
+use crate::replication::command::Command;
+use crate::replication::raft::{
+    EntryId, EntryKind, History, Index, LeadershipId, NO_ID, Term, leadership_in,
+};
+use crate::replication::storage::bodies::Bodies;
+use crate::replication::storage::{Entry, Log};
 
 /// The result of scanning the whole log.
 #[derive(Default)]

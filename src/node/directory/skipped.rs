@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::command::Work;
-use crate::raft::Index;
-use crate::storage::durable;
+use crate::replication::command::Work;
+use crate::replication::raft::Index;
+use crate::replication::storage::durable;
 
 /// The file's name in the log directory.
 pub(in crate::node) const NAME: &str = "skip.json";

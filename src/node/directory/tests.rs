@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::DataDirectory;
-use crate::db::mark::Mark;
-use crate::db::snapshot::Limits;
+use crate::engine::db::mark::Mark;
+use crate::engine::db::snapshot::Limits;
 use crate::node::settings::{ClusterSettings, DiskLimits, Settings};
-use crate::raft::{EntryId, EntryKind, HardState};
-use crate::storage::Entry;
+use crate::replication::raft::{EntryId, EntryKind, HardState};
+use crate::replication::storage::Entry;
 
 pub(crate) fn settings(directory: &Path) -> Settings {
     let never = Duration::MAX;

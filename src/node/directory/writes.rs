@@ -1,6 +1,6 @@
 //! Distinguishes the log entries that may change the database from those that cannot.
 
-use crate::command::{Command, Pages, Work};
+use crate::replication::command::{Command, Pages, Work};
 
 /// Whether the command with this encoded `body` may change the database. True if it cannot be
 /// decoded.

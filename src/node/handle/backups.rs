@@ -18,20 +18,20 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 
 use super::{Handle, HandleInner};
-use crate::db::dump::{self, Selection};
-use crate::db::fault::{Fault, FaultKind};
-use crate::db::mark::Standing;
-use crate::db::pages::{Journal, Pages};
-use crate::db::readers::Readers;
-use crate::db::snapshot::{self, Pins, Unpinned};
-use crate::db::{compress, connection, running, vacuum};
-use crate::memory::{self, Reservation};
+use crate::common::memory::{self, Reservation};
+use crate::common::os;
+use crate::common::util::streams::ReaderWithPermit;
+use crate::engine::db::dump::{self, Selection};
+use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::db::mark::Standing;
+use crate::engine::db::pages::{Journal, Pages};
+use crate::engine::db::readers::Readers;
+use crate::engine::db::snapshot::{self, Pins, Unpinned};
+use crate::engine::db::{compress, connection, running, vacuum};
 use crate::node::messages::{WriterMessage, ask};
 use crate::node::requests::{Backup, BackupError, BackupHead, Content, Format};
 use crate::node::status::BackupsStatus;
-use crate::os;
-use crate::raft::EntryId;
-use crate::util::streams::ReaderWithPermit;
+use crate::replication::raft::EntryId;
 
 /// Disk space kept free for the log while a vacuumed copy is made.
 pub(in crate::node) const FREE_BYTES_MIN: u64 = 32 << 20;

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, writes};
+use crate::common::os;
+use crate::common::settings::{
+    ClusterState, STATE_BYTES_MAX, SettingValues, SharedClusterState, StateChange,
+};
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::{WriteOptions, WriterRequest};
 use crate::node::requests::{ProposeError, TRANSFERRING_LEADERSHIP};
-use crate::os;
-use crate::settings::{
-    ClusterState, STATE_BYTES_MAX, SettingValues, SharedClusterState, StateChange,
-};
 
 /// How long a caller waits for a majority's confirmation, or for a writer that a fault has stalled.
 const WAIT_MAX: Duration = Duration::from_secs(10);

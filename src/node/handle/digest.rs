@@ -12,13 +12,13 @@ use sha2::{Digest as _, Sha256};
 
 use super::backups::{self, PinError};
 use super::{Handle, HandleInner};
-use crate::db::dump::{self, Selection};
-use crate::db::snapshot::Snapshot;
+use crate::common::util::hex;
+use crate::engine::db::dump::{self, Selection};
+use crate::engine::db::snapshot::Snapshot;
 use crate::node::messages::{PinAt, WriterMessage};
 use crate::node::requests::{BackupError, DigestError};
 use crate::node::shared::NotApplied;
-use crate::raft::{EntryId, Index};
-use crate::util::hex;
+use crate::replication::raft::{EntryId, Index};
 
 const CHUNK_BYTES: usize = 64 << 10;
 

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, access, statvfs};
 
 use super::Handle;
-use crate::db::mark::Mark;
-use crate::db::wal;
-use crate::findings::{Finding, FindingKind};
-use crate::os::fs::{self, File};
-use crate::util::advice::{absolute, advice};
+use crate::common::findings::{Finding, FindingKind};
+use crate::common::os::fs::{self, File};
+use crate::common::util::advice::{absolute, advice};
+use crate::engine::db::mark::Mark;
+use crate::engine::db::wal;
 
 /// A checkpoint, a backup and a load each create a few files, so this threshold leaves the operator
 /// time to act.

@@ -12,16 +12,16 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::{Handle, backups};
-use crate::command::Command;
-use crate::db::history::later_writes::LaterWrites;
-use crate::db::history::{self, HistoryPage, Listing};
-use crate::db::lineage::Lineage;
-use crate::db::undo_log::UndoError;
+use crate::common::os::fs::{File, UnwatchedFile};
+use crate::engine::db::history::later_writes::LaterWrites;
+use crate::engine::db::history::{self, HistoryPage, Listing};
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::undo_log::UndoError;
 use crate::node::requests::Content;
-use crate::os::fs::{File, UnwatchedFile};
-use crate::raft::{EntryKind, Index};
-use crate::storage::outbox::Outbox;
-use crate::storage::{Entry, ReadError};
+use crate::replication::command::Command;
+use crate::replication::raft::{EntryKind, Index};
+use crate::replication::storage::outbox::Outbox;
+use crate::replication::storage::{Entry, ReadError};
 
 /// A page of the history ends after this many entries or statements, which bounds its memory.
 const HISTORY_PAGE: usize = 100;

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::{Handle, HandleInner};
+use crate::common::os::{Activity, fs};
 use crate::node::messages::{ConsensusEvent, WriterMessage};
 use crate::node::shared::SharedState;
-use crate::os::{Activity, fs};
 
 /// The thread that failed a liveness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ mod tests {
     use crossbeam_channel::unbounded;
 
     use super::*;
-    use crate::os;
+    use crate::common::os;
 
     #[test]
     fn a_blocked_writer_is_reported_dead_at_the_second_check() {

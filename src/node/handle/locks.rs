@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Handle;
-use crate::command::{Batch, Statement, Value, Work};
-use crate::db::locks;
-use crate::db::running;
+use crate::common::os;
+use crate::engine::db::locks;
+use crate::engine::db::running;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Answer, ProposeError};
-use crate::os;
+use crate::replication::command::{Batch, Statement, Value, Work};
 
 /// What the database contains under the name of the lock table.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,11 +8,11 @@
 use std::io::{Cursor, Read};
 
 use super::{Handle, backups};
-use crate::command::{Changes, Command, Work};
-use crate::db::mirror::{MirrorPosition, encode};
-use crate::memory;
+use crate::common::memory;
+use crate::engine::db::mirror::{MirrorPosition, encode};
 use crate::node::requests::{Backup, BackupError, Format};
-use crate::raft::{EntryKind, Index};
+use crate::replication::command::{Changes, Command, Work};
+use crate::replication::raft::{EntryKind, Index};
 
 /// Limit on the bytes of log entries that are read for one response.
 const BYTES_PER_RESPONSE: usize = 1 << 20;

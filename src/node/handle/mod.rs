@@ -43,12 +43,12 @@ use super::sessions::table::Sessions;
 use super::shared::{ChangeNotifier, NotApplied, SharedState};
 use super::snapshot_transfers::IncomingCopy;
 use super::status::{Cluster, DiskStatus, PeerStatus, SharedScrub, Status};
-use crate::command::Statement;
-use crate::db::connection::Pragmas;
-use crate::db::outcome::{Rows, StatementResult};
-use crate::db::readers::{Gone, QueryOptions, ReadError, Readers};
-use crate::raft::Index;
-use crate::storage::Reader;
+use crate::engine::db::connection::Pragmas;
+use crate::engine::db::outcome::{Rows, StatementResult};
+use crate::engine::db::readers::{Gone, QueryOptions, ReadError, Readers};
+use crate::replication::command::Statement;
+use crate::replication::raft::Index;
+use crate::replication::storage::Reader;
 
 /// A cloneable handle to the running node.
 #[derive(Clone)]
@@ -74,7 +74,7 @@ pub(super) struct HandleInner {
     pub(super) monitor: IdentityMonitor,
     /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
-    pub(super) transport: Arc<crate::transport::Own>,
+    pub(super) transport: Arc<crate::replication::transport::Own>,
     pub(super) tick: Duration,
 }
 

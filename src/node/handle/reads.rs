@@ -21,22 +21,22 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::writes::RESTORING;
 use super::{Handle, HandleInner};
-use crate::command::{Batch, Statement, Work};
-use crate::db::outcome::Receiver;
-use crate::db::previous::Previous;
-use crate::db::readers::{self, Gone, QueryOptions};
-use crate::db::{redact, scan};
+use crate::common::os;
+use crate::common::os::fs;
+use crate::common::stats::{self, Stat};
+use crate::common::util::injected_bug::{InjectedBug, planted};
+use crate::engine::db::outcome::Receiver;
+use crate::engine::db::previous::Previous;
+use crate::engine::db::readers::{self, Gone, QueryOptions};
+use crate::engine::db::{redact, scan};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Allowance, Freshness, Level, ProposeError, Query, ReadError};
 use crate::node::settings::{TICKS_PER_ELECTION, TICKS_PER_HEARTBEAT, TICKS_TO_MISS_HEARTBEAT};
 use crate::node::shared::{NotApplied, SharedState};
 use crate::node::status::ReadFaults;
-use crate::os;
-use crate::os::fs;
-use crate::raft::{Index, Term};
-use crate::stats::{self, Stat};
-use crate::util::injected_bug::{InjectedBug, planted};
+use crate::replication::command::{Batch, Statement, Work};
+use crate::replication::raft::{Index, Term};
 
 thread_local! {
     /// The spin-wait with which this connection's thread waits for its read index.
@@ -385,7 +385,7 @@ impl Handle {
         let readers = &self.inner.readers;
         readers.replaced_at().map(os::since).or_else(|| {
             let path = readers.path();
-            let first = crate::db::recovery::next_name("");
+            let first = crate::engine::db::recovery::next_name("");
             if path.ends_with(first) {
                 return None;
             }

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use super::Handle;
 use super::writes::replicate_body;
-use crate::db::lineage::Lineage;
+use crate::engine::db::lineage::Lineage;
 use crate::node::loads::Replaces;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::{Accept, Allowance, LoadError};
-use crate::raft::EntryId;
+use crate::replication::raft::EntryId;
 
 /// The longest time for which a request waits for a rebuild. A small database is rebuilt in this
 /// time, and clients rarely wait much longer.
@@ -65,8 +65,11 @@ impl Handle {
         last: EntryId,
         mut file: impl Read,
     ) -> Result<(), LoadError> {
-        let staged =
-            self.inner.loads.stage(&mut file, Accept::File, crate::os::UndoTrimming::MayShorten)?;
+        let staged = self.inner.loads.stage(
+            &mut file,
+            Accept::File,
+            crate::common::os::UndoTrimming::MayShorten,
+        )?;
         let mut staged = staged.ok_or_else(|| LoadError::BadFile("it is empty".to_owned()))?;
         staged.follows = Some(last);
         replicate_body(self, &staged).map_err(LoadError::Propose)?;

@@ -7,9 +7,9 @@
 use std::time::Instant;
 
 use super::Handle;
+use crate::common::os::lock;
 use crate::node::messages::{ScrubTask, TaskReply};
 use crate::node::status::ScrubStatus;
-use crate::os::lock;
 
 /// Advice for the operator of a single node.
 const REMEDY_ALONE: &str = "nobody else has its data: quorlite repair --from BACKUP puts back the \

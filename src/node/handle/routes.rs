@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::Handle;
+use crate::common::os::lock;
+use crate::common::os::network::source_towards;
 use crate::node::cluster::routes::PeerRoutes;
 use crate::node::messages::ConsensusEvent;
-use crate::os::lock;
-use crate::os::network::source_towards;
-use crate::raft::NodeId;
+use crate::replication::raft::NodeId;
 
 /// The state of this node's contact with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,10 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, HandleInner, killing, writes};
-use crate::command::Statement;
-use crate::command::sender::recorded_baton;
-use crate::db::session::{SessionStep, SessionStepResult};
-use crate::db::session_reader::RowStream;
+use crate::common::stats;
+use crate::engine::db::session::{SessionStep, SessionStepResult};
+use crate::engine::db::session_reader::RowStream;
 use crate::node::messages::WriterMessage;
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::{Allowance, AnswerReceiver, Level, ProposeError, ReadError};
@@ -27,9 +26,10 @@ use crate::node::sessions::session::{
 use crate::node::sessions::table::SessionKey;
 use crate::node::sessions::write_lease::SessionLimits;
 use crate::node::shared::LeaseHolder;
-use crate::raft::{Index, Term};
-use crate::stats;
-use crate::storage::Entry;
+use crate::replication::command::Statement;
+use crate::replication::command::sender::recorded_baton;
+use crate::replication::raft::{Index, Term};
+use crate::replication::storage::Entry;
 
 /// Limit on the log bytes that are searched for a baton's commit, which bounds the search time. A
 /// client repeats a request within seconds, so its commit is near the start of the search.
@@ -295,7 +295,7 @@ fn run_on_writer(
     // After a memory shortage, retry with more memory. An open transaction cannot be retried,
     // because the failed attempt has rolled it back.
     let answer = if writes::is_memory_busy(&first) && !session_request.call.continues {
-        crate::memory::lend_to_writer(submit).unwrap_or(first)
+        crate::common::memory::lend_to_writer(submit).unwrap_or(first)
     } else {
         first
     };

@@ -8,9 +8,9 @@
 
 use std::sync::Mutex;
 
-use crate::db::counters::{CounterOrigin, CounterOrigins, CounterValues};
-use crate::os;
-use crate::raft::Term;
+use crate::common::os;
+use crate::engine::db::counters::{CounterOrigin, CounterOrigins, CounterValues};
+use crate::replication::raft::Term;
 
 /// The counters of the last acknowledged write, and the term in which they were stored.
 #[derive(Default)]

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use super::{Handle, HandleInner};
-use crate::command::{Statement, Value};
-use crate::db::{connection, wal};
+use crate::common::os;
+use crate::common::os::fs;
+use crate::engine::db::{connection, wal};
 use crate::node::clocks;
 use crate::node::shared::RaftView;
 use crate::node::status::{Cluster, DatabaseStatus, Status};
-use crate::os;
-use crate::os::fs;
+use crate::replication::command::{Statement, Value};
 
 /// Pragmas that describe the database rather than a connection.
 const DATABASE_PRAGMAS: &[&str] = &["compile_options", "freelist_count", "page_count", "page_size"];

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, HandleInner};
-use crate::db::undo_log::{UndoError, UndoLog, UndoPoint, UndoReader};
+use crate::common::os::{self, SpaceManager, UndoTrimming};
+use crate::engine::db::undo_log::{UndoError, UndoLog, UndoPoint, UndoReader};
 use crate::node::messages::WriterMessage;
-use crate::os::{self, SpaceManager, UndoTrimming};
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// How long other work waits for the writer thread to free disk space. The wait is limited because
 /// the writer may be running a long statement.

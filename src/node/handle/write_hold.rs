@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Handle;
-use crate::db::running::{self, WorkPhase};
+use crate::common::os;
+use crate::engine::db::running::{self, WorkPhase};
 use crate::node::messages::{WriteHoldRequest, WriterMessage};
 use crate::node::requests::ProposeError;
-use crate::os;
 
 const BUSY: &str = "nothing was written: an earlier write has not ended in time; try again";
 

@@ -20,14 +20,14 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 use super::killing;
 use super::locks::StoredLocks;
 use super::{Handle, HandleInner, InternalQueryError};
-use crate::command::{Batch, Command, Statement, Value, Work, parse_statements};
-use crate::db::fault::{Fault, FaultKind};
-use crate::db::keys::IS_EMPTY;
-use crate::db::lineage::Lineage;
-use crate::db::locks::is_lock_request;
-use crate::db::outcome::StatementResult;
-use crate::db::running;
-use crate::memory;
+use crate::common::memory;
+use crate::common::util::error_code::ErrorCode;
+use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::db::keys::IS_EMPTY;
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::locks::is_lock_request;
+use crate::engine::db::outcome::StatementResult;
+use crate::engine::db::running;
 use crate::node::loads::{BODY_STALL_MAX, Replaces, StagedBody, stalled};
 use crate::node::messages::{ConsensusEvent, WriterMessage, ask};
 use crate::node::proposals::{Proposal, WriteOptions, WriterRequest, internal_statement};
@@ -36,7 +36,7 @@ use crate::node::requests::{
 };
 use crate::node::shared::SharedState;
 use crate::node::undo_policy;
-use crate::util::error_code::ErrorCode;
+use crate::replication::command::{Batch, Command, Statement, Value, Work, parse_statements};
 
 /// How often a waiting caller checks whether its proposal has stalled or is killed.
 const STALL_CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -487,13 +487,13 @@ mod tests {
     use std::time::Duration;
 
     use super::Restored;
-    use crate::command::{Batch, Statement};
-    use crate::db::snapshot::Limits;
+    use crate::engine::db::snapshot::Limits;
     use crate::node::directory::tests::settings;
     use crate::node::handle::Handle;
     use crate::node::requests::{Format, ProposeError};
     use crate::node::settings::Settings;
     use crate::node::start::Node;
+    use crate::replication::command::{Batch, Statement};
 
     const WAIT_MAX: Duration = Duration::from_secs(60);
 

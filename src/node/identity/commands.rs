@@ -21,14 +21,14 @@ use serde_json::json;
 use super::files::{self, RecoveryOrder};
 use super::monitor::{IdentityMonitor, ProcessHooks};
 use super::rules::{self, RecoveryRefusal};
+use crate::common::os::{self, lock};
+use crate::common::settings::calls::{RecordsAnswer, SettingsQuery};
 use crate::node::cluster::membership::Fork;
 use crate::node::handle::Handle;
 use crate::node::joining::info::{InfoQuestion, NodeInfo};
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::TICKS_PER_ELECTION;
-use crate::os::{self, lock};
-use crate::settings::calls::{RecordsAnswer, SettingsQuery};
-use crate::storage::durable;
+use crate::replication::storage::durable;
 
 /// A recovery command from an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

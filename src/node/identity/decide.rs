@@ -29,12 +29,12 @@
 
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files::Successor;
+use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::Member;
 use crate::node::joining::clones;
 use crate::node::joining::error::CloneConflict;
 use crate::node::joining::info::NodeInfo;
 use crate::node::settings::ClusterSettings;
-use crate::util::injected_bug::{InjectedBug, planted};
 
 /// What a node must do about its cluster identity.
 #[derive(Debug)]

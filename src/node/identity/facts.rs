@@ -11,11 +11,11 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::files::Successor;
+use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::joining::info::{InfoQuestion, LastEntry, NodeInfo};
-use crate::raft::LogSummary;
-use crate::util::injected_bug::{InjectedBug, planted};
+use crate::replication::raft::LogSummary;
 
 /// The answers of other nodes, each with the address that was called.
 pub(in crate::node) type PeerAnswers = Vec<(String, NodeInfo)>;

@@ -15,10 +15,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::os::fs;
-use crate::raft::Term;
-use crate::storage::durable;
-use crate::util::advice::advice;
+use crate::common::os::fs;
+use crate::common::util::advice::advice;
+use crate::replication::raft::Term;
+use crate::replication::storage::durable;
 
 pub(in crate::node) const CLAIMED: &str = "claimed";
 /// Name prefix of the file that saves the data of a node which a takeover has left out.

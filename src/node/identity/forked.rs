@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use super::facts::{NodeFacts, PeerAnswers};
+use crate::common::util::advice::advice;
 use crate::node::joining::info::NodeInfo;
-use crate::util::advice::advice;
 
 impl NodeFacts {
     /// Returns a leader on the other side of a fork, if one has answered. No Raft message reveals

@@ -17,8 +17,10 @@ use super::decide::{IdentityAction, decide};
 use super::facts::{LocalData, NodeFacts, NodePhase, PeerAnswers};
 use super::files;
 use super::incoming::{self, PeerNotice};
-use crate::db::readers::Readers;
-use crate::findings::{Finding, FindingKind};
+use crate::common::findings::{Finding, FindingKind};
+use crate::common::os::fs;
+use crate::common::os::{self, lock};
+use crate::engine::db::readers::Readers;
 use crate::node::clocks::is_due;
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::is_address;
@@ -31,10 +33,8 @@ use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::{Settings, TICKS_PER_ELECTION};
 use crate::node::shared::SharedState;
-use crate::os::fs;
-use crate::os::{self, lock};
-use crate::transport::Own;
-use crate::transport::id_of;
+use crate::replication::transport::Own;
+use crate::replication::transport::id_of;
 
 /// Interval between calls to nodes that are not members, and that may be gone permanently.
 const ASK_OTHERS_EVERY: Duration = Duration::from_secs(2);

@@ -9,7 +9,7 @@ use super::facts::{NodeFacts, PeerAnswers};
 use super::files::Successor;
 use crate::node::cluster::membership::{Member, Takeover};
 use crate::node::joining::info::NodeInfo;
-use crate::raft::NodeId;
+use crate::replication::raft::NodeId;
 
 impl Takeover {
     /// Returns the Raft id of the node that took over. Older releases do not record that node's

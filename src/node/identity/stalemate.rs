@@ -8,10 +8,10 @@
 use std::cmp::Reverse;
 
 use super::facts::{NodeFacts, PeerAnswers};
+use crate::common::util::advice::advice;
 use crate::node::cluster::membership::Member;
 use crate::node::joining::info::NodeInfo;
-use crate::raft::{Elector, LogSummary};
-use crate::util::advice::advice;
+use crate::replication::raft::{Elector, LogSummary};
 
 impl NodeFacts {
     /// Returns the voters that respond and take part in elections, sorted by id. This node is

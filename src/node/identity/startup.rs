@@ -16,7 +16,10 @@ use super::facts::{NodeFacts, NodePhase, PeerAnswers};
 use super::files::{self, RecoveryOrder};
 use super::monitor::RecoveryOutcome;
 use super::rules;
-use crate::db::{alone, owner};
+use crate::common::os;
+use crate::common::os::fs;
+use crate::common::util::advice::advice;
+use crate::engine::db::{alone, owner};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Fork, Member, Membership, Takeover};
 use crate::node::cluster::peers_file;
@@ -26,11 +29,8 @@ use crate::node::directory::{DataDirectory, StartError, forget, start_error};
 use crate::node::joining::calls::PeerCaller;
 use crate::node::rescue;
 use crate::node::settings::Settings;
-use crate::os;
-use crate::os::fs;
-use crate::raft::EntryId;
-use crate::storage::lock::DirectoryLock;
-use crate::util::advice::advice;
+use crate::replication::raft::EntryId;
+use crate::replication::storage::lock::DirectoryLock;
 
 /// Opens the data directory. If the node must reset, its files are moved aside first, and the
 /// result is an empty directory.

@@ -12,7 +12,7 @@ use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::info::NodeInfo;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::settings::ClusterSettings;
-use crate::raft::{EntryId, History, Index, LogSummary, Term};
+use crate::replication::raft::{EntryId, History, Index, LogSummary, Term};
 
 fn peer_answers(answers: &[NodeInfo]) -> PeerAnswers {
     answers.iter().map(|info| (info.member.raft_address.clone(), info.clone())).collect()

@@ -58,8 +58,8 @@ use super::calls::{ClusterBinding, JoinHost, JoinState, PeerCaller};
 use super::error::JoinError;
 use super::info::NodeInfo;
 use super::messages::MemberRequest;
+use crate::common::util::sort;
 use crate::node::cluster::membership::{Member, Membership};
-use crate::util::sort;
 
 /// The result of one polling round.
 #[derive(Debug)]

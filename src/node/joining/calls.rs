@@ -36,6 +36,7 @@ use super::clones;
 use super::error::{CallRefusal, CloneConflict, ClusterSeen, JoinError};
 use super::info::{LastEntry, LogInfo, NodeInfo};
 use super::messages::{MemberAnswer, MemberRequest};
+use crate::common::os::lock;
 use crate::node::clocks;
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::identity_file::{IdentityError, IdentityFile};
@@ -43,8 +44,7 @@ use crate::node::cluster::membership::{Member, Membership};
 use crate::node::cluster::routes::PeerRoutes;
 use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
-use crate::os::lock;
-use crate::raft::{Index, LogSummary, NodeId};
+use crate::replication::raft::{Index, LogSummary, NodeId};
 
 /// How long an address from a `notify` call is remembered.
 const NOTIFIED_AGE_MAX: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ pub(in crate::node) trait JoinHost {
     /// Changes the membership on the leader, and waits until the change is committed.
     fn change(&self, request: ChangeRequest) -> Result<(), MemberError>;
 
-    /// Starts the log of a new cluster with these members, using [`crate::raft::Core::found`].
+    /// Starts the log of a new cluster with these members, using [`crate::replication::raft::Core::found`].
     fn found(&self, membership: Membership) -> Result<(), JoinError>;
 
     /// Records the address that a node announced. A member is contacted there from now on.

@@ -19,7 +19,7 @@ use super::calls::JoinHost;
 use super::error::{CLONE_MESSAGE_PREFIX, CloneConflict, JoinError, STATUS_CLONE, STATUS_REFUSED};
 use super::info::{LastEntry, NodeInfo};
 use crate::node::cluster::membership::{Member, Membership};
-use crate::transport::CallError;
+use crate::replication::transport::CallError;
 
 /// Fails if the calling `member` is a clone that must not replace the listed member.
 pub(super) fn check_caller(member: &Member, host: &dyn JoinHost) -> Result<(), CloneConflict> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::node::cluster::identity_file::IdentityError;
 use crate::node::requests::MemberError;
-use crate::transport::CallError;
+use crate::replication::transport::CallError;
 
 /// A failed attempt to join or found a cluster. The node logs the error and tries again.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::node::cluster::membership::{Member, Takeover};
-use crate::raft::{EntryId, History, Index, LogSummary, NodeId, Point, Term};
+use crate::replication::raft::{EntryId, History, Index, LogSummary, NodeId, Point, Term};
 
 /// The term and the index of a log's last entry. The greater one belongs to the newer log.
 pub(in crate::node) type LastEntry = (Term, Index);

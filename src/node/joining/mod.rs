@@ -52,7 +52,7 @@ use super::cluster::changes::ChangeRequest;
 use super::cluster::membership::{Member, Membership};
 use super::requests::MemberError;
 use super::settings::ClusterSettings;
-use crate::os;
+use crate::common::os;
 
 /// Limit on redirects for one join, since the leader may change meanwhile.
 const HOPS_MAX: usize = 5;

@@ -26,6 +26,8 @@ use super::leave::LeaveMarker;
 use super::messages::{MemberAnswer, MemberRequest};
 use super::permissions::{self, Reach};
 use super::{Joiner, ListedAs, PeerCaller};
+use crate::common::os;
+use crate::common::stats::{self, Stat};
 use crate::node::cluster::changes::ChangeRequest;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::handle::Handle;
@@ -38,10 +40,8 @@ use crate::node::refill::watch::FreeSpaceWatch;
 use crate::node::requests::MemberError;
 use crate::node::scrub::{DigestJobs, repair};
 use crate::node::settings::ClusterSettings;
-use crate::os;
-use crate::raft::Index;
-use crate::stats::{self, Stat};
-use crate::transport::{self, Way};
+use crate::replication::raft::Index;
+use crate::replication::transport::{self, Way};
 
 /// Idle timeout of the calls that only look for nodes. One hung node delays each round by this.
 const POLL_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -298,7 +298,7 @@ impl JoinHost for Neighbours {
         os::fs::is_dir(&self.handle.folder().join("setup"))
     }
 
-    fn log_summary(&self) -> Option<crate::raft::LogSummary> {
+    fn log_summary(&self) -> Option<crate::replication::raft::LogSummary> {
         Some(self.handle.inner.shared.consensus.with_raft(|view| view.log.clone()))
     }
 

@@ -22,7 +22,7 @@ use crate::node::cluster::membership::Member;
 use crate::node::cluster::ranking::RankReport;
 use crate::node::messages::{ConsensusEvent, ask};
 use crate::node::shared::RankQuery;
-use crate::transport::CallError;
+use crate::replication::transport::CallError;
 
 /// The status with which a release refuses a call that it does not know.
 const UNKNOWN_CALL: u16 = 409;

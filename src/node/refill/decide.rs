@@ -7,10 +7,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::db::lineage::{Lineage, TermRange};
-use crate::db::verdict::CopyVerdict;
+use crate::engine::db::lineage::{Lineage, TermRange};
+use crate::engine::db::verdict::CopyVerdict;
 use crate::node::cluster::membership::{Member, Membership};
-use crate::raft::{EntryId, Index, Term};
+use crate::replication::raft::{EntryId, Index, Term};
 
 /// A peer's response to `offer`.
 #[derive(Clone, Default, Serialize, Deserialize)]

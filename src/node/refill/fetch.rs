@@ -18,11 +18,13 @@ use serde_json::{Value, json};
 
 use super::decide::{NoSource, Offer, OwnFacts};
 use super::source::{DeltaHead, DeltaQuestion, DeltaWindow, SILENCE_MAX, WINDOW_BYTES};
-use crate::db::delta::{self, Patched};
-use crate::db::lineage::TermRange;
-use crate::db::mark::{Mark, Standing};
-use crate::db::partial::OldDatabase;
-use crate::db::{alone, owner, undo_log};
+use crate::common::os::{self, fs, lock};
+use crate::common::util::advice::advice;
+use crate::engine::db::delta::{self, Patched};
+use crate::engine::db::lineage::TermRange;
+use crate::engine::db::mark::{Mark, Standing};
+use crate::engine::db::partial::OldDatabase;
+use crate::engine::db::{alone, owner, undo_log};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership, is_address};
 use crate::node::joining::calls::PeerCaller as _;
@@ -31,13 +33,11 @@ use crate::node::joining::info::InfoQuestion;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::scrub;
 use crate::node::settings::Settings;
-use crate::os::{self, fs, lock};
-use crate::raft::EntryId;
-use crate::storage::lock::DirectoryLock;
-use crate::storage::watermark::{StoredWatermark, Watermark};
-use crate::storage::{Log, durable};
-use crate::transport::{CallConnection, Way};
-use crate::util::advice::advice;
+use crate::replication::raft::EntryId;
+use crate::replication::storage::lock::DirectoryLock;
+use crate::replication::storage::watermark::{StoredWatermark, Watermark};
+use crate::replication::storage::{Log, durable};
+use crate::replication::transport::{CallConnection, Way};
 
 /// The name of an empty file with which a running node requests a refill at its next start.
 pub(super) const REQUEST_FILE: &str = "refill";

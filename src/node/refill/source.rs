@@ -15,15 +15,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::decide::Offer;
-use crate::db::delta::{self, Checksums};
-use crate::db::lineage::Lineage;
-use crate::db::mark::Stamp;
+use crate::common::os::{self, lock};
+use crate::engine::db::delta::{self, Checksums};
+use crate::engine::db::lineage::Lineage;
+use crate::engine::db::mark::Stamp;
 use crate::node::cluster::membership::Membership;
 use crate::node::handle::Handle;
 use crate::node::peer_requests::SnapshotProvider;
-use crate::os::{self, lock};
-use crate::raft::NodeId;
-use crate::transport::{SnapshotSource as _, SnapshotStream};
+use crate::replication::raft::NodeId;
+use crate::replication::transport::{SnapshotSource as _, SnapshotStream};
 
 /// The size of the window that one call compares. It is a multiple of every page size, and fits in
 /// a response in Base64.

@@ -19,16 +19,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{PeerDigestError, RepairRefusal};
-use crate::db::dump::TEXT_VERSION;
-use crate::db::mark::StoredEntryId;
+use crate::common::os::{self, lock};
+use crate::engine::db::dump::TEXT_VERSION;
+use crate::engine::db::mark::StoredEntryId;
 use crate::node::cluster::membership::Member;
 use crate::node::handle::Handle;
 use crate::node::handle::digest::Digest;
 use crate::node::requests::DigestError;
 use crate::node::shared::SharedState;
 use crate::node::status::Comparison;
-use crate::os::{self, lock};
-use crate::raft::{EntryId, Index};
+use crate::replication::raft::{EntryId, Index};
 
 /// How long a node waits for the chosen entry before it uses its current state.
 const ENTRY_WAIT: Duration = Duration::from_secs(3);

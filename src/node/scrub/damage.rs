@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 
+use crate::common::os::fs;
 use crate::node::status::Comparison;
-use crate::os::fs;
-use crate::storage::durable;
+use crate::replication::storage::durable;
 
 const NAME: &str = "damage";
 

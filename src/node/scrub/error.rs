@@ -4,11 +4,11 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::db::fault::Fault;
-use crate::db::scrub::Finding;
+use crate::engine::db::fault::Fault;
+use crate::engine::db::scrub::Finding;
 use crate::node::joining::error::JoinError;
 use crate::node::requests::{DigestError, MemberError};
-use crate::raft::{Index, NodeId};
+use crate::replication::raft::{Index, NodeId};
 
 /// Why two nodes are not compared.
 const OTHER_RELEASE: &str = "the nodes run releases whose digests cannot be compared";

@@ -18,13 +18,13 @@ use super::damage::{self, FailedChecks};
 use super::rebuild::RebuildAttempts;
 use super::repair::HealthAnswer;
 use super::{PageMismatch, ScrubTotals, Scrubber};
-use crate::db::pages::{Journal, Pages};
-use crate::db::scrub::{Finding, Slice};
+use crate::common::os;
+use crate::engine::db::pages::{Journal, Pages};
+use crate::engine::db::scrub::{Finding, Slice};
 use crate::node::cluster::membership::Member;
 use crate::node::handle::backups::{self, FREE_BYTES_MIN};
 use crate::node::status::Comparison;
-use crate::os;
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// Interval between healing attempts. A peer that has the pages may still be starting.
 const HEAL_EVERY: Duration = Duration::from_secs(2);

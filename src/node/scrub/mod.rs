@@ -40,9 +40,9 @@ use super::handle::backups::{self, PinError};
 use super::messages::{ScrubTask, TaskReply, WriterMessage};
 use super::settings::ScrubSettings;
 use super::status::{Comparison, ScrubReport, SharedScrub};
-use crate::db::scrub::{Finding, Slice, Structure};
-use crate::os::{self, lock};
-use crate::raft::Index;
+use crate::common::os::{self, lock};
+use crate::engine::db::scrub::{Finding, Slice, Structure};
+use crate::replication::raft::Index;
 
 pub(super) use compare::DigestJobs;
 pub(super) use damage::{clear as clear_damage, read as known_damage};

@@ -15,16 +15,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::db::remains::DatabaseRemains;
-use crate::db::state_pages::StatePages;
-use crate::db::temporary_vfs;
+use crate::common::os::{self, fs};
+use crate::engine::db::remains::DatabaseRemains;
+use crate::engine::db::state_pages::StatePages;
+use crate::engine::db::temporary_vfs;
+use crate::engine::salvage::{self, DamagedSnapshot, SalvageError};
 use crate::node::handle::Handle;
 use crate::node::handle::backups::{self, PinError};
 use crate::node::replay::Unapplied;
 use crate::node::requests::{LoadError, ProposeError};
 use crate::node::salvage::{RemainsReplay, ReplayStart};
-use crate::os::{self, fs};
-use crate::salvage::{self, DamagedSnapshot, SalvageError};
 
 /// The temporary directory for a rebuild, inside the data directory.
 pub(super) const TEMP_DIR: &str = "rebuilding";

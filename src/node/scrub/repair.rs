@@ -20,12 +20,12 @@ use serde_json::{Value, json};
 
 use super::error::{RepairError, RepairRefusal};
 use super::{Scrubber, damage};
-use crate::db::PageId;
+use crate::engine::db::PageId;
 use crate::node::handle::Handle;
 use crate::node::joining::messages::MemberRequest;
 use crate::node::messages::{ApplyHold, ConsensusEvent, TaskReply, WriterMessage, ask};
 use crate::node::page_source::{PageRequest, PageResponse};
-use crate::raft::{EntryId, Index};
+use crate::replication::raft::{EntryId, Index};
 
 /// Interval between requests to the leader. Each response reports the progress.
 const ASK_EVERY: Duration = Duration::from_secs(2);

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use super::request::SessionRequest;
-use crate::db::session::{SessionStep, SessionStepResult};
-use crate::memory::MemoryShortage;
+use crate::common::memory::MemoryShortage;
+use crate::engine::db::session::{SessionStep, SessionStepResult};
 use crate::node::requests::{ProposeError, ReadError};
 
 /// The steps of a batch, and the results of those that have finished.

@@ -8,9 +8,11 @@
 use std::sync::Arc;
 
 use super::batch::BatchProgress;
-use crate::db::running::{self, ListedWork, WorkClient, WorkKind, WorkList, WorkPhase, WorkSql};
-use crate::db::session::StepError;
-use crate::util::error_code::KILLED_STEP;
+use crate::common::util::error_code::KILLED_STEP;
+use crate::engine::db::running::{
+    self, ListedWork, WorkClient, WorkKind, WorkList, WorkPhase, WorkSql,
+};
+use crate::engine::db::session::StepError;
 
 /// A session's entry in the list of running work.
 #[derive(Default)]

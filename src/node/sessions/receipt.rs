@@ -7,10 +7,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Value;
-use crate::db::calls::{CallResult, SessionCall};
-use crate::db::session::{SessionStepResult, StepOutput};
-use crate::raft::Term;
+use crate::engine::db::calls::{CallResult, SessionCall};
+use crate::engine::db::session::{SessionStepResult, StepOutput};
+use crate::replication::command::Value;
+use crate::replication::raft::Term;
 
 /// Limit on recorded values. It is enough for the keys of a small `INSERT ... RETURNING`, and adds
 /// little to an entry.

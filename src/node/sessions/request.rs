@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use super::receipt::{ActiveTicket, CommitReceipt};
-use crate::command::Asked;
-use crate::command::sender::{WriteSender, insert_record};
-use crate::db::calls::{CallEnd, CallResult, SessionCall};
-use crate::db::locks::SeenLocks;
-use crate::db::session::StepError;
-use crate::os;
-use crate::raft::EntryId;
+use crate::common::os;
+use crate::engine::db::calls::{CallEnd, CallResult, SessionCall};
+use crate::engine::db::locks::SeenLocks;
+use crate::engine::db::session::StepError;
+use crate::replication::command::Asked;
+use crate::replication::command::sender::{WriteSender, insert_record};
+use crate::replication::raft::EntryId;
 
 /// A session's request that the writer thread run the remaining steps of a batch.
 pub(in crate::node) struct SessionRequest {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::receipt::ActiveTicket;
 use super::request::SessionClient;
-use crate::db::readers::Gone;
-use crate::db::session_step::ResultBudget;
-use crate::memory::{self, MemoryTimeout, Reservation};
+use crate::common::memory::{self, MemoryTimeout, Reservation};
+use crate::engine::db::readers::Gone;
+use crate::engine::db::session_step::ResultBudget;
 
 /// Growth of the results below this size is not charged to the memory pool.
 const UNCHARGED_BYTES: u64 = 16 << 10;

@@ -19,20 +19,20 @@ use super::batch::{StepRoute, writes_before_end};
 use super::listing::SessionWork;
 use super::request::{LOST, SessionRequest, TransactionToken, lost};
 pub(crate) use super::request_state::ClientRequestState;
-use crate::db::calls::{CallEnd, CallResult, SessionCall};
-use crate::db::class::StatementClass;
-use crate::db::readers::Readers;
-use crate::db::session::{
+use crate::common::os;
+use crate::common::util::injected_bug::{InjectedBug, planted};
+use crate::common::util::sql_cause::NOT_PERMITTED;
+use crate::engine::db::calls::{CallEnd, CallResult, SessionCall};
+use crate::engine::db::class::StatementClass;
+use crate::engine::db::readers::Readers;
+use crate::engine::db::session::{
     SessionContext, SessionStep, SessionStepResult, StatementDescription, StepAction, StepError,
     StepOutput,
 };
-use crate::db::session_reader::{RowStream, SessionReader};
+use crate::engine::db::session_reader::{RowStream, SessionReader};
 use crate::node::requests::ProposeError;
 use crate::node::shared::{RequestPermit, SharedState};
-use crate::os;
-use crate::raft::EntryId;
-use crate::util::injected_bug::{InjectedBug, planted};
-use crate::util::sql_cause::NOT_PERMITTED;
+use crate::replication::raft::EntryId;
 
 /// The size of a session and its entry in the session table, excluding what they point to.
 const SESSION_BYTES: u64 = 1 << 10;

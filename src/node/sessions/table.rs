@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::session::Session;
 use super::write_lease::SessionLimits;
-use crate::memory::{self, Reservation};
+use crate::common::memory::{self, Reservation};
+use crate::common::os;
 use crate::node::shared::SharedValue;
-use crate::os;
-use crate::raft::Term;
+use crate::replication::raft::Term;
 
 /// Limit on the memory of all idle sessions, unless the memory budget allows less.
 const BYTES_MAX: u64 = 128 << 20;
@@ -179,7 +179,7 @@ impl SessionTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::session::SessionContext;
+    use crate::engine::db::session::SessionContext;
 
     fn session(bytes: usize) -> Session {
         let mut session = Session::new(SessionContext::default());

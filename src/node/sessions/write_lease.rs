@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::duration;
+use crate::common::duration;
 
 /// How long a transaction that has blocked others for too long may take to send its COMMIT.
 const COMMIT_GRACE: Duration = Duration::from_secs(1);

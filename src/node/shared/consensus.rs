@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::{SharedValue, elapsed};
+use crate::common::os::lock;
 use crate::node::cluster::membership::Membership;
-use crate::os::lock;
-use crate::raft::{EntryId, Index, LogSummary, NodeId, Term};
+use crate::replication::raft::{EntryId, Index, LogSummary, NodeId, Term};
 
 /// State published by the consensus thread.
 #[derive(Clone, Debug, Default)]

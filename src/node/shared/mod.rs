@@ -29,12 +29,12 @@ use super::requests::ReadError;
 use super::snapshot_transfers::SnapshotTransfers;
 use super::status::ReadFaults;
 use super::unarchived::Unarchived;
-use crate::command::Stamp;
-use crate::db::fault::FaultKind;
-use crate::db::readers::ReadError as QueryError;
-use crate::db::running::{self, WorkId, WorkList};
-use crate::os::{self, lock};
-use crate::raft::{EntryId, Index, NodeId};
+use crate::common::os::{self, lock};
+use crate::engine::db::fault::FaultKind;
+use crate::engine::db::readers::ReadError as QueryError;
+use crate::engine::db::running::{self, WorkId, WorkList};
+use crate::replication::command::Stamp;
+use crate::replication::raft::{EntryId, Index, NodeId};
 
 pub(super) use consensus::{RaftView, ReplicationState};
 pub(crate) use request_gate::Admission;

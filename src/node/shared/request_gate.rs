@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use crate::os::lock;
+use crate::common::os::lock;
 
 /// Marks a request as in progress until it is dropped.
 pub(in crate::node) type RequestPermit = Arc<()>;

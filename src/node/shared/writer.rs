@@ -7,16 +7,16 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::SharedValue;
-use crate::db::cluster_state::state_in;
-use crate::db::fault::Fault;
-use crate::db::mark::Standing;
-use crate::db::undo_log::UndoLog;
+use crate::common::os::{self, lock};
+use crate::common::settings::{SettingValues, SharedClusterState};
+use crate::engine::db::cluster_state::state_in;
+use crate::engine::db::fault::Fault;
+use crate::engine::db::mark::Standing;
+use crate::engine::db::undo_log::UndoLog;
 use crate::node::sessions::request::SessionClient;
 use crate::node::status::DiskStatus;
-use crate::os::{self, lock};
-use crate::raft::{EntryId, Index};
-use crate::settings::{SettingValues, SharedClusterState};
-use crate::storage::outbox::Outbox;
+use crate::replication::raft::{EntryId, Index};
+use crate::replication::storage::outbox::Outbox;
 
 /// How often a waiting thread checks whether the node is stopping.
 const STOP_CHECK_EVERY: Duration = Duration::from_millis(200);

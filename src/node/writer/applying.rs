@@ -15,22 +15,22 @@ use std::time::Duration;
 
 use super::Writer;
 use super::differences::Difference;
-use crate::command::{Changes, Command, Pages, Stamp, Work};
-use crate::db::alone;
-use crate::db::apply::Task;
-use crate::db::drafting::{PagesTask, Written};
-use crate::db::fault::{Fault, FaultKind};
-use crate::db::outcome::{Outcome, StatementResult};
+use crate::common::os;
+use crate::common::os::fs::File;
+use crate::common::stats::{self, Stat};
+use crate::common::util::injected_bug::{InjectedBug, planted};
+use crate::engine::db::alone;
+use crate::engine::db::apply::Task;
+use crate::engine::db::drafting::{PagesTask, Written};
+use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::db::outcome::{Outcome, StatementResult};
 use crate::node::cluster::membership::Membership;
 use crate::node::directory::skipped;
 use crate::node::proposals::{NewEntry, PendingReply, ReplyTo};
 use crate::node::requests::Answer;
-use crate::os;
-use crate::os::fs::File;
-use crate::raft::{EntryId, EntryKind, Index, leadership_in};
-use crate::stats::{self, Stat};
-use crate::storage::Entry;
-use crate::util::injected_bug::{InjectedBug, planted};
+use crate::replication::command::{Changes, Command, Pages, Stamp, Work};
+use crate::replication::raft::{EntryId, EntryKind, Index, leadership_in};
+use crate::replication::storage::Entry;
 
 /// Entries per SQLite transaction. Trades the cost of commits against the first entry's latency.
 const ENTRIES_PER_TRANSACTION: usize = 512;

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::Writer;
-use crate::command::{Command, Pages, Work, events};
-use crate::db::fault::Fault;
-use crate::db::meanwhile;
-use crate::storage::Entry;
-use crate::storage::outbox::Position;
+use crate::engine::db::fault::Fault;
+use crate::engine::db::meanwhile;
+use crate::replication::command::{Command, Pages, Work, events};
+use crate::replication::storage::Entry;
+use crate::replication::storage::outbox::Position;
 
 const NOT_CAPTURED: &str = "changes from this entry on have no events, until the next event: every \
                             voting node needs this version and -cdc-config";

@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 use super::Writer;
 use super::disk_space::SMALL_BYTES;
 use super::wear_limits::FlushLimiter;
-use crate::db::WriteBackGoal;
-use crate::db::checkpoint::Checkpoint;
-use crate::db::fault::{Fault, FaultKind};
-use crate::raft::{EntryId, Index};
-use crate::stats::{self, Stat};
-use crate::{memory, os};
+use crate::common::stats::{self, Stat};
+use crate::common::{memory, os};
+use crate::engine::db::WriteBackGoal;
+use crate::engine::db::checkpoint::Checkpoint;
+use crate::engine::db::fault::{Fault, FaultKind};
+use crate::replication::raft::{EntryId, Index};
 
 /// Lower bound on the WAL size that triggers an immediate checkpoint. A smaller size would make
 /// checkpoints too frequent under load.

@@ -6,10 +6,10 @@
 //! if another leader may have changed the state since.
 
 use super::Writer;
-use crate::command::Command;
+use crate::common::settings::StateChange;
+use crate::common::util::injected_bug::{InjectedBug, planted};
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
-use crate::settings::StateChange;
-use crate::util::injected_bug::{InjectedBug, planted};
+use crate::replication::command::Command;
 
 impl Writer {
     /// Whether the log is certain to contain no unapplied change of the cluster state.

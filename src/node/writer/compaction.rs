@@ -3,7 +3,7 @@
 
 use super::saving::{LogSaver, or_die};
 use crate::node::messages::ConsensusEvent;
-use crate::raft::{EntryId, Index};
+use crate::replication::raft::{EntryId, Index};
 
 impl LogSaver {
     /// Restarts the log after `last`, once the leader's snapshot has been installed.

@@ -10,13 +10,13 @@
 use std::time::Duration;
 
 use super::Writer;
-use crate::db::drafting::Drafted;
-use crate::db::fault::Fault;
-use crate::db::running::{self, RunningWork};
+use crate::common::os;
+use crate::engine::db::drafting::Drafted;
+use crate::engine::db::fault::Fault;
+use crate::engine::db::running::{self, RunningWork};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::ProposeError;
 use crate::node::shared::SharedState;
-use crate::os;
 
 /// How long a statement keeps running while no new leader is known. A cancelled request cannot be
 /// forwarded before then, and there is nothing to apply. This is enough for an election with the

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 
 use super::saving::LogSaver;
+use crate::common::os;
 use crate::node::loads::{BODY_STALL_MAX, StagedBody, stalled};
 use crate::node::messages::ConsensusEvent;
 use crate::node::proposals::PreparedEntry;
 use crate::node::requests::ProposeError;
 use crate::node::status::PeerStatus;
-use crate::os;
 
 /// How often to check whether a majority holds the body.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(10);

@@ -6,11 +6,11 @@
 //! reads, and the scrub thread decides whether to replace the database.
 
 use super::Writer;
-use crate::command::Pages;
-use crate::db::fault::Fault;
+use crate::engine::db::fault::Fault;
 use crate::node::cluster::membership::Membership;
 use crate::node::messages::ScrubTask::{Differs, Repair};
-use crate::raft::{Index, NO_ID};
+use crate::replication::command::Pages;
+use crate::replication::raft::{Index, NO_ID};
 
 /// The way in which an entry was found not to match the local data.
 #[derive(Clone, Copy, PartialEq, Eq)]

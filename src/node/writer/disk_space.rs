@@ -24,13 +24,13 @@ use std::time::{Duration, Instant};
 
 use super::Writer;
 use super::saving::DiskShortage;
-use crate::db::fault::{Fault, FaultKind};
+use crate::common::os::{self, UndoTrimming};
+use crate::engine::db::fault::{Fault, FaultKind};
 use crate::node::settings::DiskLimits;
 use crate::node::status::{DISK_BYTES_PER_BYTE, DiskStatus};
-use crate::os::{self, UndoTrimming};
-use crate::raft::Index;
-use crate::storage::LogError;
-use crate::storage::reserve::Reserve;
+use crate::replication::raft::Index;
+use crate::replication::storage::LogError;
+use crate::replication::storage::reserve::Reserve;
 
 /// Space that an admitted change must leave free for checkpoint records, votes and the zero-filled
 /// region at the end of the log.

@@ -8,19 +8,19 @@ use std::io::Read as _;
 
 use serde_json::json;
 
-use crate::command::record::{RequestRecord, WriteOrigin};
-use crate::command::sender::insert_record;
-use crate::command::{Asked, Command, PagesEntry};
-use crate::db::apply::Applied;
-use crate::db::drafting::Drafted;
-use crate::db::effects::RequestEffects;
-use crate::db::history::TRUNCATED;
-use crate::db::outcome::{Outcome, StatementResult};
-use crate::db::redact;
-use crate::db::summary::RequestSummary;
+use crate::common::os::fs::File;
+use crate::engine::db::apply::Applied;
+use crate::engine::db::drafting::Drafted;
+use crate::engine::db::effects::RequestEffects;
+use crate::engine::db::history::TRUNCATED;
+use crate::engine::db::outcome::{Outcome, StatementResult};
+use crate::engine::db::redact;
+use crate::engine::db::summary::RequestSummary;
 use crate::node::loads::StagedBody;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
-use crate::os::fs::File;
+use crate::replication::command::record::{RequestRecord, WriteOrigin};
+use crate::replication::command::sender::insert_record;
+use crate::replication::command::{Asked, Command, PagesEntry};
 
 /// Bytes of a script that its log entry keeps for inspection.
 const SCRIPT_BYTES_SHOWN: usize = 4 << 10;

@@ -16,15 +16,15 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 
-use crate::db::fault::Fault;
+use crate::common::os;
+use crate::common::os::fs;
+use crate::common::util::injected_bug::{InjectedBug, planted};
+use crate::engine::db::fault::Fault;
 use crate::node::bodies::BodyRefs;
 use crate::node::clocks::is_due;
 use crate::node::messages::ScrubTask;
-use crate::os;
-use crate::os::fs;
-use crate::raft::Index;
-use crate::storage::durable;
-use crate::util::injected_bug::{InjectedBug, planted};
+use crate::replication::raft::Index;
+use crate::replication::storage::durable;
 
 /// Interval between requests for a missing body.
 const FETCH_EVERY: Duration = Duration::from_secs(5);

@@ -24,14 +24,14 @@ use super::Writer;
 use super::deposed::DraftError;
 use super::disk_space::{DiskSpace, MARGIN_BYTES, SMALL_BYTES};
 use super::space_policy::{SpaceCheck, SpaceUsage};
-use crate::db::drafting::{Drafted, counting_spills};
-use crate::db::fault::{Fault, FaultKind};
-use crate::db::meanwhile;
-use crate::db::undo_log::{DiskCost, StepSizes};
+use crate::common::os::{self, UndoTrimming, fs};
+use crate::engine::db::drafting::{Drafted, counting_spills};
+use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::db::meanwhile;
+use crate::engine::db::undo_log::{DiskCost, StepSizes};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::Allowance;
-use crate::os::{self, UndoTrimming, fs};
-use crate::storage::durable;
+use crate::replication::storage::durable;
 
 /// The free space that must remain when a change is applied. It is less than the margin at
 /// admission, so that an admitted change still fits.

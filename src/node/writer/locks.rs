@@ -6,9 +6,9 @@
 //! move misses no write to that table, and every later request sees the move.
 
 use super::Writer;
-use crate::command::Command;
-use crate::db::running;
+use crate::engine::db::running;
 use crate::node::proposals::{ExecutedRequest, PreparedEntry, WriteJob, WriterRequest};
+use crate::replication::command::Command;
 
 impl Writer {
     /// Handles `request` if it is a lock request, and returns `None`. Returns the request unchanged
@@ -23,7 +23,7 @@ impl Writer {
             return Some(request);
         }
         let stamp = self.shared.next_stamp(&mut self.seed);
-        self.shared.running.note_writing(crate::os::now());
+        self.shared.running.note_writing(crate::common::os::now());
         running::write_for(request.work.clone());
         let result = self.machine.run_lock_request(&state, batch, stamp);
         running::write_for(None);

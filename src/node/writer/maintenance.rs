@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 
 use super::Writer;
-use crate::command::{BLOCK_BYTES, BLOCKS_MAX};
-use crate::db::snapshot;
+use crate::common::os;
+use crate::engine::db::snapshot;
 use crate::node::bodies::discard;
 use crate::node::clocks::is_due;
 use crate::node::messages::{ScrubTask, WriterMessage};
-use crate::os;
-use crate::raft::{EntryId, Index};
+use crate::replication::command::{BLOCK_BYTES, BLOCKS_MAX};
+use crate::replication::raft::{EntryId, Index};
 
 /// Interval between the periodic checks. They are cheap at this rate, yet fast writes cannot
 /// overshoot the limits by much.

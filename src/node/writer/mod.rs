@@ -75,13 +75,13 @@ use super::proposals::AnswerQueue;
 use super::sessions::table::Sessions;
 use super::settings::{HostSettings, Settings};
 use super::shared::SharedState;
-use crate::db::meanwhile::do_meanwhile;
-use crate::db::state_machine::StateMachine;
-use crate::db::{heap, stopped};
-use crate::os;
-use crate::raft::{Index, Term};
-use crate::storage::lock::DirectoryLock;
-use crate::storage::outbox::Outbox;
+use crate::common::os;
+use crate::engine::db::meanwhile::do_meanwhile;
+use crate::engine::db::state_machine::StateMachine;
+use crate::engine::db::{heap, stopped};
+use crate::replication::raft::{Index, Term};
+use crate::replication::storage::lock::DirectoryLock;
+use crate::replication::storage::outbox::Outbox;
 
 /// The state of the writer thread.
 pub(super) struct Writer {

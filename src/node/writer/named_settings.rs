@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use super::Writer;
-use crate::db::undo_log::UndoLimits;
-use crate::db::{connection, redact};
+use crate::common::os;
+use crate::common::settings::{Setting, SettingValues, UndoLogCutoff};
+use crate::engine::db::undo_log::UndoLimits;
+use crate::engine::db::{connection, redact};
 use crate::node::sessions::write_lease::SessionLimits;
-use crate::os;
-use crate::settings::{Setting, SettingValues, UndoLogCutoff};
 
 impl Writer {
     /// Sets the undo log's limits on age and size. Records up to the entry `forgotten` are

@@ -6,11 +6,11 @@
 
 use std::path::PathBuf;
 
-use crate::db::fault::Fault;
+use crate::engine::db::fault::Fault;
 use crate::node::settings::Settings;
-use crate::raft::Index;
-use crate::storage::durable;
-use crate::storage::outbox::{Opening, Outbox};
+use crate::replication::raft::Index;
+use crate::replication::storage::durable;
+use crate::replication::storage::outbox::{Opening, Outbox};
 
 pub(super) struct OutboxOpener {
     dir: PathBuf,

@@ -7,9 +7,9 @@
 use std::time::{Duration, Instant};
 
 use super::saving::LogSaver;
+use crate::common::os;
 use crate::node::proposals::WriteOptions;
 use crate::node::requests::ProposeError;
-use crate::os;
 
 const OVERDUE: &str = "nothing was written: earlier writes kept this one from beginning within its \
                        timeout; send it again, or raise the parameter timeout";

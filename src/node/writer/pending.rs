@@ -6,10 +6,10 @@
 
 use std::collections::VecDeque;
 
-use crate::memory;
+use crate::common::memory;
 use crate::node::proposals::NewEntry;
-use crate::raft::Index;
-use crate::storage::Entry;
+use crate::replication::raft::Index;
+use crate::replication::storage::Entry;
 
 /// Bytes of entries that a follower keeps in memory until they are committed.
 const BYTES_MAX: usize = 16 << 20;
@@ -99,7 +99,7 @@ fn bytes_of<'a>(entries: impl IntoIterator<Item = &'a NewEntry>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{EntryId, EntryKind};
+    use crate::replication::raft::{EntryId, EntryKind};
 
     fn entry(index: Index, bytes: usize) -> Entry {
         let id = EntryId { term: 1, index };

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use super::Writer;
 use super::saving::LogSaver;
-use crate::db::state_machine::StateMachine;
+use crate::common::os;
+use crate::engine::db::state_machine::StateMachine;
 use crate::node::messages::{PinAt, WriterMessage};
-use crate::os;
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// How often a running statement checks for pin requests. Ordinary writes finish sooner.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

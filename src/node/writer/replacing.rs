@@ -13,16 +13,16 @@
 
 use super::Writer;
 use super::saving::or_die;
-use crate::command::{Command, Stamp, Work};
-use crate::db::fault::Fault;
-use crate::db::mark::Standing;
+use crate::common::os;
+use crate::common::stats::{self, Stat};
+use crate::engine::db::fault::Fault;
+use crate::engine::db::mark::Standing;
 use crate::node::bodies::discard;
 use crate::node::messages::LeaderSnapshot;
 use crate::node::scrub::error::RepairError;
-use crate::os;
-use crate::raft::{EntryId, EntryKind, Index, leadership_in};
-use crate::stats::{self, Stat};
-use crate::storage::Entry;
+use crate::replication::command::{Command, Stamp, Work};
+use crate::replication::raft::{EntryId, EntryKind, Index, leadership_in};
+use crate::replication::storage::Entry;
 
 impl Writer {
     /// Installs the leader's snapshot and restarts the log after it. The checkpoint record (`Mark`)

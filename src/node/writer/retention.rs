@@ -6,9 +6,9 @@
 //! low. Sizes include each entry's detached body (a large payload that is stored outside the log).
 
 use super::Writer;
+use crate::common::os;
 use crate::node::unarchived;
-use crate::os;
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// The number of recent entries that a cluster member keeps, so that a briefly absent member or a
 /// new leader's followers do not need a snapshot.

@@ -18,13 +18,15 @@ use super::detaching::DetachedUpload;
 use super::disk_space::MARGIN_BYTES;
 use super::entry::{ChangesLocation, build_entry};
 use super::{Writer, pinning};
-use crate::command::Asked;
-use crate::db::apply::{self, Task};
-use crate::db::drafting::Drafted;
-use crate::db::fault::{Fault, FaultKind};
-use crate::db::keys;
-use crate::db::outcome::StatementResult;
-use crate::db::running::{self, WorkPhase};
+use crate::common::os::UndoTrimming;
+use crate::common::util::injected_bug::{InjectedBug, planted};
+use crate::common::{memory, os};
+use crate::engine::db::apply::{self, Task};
+use crate::engine::db::drafting::Drafted;
+use crate::engine::db::fault::{Fault, FaultKind};
+use crate::engine::db::keys;
+use crate::engine::db::outcome::StatementResult;
+use crate::engine::db::running::{self, WorkPhase};
 use crate::node::legacy::{self, WriteRoute};
 use crate::node::loads::StagedBody;
 use crate::node::messages::ConsensusEvent;
@@ -33,10 +35,8 @@ use crate::node::proposals::{
 };
 use crate::node::requests::{Allowance, ProposeError};
 use crate::node::sessions::request::SessionRequest;
-use crate::os::UndoTrimming;
-use crate::raft::EntryId;
-use crate::util::injected_bug::{InjectedBug, planted};
-use crate::{memory, os};
+use crate::replication::command::Asked;
+use crate::replication::raft::EntryId;
 
 /// Requests per entry. Trades the cost of an entry against the first request's latency.
 const REQUESTS_PER_ENTRY: usize = 512;

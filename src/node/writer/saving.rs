@@ -18,16 +18,16 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use super::entry_bodies::EntryBodies;
 use super::pending::UnappliedEntries;
 use super::sync_latency::SyncLatency;
-use crate::command::{Command, Work};
+use crate::common::stats::{self, Stat};
+use crate::common::{memory, os};
 use crate::node::bodies::discard;
 use crate::node::consensus::EventSender;
 use crate::node::messages::{AppendBatch, ConsensusEvent, LeaderSnapshot, WriterMessage};
 use crate::node::proposals::{NewEntry, WriterRequest};
 use crate::node::shared::SharedState;
-use crate::raft::{EntryId, EntryKind, Index};
-use crate::stats::{self, Stat};
-use crate::storage::{Entry, Log, LogError, Options, pacing};
-use crate::{memory, os};
+use crate::replication::command::{Command, Work};
+use crate::replication::raft::{EntryId, EntryKind, Index};
+use crate::replication::storage::{Entry, Log, LogError, Options, pacing};
 
 /// Limit on the messages received at a time. The consensus thread already combines proposals into
 /// few messages.

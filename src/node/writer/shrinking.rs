@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use super::Writer;
 use super::disk_space::{DiskSpace, SMALL_BYTES};
-use crate::command::Pages;
-use crate::db::state_machine::StateMachine;
-use crate::os;
-use crate::storage::Entry;
+use crate::common::os;
+use crate::engine::db::state_machine::StateMachine;
+use crate::replication::command::Pages;
+use crate::replication::storage::Entry;
 
 /// Freeing less than this is not worth a checkpoint. With `auto_vacuum`, most deletes free a few
 /// pages.

@@ -12,18 +12,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::Writer;
-use crate::command::Asked;
-use crate::db::calls::{CallEnd, CallResult};
-use crate::db::running::CurrentWork;
-use crate::db::session::{SessionStepResult, StepError};
+use crate::common::os;
+use crate::common::util::injected_bug::{InjectedBug, planted};
+use crate::engine::db::calls::{CallEnd, CallResult};
+use crate::engine::db::running::CurrentWork;
+use crate::engine::db::session::{SessionStepResult, StepError};
 use crate::node::proposals::WriterRequest;
 use crate::node::requests::ProposeError;
 use crate::node::sessions::request::{LOST, SessionRequest, TransactionToken, lost};
 use crate::node::sessions::write_lease::{NextStatement, WriteLease};
 use crate::node::shared::LeaseHolder;
-use crate::os;
-use crate::raft::Term;
-use crate::util::injected_bug::{InjectedBug, planted};
+use crate::replication::command::Asked;
+use crate::replication::raft::Term;
 
 /// Limit on the waiting writes that `/status` lists.
 const WAITERS_SHOWN: usize = 16;

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::raft::Index;
+use crate::replication::raft::Index;
 
 /// The bucket's capacity: how many times the work may run in a burst.
 const BURST: u32 = 8;

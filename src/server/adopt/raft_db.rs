@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
 
-use crate::os::fs::File;
+use crate::common::os::fs::File;
 
 /// The largest key or value that is read. A longer entry, such as an uploaded database, counts as a
 /// write.

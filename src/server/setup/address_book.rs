@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{SetupDir, SetupError};
-use crate::config::Config;
+use crate::common::config::Config;
+use crate::common::os::network::{self, LocalAddress};
 use crate::node::PeerRoute;
-use crate::os::network::{self, LocalAddress};
 
 const ADDRESSES: &str = "addresses";
 

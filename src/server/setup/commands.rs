@@ -30,14 +30,14 @@ use super::{
     AUTHORITY, CERTIFICATE, CLIENT, FLAGS, FOUNDER, FOUNDING, FRESH, MEMBERS, NODE_NAME,
     OWNER_PASSWORD, SECRET, SETUP, SHARED, SetupDir, SetupError, USERS,
 };
-use crate::config::extras::ExtraConfig;
-use crate::config::{self, Config, Parsed, remembered};
-use crate::os;
-use crate::os::fs::{self, File};
+use crate::common::config::extras::ExtraConfig;
+use crate::common::config::{self, Config, Parsed, remembered};
+use crate::common::os;
+use crate::common::os::fs::{self, File};
+use crate::common::util::advice::advice;
+use crate::replication::storage::durable;
 use crate::server::components::Components;
 use crate::server::data_disk::refuse_missing_disk;
-use crate::storage::durable;
-use crate::util::advice::advice;
 
 const USAGE: &str = "\
 Usage: quorlited init [-new-token] [flags] DIR

@@ -12,13 +12,13 @@ use rustix::process::Pid;
 use serde_json::Value;
 
 use super::{FRESH, SetupDir, SetupError};
-use crate::db::cluster_state::state_in;
-use crate::db::owner;
+use crate::common::os::fs;
+use crate::engine::db::cluster_state::state_in;
+use crate::engine::db::owner;
 use crate::node::{EMPTY_BYTES_MAX, may_write};
-use crate::os::fs;
-use crate::raft::EntryKind;
-use crate::storage::watermark::StoredWatermark;
-use crate::storage::{Kind, inspect};
+use crate::replication::raft::EntryKind;
+use crate::replication::storage::watermark::StoredWatermark;
+use crate::replication::storage::{Kind, inspect};
 
 /// Other files that count as data: rqlite's log, and a database that is waiting to be loaded.
 const OTHER_DATA: [&str; 2] = ["raft.db", "restore/copy"];

@@ -22,15 +22,15 @@ use super::{
     SetupDir, SetupError,
 };
 use crate::api::Api;
-use crate::config::Config;
-use crate::http::{Handler, Method, Reply, Request};
+use crate::common::config::Config;
+use crate::common::http::{Handler, Method, Reply, Request};
+use crate::common::os;
+use crate::common::util::hex;
 use crate::node::{Handle, Member};
-use crate::os;
+use crate::replication::storage::durable;
 use crate::server::peers::{read_question, text};
 use crate::server::pending::{PendingReasons, PendingSettings};
 use crate::server::services::PollTask;
-use crate::storage::durable;
-use crate::util::hex;
 
 pub(super) const AUTHORITY_PATH: &str = "/setup/ca";
 pub(super) const JOIN_PATH: &str = "/setup/join";

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 
 use super::token::digest;
 use super::{AUTHORITY_KEY, CERTIFICATE, NODE_NAME, SetupDir, SetupError};
-use crate::config::{Config, remembered};
-use crate::util::hex;
-use crate::{os, tls};
+use crate::common::config::{Config, remembered};
+use crate::common::util::hex;
+use crate::common::{os, tls};
 
 const LAN_AUTHORITY: &str = "lan-ca.pem";
 const LAN_CERTIFICATE: &str = "lan.pem";

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use super::keys::{FIRST_USERS, SetupFiles};
 use super::{AUTHORITY, SetupDir, SetupError};
 use crate::api::Api;
-use crate::auth::ClusterUser;
-use crate::backup::ClusterTarget;
-use crate::config::{Config, Tls};
+use crate::common::auth::ClusterUser;
+use crate::common::config::{Config, Tls};
+use crate::common::os;
+use crate::common::settings::{CDC_OFF, ClusterState, Setting};
 use crate::node::{Handle, Member, WriteOptions};
-use crate::os;
-use crate::settings::{CDC_OFF, ClusterState, Setting};
+use crate::recovery::backup::ClusterTarget;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum KeyStep {
@@ -143,7 +143,7 @@ impl KeySteps {
         let mut lines = self.flag_secrets.clone();
         for user in self.api.all_users.listing().users {
             let name = user.username.as_str();
-            if name != crate::auth::EVERYBODY && !FIRST_USERS.contains(&name) {
+            if name != crate::common::auth::EVERYBODY && !FIRST_USERS.contains(&name) {
                 lines.insert(format!(
                     "the password of user {name:?}, or its hash: quorlite users password NAME"
                 ));

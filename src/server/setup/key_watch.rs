@@ -10,8 +10,8 @@ use std::thread::JoinHandle;
 
 use super::token::digest;
 use super::{AUTHORITY, SetupDir, requests};
+use crate::common::os;
 use crate::node::{Cluster, Handle};
-use crate::os;
 use crate::server::services::PollTask;
 use crate::server::supervisor;
 

@@ -15,10 +15,10 @@ use super::{
     ADMIN, AUTHORITY, AUTHORITY_KEY, CERTIFICATE, NODE_NAME, OWNER_PASSWORD, PASSWORD, SECRET,
     SHARED, SetupDir, SetupError, USERS,
 };
-use crate::storage::durable;
-use crate::storage::lock::DirectoryLock;
-use crate::util::hex;
-use crate::{os, tls};
+use crate::common::util::hex;
+use crate::common::{os, tls};
+use crate::replication::storage::durable;
+use crate::replication::storage::lock::DirectoryLock;
 
 /// The files that the next start installs, as a JSON object.
 const NEXT_KEYS: &str = "keys.next";

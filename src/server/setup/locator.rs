@@ -22,13 +22,13 @@ use serde_json::{Value, json};
 use super::address_book::{self, AddressBook, AddressPair, offered, own_pairs, pair_at};
 use super::sightings::{self, FIELD, HostAddresses, Sighting, reached_from};
 use super::{AUTHORITY_KEY, SetupDir};
-use crate::config::Config;
-use crate::discovery::{Lan, LanLink};
+use crate::common::config::Config;
+use crate::common::os::network::{self, LocalAddress};
+use crate::common::os::{self, Worker};
+use crate::integrations::discovery::{Lan, LanLink};
 use crate::node::{ClusterSettings, Handle, List as _, PeerContact, PeerRoutes};
-use crate::os::network::{self, LocalAddress};
-use crate::os::{self, Worker};
+use crate::replication::transport::Way;
 use crate::server::services::PollTask;
-use crate::transport::Way;
 
 /// The longest pause between searches while no leader is known, and writes therefore fail.
 const PAUSE_WITHOUT_LEADER: Duration = Duration::from_secs(5);

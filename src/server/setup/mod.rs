@@ -44,13 +44,14 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP, normalised};
-use crate::config::{Address, Config, Failure};
-use crate::os::fs;
-use crate::storage::durable;
-use crate::util::advice::advice;
-use crate::util::hex;
-use crate::{node, os, tls};
+use crate::common::config::remembered::{AUTHORITY_KEY, CLIENT, FLAGS, MEMBERS, SETUP, normalised};
+use crate::common::config::{Address, Config, Failure};
+use crate::common::os::fs;
+use crate::common::util::advice::advice;
+use crate::common::util::hex;
+use crate::common::{os, tls};
+use crate::node;
+use crate::replication::storage::durable;
 
 pub(super) use commands::{rekey, set_up};
 pub(super) use handler::SetupHandler;

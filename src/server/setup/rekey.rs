@@ -26,9 +26,9 @@ use super::keys::{RETIRED, SetupFiles, new_files, retired_line};
 use super::requests::OwnerLogin;
 use super::token::TokenSecret;
 use super::{AUTHORITY, AUTHORITY_KEY, PASSWORD, SECRET, SetupDir, SetupError};
-use crate::auth::NewSecret;
+use crate::common::auth::NewSecret;
 use crate::node::Member;
-use crate::storage::durable;
+use crate::replication::storage::durable;
 
 /// The file that, during an unfinished rekey, holds a login for every set of keys that a member may
 /// have.

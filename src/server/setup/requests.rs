@@ -18,10 +18,10 @@ use super::handler::{AUTHORITY_PATH, JOIN_PATH, KEYS_PATH, SetupGrant};
 use super::key_steps::{KeyReport, KeyStep};
 use super::token::{JoinToken, digest};
 use super::{AUTHORITY, AUTHORITY_KEY, NODE_NAME, SetupDir, SetupError};
-use crate::os::fs::File;
-use crate::outbound;
-use crate::tls::Trust;
-use crate::util::hex;
+use crate::common::os::fs::File;
+use crate::common::outbound;
+use crate::common::tls::Trust;
+use crate::common::util::hex;
 
 /// Time limit of a request. The node may itself wait twice for an unresponsive member.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
@@ -40,7 +40,7 @@ pub(super) fn request_join(token: &JoinToken) -> Result<SetupGrant, SetupError> 
     while refusals.len() < token.addresses.len() {
         if let Some(address) = unasked.next() {
             let sender = sender.clone();
-            crate::os::spawn("join", move || {
+            crate::common::os::spawn("join", move || {
                 drop(sender.send((authority_at(&address), address)));
             })?;
         }
@@ -131,7 +131,9 @@ fn post(address: &str, path: &str, body: &str, trust: &Trust) -> Result<(u16, St
         Ok((head.status.as_u16(), body.with_config().limit(ANSWER_BYTES_MAX).read_to_string()?))
     };
     exchange().map_err(|error| match error {
-        ureq::Error::Io(error) if crate::tls::is_bad_certificate(&error) => SetupError::NotAMember,
+        ureq::Error::Io(error) if crate::common::tls::is_bad_certificate(&error) => {
+            SetupError::NotAMember
+        }
         error => SetupError::Unreachable(error),
     })
 }

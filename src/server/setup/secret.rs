@@ -18,8 +18,8 @@ use super::token::TokenSecret;
 use super::{SECRET, SetupDir, SetupError};
 use crate::api::Api;
 use crate::api::forward::NodeCallError;
+use crate::common::os;
 use crate::node::{Handle, Member};
-use crate::os;
 
 /// How long a member may take to store the secret, including a sync on a slow SD card.
 const ASK_MAX: Duration = Duration::from_secs(3);

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::address_book::AddressPair;
+use crate::common::os::network::LocalAddress;
+use crate::common::outbound;
 use crate::node::{Member, PeerRoute};
-use crate::os::network::LocalAddress;
-use crate::outbound;
-use crate::transport::{self, Way};
+use crate::replication::transport::{self, Way};
 
 /// The JSON field that holds a [`HostAddresses`], in both the request and the response of
 /// `/node/info`.

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest as _, Sha256};
 
 use super::SetupError;
-use crate::os;
-use crate::util::hex;
+use crate::common::os;
+use crate::common::util::hex;
 
 /// The prefix of a token of any version.
 pub(super) const TOKEN_NAME: &str = "quorlite";

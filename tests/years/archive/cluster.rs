@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::archive::{self, ArchiveProgress, ArchiverHandle, Peers};
-use crate::backup::config;
-use crate::backup::run::BackupRunner;
-use crate::backup::target_status::TargetStatus;
-use crate::backup::thread::BackupScheduler;
-use crate::command::{Batch, Statement};
-use crate::db::lineage::Lineage;
+use crate::common::os::simulated::{self, Machine};
+use crate::engine::db::lineage::Lineage;
 use crate::node::{Accept, Handle, Node, test_settings};
-use crate::os::simulated::{self, Machine};
+use crate::recovery::archive::{self, ArchiveProgress, ArchiverHandle, Peers};
+use crate::recovery::backup::config;
+use crate::recovery::backup::run::BackupRunner;
+use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::backup::thread::BackupScheduler;
+use crate::replication::command::{Batch, Statement};
 
 /// The timeout of all waits. Reaching it means that something has failed.
 const WAIT_MAX: Duration = Duration::from_mins(2);
@@ -88,7 +88,7 @@ impl Cluster {
         target.backend.probe().unwrap();
         let status = TargetStatus::new(target.describe(), &plan);
         let progress = ArchiveProgress::new(1);
-        let (peers, (_, probed)) = (Arc::new(NoPeers), crate::os::Gate::closed());
+        let (peers, (_, probed)) = (Arc::new(NoPeers), crate::common::os::Gate::closed());
         let archiver =
             archive::start(&status.archive, dir.path(), &handle, peers, &progress, probed).unwrap();
         let runner = BackupRunner::new(plan, target, Box::new(handle.clone()), status.clone());

@@ -32,14 +32,14 @@ use super::checks::offered_timelines;
 use super::cluster::version_in;
 use super::world::{BEGIN, Counts};
 use super::{DAY, HOUR};
-use crate::backup::{PruneOptions, prune};
 use crate::chance::Random;
-use crate::db::lineage::Lineage;
-use crate::fields::Fields;
-use crate::restore::{
+use crate::common::fields::Fields;
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::Lineage;
+use crate::recovery::backup::{PruneOptions, prune};
+use crate::recovery::restore::{
     self, ArchiveSet, BackupCandidates, FetchError, Moment, TargetLocation, TimelineOptions,
 };
-use crate::util::stop::Stop;
 
 /// More backups than any `keep` here retains, including those taken on demand and those that await
 /// `prune`.

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{TargetSource, TargetSummary, shortfalls};
-use crate::findings::{Finding, FindingKind};
+use crate::common::findings::{Finding, FindingKind};
+use crate::recovery::backup::{TargetSource, TargetSummary, shortfalls};
 
 const FIX_IMPORT: &str = "make the files and flags of the boxes equal, or, on the box that is right: \
     quorlite settings import";

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::backup::{BackupDisk, TargetSummary};
-use crate::findings::{Finding, FindingKind};
+use crate::common::findings::{Finding, FindingKind};
+use crate::recovery::backup::{BackupDisk, TargetSummary};
 
 /// Returns a finding for each member with an unexpected disk. `members` yields each member's id and
 /// backup targets.

@@ -28,9 +28,9 @@ use self::cache::ComparisonInputs;
 use self::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::api::Api;
 use crate::api::forward::NodeCallError;
-use crate::findings::Finding;
+use crate::common::findings::Finding;
+use crate::common::os::{self, Sleeper, Worker};
 use crate::node::Member;
-use crate::os::{self, Sleeper, Worker};
 
 /// The polling interval of the thread. A change is logged on all members within two intervals, and
 /// an idle node rarely wakes.

@@ -7,11 +7,11 @@
 use super::reports::{ArchiveReport, CdcReport, MemberReport, TargetReport, milliseconds};
 use super::{ClusterFacts, format_span, pluralise};
 use crate::api::monitoring::status::format_size;
-use crate::backup::target_finding;
-use crate::duration::Span;
-use crate::findings::check::HealthCheck;
-use crate::findings::{Finding, FindingKind, Tone};
-use crate::os;
+use crate::common::duration::Span;
+use crate::common::findings::check::HealthCheck;
+use crate::common::findings::{Finding, FindingKind, Tone};
+use crate::common::os;
+use crate::recovery::backup::target_finding;
 
 /// The number of losses in the archive that are described, at one sentence each. `/status` lists
 /// them all.

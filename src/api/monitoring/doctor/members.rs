@@ -7,10 +7,10 @@
 use super::reports::{MemberReport, ProbedMember};
 use super::{ClusterFacts, format_span, pluralise};
 use crate::api::monitoring::status::format_size;
-use crate::findings::check::HealthCheck;
-use crate::findings::{Finding, FindingKind, Tone};
+use crate::common::findings::check::HealthCheck;
+use crate::common::findings::{Finding, FindingKind, Tone};
+use crate::common::util::advice::advice;
 use crate::node::{SET_SINCE, SKEW_MAX};
-use crate::util::advice::advice;
 
 /// The number of entries by which a member may lag. Members are probed at slightly different times,
 /// so in a busy cluster they always appear to lag a little.

@@ -21,12 +21,12 @@ use std::time::Duration;
 use self::reports::{MemberReport, Overview, ProbedMember};
 use super::differences::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::api::cluster::messages::ListedMember;
-use crate::duration;
-use crate::findings::check::{
+use crate::common::duration;
+use crate::common::findings::check::{
     DoctorReport, FindingLevel, HealthCheck, ListedAcceptance, ListedFinding,
 };
-use crate::findings::{AcceptedFindings, Finding, FindingKind, Tone};
-use crate::util::advice::advice;
+use crate::common::findings::{AcceptedFindings, Finding, FindingKind, Tone};
+use crate::common::util::advice::advice;
 
 /// All the input for the diagnosis.
 pub(super) struct ClusterFacts<'a> {

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::api::cluster::messages::ListedMember;
-use crate::backup::target_finding;
-use crate::findings::check::DoctorReport;
-use crate::findings::{Finding, FindingKind};
+use crate::common::findings::check::DoctorReport;
+use crate::common::findings::{Finding, FindingKind};
+use crate::recovery::backup::target_finding;
 
 /// The body of `/overview`.
 #[derive(Default, Serialize)]

@@ -13,7 +13,7 @@ use super::options::{ImportCommand, LineRanges};
 use crate::client::failure::Failure;
 use crate::client::sql::source;
 use crate::client::sql_text::ENCRYPTED;
-use crate::encrypt::is_encrypted;
+use crate::common::encrypt::is_encrypted;
 
 /// Maximum size of the sample. More bytes rarely help.
 pub(super) const SAMPLE_BYTES: usize = 64 << 10;

@@ -23,8 +23,8 @@ use crate::client::failure::Failure;
 use crate::client::output::{CellValue, insert_head};
 use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES};
 use crate::client::sql::source;
-use crate::db::dump::literal;
-use crate::util::holes;
+use crate::common::util::holes;
+use crate::engine::db::dump::literal;
 
 /// Yields the objects of a JSON file as INSERT statements.
 pub(super) struct JsonRows {

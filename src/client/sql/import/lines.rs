@@ -8,8 +8,8 @@
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-use crate::text;
-use crate::util::holes;
+use crate::common::text;
+use crate::common::util::holes;
 
 /// A longer line is skipped, so that input without line endings cannot exhaust the memory.
 pub(super) const LINE_BYTES_MAX: usize = 1 << 20;

@@ -59,7 +59,7 @@ use crate::client::results::ResponseBody;
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
 use crate::client::{interrupt, terminal};
-use crate::util::sql_cause::SqlCause;
+use crate::common::util::sql_cause::SqlCause;
 
 /// Maximum bytes of SQL in one request, which client and server both buffer. A larger import is
 /// streamed.

@@ -8,7 +8,7 @@ use encoding_rs::{Encoding, UTF_8};
 
 use super::numbers::Decimal;
 use crate::client::values::BadValue;
-use crate::text::Utf8;
+use crate::common::text::Utf8;
 
 /// Help text below the options.
 const DETAILS: &str = "\

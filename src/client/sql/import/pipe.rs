@@ -23,9 +23,9 @@ use super::lines::{self, BadLine, LINE_BYTES_MAX, LineCounts, LineSplitter, Whol
 use super::options::ImportCommand;
 use crate::client::failure::{Failure, Status};
 use crate::client::{cancel, interrupt, terminal};
-use crate::os;
-use crate::os::fs::{self, UnwatchedFile};
-use crate::util::streams;
+use crate::common::os;
+use crate::common::os::fs::{self, UnwatchedFile};
+use crate::common::util::streams;
 
 /// The capacity of a Linux pipe, so that one read empties it.
 const READ_BYTES: usize = 64 << 10;

@@ -11,8 +11,8 @@ use super::options::ImportCommand;
 use super::types::{ConversionError, ValueConverter};
 use crate::client::failure::Failure;
 use crate::client::screen::unescaped;
-use crate::db::dump::literal;
-use crate::util::holes::{self, DamagedLine};
+use crate::common::util::holes::{self, DamagedLine};
+use crate::engine::db::dump::literal;
 
 /// The escapes of `query --format tsv`.
 const TSV_ESCAPES: [(char, char); 3] = [('t', '\t'), ('n', '\n'), ('r', '\r')];

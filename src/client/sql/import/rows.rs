@@ -19,8 +19,8 @@ use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::sql::catalog;
 use crate::client::sql::source::InputFile;
-use crate::db::dump::literal;
-use crate::util::streams;
+use crate::common::util::streams;
+use crate::engine::db::dump::literal;
 
 pub(super) const TOO_LARGE: u16 = 413;
 

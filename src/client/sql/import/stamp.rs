@@ -4,7 +4,7 @@
 
 use super::columns::find_column;
 use crate::client::failure::Failure;
-use crate::util::utc;
+use crate::common::util::utc;
 
 /// The column that receives the time of arrival. It is the last column of each INSERT.
 #[derive(Clone)]

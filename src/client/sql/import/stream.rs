@@ -15,8 +15,8 @@ use crate::client::connection::{CallBody, ClientCall, OpenedBody, SideEffect, Ti
 use crate::client::failure::Failure;
 use crate::client::results::ResponseBody;
 use crate::client::session::Session;
-use crate::db::delta::chunk_reader;
-use crate::os::fs;
+use crate::common::os::fs;
+use crate::engine::db::delta::chunk_reader;
 
 /// How long to wait for the response after the last byte. The server only then runs the SQL, which
 /// takes minutes per gigabyte.

@@ -19,10 +19,10 @@ use crate::client::sql::sqlite3::guessed_names::GuessedName;
 use crate::client::sql::sqlite3::words::unsupported;
 use crate::client::sql::sqlite3::{copies, placeholder};
 use crate::client::terminal;
-use crate::db::class::{StatementClass, creates_temporary};
-use crate::db::pragmas::{self, Pragma, PragmaPolicy};
-use crate::db::scan::first_word;
-use crate::db::splitter::{Splitter, count_lines};
+use crate::engine::db::class::{StatementClass, creates_temporary};
+use crate::engine::db::pragmas::{self, Pragma, PragmaPolicy};
+use crate::engine::db::scan::first_word;
+use crate::engine::db::splitter::{Splitter, count_lines};
 
 /// Help text below the options.
 pub(super) const DETAILS: &str = "\

@@ -9,7 +9,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::interpreter::{Dialect, Input, InputItem, ItemKind};
 use crate::client::sender::InputStatement;
 use crate::client::{interrupt, private_dir};
-use crate::db::class::StatementClass;
+use crate::engine::db::class::StatementClass;
 
 impl Dialect for ScriptRunner<'_> {
     fn input(&mut self) -> &mut Input {

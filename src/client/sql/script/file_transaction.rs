@@ -4,7 +4,7 @@
 //! The file's BEGIN and COMMIT are not sent. But the server must know whether a
 //! `PRAGMA foreign_keys` is between them, so in that case they are replaced by a savepoint.
 
-use crate::db::class::StatementClass;
+use crate::engine::db::class::StatementClass;
 
 /// Whether the script is between the file's own BEGIN and COMMIT.
 #[derive(Clone, Copy, Default)]

@@ -40,7 +40,7 @@ use crate::client::sender::{
 };
 use crate::client::session::Session;
 use crate::client::terminal::print_error;
-use crate::db::class::StatementClass;
+use crate::engine::db::class::StatementClass;
 
 pub(in crate::client) use as_sqlite3::Sqlite3Command;
 

@@ -17,7 +17,7 @@ use crate::client::sender::{
     unfold,
 };
 use crate::client::sql::printing;
-use crate::db::class::StatementClass;
+use crate::engine::db::class::StatementClass;
 
 impl ScriptRunner<'_> {
     /// Sends all pending statements.

@@ -7,8 +7,8 @@ use super::context::DotContext;
 use super::values::{sql_name, with_columns};
 use super::words::{check_no_options, expected, take_flag};
 use crate::client::failure::{Failure, Status};
-use crate::db::dump::literal::literal_of;
-use crate::db::dump::terminator;
+use crate::engine::db::dump::literal::literal_of;
+use crate::engine::db::dump::terminator;
 
 /// The line length up to which `sqlite3` lists names side by side.
 const LINE_BYTES: usize = 80;

@@ -16,8 +16,8 @@ use crate::client::restore::upload;
 use crate::client::results::ResponseBody;
 use crate::client::sender::{InputStatement, PragmaRule};
 use crate::client::{backup, inspect, interrupt};
-use crate::db::class::{StatementClass, statement as tokens};
-use crate::os::fs;
+use crate::common::os::fs;
+use crate::engine::db::class::{StatementClass, statement as tokens};
 
 pub(in crate::client::sql) fn backup(
     context: &mut DotContext<'_>,

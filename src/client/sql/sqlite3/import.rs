@@ -17,8 +17,8 @@ use super::words::{check_no_options, expected, integer, take_flag, take_option};
 use crate::client::failure::{Failure, Status};
 use crate::client::results::StatementReply;
 use crate::client::sender::{ErrorRule, InputStatement};
-use crate::db::dump::literal::{self, quote_name};
-use crate::os::fs::File;
+use crate::common::os::fs::File;
+use crate::engine::db::dump::literal::{self, quote_name};
 
 /// The approximate size of the SQL in one request. The server holds that SQL and a result for each
 /// row in memory.

@@ -23,8 +23,8 @@ use crate::client::connection::{self, ConnectionSettings};
 use crate::client::failure::Failure;
 use crate::client::input::SQLITE_MAGIC;
 use crate::client::inspect;
-use crate::db::mirror::with_suffix;
-use crate::os::fs;
+use crate::common::os::fs;
+use crate::engine::db::mirror::with_suffix;
 
 const VARIABLE: &str = "QUORLITE_PLACEHOLDER";
 

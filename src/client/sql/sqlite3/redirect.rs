@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::words::{check_no_options, expected};
 use crate::client::failure::Failure;
-use crate::os::fs::File;
+use crate::common::os::fs::File;
 
 #[derive(Default)]
 pub(in crate::client::sql) struct Redirect {

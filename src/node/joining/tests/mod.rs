@@ -20,15 +20,15 @@ use super::error::{FatalJoinError, JoinError, LeaveError};
 use super::info::{LastEntry, NodeInfo};
 use super::leave::LeaveMarker;
 use super::{Joiner, MembershipWatch, PeerCaller};
+use crate::common::os::lock;
 use crate::node::cluster::changes::{self, ChangeRefused, ChangeRequest, NextChange};
 use crate::node::cluster::identity_file::IdentityFile;
 use crate::node::cluster::membership::{Member, Membership};
 use crate::node::identity::facts::LocalData;
 use crate::node::requests::MemberError;
 use crate::node::settings::ClusterSettings;
-use crate::os::lock;
-use crate::raft::Index;
-use crate::transport::CallError;
+use crate::replication::raft::Index;
+use crate::replication::transport::CallError;
 
 /// A node, running or not.
 struct FakeNode {

@@ -23,7 +23,7 @@ use super::sender::{Delivery, ProgressRecord};
 use crate::client::failure::Failure;
 use crate::client::session::Session;
 use crate::client::terminal;
-use crate::os;
+use crate::common::os;
 
 pub(super) struct PipeBookmark<'n> {
     /// The name of the input for messages.

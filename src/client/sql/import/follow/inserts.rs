@@ -14,7 +14,7 @@ use super::table::FollowedTable;
 use crate::client::output::insert_head;
 use crate::client::session::Session;
 use crate::client::terminal;
-use crate::db::dump::literal;
+use crate::engine::db::dump::literal;
 
 /// The maximum number of different keys to warn about, because a log may have a new key in every
 /// line.

@@ -55,8 +55,8 @@ use crate::client::results::StatementError;
 use crate::client::session::Session;
 use crate::client::sql::source;
 use crate::client::terminal;
-use crate::os::fs;
-use crate::util::advice::advice;
+use crate::common::os::fs;
+use crate::common::util::advice::advice;
 
 /// How long to keep reading a pipe after concluding that none of its lines fits the table. A device
 /// may print a long boot log just before its first measurement, and lines that are not read from a

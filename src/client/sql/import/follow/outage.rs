@@ -11,7 +11,7 @@ use crate::client::failure::{Failure, Status};
 use crate::client::session::Session;
 use crate::client::sql::import::pipe::Pipe;
 use crate::client::terminal;
-use crate::os;
+use crate::common::os;
 
 /// The first and the longest pause between retries. With these values, rows are stored again within
 /// a second of the end of an outage.

@@ -27,7 +27,7 @@ use crate::client::sql::import::jsonl::{self, JsonInserts};
 use crate::client::sql::import::options::{EmptyRows, TotalRows};
 use crate::client::sql::import::{columns, layout, record, rows};
 use crate::client::terminal;
-use crate::os::fs;
+use crate::common::os::fs;
 
 /// Without a header, the separator may change until this many lines have fitted it, because the
 /// first line may be truncated or be a device's greeting.

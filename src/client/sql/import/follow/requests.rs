@@ -12,10 +12,10 @@ use crate::client::results::{ResponseBody, StatementError};
 use crate::client::sender::SqlBatch;
 use crate::client::session::Session;
 use crate::client::sql::import::rows::TOO_LARGE;
-use crate::db::history::IMPORT_START;
-use crate::db::keys::PLAIN;
-use crate::os;
-use crate::util::sql_cause::SqlCause;
+use crate::common::os;
+use crate::common::util::sql_cause::SqlCause;
+use crate::engine::db::history::IMPORT_START;
+use crate::engine::db::keys::PLAIN;
 
 /// A record older than this is renewed when it is used, which makes it the newest key. Keys expire
 /// after a day, so an outage then begins with nearly a full day left, and the record does not keep

@@ -21,7 +21,7 @@ use crate::client::results::StatementError;
 use crate::client::session::Session;
 use crate::client::sql::import::pipe::Pipe;
 use crate::client::terminal;
-use crate::util::sql_cause::SqlCause;
+use crate::common::util::sql_cause::SqlCause;
 
 /// The maximum number of rows in one request, unless `--batch` is given. At this size, other writes
 /// wait for the request only briefly.

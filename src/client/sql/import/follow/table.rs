@@ -24,7 +24,7 @@ use crate::client::sql::import::record::{self, CsvInserts};
 use crate::client::sql::import::stamp::ArrivalStamp;
 use crate::client::sql::import::types::ValueConverter;
 use crate::client::terminal;
-use crate::db::dump::literal;
+use crate::engine::db::dump::literal;
 
 /// The table's columns, fetched once at the start, and the state that lasts for the whole import.
 pub(super) struct FollowedTable<'i> {

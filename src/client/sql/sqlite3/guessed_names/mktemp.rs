@@ -12,8 +12,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::os::script::CallingScript;
-use crate::os::{self, fs};
+use crate::common::os::script::CallingScript;
+use crate::common::os::{self, fs};
 
 /// How far a file system's timestamps may lag behind the system clock.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(1);

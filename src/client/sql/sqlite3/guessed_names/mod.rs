@@ -39,13 +39,13 @@ use crate::client::input::SQLITE_MAGIC;
 use crate::client::sender::InputStatement;
 use crate::client::sidecar::Sidecar;
 use crate::client::{inspect, terminal};
-use crate::db::class::{StatementClass, creates_temporary, statement as tokens};
-use crate::db::dump::literal::literal_of;
-use crate::db::pragmas::{Pragma, PragmaPolicy};
-use crate::db::rehearse;
-use crate::os::fs;
-use crate::os::script::CallingScript;
-use crate::util::advice::advice;
+use crate::common::os::fs;
+use crate::common::os::script::CallingScript;
+use crate::common::util::advice::advice;
+use crate::engine::db::class::{StatementClass, creates_temporary, statement as tokens};
+use crate::engine::db::dump::literal::literal_of;
+use crate::engine::db::pragmas::{Pragma, PragmaPolicy};
+use crate::engine::db::rehearse;
 
 const REMEDY: &str = "name the cluster's files in QUORLITE_PLACEHOLDER, as `quorlite help sqlite3` \
                       shows. The real sqlite3 then gets all other files";

@@ -23,9 +23,9 @@ use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
 use crate::client::connection::ConnectionSettings;
-use crate::os::script::{self, CallingScript};
-use crate::os::{ancestors, fs};
-use crate::util::hex;
+use crate::common::os::script::{self, CallingScript};
+use crate::common::os::{ancestors, fs};
+use crate::common::util::hex;
 
 /// Where to create the directory of records, in order of preference. A directory in memory avoids
 /// wear on an SD card. TMPDIR is tried after these, because a script may change it.

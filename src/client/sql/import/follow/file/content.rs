@@ -13,7 +13,7 @@ use std::io::{self, Read, Seek as _, SeekFrom};
 use super::directory::{self, COMPRESSED_EXTENSIONS, DirectoryFile, RotationRole};
 use super::position::{DENSE_LINES, FilePoint, WINDOW_BYTES, checksum};
 use crate::client::sql::import::lines::{self, LineSplitter};
-use crate::os::fs::UnwatchedFile;
+use crate::common::os::fs::UnwatchedFile;
 
 /// The number of bytes to read at a time. The rows of one chunk fill a few requests.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;

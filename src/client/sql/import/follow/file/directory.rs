@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::position::InodeBirth;
-use crate::os::fs::{self, Metadata};
-use crate::util::sort;
+use crate::common::os::fs::{self, Metadata};
+use crate::common::util::sort;
 
 /// The extensions of compressed files.
 pub(super) const COMPRESSED_EXTENSIONS: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];

@@ -45,7 +45,7 @@ use crate::client::sql::import::lines::BadLine;
 use crate::client::sql::import::options::ImportCommand;
 use crate::client::sql::import::pipe::Pipe;
 use crate::client::terminal;
-use crate::os::{self, fs};
+use crate::common::os::{self, fs};
 
 /// How long to sleep at the end of the file. A line should be stored within a second, and this
 /// leaves the rest of that second for the write.

@@ -29,7 +29,7 @@ use super::cursor::FileCursor;
 use super::directory::{self, DirectoryFile, RotationRole};
 use super::position::{FileMark, FilePoint, FollowPosition};
 use crate::client::sql::import::lines::BadLine;
-use crate::util::sort;
+use crate::common::util::sort;
 
 /// A compressor or a file system may round a modification time down by this many microseconds.
 const ROUNDING: u64 = 2_000_000;

@@ -30,10 +30,10 @@ use crate::client::sql::import::follow::requests::{
 use crate::client::sql::import::follow::sender::{Delivery, ProgressRecord};
 use crate::client::sql::import::options::ImportCommand;
 use crate::client::terminal;
-use crate::db::dump::literal::quote_name;
-use crate::db::keys::PLAIN;
-use crate::os::fs;
-use crate::util::hex;
+use crate::common::os::fs;
+use crate::common::util::hex;
+use crate::engine::db::dump::literal::quote_name;
+use crate::engine::db::keys::PLAIN;
 
 /// The length of a version. A node recognises a position by this length of `request`, and does not
 /// let the row expire.

@@ -1,0 +1,130 @@
+//! Exports users to an encrypted backup target, and restores them from there into a new cluster.
+//!
+//! A target stores the cluster's user records and, separately, the users from the node's users
+//! file. A restore adds both to the new cluster as records, which override its file. It must not
+//! lock out the new cluster's own administrators and nodes, or bring back a user whom the operator
+//! has deleted from the file.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::password::StoredPassword;
+use super::permission::SETTINGS;
+use super::record::{ClusterUser, UserError, check_administrator};
+use super::sources::{JOINS, is_same_password};
+use super::users::Users;
+use super::users_file::{EVERYBODY, UsersFile};
+use crate::common::os;
+use crate::common::settings::ClusterState;
+
+/// Records of users in JSON, by name.
+type StoredUsers = BTreeMap<String, Value>;
+
+impl Users {
+    /// Returns a value that changes whenever the users file is reloaded.
+    pub(crate) fn file_version(&self) -> Duration {
+        os::lock(&self.sources).loaded
+    }
+
+    /// Returns the file's users as records to store at a target. Each plain password costs a slow
+    /// hash.
+    pub(crate) fn stored_file_users(&self) -> StoredUsers {
+        let (file, mut stored) = (self.file(), StoredUsers::new());
+        for (name, _) in file.entries().filter(|(name, _)| *name != EVERYBODY) {
+            match ClusterUser::from_file(&file, name) {
+                Ok(user) => stored.extend(user.map(|user| (name.to_owned(), json!(user)))),
+                Err(error) => log::warn!("the backups do not hold the user {name:?}: {error}"),
+            }
+        }
+        // A node without a file allows everything. Store a record for `*` to prevent that only if
+        // an administrator would remain, because the passwords that `init` generated are lost with
+        // their hosts.
+        let has_administrator =
+            file.entries().any(|(name, granted)| name != EVERYBODY && granted.covers(SETTINGS));
+        if self.has_handwritten_file() && has_administrator {
+            stored.insert(EVERYBODY.to_owned(), json!(health_check_record(&file)));
+        }
+        stored
+    }
+
+    /// Adds the users of a lost cluster, and returns a line of report for each. `records` are its
+    /// records and `old_file_users` the users from its file. This cluster keeps its own records,
+    /// and the new administrators and node logins in its own file.
+    pub(crate) fn restore(
+        &self,
+        records: &StoredUsers,
+        old_file_users: &StoredUsers,
+        state: &mut ClusterState,
+    ) -> Result<Vec<String>, UserError> {
+        let (file, mut lines) = (self.file(), Vec::new());
+        let before = file.overridden_by(&state.all());
+        let only_in_file = old_file_users.iter().filter(|(name, _)| !records.contains_key(*name));
+        for (name, user) in records.iter().chain(only_in_file) {
+            let user = ClusterUser::deserialize(user).map_err(|_| UserError::BadHash)?;
+            user.check(name)?;
+            let local = file.find(name.as_bytes()).map(|(_, entry)| entry);
+            let is_record = records.contains_key(name);
+            if name == EVERYBODY && !is_record && self.has_file() {
+                continue;
+            }
+            // The operator may have deleted the user from the file, and a restore must not undo
+            // that.
+            if local.is_none() && !is_record && self.has_handwritten_file() {
+                lines.push(format!(
+                    "user {name:?}: left out, because this node's -auth file lacks it"
+                ));
+                continue;
+            }
+            // If a record had overridden the old file's entry, it also overrides an entry here that
+            // has the same password.
+            let is_needed = local.is_some_and(|entry| {
+                (entry.permissions.covers(SETTINGS) || entry.permissions.covers(JOINS))
+                    && !(is_record && had_password(old_file_users.get(name), &entry.password))
+            });
+            let is_in_both_files = local.is_some() && !is_record;
+            let is_kept = is_needed || is_in_both_files || state.get::<ClusterUser>(name).is_some();
+            let result = if is_kept && user.is_removed {
+                "stays as it is here, although it was removed there".to_owned()
+            } else if is_kept {
+                "stays as it is here, with this cluster's password".to_owned()
+            } else if user.is_removed && name == EVERYBODY {
+                "removed, so every client must log in".to_owned()
+            } else if user.is_removed {
+                "stays removed".to_owned()
+            } else {
+                format!("permissions {}; tokens: {}", user.perms.join(","), user.tokens.len())
+            };
+            if !is_kept {
+                state.put(name, &user);
+            }
+            lines.push(format!("user {name:?}: {result}"));
+        }
+        check_administrator(EVERYBODY, &before, &file.overridden_by(&state.all()))?;
+        if !lines.is_empty()
+            && !self.are_enforced()
+            && state.get::<ClusterUser>(EVERYBODY).is_none()
+        {
+            lines.push("this node needs no login until: quorlite users remove '*'".to_owned());
+        }
+        Ok(lines)
+    }
+}
+
+/// Reduces the file's user `*` to the permissions for health checks. The restored record will
+/// override every later file, so the operator could not otherwise revoke access to the data by
+/// editing the file.
+fn health_check_record(file: &UsersFile) -> ClusterUser {
+    let everybody = ClusterUser::from_file(file, EVERYBODY).ok().flatten();
+    let mut everybody = everybody.unwrap_or_default();
+    everybody.perms.retain(|name| name == "ready" || name == "status");
+    if everybody.perms.is_empty() { ClusterUser::removed() } else { everybody }
+}
+
+fn had_password(old: Option<&Value>, password: &StoredPassword) -> bool {
+    let old = old.and_then(|value| ClusterUser::deserialize(value).ok());
+    let old = old.and_then(|user| StoredPassword::from_record(&user.password));
+    old.is_some_and(|old| is_same_password(password, &old))
+}

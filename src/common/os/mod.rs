@@ -1,0 +1,53 @@
+//! Operating system services: named threads, locks, clocks, processes, memory, files and disk
+//! space.
+//!
+//! Platform differences and all clock access are kept here, so that they are easy to find and a
+//! simulation can replace them. This is a bottom layer, which does not depend on nodes or requests.
+
+pub(crate) mod ancestors;
+mod clock;
+mod disk_space;
+mod files;
+pub(crate) mod fs;
+mod guest;
+mod machine;
+mod memory;
+mod mounts;
+pub(crate) mod network;
+mod process;
+pub(crate) mod process_tree;
+mod random;
+pub(crate) mod script;
+mod send_window;
+#[cfg(test)]
+#[path = "../../../tests/nodes/simulated.rs"]
+pub(crate) mod simulated;
+mod spin;
+mod threads;
+mod worker;
+
+pub(crate) use clock::{backoff, milliseconds, run_queue_time, thread_time, unix_milliseconds};
+pub use clock::{now, patience, since, wall_clock};
+pub(crate) use disk_space::{
+    SpaceManager, UndoTrimming, check_unclaimed, reclaim_space, reclaim_space_with,
+    register_space_manager, space_advice, undo_log_advice, undo_log_bytes, unnamed_bytes,
+};
+pub(crate) use files::{
+    FreeMargin, MOVE_DATA, SET_TMPDIR, allocate, disk_bytes, is_locked, lock_first, lock_shared,
+    margin, unlock, write_out,
+};
+pub use files::{folder_bytes, free_bytes, is_no_room, outlive_file_limits, raise_files_max};
+pub(crate) use guest::Guest;
+pub(crate) use machine::MachineMemory;
+pub use memory::{keep_little_free_memory, memory_bytes, return_memory, share_memory_if_little};
+pub(crate) use memory::{limit_arenas_for, release_unused_stack, reuse_blocks_up_to};
+pub(crate) use mounts::{MountTable, is_unmounted};
+pub use process::{ask_to_stop, die, die_of_disk, is_ignored};
+pub(crate) use process::{become_user, exec};
+pub use random::{RANDOM_NAME_BYTES, fill_random, random_name, random_u64};
+pub(crate) use send_window::SendWindow;
+pub(crate) use spin::SpinWait;
+pub use threads::{
+    Activity, lock, lower_priority, spawn, spawn_owner, spawn_with_stack, thread_id, yield_priority,
+};
+pub(crate) use worker::{BackgroundQueue, BackgroundTask, Gate, GateKey, Sleeper, Worker};

@@ -1,0 +1,173 @@
+//! Finds the rows that differ between two states of a database, given the pages that differ.
+//!
+//! This lets `diff` and `revert` query a few rows by key instead of scanning whole tables. Each
+//! b-tree is walked in both states in parallel, and a subtree that both states reference is skipped
+//! unless it is believed to contain a changed page. SQLite pages do not point to their parents, so
+//! that belief rests on *hints*: a remembered parent for each page, which may be missing or
+//! outdated.
+//!
+//! Wrong hints cannot produce a wrong result. If a skipped subtree does contain changed pages, the
+//! topmost of them belongs to that subtree in both states, so no walk visits it and neither free
+//! list contains it. As long as a changed page is unaccounted for in this way, more pages are read
+//! to improve the hints and the walks are repeated.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `btree` | reads the cells, the overflow pages and the free list of a state |
+//! | `parents` | stores and improves the hints |
+//! | `trees` | lists the b-trees in a schema |
+//! | `walk` | walks one b-tree in both states |
+//! | `rows` | collects the keys that differ, and builds the SQL that selects them |
+
+pub(crate) mod btree;
+mod parents;
+mod rows;
+#[cfg(test)]
+mod tests;
+mod trees;
+mod walk;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::RandomState;
+use std::io;
+use std::sync::Arc;
+
+use self::btree::{BtreeError, BtreeReader};
+use self::parents::{PageParents, ParentSearch};
+use self::rows::RowCollector;
+use self::trees::SchemaTrees;
+use self::walk::PairWalk;
+use crate::common::memory;
+use crate::engine::db::state_pages::StatePages;
+
+pub(crate) use self::btree::take_varint;
+pub(crate) use self::rows::{ChangedRow, Presence, RowFilter, RowKey, TableRows};
+
+/// The memory limit for the keys of one comparison, enough for about 50,000 row ids. If more rows
+/// have changed, a table scan costs little compared with processing those rows.
+const KEYS_BYTES_MAX: usize = 4 << 20;
+
+/// The lower bound of that limit under a small memory budget, because a small machine also scans
+/// tables slowly.
+const KEYS_BYTES_MIN: usize = 1 << 20;
+
+/// Finds the changed rows between pairs of states. It keeps its hints and the parsed schema between
+/// calls, so it is fastest if each call's first state is the previous call's second state.
+#[derive(Default)]
+pub(crate) struct RowFinder {
+    parents: PageParents,
+    trees: Arc<SchemaTrees>,
+    /// Hashes records with a random key, so two different records collide with a probability of one
+    /// in 2^64.
+    hashes: RandomState,
+}
+
+/// How the tables of two states differ.
+pub(crate) struct ChangedRows {
+    pub(crate) is_schema_changed: bool,
+    /// Keyed by the table name in lower case.
+    tables: BTreeMap<String, TableRows>,
+    trees: Arc<SchemaTrees>,
+}
+
+impl RowFinder {
+    /// Compares two states. `changed` must include every page that exists in both states and
+    /// differs between them. `wants` selects tables by their lower-case names.
+    ///
+    /// If the b-trees cannot be compared directly, the result reports a changed schema and
+    /// `TableRows::Any` for every table.
+    pub(crate) fn compare(
+        &mut self,
+        states: [&Arc<dyn StatePages>; 2],
+        changed: &BTreeSet<u32>,
+        wants: &dyn Fn(&str) -> bool,
+    ) -> io::Result<ChangedRows> {
+        match self.find(states, changed, wants) {
+            Ok(rows) => Ok(rows),
+            Err(BtreeError::Read(error)) => Err(error),
+            Err(BtreeError::Unusual) => {
+                let (tables, trees) = (BTreeMap::new(), Arc::default());
+                Ok(ChangedRows { is_schema_changed: true, tables, trees })
+            }
+        }
+    }
+
+    fn find(
+        &mut self,
+        states: [&Arc<dyn StatePages>; 2],
+        changed: &BTreeSet<u32>,
+        wants: &dyn Fn(&str) -> bool,
+    ) -> Result<ChangedRows, BtreeError> {
+        let readers = [&BtreeReader::open(states[0])?, &BtreeReader::open(states[1])?];
+        if !readers[0].has_layout_of(readers[1]) {
+            return Err(BtreeError::Unusual);
+        }
+        let first = SchemaTrees::read(readers[0], &self.hashes, &self.trees)?;
+        let second = SchemaTrees::read(readers[1], &self.hashes, &first)?;
+        self.trees = Arc::clone(&second);
+        let searches = self.parents.prepare(states[0].pages().max(states[1].pages()))?;
+        let (mut tables, mut unvisited) = (BTreeMap::new(), BTreeSet::new());
+        for search in searches {
+            self.parents.search(*search, readers[0], &first.roots(), &unvisited)?;
+            unvisited.clone_from(changed);
+            unvisited.retain(|page| readers.iter().all(|reader| reader.may_hold_rows(*page)));
+            let mut walk = PairWalk {
+                readers,
+                suspects: self.parents.with_ancestors(changed),
+                unvisited: &mut unvisited,
+                parents: &mut self.parents,
+                hashes: &self.hashes,
+            };
+            tables = walk_all(&mut walk, [&first, &second], wants)?;
+            readers.iter().try_for_each(|reader| reader.remove_free(&mut unvisited))?;
+            // After a full search the hints are exact, so any remaining pages belong to no b-tree.
+            if unvisited.is_empty() || *search == ParentSearch::Full {
+                break;
+            }
+        }
+        Ok(ChangedRows { is_schema_changed: !Arc::ptr_eq(&first, &second), tables, trees: second })
+    }
+}
+
+/// Walks every b-tree, and returns the changed rows of the wanted tables. Indexes and unwanted
+/// tables are walked too, because every changed page must be accounted for.
+fn walk_all(
+    walk: &mut PairWalk<'_>,
+    [first, second]: [&SchemaTrees; 2],
+    wants: &dyn Fn(&str) -> bool,
+) -> Result<BTreeMap<String, TableRows>, BtreeError> {
+    let mut tables = BTreeMap::new();
+    let mut bytes_left = memory::scaled(KEYS_BYTES_MAX).max(KEYS_BYTES_MIN);
+    for (root, table) in &first.by_root {
+        let other = second.by_root.get(root);
+        let table = table.as_ref().filter(|tree| other == Some(table) && wants(&tree.name));
+        let mut rows = table.map(|table| RowCollector::new(table.key.len(), bytes_left));
+        walk.run(*root, if other.is_some() { Presence::Both } else { Presence::First }, &mut rows)?;
+        if let (Some(table), Some(rows)) = (table, rows) {
+            bytes_left = rows.bytes_left;
+            tables.insert(table.name.clone(), rows.finish());
+        }
+    }
+    for root in second.by_root.keys().filter(|root| !first.by_root.contains_key(root)) {
+        walk.run(*root, Presence::Second, &mut None)?;
+    }
+    Ok(tables)
+}
+
+impl ChangedRows {
+    pub(crate) fn for_table(&self, table: &str) -> &TableRows {
+        self.tables.get(&table.to_ascii_lowercase()).unwrap_or(&TableRows::Any)
+    }
+
+    /// Returns the lower-case name and a row filter for each table whose changed rows are known.
+    pub(crate) fn filters(&self) -> impl Iterator<Item = (&str, RowFilter)> {
+        self.trees.by_root.values().flatten().filter_map(|table| {
+            match self.for_table(&table.name) {
+                TableRows::Only(rows) => {
+                    Some((&*table.name, RowFilter::from_rows(&table.key, rows)))
+                }
+                TableRows::Any => None,
+            }
+        })
+    }
+}

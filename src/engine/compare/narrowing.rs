@@ -1,0 +1,83 @@
+//! Narrows a comparison to the rows on changed pages, so that it need not scan whole tables.
+//!
+//! The changed pages are known only if both files are virtual databases (database states shown to
+//! SQLite through a VFS) that `db::virtual_file` has recorded as related. `changed_rows` then finds
+//! the keys of the changed rows, and this module turns them into one filter for each table. A table
+//! that gets no filter is compared in full.
+
+use std::path::Path;
+
+use super::DiffError;
+use crate::engine::compare::changed_rows::{
+    ChangedRow, Presence, RowFilter, RowFinder, RowKey, TableRows,
+};
+use crate::engine::compare::schema::{FileSchema, SchemaObject, TableFilters};
+use crate::engine::db::dump::RowStorage;
+use crate::engine::db::dump::literal::quote_name;
+use crate::engine::db::virtual_file::{self, RelatedStates};
+
+/// Returns a filter for each table whose changed rows are known. Rows outside a table's filter are
+/// equal in both databases.
+pub(super) fn find_filters(
+    files: [&Path; 2],
+    schemas: [&FileSchema; 2],
+) -> Result<TableFilters, DiffError> {
+    let mut filters = TableFilters::default();
+    let Some(RelatedStates { states, changed }) = virtual_file::related(files) else {
+        return Ok(filters);
+    };
+    let diff = RowFinder::default().compare(states.each_ref(), &changed, &|_| true);
+    let diff = diff.map_err(|error| DiffError::Unreadable(error.to_string()))?;
+    for (table, filter) in diff.filters() {
+        if let TableRows::Only(rows) = diff.for_table(table)
+            && finds_all(schemas, table, &filter, rows)
+        {
+            filters.insert(table, filter);
+        }
+    }
+    for table in schemas[0].objects.iter().filter(|object| object.module.is_some()) {
+        if table.storage() == RowStorage::Internal
+            && schemas[1].find("table", &table.name).is_some_and(|object| object.sql == table.sql)
+            && let Some(filter) = virtual_table_filter(schemas[0], table, &filters)
+        {
+            filters.insert(&table.name, filter);
+        }
+    }
+    Ok(filters)
+}
+
+/// Whether `filter` selects all the changed `rows` in both databases. SQL does not find a key whose
+/// stored type disagrees with the type of its column.
+fn finds_all(
+    schemas: [&FileSchema; 2],
+    table: &str,
+    filter: &RowFilter,
+    rows: &[ChangedRow],
+) -> bool {
+    let Some(ChangedRow { key: RowKey::Primary(_), .. }) = rows.first() else { return true };
+    let sql =
+        format!("SELECT count(*) FROM main.{} WHERE {}", quote_name(table), filter.condition(""));
+    schemas.iter().zip([Presence::First, Presence::Second]).all(|(schema, side)| {
+        let expected = rows.iter().filter(|row| row.presence.includes(side)).count();
+        schema.number(&sql).is_ok_and(|count| usize::try_from(count) == Ok(expected))
+    })
+}
+
+/// Derives the filter of a virtual table from the filters of its shadow tables.
+///
+/// A full-text table stores its rows in one shadow table under the same row ids, so that table's
+/// filter applies. For other virtual tables, the shadow tables show only whether nothing has
+/// changed. Returns `None` if the table must be compared in full.
+fn virtual_table_filter(
+    schema: &FileSchema,
+    table: &SchemaObject,
+    filters: &TableFilters,
+) -> Option<RowFilter> {
+    if table.uses_module("fts") {
+        let hides_rowid = !schema.columns(&table.name, "lower(name) = 'rowid'").ok()?.is_empty();
+        let content = filters.get(&format!("{}_content", table.name))?;
+        return (!hides_rowid).then(|| content.clone());
+    }
+    let is_same = |shadow: SchemaObject| filters.get(&shadow.name).is_some_and(RowFilter::is_empty);
+    (table.shadows().next().is_some() && table.shadows().all(is_same)).then(RowFilter::default)
+}

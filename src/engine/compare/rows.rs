@@ -1,0 +1,288 @@
+//! Pairs the rows of a table in two files, and counts their differences or writes them as SQL.
+//!
+//! The table is scanned once in each file, and each row is looked up by key in the other file. Two
+//! rows form a *pair* if their keys have the same types and bytes. The scan of the first file finds
+//! the removed and changed rows, and the scan of the second finds the added rows.
+//!
+//! In the SQL, all deletions precede all insertions. A row whose value in a unique column changes
+//! is deleted and inserted again instead of being updated, so that two rows can swap values without
+//! violating the constraint.
+
+use std::io::Write;
+
+use rusqlite::Row;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+
+use super::DiffError;
+use crate::engine::compare::changed_rows::RowFilter;
+use crate::engine::compare::schema::{KeyPart, TableInfo};
+use crate::engine::db::dump::literal::literal_of;
+
+/// How many keys are kept as examples of each kind of difference. They fit on a line or two.
+pub(crate) const KEYS_MAX: usize = 5;
+
+/// How many characters of an example key are kept, enough for a UUID or an email address.
+const KEY_CHARACTERS_MAX: usize = 60;
+
+/// How the rows of a table differ.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Rows that only the second file has.
+    pub added: Tally,
+    /// Rows that only the first file has.
+    pub removed: Tally,
+    /// Rows that differ in a column that both files have.
+    pub changed: Tally,
+}
+
+/// A number of rows, with examples.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// How many rows there are.
+    pub rows: u64,
+    /// The keys of the first few rows, as SQL literals. A long key is truncated and ends in a
+    /// checksum.
+    pub keys: Vec<String>,
+}
+
+impl Counts {
+    pub(crate) fn total(&self) -> u64 {
+        self.added.rows + self.removed.rows + self.changed.rows
+    }
+}
+
+/// A scan of `table` that looks up each row in `other`. Each result row contains the key, then
+/// `columns`, then the row id (or NULL), then the `extra` expressions.
+struct DiffScan<'t> {
+    table: &'t TableInfo<'t>,
+    other: Option<&'t TableInfo<'t>>,
+    key: Vec<KeyPart>,
+    columns: Vec<&'t String>,
+    extra: &'t [String],
+    /// Restricts the scan to the rows that may differ from the other table.
+    only: Option<&'t RowFilter>,
+}
+
+/// Counts the differences. A missing table is treated as empty.
+pub(crate) fn count(
+    old: Option<&TableInfo<'_>>,
+    new: Option<&TableInfo<'_>>,
+) -> Result<Counts, DiffError> {
+    let mut counts = Counts::default();
+    if let Some(scan) = old.map(|old| DiffScan::new(old, new)) {
+        scan.run(|row, pair| {
+            match pair {
+                None => scan.count_row(row, &mut counts.removed),
+                Some(pair) if scan.changes(row, pair).next().is_some() => {
+                    scan.count_row(row, &mut counts.changed);
+                }
+                Some(_) => {}
+            }
+            Ok(())
+        })?;
+    }
+    if let Some(scan) = new.map(|new| DiffScan::new(new, old)) {
+        scan.run(|row, pair| {
+            if pair.is_none() {
+                scan.count_row(row, &mut counts.added);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(counts)
+}
+
+/// Writes the statements that turn `old` into `new`.
+pub(crate) fn write(
+    old: Option<&TableInfo<'_>>,
+    new: &TableInfo<'_>,
+    out: &mut dyn Write,
+) -> Result<(), DiffError> {
+    if let Some(scan) = old.map(|old| DiffScan::new(old, Some(new))) {
+        scan.run(|row, pair| {
+            let statement = match pair.filter(|pair| scan.can_update(row, pair)) {
+                None => format!("DELETE FROM {}", new.name),
+                Some(pair) if scan.changes(row, pair).next().is_none() => return Ok(()),
+                Some(pair) => {
+                    let set = |(at, column)| format!("{column}={}", literal(pair, at));
+                    let sets: Vec<String> = scan.changes(row, pair).map(set).collect();
+                    format!("UPDATE {} SET {}", new.name, sets.join(","))
+                }
+            };
+            let filter = filter(&scan.key, |at| literal(row, at));
+            Ok(writeln!(out, "{statement}{filter};")?)
+        })?;
+    }
+    let scan = DiffScan::new(new, old);
+    scan.run(|row, pair| match pair {
+        Some(pair) if scan.can_update(row, pair) => Ok(()),
+        Some(_) | None => Ok(writeln!(out, "{};", scan.insert(row))?),
+    })
+}
+
+/// Visits the rows of `table` that are missing from `other` or have different values there. The
+/// visitor receives the values of the expressions in `list`, and the paired row of `other` if there
+/// is one. The paired row begins with its key columns.
+pub(crate) fn visit(
+    table: &TableInfo<'_>,
+    other: Option<&TableInfo<'_>>,
+    list: &[String],
+    mut visit: impl FnMut(Vec<ValueRef<'_>>, Option<&Row<'_>>) -> Result<(), DiffError>,
+) -> Result<(), DiffError> {
+    let scan = DiffScan { extra: list, ..DiffScan::new(table, other) };
+    let positions = scan.key.len() + scan.columns.len() + 1..;
+    scan.run(|row, pair| match pair {
+        Some(pair) if scan.changes(row, pair).next().is_none() => Ok(()),
+        _ => visit(
+            positions.clone().take(list.len()).map(|at| row.get_ref_unwrap(at)).collect(),
+            pair,
+        ),
+    })
+}
+
+/// Returns the key of the first changed row after the last unchanged row of `new`, as an SQL
+/// literal. Added rows are ignored. A table restore uses this to detect reused row ids.
+pub(crate) fn first_trailing_change(
+    old: &TableInfo<'_>,
+    new: &TableInfo<'_>,
+) -> Result<Option<String>, DiffError> {
+    let (scan, mut first) = (DiffScan { only: None, ..DiffScan::new(new, Some(old)) }, None);
+    scan.run(|row, pair| {
+        match pair {
+            Some(pair) if scan.changes(row, pair).next().is_none() => first = None,
+            Some(_) if first.is_none() => first = Some(literal(row, 0)),
+            Some(_) | None => {}
+        }
+        Ok(())
+    })?;
+    Ok(first)
+}
+
+impl<'t> DiffScan<'t> {
+    fn new(table: &'t TableInfo<'t>, other: Option<&'t TableInfo<'t>>) -> Self {
+        let other = other.filter(|other| !table.key_towards(other).is_empty());
+        let towards = other.unwrap_or(table);
+        let columns = table.columns.iter().filter(|column| towards.has(column)).collect();
+        // A filter is valid only between the two tables for which it was computed.
+        let other_filter = other.and_then(|other| other.changed);
+        let only = table.changed.filter(|filter| {
+            table.row_pairs.is_none()
+                && other_filter.is_some_and(|other| std::ptr::eq(*filter, other))
+        });
+        Self { table, other, key: table.key_towards(towards), columns, extra: &[], only }
+    }
+
+    /// Visits each row, together with its pair in the other table if it has one.
+    fn run(
+        &self,
+        mut visit: impl FnMut(&Row<'_>, Option<&Row<'_>>) -> Result<(), DiffError>,
+    ) -> Result<(), DiffError> {
+        let lookup = self.other.map(|other| {
+            let key = other.key_towards(self.table);
+            let select = self.select(other, &key, &[]);
+            other.connection.prepare(&(select + &filter(&key, |_| "?".into())))
+        });
+        let mut lookup = lookup.transpose()?;
+        let mut sql = self.select(self.table, &self.key, self.extra) + " NOT INDEXED";
+        if let Some(only) = self.only {
+            sql += &format!(" WHERE {}", only.condition(""));
+        }
+        let mut statement = self.table.connection.prepare(&sql)?;
+        let mut rows = statement.query([])?;
+        while let Some(row) = rows.next()? {
+            let Some(lookup) = &mut lookup else {
+                visit(row, None)?;
+                continue;
+            };
+            if let Some((row_pairs, is_second)) = self.table.row_pairs {
+                let id = row_pairs.find(is_second, row.get(0)?)?;
+                visit(row, lookup.query([id])?.next()?)?;
+                continue;
+            }
+            for at in 0..self.key.len() {
+                lookup.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(row.get_ref(at)?))?;
+            }
+            let is_pair = |pair: &&Row<'_>| (0..self.key.len()).all(|at| is_same(row, pair, at));
+            visit(row, lookup.raw_query().next()?.filter(is_pair))?;
+        }
+        Ok(())
+    }
+
+    fn select(&self, table: &TableInfo<'_>, key: &[KeyPart], rest: &[String]) -> String {
+        let columns = key.iter().map(|part| &part.column).chain(self.columns.iter().copied());
+        let list = columns.map(String::as_str).chain([table.rowid.unwrap_or("NULL")]);
+        let list = list.chain(rest.iter().map(String::as_str));
+        format!("SELECT {} FROM {}", list.collect::<Vec<_>>().join(","), table.name)
+    }
+
+    /// Returns the positions and names of the columns in which two paired rows differ.
+    fn changes(&self, row: &Row<'_>, pair: &Row<'_>) -> impl Iterator<Item = (usize, &'t String)> {
+        let columns = (self.key.len()..).zip(self.columns.iter().copied());
+        columns.filter(|(at, _)| !is_same(row, pair, *at))
+    }
+
+    /// Whether an UPDATE can apply the change, because no unique column differs. The scans of the
+    /// two files must reach the same decision, so the unique indexes of both files count.
+    fn can_update(&self, row: &Row<'_>, pair: &Row<'_>) -> bool {
+        let tables = || self.other.into_iter().chain([self.table]);
+        self.changes(row, pair)
+            .all(|(_, column)| !tables().any(|info| info.unique.contains(column)))
+    }
+
+    fn insert(&self, row: &Row<'_>) -> String {
+        let TableInfo { name, rowid, resolves_conflicts, .. } = self.table;
+        let end = self.key.len() + self.columns.len();
+        let mut columns: Vec<&str> = self.columns.iter().map(|column| column.as_str()).collect();
+        let mut values: Vec<String> = (self.key.len()..end).map(|at| literal(row, at)).collect();
+        // In the other file, the table may have no row id, or may use it as its primary key.
+        if let Some(rowid) = *rowid
+            && self.other.is_none_or(|other| other.rowid == Some(rowid))
+        {
+            let id = literal(row, end);
+            let is_free = self.other.is_none() || self.key[0].column == rowid;
+            columns.push(rowid);
+            // Other tables may refer to the row id, so the row keeps it unless it is taken.
+            values.push(if is_free {
+                id
+            } else {
+                format!("nullif({id},(SELECT {rowid} FROM {name} WHERE {rowid}={id}))")
+            });
+        }
+        let verb = if *resolves_conflicts { "INSERT OR ABORT" } else { "INSERT" };
+        format!("{verb} INTO {name}({}) VALUES({})", columns.join(","), values.join(","))
+    }
+
+    fn count_row(&self, row: &Row<'_>, tally: &mut Tally) {
+        tally.rows += 1;
+        if tally.keys.len() == KEYS_MAX || self.key.is_empty() {
+            return;
+        }
+        let mut key = (0..self.key.len()).map(|at| literal(row, at)).collect::<Vec<_>>().join(",");
+        if let Some((end, _)) = key.char_indices().nth(KEY_CHARACTERS_MAX) {
+            // The checksum distinguishes keys that have the same prefix.
+            key = format!("{}...#{:08x}", &key[..end], crc32c::crc32c(key.as_bytes()));
+        }
+        tally.keys.push(if self.key.len() > 1 { format!("({key})") } else { key });
+    }
+}
+
+/// Builds the WHERE clause for one key. An empty key yields no clause, so the statement matches all
+/// rows. That is correct because without a key no row has a pair.
+fn filter(key: &[KeyPart], value: impl Fn(usize) -> String) -> String {
+    let test = |(at, part): (usize, &KeyPart)| {
+        let word = if at == 0 { "WHERE" } else { "AND" };
+        format!(" {word} {}={}{}", part.column, value(at), part.collate)
+    };
+    key.iter().enumerate().map(test).collect()
+}
+
+fn is_same(row: &Row<'_>, pair: &Row<'_>, at: usize) -> bool {
+    match (row.get_ref_unwrap(at), pair.get_ref_unwrap(at)) {
+        (ValueRef::Real(a), ValueRef::Real(b)) => a.to_bits() == b.to_bits(),
+        (a, b) => a == b,
+    }
+}
+
+fn literal(row: &Row<'_>, at: usize) -> String {
+    literal_of(row.get_ref_unwrap(at))
+}

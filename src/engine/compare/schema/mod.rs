@@ -1,0 +1,263 @@
+//! Reads the schema of a database file: its tables, indexes, views and triggers.
+//!
+//! A `FileSchema` is one side of a comparison. It holds the open connection and the list of schema
+//! objects, and answers the questions that `compare` and `revert` have about columns, keys and
+//! foreign keys. The list omits SQLite's internal tables, the shadow tables of virtual tables, and
+//! the tables that Quorlite itself maintains.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `table` | a table's columns and key |
+//! | `filters` | the rows of each table that may differ from the other file |
+//! | `row_pairs` | pairs the rows of a table without a key, by their values and order |
+//! | `migration` | decides whether a name still refers to the same column |
+//! | `trigger` | parses triggers |
+
+mod filters;
+mod migration;
+mod row_pairs;
+mod table;
+mod trigger;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rusqlite::{Connection, OptionalExtension as _, Result};
+
+use crate::engine::db::dump::literal::quote_name;
+use crate::engine::db::dump::{RowStorage, ShadowTables, VirtualModule};
+use crate::engine::db::lexer::{Kind, Tokens};
+use crate::engine::db::scan;
+
+pub(crate) use crate::engine::db::assignment::{Assignment, Formula, RowLink, TriggerScope};
+pub(crate) use crate::engine::db::statement::{WriteStatement, WriteVerb};
+pub(crate) use crate::engine::db::tokens::{name_of, top_level};
+pub(crate) use filters::TableFilters;
+pub(crate) use migration::TableMigration;
+pub(crate) use row_pairs::RowPairs;
+pub(crate) use table::{KeyPart, TableInfo};
+pub(crate) use trigger::Trigger;
+
+pub(crate) struct FileSchema {
+    pub(crate) connection: Connection,
+    /// In order of creation, without shadow tables and SQLite's internal tables.
+    pub(crate) objects: Vec<SchemaObject>,
+    /// The position of each object, by kind and lower-case name.
+    positions: BTreeMap<(String, String), usize>,
+    /// The rows that may differ from the other file of the comparison.
+    pub(crate) changed: Arc<TableFilters>,
+    /// The rows that the comparison must be able to find by key. Other rows may have NULL in their
+    /// primary key without making the key unusable.
+    pub(crate) keyed: Arc<TableFilters>,
+}
+
+/// A table, index, view or trigger.
+#[derive(Clone)]
+pub(crate) struct SchemaObject {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    /// The table or view that it belongs to, in lower case.
+    pub(crate) owner: String,
+    /// The statements that create the object, without the final semicolon.
+    pub(crate) sql: String,
+    /// Set for a virtual table.
+    pub(crate) module: Option<VirtualModule>,
+}
+
+/// A foreign key. The column names are quoted.
+#[derive(Clone)]
+pub(crate) struct ForeignKey {
+    pub(crate) from: Vec<String>,
+    pub(crate) parent: String,
+    /// The referenced columns. Empty if the key refers to the parent's primary key.
+    pub(crate) to: Vec<String>,
+}
+
+impl FileSchema {
+    pub(crate) fn read(connection: Connection) -> Result<Self> {
+        // One read transaction for the whole comparison, so that each lookup need not begin one.
+        connection.execute_batch("BEGIN")?;
+        let sql = "SELECT lower(type), name, lower(tbl_name), sql FROM sqlite_schema
+                   WHERE sql <> '' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY rowid";
+        let mut objects: Vec<SchemaObject> = connection
+            .prepare(sql)?
+            .query_map([], SchemaObject::from_row)?
+            .collect::<Result<_>>()?;
+        let shadows =
+            ShadowTables::from_schema(objects.iter().map(|object| (&object.name, &object.sql)));
+        objects.retain(|object| !shadows.has(&object.owner));
+        let key_tables = crate::engine::db::keys::tables(&connection)?;
+        objects.retain(|object| !key_tables.contains(&object.owner.as_str()));
+        if crate::engine::db::locks::is_stored(&connection)? {
+            objects.retain(|object| object.owner != crate::engine::db::locks::NAME);
+        }
+        let mut positions = BTreeMap::new();
+        for (index, object) in objects.iter_mut().enumerate() {
+            positions.insert((object.kind.clone(), object.name.to_ascii_lowercase()), index);
+            if object.uses_module("fts5") && !object.uses_module("fts5vocab") {
+                object.sql += &fts5_settings(&connection, &object.name)?;
+            }
+        }
+        Ok(Self { connection, objects, positions, changed: Arc::default(), keyed: Arc::default() })
+    }
+
+    pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&SchemaObject> {
+        let index = self.positions.get(&(kind.to_owned(), name.to_ascii_lowercase()))?;
+        self.objects.get(*index)
+    }
+
+    /// Whether the file has this table and all of these quoted columns.
+    pub(crate) fn has(&self, table: &str, columns: &[String]) -> bool {
+        let list: String = columns.iter().flat_map(|column| [",t.", column]).collect();
+        let sql = format!("SELECT 1{list} FROM main.{} t", quote_name(table));
+        self.find("table", table).is_some() && self.connection.prepare(&sql).is_ok()
+    }
+
+    /// Returns the quoted names of the columns that match `filter`, an SQL condition on
+    /// `pragma_table_xinfo`. Primary key columns come last, in key order.
+    pub(crate) fn columns(&self, table: &str, filter: &str) -> Result<Vec<String>> {
+        let sql =
+            format!("SELECT name FROM pragma_table_xinfo(?1, 'main') WHERE {filter} ORDER BY pk");
+        quoted_names(&self.connection, &sql, table)
+    }
+
+    /// Whether these lower-case columns include the row id, the primary key or a unique key.
+    pub(crate) fn identifies_row(&self, table: &str, columns: &[String]) -> bool {
+        let has_all = |key: &[String]| {
+            let is_given = |part: &String| {
+                columns.iter().any(|column| quote_name(column).eq_ignore_ascii_case(part))
+            };
+            !key.is_empty() && key.iter().all(is_given)
+        };
+        let unique = || -> Result<Vec<Vec<String>>> {
+            let sql = "SELECT name FROM pragma_index_list(?1, 'main')
+                       WHERE \"unique\" AND NOT partial";
+            let parts = "SELECT coalesce(name, '') FROM pragma_index_info(?1, 'main')";
+            let mut select = self.connection.prepare(sql)?;
+            let names = select.query_map([table], |row| row.get::<_, String>(0))?;
+            names.map(|name| quoted_names(&self.connection, parts, &name?)).collect()
+        };
+        columns.iter().any(|column| table::ROWID_NAMES.contains(&column.as_str()))
+            || self.columns(table, "pk").is_ok_and(|key| has_all(&key))
+            || unique().is_ok_and(|keys| keys.iter().any(|key| has_all(key)))
+    }
+
+    pub(crate) fn foreign_keys(&self, child: &str) -> Result<Vec<ForeignKey>> {
+        let sql = "SELECT seq, \"table\", \"from\", \"to\"
+                   FROM pragma_foreign_key_list(?1, 'main') ORDER BY id, seq";
+        let mut links: Vec<ForeignKey> = Vec::new();
+        for part in self.connection.prepare(sql)?.query_map([child], |row| row.try_into())? {
+            let (seq, parent, from, to): (i64, String, String, Option<String>) = part?;
+            if seq == 0 {
+                links.push(ForeignKey { from: Vec::new(), parent, to: Vec::new() });
+            }
+            if let Some(foreign_key) = links.last_mut() {
+                foreign_key.from.push(quote_name(&from));
+                foreign_key.to.extend(to.map(|to| quote_name(&to)));
+            }
+        }
+        Ok(links)
+    }
+
+    /// Returns the parent columns that a foreign key refers to, or `None` if this schema does not
+    /// have them.
+    pub(crate) fn key_of(&self, foreign_key: &ForeignKey) -> Result<Option<Vec<String>>> {
+        let to = if foreign_key.to.is_empty() {
+            self.columns(&foreign_key.parent, "pk")?
+        } else {
+            foreign_key.to.clone()
+        };
+        Ok((to.len() == foreign_key.from.len() && self.has(&foreign_key.parent, &to)).then_some(to))
+    }
+
+    /// Replaces the objects that `is_replaced` selects with `others`. Only the list in memory
+    /// changes, not the file.
+    pub(crate) fn replace(
+        &mut self,
+        is_replaced: impl Fn(&SchemaObject) -> bool,
+        others: Vec<SchemaObject>,
+    ) {
+        self.objects.retain(|object| !is_replaced(object));
+        self.objects.extend(others);
+        let key = |object: &SchemaObject| (object.kind.clone(), object.name.to_ascii_lowercase());
+        self.positions = self.objects.iter().map(key).zip(0..).collect();
+    }
+
+    /// Returns the table's AUTOINCREMENT counter, or 0 if it has none.
+    pub(crate) fn counter(&self, table: &str) -> Result<i64> {
+        if !self.connection.table_exists(None, "sqlite_sequence")? {
+            return Ok(0);
+        }
+        let sql = "SELECT CAST(seq AS INTEGER) FROM sqlite_sequence WHERE name = ?1 COLLATE NOCASE";
+        let counter = self.connection.query_row(sql, [table], |row| row.get(0)).optional()?;
+        Ok(Option::flatten(counter).unwrap_or(0))
+    }
+
+    /// Reads the columns and key of a table. Returns `None` if the table does not exist or does not
+    /// store its own rows.
+    pub(crate) fn table(&self, name: &str) -> Result<Option<TableInfo<'_>>> {
+        let object =
+            self.find("table", name).filter(|object| object.storage() == RowStorage::Internal);
+        object.map(|object| TableInfo::read(self, object)).transpose()
+    }
+
+    /// Runs a query that returns a single integer.
+    pub(crate) fn number(&self, sql: &str) -> Result<i64> {
+        self.connection.query_row(sql, [], |row| row.get(0))
+    }
+}
+
+impl SchemaObject {
+    fn from_row(row: &rusqlite::Row<'_>) -> Result<Self> {
+        let sql = trimmed(&row.get::<_, String>(3)?);
+        let module = scan::is_virtual_table(&sql).then(|| VirtualModule::parse(&sql)).flatten();
+        Ok(Self { kind: row.get(0)?, name: row.get(1)?, owner: row.get(2)?, sql, module })
+    }
+
+    /// Where the object's rows are stored.
+    pub(crate) fn storage(&self) -> RowStorage {
+        let plain = if self.kind == "table" { RowStorage::Internal } else { RowStorage::None };
+        self.module.as_ref().map_or(plain, VirtualModule::storage)
+    }
+
+    /// The shadow tables in which a virtual table stores its data.
+    pub(crate) fn shadows(&self) -> impl Iterator<Item = Self> {
+        self.module.iter().flat_map(VirtualModule::shadow_suffixes).map(|suffix| Self {
+            kind: self.kind.clone(),
+            name: format!("{}_{suffix}", self.name),
+            owner: String::new(),
+            sql: String::new(),
+            module: None,
+        })
+    }
+
+    /// Whether this is a virtual table whose module name begins with `prefix`.
+    pub(crate) fn uses_module(&self, prefix: &str) -> bool {
+        self.module.as_ref().is_some_and(|module| module.name.starts_with(prefix))
+    }
+
+    pub(crate) fn has_word(&self, word: &str) -> bool {
+        Tokens::of(&self.sql).any(|token| token.is_word(word))
+    }
+}
+
+/// Runs a query with `table` as its parameter, and returns the names in its first column, quoted.
+pub(crate) fn quoted_names(db: &Connection, sql: &str, table: &str) -> Result<Vec<String>> {
+    db.prepare(sql)?.query_map([table], |row| Ok(quote_name(&row.get::<_, String>(0)?)))?.collect()
+}
+
+/// Removes trailing comments, blanks and semicolons. A trailing comment would swallow the semicolon
+/// that the script appends.
+fn trimmed(sql: &str) -> String {
+    let mut tokens: Vec<_> = Tokens::of(sql).collect();
+    while tokens.pop_if(|token| token.kind == Kind::Blank || token.is_sign(";")).is_some() {}
+    tokens.iter().map(|token| token.text).collect()
+}
+
+/// Returns the statements that configure an FTS5 table, which count as part of its definition.
+fn fts5_settings(connection: &Connection, name: &str) -> Result<String> {
+    let (table, config) = (quote_name(name), quote_name(&format!("{name}_config")));
+    let sql = format!("SELECT quote(k)||','||quote(v) FROM {config} WHERE k<>'version' ORDER BY k");
+    let insert = |values: String| format!(";\nINSERT INTO {table}({table},rank) VALUES({values})");
+    connection.prepare(&sql)?.query_map([], |row| row.get(0).map(insert))?.collect()
+}

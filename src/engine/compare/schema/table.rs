@@ -1,0 +1,151 @@
+//! Reads the columns, the key and the unique indexes of a table.
+//!
+//! A comparison needs them to match rows between two files and to write SQL for the differences.
+//! Rows are matched by primary key if both files have the same usable key, and otherwise by row id.
+
+use rusqlite::{Connection, Result};
+
+use super::row_pairs::RowPairs;
+use super::{FileSchema, SchemaObject};
+use crate::engine::compare::changed_rows::RowFilter;
+use crate::engine::db::dump::literal::quote_name;
+
+/// Aliases for the row id. A column with the same name hides an alias.
+pub(super) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+
+/// A table in one file. All names are quoted for SQL.
+pub(crate) struct TableInfo<'s> {
+    pub(crate) connection: &'s Connection,
+    pub(crate) name: String,
+    /// The columns that an INSERT can set, which excludes generated columns.
+    pub(crate) columns: Vec<String>,
+    /// The primary key. Empty if there is none, or if a row has NULL in a key column.
+    pub(crate) key: Vec<KeyPart>,
+    /// An alias by which SQL can access the row id. `None` if the table has no row id, if the
+    /// primary key is the row id, or if columns shadow all aliases.
+    pub(crate) rowid: Option<&'static str>,
+    /// The columns that an UPDATE may not set, because another row may still hold the new value.
+    pub(crate) unique: Vec<String>,
+    /// Whether a constraint has an ON CONFLICT clause, which may drop a row silently.
+    pub(crate) resolves_conflicts: bool,
+    /// Whether the key is the row id, which SQLite chooses for a new row.
+    pub(crate) is_numbered: bool,
+    /// The pairing to use if the row ids may have changed, and whether this is the second file.
+    pub(crate) row_pairs: Option<(&'s RowPairs, bool)>,
+    /// The rows that may differ from the other file of the comparison. `None` if any row may.
+    pub(crate) changed: Option<&'s RowFilter>,
+}
+
+#[derive(Clone)]
+pub(crate) struct KeyPart {
+    pub(crate) column: String,
+    /// A COLLATE clause, or empty. The key's collation may differ from the column's.
+    pub(crate) collate: String,
+}
+
+impl<'s> TableInfo<'s> {
+    pub(crate) fn read(schema: &'s FileSchema, object: &SchemaObject) -> Result<Self> {
+        let connection = &schema.connection;
+        let names = |filter: &str| -> Result<Vec<String>> {
+            let sql =
+                format!("SELECT name FROM pragma_table_xinfo(?1) WHERE {filter} ORDER BY cid");
+            super::quoted_names(connection, &sql, &object.name)
+        };
+        let all = names("1")?;
+        let is_free =
+            |id: &&str| !all.iter().any(|name| name.eq_ignore_ascii_case(&quote_name(id)));
+        let mut table = Self {
+            connection,
+            name: quote_name(&object.name),
+            // The language id of FTS4 is the only hidden column that holds data.
+            columns: names("hidden=0 OR hidden=1 AND name NOT IN (?1,'rank','docid','__langid')")?,
+            key: Vec::new(),
+            rowid: ROWID_NAMES.into_iter().find(is_free),
+            unique: Vec::new(),
+            resolves_conflicts: object.has_word("conflict"),
+            is_numbered: object.module.is_some(),
+            row_pairs: None,
+            changed: schema.changed.get(&object.name),
+        };
+        if object.module.is_some() {
+            table.unique = all;
+        } else {
+            table.read_indexes(object)?;
+        }
+        let declared = names(if object.uses_module("rtree") { "cid=0" } else { "pk" })?;
+        if let ([], [id]) = (&table.key[..], &declared[..]) {
+            table.key = vec![KeyPart::plain(id)];
+            table.rowid = None;
+            table.is_numbered = true;
+        } else if table.has_null_key(&schema.keyed.condition(&object.name, ""))? {
+            table.key.clear();
+        }
+        Ok(table)
+    }
+
+    fn read_indexes(&mut self, object: &SchemaObject) -> Result<()> {
+        let sql = "SELECT coalesce(x.name, ''), x.coll, i.origin = 'pk', i.partial
+                   FROM pragma_index_list(?1) i, pragma_index_xinfo(i.name) x
+                   WHERE i.\"unique\" AND x.key ORDER BY i.seq, x.seqno";
+        let mut statement = self.connection.prepare(sql)?;
+        let mut rows = statement.query([&object.name])?;
+        while let Some(row) = rows.next()? {
+            let column = quote_name(&row.get::<_, String>(0)?);
+            let (is_key, is_partial): (bool, bool) = (row.get(2)?, row.get(3)?);
+            if is_key {
+                let mut part = KeyPart::plain(&column);
+                if object.has_word("collate") {
+                    part.collate = format!(" COLLATE {}", quote_name(&row.get::<_, String>(1)?));
+                }
+                self.key.push(part);
+            }
+            // A partial index, or one on an expression or a generated column, may depend on any
+            // column.
+            if is_partial || !self.columns.contains(&column) {
+                self.unique.clone_from(&self.columns);
+            }
+            self.unique.push(column);
+        }
+        let sql = "SELECT wr FROM pragma_table_list(?1)";
+        if self.connection.query_row(sql, [&object.name], |row| row.get(0))? {
+            self.rowid = None;
+        }
+        Ok(())
+    }
+
+    /// Whether a row that matches the condition `among` has NULL in its primary key. SQLite allows
+    /// any number of such rows (see its `quirks.html`), so the key would not identify them.
+    fn has_null_key(&self, among: &str) -> Result<bool> {
+        let tests = self.key.iter().map(|part| format!("{} IS NULL", part.column));
+        let tests = tests.collect::<Vec<_>>().join(" OR ");
+        let sql = format!("SELECT 1 FROM {} WHERE ({tests}) AND {among}", self.name);
+        Ok(!self.key.is_empty() && self.connection.prepare(&sql)?.exists([])?)
+    }
+
+    /// Returns the columns by which rows of this table can be found in `other`: the primary key if
+    /// both have the same one, otherwise the row id. Empty if neither is usable.
+    pub(crate) fn key_towards(&self, other: &Self) -> Vec<KeyPart> {
+        let columns = |table: &Self| -> Vec<String> {
+            table.key.iter().map(|part| part.column.to_ascii_lowercase()).collect()
+        };
+        if !self.key.is_empty() && columns(self) == columns(other) {
+            return self.key.clone();
+        }
+        other.rowid.and(self.rowid).map(KeyPart::plain).into_iter().collect()
+    }
+
+    /// The columns that `other` has too.
+    pub(crate) fn shared_with(&self, other: &TableInfo<'_>) -> Vec<String> {
+        self.columns.iter().filter(|column| other.has(column)).cloned().collect()
+    }
+
+    pub(crate) fn has(&self, column: &str) -> bool {
+        self.columns.iter().any(|name| name.eq_ignore_ascii_case(column))
+    }
+}
+
+impl KeyPart {
+    pub(crate) fn plain(column: &str) -> Self {
+        Self { column: column.to_owned(), collate: String::new() }
+    }
+}

@@ -1,0 +1,44 @@
+//! Tracks the writes in a transaction that a request has opened itself, with BEGIN or SAVEPOINT.
+//!
+//! If the node rolls that transaction back, for example at a resource limit, the results of those
+//! writes are turned into errors, so that none is reported as successful. A *text* is one SQL
+//! string of the request.
+
+use super::outcome::{Outcome, StatementResult};
+
+#[derive(Default)]
+pub(in crate::engine::db) struct UncommittedWrites {
+    /// The position of the running text in its request.
+    text: usize,
+    /// The texts that have written in the open transaction.
+    writers: Vec<usize>,
+    /// Whether a resource limit has ended the transaction.
+    pub(in crate::engine::db) is_aborted: bool,
+}
+
+impl UncommittedWrites {
+    pub(super) fn note_write(&mut self) {
+        if self.writers.last() != Some(&self.text) {
+            self.writers.push(self.text);
+        }
+    }
+
+    /// Notes that the SQL itself has committed or rolled back.
+    pub(super) fn end_transaction(&mut self) {
+        self.writers.clear();
+    }
+
+    pub(in crate::engine::db) fn end_text(&mut self) {
+        self.text += 1;
+    }
+
+    /// Replaces the successful outcomes of the uncommitted writes with an error.
+    pub(in crate::engine::db) fn fail(&self, outcomes: &mut [Outcome], message: &str) {
+        for position in &self.writers {
+            let result = &mut outcomes[*position].result;
+            if !matches!(result, StatementResult::Failed(_)) {
+                *result = StatementResult::Failed(message.to_owned());
+            }
+        }
+    }
+}

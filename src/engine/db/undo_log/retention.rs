@@ -1,0 +1,146 @@
+//! Decides which undo log segments to delete, given the limits on age and size. Segments are always
+//! deleted oldest first, because the undo log must have no gaps.
+//!
+//! A wrong clock must not expire anything, so a segment's age is also estimated from the time for
+//! which the node has run (`surely_expired`). After a start or a clock step, a segment can
+//! therefore stay until the node has run for `past-keep`.
+
+use std::time::Duration;
+
+use super::segment::UndoSegment;
+use crate::common::os;
+use crate::common::util::clock_steps::SKEW_MAX_MS;
+use crate::replication::raft::Index;
+
+/// A segment covers at most `1 / SEGMENTS` of the allowed size and age, so that deleting whole
+/// segments keeps the undo log close to its limits.
+const SEGMENTS: u32 = 32;
+
+/// A smaller file would occupy the same disk space.
+const SEGMENT_BYTES_MIN: u64 = 4 << 10;
+
+/// Limits the cost of finding a time, which reads all entries of one segment.
+const SEGMENT_BYTES_MAX: u64 = 32 << 20;
+
+/// A segment counts as a large change if it exceeds `1 / LARGE_SHARE` of the allowed size.
+const LARGE_SHARE: u64 = 4;
+
+/// This many large changes are kept in addition to the allowed size: enough for two mistakes and
+/// their reverts.
+const LARGE_KEPT: usize = 4;
+
+/// A pause between two segments counts as at most `1 / PAUSE_SHARE` of the allowed age, because a
+/// longer pause may be a clock error.
+const PAUSE_SHARE: i64 = 8;
+
+/// A smaller undo log is not blamed for a full disk, and no message suggests a smaller limit.
+pub(super) const OFFERED_BYTES_MIN: u64 = 1 << 20;
+
+/// A suggested limit frees at least `1 / FREED_SHARE` of the undo log. The next refused write
+/// suggests a lower limit.
+const FREED_SHARE: u64 = 3;
+
+/// The retention limits of the undo log. The default keeps nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UndoLimits {
+    pub(crate) keep: Duration,
+    pub(crate) bytes_max: u64,
+    /// The free disk space below which the node refuses writes.
+    pub(crate) free_bytes_min: u64,
+    /// No record of this entry or an earlier one may be kept (`quorlite history --forget`).
+    pub(crate) forgotten: Index,
+}
+
+impl UndoLimits {
+    pub(crate) const fn is_on(&self) -> bool {
+        !self.keep.is_zero() && self.bytes_max > 0
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        (self.bytes_max / u64::from(SEGMENTS)).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+    }
+
+    /// Whether entries with these two timestamps are close enough in time to expire together.
+    pub(crate) fn are_close(&self, time: i64, other: i64) -> bool {
+        !self.is_on() || Duration::from_millis(time.abs_diff(other)) <= self.keep / SEGMENTS
+    }
+
+    pub(super) fn is_expired(&self, time: i64, now: i64) -> bool {
+        now.saturating_sub(time) > os::milliseconds(self.keep)
+    }
+
+    /// The size that each segment counts towards the limit. The newest large changes count as 0,
+    /// because a large change is the most likely mistake to need reverting.
+    pub(super) fn ordinary_sizes(&self, segments: &[UndoSegment]) -> Vec<u64> {
+        let mut counted: Vec<u64> = segments.iter().map(|segment| segment.bytes).collect();
+        let large = counted.iter_mut().rev().filter(|bytes| **bytes > self.bytes_max / LARGE_SHARE);
+        large.take(LARGE_KEPT).for_each(|bytes| *bytes = 0);
+        counted
+    }
+
+    /// Suggests a size limit that frees a substantial part of the undo log. Returns the limit and
+    /// the number of segments that it would delete.
+    pub(super) fn smaller_size(&self, segments: &[UndoSegment]) -> Option<(u64, usize)> {
+        let bytes =
+            |count: usize| segments[..count].iter().map(|segment| segment.bytes).sum::<u64>();
+        let all = bytes(segments.len());
+        let sizes = (OFFERED_BYTES_MIN.ilog2()..=all.min(self.bytes_max).checked_ilog2()?).rev();
+        sizes
+            .map(|power| (1 << power, Self { bytes_max: 1 << power, ..*self }.surplus(segments)))
+            .find(|(_, count)| bytes(*count) >= all / FREED_SHARE)
+    }
+
+    /// The number of oldest segments to delete because of the size limit or `forgotten`.
+    pub(super) fn surplus(&self, segments: &[UndoSegment]) -> usize {
+        let counted = self.ordinary_sizes(segments);
+        let forgotten =
+            segments.iter().rposition(|segment| segment.span.first.entry <= self.forgotten);
+        count_over_limit(counted.into_iter(), self.bytes_max).max(forgotten.map_or(0, |at| at + 1))
+    }
+
+    /// The number of oldest segments that are too old regardless of what the clock shows. The clock
+    /// has run without a step for `steady`, and `times` are the end times of the segments from
+    /// before that period.
+    pub(super) fn surely_expired(&self, times: &[i64], steady: Duration) -> usize {
+        let (keep, mut age) = (os::milliseconds(self.keep), os::milliseconds(steady));
+        if age > keep {
+            return usize::MAX;
+        }
+        let is_young = |pair: &&[i64]| {
+            age = age.saturating_add(pair[1].saturating_sub(pair[0]).clamp(0, keep / PAUSE_SHARE));
+            age <= keep
+        };
+        times.windows(2).rev().skip_while(is_young).count()
+    }
+
+    /// The number of oldest segments that are too old by the clock. A segment that is dated in the
+    /// future expires together with the next one.
+    pub(super) fn expired(&self, segments: &[UndoSegment], now: i64) -> usize {
+        let is_old = |segment: &UndoSegment| self.is_expired(segment.span.end.time, now);
+        let is_misdated =
+            |segment: &UndoSegment| segment.span.end.time > now.saturating_add(SKEW_MAX_MS);
+        let count =
+            segments.iter().take_while(|segment| is_old(segment) || is_misdated(segment)).count();
+        segments[..count].iter().rposition(is_old).map_or(0, |at| at + 1)
+    }
+}
+
+/// The bytes of the oldest segments that can be deleted while more than `kept` ordinary bytes
+/// remain. The undo log has no gaps, so a large change protects all later segments.
+pub(super) fn replaceable(ordinary_sizes: &[u64], kept: u64) -> u64 {
+    let count = count_over_limit(ordinary_sizes.iter().copied(), kept).saturating_sub(1);
+    ordinary_sizes[..count].iter().take_while(|bytes| **bytes > 0).sum()
+}
+
+/// The number of leading `sizes` to drop so that the rest add up to at most `bytes_max`.
+pub(super) fn count_over_limit(
+    sizes: impl DoubleEndedIterator<Item = u64>,
+    bytes_max: u64,
+) -> usize {
+    let mut bytes = 0;
+    let fits = |size: &u64| {
+        bytes += size;
+        bytes <= bytes_max
+    };
+    sizes.rev().skip_while(fits).count()
+}

@@ -1,0 +1,183 @@
+//! Delays a node's shutdown until its writes can be restored from the archive (the Raft log at a
+//! backup target).
+//!
+//! The data directory may not outlive the process, for example in a container without a volume.
+//! Uploading the log is not always enough then, because a new timeline or a load (an upload that
+//! replaces the database) can only be restored from a backup taken after it.
+//!
+//! A stopping leader therefore waits for both the log and that backup. A stopping follower waits
+//! for a leader that is also stopping, because the leader needs a majority to store the backup. All
+//! waits are bounded.
+
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::cluster::Peers;
+use super::report::ArchiveReport;
+use super::status::SharedArchiveStatus;
+use crate::common::os::{self, Worker};
+use crate::common::util::stop::Stop;
+use crate::node::Handle;
+
+/// Interval between progress checks, and between a follower's requests to the leader.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// Limit on the whole wait. It is long enough to upload a few gigabytes.
+const WAIT_MAX: Duration = Duration::from_mins(10);
+
+/// Limit on the wait while no log file is stored and no required backup is running.
+const STALL_MAX: Duration = Duration::from_secs(20);
+
+/// A second attempt recovers from an index that was replaced at the target. More attempts would
+/// only delay the shutdown.
+const ATTEMPTS: u32 = 2;
+
+/// How much later the leader may get the signal when a whole cluster is stopped.
+const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
+
+/// A handle to the archiver thread. Dropping it uploads the last entries and ends the thread.
+pub(crate) struct ArchiverHandle {
+    pub(super) stop: Stop,
+    pub(super) worker: Worker,
+    pub(super) node: Handle,
+    pub(super) peers: Arc<dyn Peers>,
+    pub(super) status: SharedArchiveStatus,
+    pub(super) has_given_up: bool,
+}
+
+impl Drop for ArchiverHandle {
+    fn drop(&mut self) {
+        self.worker.stop();
+        // Cancel pending I/O, because a target that hangs must not block the shutdown. Dropping the
+        // worker then waits for the thread once more.
+        self.stop.set();
+    }
+}
+
+impl ArchiverHandle {
+    /// Uploads the newest entries without waiting for the interval.
+    pub(crate) fn send_now(&self) {
+        self.worker.wake();
+    }
+
+    /// Skips the final upload, leaving the last entries to the thread that replaces this one.
+    pub(crate) fn cancel(&self) {
+        self.stop.set();
+    }
+
+    /// Whether archiving is failing, so that waiting for it is probably futile.
+    pub(crate) fn has_alarm(&self) -> bool {
+        self.status.with(|status| status.write_alarm().is_some())
+    }
+
+    /// Waits until the entries applied so far can be restored, or until `is_cancelled` returns
+    /// true.
+    pub(crate) fn drain(&mut self, is_cancelled: &mut dyn FnMut() -> bool) {
+        self.status.with(|status| status.is_stopping = true);
+        if self.has_given_up {
+            return;
+        }
+        if !self.node.is_leader() {
+            return self.drain_as_follower(is_cancelled);
+        }
+        self.status.with(|status| status.is_draining = true);
+        if let Err(error) = self.drain_as_leader(is_cancelled) {
+            self.has_given_up = true;
+            if self.node.is_empty() != Ok(true) {
+                log::error!(
+                    "the archive cannot restore the newest writes: {error}. Keep the data directory \
+                     until a leader has archived them"
+                );
+            }
+        }
+        self.status.with(|status| status.is_draining = false);
+    }
+
+    fn drain_as_leader(&self, is_cancelled: &mut dyn FnMut() -> bool) -> Result<(), DrainError> {
+        let (goal, began) = (self.node.progress().1, os::now());
+        let (mut progressed_at, mut reached, mut attempts, mut has_logged) = (began, 0, 0, false);
+        while !self.status.with(|status| status.can_restore(goal)) {
+            let (archived, needs_backup, error) = self.status.with(|status| {
+                let needs_backup = status.needs_backup();
+                let no_backup =
+                    (needs_backup && status.has_backup_failed).then(|| NO_BACKUP.to_owned());
+                (status.archived, needs_backup, status.error.clone().or(no_backup))
+            });
+            match error {
+                Some(error) if attempts == ATTEMPTS => return Err(DrainError::Failed(error)),
+                None if attempts > 0 => {}
+                Some(_) | None => {
+                    attempts += 1;
+                    // Clearing the errors makes the archive and backup threads retry immediately.
+                    self.status
+                        .with(|status| (status.error, status.has_backup_failed) = (None, false));
+                    self.send_now();
+                }
+            }
+            let is_backing_up = needs_backup && self.status.with(|status| status.is_backing_up);
+            if is_backing_up && !std::mem::replace(&mut has_logged, true) {
+                log::info!(
+                    "waiting for a backup that the archive needs; a second signal ends this"
+                );
+            }
+            if is_backing_up || archived != reached {
+                (progressed_at, reached) = (os::now(), archived);
+            }
+            if !self.node.is_leader() {
+                return Err(DrainError::Deposed);
+            }
+            if is_cancelled() || os::since(progressed_at) > STALL_MAX || os::since(began) > WAIT_MAX
+            {
+                return Err(DrainError::TimedOut);
+            }
+            sleep(POLL_EVERY);
+        }
+        Ok(())
+    }
+
+    /// Keeps this follower running while a leader that is also stopping needs a majority to store
+    /// its backup.
+    fn drain_as_follower(&self, is_cancelled: &mut dyn FnMut() -> bool) {
+        let began = os::now();
+        while os::since(began) < WAIT_MAX && !is_cancelled() {
+            let cluster = self.node.cluster();
+            let answer =
+                cluster.leader().map(|leader| self.peers.ask(&leader.raft_address, &json!({})));
+            let Some(Ok(answer)) = answer else {
+                let applied = self.node.progress().1;
+                if answer.is_none() && self.status.with(|status| status.archived) < applied {
+                    log::warn!(
+                        "there is no leader, so the archive may lack the newest writes. Keep the \
+                         data directory until a leader has archived them"
+                    );
+                }
+                return;
+            };
+            let drain =
+                serde_json::from_value(answer).ok().and_then(|report: ArchiveReport| report.drain);
+            let drain = drain.unwrap_or_default();
+            let may_drain_soon = drain.needs_backup && os::since(began) < SIGNAL_SPREAD;
+            if !drain.is_draining && !may_drain_soon {
+                return;
+            }
+            sleep(POLL_EVERY);
+        }
+    }
+}
+
+const NO_BACKUP: &str = "the backup that it needs has failed";
+
+/// The reason why the node stops although the archive is behind.
+#[derive(Debug, thiserror::Error)]
+enum DrainError {
+    /// The last error of the archive or of the backup.
+    #[error("{0}")]
+    Failed(String),
+    #[error("this node leads no longer")]
+    Deposed,
+    #[error("the node could not wait any longer for the target")]
+    TimedOut,
+}

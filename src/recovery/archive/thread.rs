@@ -1,0 +1,526 @@
+//! The `archive` thread, which uploads the Raft log to one backup target. Every node runs one for
+//! each target that has an archive.
+//!
+//! On the leader, each tick uploads new entries when they are due, updates the archive's index from
+//! the catalogue (the list of backups), and deletes expired log files. After a new backup it starts
+//! a *verification* on another thread, which checks that the previous backup plus the log
+//! reproduces the new backup.
+//!
+//! On a follower, the thread polls the leader for its progress, because the node must keep all
+//! unarchived entries in case it becomes the leader.
+//!
+//! An error never ends the thread. It is published in the shared status, and the work is retried
+//! after a pause.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::RecvTimeoutError;
+use serde_json::json;
+
+use super::cluster::{ArchiveProgress, Peers, confirm_lead, is_ready_leader};
+use super::drain::{self, ArchiverHandle};
+use super::error::ArchiveWriteError;
+use super::log_check::repair_index;
+use super::receipts::LogReceipts;
+use super::report::{ArchiveReport, ArchiveReportRequest};
+use super::status::{ArchiveSettings, SharedArchiveStatus};
+use super::timeline_lookup::TimelineLookup;
+use super::verification::verify_archive;
+use super::writer::{ArchiveWriter, is_garbled};
+use crate::common::os::fs;
+use crate::common::os::{self, Gate, Sleeper, Worker};
+use crate::common::util::stop::Stop;
+use crate::node::Handle;
+use crate::recovery::backends::{BackendPurpose, BackupDisk, StorageBackend};
+use crate::recovery::restore::Archive;
+use crate::recovery::restore::index::{BaseBackup, ReplayCheck};
+use crate::recovery::restore::store::{ArchiveError, ArchiveStore};
+
+/// Maximum interval between checks of leadership and of new backups.
+const POLL_EVERY: Duration = Duration::from_millis(250);
+
+/// Maximum pause after an error, however long the interval is.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// An upload that takes longer raises the alarm, because a target that hangs reports no error.
+const SEND_MAX: Duration = Duration::from_mins(1);
+
+/// How long a stopping node tries to upload its last entries.
+const LAST_SEND_MAX: Duration = Duration::from_secs(5);
+
+/// First pause after a verification that could not run. The pause grows, because each attempt
+/// downloads a backup.
+const VERIFY_RETRY: Duration = Duration::from_mins(10);
+
+/// The subdirectory of the data directory in which a verification builds its database.
+const VERIFY_DIR: &str = "proof";
+
+/// Disk space that a verification needs in addition to the database: the WAL and the body of one
+/// large entry.
+const VERIFY_BYTES: u64 = 256 << 20;
+
+/// The thread of a running verification, and the older and newer backup that it compares.
+type RunningVerification = (JoinHandle<Result<(), ArchiveError>>, [BaseBackup; 2]);
+
+struct Archiver {
+    settings: ArchiveSettings,
+    store: ArchiveStore,
+    /// The backend for the backups. Unlike `store`, it notices a disk that is full or not mounted.
+    target: Box<dyn StorageBackend>,
+    lookup: TimelineLookup,
+    node: Handle,
+    peers: Arc<dyn Peers>,
+    status: SharedArchiveStatus,
+    data_dir: PathBuf,
+    stop: Stop,
+    writer: Option<ArchiveWriter>,
+    /// When a leader next uploads entries, or a follower next polls the leader.
+    due: Instant,
+    /// The end of the pause after an error.
+    retry_at: Instant,
+    verification: Option<RunningVerification>,
+    verify_at: Instant,
+    verify_pause: Duration,
+    receipts: LogReceipts,
+    /// A backup whose verification needs a key that this node does not have.
+    locked: Option<String>,
+    /// The timeline whose index was garbled when it was read back. Nothing is uploaded while that
+    /// persists.
+    garbled: Option<String>,
+    progress: ArchiveProgress,
+}
+
+/// Starts the thread, or returns `None` if the target has no archive. The thread first waits for
+/// `probed`, which opens once the backup thread has probed the target.
+pub(crate) fn start(
+    status: &SharedArchiveStatus,
+    data_dir: &Path,
+    node: &Handle,
+    peers: Arc<dyn Peers>,
+    progress: &ArchiveProgress,
+    probed: Gate,
+) -> io::Result<Option<ArchiverHandle>> {
+    let Some(settings) = status.with(|status| status.settings.clone()) else { return Ok(None) };
+    let mut archiver = Archiver::new(settings, status, data_dir, node, peers, progress.clone())?;
+    let (stop, peers) = (archiver.stop.clone(), Arc::clone(&archiver.peers));
+    let (node, status) = (node.clone(), status.clone());
+    let worker = Worker::spawn("archive", LAST_SEND_MAX, move |sleeper| {
+        probed.wait();
+        archiver.run(sleeper);
+    })?;
+    Ok(Some(ArchiverHandle { stop, worker, node, peers, status, has_given_up: false }))
+}
+
+impl Archiver {
+    fn new(
+        settings: ArchiveSettings,
+        status: &SharedArchiveStatus,
+        data_dir: &Path,
+        node: &Handle,
+        peers: Arc<dyn Peers>,
+        progress: ArchiveProgress,
+    ) -> io::Result<Self> {
+        let (stop, purpose) = (Stop::default(), BackendPurpose::Backup(data_dir.to_owned()));
+        let target = settings.address.open(purpose, &stop).map_err(io::Error::other)?;
+        let store = ArchiveStore::new(&settings.address, settings.keys.clone(), &stop)
+            .map_err(io::Error::other)?;
+        let lookup = TimelineLookup::new(&settings, &target.describe(), data_dir);
+        let receipts = LogReceipts::load(data_dir.join(format!("log-receipts-{:.8}", lookup.key)));
+        status
+            .with(|status| (status.key, status.receipts) = (lookup.key.clone(), receipts.clone()));
+        Ok(Self {
+            store,
+            target,
+            lookup,
+            settings,
+            node: node.clone(),
+            peers,
+            status: status.clone(),
+            data_dir: data_dir.to_owned(),
+            stop,
+            writer: None,
+            due: os::now(),
+            retry_at: os::now(),
+            verification: None,
+            verify_at: os::now(),
+            verify_pause: VERIFY_RETRY,
+            receipts,
+            locked: None,
+            garbled: None,
+            progress,
+        })
+    }
+
+    fn run(&mut self, sleeper: &Sleeper) {
+        // A crash may have left this directory behind.
+        fs::remove_dir_all(self.verification_dir()).ok();
+        loop {
+            self.tick();
+            if self.receipts.is_save_due() {
+                self.receipts.save();
+            }
+            let until_due =
+                self.due.checked_duration_since(os::now()).unwrap_or(self.settings.every);
+            let is_stopping = self.status.with(|status| status.is_stopping);
+            let pause = if is_stopping { drain::POLL_EVERY } else { POLL_EVERY };
+            match sleeper.0.recv_timeout(until_due.min(pause)) {
+                Ok(()) => (self.due, self.retry_at) = (os::now(), os::now()),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        self.receipts.save();
+        if self.stop.is_set() {
+            return;
+        }
+        if let Err(error) = self.send() {
+            log::info!("the last entries are left to the next leader's archive: {error}");
+        }
+        // Retention may have deleted a backup since the last tick. The expired log is left to the
+        // next leader, because deleting it can take a long time.
+        if is_ready_leader(&self.node)
+            && let Err(error) = self.sync_with_catalogue()
+        {
+            log::info!(
+                "the last change of the backups is left to the next leader's archive: {error}"
+            );
+        }
+    }
+
+    fn verification_dir(&self) -> PathBuf {
+        match self.settings.number {
+            0 => self.data_dir.join(VERIFY_DIR),
+            number => self.data_dir.join(format!("{VERIFY_DIR}-{number}")),
+        }
+    }
+
+    /// Saves the last daily check and the catalogue's changes in the archive's index.
+    fn sync_with_catalogue(&mut self) -> Result<(), ArchiveWriteError> {
+        let Some(writer) = &mut self.writer else { return Ok(()) };
+        if let Some(check) = self.status.with(|status| status.unsaved_check(&writer.saved)) {
+            writer.index.check = Some(check);
+            writer.save()?;
+        }
+        let backups = self.status.with(|status| status.backups_of(&writer.index.timeline));
+        let Some(backups) = backups else { return Ok(()) };
+        writer.follow_catalogue(&backups, self.status.with(|status| status.retired))
+    }
+
+    fn tick(&mut self) {
+        let (is_leading, term) = (is_ready_leader(&self.node), self.node.term());
+        if !is_leading && self.status.with(|status| status.is_stopping) {
+            // Keep the writer for the final upload, because the new leader may be stopping too.
+            return;
+        }
+        self.writer.take_if(|writer| !is_leading || writer.term != term);
+        self.publish();
+        if !is_leading {
+            self.status.with(|status| (status.error, status.new_check) = (None, None));
+            return self.poll_leader();
+        }
+        let is_awaited = self.status.with(|status| status.is_awaited);
+        if is_awaited {
+            self.due = os::now();
+        } else if os::now() < self.retry_at {
+            return;
+        }
+        let error = self.lead().err();
+        if let Some(error) = &error {
+            if self.status.with(|status| status.error.is_none()) {
+                log::warn!("cannot archive the log at {}: {error}", self.target.describe());
+            }
+            if let Some(writer) = self.writer.take_if(|writer| writer.is_orphaned)
+                && confirm_lead(&self.node).is_ok_and(|term| term == writer.term)
+            {
+                repair_index(&self.store, &writer.saved).ok();
+            }
+            self.retry_at = os::now() + self.settings.every.min(RETRY_MAX);
+            self.due = self.retry_at;
+        }
+        self.publish();
+        self.status.with(|status| {
+            status.error = error.map(|error| error.to_string());
+            status.is_awaited &= !is_awaited;
+        });
+    }
+
+    /// Updates the shared status, and lets the node drop the archived entries.
+    fn publish(&self) {
+        let (writer, applied) = (self.writer.as_ref(), self.node.progress().1);
+        let archived = self.status.with(|status| {
+            if status.index.as_ref() != writer.map(|writer| &writer.saved) {
+                status.index = writer.map(|writer| &writer.saved).cloned();
+            }
+            if writer.is_none() {
+                status.retired = 0;
+            }
+            status.lag_max = self.settings.every.saturating_add(SEND_MAX);
+            status.archived = writer.map_or(status.archived, |writer| writer.archived);
+            status.applied = applied;
+            status.small_files_end =
+                writer.and_then(|writer| writer.index.runs.last()).map_or(0, |run| run.files.end);
+            let since = status.behind_since.unwrap_or_else(os::now);
+            status.behind_since = (status.archived < applied).then_some(since);
+            status.archived
+        });
+        self.progress.record(self.settings.number, archived, &self.node);
+    }
+
+    /// On a follower, asks the leader how far the archive has got.
+    fn poll_leader(&mut self) {
+        if os::now() < self.due || self.status.with(|status| status.behind_since.is_none()) {
+            return;
+        }
+        self.due = os::now() + self.settings.every.max(POLL_EVERY);
+        let cluster = self.node.cluster();
+        let (target, receipts) = (Some(self.lookup.key.clone()), Some(self.receipts.end()));
+        let request = json!(ArchiveReportRequest { target, receipts });
+        let answer = cluster.leader().map(|leader| self.peers.ask(&leader.raft_address, &request));
+        let Some(Ok(answer)) = answer else { return };
+        let Ok(ArchiveReport { archived, place, .. }) = serde_json::from_value(answer) else {
+            return;
+        };
+        if let Some(place) = place.filter(|location| location.target == self.lookup.key)
+            && let Some(timeline) = &place.timeline
+        {
+            self.lookup.use_disk(place.disk.as_deref());
+            self.lookup.remember(timeline);
+            // A follower that has caught up stops polling, so it must fetch all receipts before it
+            // records the progress.
+            if !self.receipts.copy(timeline, &place.receipts.unwrap_or_default()) {
+                self.due = os::now();
+                return;
+            }
+        }
+        if let Some(archived) = archived {
+            self.status.with(|status| {
+                if std::mem::replace(&mut status.archived, archived) != archived {
+                    status.behind_since = None;
+                }
+            });
+        }
+    }
+
+    /// Does one round of the leader's work, and opens the archive first if necessary.
+    fn lead(&mut self) -> Result<(), ArchiveWriteError> {
+        if self.writer.is_none() {
+            self.target.check()?;
+            (self.writer, self.due) = (Some(self.open()?), os::now());
+        }
+        if self.status.with(|status| status.needs_index_check) {
+            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index)?;
+            self.status.with(|status| status.needs_index_check = false);
+        }
+        // Update the index before uploading, because that can free space at a full target.
+        let updated = self.update_index();
+        let archived = self.writer.as_ref().map_or(0, |writer| writer.archived);
+        if os::now() >= self.due || self.node.has_load_after(archived) {
+            self.due = os::now() + self.settings.every;
+            self.send()?;
+        }
+        updated?;
+        self.start_verification().map_err(ArchiveWriteError::NoThread)
+    }
+
+    fn open(&mut self) -> Result<ArchiveWriter, ArchiveWriteError> {
+        if let Some(timeline) = &self.garbled
+            && is_garbled(&self.store, timeline)?
+        {
+            return Err(ArchiveWriteError::Garbled(timeline.clone()));
+        }
+        let disk = BackupDisk::for_target(&self.settings.address, &self.data_dir);
+        self.lookup.prepare(disk.as_ref(), &self.status);
+        let (disk, remembered) = (disk.and_then(|disk| disk.id), self.lookup.remembered());
+        let opened = ArchiveWriter::open(&self.store, &self.node, &mut self.lookup, &self.stop);
+        self.garbled = match &opened {
+            Err(ArchiveWriteError::Garbled(timeline)) => Some(timeline.clone()),
+            _ => None,
+        };
+        let mut writer = opened?;
+        writer.receipts = self.receipts.clone();
+        let former = self.receipts.follow_timeline(&writer.index.timeline);
+        let former =
+            former.filter(|timeline| disk.is_none() || remembered.as_ref() == Some(timeline));
+        let former = former.filter(|former| !self.lookup.is_elsewhere(&self.store, former));
+        self.status.with(|status| status.record_opening(former, disk));
+        // The previous leader may have stopped before it had deleted the small files that it
+        // merged.
+        writer.remove_small_files(None);
+        Ok(writer)
+    }
+
+    /// Uploads all entries that are applied now.
+    fn send(&mut self) -> Result<(), ArchiveWriteError> {
+        let (began, (applied, lineage)) = (os::now(), self.node.lineage());
+        while let Some(writer) = self.writer.as_mut().filter(|writer| writer.archived < applied) {
+            self.target.check()?;
+            let free = self.target.free_bytes();
+            if let Some(free) = free.filter(|free| *free < self.settings.min_free.bytes()) {
+                return Err(ArchiveWriteError::Full { target: self.target.describe(), free });
+            }
+            // A disk may have been unmounted, even behind a command backend. A bucket cannot be
+            // unmounted, and there the check would cost a request.
+            if free.is_some() || self.settings.address.kind == "exec" {
+                writer.check_index()?;
+            }
+            writer.send(applied)?;
+            self.publish();
+        }
+        self.writer.as_mut().map_or(Ok(()), |writer| writer.record_lineage(lineage))?;
+        // These files may be the last ones, and only the index can tell a reader that they are
+        // lost.
+        if self.status.with(|status| status.is_awaited || status.is_stopping)
+            && is_ready_leader(&self.node)
+        {
+            self.writer.as_mut().map_or(Ok(()), ArchiveWriter::save)?;
+        }
+        self.status.with(|status| status.behind_since = status.behind_since.map(|_| began));
+        Ok(())
+    }
+
+    /// Records new backups and a finished verification in the index, and deletes the expired log.
+    fn update_index(&mut self) -> Result<(), ArchiveWriteError> {
+        if self.status.with(|status| status.backups.is_none()) {
+            return Ok(());
+        }
+        self.writer.as_mut().map_or(Ok(()), ArchiveWriter::check_index_if_due)?;
+        self.sync_with_catalogue()?;
+        let Some(writer) = &mut self.writer else { return Ok(()) };
+        if let Some((thread, pair)) = self.verification.take_if(|running| running.0.is_finished()) {
+            let panicked = |_| Err(ArchiveError::Local("the proof has crashed".to_owned()));
+            let mut skip_reason = None;
+            let pause = std::mem::replace(&mut self.verify_pause, VERIFY_RETRY);
+            match thread.join().unwrap_or_else(panicked) {
+                Ok(()) => writer.record_verification(&pair[1], ReplayCheck::Passed),
+                // Retention may have deleted the older backup during the verification.
+                Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
+                Err(ArchiveError::Damaged(reason)) => {
+                    writer.record_verification(&pair[1], ReplayCheck::Failed(reason))
+                }
+                Err(error) if error.is_locked() => {
+                    let reason =
+                        format!("{} or its log needs a key that identity_file lacks", pair[0].name);
+                    log::warn!("cannot prove the archive: {reason}");
+                    (skip_reason, self.locked) = (Some(reason), Some(pair[1].name.clone()));
+                }
+                Err(error) => {
+                    log::warn!("cannot prove the archive now: {error}");
+                    (skip_reason, self.verify_at) = (Some(error.to_string()), os::now() + pause);
+                    self.verify_pause = (pause * 4).min(Duration::from_hours(7 * 24));
+                }
+            }
+            self.status.with(|status| status.verification_error = skip_reason);
+        }
+        let may_remove = self.settings.expires && self.verification.is_none();
+        if may_remove { writer.remove_expired() } else { Ok(()) }
+    }
+
+    fn start_verification(&mut self) -> io::Result<()> {
+        let is_possible = self.settings.verifies && !self.settings.keys.is_missing_identity();
+        let is_wanted = is_possible && !self.status.with(|status| status.is_stopping);
+        let is_due = is_wanted && self.verification.is_none() && os::now() >= self.verify_at;
+        if !is_due {
+            return Ok(());
+        }
+        let Some(writer) = &self.writer else { return Ok(()) };
+        let Some(pair) = writer.index.unverified(writer.archived) else { return Ok(()) };
+        let is_locked = self.locked.as_ref() == Some(&pair[1].name);
+        if is_locked || !self.status.with(|status| status.lists(&pair[0])) {
+            return Ok(());
+        }
+        let (temp_dir, backups) = (self.verification_dir(), pair.clone());
+        let (bytes, reserve) =
+            (self.status.with(|status| status.newest_bytes), self.settings.min_free.bytes());
+        let needed = (bytes + os::margin(&self.data_dir, VERIFY_BYTES)).saturating_add(reserve);
+        // A verification waits for an outage of the target to end, unlike an upload, which must
+        // report the outage immediately.
+        let address = self.settings.address.waiting_out_outages();
+        let store = ArchiveStore::new(&address, self.settings.keys.clone(), &self.stop)
+            .map_err(io::Error::other)?;
+        let archive = Archive::new(&store, writer.index.clone(), &self.stop).leaving(reserve);
+        let data = self.data_dir.clone();
+        let work = move || {
+            verify_archive(&archive, &backups, &temp_dir, needed)
+                .map_err(|error| error.with_dir_advice(&data, os::MOVE_DATA))
+        };
+        self.verification = Some((os::spawn("proof", work)?, pair.clone()));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::common::fields::Fields;
+    use crate::node::{Node, test_settings};
+    use crate::recovery::restore::index::ArchiveIndex;
+
+    struct NoPeers;
+
+    impl Peers for NoPeers {
+        fn others(&self) -> Vec<String> {
+            Vec::new()
+        }
+
+        fn ask(&self, _: &str, _: &Value) -> Result<Value, String> {
+            Err("there is no other node".to_owned())
+        }
+    }
+
+    #[test]
+    fn a_stop_right_after_retention_leaves_no_deleted_backup_in_the_index() {
+        let (data, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let node = Node::start(&test_settings(data.path())).unwrap();
+        let sub = Fields::new("in sub", json!({ "dir": target.path(), "name": "b" })).unwrap();
+        let settings = ArchiveSettings {
+            every: Duration::ZERO,
+            verifies: false,
+            expires: true,
+            min_free: os::FreeMargin::new(0, None),
+            address: crate::recovery::backends::BackendConfig::new("file", sub),
+            keys: crate::common::encrypt::EncryptionKeys::default(),
+            number: 0,
+        };
+        let status = SharedArchiveStatus::new(Some(settings.clone()));
+        let mut archiver = Archiver::new(
+            settings,
+            &status,
+            data.path(),
+            &node.handle(),
+            Arc::new(NoPeers),
+            ArchiveProgress::new(1),
+        )
+        .unwrap();
+        while !is_ready_leader(&node.handle()) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        archiver.lead().unwrap();
+        let timeline = archiver.writer.as_ref().unwrap().index.timeline.clone();
+        let catalogue = |backups: &[BaseBackup]| {
+            let backups = backups.iter().map(|backup| (timeline.clone(), backup.clone()));
+            status.with(|status| status.backups = Some(backups.collect()));
+        };
+        let store = archiver.store.clone();
+        let stored = || store.index(&timeline).unwrap().unwrap().bases;
+        let backups =
+            ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap().bases;
+        catalogue(&backups);
+        archiver.lead().unwrap();
+        assert_eq!(stored(), backups);
+
+        catalogue(&backups[1..]);
+        // Delay the next tick, so that only the shutdown sees the change.
+        archiver.retry_at = os::now() + Duration::from_hours(24);
+        drop(
+            Worker::spawn("archive", Duration::MAX, move |sleeper| archiver.run(sleeper)).unwrap(),
+        );
+        assert_eq!(stored(), backups[1..]);
+        node.stop();
+    }
+}

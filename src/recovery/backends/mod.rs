@@ -1,0 +1,140 @@
+//! Storage backends for backups and archives: a directory, external commands, or an S3 or Google
+//! Cloud Storage bucket.
+//!
+//! The `backup`, `archive` and `restore` modules reach a target (a configured destination of
+//! backups) through one trait, [`StorageBackend`]. A backend only stores named files; its callers
+//! decide what to store and what to delete. A [`BackendConfig`] holds the settings of a target and
+//! opens its backend.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `backend` | the trait and its errors |
+//! | `source` | parsing the configuration of targets from a JSON file or a URL |
+//! | `versions` | storing mutable files as numbered versions at append-only targets |
+//! | `series` | finding the last of many numbered files without listing them all |
+//! | `folder` | the directory backend, for a local or network disk |
+//! | `command` | the backend that runs the operator's commands |
+//! | `s3`, `gcs`, `bucket` | the two object stores, and the code that they share |
+//! | `facts` | observations about a target that survive restarts |
+//! | `throttle` | counting and hashing a stream |
+//! | `link` | the upload rate limit, and waiting for the end of an outage |
+
+mod backend;
+mod bucket;
+pub(crate) mod command;
+pub(crate) mod facts;
+mod folder;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+mod gcs;
+mod link;
+mod s3;
+pub(crate) mod series;
+pub(crate) mod source;
+pub(crate) mod throttle;
+pub(crate) mod versions;
+
+use std::path::{Path, PathBuf};
+
+#[cfg(test)]
+pub(crate) use backend::FileMetadata;
+pub(crate) use backend::{
+    BackendError, BackendKind, BackendPurpose, BoxedReader, BucketLifecycle, CATALOGUE, FileRole,
+    GuardedReader, LOG, ListedFile, MayReplace, PIN_PREFIX, PutRequest, StorageBackend, VERSIONS,
+    optional,
+};
+pub use backend::{Copy, Seen};
+pub(crate) use bucket::{IDLE_TIMEOUT, PART_BYTES};
+pub(crate) use folder::disk::BackupDisk;
+pub(crate) use folder::{METADATA, check_mounted, create_log_dir};
+pub(crate) use link::{Link, LinkState, Waiter};
+pub(crate) use s3::{S3_REGION_DEFAULT, long_term_s3_keys, s3_region_in_environment};
+
+use self::versions::VersionedBackend;
+use crate::common::fields::{ConfigError, Fields};
+use crate::common::util::stop::Stop;
+
+/// The settings of one backend. Each thread opens its own backend from them, so that threads do not
+/// share connections.
+#[derive(Clone)]
+pub(crate) struct BackendConfig {
+    /// The configuration's field `type`: "file", "exec", "s3" or "gcs".
+    pub(crate) kind: String,
+    /// The configuration's field `sub`, which holds the settings specific to that type.
+    pub(crate) sub: Fields,
+    /// Whether no file may be replaced or removed.
+    pub(crate) is_append_only: bool,
+    /// If set, an append-only target is read as it was at this time, in milliseconds since 1970:
+    /// later versions of its catalogue and indexes are ignored (see `versions`).
+    pub(crate) as_of: Option<i64>,
+    pub(crate) link: Link,
+}
+
+impl BackendConfig {
+    pub(crate) fn new(kind: &str, sub: Fields) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            sub,
+            is_append_only: false,
+            as_of: None,
+            link: Link::default(),
+        }
+    }
+
+    /// Removes the fields `type` and `sub` from `fields` and builds a configuration from them.
+    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
+        Ok(Self::new(&fields.word("type")?, fields.object("sub", "in sub")?))
+    }
+
+    /// Builds the backend, without connecting to it.
+    pub(crate) fn open(
+        &self,
+        purpose: BackendPurpose,
+        stop: &Stop,
+    ) -> Result<Box<dyn StorageBackend>, ConfigError> {
+        let (sub, link) = (self.sub.clone(), self.link.clone());
+        let backend: Box<dyn StorageBackend> = match self.kind.as_str() {
+            "file" => Box::new(folder::DirectoryBackend::new(sub, purpose, stop)?.with_link(link)),
+            "exec" => Box::new(command::CommandBackend::new(sub, purpose, stop)?.with_link(link)),
+            "s3" => Box::new(s3::S3Client::new(sub, &purpose, stop)?.with_link(link)),
+            "gcs" => Box::new(gcs::GcsClient::new(sub, &purpose, stop)?.with_link(link)),
+            kind => {
+                return Err(ConfigError::Rule(format!(
+                    "unsupported storage type \"{kind}\": file, exec, s3 or gcs is needed"
+                )));
+            }
+        };
+        Ok(Box::new(VersionedBackend::new(backend, self.is_append_only, self.as_of)))
+    }
+
+    /// Returns a configuration whose requests wait for the end of a network outage instead of
+    /// failing after a few attempts.
+    pub(crate) fn waiting_out_outages(&self) -> Self {
+        let link = self.link.fork();
+        link.wait_always();
+        Self { link, ..self.clone() }
+    }
+
+    /// The directory that holds the backups; `None` for other kinds of backend.
+    pub(crate) fn directory(&self) -> Option<PathBuf> {
+        let file = (self.kind == "file").then(|| folder::path(self.sub.clone()).ok())??;
+        file.parent().map(Path::to_owned)
+    }
+
+    pub(crate) fn is_bucket(&self) -> bool {
+        matches!(self.kind.as_str(), "s3" | "gcs")
+    }
+
+    /// Whether the user has chosen an S3 storage class, such as `GLACIER`, whose objects cannot be
+    /// read immediately.
+    pub(crate) fn stores_cold(&self) -> bool {
+        let class = self.sub.peek("storage_class");
+        self.kind == "s3"
+            && class.is_some_and(|class| class.as_str().is_some_and(s3::is_cold_class))
+    }
+
+    /// Whether the backend has a way to list its files.
+    pub(crate) fn can_list(&self) -> bool {
+        self.kind != "exec" || self.sub.peek("list").is_some()
+    }
+}

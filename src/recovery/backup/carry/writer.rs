@@ -1,0 +1,226 @@
+//! The `backup-settings` thread, which stores the cluster's users and settings at an encrypted
+//! backup target so that a restore can bring them back.
+//!
+//! It is separate from the `backup` thread because that one may be busy for hours. The leader
+//! writes the settings file after each change, and again after each full backup, so that a rule
+//! which removes old files never removes the settings before the newest backup.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select, unbounded};
+use serde_json::{Value, json};
+
+use crate::common::auth::{ClusterUser, Users};
+use crate::common::os::{self, Gate, Sleeper, Worker};
+use crate::common::settings::{Setting, SettingValues};
+use crate::common::util::stop::Stop;
+use crate::node::Handle;
+use crate::recovery::archive::{self, NotLeading};
+use crate::recovery::backends::{BackendPurpose, StorageBackend};
+use crate::recovery::backup::shared::record::ClusterTarget;
+use crate::recovery::backup::target_status::TargetStatus;
+use crate::recovery::restore::{ArchiveError, ArchiveStore, SETTINGS_FORMAT, StoredSettings};
+
+/// How often the settings are compared with those last stored. This needs no request to the target.
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// The pause after a failure doubles up to this limit, because the credentials may never permit
+/// writing the file.
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
+
+/// How long a shutdown waits for the last change to be stored. It is only one small file.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+enum SettingsWriteError {
+    #[error(transparent)]
+    NotLeading(#[from] NotLeading),
+    #[error(transparent)]
+    Target(#[from] ArchiveError),
+}
+
+/// Dropping this ends the thread.
+pub(in crate::recovery::backup) struct SettingsThread {
+    status: TargetStatus,
+    stop: Stop,
+    _worker: Worker,
+}
+
+struct SettingsWriter {
+    node: Handle,
+    users: Arc<Users>,
+    status: TargetStatus,
+    store: ArchiveStore,
+    /// Used only to check that the disk of a directory target is mounted.
+    disk: Box<dyn StorageBackend>,
+    stored: Option<SettingsStamp>,
+    checksum: Option<u32>,
+    /// The time of the archive's last daily check. After each such check, this thread checks that
+    /// the settings file is still there.
+    checked_at: Option<i64>,
+    /// The version of the users file, and its users with hashed passwords.
+    file_users: Option<(Duration, BTreeMap<String, Value>)>,
+}
+
+/// The settings file is rewritten whenever one of these values changes.
+#[derive(PartialEq, Eq)]
+struct SettingsStamp {
+    cluster: String,
+    settings_version: u64,
+    foreign_keys: bool,
+    users_file: Duration,
+    newest_backup: (u64, i64),
+}
+
+impl SettingsThread {
+    /// Starts the thread. Returns `None` for a target that does not store settings.
+    pub(in crate::recovery::backup) fn start(
+        status: &TargetStatus,
+        node: &Handle,
+        users: Arc<Users>,
+        probed: Gate,
+    ) -> io::Result<Option<Self>> {
+        let plan = &status.plan;
+        // A command target without an archive may ignore the file name, and would then overwrite
+        // the backup.
+        if plan.keys.recipients.is_none() || plan.address.kind == "exec" && plan.log.is_none() {
+            return Ok(None);
+        }
+        let (stop, (request, requests)) = (Stop::default(), unbounded());
+        let address = plan.writing_address();
+        let disk = address.open(BackendPurpose::Backup(node.folder().to_owned()), &stop);
+        let store = ArchiveStore::new(&address, plan.keys.clone(), &stop);
+        let mut writer = SettingsWriter {
+            node: node.clone(),
+            users,
+            status: status.clone(),
+            store: store.map_err(io::Error::other)?,
+            disk: disk.map_err(io::Error::other)?,
+            stored: None,
+            checksum: None,
+            checked_at: None,
+            file_users: None,
+        };
+        status.with(|state| state.request_settings = Some(request));
+        let work = move |sleeper: &Sleeper| {
+            probed.wait();
+            writer.run(&requests, sleeper);
+        };
+        let worker = Worker::spawn("backup-settings", Duration::MAX, work)?;
+        Ok(Some(Self { status: status.clone(), stop, _worker: worker }))
+    }
+
+    pub(in crate::recovery::backup) fn drain(&self) {
+        let began = Instant::now();
+        // The thread logs a failure.
+        self.status.await_settings(&|| began.elapsed() < DRAIN_MAX);
+    }
+}
+
+impl Drop for SettingsThread {
+    fn drop(&mut self) {
+        self.stop.set();
+    }
+}
+
+impl TargetStatus {
+    /// Waits until the settings are stored, for as long as `keep_waiting` returns true. Returns an
+    /// error message if the target does not have them.
+    pub(in crate::recovery::backup) fn await_settings(
+        &self,
+        keep_waiting: &dyn Fn() -> bool,
+    ) -> Option<String> {
+        let (reply, done) = bounded(1);
+        self.with(|state| state.request_settings.clone())?.send(reply).ok();
+        loop {
+            match done.recv_timeout(POLL_EVERY) {
+                Ok(()) => return self.with(|state| state.settings_error.clone()),
+                Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
+                Err(_) => return Some("the settings are not stored yet. Try again".to_owned()),
+            }
+        }
+    }
+}
+
+impl SettingsWriter {
+    fn run(&mut self, requests: &Receiver<Sender<()>>, sleeper: &Sleeper) {
+        let mut pause = POLL_EVERY;
+        loop {
+            let reply = select! {
+                recv(requests) -> reply => reply.ok(),
+                recv(sleeper.0) -> _ => return,
+                default(pause) => None,
+            };
+            if !archive::is_ready_leader(&self.node) {
+                (self.stored, pause) = (None, POLL_EVERY);
+                self.status.with(|state| state.settings_error = None);
+                continue;
+            }
+            let error = self.store_if_due().err().map(|cause| {
+                format!("the target lacks the newest users and settings of the cluster: {cause}")
+            });
+            if let Some(message) = error.as_ref()
+                && pause == POLL_EVERY
+            {
+                log::warn!("{message}");
+            }
+            pause = if error.is_some() { RETRY_AFTER_MAX.min(pause * 2) } else { POLL_EVERY };
+            self.status.with(|state| state.settings_error = error);
+            if let Some(reply) = reply {
+                reply.send(()).ok();
+            }
+        }
+    }
+
+    fn store_if_due(&mut self) -> Result<(), SettingsWriteError> {
+        // Wait for the first backup, which shows that this cluster may use the target.
+        let Some(newest) = self.status.newest() else { return Ok(()) };
+        let stamp = SettingsStamp {
+            cluster: self.node.cluster_name(),
+            settings_version: self.node.cluster_state().get().settings_version(),
+            foreign_keys: self.node.has_foreign_keys(),
+            users_file: self.users.file_version(),
+            newest_backup: (newest.sequence, newest.taken_at),
+        };
+        let checked_at = self.status.archive(|log| log.check().map(|check| check.unix_ms));
+        let is_check_due = std::mem::replace(&mut self.checked_at, checked_at) != checked_at;
+        let is_lost = || StoredSettings::checksum(&self.store, &stamp.cluster) != self.checksum;
+        if self.stored.as_ref() != Some(&stamp) || is_check_due && is_lost() {
+            // A write that reports an error may still have reached the target.
+            self.stored = None;
+            let settings = self.collect(&stamp);
+            self.disk.check().map_err(ArchiveError::from)?;
+            archive::confirm_lead(&self.node)?;
+            self.checksum = settings.write(&self.store)?;
+            self.stored = Some(stamp);
+        }
+        Ok(())
+    }
+
+    fn collect(&mut self, stamp: &SettingsStamp) -> StoredSettings {
+        self.file_users.take_if(|(version, _)| *version != stamp.users_file);
+        let hash = || (stamp.users_file, self.users.stored_file_users());
+        let file_users = self.file_users.get_or_insert_with(hash).1.clone();
+        let (state, local) = (self.node.cluster_state().get(), self.node.setting_values());
+        let values = SettingValues::new(&local.flags, local.is_founder, &state);
+        let changed =
+            Setting::ALL.iter().filter(|setting| values.get(**setting) != setting.default_value());
+        let users = state.all::<ClusterUser>().into_iter();
+        StoredSettings {
+            version: SETTINGS_FORMAT,
+            cluster: stamp.cluster.clone(),
+            entry: self.node.progress().1,
+            unix_ms: os::unix_milliseconds(),
+            foreign_keys: stamp.foreign_keys,
+            users: users.map(|(name, user)| (name, json!(user))).collect(),
+            file_users,
+            values: changed
+                .map(|setting| (setting.name.to_owned(), values.get(*setting)))
+                .collect(),
+            targets: ClusterTarget::all_in(&state).iter().map(|target| json!(target)).collect(),
+        }
+    }
+}

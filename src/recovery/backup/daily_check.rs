@@ -1,0 +1,363 @@
+//! The daily check that a backup target still has every file needed to restore the points in time
+//! that `keep` guarantees.
+//!
+//! These files are the full backups and the archive (the Raft log stored between them, here "the
+//! log"). The time and result of the check are stored in the archive's index, so they survive a
+//! restart and a change of leader. The check runs on the `backup` thread, so retention cannot
+//! remove a backup meanwhile.
+//!
+//! | target | what is checked |
+//! |---|---|
+//! | a bucket | names, sizes and the service's checksums |
+//! | a directory | all bytes of the log and of some backups; size and time of the others |
+//! | a command with `list` | that each file exists |
+//! | a target without a listing | that the newest backup exists; its log is downloaded |
+//!
+//! A loss raises the alarm, stops the heartbeat, and makes a full backup due. The alarm ends at the
+//! next check, or already with that backup if the remaining files can restore every point in time.
+//!
+//! While the time span of `keep` reaches back before the cluster's first backup, the earlier
+//! timelines (the histories of the clusters that used the target before) are checked too. This
+//! needs a listing, and downloads their log once. A loss in an earlier timeline causes no backup.
+
+use std::time::Duration;
+
+use super::error::BackupError;
+use super::run::BackupRunner;
+use super::target_status::TargetStatus;
+use crate::common::os;
+use crate::recovery::archive::LogCheck;
+use crate::recovery::restore::ArchiveError;
+use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::index::{ArchiveIndex, BaseBackup};
+use crate::recovery::restore::loss::{ArchiveCheck, ArchiveLoss, EarlierLoss};
+
+/// An hour less than a day, so that a slow or repeated check still ends within the day.
+const CHECK_EVERY_MS: i64 = 23 * 3_600_000;
+
+/// How long the log counts as intact after a check. This gives the next check two hours to finish.
+const CHECK_VALID: Duration = Duration::from_hours(25);
+
+/// The pause after a failed check, since each attempt may list the target.
+const CHECK_RETRY: Duration = Duration::from_mins(10);
+
+/// In a directory, this many of the newest backups are read in full, plus the one where the log
+/// begins. Reading all of them would keep the disk busy if backups are hourly, so the others are
+/// checked by size and time.
+pub(super) const BACKUPS_READ_MAX: usize = 4;
+
+/// Stands in for the last entry of a log whose last file is lost. It is the largest integer that
+/// all JSON readers represent exactly.
+const UNKNOWN_END: u64 = (1 << 53) - 1;
+
+#[derive(Debug, thiserror::Error)]
+enum DailyCheckError {
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+}
+
+impl TargetStatus {
+    /// The time since a verified backup plus the log could last restore the current database. If
+    /// the check is overdue, this is the time since the last check. Returns `None` unless backups
+    /// are timed by the log (see `chain`).
+    pub(super) fn log_age(&self) -> Option<Duration> {
+        if !self.plan.follows_log() {
+            return None;
+        }
+        let taken_at = self.with(|state| {
+            Some(state.newest.as_ref().filter(|backup| backup.is_verified)?.taken_at)
+        })?;
+        self.archive(|log| {
+            let age = |at| u64::try_from(os::unix_milliseconds().saturating_sub(at)).ok();
+            let times = [log.check().map_or(0, |check| check.unix_ms), taken_at];
+            let age = Duration::from_millis(times.into_iter().filter_map(age).min()?);
+            log.timeline()?;
+            Some(if age <= CHECK_VALID && log.can_restore(0) {
+                log.lag()
+            } else {
+                age.max(log.lag())
+            })
+        })
+    }
+}
+
+impl BackupRunner {
+    pub(super) fn is_check_due(&self) -> bool {
+        let is_pausing = self.status.with(|state| {
+            state.check_failure.as_ref().is_some_and(|(at, _)| os::since(*at) < CHECK_RETRY)
+        });
+        if self.plan.log.is_none() {
+            return !is_pausing && self.status.gauges().failures == 0 && self.is_backup_check_due();
+        }
+        let oldest = self.cached_catalogue.as_ref().and_then(|catalogue| catalogue.taken().next());
+        let lost = self.status.lost();
+        self.status.archive(|log| {
+            let last =
+                log.check().map(|check| check.unix_ms).or(oldest.map(|backup| backup.taken_at));
+            let is_new = lost.is_some_and(|name| !log.has_lost(&name)) && !log.has_backup_failed;
+            let suspects_loss = is_new || log.former_timeline.is_some();
+            let is_wanted = last.is_some_and(is_old) || suspects_loss && self.plan.span().is_some();
+            is_wanted && !is_pausing && !log.is_closed() && log.error.is_none()
+        })
+    }
+
+    /// Checks the target and passes the result to the archive, which makes a backup due if a file
+    /// is lost.
+    pub(super) fn check_target(&mut self) {
+        let checked = match LogCheck::new(&self.status.archive, &self.stop) {
+            Some(mut check) => self.find_losses(&mut check).map(|result| {
+                self.status.archive(|log| log.record_check(&check.index.timeline, result));
+            }),
+            None if self.plan.log.is_none() => self.check_backups().map_err(Into::into),
+            None => return,
+        };
+        let failure = match checked {
+            Ok(()) => None,
+            Err(_) if self.stop.is_set() => None,
+            Err(error) => {
+                log::warn!("cannot check the files at {}: {error}", self.target.describe());
+                self.status.archive(|log| log.needs_index_check = true);
+                Some((os::now(), format!("the daily check has failed: {error}")))
+            }
+        };
+        self.status.with(|state| state.check_failure = failure);
+    }
+
+    fn find_losses(&mut self, check: &mut LogCheck) -> Result<ArchiveCheck, DailyCheckError> {
+        let (unix_ms, catalogue) = (os::unix_milliseconds(), self.load()?);
+        let expired = check.read_expired()?;
+        let backups = catalogue.taken().filter_map(|backup| Some((backup, backup.base()?)));
+        let backups = backups.filter(|(_, (timeline, _))| *timeline == check.index.timeline);
+        let backups: Vec<_> = backups.map(|(backup, (_, base))| (backup, base)).collect();
+        let oldest =
+            backups.iter().position(|(_, base)| base.entry() >= expired).unwrap_or(backups.len());
+        let can_list = check.can_list()?;
+        let (first, checks_all) = self.first_guaranteed(&backups, can_list);
+        let start = first.max(oldest);
+        let (mut losses, mut intact) = (Vec::new(), Vec::new());
+        for (at, (backup, base)) in
+            backups.iter().enumerate().skip(if checks_all { 0 } else { first })
+        {
+            let is_read = at == start || at + BACKUPS_READ_MAX >= backups.len();
+            if self.matches_record(backup)? && (!is_read || self.has_same_digest(backup)?) {
+                self.status.record_lookup(backup, true);
+                intact.push(&backup.name);
+                continue;
+            }
+            self.status.record_lookup(backup, false);
+            losses.push(loss_of(base));
+        }
+        let base = backups.get(start).map(|(_, base)| base);
+        losses.extend(base.map(|base| check.losses_after(base)).transpose()?.unwrap_or_default());
+        let expired = check.read_expired()?;
+        losses.retain(|loss| loss.is_backup || loss.last > expired);
+        let (former, known) =
+            self.status.archive(|log| (log.former_timeline.clone(), log.losses().to_vec()));
+        if let Some((former, _)) = former.zip(self.plan.span())
+            && check.store.index_of_ended(&former)?.is_none()
+        {
+            losses.extend(check.lost_timeline(&former)?);
+        }
+        for loss in &mut losses {
+            let same = known.iter().find(|old| {
+                old.is_backup == loss.is_backup
+                    && (old.file == loss.file || !old.is_backup)
+                    && old.first <= loss.first
+                    && loss.last <= old.last
+            });
+            loss.found_entry = same.map_or(check.archived, |old| old.found_entry);
+            loss.is_recent = same.is_none();
+        }
+        // An earlier loss that this check did not examine stays recorded until it expires.
+        for old in known {
+            let is_unseen = if old.is_backup {
+                old.found_entry > expired && !intact.contains(&&old.file)
+            } else {
+                old.last > expired && base.is_none_or(|base| old.first <= base.entry())
+            };
+            if is_unseen
+                && losses.iter().all(|other| (&other.file, other.first) != (&old.file, old.first))
+            {
+                losses.push(ArchiveLoss { is_recent: false, ..old });
+            }
+        }
+        let mut earlier = Vec::new();
+        if can_list
+            && self.plan.span().is_some()
+            && !backups.iter().any(|(backup, _)| self.is_before_span(age_of(backup)))
+        {
+            earlier = self.check_earlier(check, &catalogue)?;
+            earlier.retain(|earlier| losses.iter().all(|loss| loss.file != earlier.loss.file));
+        } else {
+            check.forget_earlier();
+        }
+        Ok(ArchiveCheck { unix_ms, losses, earlier })
+    }
+
+    fn is_before_span(&self, age_ms: i64) -> bool {
+        self.plan.span().is_none_or(|span| age_ms >= os::milliseconds(span))
+    }
+
+    /// Checks the earlier timelines, which hold the points in time before this timeline's first
+    /// backup.
+    fn check_earlier(
+        &mut self,
+        check: &LogCheck,
+        catalogue: &Catalogue,
+    ) -> Result<Vec<EarlierLoss>, DailyCheckError> {
+        let (store, mut earlier_losses) = (&check.store, Vec::new());
+        let mut known: Vec<_> = self.status.archive(|log| {
+            log.earlier_losses()
+                .iter()
+                .map(|earlier| &earlier.loss)
+                .chain(log.losses())
+                .cloned()
+                .collect()
+        });
+        let names = store.timelines()?;
+        let earlier: Vec<_> =
+            names.iter().take_while(|name| **name != check.index.timeline).collect();
+        // Check the later timelines first, because their leaders may already have reported a loss.
+        for timeline in earlier.into_iter().rev() {
+            let (index, losses) = if let Some(index) = store.index_of_ended(timeline)? {
+                let mut losses = self.check_timeline(check, catalogue, &index)?;
+                // The timeline's cluster may still be running and removing expired files.
+                let current = store.stored_index(timeline)?.unwrap_or_default();
+                let is_base = |name: &str| current.bases.iter().any(|base| base.name == name);
+                losses.retain(|loss| {
+                    if loss.is_backup { is_base(&loss.file) } else { loss.last > current.expired }
+                });
+                (index, losses)
+            } else {
+                // At an append-only target, a removed timeline stays in the list.
+                let mut is_missed = !store.has_versions();
+                for backup in catalogue.taken_by_others() {
+                    is_missed |= backup.log.as_ref().is_some_and(|log| log.timeline == *timeline)
+                        && !self.is_before_span(age_of(backup))
+                        && store.has(&backup.name)?;
+                }
+                let loss = if is_missed { check.lost_timeline(timeline)? } else { None };
+                (ArchiveIndex::default(), Vec::from_iter(loss))
+            };
+            known.extend(
+                index
+                    .check
+                    .iter()
+                    .flat_map(|check| &check.earlier)
+                    .map(|earlier| earlier.loss.clone()),
+            );
+            let result = ArchiveCheck { losses, ..ArchiveCheck::default() };
+            for loss in result.losses.iter().filter(|loss| !result.is_covered(loss, &index)) {
+                let recorded = index.check.iter().flat_map(|check| &check.losses);
+                let mut reported = known.iter().chain(recorded);
+                let is_recent = !reported
+                    .any(|other| other.file == loss.file && other.more_files >= loss.more_files);
+                let text = format!(
+                    "in the earlier timeline {timeline}, {}",
+                    result.describe(loss, &index)
+                );
+                let loss = ArchiveLoss { is_recent, ..loss.clone() };
+                earlier_losses.push(EarlierLoss { timeline: timeline.clone(), loss, text });
+            }
+        }
+        Ok(earlier_losses)
+    }
+
+    /// Returns the losses of an earlier timeline within the time span of `keep`.
+    fn check_timeline(
+        &mut self,
+        check: &LogCheck,
+        catalogue: &Catalogue,
+        index: &ArchiveIndex,
+    ) -> Result<Vec<ArchiveLoss>, DailyCheckError> {
+        let record = |base: &BaseBackup| {
+            catalogue
+                .taken()
+                .chain(catalogue.taken_by_others())
+                .find(|backup| backup.name == base.name)
+        };
+        let since = |time| os::unix_milliseconds().saturating_sub(time);
+        let is_old =
+            |base: &BaseBackup| self.is_before_span(record(base).map_or(since(base.time), age_of));
+        let bases = &index.bases[index.bases.iter().rposition(is_old).unwrap_or(0)..];
+        let last = index.file_count().checked_sub(1).map(|at| check.store.summary(index, at));
+        let last = last
+            .transpose()?
+            .map_or(Some((0, None)), |read| read.ok().map(|file| (file.last, file.time)));
+        // At an append-only target something else removes old files, so a missing last file may
+        // simply have expired.
+        let has_ended = last.and_then(|end| end.1).is_none_or(|at| self.is_before_span(since(at)));
+        let mut losses = Vec::new();
+        if self.plan.is_append_only && has_ended && bases.iter().all(is_old) {
+            return Ok(losses);
+        }
+        for (at, base) in bases.iter().enumerate() {
+            let is_read = at == 0 || at + BACKUPS_READ_MAX >= bases.len();
+            let is_intact = match record(base) {
+                Some(backup) => {
+                    self.matches_record(backup)? && (!is_read || self.has_same_digest(backup)?)
+                }
+                None => check.store.has(&base.name)?,
+            };
+            losses.extend((!is_intact).then(|| loss_of(base)));
+        }
+        if let Some(base) = bases.iter().find(|base| base.entry() >= index.expired) {
+            losses.extend(check.earlier_losses(
+                index,
+                base,
+                last.map_or(UNKNOWN_END, |end| end.0),
+            )?);
+        }
+        Ok(losses)
+    }
+
+    /// Returns the position of the backup from which the log is checked, and whether older backups
+    /// are checked too. If something other than this node removes old files, their absence is not a
+    /// loss.
+    fn first_guaranteed(
+        &self,
+        backups: &[(&BackupRecord, BaseBackup)],
+        can_list: bool,
+    ) -> (usize, bool) {
+        let newest = backups.len().saturating_sub(1);
+        if !can_list {
+            return (newest, false);
+        }
+        if self.plan.keep.is_some() && !self.plan.is_append_only {
+            return (0, true);
+        }
+        (
+            backups
+                .iter()
+                .rposition(|(backup, _)| self.is_before_span(age_of(backup)))
+                .unwrap_or(0),
+            false,
+        )
+    }
+
+    /// Whether the stored file has the recorded SHA-256. Also true if only a download could
+    /// determine that.
+    pub(super) fn has_same_digest(&self, backup: &BackupRecord) -> Result<bool, BackupError> {
+        let digest = self.target.backend.digest(&backup.name)?;
+        Ok(digest.is_none() || backup.stored_sha256.is_none() || digest == backup.stored_sha256)
+    }
+}
+
+/// Whether a check made at `last` (Unix milliseconds) must be repeated. A time in the future comes
+/// from a wrong clock, and counts as old.
+pub(super) fn is_old(last: i64) -> bool {
+    !(0..CHECK_EVERY_MS).contains(&os::unix_milliseconds().saturating_sub(last))
+}
+
+/// The age in milliseconds. The age counted by the leaders is preferred, because the clock may have
+/// jumped.
+fn age_of(backup: &BackupRecord) -> i64 {
+    backup.age.map_or(os::unix_milliseconds().saturating_sub(backup.taken_at), |age| age.ms)
+}
+
+fn loss_of(base: &BaseBackup) -> ArchiveLoss {
+    let (file, first, unix_ms) = (base.name.clone(), base.entry(), base.time);
+    ArchiveLoss { file, is_backup: true, first, last: first, unix_ms, ..ArchiveLoss::default() }
+}

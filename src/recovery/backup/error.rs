@@ -1,0 +1,62 @@
+//! The errors of an automatic backup.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::common::encrypt::WasEncrypted;
+use crate::engine::db::load::LoadError;
+use crate::recovery::archive::NotLeading;
+use crate::recovery::backends::BackendError;
+
+/// The reason why a backup failed. `Timetable` decides when to retry. In the variants, `target`
+/// describes the destination for the user.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BackupError {
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    #[error(transparent)]
+    NotLeading(#[from] NotLeading),
+    #[error(transparent)]
+    WasEncrypted(#[from] WasEncrypted),
+    /// The node cannot read its database.
+    #[error("{0}")]
+    Node(String),
+    #[error(transparent)]
+    Local(#[from] io::Error),
+    #[error("the backup did not pass its check: {0}")]
+    Corrupt(LoadError),
+    #[error(
+        "no room for the backup in {}: {needed} bytes must be free (including min_free), {free} are. \
+         Make room there, or {}{}",
+        folder.display(),
+        crate::common::os::MOVE_DATA,
+        crate::common::os::undo_log_advice(folder)
+    )]
+    NoLocalSpace { folder: PathBuf, needed: u64, free: u64 },
+    #[error(
+        "no room at the target: {needed} bytes must be free (including min_free), {free} are. Make \
+         room at {target}, lower \"keep\", or give the target another folder"
+    )]
+    NoSpaceAtTarget { target: String, needed: u64, free: u64 },
+    #[error("the catalogue at {target} was written by a newer version of this program")]
+    NewerCatalogue { target: String },
+    #[error("the catalogue at {target} is damaged ({why}), and cannot be set aside: {error}")]
+    DamagedCatalogue { target: String, why: String, error: BackendError },
+    #[error("the catalogue at {target} has vanished")]
+    VanishedCatalogue { target: String },
+    #[error(
+        "this database holds nothing, and there is a backup of another one at {target}: load it with \
+         quorlite restore, or start with -auto-restore and a new data directory, or move it away"
+    )]
+    EmptyDatabase { target: String },
+    #[error(
+        "{target} holds a backup that is not known as this cluster's, and it is never replaced: \
+         {error}. Move it away, or set \"timestamp\": true"
+    )]
+    ForeignBackup { target: String, error: BackendError },
+    #[error(
+        "another node has taken over and has stored {copy} at {target}, so this node stores no backup \
+         there yet. If this cluster is to go on: quorlite backups now"
+    )]
+    Replaced { target: String, copy: String },
+}

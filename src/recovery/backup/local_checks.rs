@@ -1,0 +1,127 @@
+//! Checks this host's access to a backup target, and reports problems as findings (the problems
+//! that `quorlite doctor` lists).
+//!
+//! `backups add` warns once about such problems, for example a backup directory on the same disk as
+//! the data. These checks keep the warning visible for as long as it is true, on followers too.
+//!
+//! Any call to a target may hang, so the checks run on the target's `backup` thread, and no HTTP
+//! request depends on their completion.
+
+use std::path::{Path, PathBuf};
+
+use super::run::BackupRunner;
+use super::shared::access;
+use super::shared::destination::{TargetDestination, real_path};
+use crate::common::findings::{Finding, FindingKind};
+use crate::common::os::MountTable;
+use crate::recovery::backends::BackupDisk;
+use crate::recovery::backends::facts::{TargetFact, TargetFacts};
+use crate::replication::storage::copies;
+
+const OTHER_DISK_FIX: &str =
+    "mount another disk there, or replace this target: quorlite help targets";
+
+const BIND_MOUNT_FIX: &str = "delete the lines with ReadWritePaths=, BindPaths= or ProtectSystem= from the \
+    drop-ins in /etc/systemd/system/quorlite.service.d; then: sudo systemctl daemon-reload && \
+    sudo systemctl restart quorlite";
+
+impl BackupRunner {
+    /// Tests the target before its first use, and checks the file system of a directory target.
+    pub(super) fn probe_target(&self) {
+        if let Err(error) = self.target.backend.probe() {
+            log::warn!("automatic backups have nowhere to go yet: {error}");
+            self.status.record_failure(&error);
+            self.status.with(|state| state.dir_error = Some(error.to_string()));
+        }
+        access::warn_of_other_owner(&self.plan.address);
+        let real_dir = self.target_dir().map(|dir| real_path(&dir));
+        self.status.with(|state| state.real_dir = real_dir);
+        self.check_same_disk();
+        self.check_folder_sync();
+    }
+
+    /// Repeats the checks, so that a health probe sees what has been fixed. This costs no sync and
+    /// no request while the target is healthy.
+    pub(super) fn repeat_local_checks(&mut self) {
+        self.check_same_disk();
+        if self.status.finding(FindingKind::FolderNotSynced).is_some()
+            || self.target_dir().is_some_and(|dir| copies::is_in_memory(&dir))
+        {
+            self.check_folder_sync();
+        }
+        if self.status.finding(FindingKind::OutOfReach).is_some() {
+            self.check_reach();
+        }
+    }
+
+    /// Reads a bucket's catalogue, which shows whether this node could back up as the leader.
+    pub(super) fn check_reach(&mut self) {
+        let problem = self.target.catalogue().err().map(|error| {
+            let text = format!("this node could not back up there as the leader: {error}");
+            (text, "mend that cause on that box; then: quorlite doctor".to_owned())
+        });
+        self.status.set_finding(FindingKind::OutOfReach, problem);
+    }
+
+    fn check_same_disk(&self) {
+        let disk = BackupDisk::for_target(&self.plan.address, &self.target.context.folder);
+        let dir_on_data_disk =
+            if disk.as_ref().is_some_and(|disk| disk.has_data) { self.target_dir() } else { None };
+        self.check_known_disk(disk.as_ref());
+        self.status.with(|state| state.disk = disk);
+        let problem = dir_on_data_disk.map(|dir| {
+            let shown = dir.display();
+            let text = format!("{shown} is on the disk of the data, so one failure destroys both");
+            (text, OTHER_DISK_FIX.to_owned())
+        });
+        self.status.set_finding(FindingKind::SameDisk, problem);
+    }
+
+    /// Reports a directory that had its own disk under earlier leaders but is now on the data disk.
+    /// This relies on the node's records, because after a takeover (a manual failover to one node)
+    /// there is no other member to compare with.
+    fn check_known_disk(&self, disk: Option<&BackupDisk>) {
+        let (data_dir, key) =
+            (&self.target.context.folder, self.status.archive(|log| log.key.clone()));
+        let is_missing = disk.is_some_and(|disk| disk.has_data && disk.id.is_none())
+            && TargetFacts::new(data_dir, key).get(TargetFact::OwnDisk).is_some();
+        let text = "earlier leaders had a disk of its own at that folder, but the backups now go to the \
+                    disk of the data";
+        let fix = "mount that disk on the leader's box; then: quorlite backups now";
+        self.status.set_finding(
+            FindingKind::OtherDisk,
+            is_missing.then(|| (text.to_owned(), fix.to_owned())),
+        );
+    }
+
+    fn check_folder_sync(&self) {
+        let text = self.target_dir().and_then(|dir| {
+            if copies::is_in_memory(&dir) {
+                return Some(format!("{} is {}", dir.display(), copies::IN_MEMORY));
+            }
+            (!copies::can_sync(&dir)).then(|| copies::NOT_SYNCED.to_owned())
+        });
+        let problem = text.map(|text| (text, OTHER_DISK_FIX.to_owned()));
+        self.status.set_finding(FindingKind::FolderNotSynced, problem);
+    }
+
+    fn target_dir(&self) -> Option<PathBuf> {
+        let TargetDestination::Directory { dir, .. } =
+            TargetDestination::from_address(&self.plan.address)
+        else {
+            return None;
+        };
+        Some(dir)
+    }
+}
+
+/// Reports a systemd bind mount that keeps `dir` on a disk which has been unmounted. This reads
+/// only the mount table, so a request handler may call it.
+pub(super) fn pinned_disk(dir: &Path) -> Option<Finding> {
+    let text = format!(
+        "its disk has been unmounted, but the service still writes to it, because systemd has a \
+         bind mount at {}",
+        MountTable::read().pinning_bind(dir)?.display()
+    );
+    Some(Finding::new(FindingKind::PinnedDisk, &text, BIND_MOUNT_FIX))
+}

@@ -1,0 +1,262 @@
+//! Automatic backups on a schedule, and automatic restore at the first start.
+//!
+//! A *target* is a configured destination of backups: a directory, a bucket or a command. Its
+//! *catalogue* is a JSON file that lists the backups stored there. Targets come from the node's
+//! `-auto-backup` file or from the cluster state (the replicated map of users, targets and
+//! settings). The validated settings of a target are its *plan*.
+//!
+//! Every node runs one `backup` thread per target, but only the leader takes backups. The thread
+//! copies and verifies the database, uploads the result, and removes old backups. Scheduling and
+//! the retention policy are pure code. The module `backends` does the I/O, `archive` stores the
+//! Raft log between the backups for point-in-time recovery, and the top-level `restore` module
+//! reads both.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `spec`, `config` | parsing a target; validating it into a plan |
+//! | `safeguards`, `file_guard` | which changes of a target are safe; the same for `-auto-backup` |
+//! | `shared` | targets in the cluster state, and how they combine with `-auto-backup` |
+//! | `startup`, `needs` | the targets before the node runs; the memory that they need |
+//! | `fingerprint`, `reload` | detecting and applying changes of the configuration |
+//! | `timetable`, `thread` | when the next backup is due; the thread that takes it |
+//! | `chain` | when a plan without an interval or schedule takes a full backup |
+//! | `lifecycle` | whether the lifecycle rules of a bucket agree with `keep` |
+//! | `requests`, `on_demand` | requests to the `backup` thread; `quorlite backups now` |
+//! | `pinning` | named backups that retention never removes |
+//! | `sync` | waiting until the targets have all writes; reading a backup back |
+//! | `answers` | the JSON messages for the client and for other members |
+//! | `host` | the node operations that a backup needs |
+//! | `run` | the steps of one backup |
+//! | `stage`, `upload` | copying, verifying and compressing the database; storing the result |
+//! | `reconcile` | keeping the catalogue consistent with the files at the target |
+//! | `daily_check` | detecting lost or changed files that restores depend on |
+//! | `backup_check` | the same for a target without an archive |
+//! | `cold_storage` | replacing a newest backup that was moved to cold storage |
+//! | `acceptance` | starting at a new, emptied or swapped target |
+//! | `restorable` | whether a default restore would return this cluster's data |
+//! | `policy`, `retention` | which backups are kept; removing the others |
+//! | `replaced` | retention for the clusters that this one has replaced |
+//! | `prune` | removing backups from another machine |
+//! | `target` | a storage backend with its catalogue |
+//! | `local_catalogue` | the catalogue that the nodes keep for a target of type `exec` |
+//! | `restore` | loading a backup into a new cluster |
+//! | `carry` | storing the cluster's settings at an encrypted target |
+//! | `page_repair` | replacing corrupt pages from the backups and the archive |
+//! | `target_status`, `status` | the status of one target, and of all targets |
+//! | `target_findings`, `local_checks` | problems of a target; problems of this host's access to it |
+//! | `heartbeat` | notifying a monitoring service of each successful backup |
+//! | `error` | the errors of a backup |
+
+mod acceptance;
+mod answers;
+mod backup_check;
+mod carry;
+mod chain;
+mod cold_storage;
+mod config;
+mod daily_check;
+mod error;
+mod file_guard;
+mod fingerprint;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+mod heartbeat;
+mod host;
+mod lifecycle;
+mod local_catalogue;
+mod local_checks;
+mod needs;
+mod on_demand;
+mod page_repair;
+mod pinning;
+mod policy;
+mod prune;
+mod reconcile;
+mod reload;
+mod replaced;
+mod requests;
+mod restorable;
+mod restore;
+mod retention;
+mod run;
+mod safeguards;
+mod shared;
+mod spec;
+mod stage;
+mod startup;
+mod status;
+mod sync;
+pub(crate) mod target;
+mod target_findings;
+mod target_status;
+mod thread;
+mod timetable;
+mod upload;
+
+#[cfg(test)]
+#[path = "../../../tests/years/mod.rs"]
+mod years;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+pub(crate) use answers::{
+    BackupsReport, OnDemandAnswer, SyncAnswer, SyncProgress, SyncRequest, TargetOutcome,
+};
+pub use local_catalogue::Keeper;
+pub(crate) use needs::BackupNeeds;
+pub(crate) use page_repair::{offer_file, offer_targets};
+pub(crate) use pinning::{PinRefusal, remove_pin};
+pub(crate) use prune::{PruneOptions, prune};
+pub(crate) use reload::ReloadingBackups;
+pub use restore::{Installing, Restore};
+pub(crate) use safeguards::Safeguards;
+pub(crate) use shared::file::FileTargets;
+pub(crate) use shared::inherited::InheritedTargets;
+pub(crate) use shared::record::{ClusterTarget, TargetChange, TargetError};
+pub(crate) use shared::summary::{TargetSource, TargetSummary, shortfalls};
+pub(crate) use shared::trial::{TargetTrial, TrialStep};
+pub(crate) use spec::TargetSpec;
+pub(crate) use startup::StartingBackups;
+pub use status::Board;
+#[doc(hidden)]
+pub use target::{Context, Found};
+pub(crate) use target_findings::target_finding;
+pub use target_status::Gauges;
+pub use thread::Thread;
+
+pub use crate::common::util::stop::Stop;
+pub use crate::recovery::archive::Peers;
+pub(crate) use crate::recovery::backends::BackupDisk;
+#[doc(hidden)]
+pub use crate::recovery::backends::{Copy, Seen};
+#[doc(hidden)]
+pub use crate::recovery::restore::{Archive, Moment, Point, Step, local_time, parse_time};
+#[doc(hidden)]
+pub use crate::released::archive::ArchiveError;
+#[doc(hidden)]
+pub use crate::released::targets::{Source, Target, open_source, open_target};
+
+use crate::common::auth::Users;
+use crate::common::findings::Probe;
+use crate::common::os::Gate;
+use crate::node::Handle;
+use crate::recovery::archive::{self, ArchiveProgress};
+use answers::BackupsQuestion;
+use carry::writer::SettingsThread;
+use config::BackupPlan;
+use run::BackupRunner;
+use target_status::TargetStatus;
+use thread::TargetThreads;
+
+/// Automatic backups that are configured but not started.
+pub struct Configured {
+    targets: Vec<(BackupPlan, target::BackupTarget)>,
+    board: Board,
+    users: Arc<Users>,
+}
+
+impl Configured {
+    /// Reads the `-auto-backup` configuration at `path`. The second argument is the data directory.
+    pub fn read(path: &Path, data_dir: &Path) -> Result<Self, String> {
+        config::read(path, data_dir).map(Self::new).map_err(|error| error.to_string())
+    }
+
+    fn new(targets: Vec<(BackupPlan, target::BackupTarget)>) -> Self {
+        let boards =
+            targets.iter().map(|(plan, target)| TargetStatus::new(target.describe(), plan));
+        Self {
+            board: Board::new(boards.collect()),
+            targets,
+            users: Arc::new(Users::without_file()),
+        }
+    }
+
+    /// The status that the backup threads will update.
+    pub fn board(&self) -> Board {
+        self.board.clone()
+    }
+
+    fn archive_count(&self) -> usize {
+        self.board.archives().len()
+    }
+
+    /// Makes the node keep its whole Raft log until the archives have determined which entries they
+    /// still need.
+    pub fn keep_log(&self, node: &Handle) {
+        if self.board.has_archive() {
+            node.keep_log_after(0);
+        }
+    }
+
+    /// Starts the threads of the targets. Fails only if a thread cannot be spawned.
+    ///
+    /// Any call to a target may hang, so only these threads access it. The `backup` thread probes
+    /// the target first, which creates a missing directory, and the other threads wait for that
+    /// probe.
+    #[expect(clippy::needless_pass_by_value, reason = "a released signature")]
+    pub fn start(self, node: Handle, peers: Arc<dyn Peers>) -> io::Result<Thread> {
+        let (progress, mut threads) =
+            (ArchiveProgress::new(self.archive_count()), Thread(Vec::new()));
+        for ((plan, mut target), board) in self.targets.into_iter().zip(self.board.targets().iter())
+        {
+            target.attach(Arc::clone(&peers));
+            let (data_dir, peers) = (&target.context.folder, Arc::clone(&peers));
+            let (probing, probed) = Gate::closed();
+            let archiving =
+                archive::start(&board.archive, data_dir, &node, peers, &progress, probed.clone())?;
+            let runner = BackupRunner::new(plan, target, Box::new(node.clone()), board.clone());
+            let settings = SettingsThread::start(board, &node, Arc::clone(&self.users), probed)?;
+            threads.0.push(TargetThreads::start(runner, archiving, settings, probing)?);
+        }
+        Ok(threads)
+    }
+}
+
+/// Handles a peer's `backups` call: exchanges catalogues and reports the age of the last verified
+/// backup.
+pub fn answer(board: Option<&Board>, keeper: &Keeper, question: &Value) -> Value {
+    let mut answer = json!(report(board, question));
+    if let (Value::Object(fields), Value::Object(extra)) = (&mut answer, keeper.answer(question)) {
+        fields.extend(extra);
+    }
+    answer
+}
+
+/// Reports the state of the target whose `label` the request specifies, or else of all targets.
+pub(crate) fn report(board: Option<&Board>, question: &Value) -> BackupsReport {
+    let question = BackupsQuestion::deserialize(question).unwrap_or_default();
+    let (mut report, label) = (BackupsReport::default(), question.label.as_deref());
+    if let Some(board) = board
+        && question.reloads
+    {
+        // The on-demand backup that follows this request fails with the error.
+        board.reload().ok();
+        (report.recipients, report.targets) = (Some(board.recipients()), Some(board.summaries()));
+    }
+    let unusable = board.and_then(|board| board.not_run(label));
+    let unusable =
+        unusable.filter(|finding| finding.kind.fails(Probe::BackupAge)).map(|finding| finding.text);
+    let board = board.filter(|board| board.has_targets());
+    report.is_configured = board.is_some();
+    let board = match label {
+        Some(label) => board.and_then(|board| board.only(label)),
+        None => board.cloned(),
+    };
+    if let Some(board) = &board {
+        if question.looks {
+            board.check_newest();
+        }
+        report.archive = board.report_to_follower(&question.archive);
+    }
+    report.has_target = board.is_some();
+    report.alarm = board.as_ref().and_then(Board::alarm).or(unusable);
+    report.stalest = board.as_ref().and_then(Board::stalest);
+    let age = board.and_then(|board| board.verified_age());
+    report.verified_age_ms = age.and_then(|age| age.as_millis().try_into().ok());
+    report
+}

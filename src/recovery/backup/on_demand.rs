@@ -1,0 +1,152 @@
+//! Takes a backup at each target on demand, for `quorlite backups now`.
+//!
+//! This code runs on the thread of the request. It sends a message to each target's `backup` thread
+//! and waits for the replies. The caller's `keep_waiting` callback is polled meanwhile, and ends
+//! the wait by returning false.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+
+use super::answers::TargetOutcome;
+use super::run::BackupOutcome;
+use super::shared::summary::TargetSummary;
+use super::target_status::TargetStatus;
+use crate::common::findings::{FindingKind, Probe};
+use crate::recovery::backends::BackendError;
+
+/// How often a waiting thread checks whether it should keep waiting.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
+
+pub(super) type OnDemandResult = Result<BackupOutcome, OnDemandError>;
+
+/// The reason why a target cannot restore all writes after an on-demand backup.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum OnDemandError {
+    #[error("the node leads no longer, so the backup may not be stored. Try again")]
+    Ended,
+    #[error(
+        "the database is empty, and the target cannot show whether it holds the last backup of a \
+         lost one. The first write will replace that: restore it first, or add \"timestamp\""
+    )]
+    Empty,
+    #[error("{name} was sent, but it cannot be read back: {why}")]
+    Unread { name: String, why: BackendError },
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl super::Board {
+    /// Takes a backup at each target, and brings its archive (the stored Raft log) up to date.
+    pub(super) fn take_at(
+        statuses: &[TargetStatus],
+        keep_waiting: &dyn Fn() -> bool,
+    ) -> Vec<TargetOutcome> {
+        let request = |target: &TargetStatus| {
+            // The archive must first see any load (replacement of the database), because a load
+            // requires a new backup.
+            send_log(target, keep_waiting).ok();
+            request_backup(target)
+        };
+        let reports: Vec<_> = statuses.iter().map(request).collect();
+        let targets = statuses.iter().zip(reports).map(|(target, report)| {
+            let outcome = wait(&report, target, keep_waiting);
+            let newest = target.newest().map(|backup| backup.name);
+            let (result, backup) = match outcome {
+                Ok(BackupOutcome::Taken) => ("taken", newest),
+                Ok(BackupOutcome::Unchanged) => ("unchanged", newest),
+                Ok(BackupOutcome::Empty) | Err(_) => ("failed", None),
+            };
+            let error = outcome.and_then(|outcome| check(outcome, target, keep_waiting)).err();
+            let error = error.map(|error| error.to_string());
+            target.report(result, backup, error)
+        });
+        targets.collect()
+    }
+}
+
+impl TargetStatus {
+    pub(super) fn report(
+        &self,
+        result: &str,
+        backup: Option<String>,
+        error: Option<String>,
+    ) -> TargetOutcome {
+        let (label, place) = (self.label(), self.destination.to_string());
+        let warning = match error {
+            Some(_) => None,
+            None => self.describe_findings(|kind| kind == FindingKind::NotRestorable),
+        };
+        TargetOutcome { label, place, result: result.to_owned(), backup, error, warning }
+    }
+}
+
+/// Returns the outcome for a target of the cluster that this node cannot run, or `None` if the node
+/// runs it.
+pub(super) fn not_run(target: &TargetSummary) -> Option<TargetOutcome> {
+    Some(TargetOutcome {
+        label: target.label.clone(),
+        place: target.place.clone(),
+        result: "failed".to_owned(),
+        backup: None,
+        error: Some(target.error.clone()?),
+        warning: None,
+    })
+}
+
+pub(super) fn request_backup(target: &TargetStatus) -> Receiver<OnDemandResult> {
+    let (reply, report) = bounded(1);
+    target.requests.request_backup.send(reply).ok();
+    report
+}
+
+pub(super) fn wait(
+    report: &Receiver<OnDemandResult>,
+    target: &TargetStatus,
+    keep_waiting: &dyn Fn() -> bool,
+) -> OnDemandResult {
+    loop {
+        match report.recv_timeout(POLL_EVERY) {
+            Ok(report) => return report,
+            Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
+            Err(_) => return Err(OnDemandError::Ended),
+        }
+        if let Some(message) = target.long_outage() {
+            return Err(OnDemandError::Failed(message));
+        }
+    }
+}
+
+/// Sends the log, and fails unless the target can now restore all writes.
+fn check(
+    outcome: BackupOutcome,
+    target: &TargetStatus,
+    keep_waiting: &dyn Fn() -> bool,
+) -> OnDemandResult {
+    if outcome == BackupOutcome::Empty {
+        return Err(OnDemandError::Empty);
+    }
+    send_log(target, keep_waiting)?;
+    // A target set up for an earlier release may have credentials that permit only its backups, so
+    // failing to store the settings is just a warning.
+    target.await_settings(keep_waiting);
+    target
+        .storage_failure(Probe::Heartbeat)
+        .map_or(Ok(outcome), |message| Err(OnDemandError::Failed(message)))
+}
+
+/// Asks the target's archive to send its pending log entries, and waits for the attempt to finish.
+pub(super) fn send_log(
+    target: &TargetStatus,
+    keep_waiting: &dyn Fn() -> bool,
+) -> Result<(), OnDemandError> {
+    target.archive(|log| log.is_awaited = true);
+    while target.archive(|log| log.is_awaited) {
+        if !keep_waiting() {
+            return Err(OnDemandError::Ended);
+        }
+        sleep(POLL_EVERY);
+    }
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! Creates and removes pins, which are named backups that retention never removes. This runs on the
+//! leader. `restore::pins` describes their files.
+//!
+//! Each target's `backup` thread takes the pinned backup, but leaves the catalogue (the list of
+//! scheduled backups), the timetable and the target's status unchanged. An existing pin is never
+//! replaced.
+
+use crossbeam_channel::bounded;
+
+use super::answers::{OnDemandAnswer, TargetOutcome};
+use super::error::BackupError;
+use super::on_demand;
+use super::requests::PinRequest;
+use super::run::{BackupOutcome, BackupRunner, may_replace};
+use super::stage;
+use super::target_status::TargetStatus;
+use crate::common::os;
+use crate::common::util::advice::advice;
+use crate::common::util::stop::Stop;
+use crate::recovery::backends::throttle::MeteredReader;
+use crate::recovery::backends::{
+    BackendError, BackendKind, BackendPurpose, FileRole, PutRequest, Seen,
+};
+use crate::recovery::restore::catalogue::BackupRecord;
+use crate::recovery::restore::{PinName, PinRecord, TargetLocation};
+
+/// The reason why a pin or unpin command changed no target.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PinRefusal {
+    #[error(
+        "target {label} already has the pin {name}. Choose another name, or delete that backup \
+         first: {}",
+        advice!("quorlite backups unpin {}", name.to_string())
+    )]
+    Taken { name: PinName, label: String },
+    #[error("no target has a pin named {0}")]
+    Unknown(PinName),
+}
+
+impl super::Board {
+    /// Takes a pinned backup at each target, and waits for as long as `keep_waiting` returns true.
+    pub(crate) fn pin(
+        &self,
+        name: &PinName,
+        keep_waiting: &dyn Fn() -> bool,
+    ) -> Result<OnDemandAnswer, PinRefusal> {
+        let targets = self.targets();
+        for target in targets.iter() {
+            // Ignore errors here: an unreachable target fails its own backup, and the others still
+            // get theirs.
+            let backend =
+                target.location().0.address.open(BackendPurpose::Archive, &Stop::default());
+            if backend.is_ok_and(|backend| name.exists_at(&*backend) == Ok(true)) {
+                return Err(PinRefusal::Taken { name: name.clone(), label: target.label() });
+            }
+        }
+        let id = os::random_name();
+        let request = |target: &TargetStatus| {
+            let (reply, report) = bounded(1);
+            let request = PinRequest { name: name.clone(), id: id.clone(), reply };
+            target.requests.request_pin.send(request).ok();
+            report
+        };
+        let reports: Vec<_> = targets.iter().map(request).collect();
+        // Stop waiting if a reload replaces the targets, because that ends their threads.
+        let keep_waiting = || keep_waiting() && std::sync::Arc::ptr_eq(&targets, &self.targets());
+        let outcomes = targets.iter().zip(reports).map(|(target, report)| {
+            let taken = on_demand::wait(&report, target, &keep_waiting);
+            outcome(
+                target,
+                taken.map(|_| ("pinned", Some(name))).map_err(|error| error.to_string()),
+            )
+        });
+        let summaries = self.summaries();
+        let not_run = summaries.iter().filter_map(on_demand::not_run);
+        Ok(OnDemandAnswer { targets: outcomes.chain(not_run).collect() })
+    }
+
+    /// Deletes a pinned backup at each target.
+    pub(crate) fn unpin(&self, name: &PinName) -> Result<OnDemandAnswer, PinRefusal> {
+        let remove = |target: &TargetStatus| {
+            let was_there = remove_pin(&target.location().0, name, target.plan.is_append_only);
+            outcome(
+                target,
+                was_there.map(|was| if was { ("deleted", Some(name)) } else { ("absent", None) }),
+            )
+        };
+        let mut targets: Vec<_> = self.targets().iter().map(remove).collect();
+        targets.extend(self.summaries().iter().filter_map(on_demand::not_run));
+        if targets.iter().all(|target| target.result == "absent") {
+            return Err(PinRefusal::Unknown(name.clone()));
+        }
+        Ok(OnDemandAnswer { targets })
+    }
+}
+
+fn outcome(
+    target: &TargetStatus,
+    result: Result<(&str, Option<&PinName>), String>,
+) -> TargetOutcome {
+    match result {
+        Ok((word, name)) => target.report(word, name.map(PinName::to_string), None),
+        Err(error) => target.report("failed", None, Some(error)),
+    }
+}
+
+/// Deletes a pinned backup at one target. Returns whether the target had it.
+pub(crate) fn remove_pin(
+    location: &TargetLocation,
+    name: &PinName,
+    is_append_only: bool,
+) -> Result<bool, String> {
+    let backend = location.address.open(BackendPurpose::Archive, &Stop::default());
+    let backend = backend.map_err(|error| error.to_string())?;
+    let failed = |error: BackendError| error.to_string();
+    if !name.find_at(&*backend).map_err(failed)? {
+        return Ok(false);
+    }
+    if is_append_only {
+        return Err("the target is append-only, so the cluster cannot delete the pin. Add --from \
+                    with credentials that may delete"
+            .to_owned());
+    }
+    if !backend.can_remove() {
+        return Err("the pin cannot be deleted: give sub a \"remove\" command".to_owned());
+    }
+    name.remove_from(&*backend).map(|()| true).map_err(failed)
+}
+
+impl BackupRunner {
+    /// Takes a pinned backup of the current data.
+    pub(super) fn pin(&mut self, name: &PinName, id: String) -> Result<BackupOutcome, BackupError> {
+        let catalogue = self.load()?;
+        self.check_keys(&catalogue)?;
+        self.check_name_is_free(name)?;
+        let content = self.host.pin(None)?;
+        self.check_target_space(&catalogue, None, content.snapshot.bytes())?;
+        let mut staged =
+            stage::stage(content, &self.plan, &self.target.context.folder, &self.stop)?;
+        let (source, packed_bytes) = staged.source(self.plan.compression)?;
+        let backend = &*self.target.backend;
+        let begun = BackupRecord { name: name.backup_file(backend), ..staged.backup.clone() };
+        let (description, mut source) = self.prepare_upload(&begun, source, packed_bytes)?;
+        let mut metered = MeteredReader::new(&mut source, self.stop.clone());
+        let mut still_leads = || may_replace(&*self.host, self.term);
+        let _waiting = self.target.link.wait_during(self.waiter());
+        let sent = self.target.put(&description, &Seen::Absent, &mut metered, &mut still_leads);
+        let (stored_bytes, sha256) =
+            sent.and_then(|()| Ok(metered.finish()?)).inspect_err(|_| {
+                backend.discard(&begun.name).ok();
+            })?;
+        let backup =
+            BackupRecord { is_taken: true, stored_bytes, stored_sha256: Some(sha256), ..begun };
+        let record = format!("{:#}\n", serde_json::json!(PinRecord { id, backup }));
+        backend.put(PutRequest {
+            name: &name.record_file(backend),
+            content: FileRole::Catalogue,
+            source: &mut record.as_bytes(),
+            may_replace: &mut || Ok(()),
+        })?;
+        log::info!(
+            "stored the pinned backup {name} ({stored_bytes} bytes) at {}",
+            backend.describe()
+        );
+        Ok(BackupOutcome::Taken)
+    }
+
+    fn check_name_is_free(&self, name: &PinName) -> Result<(), BackendError> {
+        let backend = &*self.target.backend;
+        // Without timestamps, a command may store every backup under one name.
+        if backend.kind() == BackendKind::Command && !self.plan.timestamp {
+            let error = "a target of the type exec needs \"timestamp\": true for a pin";
+            return Err(BackendError::Permanent(error.to_owned()));
+        }
+        match name.exists_at(backend) {
+            Ok(true) => Err(BackendError::Changed(format!("it already has the pin {name}"))),
+            Ok(false) => Ok(()),
+            Err(error) => Err(BackendError::Permanent(format!(
+                "cannot check whether it already has the pin {name}: {error}"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Periodically checks that a default restore from the target would return this cluster's data.
+//!
+//! The target may also hold a diverged timeline: a history written by another cluster, or by this
+//! one before its data was set back. If a restore would choose that timeline, or would ask the user
+//! to choose, the leader reports a finding (a problem listed by `quorlite doctor`). The finding
+//! stays until the user restores the other timeline or runs `quorlite backups claim`.
+//!
+//! A *claim* is a note in a backup's record that its cluster supersedes another timeline. A *sign
+//! of life* is a later note by the superseded cluster that it still runs, which cancels the claim.
+
+use std::time::{Duration, Instant};
+
+use super::error::BackupError;
+use super::host::BackupHost;
+use super::run::BackupRunner;
+use super::target_status::TargetStatus;
+use crate::common::findings::FindingKind;
+use crate::common::os;
+use crate::common::util::advice::advice;
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::{Ancestor, Lineage};
+use crate::recovery::backends::BackendKind;
+use crate::recovery::restore::catalogue::Catalogue;
+use crate::recovery::restore::{self, ArchiveError, LiveState, TimelineDivergence};
+
+/// How often a leader reads the catalogue (the target's list of backups) between its backups. Each
+/// read is one request.
+const READ_EVERY: Duration = Duration::from_hours(1);
+
+/// How long a newly started node defers to a takeover (a manual failover to another node) that it
+/// finds at the target. This node may be on the replaced side, and may not have reached the
+/// surviving node yet.
+const REJOIN_WAIT: Duration = Duration::from_mins(10);
+
+/// Checks triggered by health probes may use at most one part in this many of the thread's time.
+const PROBE_SHARE: u32 = 10;
+
+impl TargetStatus {
+    /// Reads the target, and returns the diverged timelines that would keep a default restore from
+    /// returning this cluster's data. Any thread may call this.
+    pub(super) fn find_diverged(
+        &self,
+        host: &dyn BackupHost,
+        stop: &Stop,
+    ) -> Result<Option<TimelineDivergence>, ArchiveError> {
+        // Such a command may be unable to fetch files, and its catalogue holds no other cluster.
+        if self.plan.address.kind == "exec" && self.plan.log.is_none() && !self.plan.is_append_only
+        {
+            return Ok(None);
+        }
+        let live = || LiveState {
+            version: host.position(),
+            timeline: self.archive(|log| log.timeline()),
+            replaces: host.replaced(),
+        };
+        restore::find_divergence(self.location(), &live, stop)
+    }
+
+    pub(super) fn record_diverged(&self, diverged: Option<&TimelineDivergence>) {
+        let problem =
+            diverged.map(|diverged| describe(diverged, self.plan.keys.recipients.is_some()));
+        if let Some((text, fix)) = &problem
+            && self.finding(FindingKind::NotRestorable).is_none()
+        {
+            log::error!("{}: {text}; {fix}", self.destination);
+        }
+        self.set_finding(FindingKind::NotRestorable, problem);
+    }
+}
+
+/// Returns the text of the finding and its fix.
+fn describe(diverged: &TimelineDivergence, is_encrypted: bool) -> (String, String) {
+    let TimelineDivergence { name, end, .. } = diverged;
+    let (cause, first) = if diverged.is_rolled_back {
+        ("the data was set back", "")
+    } else {
+        ("another cluster has written to the target", " and no other backs up there now")
+    };
+    let outcome = if diverged.would_ask { "would ask whether to take" } else { "would take" };
+    let restore = if diverged.has_log {
+        advice!("quorlite restore --at latest --timeline={}", name)
+    } else {
+        advice!("quorlite restore --newest-copy --timeline={}", name)
+    };
+    let restore = restore.and(is_encrypted.then(|| advice!("--identity KEY_FILE")));
+    (
+        format!(
+            "{cause}, so a restore {outcome} the timeline {name} ({end}) in place of this \
+             cluster's"
+        ),
+        format!(
+            "`{restore}` REPLACES this cluster's rows by those, and with -o FILE it only shows them; \
+             if this cluster has the right rows{first}: quorlite backups claim"
+        ),
+    )
+}
+
+/// Decides when the leader repeats the check.
+#[derive(Default)]
+pub(super) struct RestoreWatch {
+    /// The end of the last check, and how long it took.
+    last: Option<(Instant, Duration)>,
+    /// The sequence numbers and signs of life of the other timelines' backups, as of the last check
+    /// that found no problem.
+    harmless: Option<Vec<(u64, Option<u64>)>>,
+    /// Whether the runner has read the catalogue for this check already.
+    has_catalogue: bool,
+}
+
+impl RestoreWatch {
+    /// Makes a full check due. Call this after the runner has read the catalogue.
+    pub(super) fn renew(&mut self) {
+        *self = Self { has_catalogue: true, ..Self::default() };
+    }
+
+    pub(super) fn check_if_due(&mut self, runner: &mut BackupRunner) {
+        if self.last.is_none_or(|(at, _)| os::since(at) >= READ_EVERY) {
+            self.check(runner);
+        }
+    }
+
+    /// Runs the check for a health probe. Except in a directory, where reads are free, it does so
+    /// only to notice that a reported problem has ended.
+    pub(super) fn check_for_probe(&mut self, runner: &mut BackupRunner) {
+        let is_wanted = runner.target.backend.kind() == BackendKind::Folder
+            || runner.status.finding(FindingKind::NotRestorable).is_some();
+        if runner.status.with(|state| std::mem::take(&mut state.wants_sign_of_life)) {
+            runner.unattended_since = None;
+            runner.look_for_claims();
+        } else if is_wanted
+            && self.last.is_none_or(|(at, took)| os::since(at) >= took * PROBE_SHARE)
+        {
+            self.harmless = None;
+            self.check(runner);
+        }
+    }
+
+    fn check(&mut self, runner: &mut BackupRunner) {
+        let (status, began) = (runner.status.clone(), os::now());
+        // Other findings already report that there is no backup yet.
+        if status.newest().is_none()
+            || status.archive(|log| log.timeline().is_none() || log.needs_backup())
+        {
+            return;
+        }
+        let known = if std::mem::take(&mut self.has_catalogue) {
+            runner.cached_catalogue.clone()
+        } else {
+            None
+        };
+        if let Some(catalogue) = known.or_else(|| runner.look_for_claims())
+            && self.may_have_diverged(&catalogue, &status)
+        {
+            match status.find_diverged(&*runner.host, &runner.stop) {
+                Ok(diverged) => {
+                    self.harmless = diverged.is_none().then(|| fingerprint(&catalogue));
+                    status.record_diverged(diverged.as_ref());
+                }
+                Err(error) => log::warn!(
+                    "cannot tell what a restore from {} would give: {error}",
+                    status.destination
+                ),
+            }
+        }
+        self.last = Some((os::now(), os::since(began)));
+    }
+
+    fn may_have_diverged(&self, catalogue: &Catalogue, status: &TargetStatus) -> bool {
+        let timeline = status.archive(|log| log.timeline());
+        let mut logs = catalogue.taken().filter_map(|backup| backup.log.as_ref());
+        let is_alone =
+            catalogue.others.is_empty() && logs.all(|log| timeline.as_ref() == Some(&log.timeline));
+        // An earlier cluster records a sign of life when it starts, which changes the fingerprint.
+        // A later cluster may be running already.
+        let first = catalogue.taken().next().map_or(0, |backup| backup.sequence);
+        let is_unchanged = self.harmless == Some(fingerprint(catalogue))
+            && catalogue.others.iter().all(|other| other.sequence < first);
+        !is_alone && !is_unchanged || status.finding(FindingKind::NotRestorable).is_some()
+    }
+}
+
+fn fingerprint(catalogue: &Catalogue) -> Vec<(u64, Option<u64>)> {
+    catalogue.others.iter().map(|backup| (backup.sequence, backup.alive_at)).collect()
+}
+
+impl BackupRunner {
+    /// Fails while a backup or a sign of life could undo a takeover by accident.
+    pub(super) fn check_not_replaced(&self, catalogue: &Catalogue) -> Result<(), BackupError> {
+        if self.unattended_since.is_none_or(|start| os::since(start) >= REJOIN_WAIT) {
+            return Ok(());
+        }
+        let Some(newest) = catalogue.newest() else { return Ok(()) };
+        let takeover = catalogue.others.iter().rfind(|other| newest.is_before(&other.replaces));
+        match takeover.filter(|other| {
+            restore::next_alive_at(newest, std::slice::from_ref(other), 0).is_some()
+        }) {
+            Some(backup) => Err(BackupError::Replaced {
+                target: self.target.describe(),
+                copy: backup.name.clone(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the claims for the next backup: those of the previous backup plus any new ones.
+    pub(super) fn claims(&self, catalogue: &Catalogue) -> Lineage {
+        let (replaced, time) = (self.host.replaced(), self.host.taken_over_at());
+        let before = catalogue
+            .newest()
+            .or_else(|| catalogue.taken_by_others().rfind(|other| other.is_before(&replaced)));
+        let mut claims = before.map(|backup| backup.claims.clone()).unwrap_or_default();
+        // A sign of life from before a takeover does not cancel that takeover.
+        let known = replaced.into_iter().map(|cluster| Ancestor::Alive(cluster, time));
+        let new =
+            self.claimed.iter().flat_map(|diverged| diverged.claims.ancestors.iter().cloned());
+        claims.add_ancestors(new.chain(known).collect());
+        claims
+    }
+}

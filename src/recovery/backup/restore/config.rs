@@ -1,0 +1,256 @@
+//! Parses the `-auto-restore` file, which has rqlite's format plus the types `file` and `exec`.
+//!
+//! The flag also accepts the `-auto-backup` file, or a URL. If such a target has an archive (the
+//! Raft log stored between backups), the restore goes to the end of that log. The file may list
+//! several targets, and a point in time given for one of them applies to all.
+//!
+//! A command that would store a backup instead of printing one is refused.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::{Restore, USED};
+use crate::common::fields::expand::EnvLookup;
+use crate::common::fields::{ConfigError, Fields, forbid};
+use crate::common::os::fs;
+use crate::common::util::stop::Stop;
+use crate::recovery::backends::{BackendPurpose, command};
+use crate::recovery::backup::TargetSpec;
+use crate::recovery::restore::{BackupListing, Moment, TargetLocation, TimeError};
+
+/// Default idle timeout of a source.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Text that identifies a command which stores backups: it uses these variables, or saves its
+/// input.
+const SIGNS_OF_STORING: [&str; 3] = ["QUORLITE_BACKUP_", "cat >", "cat>"];
+
+/// The fields of `-auto-backup` that only control how backups are made. A restore ignores them.
+const BACKUP_ONLY_FIELDS: [&str; 14] = [
+    "interval",
+    "schedule",
+    "log",
+    "keep",
+    "timestamp",
+    "compress",
+    "no_compress",
+    "vacuum",
+    "verify",
+    "prove",
+    "min_free",
+    "max_rate",
+    "append_only",
+    "heartbeat",
+];
+
+/// The restore settings.
+pub(in crate::recovery::backup) struct AutoRestoreConfig {
+    pub(super) goal: RestoreGoal,
+    /// The timeline (one cluster's history at the target), if the user has specified one.
+    pub(super) timeline: Option<String>,
+    /// The targets from which users and settings are restored too.
+    pub(super) settings_at: Vec<TargetLocation>,
+    /// Whether the node starts empty if no backup can be fetched.
+    pub(super) continues_on_failure: bool,
+    /// The targets, if all are written in the form of `-auto-backup` and specify neither a point in
+    /// time nor a timeline. Otherwise empty.
+    pub(super) backup_targets: Vec<TargetLocation>,
+}
+
+/// The database to restore.
+pub(super) enum RestoreGoal {
+    /// The newest good backup.
+    NewestBackup(Vec<BackupListing>),
+    /// A point in time in an archive. A time that appears to be in the future must not keep a node
+    /// with data from starting, so its error is deferred until the time is needed.
+    Moment(Vec<TargetLocation>, Result<Moment, TimeError>),
+}
+
+pub(in crate::recovery::backup) fn parse(
+    text: &str,
+    lookup: EnvLookup<'_>,
+    stop: &Stop,
+) -> Result<AutoRestoreConfig, ConfigError> {
+    let targets =
+        TargetSpec::parse_each(text, lookup, |spec| RestoreTargetConfig::from_spec(spec, stop))?;
+    let continues_on_failure = targets.iter().all(|target| target.continues_on_failure);
+    // Wait indefinitely for a single unreachable target. In all other cases, the configuration
+    // specifies what to do instead.
+    if let [only] = &targets[..]
+        && only.timeout.is_none()
+        && !continues_on_failure
+    {
+        only.location.address.link.wait_always();
+    }
+    let timeline = targets.iter().find_map(|target| target.timeline.clone());
+    let mut moments: Vec<_> = targets.iter().filter_map(|target| target.moment.clone()).collect();
+    moments.dedup();
+    let locations: Vec<_> = targets.iter().map(|target| target.location.clone()).collect();
+    let restores_settings = targets.iter().all(|target| target.restores_settings);
+    let settings_at = if restores_settings { locations.clone() } else { Vec::new() };
+    let has_log =
+        targets.iter().any(|target| target.is_backup_config && !target.location.has_no_log);
+    let is_as_for_backups = moments.is_empty()
+        && timeline.is_none()
+        && targets.iter().all(|target| target.is_backup_config);
+    let backup_targets = if is_as_for_backups { locations.clone() } else { Vec::new() };
+    let goal = match &moments[..] {
+        [] if has_log => RestoreGoal::Moment(locations, Ok(Moment::Latest)),
+        [] => {
+            let open = |target: RestoreTargetConfig| {
+                BackupListing::new(target.location, target.timeout.unwrap_or(TIMEOUT), stop)
+            };
+            RestoreGoal::NewestBackup(targets.into_iter().map(open).collect::<Result<_, _>>()?)
+        }
+        [ConfiguredMoment::At(time)] => RestoreGoal::Moment(locations, Moment::read(time)),
+        [ConfiguredMoment::Before(entry)] => {
+            RestoreGoal::Moment(locations, Ok(Moment::Before(*entry)))
+        }
+        _ => return Err(ConfigError::rule("the targets name different moments: keep one")),
+    };
+    Ok(AutoRestoreConfig { goal, timeline, settings_at, continues_on_failure, backup_targets })
+}
+
+/// One target in the file.
+struct RestoreTargetConfig {
+    location: TargetLocation,
+    is_backup_config: bool,
+    timeout: Option<Duration>,
+    restores_settings: bool,
+    continues_on_failure: bool,
+    moment: Option<ConfiguredMoment>,
+    timeline: Option<String>,
+}
+
+#[derive(Clone, PartialEq)]
+enum ConfiguredMoment {
+    At(String),
+    Before(u64),
+}
+
+impl RestoreTargetConfig {
+    fn from_spec(spec: TargetSpec, stop: &Stop) -> Result<Self, ConfigError> {
+        let TargetSpec { location, is_backup_config: is_of_backups, mut fields, .. } = spec;
+        let has_encrypt = fields.take("encrypt").is_some();
+        fields.take("identity_file");
+        if is_of_backups {
+            for name in BACKUP_ONLY_FIELDS {
+                fields.take(name);
+            }
+        }
+        // An idle timeout. In rqlite it limits the total time, which large databases exceed.
+        let timeout = fields.duration("timeout")?;
+        let continues_on_failure = fields.flag("continue_on_failure")?.unwrap_or(false);
+        let (at, before) = (fields.text("at")?, fields.count("before")?);
+        forbid(at.is_some() && before.is_some(), "at and before exclude each other")?;
+        let moment = at.map(ConfiguredMoment::At).or(before.map(ConfiguredMoment::Before));
+        let timeline = fields.text("timeline")?;
+        let restores_settings = fields.flag("settings")?.unwrap_or(true);
+        forbid(
+            has_encrypt && !is_of_backups,
+            "a restore has no \"encrypt\": name the secret key with \"identity_file\" in its place",
+        )?;
+        fields.finish()?;
+        // Opening for this purpose requires `fetch`, so the `command` that stores backups is never
+        // run.
+        if moment.is_some() || is_of_backups {
+            location.address.open(BackendPurpose::Archive, stop)?;
+        }
+        Ok(Self {
+            location,
+            is_backup_config: is_of_backups,
+            timeout,
+            restores_settings,
+            continues_on_failure,
+            moment,
+            timeline,
+        })
+    }
+}
+
+/// The error for a restore `command` that stores backups, and would overwrite the backup with an
+/// empty file.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "\"command\" in sub stores a backup, so it is not run: it would overwrite the backup. Give sub a \
+     \"fetch\" command that prints the backup"
+)]
+pub(crate) struct StoringCommand;
+
+impl Restore {
+    /// Fails if a restore from `file` would run a command that stores backups. `backup` is the
+    /// `-auto-backup` file. A node with data restores nothing, so it only logs a warning.
+    pub(crate) fn check_command(
+        file: &Path,
+        backup: Option<&Path>,
+        directory: &Path,
+    ) -> Result<(), StoringCommand> {
+        let storing = backup.map(commands_in).unwrap_or_default();
+        let has_sign = |word: &String| SIGNS_OF_STORING.iter().any(|sign| word.contains(sign));
+        let stores = |ConfiguredCommand { words, has_fetch }: &ConfiguredCommand| {
+            !has_fetch
+                && (storing.iter().any(|command| command.words == *words)
+                    || words.iter().any(has_sign))
+        };
+        if !commands_in(file).iter().any(stores) {
+            return Ok(());
+        }
+        if USED.iter().any(|name| fs::is_present(&directory.join(name))) {
+            log::warn!("auto-restore will fail on an empty data directory: {StoringCommand}");
+            return Ok(());
+        }
+        Err(StoringCommand)
+    }
+}
+
+/// The `command` of one target.
+struct ConfiguredCommand {
+    words: Vec<String>,
+    /// With `fetch`, a restore never runs the command.
+    has_fetch: bool,
+}
+
+/// Returns each `command` in a configuration. Errors are left for the parser of that file to
+/// report.
+fn commands_in(file: &Path) -> Vec<ConfiguredCommand> {
+    let command = |mut sub: Fields| {
+        let words = command::parse("command", sub.take("command")).ok()??;
+        Some(ConfiguredCommand { words, has_fetch: sub.take("fetch").is_some() })
+    };
+    let targets = TargetSpec::read(file).unwrap_or_default();
+    targets.into_iter().filter_map(|target| command(target.location.address.sub)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_restore_sources_are_refused() {
+        let refused = |text: &str| {
+            let lookup = |name: &str| (name == "TYPE").then(|| "exec".to_owned());
+            parse(text, &lookup, &Stop::default()).err().map(|error| error.to_string())
+        };
+        let good = r#"{"version": 1, "type": "$TYPE", "timeout": "5m", "continue_on_failure": true,
+                      "sub": {"command": ["cat", "/x"]}}"#;
+        assert_eq!(refused(good), None);
+        assert_eq!(refused(r#"{"type": "file", "sub": {"dir": "/a", "name": "b"}}"#), None);
+        assert_eq!(refused(r#"{"type": "file", "sub": {"path": "/a/b"}}"#), None);
+        for (text, word) in [
+            ("{", "EOF"),
+            (r#"{"version": 2, "type": "file"}"#, "invalid version"),
+            (r#"{"type": "ftp", "sub": {}}"#, "unsupported storage type \"ftp\""),
+            (r#"{"type": "gcs", "sub": {}}"#, "bucket is missing"),
+            (r#"{"type": "file"}"#, "sub is missing"),
+            (r#"{"type": "file", "sub": {}}"#, "path is missing"),
+            (r#"{"type": "file", "sub": {"path": "a"}}"#, "absolute"),
+            (r#"{"type": "file", "timeout": "x", "sub": {}}"#, "timeout"),
+            (r#"{"type": "file", "log": "1s", "att": 1, "sub": {"path": "/a"}}"#, "\"att\""),
+            (r#"{"type": "exec", "interval": "1h", "sub": {"command": "store"}}"#, "fetch"),
+            (r#"{"type": "exec", "sub": {"command": []}}"#, "command"),
+        ] {
+            let error = refused(text).unwrap_or_else(|| panic!("{text} is taken"));
+            assert!(error.contains(word), "{error}");
+        }
+    }
+}

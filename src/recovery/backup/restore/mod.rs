@@ -1,0 +1,410 @@
+//! Loads a backup as the first database of a new cluster (`-auto-restore`).
+//!
+//! Only a node with an empty data directory begins a restore. It first fetches the backup into the
+//! subdirectory `restore`, which exists until the restore is done. After a crash, the node reuses a
+//! complete backup or fetches it again. Until the restore is done, the node serves no clients and
+//! is not ready.
+//!
+//! The first leader loads its backup through a log entry that can replace only an empty database.
+//! The other nodes then see data and discard their backups.
+//!
+//! The configuration may specify a point in time (a `Moment`) to rebuild from the archive (the Raft
+//! log stored between backups). A node that joins a cluster may be replacing a lost member, long
+//! after that point has expired from the archive. Such a node starts without the backup, and fails
+//! only if it becomes the leader of an empty cluster.
+//!
+//! `quorlited adopt` puts an existing database into the same directory, from where it is loaded
+//! even without `-auto-restore`.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `config` | the configuration file; refusing a command that would overwrite the backup |
+//! | `first_start` | whether the backup targets are known to be empty |
+//! | `install` | the thread that waits until the backup can be loaded, or is not needed |
+//! | `settings` | the users and settings that an encrypted target holds |
+
+pub(super) mod config;
+mod first_start;
+mod install;
+mod settings;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use self::config::RestoreGoal;
+use self::first_start::{MissingDirectory, is_first_start};
+use self::settings::SettingsSource;
+use crate::common::os::fs;
+use crate::common::stats::{self, Stat};
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::{Ancestor, Lineage};
+use crate::recovery::backup::config::{ConfigFileError, read_file};
+use crate::recovery::backup::shared::access;
+use crate::recovery::restore::{
+    self, ArchiveError, ArchiveSet, BackupCandidates, BuiltState, FetchError, Moment, Step,
+    TargetLocation, TimeError, TimelineOptions,
+};
+use crate::replication::storage::lock::DirectoryLock;
+use crate::replication::storage::{copies, durable};
+
+pub use install::Installing;
+
+/// The directory that exists while a restore is in progress.
+const RESTORE_DIR: &str = "restore";
+
+/// The name of that directory while it is being removed.
+const DONE: &str = "restore.done";
+
+/// The name of the downloaded backup until the `ORIGIN` file is stored.
+const FETCHED: &str = "fetched";
+
+/// File name of the completely fetched backup.
+const BACKUP_FILE: &str = "copy";
+
+/// A file with the backup's lineage (the record of which states it descends from). It is written
+/// before the backup gets its final name.
+const ORIGIN: &str = "origin";
+
+/// The prefix of the advice for a user who must choose between diverged timelines (histories of the
+/// data).
+const ADVICE: &str = "add to the file of -auto-restore,";
+
+/// Advice on how to restore only the newest full backup from a target that has an archive.
+const WITHOUT_LOG: &str = "a file of -auto-restore that has no \"log\", or log=off in its URL";
+
+/// A marker file for a database from `quorlited adopt`. It describes the state of the original
+/// database.
+const ADOPTED: &str = "adopted";
+
+/// A marker directory, which shows that the node started although it could not build the requested
+/// state.
+const POSTPONED: &str = "postponed";
+
+/// The temporary directory in which a state is rebuilt from an archive.
+const TEMP_DIR: &str = "scratch";
+
+/// Directory entries whose presence shows that a data directory has been used.
+const USED: [&str; 3] = ["identity", "raft", "db"];
+
+/// A restore whose backup is not yet loaded.
+#[derive(Debug)]
+pub struct Restore {
+    dir: PathBuf,
+    /// The reason why there is no backup, if the node has started without one.
+    failure: Option<String>,
+}
+
+impl Restore {
+    /// Fetches the backup if this data directory needs one, and returns `None` if there is nothing
+    /// to restore. A failure leaves no data in the directory.
+    ///
+    /// `file` and `backup` are the configurations of `-auto-restore` and `-auto-backup`. `joins`
+    /// specifies whether the node may find a cluster that already has data.
+    pub(crate) fn begin_as(
+        joins: bool,
+        file: Option<&Path>,
+        backup: Option<&Path>,
+        directory: &Path,
+        stop: &Stop,
+    ) -> Result<Option<Self>, AutoRestoreError> {
+        let read = |file| {
+            read_file("auto-restore", file, |text, lookup| config::parse(text, lookup, stop))
+        };
+        let plan = file.map(read).transpose()?;
+        let restore = Self { dir: directory.join(RESTORE_DIR), failure: None };
+        if plan.is_none() && !fs::is_present(&restore.dir) {
+            return Ok(None);
+        }
+        let _lock = DirectoryLock::take(directory).map_err(io::Error::other)?;
+        if Self::adopted(directory)?.is_some() {
+            log::info!("the adopted database is loaded as by auto-restore");
+            return Ok(Some(restore));
+        }
+        let Some(plan) = plan else {
+            log::warn!("-auto-restore is not given any more: the backup is thrown away");
+            remove(&restore.dir)?;
+            return Ok(None);
+        };
+        if fs::is_present(&restore.backup_path()) {
+            log::info!("auto-restore resumes with the backup that was fetched before");
+            return Ok(Some(restore));
+        }
+        let is_used = USED.iter().any(|name| fs::is_present(&directory.join(name)));
+        if is_used && !fs::is_present(&restore.dir.join(POSTPONED)) {
+            remove(&restore.dir)?;
+            log::info!("auto-restore is skipped: this node has data");
+            stats::add(Stat::AutoRestoresSkipped, 1);
+            return Ok(None);
+        }
+        for target in &plan.backup_targets {
+            access::warn_of_other_owner(&target.address);
+        }
+        match backup.map_or(Ok(false), |config| is_first_start(&plan.backup_targets, config, stop))
+        {
+            Ok(true) => {
+                remove(&restore.dir)?;
+                log::warn!(
+                    "auto-restore is skipped: the targets of -auto-backup have no backup yet"
+                );
+                stats::add(Stat::AutoRestoresSkipped, 1);
+                return Ok(None);
+            }
+            // If the node continued, it would create the target's directory and find it empty at
+            // its next start.
+            Err(absent) if !plan.continues_on_failure && !is_used => return Err(absent.into()),
+            Ok(false) | Err(_) => {}
+        }
+        durable::create_folder(&restore.dir)?;
+        restore.fetch(plan, joins || is_used, stop)
+    }
+
+    /// Moves an already checked `database` into place as the backup that the next start loads. The
+    /// caller must hold the lock on the data directory.
+    pub(crate) fn adopt(directory: &Path, database: &Path, origin: &str) -> io::Result<()> {
+        let dir = directory.join(RESTORE_DIR);
+        remove(&dir)?;
+        durable::create_folder(&dir)?;
+        copies::make_private(database)?;
+        durable::sync_file(database)?;
+        durable::rename(database, &dir.join(BACKUP_FILE))?;
+        durable::replace(&dir.join(ADOPTED), origin.as_bytes())
+    }
+
+    /// The `origin` of an [adopted](Self::adopt) backup that is waiting to be loaded.
+    pub(crate) fn adopted(directory: &Path) -> io::Result<Option<String>> {
+        let path = directory.join(RESTORE_DIR).join(ADOPTED);
+        durable::optional(&path, fs::read_to_string(&path))
+    }
+
+    fn fetch(
+        self,
+        plan: config::AutoRestoreConfig,
+        joins: bool,
+        stop: &Stop,
+    ) -> Result<Option<Self>, AutoRestoreError> {
+        let is_moment = matches!(plan.goal, RestoreGoal::Moment(..));
+        let fetched = self.fetch_goal(plan.goal, plan.timeline, plan.settings_at, stop);
+        let fetched =
+            fetched.map_err(|error| error.with_directory(self.dir.parent().unwrap_or(&self.dir)));
+        let fetch_error = if let Err(AutoRestoreError::Fetch(fetch_error)) = &fetched {
+            Some(fetch_error)
+        } else {
+            None
+        };
+        let lacks_settings = matches!(fetched, Err(AutoRestoreError::Settings(_)));
+        let needs_user = lacks_settings || fetch_error.is_some_and(FetchError::needs_user);
+        // Diverged timelines must not keep a member with a new disk from joining its cluster.
+        let is_ambiguous =
+            matches!(fetch_error, Some(FetchError::Diverged(_) | FetchError::NoTimeline(_)));
+        let may_wait =
+            joins && (is_moment && !plan.continues_on_failure || is_ambiguous || lacks_settings);
+        stats::add(if fetched.is_ok() { Stat::DownloadsOk } else { Stat::DownloadsFailed }, 1);
+        let error = match fetched {
+            Ok(()) => return Ok(Some(self)),
+            Err(AutoRestoreError::Fetch(error)) if is_moment && !plan.backup_targets.is_empty() => {
+                AutoRestoreError::EndOfLog(error)
+            }
+            Err(error) => error,
+        };
+        if may_wait {
+            log::warn!("auto-restore: {error}; the node goes on in case its cluster has data");
+            durable::remove_dir_tree(&self.dir.join(TEMP_DIR))?;
+            durable::create_folder(&self.dir.join(POSTPONED))?;
+            return Ok(Some(Self { failure: Some(error.to_string()), ..self }));
+        }
+        remove(&self.dir)?;
+        if !plan.continues_on_failure || needs_user || stop.is_set() {
+            return Err(error);
+        }
+        log::error!("auto-restore: {error}; the node starts empty (continue_on_failure)");
+        Ok(None)
+    }
+
+    fn fetch_goal(
+        &self,
+        goal: RestoreGoal,
+        timeline: Option<String>,
+        settings_at: Vec<TargetLocation>,
+        stop: &Stop,
+    ) -> Result<(), AutoRestoreError> {
+        let option =
+            if matches!(goal, RestoreGoal::Moment(..)) { "--at latest" } else { "--newest-copy" };
+        let command = format!("{ADVICE} with {option}:");
+        let mut settings = SettingsSource {
+            locations: settings_at,
+            is_named: timeline.is_some(),
+            had_foreign_keys: false,
+            stop: stop.clone(),
+        };
+        let choice = timeline.as_deref().map(Ancestor::choice);
+        let mut options = TimelineOptions { timeline, command, ..TimelineOptions::default() };
+        let cache = restore::Downloads::new(&self.dir);
+        TargetLocation::cache_all(&mut settings.locations, &cache);
+        let (file, mut origin) = match goal {
+            RestoreGoal::NewestBackup(mut listings) => {
+                TargetLocation::cache_all(
+                    listings.iter_mut().map(|listing| &mut listing.location),
+                    &cache,
+                );
+                let locations: Vec<_> =
+                    listings.iter().map(|listing| listing.location.clone()).collect();
+                let options = options.for_start(&locations, stop)?;
+                self.fetch_backup(BackupCandidates::new(listings, options, stop))?
+            }
+            RestoreGoal::Moment(mut locations, moment) => {
+                let moment = moment?;
+                TargetLocation::cache_all(&mut locations, &cache);
+                if moment == Moment::Latest {
+                    options = options.for_start_at_end(&mut locations, stop)?;
+                }
+                for (same, location) in settings.locations.iter_mut().zip(&locations) {
+                    same.skipped.clone_from(&location.skipped);
+                }
+                let (built, origin) = self.rebuild(&locations, options, moment, stop)?;
+                settings.had_foreign_keys = built.has_foreign_keys;
+                (built.path, origin)
+            }
+        };
+        origin.add_notes(choice);
+        self.keep(&file, &origin, &settings)?;
+        Ok(durable::remove_dir_tree(&self.dir.join(TEMP_DIR))?)
+    }
+
+    /// Downloads the newest backup, and returns its path and lineage.
+    fn fetch_backup(
+        &self,
+        candidates: BackupCandidates,
+    ) -> Result<(PathBuf, Lineage), AutoRestoreError> {
+        log::info!("auto-restore: fetching {}", candidates.describe());
+        let staged = self.dir.join(FETCHED);
+        let restore::FetchedBackup { bytes, location: place, ancestry, .. } =
+            candidates.fetch(&staged)?;
+        log::info!("auto-restore: a database of {bytes} bytes was fetched from {place}");
+        Ok((staged, ancestry))
+    }
+
+    /// Stores the settings and the origin, and then renames `file` to the backup that will be
+    /// loaded.
+    fn keep(
+        &self,
+        file: &Path,
+        origin: &Lineage,
+        settings: &SettingsSource,
+    ) -> Result<(), AutoRestoreError> {
+        self.fetch_settings(settings, origin)?;
+        durable::replace(&self.dir.join(ORIGIN), origin.to_string().as_bytes())?;
+        Ok(durable::rename(file, &self.backup_path())?)
+    }
+
+    /// The backup's lineage. It is empty for an adopted backup.
+    fn origin(&self) -> Lineage {
+        Lineage::parse(&fs::read_to_string(self.dir.join(ORIGIN)).unwrap_or_default())
+    }
+
+    fn rebuild(
+        &self,
+        locations: &[TargetLocation],
+        options: TimelineOptions,
+        moment: Moment,
+        stop: &Stop,
+    ) -> Result<(BuiltState, Lineage), AutoRestoreError> {
+        for location in locations {
+            location.identities().map_err(FetchError::from)?;
+        }
+        let warn = &mut |text: String| log::warn!("auto-restore: {}", as_fields(&text));
+        let is_named = options.abandons_others();
+        let archive = ArchiveSet::open(locations, options, stop, warn)?.pick(moment, warn)?;
+        let (point, _) = archive.locate_confirmed(moment, |_, _| false)?;
+        let origin = restore::ancestry(locations, archive.timeline(), point.entry, is_named, stop);
+        archive.others().into_iter().for_each(&mut *warn);
+        let place = archive.at_target();
+        log::info!("auto-restore: building the state after {point} from the archive{place}");
+        let scratch = self.dir.join(TEMP_DIR);
+        durable::remove_dir_tree(&scratch).and_then(|()| durable::create_folder(&scratch))?;
+        let on_step = &mut |step| match step {
+            Step::Skipped(error) => log::error!("{error}; an older one is tried"),
+            Step::Reached(point) => log::debug!("auto-restore: at {point}"),
+        };
+        let built = archive.rebuild_with_fallbacks(point, &scratch, on_step, warn)?;
+        Ok((built, origin))
+    }
+
+    fn backup_path(&self) -> PathBuf {
+        self.dir.join(BACKUP_FILE)
+    }
+}
+
+/// Ends the restore by removing its directory. The directory is renamed first, because removal is
+/// not atomic.
+fn remove(dir: &Path) -> io::Result<()> {
+    let done = dir.with_file_name(DONE);
+    durable::remove_dir_tree(&done)?;
+    if fs::is_present(dir) {
+        durable::rename(dir, &done)?;
+    }
+    durable::remove_dir_tree(&done)
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AutoRestoreError {
+    #[error(transparent)]
+    Config(#[from] ConfigFileError),
+    #[error(transparent)]
+    Time(#[from] TimeError),
+    #[error("{}", as_fields(&.0.to_string()))]
+    Fetch(#[from] FetchError),
+    /// The configuration implies the end of the log, so the advice cannot be to leave out `at`.
+    #[error("{}", as_fields(&.0.to_string().replace("restore --newest-copy", WITHOUT_LOG)))]
+    EndOfLog(FetchError),
+    #[error(
+        "the users and settings cannot be read: {0}. Without them, anybody might get at the rows. \
+         Start again, or take only the rows: add \"settings\": false to the file of -auto-restore, \
+         or settings=false to its URL"
+    )]
+    Settings(ArchiveError),
+    #[error(transparent)]
+    Absent(#[from] MissingDirectory),
+    /// The data directory is locked, full or broken.
+    #[error(transparent)]
+    Local(#[from] io::Error),
+}
+
+impl AutoRestoreError {
+    /// Adds the data `directory` to the error if its disk is the cause.
+    fn with_directory(self, directory: &Path) -> Self {
+        match self {
+            Self::Fetch(error) if error.is_local() => ArchiveError::from(error)
+                .with_dir_advice(directory, crate::common::os::MOVE_DATA)
+                .into(),
+            other => other,
+        }
+    }
+
+    /// Whether a list of the backups would help the user.
+    pub(crate) const fn points_to_backups(&self) -> bool {
+        matches!(self, Self::Fetch(_) | Self::EndOfLog(_))
+    }
+}
+
+impl From<ArchiveError> for AutoRestoreError {
+    fn from(error: ArchiveError) -> Self {
+        Self::Fetch(error.into())
+    }
+}
+
+/// Rewrites advice about the client's options into advice about the fields of the configuration
+/// file.
+fn as_fields(text: &str) -> String {
+    let field = |word: &str| match word.trim_end().strip_prefix("--timeline=") {
+        Some(name) => format!("\"timeline\": \"{name}\",{}", &word[word.trim_end().len()..]),
+        None => word.to_owned(),
+    };
+    let text: String = text.split_inclusive([' ', '\n']).map(field).collect();
+    text.replace("with restore --newest-copy", "by leaving out \"at\"")
+        .replace("use restore --newest-copy", "leave out the moment")
+        .replace("with --newest-copy", "without \"at\"")
+        .replace("--before", "\"before\":")
+        .replace("--at latest", "\"at\": \"latest\"")
+        .replace("--identity", "\"identity_file\"")
+        .replace("--timeline", "\"timeline\"")
+}

@@ -1,0 +1,287 @@
+//! Removes the backups that the retention policy (`keep`) no longer retains. `policy` selects them,
+//! and this module performs the removal on the leader's `backup` thread.
+//!
+//! No backup is removed, or dropped from the catalogue (the target's list of backups), unless the
+//! target has the newest backup and answers every lookup. The reason is that an unavailable target,
+//! such as an unmounted disk, can appear empty, and its backups may be the only ones.
+//!
+//! At an append-only target something else removes the backups, and the leader only drops their
+//! records.
+
+use std::collections::BTreeSet;
+
+use super::error::BackupError;
+use super::policy::{RemovalKind, RetentionPolicy, count_period};
+use super::replaced;
+use super::run::BackupRunner;
+use super::target::Found;
+use crate::common::fields::ConfigError;
+use crate::common::os;
+use crate::recovery::backends::BackendPurpose;
+use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
+use crate::recovery::restore::{self, ArchiveError, ArchiveStore, Succession, TargetTimelines};
+
+impl BackupRunner {
+    /// Updates the ages of the backups, and removes those that have left the time span of `keep`.
+    pub(super) fn expire_by_time(&mut self) -> Result<(), BackupError> {
+        let (Some(keep), Some(span)) = (self.plan.keep, self.plan.span()) else { return Ok(()) };
+        let mut catalogue = self.load()?;
+        if catalogue.newest().is_none() {
+            return Ok(());
+        }
+        self.check_keys(&catalogue)?;
+        let period = os::milliseconds(count_period(span));
+        self.update(&mut catalogue, |latest| latest.count_ages(os::unix_milliseconds(), period))?;
+        if !self.plan.is_append_only
+            && let Err(error) = self.remove_replaced(keep, &catalogue)
+        {
+            log::warn!("cannot remove the old backups of replaced clusters yet: {error}");
+        }
+        self.apply_retention(&mut catalogue);
+        self.status.record_kept(&catalogue);
+        self.forget_others(&mut catalogue)?;
+        self.status.record_kept(&catalogue);
+        Ok(())
+    }
+
+    /// Removes the expired backups of clusters that this one has replaced (see `replaced`).
+    fn remove_replaced(
+        &self,
+        keep: RetentionPolicy,
+        catalogue: &Catalogue,
+    ) -> Result<(), ArchiveError> {
+        // Reading the timelines costs requests, so first check whether anything would expire even
+        // if all other clusters had been replaced long ago.
+        let replaced = vec![Vec::new(), catalogue.taken_by_others().cloned().collect()];
+        let at_most = Succession { own: catalogue.taken().cloned().collect(), replaced };
+        let old = replaced::expired(keep, &at_most);
+        if old.is_empty() {
+            return Ok(());
+        }
+        let (address, stop) = (&self.plan.address, &self.stop);
+        let unusable = |error: ConfigError| ArchiveError::Usage(error.to_string());
+        let backend = address.open(BackendPurpose::Archive, stop).map_err(unusable)?;
+        let store = ArchiveStore::new(address, self.plan.keys.clone(), stop).map_err(unusable)?;
+        let mut location = self.plan.location();
+        location.skipped = restore::closed_logs(&location, catalogue, stop);
+        for log in old.iter().chain(catalogue.taken()).filter_map(|backup| backup.log.as_ref()) {
+            location.skipped.remove(&log.timeline);
+        }
+        let timelines = TargetTimelines::read(&location, Some(catalogue.clone()), stop)?;
+        let succession =
+            timelines.succession(catalogue.newest().map(|backup| backup.name.as_str()));
+        let mut expired = replaced::expired(keep, &replaced::only_stored(&*backend, succession)?);
+        expired.retain(|backup| {
+            backup.log.iter().all(|log| !location.skipped.contains(&log.timeline))
+        });
+        for name in replaced::remove_logs(&store, Some(&store), catalogue, &expired)? {
+            store.remove(&name)?;
+            log::info!("removed an old backup of a replaced cluster: {name}");
+        }
+        Ok(())
+    }
+
+    /// Removes expired backups. Failed removals are retried next time.
+    pub(super) fn apply_retention(&mut self, catalogue: &mut Catalogue) {
+        self.has_failed_removal = false;
+        // The archive (the stored Raft log) must be open to determine which backups it still needs.
+        if self.status.archive(|log| log.is_closed()) {
+            return;
+        }
+        let mut removed = Vec::new();
+        let cleared = if self.plan.is_append_only {
+            self.find_pruned(catalogue, &mut removed)
+        } else if let Some(keep) = self.plan.keep
+            && !keep.removable(catalogue).is_empty()
+        {
+            self.remove_old(keep, catalogue, &mut removed)
+        } else {
+            return;
+        };
+        if let Err(error) = cleared {
+            log::warn!("cannot remove old backups yet: {error}");
+            self.has_failed_removal = true;
+        }
+        let forget = |latest: &mut Catalogue| removed.iter().for_each(|name| latest.forget(name));
+        if !removed.is_empty()
+            && let Err(error) = self.update(catalogue, forget)
+        {
+            log::warn!("the catalogue still names backups that are removed: {error}");
+        }
+    }
+
+    /// Removes the expired backups, and adds the names to drop from the catalogue to `removed`.
+    fn remove_old(
+        &mut self,
+        keep: RetentionPolicy,
+        catalogue: &Catalogue,
+        removed: &mut Vec<String>,
+    ) -> Result<(), BackupError> {
+        let Some(newest) = catalogue.newest() else { return Ok(()) };
+        let suspects = self.absent(catalogue.taken().map(|entry| entry.name.clone()))?;
+        if !self.has_newest(newest)? {
+            return Ok(());
+        }
+        // Check again, because the target may have come back just before the newest backup was
+        // found.
+        let missing = self.absent(suspects)?;
+        // Backups that were removed by hand must not count as kept.
+        let mut present = catalogue.clone();
+        missing.iter().for_each(|name| present.forget(name));
+        // A single backup may have been written to the mount point of a missing disk.
+        if present.taken().count() < 2 {
+            return Ok(());
+        }
+        let is_complete = missing.is_empty();
+        *removed = missing;
+        // Backups that were changed must not count as kept either.
+        for backup in present.records.iter_mut().filter(|backup| backup.is_taken) {
+            backup.is_broken = !self.is_stored(backup)?;
+        }
+        for (entry, removal) in keep.removable(&present) {
+            let name = &entry.name;
+            let is_stored = self.is_stored(entry)?;
+            if self.anchors_diverged_timeline(entry, &present) {
+                continue;
+            }
+            let is_needed = self.status.archive(|log| match removal {
+                RemovalKind::Expired => log.refuses_removal(name),
+                // The archive's index still relies on the missing backups.
+                RemovalKind::Redundant => !is_complete || log.refuses_redundant(name),
+            });
+            if is_needed {
+                continue;
+            }
+            if !is_stored {
+                if !self.has_newest(newest)? {
+                    return Ok(());
+                }
+                log::warn!("an old backup was modified, so it is not removed: {name}");
+            } else if let Err(error) = self.target.backend.remove(name) {
+                log::warn!("cannot remove an old backup yet: {error}");
+                self.has_failed_removal = true;
+                continue;
+            }
+            removed.push(name.clone());
+        }
+        Ok(())
+    }
+
+    /// Whether the backup is the last base of a diverged timeline (another history of the data),
+    /// whose archive may hold writes that this cluster does not have.
+    fn anchors_diverged_timeline(&self, backup: &BackupRecord, catalogue: &Catalogue) -> bool {
+        let timeline = |backup: &BackupRecord| backup.log.as_ref().map(|log| log.timeline.clone());
+        let Some(name) = timeline(backup) else { return false };
+        let current = self.status.archive(|log| log.timeline());
+        let mut backups = catalogue.taken().chain(catalogue.taken_by_others());
+        current.is_some_and(|current| current != name)
+            && !backups.any(|other| {
+                other.sequence > backup.sequence && timeline(other).as_ref() == Some(&name)
+            })
+            && restore::may_be_ahead_of(
+                &self.plan.location(),
+                &name,
+                &self.host.position(),
+                &self.stop,
+            )
+    }
+
+    /// Adds to `removed` the backups that `quorlite prune` or a rule at the target has removed.
+    fn find_pruned(
+        &mut self,
+        catalogue: &Catalogue,
+        removed: &mut Vec<String>,
+    ) -> Result<(), BackupError> {
+        let Some(newest) = catalogue.newest() else { return Ok(()) };
+        // Use one listing for all backups, since there are many if the target is never pruned.
+        let Some(files) = self.target.backend.list("")? else { return Ok(()) };
+        let stored: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
+        if !stored.contains(&newest.name) {
+            return Ok(());
+        }
+        let expired = self.plan.keep.map(|keep| keep.removable(catalogue)).unwrap_or_default();
+        let mut is_oldest = true;
+        for backup in catalogue.taken() {
+            if stored.contains(&backup.name) || self.target.find(&backup.name)? != Found::Absent {
+                is_oldest = false;
+                continue;
+            }
+            // If a backup was lost and not pruned, the log around it must stay so that its state
+            // can be rebuilt.
+            let is_retired = is_oldest || expired.contains(&(backup, RemovalKind::Expired));
+            if !(is_retired && self.status.archive(|log| log.refuses_removal(&backup.name))) {
+                removed.push(backup.name.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn absent(&self, names: impl IntoIterator<Item = String>) -> Result<Vec<String>, BackupError> {
+        let mut absent = Vec::new();
+        for name in names {
+            if self.target.find(&name)? == Found::Absent {
+                absent.push(name);
+            }
+        }
+        Ok(absent)
+    }
+
+    /// Whether the target has the newest backup. If not, the next run retries the removal.
+    fn has_newest(&mut self, newest: &BackupRecord) -> Result<bool, BackupError> {
+        let is_stored = self.is_stored(newest)?;
+        self.has_failed_removal |= !is_stored;
+        Ok(is_stored)
+    }
+
+    /// Drops the records of other clusters' backups whose files are gone. Removes no file.
+    pub(super) fn forget_others(&mut self, catalogue: &mut Catalogue) -> Result<(), BackupError> {
+        if catalogue.taken_by_others().next().is_none() || !self.is_target_visible(catalogue)? {
+            return Ok(());
+        }
+        // A listing saves a lookup for each backup, where the target allows one.
+        let files = self.target.backend.list("").ok().flatten().unwrap_or_default();
+        let listed: BTreeSet<String> = files.into_iter().map(|file| file.name).collect();
+        let names = catalogue.taken_by_others().map(|backup| backup.name.clone());
+        let suspects = self.absent(names.filter(|name| !listed.contains(name)))?;
+        if suspects.is_empty() || !self.is_target_visible(catalogue)? {
+            return Ok(());
+        }
+        let missing = self.absent(suspects)?;
+        let (mut gone, present): (Vec<_>, Vec<_>) =
+            catalogue.taken_by_others().cloned().partition(|backup| missing.contains(&backup.name));
+        // Another cluster that still has a backup may be running, and then maintains its own
+        // records.
+        let replaced = self.host.replaced();
+        gone.retain(|backup| {
+            backup.is_before(&replaced)
+                || present.iter().all(|other| other.cluster() != backup.cluster())
+                || backup.is_left
+        });
+        if gone.is_empty() {
+            return Ok(());
+        }
+        self.update(catalogue, |latest| latest.others.retain(|backup| !gone.contains(backup)))
+    }
+
+    /// Whether the target has this cluster's newest backup. If the nodes keep the catalogue, the
+    /// newest two are required, because one may have been written to the mount point of a missing
+    /// disk.
+    fn is_target_visible(&self, catalogue: &Catalogue) -> Result<bool, BackupError> {
+        let needed = if self.target.is_shared() { 1 } else { 2 };
+        let mut shown = 0;
+        for backup in catalogue.taken().rev().take(needed) {
+            shown += usize::from(matches!(self.target.find(&backup.name)?, Found::Bytes(_)));
+        }
+        Ok(shown == needed)
+    }
+
+    /// Drops the record of a lost backup that a new one has replaced. Otherwise the next
+    /// verification of the archive would try to read it.
+    pub(super) fn forget_lost(&mut self, catalogue: &mut Catalogue, name: &str) {
+        if self.target.find(name) == Ok(Found::Absent)
+            && let Err(error) = self.update(catalogue, |latest| latest.forget(name))
+        {
+            log::warn!("the catalogue still names a backup that is lost: {error}");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Decides whether new settings for a backup target may weaken its safeguards: retention (`keep`),
+//! `append_only` and encryption. This module does no I/O.
+//!
+//! New settings replace the earlier ones as a whole, so simply omitting a field could drop a
+//! safeguard. A safeguard may therefore be dropped only explicitly, for example with
+//! `"append_only": false`. Every way of changing a target checks this with [`Safeguards::lapses`].
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::config;
+use super::policy::RetentionPolicy;
+use super::shared::summary::TargetSummary;
+use crate::common::fields::{ConfigError, Fields};
+use crate::common::util::target_url::{KEEP_DEFAULT, bare_minutes};
+
+/// The safeguards of one target. For the two switches, `None` means that the settings omit them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Safeguards {
+    /// `None` keeps everything.
+    pub(super) keep: Option<RetentionPolicy>,
+    pub(super) append_only: Option<bool>,
+    #[serde(skip)]
+    encrypts: Option<bool>,
+    /// The reason why `keep` may not be what the user intended.
+    #[serde(skip)]
+    doubt: Option<Lapse>,
+}
+
+/// A safeguard that new settings would drop implicitly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Lapse {
+    #[error(
+        "is append-only: keep its \"append_only\", or set it to false. With a URL, give \
+         --append-only again, or add ?append_only=false"
+    )]
+    AppendOnly,
+    #[error(
+        "is encrypted: keep its \"encrypt\", or set \"encrypt\": false. With a URL, give \
+         --recipient again, or add ?encrypt=false"
+    )]
+    Encryption,
+    #[error(
+        "has another retention than {KEEP_DEFAULT}. Give --keep or ?keep=, and repeat any other \
+         rule in the URL, such as ?monthly=12"
+    )]
+    DefaultRetention,
+    /// `keep` is a number with the unit `m`, which means minutes but may have been meant as months.
+    #[error("keeps its backups for longer, and {}", explain_minutes(*.0))]
+    Minutes(u32),
+}
+
+impl Safeguards {
+    pub(super) fn parse(fields: &Fields, has_default_keep: bool) -> Result<Self, ConfigError> {
+        let (has_log, mut fields) = (fields.peek("log").is_some(), fields.clone());
+        let given = fields.peek("keep").unwrap_or_default();
+        let rules = Fields::new("in keep", given.clone());
+        let span = rules.ok().and_then(|rules| rules.peek("within")).unwrap_or(given);
+        let minutes = span.as_str().and_then(bare_minutes).map(Lapse::Minutes);
+        Ok(Self {
+            keep: config::keep(&mut fields, has_log)?,
+            append_only: fields.flag("append_only")?,
+            encrypts: fields.take("encrypt").map(|keys| keys != false),
+            doubt: minutes.or(has_default_keep.then_some(Lapse::DefaultRetention)),
+        })
+    }
+
+    /// The retention and `append_only` from a node's summary of a target.
+    pub(crate) fn from_summary(summary: &TargetSummary) -> Self {
+        // Release 0.5.0 reports only a span.
+        let within = summary.keep_ms.map(|span| Duration::from_millis(span.unsigned_abs()));
+        let from_span = within.map(|_| RetentionPolicy { within, ..RetentionPolicy::default() });
+        let keep = summary.keep.or(from_span);
+        Self { keep, append_only: Some(summary.append_only), ..Self::default() }
+    }
+
+    /// Whether the retention and `append_only` are both stated unambiguously.
+    pub(crate) fn is_explicit(&self) -> bool {
+        self.doubt.is_none() && self.append_only.is_some()
+    }
+
+    /// Returns the safeguards of `old` that these settings would drop implicitly.
+    pub(crate) fn lapses(&self, old: &Self) -> Vec<Lapse> {
+        let is_dropped = |old, new: Option<bool>| old == Some(true) && new.is_none();
+        let mut lapses = Vec::new();
+        lapses.extend(is_dropped(old.append_only, self.append_only).then_some(Lapse::AppendOnly));
+        lapses.extend(is_dropped(old.encrypts, self.encrypts).then_some(Lapse::Encryption));
+        lapses.extend(self.doubt.filter(|concern| match concern {
+            Lapse::DefaultRetention => self.keep != old.keep,
+            _ => self.shortens(old),
+        }));
+        lapses
+    }
+
+    pub(super) fn shortens(&self, old: &Self) -> bool {
+        self.keep_with(old) != self.keep
+    }
+
+    /// The retention that keeps everything that either policy keeps.
+    pub(super) fn keep_with(&self, old: &Self) -> Option<RetentionPolicy> {
+        let (new, old) = self.keep.zip(old.keep)?;
+        Some(RetentionPolicy {
+            within: new.within.max(old.within),
+            count: new.count.max(old.count),
+            daily: new.daily.max(old.daily),
+            weekly: new.weekly.max(old.weekly),
+            monthly: new.monthly.max(old.monthly),
+        })
+    }
+
+    /// Returns a warning that `keep` is in minutes, if the user may have meant months.
+    pub(crate) fn minutes_warning(&self) -> Option<String> {
+        let Lapse::Minutes(number) = self.doubt? else { return None };
+        Some(explain_minutes(number))
+    }
+
+    /// Returns the warnings to show when these settings take effect at the target `place`.
+    pub(super) fn warnings(&self, old: Option<&Self>, place: &str) -> Vec<String> {
+        let shorter = old
+            .is_some_and(|old| self.shortens(old))
+            .then(|| "the new \"keep\" lets backups go that were kept until now".to_owned());
+        let warnings = self.minutes_warning().into_iter().chain(shorter);
+        warnings.map(|warning| format!("at {place}, {warning}")).collect()
+    }
+}
+
+fn explain_minutes(number: u32) -> String {
+    let days = u64::from(number) * 30;
+    format!(
+        "\"keep\": \"{number}m\" means minutes. Write \"{days}d\" for months, or \"0h{number}m\" for \
+         minutes"
+    )
+}

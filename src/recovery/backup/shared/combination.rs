@@ -1,0 +1,97 @@
+//! Decides which backup targets a node runs, by combining its `-auto-backup` file with the targets
+//! stored in the cluster state.
+//!
+//! All targets of the file run as written. Each target of the cluster is added unless the file has
+//! a target with the same destination, so that no two backup threads share a destination.
+//!
+//! If a target of the file has the same label as a target of the cluster, the cluster's target is
+//! shown as `cluster:LABEL` on this node.
+
+use std::path::Path;
+
+use super::destination::TargetDestination;
+use super::record::{ClusterTarget, LABEL_PREFIX, TargetError};
+use super::summary::{TargetSource, TargetSummary};
+use crate::recovery::backup::config::BackupPlan;
+use crate::recovery::backup::needs::BackupNeeds;
+
+pub(in crate::recovery::backup) struct CombinedTargets {
+    /// The settings of the targets to run. The file's targets come first.
+    pub(in crate::recovery::backup) plans: Vec<BackupPlan>,
+    /// The cluster's targets among the plans.
+    pub(in crate::recovery::backup) added: Vec<ClusterTarget>,
+    /// One for each plan, and then one for each target that this node cannot run.
+    pub(in crate::recovery::backup) summaries: Vec<TargetSummary>,
+}
+
+impl CombinedTargets {
+    /// `capacity` is the memory that all targets together may use.
+    pub(in crate::recovery::backup) fn new(
+        file: &[BackupPlan],
+        cluster: &[ClusterTarget],
+        data_dir: &Path,
+        capacity: BackupNeeds,
+    ) -> Self {
+        let summaries = file.iter().map(TargetSummary::from_plan).collect();
+        let mut combined = Self { plans: file.to_vec(), added: Vec::new(), summaries };
+        for target in cluster {
+            if let Err(error) = combined.add(target, data_dir, capacity) {
+                // Keep the retention in the summary, because the next `backups add` compares with
+                // it.
+                let known = target
+                    .plan(data_dir)
+                    .map(|plan| TargetSummary::from_plan(&plan))
+                    .unwrap_or_default();
+                combined.summaries.push(TargetSummary {
+                    keep_ms: known.keep_ms,
+                    keep: known.keep,
+                    append_only: known.append_only,
+                    label: combined.free_label(target),
+                    cluster_label: Some(target.label().to_owned()),
+                    place: target.place(),
+                    id: target.id(),
+                    error: Some(error.to_string()),
+                    ..TargetSummary::default()
+                });
+            }
+        }
+        combined
+    }
+
+    fn add(
+        &mut self,
+        target: &ClusterTarget,
+        data_dir: &Path,
+        capacity: BackupNeeds,
+    ) -> Result<(), TargetError> {
+        let destination = TargetDestination::resolved(&target.address()?);
+        let is_same = |plan: &BackupPlan| TargetDestination::resolved(&plan.address) == destination;
+        let cluster_label = Some(target.label().to_owned());
+        if let Some(position) = self.plans.iter().position(is_same) {
+            let same = &mut self.summaries[position];
+            if same.source != TargetSource::File {
+                return Err(TargetError::Twice(destination.describe()));
+            }
+            (same.source, same.id) = (TargetSource::Both, target.id());
+            same.cluster_label = cluster_label;
+            return Ok(());
+        }
+        let plan = BackupPlan { label: self.free_label(target), ..target.plan(data_dir)? };
+        if !BackupNeeds::for_plans(self.plans.iter().chain([&plan])).fits(capacity) {
+            return Err(TargetError::NeedsMemory);
+        }
+        let summary = TargetSummary { cluster_label, ..TargetSummary::from_plan(&plan) };
+        self.summaries.insert(self.plans.len(), summary);
+        self.plans.push(plan);
+        self.added.push(target.clone());
+        Ok(())
+    }
+
+    fn free_label(&self, target: &ClusterTarget) -> String {
+        let mut label = target.label().to_owned();
+        while self.summaries.iter().any(|summary| summary.label == label) {
+            label.insert_str(0, LABEL_PREFIX);
+        }
+        label
+    }
+}

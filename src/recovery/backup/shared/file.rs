@@ -1,0 +1,166 @@
+//! Converts an `-auto-backup` file or URL into targets that can be stored in the cluster state, for
+//! example for `quorlite backups add`.
+//!
+//! The servers expand no `$NAME` in such a target, and read no file that it refers to. The
+//! conversion therefore runs on the machine that has the credentials, and inlines them:
+//!
+//! | in the file | in a target of the cluster |
+//! |---|---|
+//! | the type `exec` | refused: it needs `-auto-backup` on each host |
+//! | S3 without its two keys | refused, unless it is a URL |
+//! | S3 without `region` | the client's `AWS_REGION`, or `us-east-1` |
+//! | `credentials_path` | the key itself, as `credentials` |
+//! | `ca_cert`, files of recipients | their contents |
+//! | `identity_file` | left out together with `prove`, with a notice |
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::record::{ClusterTarget, TargetError};
+use crate::common::encrypt::Recipients;
+use crate::common::fields::{ConfigError, expand};
+use crate::common::util::target_url::{is_url, url_in};
+use crate::common::{text, tls};
+use crate::recovery::backends::{long_term_s3_keys, s3_region_in_environment, source};
+use crate::recovery::backup::{TargetSpec, config};
+
+/// The size limit of an inlined file, enough for a key or a few certificates. Eight targets must
+/// leave most of the cluster state's capacity free.
+const NAMED_FILE_BYTES_MAX: usize = 16 << 10;
+
+const NO_IDENTITY: &str = "the secret key in identity_file is not shared. A box proves the \
+    archive and shows its past only if its own file of -auto-backup names that key";
+
+/// The targets of a file, with this machine's variables and files inlined.
+#[derive(Default)]
+pub(crate) struct FileTargets {
+    /// All targets as they are written.
+    pub(crate) specs: Vec<TargetSpec>,
+    pub(crate) shared: Vec<ClusterTarget>,
+    /// A message for each target that cannot be stored in the cluster.
+    pub(crate) unshared: Vec<String>,
+    /// A message for each setting that was left out of a shared target.
+    pub(crate) notices: Vec<String>,
+}
+
+impl FileTargets {
+    pub(crate) fn read(file: &Path) -> Result<Self, TargetError> {
+        let mut targets = Self::default();
+        let (given, probed) = config::read_file("auto-backup", file, |text, lookup| {
+            targets.specs = TargetSpec::parse_each(text, lookup, Ok)?;
+            let given = source::parse(text, lookup)?;
+            if is_url(text) {
+                return Ok((given.clone(), given));
+            }
+            // Parse again with every variable set. A target that changes refers to a variable that
+            // is unset here, and that perhaps only the service has.
+            let all_set = |name: &str| {
+                let is_variable = name.len() > 1 && !name.contains(char::is_lowercase);
+                lookup(name).or_else(|| is_variable.then(|| "0".to_owned()))
+            };
+            Ok((given, expand::parse(text, &all_set)?))
+        })?;
+        for (number, (given, probed)) in (1..).zip(list(given).into_iter().zip(list(probed))) {
+            let (mut target, mut probed) =
+                (ClusterTarget::from(given), ClusterTarget::from(probed));
+            let name = match target.label() {
+                "" => format!("target {number}"),
+                label => format!("target {label}"),
+            };
+            let had_identity = target.drop_identity();
+            probed.drop_identity();
+            let is_expanded = target == probed || target.0["sub"].get("command").is_some();
+            let ready = match url_in(file) {
+                Some(_) => target.add_keys(),
+                None if is_expanded => Ok(()),
+                None => Err(TargetError::UnsetVariable),
+            };
+            match ready.and_then(|()| target.resolve()) {
+                Ok(()) => {
+                    targets.notices.extend(had_identity.then(|| format!("{name}: {NO_IDENTITY}")));
+                    targets.shared.push(target);
+                }
+                Err(error) => {
+                    targets.unshared.push(format!("{name} cannot be the cluster's: {error}"))
+                }
+            }
+        }
+        Ok(targets)
+    }
+}
+
+impl ClusterTarget {
+    /// Parses a URL into a target, without adding credentials.
+    pub(crate) fn from_url(url: &str) -> Result<Self, ConfigError> {
+        source::parse(url, &|name| std::env::var(name).ok()).map(Self::from)
+    }
+
+    /// Adds this machine's S3 credentials, because a URL contains none.
+    fn add_keys(&mut self) -> Result<(), TargetError> {
+        if self.0["type"] == "s3" {
+            let [id, secret] = long_term_s3_keys()?;
+            self.0["sub"]["access_key_id"] = id.into();
+            self.0["sub"]["secret_access_key"] = secret.into();
+        }
+        Ok(())
+    }
+
+    /// Removes `identity_file` (the secret key) and `prove`, which needs it. Returns whether the
+    /// target had a secret key.
+    fn drop_identity(&mut self) -> bool {
+        let had_identity = take(self.0.get_mut("encrypt"), "identity_file").is_some();
+        if had_identity {
+            take(Some(&mut self.0), "prove");
+        }
+        had_identity
+    }
+
+    /// Replaces file paths with the contents of the files.
+    fn resolve(&mut self) -> Result<(), TargetError> {
+        if self.lacks_region()
+            && let Some(region) = s3_region_in_environment()
+        {
+            self.0["sub"]["region"] = json!(region);
+        }
+        if let Some(Value::String(path)) = take(self.0.get_mut("sub"), "credentials_path") {
+            let not_json = |_| ConfigError::Rule(format!("credentials_path {path} is not JSON"));
+            let key: Value = serde_json::from_str(&contents(&path)?).map_err(not_json)?;
+            self.0["sub"]["credentials"] = key;
+        }
+        if let Some(Value::String(given)) = self.0.pointer_mut("/sub/ca_cert")
+            && !given.is_empty()
+            && !tls::is_pem(given)
+        {
+            *given = contents(given)?;
+            if given.contains("PRIVATE KEY") {
+                let reason = "the file of ca_cert holds a private key too. Take that out";
+                return Err(TargetError::HostOnly(reason));
+            }
+        }
+        if let Some(given) = self.0.pointer_mut("/encrypt/recipients")
+            && let Ok(names) = serde_json::from_value::<Vec<String>>(list(given.clone()).into())
+        {
+            *given = json!(Recipients::read(&names).map_err(ConfigError::rule)?.public_keys());
+        }
+        self.check_rules()
+    }
+}
+
+fn list(value: Value) -> Vec<Value> {
+    if let Value::Array(values) = value { values } else { vec![value] }
+}
+
+fn take(object: Option<&mut Value>, name: &str) -> Option<Value> {
+    object?.as_object_mut()?.remove(name)
+}
+
+fn contents(path: &str) -> Result<String, ConfigError> {
+    match text::read(Path::new(path)) {
+        Ok(text) if text.len() <= NAMED_FILE_BYTES_MAX => Ok(text),
+        Ok(_) => Err(ConfigError::Rule(format!(
+            "{path} has more than {NAMED_FILE_BYTES_MAX} bytes. Keep only what this target needs"
+        ))),
+        Err(error) => Err(ConfigError::Rule(format!("cannot read {path}: {error}"))),
+    }
+}

@@ -1,0 +1,340 @@
+//! A backup target stored in the cluster state (the replicated map of users, targets and settings):
+//! its validation, and how it is added and removed.
+//!
+//! Such a target arrives through the API and runs on whichever node leads.
+//! `ClusterTarget::check_rules` therefore rejects anything that would let its sender run commands,
+//! read files or use credentials on a host. Targets are stored by label, and no two have the same
+//! destination.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::destination::TargetDestination;
+use super::directory;
+use super::inherited::InheritedTargets;
+use super::summary::TargetSummary;
+use crate::common::encrypt::Recipients;
+use crate::common::fields::{ConfigError, use_older_units};
+use crate::common::settings::{ClusterState, Record};
+use crate::common::tls;
+use crate::recovery::backends::{BackendConfig, S3_REGION_DEFAULT};
+use crate::recovery::backup::config::{self, BackupPlan};
+use crate::recovery::backup::safeguards::{Lapse, Safeguards};
+use crate::recovery::backup::spec::TargetSpec;
+use crate::recovery::restore::TARGETS_MAX;
+
+/// The prefix of a cluster target's label on a host whose `-auto-backup` file uses the same label.
+pub(super) const LABEL_PREFIX: &str = "cluster:";
+
+/// One target in the format of `-auto-backup`, but with values in place of variables and paths. It
+/// holds secrets. Its rules are checked at each use, because it may come from a request.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Value")]
+pub(crate) struct ClusterTarget(pub(super) Value);
+
+impl Record for ClusterTarget {
+    const KIND: &'static str = "target";
+}
+
+/// The effect of adding a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TargetChange {
+    Added,
+    /// The cluster had other settings for that destination.
+    Changed,
+    Unchanged,
+}
+
+/// Why a target cannot be added, removed or used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TargetError {
+    #[error(transparent)]
+    File(#[from] config::ConfigFileError),
+    #[error(transparent)]
+    Invalid(#[from] ConfigError),
+    /// Such a target is allowed only in a host's own `-auto-backup` file.
+    #[error("{0}")]
+    HostOnly(&'static str),
+    #[error(
+        "it names a variable that is not set here. Set it; if the $ belongs to the value, put that \
+         value into a variable"
+    )]
+    UnsetVariable,
+    #[error(
+        "the label {label} belongs to the target at {place}: choose another label, or remove that \
+         target first"
+    )]
+    LabelTaken { label: String, place: String },
+    #[error("the target at {0} {1}")]
+    Weakened(String, Lapse),
+    #[error(
+        "another cluster still writes to {place}, last at {time}. Give a drill a target of its \
+         own. If that cluster is gone now, restore its last writes first, or insist with --force"
+    )]
+    InUse { place: String, time: String },
+    /// The message explains which change of the host's file is not in effect.
+    #[error("{0}")]
+    Held(String),
+    #[error("two targets have the destination {0}: keep one of them")]
+    Twice(String),
+    #[error("the cluster has {TARGETS_MAX} targets already: remove one first")]
+    TooMany,
+    #[error(
+        "the cluster has no target with the label {0}; quorlite backups targets lists them. To \
+         remove a target of a box, edit its file of -auto-backup"
+    )]
+    Unknown(String),
+    #[error(
+        "it needs more memory than was set aside at the start. Run the command backups add with \
+         --force, unless the cluster has the target already. Then restart this node, and run it \
+         again without --force. Raise the node's -memory-max if that does not help"
+    )]
+    NeedsMemory,
+}
+
+impl TargetChange {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Added => "added",
+            Self::Changed => "changed",
+            Self::Unchanged => "unchanged",
+        }
+    }
+}
+
+impl From<Value> for ClusterTarget {
+    fn from(value: Value) -> Self {
+        let mut value = with_plain_names(value);
+        use_older_units(&mut value, &["interval", "log"], &["min_free", "max_rate"]);
+        span_in_older_units(&mut value, "keep");
+        if let Some(rules) = value.get_mut("keep") {
+            span_in_older_units(rules, "within");
+        }
+        Self(value)
+    }
+}
+
+/// Rewrites a retention span into units that release 0.5.0 accepts. A span that begins with whole
+/// days is left unchanged, because that release accepts it and stored targets have that form.
+fn span_in_older_units(object: &mut Value, name: &str) {
+    let days = object[name].as_str().and_then(|span| span.trim().rsplit_once('d'));
+    if days.is_some_and(|(days, _)| days.parse::<u64>().is_err()) {
+        use_older_units(object, &[name], &[]);
+    }
+}
+
+/// Lowercases field names and drops `null` fields. The parser ignores case and such fields, so the
+/// rules must see the target in the same way.
+fn with_plain_names(value: Value) -> Value {
+    let Value::Object(fields) = value else { return value };
+    let given = fields.into_iter().filter(|(_, value)| !value.is_null());
+    given
+        .map(|(name, value)| (name.to_ascii_lowercase(), with_plain_names(value)))
+        .collect::<Value>()
+}
+
+impl ClusterTarget {
+    /// Returns the cluster's targets, ordered by label.
+    pub(crate) fn all_in(state: &ClusterState) -> Vec<Self> {
+        state.all().into_values().collect()
+    }
+
+    /// The label, or an empty string if the target has none yet.
+    pub(crate) fn label(&self) -> &str {
+        self.0["label"].as_str().unwrap_or_default()
+    }
+
+    /// Describes the destination, without secrets.
+    pub(crate) fn place(&self) -> String {
+        self.address()
+            .map(|address| TargetDestination::from_address(&address).describe())
+            .unwrap_or_default()
+    }
+
+    /// Describes who will be able to read the backups, without secrets.
+    pub(crate) fn describe_readers(&self) -> String {
+        let host = match self.address().map(|address| TargetDestination::from_address(&address)) {
+            Ok(TargetDestination::Bucket { host, .. }) if !host.is_empty() => format!(" on {host}"),
+            _ => String::new(),
+        };
+        match &self.0["encrypt"]["recipients"] {
+            Value::Null => format!("{}{host}, not encrypted", self.place()),
+            keys => format!("{}{host}, encrypted to {keys}", self.place()),
+        }
+    }
+
+    /// Identifies the destination.
+    pub(crate) fn id(&self) -> String {
+        self.address()
+            .map(|address| TargetDestination::from_address(&address).id())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn has_secret(&self) -> bool {
+        !self.0["heartbeat"].is_null() || !self.is_directory()
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        self.address().is_ok_and(|address| address.kind == "file")
+    }
+
+    pub(super) fn address(&self) -> Result<BackendConfig, ConfigError> {
+        Ok(TargetSpec::from_record(self.0.clone())?.location.address)
+    }
+
+    fn safeguards(&self) -> Result<Safeguards, ConfigError> {
+        TargetSpec::from_record(self.0.clone())?.safeguards()
+    }
+
+    /// Fails if this target would implicitly drop a safeguard (retention, `append_only`,
+    /// encryption) of `old`.
+    pub(super) fn check_replaces(&self, old: &Self) -> Result<(), TargetError> {
+        old.safeguards().map_or(Ok(()), |old| self.check_keeps(&old))
+    }
+
+    fn check_keeps(&self, old: &Safeguards) -> Result<(), TargetError> {
+        let lapse = self.safeguards()?.lapses(old).first().copied();
+        lapse.map_or(Ok(()), |lapse| Err(TargetError::Weakened(self.place(), lapse)))
+    }
+
+    /// Validates a new target on the leader, against the targets `in_effect` there. Returns the
+    /// warnings.
+    pub(crate) fn review(
+        &self,
+        in_effect: &[TargetSummary],
+        data_dir: &Path,
+    ) -> Result<Vec<String>, TargetError> {
+        let (plan, place) = (self.plan(data_dir)?, self.place());
+        let old =
+            in_effect.iter().find(|summary| summary.id == self.id()).map(Safeguards::from_summary);
+        old.iter().try_for_each(|old| self.check_keeps(old))?;
+        let mut warnings = plan.stated.warnings(old.as_ref(), &place);
+        warnings.extend(plan.is_append_only.then(|| lifecycle_advice(&plan, &place)));
+        Ok(warnings)
+    }
+
+    /// Fails if the target would give its sender control over a host.
+    pub(super) fn check_rules(&self) -> Result<(), TargetError> {
+        let (address, sub, encrypt) = (self.address()?, &self.0["sub"], &self.0["encrypt"]);
+        let text = |name: &str| sub[name].as_str().unwrap_or_default();
+        let is_key = |key: &Value| key.as_str().is_none_or(Recipients::is_like_key);
+        let recipients = &encrypt["recipients"];
+        let reason = match address.kind.as_str() {
+            "exec" => "it runs a command, which only a box's own file of -auto-backup may name",
+            "s3" if text("access_key_id").is_empty() || text("secret_access_key").is_empty() => {
+                "it would use the credentials of each box. Give it access_key_id and \
+                 secret_access_key, such as \"$AWS_ACCESS_KEY_ID\" and \"$AWS_SECRET_ACCESS_KEY\""
+            }
+            _ if !sub["credentials_path"].is_null() => {
+                "credentials_path names a file of the box. Send the key itself as credentials"
+            }
+            _ if !text("ca_cert").is_empty() && !tls::is_pem(text("ca_cert")) => {
+                "ca_cert must hold the certificates themselves, in PEM"
+            }
+            _ if !encrypt["identity_file"].is_null() => {
+                "identity_file names a secret key, which only a box's own file of -auto-backup may \
+                 do. Leave it out"
+            }
+            _ if !recipients.as_array().into_iter().flatten().chain([recipients]).all(is_key) => {
+                "recipients must be the public keys themselves, such as \"age1...\""
+            }
+            _ => return directory::check_names(&TargetDestination::from_address(&address)),
+        };
+        Err(TargetError::HostOnly(reason))
+    }
+
+    /// Fails if the node with this data directory could not run the target.
+    pub(crate) fn check(&self, data_dir: &Path) -> Result<(), TargetError> {
+        self.plan(data_dir).map(drop)
+    }
+
+    /// Returns the target's validated settings for the node with this data directory. No variable
+    /// is expanded.
+    pub(in crate::recovery::backup) fn plan(
+        &self,
+        data_dir: &Path,
+    ) -> Result<BackupPlan, TargetError> {
+        self.check_rules()?;
+        let (address, mut value) = (self.address()?, self.0.clone());
+        directory::check_outside(&address, data_dir)?;
+        if self.lacks_region() {
+            // Falling back to the host's `AWS_REGION` would make the region depend on which node
+            // leads.
+            value["sub"]["region"] = json!(S3_REGION_DEFAULT);
+        }
+        Ok(BackupPlan {
+            is_from_cluster: true,
+            ..config::plan(TargetSpec::from_record(value)?, data_dir)?.0
+        })
+    }
+
+    pub(super) fn lacks_region(&self) -> bool {
+        let region = &self.0["sub"]["region"];
+        (region.is_null() || region == "")
+            && self.address().is_ok_and(|address| address.kind == "s3")
+    }
+
+    /// Adds the target, replacing any with the same destination. Returns its label and what
+    /// changed.
+    pub(crate) fn add_to(
+        &self,
+        state: &mut ClusterState,
+    ) -> Result<(String, TargetChange), TargetError> {
+        self.check_rules()?;
+        let mut others = state.all::<Self>();
+        let old = others.values().find(|other| other.id() == self.id()).cloned();
+        let old_label = old.as_ref().map(|old| old.label().to_owned());
+        others.retain(|label, _| Some(label) != old_label.as_ref());
+        if others.len() >= TARGETS_MAX {
+            return Err(TargetError::TooMany);
+        }
+        let label = if self.label().is_empty() {
+            let mut numbers = (1..=TARGETS_MAX).map(|number| number.to_string());
+            old_label
+                .or_else(|| numbers.find(|number| !others.contains_key(number)))
+                .unwrap_or_default()
+        } else {
+            self.label().to_owned()
+        };
+        if let Some(other) = others.get(&label) {
+            return Err(TargetError::LabelTaken { label, place: other.place() });
+        }
+        let mut new = self.clone();
+        new.0["label"] = json!(label);
+        let change = match old {
+            None => TargetChange::Added,
+            Some(old) if old == new => TargetChange::Unchanged,
+            Some(old) => {
+                new.check_replaces(&old)?;
+                state.remove::<Self>(old.label());
+                TargetChange::Changed
+            }
+        };
+        state.put(&label, &new);
+        InheritedTargets::release(self, state);
+        Ok((label, change))
+    }
+
+    /// Removes the target with this label, and returns it.
+    pub(crate) fn remove_from(state: &mut ClusterState, label: &str) -> Result<Self, TargetError> {
+        let stored = state.get(label).or_else(|| state.get(label.trim_start_matches(LABEL_PREFIX)));
+        let target: Self = stored.ok_or_else(|| TargetError::Unknown(label.to_owned()))?;
+        state.remove::<Self>(target.label());
+        InheritedTargets::release(&target, state);
+        Ok(target)
+    }
+}
+
+/// Returns advice on limiting the size of a target from which the nodes remove nothing.
+fn lifecycle_advice(plan: &BackupPlan, place: &str) -> String {
+    let rule = match plan.lifecycle_days() {
+        Some(days) => format!("each file for at least {days} days"),
+        None => "each file for longer than the oldest backup that you need".to_owned(),
+    };
+    format!(
+        "{place} is append-only. Remove old files with quorlite prune, or with a lifecycle rule \
+         that keeps {rule}"
+    )
+}

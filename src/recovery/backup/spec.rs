@@ -1,0 +1,115 @@
+//! The common description of a backup target, whether it comes from a URL, an `-auto-backup` or
+//! `-auto-restore` file, or the cluster state.
+//!
+//! Parsing checks only what every use needs. A node that writes backups validates the remaining
+//! fields in `backup::config`, and `-auto-restore` does so in `backup::restore::config`. A reader
+//! is therefore not stopped by a field that refers to a variable which is set only on the writer's
+//! host.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::safeguards::Safeguards;
+use super::shared::destination::TargetDestination;
+use crate::common::fields::expand::EnvLookup;
+use crate::common::fields::{ConfigError, Fields, forbid};
+use crate::common::util::advice::{Advice, advice};
+use crate::common::util::target_url::{TargetUrl, url_in};
+use crate::recovery::backends::source;
+use crate::recovery::restore::{ArchiveError, TargetLocation, parse_targets};
+
+/// The newest supported version of the format.
+const VERSION_MAX: u64 = 1;
+
+/// One target, with the defaults of the form in which it was given.
+#[derive(Clone)]
+pub(crate) struct TargetSpec {
+    pub(crate) location: TargetLocation,
+    /// Whether the fields specify how backups are made. An `-auto-restore` file may specify only
+    /// where they are.
+    pub(super) is_backup_config: bool,
+    /// Whether `keep` is the default of a URL, and was not chosen by the user.
+    pub(crate) has_default_keep: bool,
+    /// All fields except `version`, `type`, `sub` and `label`.
+    pub(crate) fields: Fields,
+}
+
+impl TargetSpec {
+    /// Reads a URL or a file, expanding the environment variables of this process.
+    pub(crate) fn read(given: &Path) -> Result<Vec<Self>, ArchiveError> {
+        let text = source::read(given).map_err(ConfigError::rule);
+        let specs =
+            text.and_then(|text| Self::parse_each(&text, &|name| std::env::var(name).ok(), Ok));
+        specs.map_err(|error| {
+            ArchiveError::Usage(match url_in(given) {
+                Some(_) => format!("cannot use the URL: {error}"),
+                None => {
+                    format!("cannot use {} as the file of -auto-backup: {error}", given.display())
+                }
+            })
+        })
+    }
+
+    /// Parses a URL or the text of a file, and calls `validate` for each target. Errors include the
+    /// target's position in the list.
+    pub(super) fn parse_each<T>(
+        text: &str,
+        lookup: EnvLookup<'_>,
+        mut validate: impl FnMut(Self) -> Result<T, ConfigError>,
+    ) -> Result<Vec<T>, ConfigError> {
+        let has_default_keep = TargetUrl::parse(text).is_ok_and(|url| url.value("keep").is_none());
+        parse_targets(source::parse(text, lookup)?, |number, fields| {
+            validate(Self { has_default_keep, ..Self::parse(number, fields)? })
+        })
+    }
+
+    /// Parses a target from the cluster state. No variable is expanded.
+    pub(super) fn from_record(record: Value) -> Result<Self, ConfigError> {
+        Self::parse(1, Fields::new("for the target", record)?)
+    }
+
+    fn parse(number: usize, mut fields: Fields) -> Result<Self, ConfigError> {
+        forbid(fields.count("version")?.unwrap_or(0) > VERSION_MAX, "invalid version")?;
+        let mut location = TargetLocation::take(number, &mut fields)?;
+        let has = |name| fields.peek(name).is_some();
+        let is_backup_config = ["interval", "schedule", "log", "keep"].into_iter().any(has);
+        location.has_no_log = is_backup_config && !has("log");
+        if let Some(Ok(mut keys)) =
+            fields.peek("encrypt").map(|value| Fields::new("in encrypt", value))
+        {
+            location.identity_files.extend(keys.text("identity_file")?.map(Into::into));
+        }
+        Ok(Self { location, is_backup_config, has_default_keep: false, fields })
+    }
+
+    /// Identifies the destination.
+    pub(crate) fn id(&self) -> String {
+        TargetDestination::from_address(&self.location.address).id()
+    }
+
+    /// Describes the destination for messages.
+    pub(crate) fn place(&self) -> String {
+        TargetDestination::from_address(&self.location.address).describe()
+    }
+
+    /// Whether the target has an archived log, or the fields specify a point in time in one.
+    pub(crate) fn has_log(&self) -> bool {
+        ["log", "at", "before"].iter().any(|name| self.fields.peek(name).is_some())
+    }
+
+    pub(crate) fn safeguards(&self) -> Result<Safeguards, ConfigError> {
+        Safeguards::parse(&self.fields, self.has_default_keep)
+    }
+
+    /// The options that `restore --from` needs for the newest state of these targets.
+    pub(crate) fn restore_options(specs: &[Self]) -> Advice {
+        let lacks_key = |spec: &Self| {
+            spec.fields.peek("encrypt").is_some_and(|keys| keys.is_object())
+                && !spec.location.has_keys()
+        };
+        Advice::default()
+            .and((!specs.iter().any(Self::has_log)).then(|| advice!("--newest-copy")))
+            .and(specs.iter().any(lacks_key).then(|| advice!("--identity KEY_FILE")))
+    }
+}

@@ -1,0 +1,218 @@
+//! A backup target: a storage backend (directory, bucket or command) together with its catalogue,
+//! the JSON file that lists its backups.
+//!
+//! This layer hides where the catalogue is kept, and copes with credentials that permit writing but
+//! not reading.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::local_catalogue::{Keeper, ReplicatedCatalogue};
+use crate::common::fields::ConfigError;
+use crate::common::util::stop::Stop;
+use crate::recovery::archive::Peers;
+use crate::recovery::backends::facts::{TargetFact, TargetFacts};
+use crate::recovery::backends::{
+    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy,
+    FileRole, Link, MayReplace, PutRequest, Seen, StorageBackend,
+};
+
+/// The node state that a target needs.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// The data directory.
+    pub folder: PathBuf,
+    /// Set on shutdown. Long operations must then fail promptly.
+    pub stop: Stop,
+}
+
+/// The result of looking up a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// The target cannot determine whether the backup exists.
+    Unknown,
+    /// The backup does not exist.
+    Absent,
+    /// The backup exists and has this size.
+    Bytes(u64),
+}
+
+pub(crate) struct BackupTarget {
+    pub(crate) backend: Box<dyn StorageBackend>,
+    pub(super) context: Context,
+    /// The state of the network connection, used only by `backend`.
+    pub(super) link: Link,
+    home: CatalogueHome,
+    /// Whether there may be a catalogue that this node has no right to read.
+    pub(crate) hides_catalogue: bool,
+    /// Equal for two configurations of one location.
+    pub(super) key: String,
+}
+
+/// Where the catalogue is kept.
+enum CatalogueHome {
+    /// At the target, next to the backups.
+    Directory,
+    /// In the bucket, where the credentials may not allow reading it. The facts record whether this
+    /// node has ever read it.
+    Bucket(TargetFacts),
+    /// A command's real destination is unknown, so the nodes keep the catalogue.
+    Nodes(ReplicatedCatalogue),
+}
+
+impl BackupTarget {
+    pub(crate) fn new(address: &BackendConfig, context: &Context) -> Result<Self, ConfigError> {
+        let address = BackendConfig { link: address.link.fork(), ..address.clone() };
+        let mut sub = address.sub.clone();
+        let command = sub.take("command").unwrap_or_default();
+        let backend =
+            address.open(BackendPurpose::Backup(context.folder.clone()), &context.stop)?;
+        let key = format!(
+            "{} {command} {:?}",
+            backend.describe().replace("/,", ","),
+            sub.take("endpoint")
+        );
+        let home = match backend.kind() {
+            // The machine that prunes the target must find the catalogue there.
+            BackendKind::Command if address.is_append_only => CatalogueHome::Directory,
+            BackendKind::Folder => CatalogueHome::Directory,
+            BackendKind::Bucket => {
+                CatalogueHome::Bucket(TargetFacts::new(&context.folder, backend.describe()))
+            }
+            BackendKind::Command => CatalogueHome::Nodes(ReplicatedCatalogue::new(
+                Keeper::new(&context.folder),
+                backend.name(),
+                &command,
+            )),
+        };
+        Ok(Self {
+            backend,
+            context: context.clone(),
+            link: address.link,
+            home,
+            hides_catalogue: false,
+            key,
+        })
+    }
+
+    /// Makes the nodes keep a separate catalogue for this command, because there are several.
+    pub(super) fn use_per_command_catalogue(&mut self) {
+        if let CatalogueHome::Nodes(catalogue) = &mut self.home {
+            catalogue.is_per_command = true;
+        }
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        self.backend.describe()
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.backend.name()
+    }
+
+    /// Gives the target access to the other nodes. Called once, before any I/O.
+    pub(crate) fn attach(&mut self, peers: Arc<dyn Peers>) {
+        if let CatalogueHome::Nodes(catalogue) = &mut self.home {
+            catalogue.peers = Some(peers);
+        }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Result<Found, BackendError> {
+        match self.backend.stat(name) {
+            Ok(file) => Ok(file.bytes.map_or(Found::Unknown, Found::Bytes)),
+            Err(BackendError::Denied(_)) => Ok(Found::Unknown),
+            Err(BackendError::Missing(_)) => Ok(Found::Absent),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens a file if the target is a command that can print it. Such a target does not report
+    /// sizes.
+    pub(super) fn fetch(&self, name: &str) -> Option<BoxedReader> {
+        if self.backend.kind() != BackendKind::Command {
+            return None;
+        }
+        self.backend.get(name).ok()
+    }
+
+    /// Identifies the stored version of a backup. Returns `None` if the backend does not report
+    /// one.
+    pub(crate) fn version(&self, name: &str) -> Result<Option<String>, BackendError> {
+        match self.backend.version(name) {
+            Err(BackendError::Denied(_)) => Ok(None),
+            version => version,
+        }
+    }
+
+    /// Stores a backup, unless the file under its name has changed since it was `seen`.
+    pub(crate) fn put(
+        &self,
+        backup: &Copy,
+        seen: &Seen,
+        source: &mut dyn Read,
+        may_replace: MayReplace<'_>,
+    ) -> Result<(), BackendError> {
+        let content = FileRole::Backup(backup, seen);
+        self.backend.put(PutRequest { name: &backup.name, content, source, may_replace })
+    }
+
+    pub(super) fn catalogue_name(&self) -> String {
+        format!("{}{CATALOGUE}", self.name())
+    }
+
+    /// Reads the catalogue; `None` if there is none yet or reading it is not permitted.
+    pub(crate) fn catalogue(&mut self) -> Result<Option<Vec<u8>>, BackendError> {
+        let name = self.catalogue_name();
+        let facts = match &mut self.home {
+            CatalogueHome::Directory => return backends::optional(self.backend.read(&name)),
+            CatalogueHome::Nodes(catalogue) => return Ok(catalogue.newest()?),
+            CatalogueHome::Bucket(facts) => facts,
+        };
+        match self.backend.read(&name) {
+            Ok(bytes) => {
+                facts.record(TargetFact::ReadableCatalogue, "yes");
+                self.hides_catalogue = false;
+                Ok(Some(bytes))
+            }
+            Err(BackendError::Missing(_)) => Ok(None),
+            // Without list permission, a missing object is also reported as denied. But if it was
+            // readable before, starting a new one would lose the list of backups.
+            Err(BackendError::Denied(reason))
+                if facts.get(TargetFact::ReadableCatalogue).is_none() =>
+            {
+                if !std::mem::replace(&mut self.hides_catalogue, true) {
+                    log::warn!("{reason}: older backups are not known, and none is removed");
+                }
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether this node has never read the bucket's catalogue. It would then interpret a denied
+    /// read as a sign of write-only credentials.
+    pub(super) fn has_never_read(&self) -> bool {
+        let CatalogueHome::Bucket(facts) = &self.home else { return false };
+        facts.get(TargetFact::ReadableCatalogue).is_none()
+    }
+
+    /// Whether other clusters may keep their backups in the same catalogue.
+    pub(crate) fn is_shared(&self) -> bool {
+        !matches!(self.home, CatalogueHome::Nodes(_))
+    }
+
+    /// Replaces the catalogue atomically.
+    pub(crate) fn save_catalogue(
+        &self,
+        mut bytes: &[u8],
+        may_replace: MayReplace<'_>,
+    ) -> Result<(), BackendError> {
+        if let CatalogueHome::Nodes(catalogue) = &self.home {
+            may_replace()?;
+            return Ok(catalogue.save(bytes)?);
+        }
+        let (name, source) = (&self.catalogue_name(), &mut bytes);
+        self.backend.put(PutRequest { name, content: FileRole::Catalogue, source, may_replace })
+    }
+}

@@ -1,0 +1,194 @@
+//! Checks, for a leader, whether a plain restore from its target would yield the leader's own
+//! state.
+//!
+//! That is not so if the target also holds another timeline (a series of states of one cluster)
+//! that outranks the leader's or has diverged from it, for example after a second cluster has
+//! written there. The operator should learn this before a restore is needed.
+//!
+//! The check reads the target as a restore does, and uses the same ranking from `descent`. A leader
+//! may not have the key to decrypt the logs. Any entry of another log then counts as a write,
+//! unless a *claim* (a record that one timeline replaces another up to some entry) covers it.
+
+use std::collections::BTreeSet;
+
+use super::catalogue::Catalogue;
+use super::choices::describe_end;
+use super::closed::{LogEnds, closed_logs};
+use super::contents::{TargetContents, open_timelines};
+use super::descent::{self, StoredState, TimelineStates};
+use super::listing::BackupListing;
+use super::location::TargetLocation;
+use super::reader::Archive;
+use super::store::ArchiveError;
+use crate::common::os;
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::{Ancestor, Lineage};
+use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+use crate::replication::raft::EntryId;
+
+/// What a leader knows about its own cluster.
+pub(crate) struct LiveState {
+    pub(crate) version: DataVersion,
+    /// The name of the archive that the leader writes at the target.
+    pub(crate) timeline: Option<String>,
+    /// The clusters that this one has replaced by takeovers (manual failovers).
+    pub(crate) replaces: Vec<String>,
+}
+
+/// Describes the timeline that keeps a plain restore from yielding the live state.
+pub(crate) struct TimelineDivergence {
+    /// Whether the restore would ask the user to choose. Otherwise it would use the other timeline.
+    pub(crate) would_ask: bool,
+    /// The name of the other timeline. If there are several, it is the one that was stored last.
+    pub(crate) name: String,
+    pub(crate) has_log: bool,
+    /// Whether the other timeline is the cluster's own, from before its data was rolled back.
+    pub(crate) is_rolled_back: bool,
+    /// A description of the other timeline's last write and size.
+    pub(crate) end: String,
+    /// A backup with these `claims` and this `alive_at` would rank as the newest.
+    pub(crate) claims: Lineage,
+    pub(crate) alive_at: Option<u64>,
+}
+
+impl LiveState {
+    fn is_own(&self, state: &StoredState) -> bool {
+        self.version.continues(&state.data_version, state.backup.is_left)
+    }
+
+    /// Whether the live cluster has all writes of `state`.
+    fn holds(&self, state: &StoredState) -> bool {
+        let version = &state.data_version;
+        self.is_own(state)
+            || version.changed.index == 0
+            || self.version.verdict_on(version) == CopyVerdict::Ancestor
+            || self.replaces.contains(&version.cluster)
+                && self.version.includes(version.term_range(), true)
+    }
+}
+
+/// Returns `None` if a plain restore would yield the live state. `known` is the catalogue, if it is
+/// stored on the nodes. `live` is called after the target has been read, so that the target cannot
+/// hold a later write of this cluster.
+pub(crate) fn find_divergence(
+    (mut location, known): (TargetLocation, Option<Catalogue>),
+    live: &dyn Fn() -> LiveState,
+    stop: &Stop,
+) -> Result<Option<TimelineDivergence>, ArchiveError> {
+    let catalogue = known.clone().or_else(|| location.store(stop).ok()?.catalogue());
+    let mut closed = closed_logs(&location, &catalogue.unwrap_or_default(), stop);
+    closed.remove(&live().timeline.unwrap_or_default());
+    location.skipped.clone_from(&closed);
+    let (contents, state) = read(&location, known.clone(), &closed, live, stop)?;
+    if (closed.is_empty() || contents.is_decided()) && evaluate(&contents, &state).is_none() {
+        return Ok(None);
+    }
+    // Read again without skipping any log. This also corrects for a backup that was stored during
+    // the first read.
+    location.skipped.clear();
+    let listed = LogEnds::list(&location, stop);
+    let (mut contents, state) = read(&location, known, &closed, live, stop)?;
+    let Some(mut divergence) = evaluate(&contents, &state) else { return Ok(None) };
+    // The claims cover the entries that could not be read too.
+    contents.states.iter_mut().for_each(|end| end.may_be_later = false);
+    divergence.claims.add_notes(contents.closing_notes(&divergence.claims.ancestors, &[listed]));
+    Ok(Some(divergence))
+}
+
+fn read(
+    location: &TargetLocation,
+    known: Option<Catalogue>,
+    closed: &BTreeSet<String>,
+    live: &dyn Fn() -> LiveState,
+    stop: &Stop,
+) -> Result<(TargetContents, LiveState), ArchiveError> {
+    let listing =
+        BackupListing { node_catalogue: known, ..BackupListing::for_location(location, stop)? };
+    let archives =
+        if location.has_no_log { Vec::new() } else { open_timelines(location, None, stop)? };
+    let mut contents = TargetContents::read(&mut [listing], vec![archives], stop);
+    if let Some((_, error)) = contents.failures.pop() {
+        return Err(ArchiveError::Target(error.to_string()));
+    }
+    let (live, mut states) = (live(), contents.states.clone());
+    for end in states.iter_mut().filter(|state| state.is_log) {
+        if live.timeline.as_ref() == Some(&end.backup.name) {
+            (end.data_version, end.may_be_later) = (live.version.clone(), false);
+        } else if end.may_be_later && !closed.contains(&end.backup.name) {
+            let index = contents.archive_of(end).map_or(Ok(0), last_request)?;
+            if index > end.data_version.changed.index && !is_inherited(&contents, end, index) {
+                let DataVersion { cluster, changed, lineage, .. } = &end.data_version;
+                end.data_version = DataVersion::at(cluster, EntryId { index, ..*changed }, lineage);
+            }
+        }
+    }
+    Ok((TargetContents { states, ..contents }, live))
+}
+
+/// The last entry of the last log file that contains a request. Other entries change no data.
+fn last_request(archive: &Archive) -> Result<u64, ArchiveError> {
+    for position in (0..archive.index.file_count()).rev() {
+        if let Ok(file) = archive.store.summary(&archive.index, position)?
+            && file.time.is_some()
+        {
+            return Ok(file.last);
+        }
+    }
+    Ok(0)
+}
+
+/// Whether a restore or a takeover has received the log that ends with `end`, up to `entry`.
+fn is_inherited(contents: &TargetContents, end: &StoredState, entry: u64) -> bool {
+    let version = &end.data_version;
+    let mut range = version.term_range();
+    range.last = entry;
+    let mut takeovers =
+        contents.archives.iter().flatten().filter_map(|archive| archive.index.takeover.as_ref());
+    takeovers.any(|takeover| {
+        takeover.parent.as_ref() == Some(&end.backup.name) && takeover.last.1 >= entry
+    }) || contents.states.iter().any(|state| state.data_version.has_loaded(&version.cluster, range))
+}
+
+/// The state that a restore of this timeline would yield.
+fn restored<'s>(timeline: &TimelineStates<'s>) -> &'s StoredState {
+    timeline.0.iter().copied().find(|state| !state.is_missing).unwrap_or(timeline.head())
+}
+
+fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDivergence> {
+    let top = descent::top_ranked(&contents.states);
+    let (own, others): (Vec<_>, Vec<_>) = TimelineStates::all(&contents.states)
+        .into_iter()
+        .partition(|timeline| live.is_own(restored(timeline)));
+    if let [only] = &top[..] && live.holds(restored(only))
+        // An older state of another cluster is equivalent only if this cluster has written nothing.
+        && own.iter().all(|timeline| live.is_own(restored(only)) || timeline.is_idle_restore_of(only) || timeline.head().data_version.changed.index == 0)
+    {
+        return None;
+    }
+    let other = top.iter().find(|timeline| !live.is_own(restored(timeline))).or(top.last())?;
+    let mut abandoned = Vec::new();
+    for timeline in [other].into_iter().chain(&top).chain(&others) {
+        let version = &timeline.head().data_version;
+        if timeline.head() == other.head() || !live.is_own(restored(timeline)) {
+            abandoned.push(Ancestor::TermRange(version.cluster.clone(), version.term_range()));
+            abandoned.push(Ancestor::Alive(version.cluster.clone(), timeline.alive_at()));
+        }
+    }
+    let mut claims = Lineage::default();
+    claims.add_ancestors(abandoned);
+    let others = TimelineStates(others.into_iter().flat_map(|timeline| timeline.0).collect());
+    let now = os::unix_milliseconds().unsigned_abs();
+    Some(TimelineDivergence {
+        would_ask: top.len() > 1,
+        name: other.name(),
+        has_log: other.logs().next().is_some(),
+        is_rolled_back: other.head().data_version.cluster == live.version.cluster,
+        end: describe_end(other, &Vec::from_iter(contents.archives.iter().flatten())),
+        claims,
+        alive_at: own
+            .iter()
+            .map(|timeline| timeline.next_alive_at(&others, now).unwrap_or(timeline.alive_at()))
+            .max()
+            .filter(|at| *at > 0),
+    })
+}

@@ -1,0 +1,329 @@
+//! Fetches the newest intact backup from a set of targets, for a restore that does not replay the
+//! archived log.
+//!
+//! `descent` chooses the newest timeline (a series of states of one cluster), and its backups are
+//! tried newest first. Each is downloaded, decompressed and checked. A missing or damaged backup is
+//! skipped in favour of the next one. The search stops if a key or a choice of timeline is needed,
+//! or if the local disk fails, because an older backup would then lose data needlessly.
+
+use std::path::Path;
+
+use super::ancestry;
+use super::checksum::RecordedChecksum;
+use super::choices::TimelineOptions;
+use super::contents::TargetContents;
+use super::descent::{StoredState, TimelineStates};
+use super::download::{UnusableCause, download_checked};
+use super::emptiness::check_access;
+use super::error::FetchError;
+use super::listing::BackupListing;
+use super::location::TargetLocation;
+use super::store::ArchiveError;
+use crate::common::util::stop::Stop;
+use crate::engine::db::lineage::Lineage;
+use crate::recovery::backends::{BackendKind, BoxedReader};
+use crate::replication::storage::durable;
+
+/// The backups that remain to be tried.
+pub(crate) struct BackupCandidates {
+    listings: Vec<BackupListing>,
+    options: TimelineOptions,
+    stop: Stop,
+    /// `None` until the targets are read.
+    contents: Option<TargetContents>,
+    /// The backup that was chosen last.
+    chosen: Option<StoredState>,
+    /// What the chosen backup descends from.
+    ancestry: Lineage,
+}
+
+/// A backup that has passed its checks.
+pub(crate) struct FetchedBackup {
+    pub(crate) bytes: u64,
+    /// Where the backup is stored, for messages.
+    pub(crate) location: String,
+    pub(crate) ancestry: Lineage,
+    /// Set for a pinned backup, whose name has no time.
+    pub(crate) taken_at: Option<i64>,
+}
+
+impl BackupCandidates {
+    pub(crate) fn new(listings: Vec<BackupListing>, options: TimelineOptions, stop: &Stop) -> Self {
+        let (stop, ancestry) = (stop.clone(), Lineage::default());
+        Self { listings, options, stop, contents: None, chosen: None, ancestry }
+    }
+
+    /// Opens the targets of a configuration file for `-auto-backup`. Fails only if none can be
+    /// opened.
+    pub(crate) fn from_locations(
+        locations: &[TargetLocation],
+        options: TimelineOptions,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
+        let mut listings = Vec::new();
+        for (number, location) in (1..).zip(locations) {
+            match BackupListing::for_location(location, stop) {
+                Ok(listing) => listings.push(listing),
+                Err(error) if listings.is_empty() && number == locations.len() => {
+                    return Err(error);
+                }
+                Err(error) => log::warn!(
+                    "target {} is left out, and may have a newer backup: {error}",
+                    location.label
+                ),
+            }
+        }
+        Ok(Self::new(listings, options, stop))
+    }
+
+    /// The location of the chosen backup for messages, or else the locations of the targets.
+    pub(crate) fn describe(&self) -> String {
+        let plain =
+            self.listings.iter().map(|listing| listing.backend.locate(listing.backend.name()));
+        let chosen = self
+            .chosen
+            .as_ref()
+            .map(|state| self.listings[state.target].backend.locate(&state.backup.name));
+        chosen.unwrap_or_else(|| plain.collect::<Vec<_>>().join(" or "))
+    }
+
+    fn contents(&mut self) -> &mut TargetContents {
+        self.contents
+            .get_or_insert_with(|| TargetContents::read(&mut self.listings, Vec::new(), &self.stop))
+    }
+
+    /// Chooses the best remaining backup, which may turn out to be missing. Each unreadable target
+    /// makes one call fail with its error.
+    fn choose(&mut self) -> Result<Option<StoredState>, FetchError> {
+        self.chosen = None;
+        if !self.contents().failures.is_empty() {
+            return Err(self.contents().failures.remove(0).1);
+        }
+        let contents = self.contents.as_mut().expect("it was just read");
+        while let Some(timeline) = contents.choose(&self.options)? {
+            if let Some(best) = timeline.backups().find(|backup| !backup.has_failed) {
+                let is_named = self.options.abandons_others();
+                self.ancestry =
+                    ancestry::for_state(&contents.states, &timeline.name(), best, is_named);
+                self.chosen = Some(best.clone());
+                break;
+            }
+            let used: Vec<StoredState> = timeline.0.into_iter().cloned().collect();
+            contents.states.retain(|state| !used.contains(state));
+        }
+        Ok(self.chosen.clone())
+    }
+
+    /// Opens the best backup that exists, and returns its stored bytes.
+    pub(crate) fn open(&mut self) -> Result<Option<BoxedReader>, FetchError> {
+        while let Some(best) = self.choose()? {
+            let listing = &self.listings[best.target];
+            if let Some(opened) = listing.open(&best.backup.name)? {
+                return Ok(Some(opened));
+            }
+            if best.backup.name != listing.backend.name() {
+                log::warn!("{} is listed in the catalogue but missing", best.backup.name);
+            }
+            self.mark_failed(false);
+        }
+        Ok(None)
+    }
+
+    /// The expected SHA-256 of the stream that was opened last, if known.
+    pub(crate) fn sha256(&self) -> Option<String> {
+        self.chosen.as_ref()?.backup.stored_sha256.clone()
+    }
+
+    /// The recorded checksum of the chosen backup. A sidecar (the client's metadata file) is only
+    /// used for a file that no leader has catalogued or labelled, because otherwise it may be left
+    /// over from an earlier file of that name.
+    fn checksum(&self) -> Option<RecordedChecksum> {
+        let StoredState { target, backup, .. } = self.chosen.as_ref()?;
+        if backup.stored_sha256.is_none() && backup.sequence == 0 && backup.tag.is_empty() {
+            return RecordedChecksum::in_sidecar(&*self.listings[*target].backend, &backup.name);
+        }
+        self.sha256().map(RecordedChecksum::from_catalogue)
+    }
+
+    /// Rejects the chosen backup, and returns whether another remains. After a read error
+    /// (`is_unreadable`), no other backup of the same bucket is tried, because the newest one may
+    /// well be intact.
+    pub(crate) fn reject(&mut self, is_unreadable: bool) -> bool {
+        let listing = self.chosen.as_ref().map(|chosen| &self.listings[chosen.target]);
+        self.mark_failed(
+            is_unreadable
+                && listing.is_some_and(|listing| listing.backend.kind() == BackendKind::Bucket),
+        )
+    }
+
+    /// Marks the chosen backup as failed, or all backups of its target if `is_target` is set.
+    /// Returns whether anything remains to be tried.
+    fn mark_failed(&mut self, is_target: bool) -> bool {
+        let Some(contents) = &mut self.contents else { return false };
+        if let Some(chosen) = &self.chosen {
+            for state in contents.states.iter_mut().filter(|state| state.target == chosen.target) {
+                state.has_failed |= is_target || state.backup == chosen.backup;
+            }
+        }
+        !contents.failures.is_empty()
+            || contents.states.iter().any(|state| !state.is_log && !state.has_failed)
+    }
+
+    /// Fetches the newest intact backup into `path`, in bounded memory. On failure `path` is not
+    /// created.
+    pub(crate) fn fetch(mut self, path: &Path) -> Result<FetchedBackup, FetchError> {
+        let (locations, staged, mut first_error) =
+            (self.describe(), durable::temporary_path(path), None);
+        self.warn_of_empty_targets();
+        loop {
+            let error = match self
+                .open()
+                .and_then(|opened| opened.map(|stream| self.check(stream, &staged)).transpose())
+            {
+                Ok(None) => break,
+                Ok(Some(bytes)) => {
+                    let location = self.describe();
+                    log::info!("the backup at {location} passed its checks");
+                    self.warn_of_omissions();
+                    durable::rename(&staged, path)?;
+                    let ancestry = self.ancestry;
+                    return Ok(FetchedBackup { bytes, location, ancestry, taken_at: None });
+                }
+                Err(error) => error,
+            };
+            // Do not fall back to an older backup, which would hide that only the key of the newest
+            // one is missing.
+            if error.needs_user() {
+                return Err(error);
+            }
+            let fault = if let FetchError::Unusable { unusable, .. } = &error {
+                Some(unusable.cause)
+            } else {
+                None
+            };
+            let has_more = match fault {
+                Some(fault) => self.reject(fault == UnusableCause::Reading),
+                None => self.mark_failed(true),
+            };
+            if fault == Some(UnusableCause::LocalDisk) || self.stop.is_set() || !has_more {
+                return Err(first_error.unwrap_or(error));
+            }
+            match fault {
+                Some(_) => log::error!("{error}; an older one is tried"),
+                None => {
+                    log::error!("{error}; that target is left out, and may have a newer backup")
+                }
+            }
+            first_error.get_or_insert(error);
+        }
+        Err(first_error.unwrap_or_else(|| self.not_found_error(locations)))
+    }
+
+    /// The error for a search that has found no backup.
+    fn not_found_error(&self, locations: String) -> FetchError {
+        let answers = self.listings.iter().try_for_each(|listing| check_access(&*listing.backend));
+        match (answers, &self.options.timeline) {
+            (Err(refusal), _) => refusal.into(),
+            (Ok(()), Some(name)) => FetchError::NoTimeline(name.clone()),
+            (Ok(()), None) => FetchError::NoBackup(locations),
+        }
+    }
+
+    /// Fetches the best backup into `path`, without falling back to an older one.
+    pub(super) fn newest(&mut self, path: &Path) -> Result<StoredState, FetchError> {
+        let best = self.choose()?.ok_or_else(|| self.not_found_error(self.describe()))?;
+        let opened = self.listings[best.target].open(&best.backup.name)?;
+        self.check(opened.ok_or_else(|| self.not_found_error(self.describe()))?, path)?;
+        Ok(best)
+    }
+
+    /// Unpacks the chosen backup into `path` and checks it. Returns the size of the database.
+    fn check(&self, stream: BoxedReader, path: &Path) -> Result<u64, FetchError> {
+        let target = self.chosen.as_ref().map_or(0, |chosen| chosen.target);
+        let identities = self.listings[target].location.identities()?;
+        download_checked(stream, path, self.checksum(), &identities, &self.stop)
+            .map_err(|unusable| FetchError::Unusable { place: self.describe(), unusable })
+    }
+
+    /// Warns about each of several targets that has no backup, because an unmounted disk looks
+    /// empty.
+    fn warn_of_empty_targets(&mut self) {
+        self.contents();
+        if self.listings.len() <= 1 {
+            return;
+        }
+        let Some(contents) = &self.contents else { return };
+        for (target, BackupListing { backend, .. }) in self.listings.iter().enumerate() {
+            let mut states =
+                contents.states.iter().filter(|state| state.target == target).peekable();
+            let is_missing = || backend.stat(backend.name()).is_err();
+            if states.peek().is_some()
+                && states.all(|state| state.backup.taken_at == 0)
+                && is_missing()
+            {
+                if let Err(error) = check_access(&**backend) {
+                    log::warn!("{error}; that target is left out, and may have a newer backup");
+                    continue;
+                }
+                let backend = backend.locate(backend.name());
+                log::warn!(
+                    "there is no backup at {backend}; if that target is away, it may have a newer one"
+                );
+            }
+        }
+    }
+
+    /// Warns about writes that the restored backup may not have, and about guesses made in choosing
+    /// it.
+    fn warn_of_omissions(&self) {
+        let Some((contents, StoredState { backup, .. })) =
+            self.contents.as_ref().zip(self.chosen.as_ref())
+        else {
+            return;
+        };
+        if self.options.accepts_any {
+            return;
+        }
+        if backup.tag.is_empty()
+            && backup.sequence == 0
+            && backup.index != u64::MAX
+            && backup.taken_at > 0
+        {
+            log::warn!(
+                "no catalogue lists {}, so it counts as the newest backup by its name",
+                backup.name
+            );
+        }
+        let all = TimelineStates::all(&contents.states);
+        let chosen =
+            all.iter().find(|timeline| timeline.0.iter().any(|state| state.backup == *backup));
+        if chosen.is_some_and(|chosen| all.iter().any(|old| chosen.may_be_restored_from(old))) {
+            log::warn!(
+                "the backups are of several clusters, and an older release has not recorded whether \
+                 the last one was restored. quorlite backups lists the others"
+            );
+        }
+        let is_unknown = |state: &StoredState| {
+            state.data_version.cluster.is_empty() && state.backup.taken_at > 0
+        };
+        if backup.lineage.is_kept_from_start
+            && backup.lineage.ancestors.is_empty()
+            && contents.states.iter().any(is_unknown)
+        {
+            log::warn!(
+                "this cluster began empty, and older files at the target do not say whose backups \
+                 they are. quorlite backups lists them"
+            );
+        }
+        if let Some(timeline) = backup.log.as_ref().map(|log| &log.timeline) {
+            // Suggest `--timeline`, because a cluster that has data only accepts another cluster's
+            // state if it is named.
+            log::warn!(
+                "the archive may have later writes than the backup that is restored. To get them, \
+                 give the client --at latest --timeline={timeline} before anything is written. \
+                 For -auto-restore, add \"at\": \"latest\", \"timeline\": \"{timeline}\" to the \
+                 file and begin with a new data directory"
+            );
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The JSON responses of the routes that list writes: `/db/history` and `/db/archive`. A node
+//! serialises them, and the client parses them.
+//!
+//! Keys that every release sends have no default, so that unrelated JSON is never mistaken for an
+//! empty history.
+
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::json;
+
+use super::moment::Point;
+use crate::common::util::clock_record::ClockRecord;
+use crate::engine::db::history::LoggedStatement;
+
+/// A page of `/db/history`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HistoryAnswer {
+    /// The statements, newest first.
+    pub(crate) changes: Vec<LoggedStatement>,
+    /// The entry at which the next page begins, or 0.
+    pub(crate) next: u64,
+    /// Whether the node may still have the entry `next`.
+    #[serde(rename = "more")]
+    pub(crate) has_more: bool,
+    /// Whether writes that changed nothing are listed. Before release 0.5.0, a node left them out.
+    #[serde(default)]
+    pub(crate) lists_unchanged: bool,
+    /// The recorded steps of the clock. Absent unless requested, and null if the node has no undo
+    /// log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) clock: Option<Option<ClockRecord>>,
+    /// Absent unless the request asks for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lineage: Option<ClusterOrigin>,
+}
+
+impl HistoryAnswer {
+    /// Whether this page, which begins at the newest entry, shows that nothing was ever changed.
+    pub(crate) fn is_unwritten(&self) -> bool {
+        self.next == 0 && self.changes.iter().all(|change| change.is_unchanged)
+    }
+}
+
+/// Identifies a cluster, and the cluster that its data came from.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ClusterOrigin {
+    pub(crate) cluster: String,
+    /// The newest other cluster from which the last load descends.
+    pub(crate) restored_from: Option<String>,
+}
+
+/// A page of `/db/archive`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ArchiveAnswer {
+    /// The statements, newest first.
+    #[serde(serialize_with = "with_parameters_as_text")]
+    pub(crate) changes: Vec<LoggedStatement>,
+    /// The entry at which the next page begins.
+    pub(crate) next: Option<u64>,
+    /// A description of each part of the archive that cannot be read.
+    pub(crate) gaps: Vec<String>,
+    pub(crate) oldest: Option<Point>,
+    pub(crate) local_oldest: Option<Point>,
+    /// The first of `timelines`.
+    pub(crate) timeline: Option<String>,
+    /// The timelines that the leader writes.
+    #[serde(default)]
+    pub(crate) timelines: Vec<String>,
+    pub(crate) locked: Option<LockedEntries>,
+    pub(crate) clock: Option<ClockRecord>,
+}
+
+/// Reports that the leader has no key to decrypt the archive, and so lists nothing up to `entry`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LockedEntries {
+    pub(crate) entry: u64,
+    pub(crate) why: String,
+}
+
+/// Serialises the parameters as text, so that 64-bit integers survive a browser's JSON parser.
+fn with_parameters_as_text<S: Serializer>(
+    changes: &[LoggedStatement],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(changes.iter().map(|change| {
+        let mut object = json!(change);
+        object["parameters"] = change.parameters_text().into();
+        object
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pages_of_the_first_release_are_read() {
+        let page = r#"{"changes":[],"gaps":[],"next":null,"oldest":{"entry":3,"unix_ms":9}}"#;
+        let page: ArchiveAnswer = serde_json::from_str(page).unwrap();
+        assert_eq!((page.oldest, page.timeline), (Some(Point { entry: 3, time: 9 }), None));
+        let page = r#"{"changes":[],"more":false,"next":0}"#;
+        assert!(!serde_json::from_str::<HistoryAnswer>(page).unwrap().lists_unchanged);
+        assert!(serde_json::from_str::<HistoryAnswer>("{}").is_err());
+    }
+}

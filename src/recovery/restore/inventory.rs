@@ -1,0 +1,248 @@
+//! Lists what can be restored from each target, for `quorlite backups` and the console.
+//!
+//! A target's backups and restorable spans of log are grouped by timeline (a series of states of
+//! one cluster), and ranked by `descent` exactly as a restore would rank them. Pins (named backups
+//! that retention never deletes) are listed separately. A failure at one target is reported in that
+//! target's `error`, and does not fail the list.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::catalogue::{Catalogue, rfc3339};
+use super::contents::{TargetContents, open_timelines};
+use super::descent::{self, StoredState, TimelineStates};
+use super::listing::BackupListing;
+use super::location::TargetLocation;
+use super::moment::Point;
+use super::pins::{self, ListedPin};
+use super::reader::Archive;
+use super::store::{ArchiveDamage, ArchiveError};
+use crate::common::util::advice::advice;
+use crate::common::util::stop::Stop;
+use crate::common::util::target_url;
+use crate::engine::db::verdict::{CopyVerdict, DataVersion};
+
+const EARLIER: &str = "earlier";
+
+const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct BackupInventory {
+    pub(crate) targets: Vec<ListedTarget>,
+    /// Whether the timelines have diverged, that is, none descends from all the others.
+    #[serde(default)]
+    pub(crate) has_rivals: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedTarget {
+    pub(crate) label: String,
+    pub(crate) place: String,
+    pub(crate) error: Option<String>,
+    /// The timelines, newest first.
+    #[serde(rename = "histories")]
+    pub(crate) timelines: Vec<ListedTimeline>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pins: Vec<ListedPin>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedTimeline {
+    pub(crate) name: String,
+    pub(crate) cluster: Option<String>,
+    /// `newest`, `earlier`, or `rival` for a diverged timeline.
+    pub(crate) rank: String,
+    #[serde(rename = "copies")]
+    pub(crate) backups: Vec<ListedBackup>,
+    pub(crate) log: Vec<ListedSpan>,
+    /// The timeline's last change, if the leader does not have that change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_up_to: Option<u64>,
+}
+
+/// One backup. A figure is `None` if the target has not recorded it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ListedBackup {
+    pub(crate) name: String,
+    pub(crate) taken_at: Option<String>,
+    entry: Option<u64>,
+    bytes: Option<u64>,
+    pub(crate) stored_bytes: Option<u64>,
+    pub(crate) rows: Option<u64>,
+    #[serde(rename = "encrypted")]
+    is_encrypted: bool,
+    pub(crate) health: String,
+}
+
+/// A range of log entries, each of which can be restored.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedSpan {
+    #[serde(default)]
+    timeline: String,
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) first_entry: u64,
+    pub(crate) last_entry: u64,
+}
+
+/// Returns the hint that ends an error message of a restore. `file` is the configuration of the
+/// targets.
+pub(crate) fn backups_hint(file: &Path) -> String {
+    format!(
+        "To see what can be restored, run: {}",
+        advice!("quorlite backups --from {}", target_url::reader_part(file))
+    )
+}
+
+/// Lists the targets. Each comes with its catalogue if that is stored on the nodes. `live` returns
+/// the cluster's current state, if known. It is called after the targets have been read, so that
+/// they cannot hold a later write of that cluster.
+pub(crate) fn inventory(
+    targets: impl Iterator<Item = (TargetLocation, Option<Catalogue>)>,
+    live: impl FnOnce() -> Option<DataVersion>,
+    stop: &Stop,
+) -> BackupInventory {
+    let (mut listings, mut unusable) = (Vec::new(), Vec::new());
+    for (location, known) in targets {
+        match BackupListing::for_location(&location, stop) {
+            Ok(listing) => listings.push(BackupListing { node_catalogue: known, ..listing }),
+            Err(error) => unusable.push(ListedTarget {
+                label: location.label.clone(),
+                place: location.address.kind.clone(),
+                error: Some(error.to_string()),
+                timelines: Vec::new(),
+                pins: Vec::new(),
+            }),
+        }
+    }
+    let contents = TargetContents::with_logs(&mut listings, stop);
+    let all = TimelineStates::all(&contents.states);
+    let top_ranked = descent::top_ranked(&contents.states);
+    let live = live();
+    let targets = listings.iter().enumerate().map(|(target, listing)| {
+        let failure = contents.failures.iter().find(|(at, _)| *at == target);
+        let mut error = failure.map(|(_, error)| error.to_string());
+        let mut described = Vec::new();
+        for timeline in &all {
+            let is_own = |state: &&StoredState| state.target == target;
+            // A backup with the plain configured name is only assumed, so check that it exists.
+            let is_real = |state: &&StoredState| {
+                state.backup.taken_at > 0 || listing.shows(&state.backup.name)
+            };
+            let archives = &contents.archives[target];
+            let backups = timeline.backups().filter(is_own).filter(is_real);
+            let backups: Vec<_> =
+                backups.map(|backup| describe(backup, archives, listing)).collect();
+            let mut log = Vec::new();
+            for end in timeline.logs().filter(is_own) {
+                match spans(end, &contents) {
+                    Ok(spans) => log.extend(spans),
+                    Err(failure) => error = Some(failure.to_string()),
+                }
+            }
+            let rank = rank_of(timeline, &top_ranked);
+            if !backups.is_empty() || !log.is_empty() {
+                // Derive the name from this target's states, so that it works even if the other
+                // targets are unavailable.
+                let own = TimelineStates(timeline.0.iter().copied().filter(is_own).collect());
+                let version = &own.head().data_version;
+                // An earlier timeline does not count as lost, because the user has chosen against
+                // it.
+                let is_lost = rank != EARLIER
+                    && live
+                        .as_ref()
+                        .is_some_and(|state| state.verdict_on(version) == CopyVerdict::Ahead);
+                described.push(ListedTimeline {
+                    name: own.name(),
+                    cluster: Some(version.cluster.clone()),
+                    rank: rank.to_owned(),
+                    backups,
+                    log,
+                    lost_up_to: is_lost.then_some(version.changed.index),
+                });
+            }
+        }
+        let has_log = |state: &StoredState| state.target == target && state.backup.log.is_some();
+        if contents.archives[target].is_empty() && contents.states.iter().any(has_log) {
+            error = error.or(open_timelines(&listing.location, None, stop)
+                .err()
+                .map(|error| error.to_string()));
+        }
+        let pins = pins::list(&*listing.backend);
+        if error.is_none() && described.is_empty() && pins.is_empty() {
+            let refusal = super::emptiness::check_access(&*listing.backend).err();
+            error = Some(refusal.map_or_else(|| NOTHING.to_owned(), |error| error.to_string()));
+        }
+        let (label, place) =
+            (listing.location.label.clone(), listing.backend.locate(listing.backend.name()));
+        ListedTarget { label, place, error, timelines: described, pins }
+    });
+    BackupInventory { targets: targets.chain(unusable).collect(), has_rivals: top_ranked.len() > 1 }
+}
+
+fn rank_of(timeline: &TimelineStates<'_>, best: &[TimelineStates<'_>]) -> &'static str {
+    if !best.iter().any(|top| timeline.0.contains(&top.head())) {
+        EARLIER
+    } else if best.len() == 1 {
+        "newest"
+    } else {
+        "rival"
+    }
+}
+
+fn describe(state: &StoredState, archives: &[Archive], listing: &BackupListing) -> ListedBackup {
+    let (backup, known) = (&state.backup, |number: u64| (number > 0).then_some(number));
+    let size = if state.is_missing { None } else { listing.size(&backup.name) };
+    let is_changed =
+        size.zip(known(backup.stored_bytes)).is_some_and(|(actual, stored)| actual != stored);
+    let is_blamed = archives
+        .iter()
+        .any(|archive| ArchiveDamage::has_failed_verification(&archive.index, &backup.name));
+    let health = if state.is_missing {
+        "missing"
+    } else if backup.is_broken || is_changed || is_blamed {
+        "broken"
+    } else if backup.is_verified {
+        "verified"
+    } else {
+        "not verified"
+    };
+    // Without a tag, the index is only a rank that was guessed from the file's name.
+    let entry = if backup.tag.is_empty() { None } else { known(backup.index) };
+    ListedBackup {
+        name: backup.name.clone(),
+        taken_at: (backup.taken_at > 0).then(|| rfc3339(backup.taken_at)),
+        entry,
+        bytes: known(backup.bytes),
+        stored_bytes: size.or(known(backup.stored_bytes)),
+        rows: backup.rows(),
+        is_encrypted: !backup.encrypted_to.is_empty(),
+        health: health.to_owned(),
+    }
+}
+
+/// Returns the restorable spans of the archive whose last state is `end`, newest first.
+fn spans(end: &StoredState, contents: &TargetContents) -> Result<Vec<ListedSpan>, ArchiveError> {
+    let mut archives = contents.archives[end.target].iter();
+    let archive =
+        archives.find(|archive| archive.timeline() == end.backup.name).expect("the end is of one");
+    let is_there = |state: &StoredState| {
+        state.target == end.target && !state.is_missing && !state.backup.is_broken
+    };
+    let has_backup = |name: &str| {
+        contents.states.iter().any(|state| is_there(state) && state.backup.name == name)
+    };
+    let spans =
+        archive.spans(Point { entry: end.backup.index, time: end.backup.taken_at }, has_backup)?;
+    let describe = |[first, last]: [Point; 2]| ListedSpan {
+        timeline: archive.timeline().to_owned(),
+        from: rfc3339(first.time),
+        to: rfc3339(last.time),
+        first_entry: first.entry,
+        last_entry: last.entry,
+    };
+    let is_listed = |[first, last]: &[Point; 2]| first != last || last.entry == end.backup.index;
+    Ok(spans.into_iter().rev().filter(is_listed).map(describe).collect())
+}

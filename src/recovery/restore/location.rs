@@ -1,0 +1,131 @@
+//! The read side of a target's configuration: where the backups are stored, and the keys that
+//! decrypt them. It is parsed from a configuration file for `-auto-backup` or `-auto-restore`,
+//! which holds one target or a list of them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use super::downloads::Downloads;
+use super::store::{ArchiveError, ArchiveStore};
+use crate::common::encrypt::{EncryptionKeys, Identities, KeyError};
+use crate::common::fields::{ConfigError, Fields};
+use crate::common::os::fs;
+use crate::common::util::stop::Stop;
+use crate::recovery::backends::{BackendConfig, CATALOGUE, LOG, METADATA};
+
+/// Maximum number of targets. Each costs threads, memory and a copy of the database on the disk.
+pub(crate) const TARGETS_MAX: usize = 8;
+
+/// A target to read from.
+#[derive(Clone)]
+pub(crate) struct TargetLocation {
+    pub(crate) address: BackendConfig,
+    /// The target's name in messages, if there are several targets.
+    pub(crate) label: String,
+    /// Whether the configuration says that the target has only backups, and no archived log.
+    pub(crate) has_no_log: bool,
+    /// The files with the secret keys. They are read only when needed, so that a key can be removed
+    /// from the machine after a restore.
+    pub(crate) identity_files: Vec<PathBuf>,
+    /// Secret keys that were supplied directly. If there are any, `identity_files` is ignored.
+    pub(crate) given_identities: Identities,
+    pub(super) downloads: Downloads,
+    /// The timelines that are not opened, because they cannot be the newest; see `closed`.
+    pub(crate) skipped: BTreeSet<String>,
+}
+
+/// Parses a configuration, which is one target or a list of them. `parse` also receives the
+/// target's position, starting at 1.
+pub(crate) fn parse_targets<T>(
+    value: Value,
+    mut parse: impl FnMut(usize, Fields) -> Result<T, ConfigError>,
+) -> Result<Vec<T>, ConfigError> {
+    let Value::Array(list) = value else {
+        return Ok(vec![parse(1, Fields::new("for the target", value)?)?]);
+    };
+    if !(1..=TARGETS_MAX).contains(&list.len()) {
+        return Err(ConfigError::Rule(format!("the list must have 1 to {TARGETS_MAX} targets")));
+    }
+    let parse = |(number, value)| {
+        Fields::new("for the target", value)
+            .and_then(|fields| parse(number, fields))
+            .map_err(|error| ConfigError::Rule(format!("target {number}: {error}")))
+    };
+    (1..).zip(list).map(parse).collect()
+}
+
+impl TargetLocation {
+    /// Returns the files of the target, if it is a directory that shows no sign of scheduled
+    /// backups.
+    pub(crate) fn files_of_unused_directory(&self) -> Option<Vec<PathBuf>> {
+        let entries = fs::read_dir(self.address.directory()?).ok()?;
+        let paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        let is_scheduled = |path: &PathBuf| {
+            let name = path.to_string_lossy();
+            name.ends_with(CATALOGUE)
+                || name.ends_with(METADATA)
+                || name.ends_with(LOG) && path.is_dir()
+        };
+        (!paths.iter().any(is_scheduled)).then_some(paths)
+    }
+
+    pub(crate) fn new(address: BackendConfig) -> Self {
+        let (label, identity_files, given_identities, downloads, skipped) = Default::default();
+        Self {
+            address,
+            label,
+            has_no_log: false,
+            identity_files,
+            given_identities,
+            downloads,
+            skipped,
+        }
+    }
+
+    /// Makes all targets of one configuration keep their downloads in the `cache` of a command.
+    pub(crate) fn cache_all<'l>(all: impl IntoIterator<Item = &'l mut Self>, cache: &Downloads) {
+        for (number, location) in all.into_iter().enumerate() {
+            location.downloads = cache.scoped(&number.to_string());
+        }
+    }
+
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.given_identities.is_empty() || !self.identity_files.is_empty()
+    }
+
+    /// Consumes the fields `type`, `sub` and `label` of the target at position `number`.
+    /// `identity_file` is read but left in `fields`, so that a caller that writes backups can
+    /// reject it.
+    pub(crate) fn take(number: usize, fields: &mut Fields) -> Result<Self, ConfigError> {
+        let address = BackendConfig::take(fields)?;
+        let identity_files =
+            fields.clone().text("identity_file")?.map(PathBuf::from).into_iter().collect();
+        let label = fields.non_empty_text("label")?.unwrap_or_else(|| number.to_string());
+        Ok(Self { label, identity_files, ..Self::new(address) })
+    }
+
+    pub(crate) fn identities(&self) -> Result<Identities, KeyError> {
+        if self.given_identities.is_empty() {
+            Identities::read(&self.identity_files)
+        } else {
+            Ok(self.given_identities.clone())
+        }
+    }
+
+    pub(crate) fn without_identity_files(&self) -> Self {
+        Self { identity_files: Vec::new(), ..self.clone() }
+    }
+
+    pub(crate) fn store(&self, stop: &Stop) -> Result<ArchiveStore, ArchiveError> {
+        let identities =
+            self.identities().map_err(|error| ArchiveError::Usage(error.to_string()))?;
+        let keys = EncryptionKeys { identities, ..EncryptionKeys::default() };
+        let mut store = ArchiveStore::new(&self.address, keys, stop)
+            .map_err(|error| ArchiveError::Usage(format!("cannot use the target: {error}")))?;
+        store.downloads = self.downloads.clone();
+        store.skipped.clone_from(&self.skipped);
+        Ok(store)
+    }
+}

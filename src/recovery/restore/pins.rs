@@ -1,0 +1,286 @@
+//! Pinned backups, or *pins*: named backups that stay at a target until a user removes them. This
+//! file defines their names, and lists, fetches and verifies them.
+//!
+//! A pin consists of two files, which neither the catalogue of backups nor an archive's index
+//! lists:
+//!
+//! ```text
+//! pin-before-upgrade.quorlite.db.gz        the backup, in the same format as scheduled ones
+//! quorlite.db.gz.pin-before-upgrade.json   its record, with the checksum
+//! ```
+//!
+//! Retention only deletes files that are in those lists. A pin therefore survives every retention
+//! policy, the loss of the catalogue, and a leader or a `prune` of an older release. For the same
+//! reason, a restore never chooses a pin unless the user names it.
+
+use std::fmt;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+use super::ancestry;
+use super::catalogue::{BackupRecord, rfc3339};
+use super::checksum::RecordedChecksum;
+use super::descent::StoredState;
+use super::download::download_checked;
+use super::fetch::FetchedBackup;
+use super::listing::BackupListing;
+use super::location::TargetLocation;
+use super::store::ArchiveError;
+use crate::common::os::fs::{self, File};
+use crate::common::util::stop::Stop;
+use crate::recovery::backends::{BackendError, BackendKind, PIN_PREFIX, StorageBackend, optional};
+use crate::replication::storage::durable;
+
+/// Limit on the name of a pin. Together with the target's own name, it must fit into a file name of
+/// 255 bytes.
+const NAME_BYTES_MAX: usize = 64;
+
+/// The name of a pin. It is safe in a file name, a URL and a shell command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct PinName(String);
+
+/// The content of a pin's JSON file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PinRecord {
+    /// Identifies the command that created the pin. It is the same at all targets that the command
+    /// wrote to.
+    pub(crate) id: String,
+    pub(crate) backup: BackupRecord,
+}
+
+/// A pin in the response of `GET /backups`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedPin {
+    pub(crate) name: String,
+    pub(crate) file: String,
+    pub(crate) taken_at: Option<String>,
+    pub(crate) stored_bytes: Option<u64>,
+    pub(crate) rows: Option<u64>,
+    pub(crate) health: String,
+}
+
+impl PinName {
+    /// Validates a name. Upper case is rejected, because FAT would treat `A` and `a` as the same
+    /// file.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+        let is_valid = text.len() <= NAME_BYTES_MAX
+            && text.bytes().next().is_some_and(is_plain)
+            && text.bytes().all(|byte| is_plain(byte) || matches!(byte, b'-' | b'.'));
+        if is_valid {
+            return Ok(Self(text.to_owned()));
+        }
+        Err(format!(
+            "the name of a pin begins with a lower-case letter or a digit, and has up to \
+             {NAME_BYTES_MAX} of those, hyphens or dots, such as before-upgrade"
+        ))
+    }
+
+    pub(crate) fn backup_file(&self, backend: &dyn StorageBackend) -> String {
+        format!("{PIN_PREFIX}{self}.{}", backend.name())
+    }
+
+    pub(crate) fn record_file(&self, backend: &dyn StorageBackend) -> String {
+        format!("{}.{PIN_PREFIX}{self}.json", backend.name())
+    }
+
+    /// Returns `None` if the record is damaged, or missing because of a crash.
+    fn read_record(&self, backend: &dyn StorageBackend) -> Result<Option<PinRecord>, BackendError> {
+        let bytes = optional(backend.read(&self.record_file(backend)))?;
+        Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+    }
+
+    /// Whether the target has the backup or its record.
+    pub(crate) fn exists_at(&self, backend: &dyn StorageBackend) -> Result<bool, BackendError> {
+        backend.check()?;
+        Ok(optional(backend.stat(&self.backup_file(backend)))?.is_some()
+            || optional(backend.stat(&self.record_file(backend)))?.is_some())
+    }
+
+    /// Like [`Self::exists_at`], but a directory that may be an unmounted disk is an error.
+    pub(crate) fn find_at(&self, backend: &dyn StorageBackend) -> Result<bool, BackendError> {
+        let exists = self.exists_at(backend)?;
+        if !exists
+            && backend.kind() == BackendKind::Folder
+            && backend.list("")?.is_none_or(|files| files.is_empty())
+        {
+            return Err(BackendError::Temporary(format!(
+                "the directory of {} is missing or empty, so the pin {self} may be out of sight. \
+                 If it is on a disk, mount that",
+                backend.locate(backend.name())
+            )));
+        }
+        Ok(exists)
+    }
+
+    /// Deletes both files of the pin.
+    pub(crate) fn remove_from(&self, backend: &dyn StorageBackend) -> Result<(), BackendError> {
+        backend.remove_all(&[self.backup_file(backend), self.record_file(backend)])
+    }
+}
+
+impl TryFrom<String> for PinName {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::parse(&text)
+    }
+}
+
+impl fmt::Display for PinName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+/// Lists the pins at a target, sorted by name. A failure is only logged, because the target's other
+/// backups can still be used.
+pub(super) fn list(backend: &dyn StorageBackend) -> Vec<ListedPin> {
+    try_list(backend).unwrap_or_else(|error| {
+        log::warn!("cannot look for pinned backups: {error}");
+        Vec::new()
+    })
+}
+
+fn try_list(backend: &dyn StorageBackend) -> Result<Vec<ListedPin>, BackendError> {
+    let files = match backend.list("") {
+        Err(BackendError::Denied(_)) => Vec::new(),
+        files => files?.unwrap_or_default(),
+    };
+    // A record without its backup is listed too, so that the user sees the loss.
+    let name_in = |file: &str| {
+        let in_backup = || file.strip_suffix(backend.name())?.strip_suffix('.');
+        let in_record =
+            || file.strip_prefix(backend.name())?.strip_prefix('.')?.strip_suffix(".json");
+        Some(in_backup().or_else(in_record)?.strip_prefix(PIN_PREFIX)?.to_owned())
+    };
+    let names: std::collections::BTreeSet<String> =
+        files.iter().filter_map(|file| name_in(&file.name)).collect();
+    let describe = |pin: PinName| {
+        let (file, record) = (pin.backup_file(backend), pin.read_record(backend)?);
+        let (listed, backup) =
+            (files.iter().find(|listed| listed.name == file), record.map(|record| record.backup));
+        let stored_bytes = listed.and_then(|listed| listed.bytes);
+        let health = match &backup {
+            _ if listed.is_none() => "missing",
+            Some(backup) if stored_bytes.is_some_and(|bytes| bytes != backup.stored_bytes) => {
+                "broken"
+            }
+            Some(backup) if backup.is_verified => "verified",
+            _ => "not verified",
+        };
+        let taken_at = backup.as_ref().map(|backup| backup.taken_at);
+        Ok(ListedPin {
+            name: pin.0,
+            file,
+            taken_at: taken_at.or(listed.and_then(|listed| listed.stored_at)).map(rfc3339),
+            stored_bytes: stored_bytes.or(backup.as_ref().map(|backup| backup.stored_bytes)),
+            rows: backup.as_ref().and_then(BackupRecord::rows),
+            health: health.to_owned(),
+        })
+    };
+    names.iter().filter_map(|name| PinName::parse(name).ok()).map(describe).collect()
+}
+
+/// Fetches a pinned backup into `path` from the first target that has it intact.
+pub(crate) fn fetch_pin(
+    locations: &[TargetLocation],
+    pin: &PinName,
+    path: &Path,
+    stop: &Stop,
+) -> Result<FetchedBackup, ArchiveError> {
+    let (mut candidates, mut failures) = (Vec::new(), Vec::new());
+    for location in locations {
+        let look_up = || -> Result<_, ArchiveError> {
+            let listing = BackupListing::for_location(location, stop)?;
+            if !pin.find_at(&*listing.backend)? {
+                return Ok(None);
+            }
+            let record = pin.read_record(&*listing.backend)?;
+            Ok(Some((listing, record)))
+        };
+        match look_up() {
+            Ok(candidate) => candidates.extend(candidate),
+            Err(error) => failures.push(error),
+        }
+    }
+    // The ids differ if a target was unavailable while the name was unpinned and used again.
+    let mut ids = candidates.iter().filter_map(|(_, record)| Some(&record.as_ref()?.id));
+    if ids.next().is_some_and(|first| ids.any(|id| id != first)) {
+        return Err(ArchiveError::Usage(format!(
+            "the targets have different backups with the pin {pin}: choose one with --from"
+        )));
+    }
+    let mut fetched = None;
+    for (listing, record) in candidates {
+        match fetch_from(&listing, pin, record, path, stop) {
+            Ok(backup) => {
+                fetched = Some(backup);
+                break;
+            }
+            Err(error) => failures.push(error),
+        }
+    }
+    let result = fetched.ok_or_else(|| {
+        failures.pop().unwrap_or(ArchiveError::Usage(format!("no target has a pin named {pin}")))
+    });
+    for error in failures {
+        log::warn!("{error}");
+    }
+    result
+}
+
+/// Downloads and checks each pin of a target in the directory `temp_dir`. Returns the number of
+/// pins.
+pub(crate) fn verify_pins(
+    location: &TargetLocation,
+    temp_dir: &Path,
+) -> Result<usize, ArchiveError> {
+    let (stop, path) = (Stop::default(), temp_dir.join("pinned.db"));
+    let listing = BackupListing::for_location(location, &stop)?;
+    let pins = list(&*listing.backend);
+    for pin in pins.iter().map(|listed| PinName(listed.name.clone())) {
+        fetch_from(&listing, &pin, pin.read_record(&*listing.backend)?, &path, &stop)?;
+        fs::remove_file(&path).map_err(|error| ArchiveError::Local(error.to_string()))?;
+    }
+    Ok(pins.len())
+}
+
+fn fetch_from(
+    listing: &BackupListing,
+    pin: &PinName,
+    record: Option<PinRecord>,
+    path: &Path,
+    stop: &Stop,
+) -> Result<FetchedBackup, ArchiveError> {
+    let backend = &*listing.backend;
+    let (file, record_location) =
+        (pin.backup_file(backend), backend.locate(&pin.record_file(backend)));
+    let location = backend.locate(&file);
+    let backup = record.map(|record| record.backup);
+    let sha256 = backup.as_ref().and_then(|backup| backup.stored_sha256.clone());
+    if sha256.is_none() {
+        log::warn!("{record_location} is missing or damaged, so {file} has no recorded checksum");
+    }
+    let checksum = sha256.map(|sha256| RecordedChecksum { sha256, origin: record_location });
+    let identities =
+        listing.location.identities().map_err(|error| ArchiveError::Usage(error.to_string()))?;
+    let stream = optional(backend.get(&file))?;
+    let stream = stream.ok_or_else(|| ArchiveError::Damaged(format!("{location} is missing")))?;
+    let staged = durable::temporary_path(path);
+    let bytes = download_checked(stream, &staged, checksum, &identities, stop)
+        .map_err(|unusable| unusable.at(&location))?;
+    // Set the modification time, because a dry run reports it as the time of the backup.
+    let taken_at = backup.as_ref().map(|backup| backup.taken_at);
+    if let Some(taken_at) = taken_at {
+        let time = UNIX_EPOCH + Duration::from_millis(taken_at.unsigned_abs());
+        File::open(&staged).and_then(|file| file.set_modified(time)).ok();
+    }
+    durable::rename(&staged, path).map_err(|error| ArchiveError::Local(error.to_string()))?;
+    let ancestry =
+        backup.map(|backup| ancestry::for_state(&[], "", &StoredState::new(0, backup), false));
+    Ok(FetchedBackup { bytes, location, ancestry: ancestry.unwrap_or_default(), taken_at })
+}

@@ -1,0 +1,507 @@
+//! Reads an archive: the backups and the Raft log of one timeline (one cluster's sequence of
+//! entries) at a backup target.
+//!
+//! `Archive` resolves a requested point in time (`Moment`) to a log entry. It starts at the last
+//! backup before that point and walks the log forward. If the leader's clock has stepped back (a
+//! *setback*), a time may occur more than once, so each stretch between setbacks is searched
+//! separately.
+//!
+//! `LogCursor` yields the entries in order. Log files of different leaders may overlap, so it skips
+//! duplicates, and an unreadable file is an error only if no other file has the next entry.
+
+use std::fmt::Display;
+use std::ops::Range;
+
+use super::catalogue;
+use super::downloads::Downloads;
+use super::index::{ArchiveIndex, BaseBackup};
+use super::log_file::time_of;
+use super::moment::{Moment, Point, local_time};
+use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, OrDamage};
+use super::takeover::SuccessorTimeline;
+use super::timelines::KnownTimelines;
+use crate::common::os;
+use crate::common::util::clock_record::{
+    ClockRecord, ClockStep, DatedEntry, TimeCrossing, WantedTime,
+};
+use crate::common::util::sort;
+use crate::common::util::stop::Stop;
+use crate::replication::storage::Entry;
+
+/// A cursor reads ahead by one file for every this many files that it has read, so that a short
+/// search fetches little that it does not need.
+const READ_PER_AHEAD: usize = 4;
+
+/// One timeline of an archive, as it was when it was opened.
+#[derive(Clone)]
+pub struct Archive {
+    pub(super) store: ArchiveStore,
+    pub(super) index: ArchiveIndex,
+    pub(super) stop: Stop,
+    /// Bytes that a rebuild leaves free. `None` lets it use the whole disk.
+    pub(super) reserve: Option<u64>,
+    /// Whether a rebuild recreates broken SQLite indexes, instead of failing.
+    pub(crate) reindexes: bool,
+    /// Whether the archive was chosen among several targets.
+    pub(super) has_other_targets: bool,
+    /// Whether the planner knows that nothing was written between the archive's end and the
+    /// requested time.
+    pub(super) is_complete: bool,
+    /// The archives at the other targets, each with its state for the requested point in time.
+    pub(super) fallbacks: Vec<(Point, Archive)>,
+    /// Set if this archive is used in place of a later timeline that began with a takeover (a
+    /// manual failover).
+    pub(super) successor: Option<SuccessorTimeline>,
+}
+
+impl Archive {
+    pub(crate) fn new(store: &ArchiveStore, index: ArchiveIndex, stop: &Stop) -> Self {
+        let (store, stop, fallbacks) = (store.clone(), stop.clone(), Vec::new());
+        let (reserve, successor) = (None, None);
+        Self {
+            store,
+            index,
+            stop,
+            reserve,
+            reindexes: false,
+            has_other_targets: false,
+            is_complete: false,
+            fallbacks,
+            successor,
+        }
+    }
+
+    /// Makes the archive keep its downloads in the `cache` of a request.
+    pub(crate) fn caching(mut self, cache: &Downloads) -> Self {
+        self.store.downloads = cache.scoped(self.timeline());
+        self
+    }
+
+    /// Opens the named timeline, or all that have a backup. There is at least one.
+    pub(crate) fn all(
+        store: &ArchiveStore,
+        timeline: Option<&str>,
+        stop: &Stop,
+    ) -> Result<Vec<Self>, ArchiveError> {
+        let known = KnownTimelines::read(store, timeline)?;
+        let mut names = known.names();
+        names.retain(|name| !store.skipped.contains(name));
+        let indexes = known.open(&names)?;
+        let mut all: Vec<Self> =
+            indexes.into_iter().map(|index| Self::new(store, index, stop)).collect();
+        if all.is_empty() {
+            return Err(ArchiveError::Damaged(format!(
+                "the target has no archive {} with a backup. If it is a disk, mount it. Check the \
+                 folder and the name. For a target without \"log\": \"10s\", use \
+                 restore --newest-copy. If only its file timelines is lost, give the \
+                 NAME of a file NAME.index there to --timeline",
+                store.path("")
+            )));
+        }
+        let checks = all.iter().filter_map(|archive| archive.index.check.as_ref());
+        let earlier: Vec<_> = checks.flat_map(|check| check.earlier.clone()).collect();
+        for earlier_loss in earlier {
+            if let Some(archive) =
+                all.iter_mut().find(|archive| archive.timeline() == earlier_loss.timeline)
+            {
+                archive.index.check.get_or_insert_default().losses.push(earlier_loss.loss);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The name of the timeline. Together with an entry it identifies a state.
+    pub fn timeline(&self) -> &str {
+        &self.index.timeline
+    }
+
+    /// Returns a warning that lists the other timelines at this target, if there are any. Each
+    /// timeline numbers its entries independently, so a number alone may mean the wrong entry.
+    pub fn others(&self) -> Option<String> {
+        let (current, mut others) = (self.timeline(), self.store.timelines().ok()?);
+        others.retain(|name| name != current);
+        let (since, names) =
+            (local_time(self.index.date_of(&self.index.bases[0])), others.join(", "));
+        (!others.is_empty()).then(|| {
+            format!(
+                "this is timeline {current}, since {since}. Other clusters have written here too, with \
+                 entry numbers of their own. --timeline chooses one of: {names}"
+            )
+        })
+    }
+
+    /// The oldest state.
+    pub fn first(&self) -> Point {
+        point_of(&self.index.bases[0])
+    }
+
+    /// Returns the state at `moment`, and whether the archive ends there. Fails for a time after
+    /// that end, because later writes may be missing from the archive, unless the cluster confirms
+    /// that there were none. `was_idle(entry, time)` returns whether nothing was written after that
+    /// entry up to that time.
+    pub(crate) fn locate_confirmed(
+        &self,
+        moment: Moment,
+        was_idle: impl FnOnce(u64, i64) -> bool,
+    ) -> Result<(Point, bool), ArchiveError> {
+        let (point, is_end) = self.search(moment)?;
+        if is_end
+            && let Moment::At(at) = moment
+            && !self.is_complete
+            && !was_idle(point.entry, at)
+        {
+            return Err(ArchiveError::Usage(format!(
+                "the archive ends before {}, and the cluster has not confirmed that nothing was \
+                 written in between. If it still runs, try again after the interval of \"log\". \
+                 The last archived state is {}",
+                local_time(at),
+                self.hint_for(point)
+            )));
+        }
+        Ok((point, is_end))
+    }
+
+    /// Returns the state at `moment`, and whether the archive ends there.
+    pub(super) fn search(&self, moment: Moment) -> Result<(Point, bool), ArchiveError> {
+        let crossing = match moment {
+            Moment::At(time) => self.choose(time, &self.crossings(time)?)?,
+            Moment::Latest | Moment::Before(_) => self.walk(moment, 0..u64::MAX)?,
+        };
+        let Some(DatedEntry { entry, time }) = crossing.last else {
+            return Err(ArchiveError::Usage(format!(
+                "that moment is before the first backup. The oldest state is {}",
+                self.hint_for(self.first())
+            )));
+        };
+        Ok((Point { entry, time }, crossing.next.is_none() && !matches!(moment, Moment::Before(_))))
+    }
+
+    pub(crate) fn clock_record(&self) -> &ClockRecord {
+        &self.index.clock
+    }
+
+    /// Returns the error for a time that a step of the clock has made ambiguous, or `None` for any
+    /// other `moment`.
+    pub(super) fn ambiguous_time_error(&self, moment: Moment) -> Option<ArchiveError> {
+        match moment {
+            Moment::At(time) if self.index.clock != ClockRecord::default() => {
+                self.choose(time, &self.crossings(time).ok()?).err()
+            }
+            Moment::At(_) | Moment::Latest | Moment::Before(_) => None,
+        }
+    }
+
+    fn wanted(&self, time: i64) -> WantedTime<'_> {
+        WantedTime { record: &self.index.clock, time, now: os::unix_milliseconds() }
+    }
+
+    fn choose(&self, time: i64, all: &[TimeCrossing]) -> Result<TimeCrossing, ArchiveError> {
+        let chosen = self.wanted(time).choose(all);
+        chosen.map_err(|error| ArchiveError::Usage(error.describe(self.first().entry, local_time)))
+    }
+
+    /// Returns the positions in the log at which the entries' times pass `time`. There is one
+    /// between any two relevant setbacks of the clock.
+    fn crossings(&self, time: i64) -> Result<Vec<TimeCrossing>, ArchiveError> {
+        let (wanted, mut crossings, mut start) = (self.wanted(time), Vec::new(), 0);
+        for setback in wanted.setbacks().filter(|setback| setback.entry > self.first().entry) {
+            let mut crossing = match self.walk(Moment::At(time), start..setback.entry) {
+                // A lost file from the period of a fast clock must not prevent restoring later
+                // times.
+                Err(ArchiveError::Damaged(_))
+                    if wanted
+                        .skipped_by(setback)
+                        .is_some_and(|step| self.follows_backups(step)) =>
+                {
+                    start = setback.entry;
+                    continue;
+                }
+                result => result?,
+            };
+            if crossing.last.is_some_and(|last| last.entry + 1 >= setback.entry) {
+                // Older releases also record the idle time before a step as a setback.
+                crossing.next = Some(DatedEntry { entry: setback.entry, time: setback.from });
+            }
+            crossings.push(crossing);
+            start = setback.entry;
+            // A host without a real-time clock has a setback at each boot. The log after this one
+            // need not be read.
+            if wanted.is_before_corrected(DatedEntry { entry: start, time: setback.to }) {
+                return Ok(crossings);
+            }
+        }
+        crossings.push(self.walk(Moment::At(time), start..u64::MAX)?);
+        Ok(crossings)
+    }
+
+    /// Whether the clock after this step is not behind any backup of an earlier term. Otherwise the
+    /// step itself may be the error.
+    fn follows_backups(&self, step: &ClockStep) -> bool {
+        self.index
+            .bases
+            .iter()
+            .all(|base| base.entry() >= step.first || self.index.date_of(base) <= step.to)
+    }
+
+    /// Finds the state at `moment` by reading the log from the last backup before it. Only the
+    /// times of the entries in `timed` are compared.
+    fn walk(&self, moment: Moment, timed: Range<u64>) -> Result<TimeCrossing, ArchiveError> {
+        let dated = |Point { entry, time }| Some(DatedEntry { entry, time });
+        let is_within = |entry: u64, time: Option<i64>| match moment {
+            Moment::Latest => true,
+            Moment::At(_) if !timed.contains(&entry) => entry < timed.start,
+            Moment::At(at) => time.is_none_or(|time| time <= at),
+            Moment::Before(before) => entry < before,
+        };
+        let bases = &self.index.bases;
+        let Some(base) = bases.iter().rposition(|base| is_within(base.entry(), Some(base.time)))
+        else {
+            return Ok(TimeCrossing { last: None, next: dated(self.first()) });
+        };
+        let (mut reached, has_later) = (point_of(&bases[base]), base + 1 < bases.len());
+        let is_exact = |reached: Point| moment == Moment::Before(reached.entry + 1);
+        let mut cursor = self.after(reached.entry)?;
+        while !is_exact(reached) {
+            let entries = match cursor.next()? {
+                Some(Ok(entries)) => entries,
+                Some(Err(damage)) => return Err(self.broken_log_error(&damage, reached)),
+                None if has_later => {
+                    return Err(self.broken_log_error(&cursor.missing_reason(), reached));
+                }
+                None if matches!(moment, Moment::Before(_)) => {
+                    return Err(ArchiveError::Usage(format!(
+                        "the archive ends at {reached} so far. The leader sends newer entries at \
+                         the interval of \"log\": try again after it. For an entry of an earlier \
+                         cluster, add --timeline"
+                    )));
+                }
+                None => break,
+            };
+            for entry in entries {
+                let time = time_of(&entry);
+                let next = Point { entry: entry.id.index, time: time.unwrap_or(reached.time) };
+                if !is_within(next.entry, time) {
+                    return Ok(TimeCrossing { last: dated(reached), next: dated(next) });
+                }
+                reached = next;
+            }
+        }
+        Ok(TimeCrossing { last: dated(reached), next: None })
+    }
+
+    /// Builds the error for a log that cannot be followed beyond `reached`. It names the nearest
+    /// restorable states.
+    pub(super) fn broken_log_error(&self, reason: &dyn Display, reached: Point) -> ArchiveError {
+        let next = self.index.bases.iter().find(|base| base.entry() > reached.entry);
+        let next = next.map(|base| format!(". The next one is {}", self.hint_for(point_of(base))));
+        let (last, next) = (self.hint_for(reached), next.unwrap_or_default());
+        ArchiveError::Damaged(format!("{reason}. The last good moment is {last}{next}"))
+    }
+
+    /// Describes a state, with the command-line options that restore it.
+    pub(super) fn hint_for(&self, point: Point) -> String {
+        let timeline = self.others().map(|_| format!("--timeline={} ", self.timeline()));
+        format!("{point}: get it with {}--before {}", timeline.unwrap_or_default(), point.entry + 1)
+    }
+
+    /// Returns a cursor over the entries after `entry`.
+    pub(crate) fn after(&self, entry: u64) -> Result<LogCursor<'_>, ArchiveError> {
+        // An unreadable file counts as too late. The cursor then starts earlier than it must, and
+        // skips the entries up to `entry`.
+        let position = self.bisect(&|first| first.is_some_and(|first| first <= entry + 1))?.start;
+        Ok(LogCursor {
+            archive: self,
+            position,
+            fetched: position..position,
+            last: entry,
+            damage: None,
+            cold: None,
+        })
+    }
+
+    /// Narrows the positions of the log files down to the last file for which `is_next_read_stale`
+    /// holds. `is_next_read_stale` receives the file's first entry, or `None` if the file cannot be
+    /// read.
+    pub(super) fn bisect(
+        &self,
+        is_early: &dyn Fn(Option<u64>) -> bool,
+    ) -> Result<Range<usize>, ArchiveError> {
+        let mut files = 0..self.index.file_count();
+        while files.len() > 1 {
+            let middle = files.start.midpoint(files.end);
+            let first = match self.store.summary(&self.index, middle) {
+                // Lifecycle rules move the oldest files to cold storage, and later states must not
+                // depend on them.
+                Err(_) if self.store.is_cold(&self.index, middle) => Some(0),
+                result => result?.ok().map(|file| file.first),
+            };
+            files = if is_early(first) { middle..files.end } else { files.start..middle };
+        }
+        Ok(files)
+    }
+
+    /// The entry of the newest backup.
+    pub(crate) fn last_backup_entry(&self) -> u64 {
+        self.index.bases.last().map_or(0, BaseBackup::entry)
+    }
+
+    pub(super) fn last_backup_time(&self) -> i64 {
+        self.index.bases.last().map_or(0, |base| self.index.date_of(base))
+    }
+
+    /// The time of the newest state, as far as it can be read.
+    pub(super) fn last_time(&self) -> Result<i64, ArchiveError> {
+        let backed_up = self.last_backup_time();
+        for position in (0..self.index.file_count()).rev() {
+            let entries = match self.store.entries(&self.index, position) {
+                Err(error) if error.is_locked() || self.store.is_cold(&self.index, position) => {
+                    break;
+                }
+                result => result?.unwrap_or_default(),
+            };
+            if let Some(time) = entries.iter().rev().find_map(time_of) {
+                return Ok(time.max(backed_up));
+            }
+        }
+        Ok(backed_up)
+    }
+
+    /// Reads the index again, and returns the last entry that the archive has now.
+    pub(crate) fn catch_up(&mut self) -> Result<u64, ArchiveError> {
+        let index = self.store.index_or_rebuilt(self.timeline())?.map_err(ArchiveDamage::fatal)?;
+        let mut end = index.bases.last().map_or(0, BaseBackup::entry);
+        // A deposed leader's last file may end before an earlier one, which only delays the caller.
+        if let Some(position) = index.file_count().checked_sub(1) {
+            let entries = self.store.entries(&index, position)?.unwrap_or_default();
+            end = end.max(entries.last().map_or(0, |entry| entry.id.index));
+        }
+        if !index.bases.is_empty() {
+            self.index = index;
+        }
+        Ok(end.min(self.last_shared()))
+    }
+
+    /// The first archived entry from `entry` on that replaced the whole database.
+    pub(crate) fn load_since(&self, entry: u64) -> Option<u64> {
+        let mut loads = self.index.breaks.iter().filter(|gap| gap.is_load);
+        loads.find(|load| (entry..=self.last_shared()).contains(&load.first)).map(|load| load.first)
+    }
+}
+
+/// Adds the backups that are missing from an index because they were taken after it was saved.
+pub(super) fn add_later_backups<'c>(
+    index: &mut ArchiveIndex,
+    backups: impl Iterator<Item = &'c catalogue::BackupRecord>,
+    store: &ArchiveStore,
+) -> Result<(), ArchiveError> {
+    let mut bases: Vec<_> = backups.filter_map(catalogue::BackupRecord::base).collect();
+    sort::by_key(&mut bases, |(_, base)| base.entry());
+    for (timeline, base) in bases {
+        let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
+        if timeline == index.timeline && is_later && store.has(&base.name)? {
+            index.bases.push(base);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn point_of(base: &BaseBackup) -> Point {
+    Point { entry: base.entry(), time: base.time }
+}
+
+/// Reads entries in order and without duplicates, one file at a time.
+pub(crate) struct LogCursor<'a> {
+    archive: &'a Archive,
+    position: usize,
+    /// The positions from the cursor's first file up to the last file that was read ahead.
+    fetched: Range<usize>,
+    /// The last entry that was returned.
+    last: u64,
+    /// The reason why a file was skipped. It matters only if no later file has the next entry.
+    damage: Option<ArchiveDamage>,
+    /// Like `damage`, for a file that is in cold storage and not damaged.
+    cold: Option<ArchiveError>,
+}
+
+impl LogCursor<'_> {
+    /// Returns the next entries, or the reason why they are missing. Returns `None` at the end of
+    /// the archive.
+    pub(crate) fn next(&mut self) -> Result<Option<OrDamage<Vec<Entry>>>, ArchiveError> {
+        let Archive { store, index, stop, .. } = self.archive;
+        while self.position < index.file_count() {
+            stop.check()?;
+            if self.position >= self.fetched.end {
+                self.read_ahead();
+            }
+            self.position += 1;
+            let is_behind = || {
+                let file = store.summary(index, self.position - 1);
+                matches!(file, Ok(Ok(file)) if file.last <= self.last)
+            };
+            let result = match store.entries(index, self.position - 1) {
+                // Files from before a change of keys must not be required for the states after it.
+                Err(error) if error.is_locked() && is_behind() => continue,
+                Err(error) if self.cold.is_none() && store.is_cold(index, self.position - 1) => {
+                    self.cold = Some(error);
+                    continue;
+                }
+                result => result?,
+            };
+            match result {
+                Err(ArchiveDamage::File(..)) if self.is_loss_behind_cursor(self.position - 1) => {}
+                Err(damage) => self.damage = self.damage.take().or(Some(damage)),
+                Ok(entries) if entries[0].id.index > self.last + 1 => {
+                    return self
+                        .cold
+                        .clone()
+                        .map_or_else(|| Ok(Some(Err(self.missing_reason()))), Err);
+                }
+                Ok(mut entries) => {
+                    (self.damage, self.cold) = (None, None);
+                    entries.retain(|entry| entry.id.index > self.last);
+                    if let Some(last) = entries.last() {
+                        self.last = last.id.index;
+                        return Ok(Some(Ok(entries)));
+                    }
+                }
+            }
+        }
+        if let Some(error) = self.cold.as_ref().filter(|_| !index.is_covered_at(self.last)) {
+            return Err(error.clone());
+        }
+        let is_cut = self.damage.is_some() && !index.is_covered_at(self.last)
+            || index.break_between(self.last, self.last + 1).is_some();
+        Ok(is_cut.then(|| Err(self.missing_reason())))
+    }
+
+    /// Whether the daily check has recorded this file as lost, with no entry after the cursor's
+    /// position.
+    fn is_loss_behind_cursor(&self, position: usize) -> bool {
+        let Archive { store, index, .. } = self.archive;
+        let mut losses = index.check.iter().flat_map(|check| &check.losses);
+        losses.any(|loss| {
+            let is_first = |at| index.file(at).is_some_and(|name| store.path(&name) == loss.file);
+            loss.last <= self.last
+                && (position.saturating_sub(loss.more_files)..=position).any(is_first)
+        })
+    }
+
+    fn read_ahead(&mut self) {
+        let Archive { store, index, .. } = self.archive;
+        self.fetched.end = self.position + self.fetched.len() / READ_PER_AHEAD;
+        let names = (self.position..self.fetched.end).map_while(|position| index.file(position));
+        store.downloads.read_ahead(&store.storage, names.map(|name| store.path(&name)).collect());
+    }
+
+    /// Returns the reason why the next entry is missing.
+    pub(crate) fn missing_reason(&self) -> ArchiveDamage {
+        let index = &self.archive.index;
+        if self.last < index.expired {
+            return ArchiveDamage::Expired;
+        }
+        match index.break_between(self.last, self.last + 1).filter(|gap| !gap.is_load) {
+            Some(gap) => ArchiveDamage::Gap { first: gap.first, last: gap.last },
+            None => self.damage.clone().unwrap_or(ArchiveDamage::MissingEntry(self.last + 1)),
+        }
+    }
+}

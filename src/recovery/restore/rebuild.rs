@@ -1,0 +1,311 @@
+//! The last step of a point-in-time restore: builds the database as of one log entry.
+//!
+//! It downloads the newest intact backup up to that entry, applies the archived Raft log to it, and
+//! checks the result with SQLite. A damaged backup is skipped in favour of an older one, with a
+//! longer replay. The same code verifies an archive, by checking that one backup plus the log
+//! reproduces the next backup.
+//!
+//! All work happens in a temporary directory. Failures of the local disk are reported as
+//! `ArchiveError::Local`, so that they are never mistaken for damage of the archive.
+
+use std::fmt::Display;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::checksum::RecordedChecksum;
+use super::download::{UnusableCause, download};
+use super::index::BaseBackup;
+use super::log_file::{FileDefect, is_load};
+use super::moment::{Moment, Point};
+use super::reader::Archive;
+use super::replaying::ReplayedBackup;
+use super::store::{ArchiveDamage, ArchiveError, ArchiveLookup};
+use crate::common::encrypt::DecryptionError;
+use crate::common::os;
+use crate::common::os::fs::{self, File};
+use crate::engine::db::load::{self, LoadError};
+use crate::engine::db::{snapshot, start};
+use crate::node::{Unapplied, body_of};
+use crate::recovery::backends::throttle::MeteredReader;
+use crate::replication::storage::checked_file::CheckedFile;
+use crate::replication::storage::{Entry, durable};
+
+/// The progress of a restore.
+#[derive(Debug)]
+pub enum Step {
+    /// A backup is unusable for this reason, and an older one is tried.
+    Skipped(String),
+    /// The database has reached this state.
+    Reached(Point),
+}
+
+/// A rebuilt database.
+pub(crate) struct BuiltState {
+    pub(crate) path: PathBuf,
+    file: CheckedFile,
+    /// Whether the cluster enforced foreign keys in that state.
+    pub(crate) has_foreign_keys: bool,
+}
+
+impl Archive {
+    /// Makes a rebuild fail before its entries leave fewer than `bytes` free on the disk.
+    #[must_use]
+    pub fn leaving(self, bytes: u64) -> Self {
+        Self { reserve: Some(bytes), ..self }
+    }
+
+    /// Builds, checks and syncs the database as of `entry` in the empty directory `temp_dir`, and
+    /// returns the path of its file. The caller removes that directory, even after an error.
+    pub(crate) fn build(
+        &self,
+        entry: u64,
+        temp_dir: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<PathBuf, ArchiveError> {
+        self.build_checked(entry, temp_dir, on_step).map(|(path, _)| path)
+    }
+
+    /// Like [`Self::build`], for a caller that keeps the checksums.
+    pub(crate) fn build_checked(
+        &self,
+        entry: u64,
+        temp_dir: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<(PathBuf, CheckedFile), ArchiveError> {
+        self.build_state(entry, temp_dir, on_step).map(|built| (built.path, built.file))
+    }
+
+    pub(super) fn build_state(
+        &self,
+        entry: u64,
+        temp_dir: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<BuiltState, ArchiveError> {
+        // Keep a copy of the archive without the failed backups, so that errors do not recommend
+        // one of them.
+        let (mut unusable, mut usable) = (None, self.clone());
+        for base in self.index.bases.iter().rev().filter(|base| base.entry() <= entry) {
+            if let Some(reason) = unusable.take() {
+                on_step(Step::Skipped(reason));
+            }
+            match self.open_backup(base, temp_dir)? {
+                Ok(mut replay) => {
+                    usable.apply_log(&mut replay, entry, temp_dir, on_step)?;
+                    self.check_disk_space(&mut replay, None, temp_dir)?;
+                    return self.finish(replay);
+                }
+                Err(damage) => {
+                    usable.index.bases.retain(|other| other != base);
+                    unusable = Some(damage.to_string());
+                }
+            }
+        }
+        let reason = unusable.unwrap_or_else(|| "that moment has no backup".to_owned());
+        Err(ArchiveError::Damaged(format!(
+            "{reason}, and there is no older one. Try a later moment"
+        )))
+    }
+
+    /// Builds the newest state from the newest backup, and also verifies that backup if the log
+    /// leads to it from an older one. Returns the name of the newest backup, the newest state, and
+    /// the name of that older backup.
+    pub(crate) fn verify(
+        &self,
+        temp_dir: &Path,
+    ) -> Result<(String, Point, Option<String>), ArchiveError> {
+        let newest = self.index.bases.last().expect("an open archive has a backup");
+        let (end, _) = self.search(Moment::Latest)?;
+        clear_dir(temp_dir)?;
+        let mut replay = self.open_backup(newest, temp_dir)?.map_err(ArchiveDamage::fatal)?;
+        self.apply_log(&mut replay, end.entry, temp_dir, &mut drop)?;
+        self.finish(replay)?;
+        clear_dir(temp_dir)?;
+        // The log that leads to the newest backup may not be uploaded yet.
+        let archived = self.archived()?;
+        let pair = self.index.verifiable(archived).next();
+        let verified =
+            pair.map(|pair| self.verify_replay(pair, temp_dir).map(|()| pair[0].name.clone()));
+        // After a change of keys, the older backup is not needed, and its key may be gone.
+        let verified =
+            verified.filter(|result| !result.as_ref().is_err_and(ArchiveError::is_locked));
+        Ok((newest.name.clone(), end, verified.transpose()?))
+    }
+
+    /// The last entry of the log files.
+    fn archived(&self) -> Result<u64, ArchiveError> {
+        let Some(position) = self.index.file_count().checked_sub(1) else { return Ok(0) };
+        // A small file may have been merged meanwhile. Real damage would already have been
+        // reported.
+        Ok(self.store.summary(&self.index, position)?.map_or(u64::MAX, |file| file.last))
+    }
+
+    /// Checks that the backup `old` plus the log gives the pages of the backup `new`.
+    pub(crate) fn verify_replay(
+        &self,
+        [old, new]: &[BaseBackup; 2],
+        temp_dir: &Path,
+    ) -> Result<(), ArchiveError> {
+        let mut replay = self.open_backup(old, temp_dir)?.map_err(ArchiveDamage::fatal)?;
+        self.apply_log(&mut replay, new.entry(), temp_dir, &mut drop)?;
+        let mut replay = replay.into_replay().map_err(local_error)?;
+        let connection =
+            snapshot::connect(&replay.machine().readers().path()).map_err(local_error)?;
+        let snapshot = replay.machine().pin(connection).map_err(local_error)?;
+        if start::digest(&snapshot, &self.stop.should_continue()).map_err(local_error)?
+            == new.start.digest
+        {
+            return Ok(());
+        }
+        let (old, new) = (&old.name, &new.name);
+        Err(ArchiveError::Damaged(format!("{old} and the log do not give the database of {new}")))
+    }
+
+    /// Downloads a backup and opens it so that entries can be applied.
+    fn open_backup(&self, base: &BaseBackup, temp_dir: &Path) -> ArchiveLookup<ReplayedBackup> {
+        let Some(stream) = self.store.open(&base.name)? else {
+            return Ok(Err(ArchiveDamage::MissingBackup(base.name.clone())));
+        };
+        let copy = temp_dir.join("copy");
+        let (sha256, keys) = (base.sha256.clone(), &self.store.keys.identities);
+        match download(
+            stream,
+            &copy,
+            sha256.map(RecordedChecksum::from_catalogue),
+            keys,
+            &self.stop,
+        ) {
+            Ok(file) => Ok(Ok(ReplayedBackup::open(&copy, file, &base.start, base.time)?)),
+            Err(unusable) if unusable.cause != UnusableCause::Content => {
+                Err(unusable.at(&base.name))
+            }
+            Err(unusable) => {
+                Ok(Err(ArchiveDamage::BadBackup { name: base.name.clone(), why: unusable.why }))
+            }
+        }
+    }
+
+    /// Applies the log up to entry `last`.
+    fn apply_log(
+        &self,
+        replay: &mut ReplayedBackup,
+        last: u64,
+        temp_dir: &Path,
+        on_step: &mut dyn FnMut(Step),
+    ) -> Result<(), ArchiveError> {
+        let mut cursor = self.after(replay.reached().entry)?;
+        while replay.reached().entry < last {
+            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.missing_reason()));
+            let mut entries =
+                entries.map_err(|damage| self.broken_log_error(&damage, replay.reached()))?;
+            entries.retain(|entry| entry.id.index <= last);
+            // Split after each entry with a detached body, so that only one body at a time is on
+            // the disk.
+            for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
+            {
+                let body = self.fetch_body(&part[part.len() - 1], temp_dir)?;
+                self.check_disk_space(replay, body.as_deref().ok(), temp_dir)?;
+                let applied =
+                    replay.apply(part, &|_| body.clone().map_err(|damage| damage.to_string()));
+                applied.map_err(|unapplied| match unapplied {
+                    Unapplied::Disk(reason) => local_error(reason),
+                    Unapplied::Entry(reason) => {
+                        let reached = replay.reached();
+                        let next = reached.entry + 1;
+                        self.broken_log_error(
+                            &format!("entry {next} cannot be applied: {reason}"),
+                            reached,
+                        )
+                    }
+                })?;
+            }
+            on_step(Step::Reached(replay.reached()));
+        }
+        Ok(())
+    }
+
+    /// Checks the free space in advance, because an entry or a checkpoint cannot be stopped once it
+    /// has begun.
+    fn check_disk_space(
+        &self,
+        replay: &mut ReplayedBackup,
+        body: Option<&Path>,
+        temp_dir: &Path,
+    ) -> Result<(), ArchiveError> {
+        let Some(reserve) = self.reserve else { return Ok(()) };
+        let body =
+            body.and_then(|path| fs::metadata(path).ok()).map_or(0, |metadata| metadata.len());
+        // A body may be written twice: into the WAL, and from there into the database.
+        let needed =
+            reserve.saturating_add(2 * body + replay.pending_bytes().map_err(local_error)?);
+        let free = os::reclaim_space(temp_dir, needed)?;
+        if free < needed { Err(local_error(LoadError::NoSpace { free, needed })) } else { Ok(()) }
+    }
+
+    /// Downloads and checks the detached body of an entry (its content, stored as a separate file),
+    /// and returns its path. For an entry without one, the inner result is `ArchiveDamage::Load`.
+    pub(super) fn fetch_body(&self, entry: &Entry, temp_dir: &Path) -> ArchiveLookup<PathBuf> {
+        let Some(sha256) = body_of(entry) else { return Ok(Err(ArchiveDamage::Load)) };
+        let name = self.store.body_path(self.timeline(), entry.id.index);
+        let Some(mut stream) = self.store.open(&name)? else {
+            return Ok(Err(ArchiveDamage::File(name, FileDefect::Missing)));
+        };
+        // Download first and decompress afterwards, so that a broken connection is not mistaken for
+        // damage.
+        let (packed, path) = (temp_dir.join("packed"), temp_dir.join("body"));
+        io::copy(&mut stream, &mut File::create(&packed)?).map_err(|error| {
+            let reason = format!("cannot fetch {name}: {error}");
+            if os::is_no_room(&error) { local_error(reason) } else { ArchiveError::Target(reason) }
+        })?;
+        let plaintext = match self.store.keys.identities.open(File::open(&packed)?) {
+            Ok(plaintext) => plaintext,
+            Err(DecryptionError::Unreadable(error)) => return Err(local_error(error)),
+            Err(DecryptionError::Damaged | DecryptionError::Foreign) => {
+                return Ok(Err(ArchiveDamage::File(name, FileDefect::Content)));
+            }
+            Err(error) => return Err(ArchiveError::Locked(format!("{name} {error}"))),
+        };
+        let unpacked = zstd::Decoder::new(plaintext)?;
+        let mut body = MeteredReader::new(unpacked, self.stop.clone());
+        match io::copy(&mut body, &mut File::create(&path)?) {
+            Err(error) if error.raw_os_error().is_some() || self.stop.is_set() => {
+                Err(local_error(error))
+            }
+            Ok(_) if body.finish().is_ok_and(|(_, actual)| actual == sha256) => Ok(Ok(path)),
+            Ok(_) | Err(_) => Ok(Err(ArchiveDamage::File(name, FileDefect::Content))),
+        }
+    }
+
+    fn finish(&self, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
+        let has_foreign_keys = replay.has_foreign_keys();
+        let (database, mut file) = replay.finish().map_err(local_error)?;
+        file.release();
+        let verdict = load::examine(&database, self.stop.should_continue());
+        // Check the local file first, so that a failure of this disk is not blamed on the archive.
+        file.verify().map_err(local_error)?;
+        let checked = verdict.and_then(|verdict| {
+            if self.reindexes && verdict.index_damage.is_some() {
+                load::reindex(&database, self.stop.should_continue())?;
+                file = CheckedFile::adopt(&database)?;
+                return Ok(());
+            }
+            verdict.loadable().map(drop)
+        });
+        checked.map_err(|error| match error {
+            LoadError::Read(_) | LoadError::Stopped => local_error(error),
+            _ => ArchiveError::Damaged(format!("at that moment {error}. Try an earlier one")),
+        })?;
+        durable::sync_file(&database)?;
+        Ok(BuiltState { path: database, file, has_foreign_keys })
+    }
+}
+
+pub(super) fn clear_dir(dir: &Path) -> io::Result<()> {
+    fs::read_dir(dir)?.try_for_each(|entry| {
+        let path = entry?.path();
+        if fs::is_dir(&path) { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    })
+}
+
+fn local_error(error: impl Display) -> ArchiveError {
+    ArchiveError::Local(error.to_string())
+}

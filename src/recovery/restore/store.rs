@@ -1,0 +1,447 @@
+//! Reads and writes the files of an archive (the Raft log at a backup target). Both the leader's
+//! archiver and all readers go through `ArchiveStore`, which adds file names, checksums and
+//! encryption to a storage backend. The module comment of `restore` shows the layout.
+//!
+//! Failures are reported on two levels. An `ArchiveError` ends the operation, for example because
+//! the target does not respond. An `ArchiveDamage` concerns one missing or damaged file, for which
+//! other files may compensate.
+//!
+//! Reading does not require the target to list its files. The index of a timeline may be behind, so
+//! later log files are found by trying their names.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::catalogue::Catalogue;
+use super::downloads::Downloads;
+use super::file_fingerprint::{FileFingerprint, FingerprintingReader};
+use super::index::{ArchiveIndex, ReplayCheck, SMALL_FILES_MAX, is_name};
+use super::log_file::{self, BYTES_MAX, EnvelopeContent, FileDefect, LogFileSummary};
+use crate::common::encrypt::{DecryptionError, EncryptionKeys};
+use crate::common::fields::ConfigError;
+use crate::common::util::stop::Stop;
+use crate::common::util::streams;
+use crate::recovery::backends::{
+    self, BackendConfig, BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE,
+    FileRole, LOG, PutRequest, StorageBackend, versions,
+};
+use crate::replication::storage::Entry;
+
+/// The file that lists the timelines. It is plain text, so that an operator can repair it.
+pub(crate) const TIMELINES: &str = "timelines";
+
+/// A run (one leader's series of log files) ends where this many consecutive files are missing, so
+/// that a single lost file is not mistaken for the end.
+const MISSING_MAX: u32 = 3;
+
+/// Maximum number of times that an index is read again because the leader merged the small files
+/// that were being counted.
+const INDEX_ATTEMPTS: u32 = 20;
+
+/// The reason why a request to an archive failed. Each variant holds the message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ArchiveError {
+    /// A file is encrypted, and none of the secret keys decrypts it.
+    #[error("{0}")]
+    Locked(String),
+    /// The configuration or the requested point in time is invalid.
+    #[error("{0}")]
+    Usage(String),
+    /// The target does not respond. The archive may be intact.
+    #[error("{0}")]
+    Target(String),
+    /// A part of the archive is missing or damaged.
+    #[error("{0}")]
+    Damaged(String),
+    /// The local disk is full or has failed.
+    #[error("{0}")]
+    Local(String),
+}
+
+/// The reason why a part of the archive is unavailable although the target responds. Other files
+/// may compensate for it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ArchiveDamage {
+    #[error("{0} {1}")]
+    File(String, FileDefect),
+    #[error("the backup {0} is missing")]
+    MissingBackup(String),
+    #[error("the backup {name}: {why}")]
+    BadBackup { name: String, why: String },
+    #[error("\"keep\" has removed the log of that time")]
+    Expired,
+    #[error("entries {first} to {last} were never archived")]
+    Gap { first: u64, last: u64 },
+    #[error("entry {0} is missing")]
+    MissingEntry(u64),
+    #[error("it loads a database of which there is no backup yet")]
+    Load,
+}
+
+pub(crate) type OrDamage<T> = Result<T, ArchiveDamage>;
+
+/// The outer error ends the operation. The inner error concerns only the file that was requested.
+pub(crate) type ArchiveLookup<T> = Result<OrDamage<T>, ArchiveError>;
+
+/// The archive's directory at a target.
+#[derive(Clone)]
+pub(crate) struct ArchiveStore {
+    pub(super) storage: Arc<dyn StorageBackend>,
+    pub(super) downloads: Downloads,
+    /// The timelines that are not opened, because they cannot be the newest; see `closed`.
+    pub(super) skipped: BTreeSet<String>,
+    pub(crate) keys: EncryptionKeys,
+    pub(crate) is_append_only: bool,
+    /// Whether files are really removed. Otherwise a removal is only counted.
+    pub(crate) removes: bool,
+    removals: Arc<AtomicUsize>,
+}
+
+impl ArchiveStore {
+    pub(crate) fn new(
+        address: &BackendConfig,
+        keys: EncryptionKeys,
+        stop: &Stop,
+    ) -> Result<Self, ConfigError> {
+        let storage: Arc<dyn StorageBackend> = address.open(BackendPurpose::Archive, stop)?.into();
+        let (is_append_only, removes) = (address.is_append_only, storage.can_remove());
+        let (downloads, skipped, removals) = Default::default();
+        Ok(Self { storage, downloads, skipped, keys, is_append_only, removes, removals })
+    }
+
+    /// The number of files that [`Self::remove`] has removed or counted.
+    pub(crate) fn removals(&self) -> usize {
+        self.removals.load(Ordering::Relaxed)
+    }
+
+    /// Whether each request may be billed, and files can be inspected without a download.
+    pub(crate) fn is_bucket(&self) -> bool {
+        self.storage.kind() == BackendKind::Bucket
+    }
+
+    pub(crate) fn backend(&self) -> &dyn StorageBackend {
+        &*self.storage
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        self.storage.describe()
+    }
+
+    /// Whether the target is or was append-only, so that files may expire by its own rules.
+    pub(crate) fn has_versions(&self) -> bool {
+        versions::has_versions(&*self.storage)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        format!("{}{LOG}/{name}", self.storage.name())
+    }
+
+    pub(crate) fn body_path(&self, timeline: &str, entry: u64) -> String {
+        self.path(&format!("{timeline}.{entry}"))
+    }
+
+    pub(crate) fn open(&self, path: &str) -> Result<Option<BoxedReader>, ArchiveError> {
+        Ok(backends::optional(self.downloads.get(&*self.storage, path))?)
+    }
+
+    pub(crate) fn has(&self, path: &str) -> Result<bool, ArchiveError> {
+        if self.is_bucket() {
+            match self.storage.stat(path) {
+                // The response to a HEAD request has no body with the reason, so try a GET.
+                Err(BackendError::Denied(_) | BackendError::Permanent(_)) => {}
+                result => return Ok(backends::optional(result)?.is_some()),
+            }
+        }
+        Ok(self.open(path)?.is_some())
+    }
+
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
+        let path = self.path(name);
+        let read = self.open(&path)?.map(|file| streams::read_prefix(file, BYTES_MAX)).transpose();
+        read.map_err(|error| ArchiveError::Target(format!("cannot read {path}: {error}")))
+    }
+
+    fn parse<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(EnvelopeContent<'_>) -> Option<T>,
+    ) -> ArchiveLookup<T> {
+        let bytes = self.read(name)?;
+        let content = bytes
+            .as_deref()
+            .map_or(Err(FileDefect::Missing), |sealed| log_file::unseal(name, sealed));
+        let parsed = content.and_then(|content| parse(content).ok_or(FileDefect::Content));
+        Ok(parsed.map_err(|defect| ArchiveDamage::File(self.path(name), defect)))
+    }
+
+    /// Lists the timelines, the oldest first.
+    pub(crate) fn timelines(&self) -> Result<Vec<String>, ArchiveError> {
+        let bytes = self.read(TIMELINES)?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        Ok(text.lines().filter(|line| is_name(line)).map(str::to_owned).collect())
+    }
+
+    /// Reads an index as it is stored.
+    pub(crate) fn stored_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
+        self.parse(&index_name(timeline), |content| match content {
+            EnvelopeContent::Unencrypted(bytes) => ArchiveIndex::parse(timeline, bytes),
+            EnvelopeContent::Encrypted(..) => None,
+        })
+    }
+
+    /// The catalogue, if it is at the target and can be read.
+    pub(super) fn catalogue(&self) -> Option<Catalogue> {
+        let name = format!("{}{CATALOGUE}", self.storage.name());
+        Catalogue::parse_summed(&self.downloads.read(&*self.storage, &name).ok()?).ok()
+    }
+
+    /// Reads an index, and finds the newest small log files by trying their names. This works at
+    /// every target.
+    pub(super) fn probed_index(&self, timeline: &str) -> ArchiveLookup<ArchiveIndex> {
+        let mut index = self.stored_index(timeline)?;
+        for _ in 0..INDEX_ATTEMPTS {
+            let Some(run) = index.as_mut().ok().and_then(|index| index.runs.last_mut()) else {
+                return Ok(index);
+            };
+            let mut number = run.files.end;
+            while number < run.files.end.saturating_add(MISSING_MAX) {
+                if self.has(&self.path(&run.file(number)))? {
+                    run.files.end = number + 1;
+                }
+                number += 1;
+                // An append-only target keeps the small files after a merge. A listing finds their
+                // end faster.
+                if number == run.files.start.saturating_add(SMALL_FILES_MAX + MISSING_MAX + 1)
+                    && self.has_versions()
+                {
+                    break;
+                }
+            }
+            // Read the index again, because small files that were merged meanwhile would look like
+            // the end of the log.
+            let now = self.stored_index(timeline)?;
+            let mut runs = now.iter().flat_map(|now| &now.runs);
+            if runs.any(|now| now.name == run.name && now.files.start == run.files.start) {
+                return Ok(index);
+            }
+            index = now;
+        }
+        Err(ArchiveError::Target(
+            "the archive changes faster than it is read. Try again".to_owned(),
+        ))
+    }
+
+    /// Whether the target has exactly this index.
+    pub(crate) fn has_index(&self, index: &ArchiveIndex) -> Result<bool, ArchiveError> {
+        if self.is_bucket() {
+            match self.storage.stat(&self.path(&index_name(&index.timeline))) {
+                Ok(file) if file.confirms(&seal_index(index)) => return Ok(true),
+                Err(error @ BackendError::Temporary(_)) => return Err(error.into()),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(self.stored_index(&index.timeline)?.as_ref() == Ok(index))
+    }
+
+    /// Reads the log file at this position, which has at least one entry. For a small file that has
+    /// been merged since the index was read, returns all entries of the merged file.
+    pub(crate) fn entries(
+        &self,
+        index: &ArchiveIndex,
+        position: usize,
+    ) -> ArchiveLookup<Vec<Entry>> {
+        let (run, number) = index.find(position).expect("callers count the files");
+        let result = self.entries_in(&run.file(number))?;
+        if let Err(ArchiveDamage::File(_, FileDefect::Missing)) = result
+            && let Ok(merged) = self.entries_in(&run.merged_file(number))?
+        {
+            return Ok(Ok(merged));
+        }
+        Ok(result)
+    }
+
+    pub(super) fn entries_in(&self, name: &str) -> ArchiveLookup<Vec<Entry>> {
+        let mut locked = None;
+        let entries = self.parse(name, |content| match content {
+            EnvelopeContent::Unencrypted(packed) => log_file::entries(packed),
+            EnvelopeContent::Encrypted(_, bytes) => {
+                let packed = self.keys.identities.open(bytes).map_err(|error| locked = Some(error));
+                log_file::entries(packed.ok()?)
+            }
+        })?;
+        match locked {
+            Some(error @ (DecryptionError::NoIdentity | DecryptionError::WrongIdentity)) => {
+                Err(ArchiveError::Locked(format!("{} {error}", self.path(name))))
+            }
+            _ => Ok(entries),
+        }
+    }
+
+    /// Returns the summary of the log file at this position. This needs no decryption key.
+    pub(crate) fn summary(
+        &self,
+        index: &ArchiveIndex,
+        position: usize,
+    ) -> ArchiveLookup<LogFileSummary> {
+        self.summary_of(&index.file(position).expect("callers count the files"))
+    }
+
+    pub(crate) fn summary_of(&self, name: &str) -> ArchiveLookup<LogFileSummary> {
+        self.parse(name, |content| match content {
+            EnvelopeContent::Encrypted(summary, _) => Some(summary),
+            EnvelopeContent::Unencrypted(packed) => {
+                let mut summary = LogFileSummary::default();
+                log_file::entries(packed)?.iter().for_each(|entry| summary.push(entry));
+                Some(summary)
+            }
+        })
+    }
+
+    /// Stores a log file, encrypted if there are recipients.
+    pub(crate) fn put_entries(
+        &self,
+        name: &str,
+        packed: &[u8],
+        summary: &LogFileSummary,
+    ) -> Result<FileFingerprint, ArchiveError> {
+        let Some(recipients) = &self.keys.recipients else {
+            return self.put(name, &EnvelopeContent::Unencrypted(packed));
+        };
+        let bytes = streams::read_prefix(recipients.encrypt(packed)?, u64::MAX)?;
+        self.put(name, &EnvelopeContent::Encrypted(summary.clone(), &bytes))
+    }
+
+    /// Stores a detached body (the content of a large entry), encrypted if there are recipients.
+    pub(crate) fn put_body(
+        &self,
+        path: &str,
+        mut packed: impl Read,
+    ) -> Result<FileFingerprint, ArchiveError> {
+        let mut fingerprint = FileFingerprint::default();
+        let mut upload = |body: &mut dyn Read| {
+            self.upload(path, &mut FingerprintingReader(body, &mut fingerprint))
+        };
+        match &self.keys.recipients {
+            Some(recipients) => upload(&mut recipients.encrypt(packed)?)?,
+            None => upload(&mut packed)?,
+        }
+        // Ask for the ETag, because that of a multipart upload is not the MD5 of the file.
+        let version = self.storage.version(path).ok().flatten().unwrap_or_default();
+        Ok(FileFingerprint { tag: version.trim_matches('"').to_owned(), ..fingerprint })
+    }
+
+    fn put(
+        &self,
+        name: &str,
+        content: &EnvelopeContent<'_>,
+    ) -> Result<FileFingerprint, ArchiveError> {
+        let bytes = log_file::seal(name, content);
+        self.upload(&self.path(name), &mut bytes.as_slice())?;
+        Ok(FileFingerprint::from_bytes(&bytes))
+    }
+
+    /// Stores an index, and adds its timeline to the list if necessary. With `has_new_backup`, the
+    /// list is also stored again at an append-only target, because otherwise a lifecycle rule that
+    /// deletes old files would delete it.
+    pub(crate) fn put_index(
+        &self,
+        index: &ArchiveIndex,
+        has_new_backup: bool,
+    ) -> Result<(), ArchiveError> {
+        self.upload(&self.path(&index_name(&index.timeline)), &mut seal_index(index).as_slice())?;
+        // Checked every time, because another cluster may have replaced the list.
+        let mut timelines = self.timelines()?;
+        if !timelines.contains(&index.timeline) {
+            timelines.push(index.timeline.clone());
+        } else if !(has_new_backup && self.is_append_only) {
+            return Ok(());
+        }
+        self.upload(&self.path(TIMELINES), &mut (timelines.join("\n") + "\n").as_bytes())
+    }
+
+    /// Removes a timeline from the list. Readers that can list the files still find its index.
+    pub(crate) fn unlist(&self, timeline: &str) -> Result<(), ArchiveError> {
+        let mut timelines = self.timelines()?;
+        timelines.retain(|other| other != timeline);
+        self.upload(&self.path(TIMELINES), &mut (timelines.join("\n") + "\n").as_bytes())?;
+        Ok(())
+    }
+
+    /// Removes a file that is rewritten in place, such as an index, together with all of its
+    /// versions.
+    pub(crate) fn remove_list(&self, name: &str) -> Result<(), ArchiveError> {
+        let mut paths = vec![self.path(name)];
+        if self.has_versions() {
+            let prefix = format!("{}{name}.", versions::directory(&*self.storage));
+            paths.extend(self.storage.list(&prefix)?.into_iter().flatten().map(|file| file.name));
+        }
+        self.remove_all(&paths)
+    }
+
+    fn upload(&self, path: &str, source: &mut dyn Read) -> Result<(), ArchiveError> {
+        let put =
+            PutRequest { name: path, content: FileRole::Log, source, may_replace: &mut || Ok(()) };
+        Ok(self.storage.put(put)?)
+    }
+
+    /// Removes a file. If `removes` is false, because another program does the deleting, the
+    /// removal is only counted.
+    pub(crate) fn remove(&self, path: &str) -> Result<(), ArchiveError> {
+        self.remove_all(&[path.to_owned()])
+    }
+
+    /// Like [`Self::remove`], in batches if the target supports them.
+    pub(crate) fn remove_all(&self, paths: &[String]) -> Result<(), ArchiveError> {
+        if self.removes {
+            self.storage.remove_all(paths)?;
+        }
+        self.removals.fetch_add(paths.len(), Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+fn seal_index(index: &ArchiveIndex) -> Vec<u8> {
+    let text = index.to_json().to_string();
+    log_file::seal(&index_name(&index.timeline), &EnvelopeContent::Unencrypted(text.as_bytes()))
+}
+
+pub(crate) fn index_name(timeline: &str) -> String {
+    format!("{timeline}.index")
+}
+
+impl From<io::Error> for ArchiveError {
+    fn from(error: io::Error) -> Self {
+        Self::Local(error.to_string())
+    }
+}
+
+impl ArchiveError {
+    pub(crate) fn is_locked(&self) -> bool {
+        matches!(self, Self::Locked(_))
+    }
+}
+
+impl From<BackendError> for ArchiveError {
+    fn from(error: BackendError) -> Self {
+        Self::Target(error.to_string())
+    }
+}
+
+impl ArchiveDamage {
+    /// Whether a verification has failed because this backup is damaged. The message is matched,
+    /// because the index stores nothing else.
+    pub(crate) fn has_failed_verification(index: &ArchiveIndex, backup: &str) -> bool {
+        let start = Self::BadBackup { name: backup.to_owned(), why: String::new() }.to_string();
+        let mut bases = index.bases.iter();
+        bases.any(
+            |base| matches!(&base.proof, ReplayCheck::Failed(reason) if reason.starts_with(&start)),
+        )
+    }
+
+    /// Converts the damage into an error, for a caller that requires the missing part.
+    pub(crate) fn fatal(self) -> ArchiveError {
+        ArchiveError::Damaged(self.to_string())
+    }
+}

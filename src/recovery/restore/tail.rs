@@ -1,0 +1,177 @@
+//! Reads the end of the archives (the Raft log at the backup targets) for a node that is starting
+//! and may have lost the end of its own log.
+//!
+//! It implements the `ArchiveSource` trait, through which the node compares its log with the
+//! archives and reads the entries that it is missing. All targets are queried concurrently under
+//! one deadline, so that a target that hangs cannot block the start.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::location::TargetLocation;
+use super::log_file::is_load;
+use super::reader::{Archive, add_later_backups};
+use super::store::{ArchiveDamage, ArchiveError};
+use crate::common::os;
+use crate::common::settings::ClusterState;
+use crate::common::util::advice::{Advice, advice};
+use crate::common::util::stop::Stop;
+use crate::common::util::target_url;
+use crate::engine::db::lineage::Lineage;
+use crate::node::{ArchiveSource, ArchivedTimeline, EntrySink, body_of};
+use crate::replication::raft::{EntryId, Index};
+
+/// The targets, each with the configuration file by which the client can refer to it.
+type NamedArchives = Vec<(TargetLocation, PathBuf)>;
+
+/// Wraps a function that returns a node's archive targets for a given cluster state.
+pub(crate) struct ConfiguredArchives<'a>(
+    pub(crate) Box<dyn Fn(&ClusterState) -> NamedArchives + 'a>,
+);
+
+/// A target that is being read on a separate thread, because any call to it may hang.
+struct PendingTail {
+    label: String,
+    stop: Stop,
+    result: oneshot::Receiver<Result<ArchiveTail, ArchiveError>>,
+}
+
+struct ArchiveTail {
+    archive: Archive,
+    last: EntryId,
+    config: PathBuf,
+}
+
+impl ArchiveSource for ConfiguredArchives<'_> {
+    fn timelines(
+        &self,
+        cluster: &str,
+        state: &ClusterState,
+        wait_max: Duration,
+    ) -> Vec<io::Result<Box<dyn ArchivedTimeline>>> {
+        let targets = (self.0)(state).into_iter();
+        let deadline = Instant::now() + wait_max;
+        let pending: Vec<_> =
+            targets.map(|(location, file)| PendingTail::ask(location, file, cluster)).collect();
+        pending.into_iter().map(|pending| pending?.wait(deadline)).collect()
+    }
+}
+
+impl PendingTail {
+    fn ask(location: TargetLocation, config: PathBuf, cluster: &str) -> io::Result<Self> {
+        let (reply, result) = oneshot::channel();
+        let pending = Self { label: location.label.clone(), stop: Stop::default(), result };
+        let (prefix, stop) = (format!("{cluster}-"), pending.stop.clone());
+        let work = move || drop(reply.send(ArchiveTail::open(&location, &prefix, config, &stop)));
+        os::spawn("archive-end", work)?;
+        Ok(pending)
+    }
+
+    fn wait(self, deadline: Instant) -> io::Result<Box<dyn ArchivedTimeline>> {
+        let reason = match self.result.recv_deadline(deadline) {
+            Ok(Ok(tail)) => return Ok(Box::new(tail)),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "it does not answer in time".to_owned(),
+        };
+        self.stop.set();
+        Err(io::Error::other(format!("target {}: {reason}", self.label)))
+    }
+}
+
+impl ArchiveTail {
+    /// Opens the newest timeline whose name has this prefix.
+    fn open(
+        location: &TargetLocation,
+        prefix: &str,
+        config: PathBuf,
+        stop: &Stop,
+    ) -> Result<Self, ArchiveError> {
+        let store = location.store(stop)?;
+        let last_matching =
+            |names: Vec<String>| names.into_iter().rfind(|name| name.starts_with(prefix));
+        let unlisted = || {
+            let all = Archive::all(&store, None, stop).ok()?;
+            last_matching(all.into_iter().map(|archive| archive.index.timeline).collect())
+        };
+        let Some(name) = last_matching(store.timelines()?).or_else(unlisted) else {
+            let reason = format!("{} is away, or has no archive of this node", store.describe());
+            return Err(ArchiveError::Target(reason));
+        };
+        let mut index = store.index_or_rebuilt(&name)?.map_err(ArchiveDamage::fatal)?;
+        add_later_backups(&mut index, store.catalogue().unwrap_or_default().taken(), &store)?;
+        let mut last =
+            index.bases.last().map(|base| base.start.standing.applied).unwrap_or_default();
+        let changed = index.lineage.term_ranges.last().map_or(0, |term_range| term_range.term);
+        for position in (0..index.file_count()).rev() {
+            if let Ok(file) = store.summary(&index, position)? {
+                last = last.max(EntryId { term: file.term.unwrap_or(changed), index: file.last });
+                break;
+            }
+        }
+        Ok(Self { archive: Archive::new(&store, index, stop), last, config })
+    }
+
+    fn read_entries(
+        &self,
+        mut reached: Index,
+        temp_dir: &Path,
+        take: EntrySink<'_>,
+    ) -> Result<(), ArchiveError> {
+        let mut cursor = self.archive.after(reached)?;
+        while reached < self.last.index {
+            let entries = cursor.next()?.unwrap_or_else(|| Err(cursor.missing_reason()));
+            let entries = entries.map_err(ArchiveDamage::fatal)?;
+            for part in entries.split_inclusive(|entry| body_of(entry).is_some() || is_load(entry))
+            {
+                let last = &part[part.len() - 1];
+                reached = last.id.index;
+                if is_load(last) {
+                    let reason =
+                        format!("entry {reached} loads a database, which only a backup has");
+                    return Err(ArchiveError::Damaged(reason));
+                }
+                let body = match body_of(last) {
+                    Some(_) => Some(
+                        self.archive.fetch_body(last, temp_dir)?.map_err(ArchiveDamage::fatal)?,
+                    ),
+                    None => None,
+                };
+                take(part, body.as_deref())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ArchivedTimeline for ArchiveTail {
+    fn last(&self) -> EntryId {
+        self.last
+    }
+
+    fn lineage(&self) -> &Lineage {
+        &self.archive.index.lineage
+    }
+
+    fn restore_command(&self, file: &str) -> Advice {
+        let Archive { index, store, .. } = &self.archive;
+        let lacks_key = index.is_encrypted && store.keys.identities.is_empty();
+        let (config, timeline) = (target_url::reader_part(&self.config), &index.timeline);
+        advice!("quorlite restore --at latest --from {} --timeline {}", config, timeline)
+            .and(lacks_key.then(|| advice!("--identity KEY_FILE")))
+            .and([advice!("-o {}", file)])
+    }
+
+    fn build(&self, entry: Index, temp_dir: &Path) -> io::Result<PathBuf> {
+        self.archive.build(entry, temp_dir, &mut drop).map_err(io::Error::other)
+    }
+
+    fn read(&self, after: Index, temp_dir: &Path, take: EntrySink<'_>) -> io::Result<()> {
+        self.read_entries(after, temp_dir, take).map_err(|error| match error {
+            ArchiveError::Locked(_) => io::Error::other(
+                "it is encrypted, and needs the secret key as \"identity_file\" in \"encrypt\"",
+            ),
+            error => io::Error::other(error),
+        })
+    }
+}

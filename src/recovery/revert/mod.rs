@@ -1,0 +1,51 @@
+//! Reverts the changes of one or more Raft log entries while keeping all later writes.
+//!
+//! Restoring a backup after a mistake would also discard every write since. A revert instead
+//! compares the database before and after the target entries, and generates a SQL script that
+//! applies the inverse difference to the live database. The script is rehearsed (run on a copy of
+//! the live database) and then applied in one transaction. If later writes conflict with it, the
+//! revert is refused, unless `--conflicts` asks to leave the conflicting rows unchanged and write
+//! them to a file.
+//!
+//! The historical states come from the node's undo log (its local record of old page versions) or
+//! from an archive (the Raft log stored with the backups). The client and the API share the steps
+//! and the report, and differ only in their [`RevertHost`].
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `steps` | plans, rehearses and applies a revert |
+//! | `rehearsal` | reads the later writes, and dry-runs the script |
+//! | `source` | reads states and statements from the undo log or from an archive |
+//! | `requests` | lists the reverted requests, and decides whether they belong together |
+//! | `last_write` | searches the history for the caller's last write (no I/O) |
+//! | `candidates` | chooses that write from the recorded senders (no I/O) |
+//! | `other_sessions` | finds writes of other terminals that make the choice ambiguous (no I/O) |
+//! | `parts` | collects the entries that one client command has written (no I/O) |
+//! | `report` | the result that a node sends and the client prints |
+//! | `refusal` | the reasons why a revert stops early |
+//! | `sql/` | generates the script, for a revert and for a restore of tables |
+
+mod candidates;
+mod last_write;
+mod other_sessions;
+mod parts;
+mod refusal;
+mod rehearsal;
+mod report;
+mod requests;
+mod source;
+mod sql;
+mod steps;
+
+pub(crate) use crate::replication::storage::checked_file::CheckedFile;
+pub(crate) use last_write::LastWrite;
+pub(crate) use refusal::{RefusalKind, RevertFailure, RevertRefusal};
+pub(crate) use report::{
+    RevertFields, RevertReport, RevertStep, SameRowsRequest, SameRowsResponse,
+};
+pub(crate) use source::{HostResult, RevertHost, RevertSource};
+pub(crate) use sql::{
+    ConflictCounts, ConflictTracker, NewId, Remedy, ReusedParents, RevertError, RevertOptions,
+    RevertPlan, RevertTarget, list_statements, tables_with_same_rows,
+};
+pub(crate) use steps::{ATTEMPTS_MAX, PlannedRevert};
