@@ -73,7 +73,7 @@ mod replication;
 pub mod server;
 
 #[cfg(test)]
-#[path = "../tests/simulation/random.rs"]
+#[path = "../tests/raft_simulation/random.rs"]
 mod chance;
 #[cfg(any(test, fuzzing))]
 #[cfg_attr(all(doc, not(internals)), doc(hidden))]

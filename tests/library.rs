@@ -2,7 +2,7 @@
 //! source tree (`tidy`).
 
 mod database;
-mod files;
+mod database_files;
 mod forwarding;
 mod raft;
 mod storage;

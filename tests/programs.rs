@@ -6,12 +6,12 @@
 //! process.
 
 mod backups;
-mod checker;
 mod client;
 mod cluster;
 mod console;
 #[cfg(test)]
-mod judge;
+mod differential;
+mod linearizability;
 #[cfg(test)]
 mod promises;
 mod server;

@@ -121,7 +121,7 @@ pub(crate) mod undo_policy;
 mod writer;
 
 #[cfg(test)]
-#[path = "../../tests/nodes/mod.rs"]
+#[path = "../../tests/node_simulation/mod.rs"]
 mod simulation;
 
 pub(crate) use clocks::{SET_SINCE, SKEW_MAX};

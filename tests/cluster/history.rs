@@ -9,7 +9,7 @@ use std::io;
 
 use serde_json::Value;
 
-use crate::checker::linear::{Call, Operation};
+use crate::linearizability::linear::{Call, Operation};
 use crate::support::client::Reply;
 
 #[derive(Clone, Debug, PartialEq)]

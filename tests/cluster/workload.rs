@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use quorlite::os::spawn;
 use serde_json::{Value, json};
 
-use crate::checker::linear::{self, Answer, Call, Operation};
 use crate::cluster::harness::Cluster;
 use crate::cluster::history::{Outcome, Record};
+use crate::linearizability::linear::{self, Answer, Call, Operation};
 use crate::support::client::Client;
 use crate::support::golden::print_stderr;
 use crate::support::{Random, environment_number, eventually};

@@ -20,7 +20,7 @@ mod random;
 pub(crate) mod script;
 mod send_window;
 #[cfg(test)]
-#[path = "../../../tests/nodes/simulated.rs"]
+#[path = "../../../tests/node_simulation/simulated.rs"]
 pub(crate) mod simulated;
 mod spin;
 mod threads;

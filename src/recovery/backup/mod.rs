@@ -94,8 +94,8 @@ mod timetable;
 mod upload;
 
 #[cfg(test)]
-#[path = "../../../tests/years/mod.rs"]
-mod years;
+#[path = "../../../tests/backup_simulation/mod.rs"]
+mod simulation;
 
 use std::io;
 use std::path::Path;

@@ -104,7 +104,7 @@ mod types;
 mod validation;
 
 #[cfg(test)]
-#[path = "../../../tests/simulation/mod.rs"]
+#[path = "../../../tests/raft_simulation/mod.rs"]
 mod simulation;
 
 pub use configuration::Configuration;

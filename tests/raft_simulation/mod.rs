@@ -19,7 +19,7 @@ mod faults;
 mod images;
 mod injected_bugs;
 mod invariants;
-#[path = "../checker/linear.rs"]
+#[path = "../linearizability/linear.rs"]
 mod linear;
 mod machine;
 mod network;

@@ -8,7 +8,7 @@ use quorlite::db::load::{self, LoadError};
 use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
-use crate::files::support::temp_dir;
+use crate::database_files::support::temp_dir;
 
 /// Creates a database with a custom collation and function available.
 fn create_database(dir: &Path, sql: &str) -> PathBuf {

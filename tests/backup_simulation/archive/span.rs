@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::Year;
 use crate::common::fields::Fields;
-use crate::recovery::backup::years::{DAY, HOUR};
+use crate::recovery::backup::simulation::{DAY, HOUR};
 use crate::recovery::backup::{PruneOptions, prune};
 use crate::recovery::restore::{ArchiveError, Moment};
 
@@ -37,8 +37,8 @@ struct PromisedState {
     version: u64,
 }
 
-pub(in crate::recovery::backup::years) struct SpanYear {
-    pub(in crate::recovery::backup::years) year: Year,
+pub(in crate::recovery::backup::simulation) struct SpanYear {
+    pub(in crate::recovery::backup::simulation) year: Year,
     /// The true day, regardless of the wall clock.
     day: u64,
     promised: Vec<PromisedState>,
@@ -52,7 +52,7 @@ pub(in crate::recovery::backup::years) struct SpanYear {
 
 impl SpanYear {
     /// An odd seed selects an append-only target.
-    pub(in crate::recovery::backup::years) fn new(seed: u64) -> Self {
+    pub(in crate::recovery::backup::simulation) fn new(seed: u64) -> Self {
         let plan =
             json!({ "keep": "30d", "log": "1h", "prove": false, "append_only": seed & 1 == 1 });
         let (promised, exempt_files, replaced) = Default::default();
@@ -63,7 +63,7 @@ impl SpanYear {
         span
     }
 
-    pub(in crate::recovery::backup::years) fn day(&mut self) {
+    pub(in crate::recovery::backup::simulation) fn day(&mut self) {
         self.day += 1;
         let is_idle = self.day % 180 > 135;
         if !is_idle && self.year.random.chance(25) {

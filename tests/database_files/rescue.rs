@@ -16,7 +16,7 @@ use quorlite::storage::{Entry, Log, Options};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-use crate::files::support::temp_dir;
+use crate::database_files::support::temp_dir;
 
 /// A hand-built data directory with no applied entries.
 struct Directory {

@@ -11,7 +11,7 @@ use quorlite::db::mark::{Mark, State};
 use quorlite::db::{recovery, replace};
 use tempfile::TempDir;
 
-use crate::files::support::{Node, crash_image, temp_dir, unlimited_pins};
+use crate::database_files::support::{Node, crash_image, temp_dir, unlimited_pins};
 
 /// Copies a directory as `cp -r` does, losing the modification time of the database. Also removes
 /// the page checksums.

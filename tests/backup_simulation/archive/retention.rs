@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::recovery::backup::years::DAY;
+use crate::recovery::backup::simulation::DAY;
 
 /// The manual promises to keep this many of the newest backups taken on demand.
 const ON_DEMAND_KEPT: usize = 16;

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use quorlite::db::dump::{self, Selection};
 use rusqlite::Connection;
 
-use crate::files::support::{
+use crate::database_files::support::{
     Node, assert_intact, digest, has_shell, query, temp_dir, unlimited_pins,
 };
 

@@ -14,7 +14,9 @@ use quorlite::db::snapshot::{Breach, Limits, Pins, WAL_BYTES_WORTH_FREEING};
 use quorlite::db::{compress, vacuum};
 use rusqlite::Connection;
 
-use crate::files::support::{Node, assert_intact, digest, query, temp_dir, unlimited_pins};
+use crate::database_files::support::{
+    Node, assert_intact, digest, query, temp_dir, unlimited_pins,
+};
 
 const TABLES: &str =
     "CREATE TABLE a(id INTEGER PRIMARY KEY, x); CREATE TABLE z(id INTEGER PRIMARY KEY, x)";

@@ -15,7 +15,7 @@ use quorlite::db::work::Interrupter;
 use quorlite::raft::EntryId;
 use rusqlite::Connection;
 
-use crate::files::support::{has_shell, query, temp_dir, unlimited_pins};
+use crate::database_files::support::{has_shell, query, temp_dir, unlimited_pins};
 
 const SCHEMA: &str =
     "SELECT type, name, sql FROM sqlite_schema WHERE name <> 'sqlite_stat4' ORDER BY 1, 2";

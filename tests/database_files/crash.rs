@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use quorlite::db::mark::{Mark, State};
 use quorlite::db::recovery::{self, RecoveryError};
 
-use crate::files::support::{
+use crate::database_files::support::{
     Node, assert_intact, crash_image, file_with_suffix, open_writer, query, temp_dir,
     unlimited_pins,
 };

@@ -11,7 +11,7 @@ use quorlite::db::load::{self, LoadError};
 use quorlite::db::upload::{Kind, Room, Upload};
 use rusqlite::Connection;
 
-use crate::files::support::{assert_intact, query, temp_dir};
+use crate::database_files::support::{assert_intact, query, temp_dir};
 
 fn create_database(dir: &Path, sql: &str) -> PathBuf {
     let path = dir.join("original");

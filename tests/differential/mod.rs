@@ -82,7 +82,7 @@ fn valgrind_finds_no_bad_access_to_memory() {
     let output = Command::new("valgrind")
         .args(["--quiet", "--error-exitcode=9"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "judge::every_answer_is_that_of_plain_sqlite"])
+        .args(["--exact", "differential::every_answer_is_that_of_plain_sqlite"])
         .env("JUDGE_SEEDS", "3")
         .output();
     let Ok(output) = output else { return skip("valgrind is not installed") };

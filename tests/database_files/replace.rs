@@ -8,7 +8,7 @@ use quorlite::db::mark::Mark;
 use quorlite::db::replace::{self, ReplaceError};
 use rusqlite::Connection;
 
-use crate::files::support::{
+use crate::database_files::support::{
     Node, assert_intact, crash_image, open_writer, query, temp_dir, unlimited_pins,
 };
 
