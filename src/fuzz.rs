@@ -2,7 +2,7 @@
 //!
 //! Parsers are private, so each subsystem has its targets in its own `fuzz.rs`. A target accepts
 //! any bytes and panics if an invariant fails: parsed values must round-trip, and splitting the
-//! input must not change the result. `scripts/fuzz` generates inputs. The most useful ones, and
+//! input must not change the result. `scripts/testing/fuzz` generates inputs. The most useful ones, and
 //! those that found a bug, are kept in `tests/fuzz/corpus` and replayed by `cargo test`.
 
 use crate::common::{auth, http};

@@ -1,5 +1,5 @@
 // Moves money between accounts through drizzle while the leader is killed, and checks the books.
-// usage: scripts/check-applications --transfers SECONDS
+// usage: scripts/testing/check-applications --transfers SECONDS
 
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";

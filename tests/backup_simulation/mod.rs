@@ -163,7 +163,7 @@ fn drills_and_restores_of_a_copy_hide_no_write() {
 }
 
 #[test]
-#[ignore = "for scripts/simulate, which says how many"]
+#[ignore = "for scripts/testing/simulate, which says how many"]
 fn no_copy_is_lost_in_years() {
     let first = env_number("SIMULATE_YEARS_FROM").unwrap_or(1);
     let count = env_number("SIMULATE_YEARS").unwrap_or(1);
@@ -174,7 +174,7 @@ fn no_copy_is_lost_in_years() {
 }
 
 #[test]
-#[ignore = "for scripts/simulate, which says how many"]
+#[ignore = "for scripts/testing/simulate, which says how many"]
 fn no_copy_is_lost_in_years_with_a_span() {
     let first = env_number("SIMULATE_YEARS_FROM").unwrap_or(1);
     for seed in first..first + env_number("SIMULATE_YEARS").unwrap_or(1) {

@@ -74,7 +74,7 @@ struct Shared {
 
 impl Bucket {
     pub(crate) fn start() -> Self {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/s3-server");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/testing/s3-server");
         let output = Command::new(script).stderr(Stdio::inherit()).output();
         let output = output.expect("the script can be run");
         assert!(output.status.success(), "{script} cannot provide an S3 server");

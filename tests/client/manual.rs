@@ -181,7 +181,7 @@ fn code_blocks_are_valid_in_their_language() {
             let is_right = match language {
                 "json" => serde_json::from_str::<serde_json::Value>(code).is_ok(),
                 "sh" => Command::new("bash").args(["-n", "-c", code]).status().unwrap().success(),
-                // `scripts/check-applications` runs the programs of that page.
+                // `scripts/testing/check-applications` runs the programs of that page.
                 "js" | "python" => file.ends_with("applications.md"),
                 _ => ["console", "crontab", "text"].contains(&language),
             };

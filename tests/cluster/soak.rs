@@ -1,5 +1,5 @@
 //! The soak test: runs three nodes with little memory for a long time, with one fault per minute.
-//! Start it with `scripts/soak MINUTES`.
+//! Start it with `scripts/testing/soak MINUTES`.
 //!
 //! The clients of `workload` check linearizability. An archive, backups, reverts, a logger, a
 //! mirror, a watch, a lock and a Python application run concurrently with them. Node 1 is never
@@ -250,7 +250,7 @@ fn assert_no_growth(rounds: &[Usage]) {
 }
 
 #[test]
-#[ignore = "an hour: scripts/soak runs it"]
+#[ignore = "an hour: scripts/testing/soak runs it"]
 fn three_small_nodes_lose_and_leak_nothing() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let target = &*format!("file://{}", dir.path().display()).leak();

@@ -1,6 +1,6 @@
 //! Injects random faults of all kinds.
 //!
-//! `CLUSTER_TORTURE_MINUTES` sets the duration (`scripts/torture MINUTES`) and `CLUSTER_SEED` the
+//! `CLUSTER_TORTURE_MINUTES` sets the duration (`scripts/testing/torture MINUTES`) and `CLUSTER_SEED` the
 //! seed. Each round injects faults that may overlap, heals the cluster, and compares the nodes and
 //! the clients' records.
 

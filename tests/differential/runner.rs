@@ -187,7 +187,7 @@ impl Drop for SeedRun<'_> {
                 print_stderr(&self.history.join("\n"));
             }
             print_stderr(&format!(
-                "to repeat it: JUDGE_SHOW=1 scripts/simulate --sqlite 0 {}",
+                "to repeat it: JUDGE_SHOW=1 scripts/testing/simulate --sqlite 0 {}",
                 self.seed
             ));
         }

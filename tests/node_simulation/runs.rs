@@ -36,7 +36,7 @@ const INCIDENTS_PER_RUN: usize = 5;
 fn run(seed: u64) -> Result<(u64, BTreeMap<&'static str, u64>), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(seed);
-        // A run of `scripts/simulate` stays within one block, so high seeds also mix in changes of
+        // A run of `scripts/testing/simulate` stays within one block, so high seeds also mix in changes of
         // the cluster state.
         let is_mixed_in = seed >= 2 * INCIDENTS_FROM && seed.is_multiple_of(3);
         if (seed / STATE_FROM) % 2 == 1 || is_mixed_in {
@@ -72,7 +72,9 @@ fn run_many(first: u64, count: u64, time: Duration) {
                     *total.entry(event).or_default() += number;
                 }
             }
-            Err(text) => panic!("seed {seed}: {text}\nagain: scripts/simulate --nodes {seed}"),
+            Err(text) => {
+                panic!("seed {seed}: {text}\nagain: scripts/testing/simulate --nodes {seed}")
+            }
         }
         seed += 1;
     }
@@ -223,7 +225,7 @@ fn whole_nodes_lose_nothing_in_long_runs() {
 }
 
 #[test]
-#[ignore = "for scripts/simulate, which says for how long"]
+#[ignore = "for scripts/testing/simulate, which says for how long"]
 fn whole_nodes_for_as_long_as_told() {
     let first = env_number("SIMULATE_NODES").unwrap_or(1_000_000);
     run_many(first, 1, Duration::from_secs(60 * env_number("SIMULATE_MINUTES").unwrap_or(0)));

@@ -1,5 +1,5 @@
 /*
- * A Spin model of Raft with leadership ids, for three nodes. scripts/check-model runs it.
+ * A Spin model of Raft with leadership ids, for three nodes. scripts/testing/check-model runs it.
  *
  * A node's disk may be replaced by an earlier image of itself. The node then forgets votes, so a
  * term can have two leaders, and a term and an index no longer name one entry. The rules are:

@@ -1,5 +1,5 @@
 //! The tests of the Raft simulation. Each runs many seeds, and also checks that every kind of fault
-//! has occurred. `scripts/simulate` repeats one seed or runs for a given time.
+//! has occurred. `scripts/testing/simulate` repeats one seed or runs for a given time.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -95,7 +95,10 @@ fn report(seed: u64, text: &str) -> String {
     let event_log: EventLog = Rc::new(RefCell::new(VecDeque::new()));
     drop(run(seed, Some(Rc::clone(&event_log))));
     let events: Vec<String> = event_log.borrow().iter().cloned().collect();
-    format!("{}\nseed {seed}: {text}\nagain: scripts/simulate --seed {seed}", events.join("\n"))
+    format!(
+        "{}\nseed {seed}: {text}\nagain: scripts/testing/simulate --seed {seed}",
+        events.join("\n")
+    )
 }
 
 /// Runs seeds from `first` until `time` has passed and `count` have run. Returns how many ran.
@@ -169,7 +172,7 @@ fn disk_images_cause_no_silent_fork() {
 }
 
 #[test]
-#[ignore = "for scripts/simulate, which says for how long"]
+#[ignore = "for scripts/testing/simulate, which says for how long"]
 fn for_as_long_as_told() {
     if let Some(seed) = env_number("SIMULATE_SEED") {
         let outcome = run(seed, None);

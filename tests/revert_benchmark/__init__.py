@@ -1,4 +1,4 @@
-"""The shop: measures reverts under a real ORM. scripts/bench-revert starts it.
+"""The shop: measures reverts under a real ORM. scripts/bench/revert starts it.
 
 Plain SQLite judges the results. The programs give only their statuses and the file of conflicts.
 

@@ -36,7 +36,7 @@ SAVES = ["changed", "all"]
 
 def parse_options() -> Namespace:
     parser = ArgumentParser(
-        prog="scripts/bench-revert",
+        prog="scripts/bench/revert",
         description=__doc__,
         epilog="\n".join(f"{name:11}{text}" for name, text in (COUNTS | SHARES).items()),
         formatter_class=RawDescriptionHelpFormatter,

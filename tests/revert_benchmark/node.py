@@ -1,4 +1,4 @@
-"""A server and its client. scripts/bench-revert provides a network that has no other node."""
+"""A server and its client. scripts/bench/revert provides a network that has no other node."""
 
 import json
 import os

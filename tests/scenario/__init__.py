@@ -1,6 +1,6 @@
 """The play: runs the real programs as an owner would, and judges what they promise.
 
-It knows only the manual, and the programs' output and statuses. scripts/play starts it.
+It knows only the manual, and the programs' output and statuses. scripts/testing/scenario starts it.
 
     __main__   plays the seeds, and prints the counts
     acts       steps that the owner means to take

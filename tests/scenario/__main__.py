@@ -29,7 +29,7 @@ WORLD_STEPS_MAX = 60
 
 def parse_options() -> Namespace:
     setups, steps = [setup.name for setup in SETUPS], [step.name for step in STEPS]
-    parser = ArgumentParser(prog="scripts/play", description=__doc__)
+    parser = ArgumentParser(prog="scripts/testing/scenario", description=__doc__)
     add = parser.add_argument
     add("--seeds", type=seed_list, default=[1], help="such as 1,5-8 (default: 1)")
     add("--steps", type=int, default=30, help="for each seed and set-up (default: 30)")

@@ -1,7 +1,7 @@
 """Disks, boxes and their LAN, made of tmpfs and namespaces.
 
 A box has its card as its root, and its own network and name. So the commands of the guides and of
-messages run as printed, and can change nothing outside the play. scripts/play provides /run/play.
+messages run as printed, and can change nothing outside the play. scripts/testing/scenario provides /run/play.
 """
 
 import os

@@ -5,7 +5,7 @@
 //! the first start. After each kill, every acknowledged write must exist exactly once, two tables
 //! that change together must agree, and SQLite must find no corruption.
 //!
-//! `CRASH_LOOP_KILLS` sets the number of kills (`scripts/crash-loop N`), `CRASH_LOOP_SEED` the
+//! `CRASH_LOOP_KILLS` sets the number of kills (`scripts/testing/crash-loop N`), `CRASH_LOOP_SEED` the
 //! seed, and `CRASH_LOOP_MEGABYTES` the amount of extra data in the database.
 
 use std::collections::BTreeSet;

@@ -180,7 +180,7 @@ fn a_purge_of_the_wrong_directory_is_refused() {
 
 #[test]
 fn the_unit_lets_the_node_read_the_memory_of_its_container() {
-    let unit = fs::read_to_string(script("quorlite.service")).unwrap();
+    let unit = fs::read_to_string(script("packaging/quorlite.service")).unwrap();
     assert!(!unit.contains("\nProcSubset=pid"), "that hides /proc/meminfo");
 }
 
@@ -200,7 +200,7 @@ fn the_unit_is_confined() {
     if skip_if_missing("systemd-analyze") {
         return;
     }
-    let unit = script("quorlite.service");
+    let unit = script("packaging/quorlite.service");
     let unit = unit.to_str().unwrap();
     let analyze = Path::new("systemd-analyze");
     let printed = succeed(analyze, &["security", "--offline=true", "--no-pager", unit]);
@@ -372,7 +372,7 @@ fn stop_gives_up_on_a_process_that_cannot_be_killed() {
     // The shell stands in for the server. The configuration replaces `kill` and `sleep` with
     // functions that only print.
     let commands = r#"
-        sed 's|^config=.*|config=./conf|' "$scripts/quorlite.init" >init
+        sed 's|^config=.*|config=./conf|' "$scripts/packaging/quorlite.init" >init
         echo $$ >pid
         echo 'program=sh pidfile=pid stop_max=2 kill_max=1
             kill() { [ $1 = -0 ] || echo kill $1; }

@@ -1,4 +1,4 @@
-//! Tests that `/metrics` provides what the alert rules need. `scripts/check-alerts` runs the rules
+//! Tests that `/metrics` provides what the alert rules need. `scripts/testing/check-alerts` runs the rules
 //! themselves in Prometheus.
 
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
 //! Tests that one executable is both server and client, depending on the name by which it is
-//! called. Also tests `scripts/limits`, which bounds its size.
+//! called. Also tests `scripts/packaging/limits`, which bounds its size.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -84,7 +84,7 @@ fn the_limits_script_reports_each_exceeded_limit() {
         chmod +x target/release/quorlited
         cp -r target/release target/small
         echo 'quorlite v1' >tree"#;
-    let limits = "unset CARGO_TARGET_DIR; PATH=$PWD/tools:$PATH scripts/limits";
+    let limits = "unset CARGO_TARGET_DIR; PATH=$PWD/tools:$PATH scripts/packaging/limits";
     shell(temp.path(), &format!("{checkout}\n{limits}"));
     let planted = "
         seq -f 'crate%g v1' 1000 >>tree

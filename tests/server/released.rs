@@ -1,5 +1,5 @@
 //! Tests compatibility with earlier releases: their data directories, backups and archives must
-//! open without loss. `scripts/store-release` has packed each release's data into `tests/releases`.
+//! open without loss. `scripts/testing/store-release` has packed each release's data into `tests/releases`.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Tests how the installed service handles mounted and unmounted disks. `scripts/try-systemd` tests
+//! Tests how the installed service handles mounted and unmounted disks. `scripts/testing/try-systemd` tests
 //! the same on real systemd.
 
 use std::process::Command;
@@ -35,12 +35,12 @@ fn run_with_own_mounts(script: &str) {
 
 const INSTALL_PREPARE: &str = r#"
     mkdir etc data
-    sed "s|/etc/quorlite|$PWD/etc|" "$scripts/quorlite.prepare" >prepare
+    sed "s|/etc/quorlite|$PWD/etc|" "$scripts/packaging/quorlite.prepare" >prepare
     sudo() { "$@"; }"#;
 
 #[test]
 fn the_unit_neither_pins_disks_nor_gives_up() {
-    let unit = include_str!("../../scripts/quorlite.service");
+    let unit = include_str!("../../scripts/packaging/quorlite.service");
     let has = |start: &str| unit.lines().any(|line| line.starts_with(start));
     for wanted in ["ProtectSystem=full", "ReadWritePaths=/ ", "StartLimitIntervalSec=0"] {
         assert!(has(wanted), "{wanted}");
@@ -50,8 +50,8 @@ fn the_unit_neither_pins_disks_nor_gives_up() {
     let naming: Vec<_> = unit.lines().filter(|line| line.contains("disks.target")).collect();
     assert!(matches!(naming[..], [line] if line.contains("=ignore-dependencies ")), "{naming:?}");
     let (init, openrc) = (
-        include_str!("../../scripts/quorlite.init"),
-        include_str!("../../scripts/quorlite.openrc"),
+        include_str!("../../scripts/packaging/quorlite.init"),
+        include_str!("../../scripts/packaging/quorlite.openrc"),
     );
     for service in [unit, init, openrc] {
         assert!(service.contains("/usr/local/libexec/quorlite/prepare"), "{service}");

@@ -3,7 +3,7 @@
 //! The console's files are in this module's directory. They are embedded in the binary and served
 //! unchanged. The page uses only the public API, so it can do nothing that its user is not
 //! permitted to do. `main.js` starts the page, and each file in `views` is one view.
-//! `scripts/check-console` checks their format and types.
+//! `scripts/testing/check-console` checks their format and types.
 
 use serde_json::json;
 

@@ -30,7 +30,7 @@ use crate::recovery::backup::Board;
 /// Content type of the Prometheus text format.
 pub(in crate::api) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The licences of this program and of its dependencies, as collected by `scripts/licenses`.
+/// The licences of this program and of its dependencies, as collected by `scripts/packaging/licenses`.
 const LICENSES: PackedText = PackedText(include_bytes!("../licenses.txt.gz"));
 
 /// Group name of the listener's counters.

@@ -1,4 +1,4 @@
-//! Tests faults below a real ext4 file system, on the SD card that `scripts/card` simulates: lost
+//! Tests faults below a real ext4 file system, on the SD card that `scripts/testing/card` simulates: lost
 //! erase blocks, EIO and hangs.
 //!
 //! Each trial has a new card and a new cluster, so that one failure does not hide the others.
@@ -73,7 +73,7 @@ impl Card {
         let card = Self { dir: tempfile::tempdir().unwrap() };
         let output = card.try_run("mount", &["1024"]);
         if !output.as_ref().is_ok_and(|output| output.status.success()) {
-            skip(&format!("scripts/card cannot mount a card here: {output:?}"));
+            skip(&format!("scripts/testing/card cannot mount a card here: {output:?}"));
             return None;
         }
         Some(card)
@@ -84,7 +84,7 @@ impl Card {
     }
 
     fn try_run(&self, command: &str, words: &[&str]) -> std::io::Result<Output> {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/card");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/testing/card");
         Command::new(script).arg(command).arg(self.path()).args(words).output()
     }
 

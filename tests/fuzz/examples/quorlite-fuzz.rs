@@ -1,4 +1,4 @@
-//! Fuzzes the target named by `FUZZ_TARGET`. `scripts/fuzz` builds and runs this program. The
+//! Fuzzes the target named by `FUZZ_TARGET`. `scripts/testing/fuzz` builds and runs this program. The
 //! targets are defined in the server's source.
 
 #![no_main]
