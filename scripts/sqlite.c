@@ -3,11 +3,11 @@
 
 /* SQLite strips a leading byte order mark from UTF-16 text that an application hands to it. By
  * mistake, vdbeColumnFromOverflow does that to a stored text too, and the next UPDATE of the row
- * stores the loss. These macros skip the stripping for a stored text. They know it by its
+ * stores the loss. These macros skip the stripping for a stored text. They detect it by its
  * destructor, sqlite3RCStrUnref, which no other UTF-16 text has.
  *
- * Where the function is declared or defined, its argument begins with `Mem`: that is only renamed.
- * At its one call, the argument is `pMem`: that gets the condition. */
+ * Where the function is declared or defined, its argument begins with `Mem`, and it is only
+ * renamed. At its one call, the argument is `pMem`, and the call becomes conditional. */
 #define sqlite3VdbeMemHandleBom(argument) QUORLITE_BOM_##argument)
 #define QUORLITE_BOM_Mem quorlite_strip_bom(Mem
 #define QUORLITE_BOM_pMem (xDel != sqlite3RCStrUnref && quorlite_strip_bom(pMem)
@@ -65,7 +65,7 @@ static void quorlite_index_entry(int *list, int table, u32 hash, int entry) {
   *quorlite_slot(list, table, hash, attempt) = entry;
 }
 
-/* Without memory, the list is unchanged or freed, and the statement fails to compile. */
+/* If allocation fails, the list is unchanged or freed, and the statement fails to compile. */
 static int *quorlite_add_name(sqlite3 *db, int *list, const char *name, int length, int number) {
   int capacity = list ? list[0] : 0;
   int entry = list ? list[1] : 0;

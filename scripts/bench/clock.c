@@ -21,7 +21,7 @@
 #define SECOND 1000000000L
 /* The longest pause between two rounds of such a thread. A longer wait is part of its work. */
 #define POLL_MAX (SECOND / 2)
-/* How often it looks for a new shift. */
+/* How often such a thread checks for a new shift. */
 #define LOOK_EVERY (SECOND / 1000)
 
 enum { SLOTS = 32, FREE = 0, BUSY = 1 };

@@ -3,7 +3,7 @@
 //     card IMAGE MOUNT_POINT
 //
 // It serves two files. `device` has the bytes of IMAGE and the timing and faults of a card, and is
-// meant for a loop device. `control` takes one command in each write, and reads as counters.
+// meant for a loop device. `control` accepts one command in each write, and reads as counters.
 // The card serves one request at a time.
 #define FUSE_USE_VERSION 31
 #include <errno.h>
@@ -36,7 +36,8 @@ struct Direction {
 
 // Held for the whole of a request to the device.
 static pthread_mutex_t queue = PTHREAD_MUTEX_INITIALIZER;
-// Guards all that follows. Nobody sleeps with it, so commands work while the card hangs.
+// Guards all variables below. No thread sleeps while holding this lock, so that commands work while
+// the card hangs.
 static pthread_mutex_t state = PTHREAD_MUTEX_INITIALIZER;
 static int image;
 static off_t image_bytes;
@@ -64,8 +65,8 @@ static void pause_until(double end) {
     pthread_mutex_lock(&state);
 }
 
-// Counts a transfer and returns its seconds. It is scattered unless it starts at the end of a
-// recent one, or in its last page as an append to a log does.
+// Counts a transfer and returns its duration in seconds. A transfer is scattered unless it starts
+// at the end of a recent one, or in its last page as an append to a log does.
 static double transfer(struct Direction *direction, off_t offset, size_t size) {
     off_t *ends = direction->stream_ends;
     int stream = 0;
@@ -79,7 +80,7 @@ static double transfer(struct Direction *direction, off_t offset, size_t size) {
     return size * byte_seconds + (is_scattered ? direction->seek_seconds : 0);
 }
 
-// Lets the time of a request pass. Returns whether the request succeeds.
+// Sleeps for the duration of a request. Returns whether the request succeeds.
 static bool serve(double seconds, off_t offset, size_t size, int fatal_faults) {
     // The real disk then works during the pause instead of after it.
     if (size > 0 && seconds > 0) posix_fadvise(image, offset, size, POSIX_FADV_WILLNEED);
@@ -120,7 +121,7 @@ static int finish(int result) {
     return result < 0 ? -EIO : result;
 }
 
-// Takes back each unsynced write of a page with the probability `loss`.
+// Rolls back each unsynced page write with probability `loss`.
 static void cut_power(double loss) {
     long long oldest = unsynced_count > UNSYNCED_MAX ? unsynced_count - UNSYNCED_MAX : 0;
     while (unsynced_count > oldest) {
@@ -247,7 +248,7 @@ int main(int count, char **arguments) {
     if (!(faults = calloc(image_bytes / PAGE, 1))) return perror("calloc"), 1;
     // The cards of a cluster must not stall at the same moments.
     srand48(getpid());
-    // A card does not wait for a processor.
+    // Raise the priority, because a real card does not compete for the CPU.
     if (nice(-20) == -1) perror("nice");
     arguments[1] = arguments[0];
     return fuse_main(2, arguments + 1, &operations, NULL);

@@ -1,4 +1,4 @@
-"""Reverts usual mistakes after later writes of an ORM, and counts what has come back."""
+"""Reverts common mistakes after later writes by an ORM, and counts the recovered rows."""
 
 import shutil
 import sys

@@ -1,4 +1,7 @@
-"""The shop's writes through SQLAlchemy's ORM, and the record of what each one meant."""
+"""The shop application's writes through SQLAlchemy's ORM, and a record of each write's intent.
+
+The record identifies rows by stamps (unique creation numbers), because SQLite reuses ids.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -31,15 +34,15 @@ S = TypeVar("S", bound=Stamped)
 
 @dataclass
 class Intent:
-    """A statement that has stamps in place of all ids, and sets only what was meant to change."""
+    """A statement that uses stamps instead of ids, and sets only the values meant to change."""
 
     sql: str
-    # Only a bulk statement has its entry here.
+    # The log entry of the write. Set only for bulk statements.
     entry: int | None = None
 
 
 class NothingToDo(Exception):
-    """The application has read that this write is not possible."""
+    """The application's reads show that this write is not possible."""
 
 
 class Application:
@@ -173,7 +176,7 @@ class Application:
     def run_bulk(self) -> None:
         brand, stamp = self.dice.randint(1, BRANDS), self.pick(Order).created
         due = (Order.status == "paid") & Order.created.between(stamp - 100, stamp)
-        # These name no id, so they are their own intents.
+        # These statements contain no ids, so they can be recorded as intents unchanged.
         statements: list[UpdateBase] = [
             update(Product).filter_by(brand=brand).values(cents=Product.cents + 10),
             update(Order).where(due).values(status="shipped"),

@@ -1,4 +1,4 @@
-"""One mistake, the later writes, and the revert."""
+"""One benchmark case: a mistaken statement, the application's later writes, and the revert."""
 
 import json
 import time
@@ -17,7 +17,7 @@ from .node import Node, running
 from .verdict import CONFLICTS, Verdict
 
 RECORD = "record.json"
-# The reserve would be most of a kept directory.
+# The disk reserve would take up most of a data directory that is kept after the run.
 FLAGS = ("-disk-reserve", "0")
 # No write uses more stamps than this, with the attempts that had nothing to do.
 STAMPS_PER_WRITE = 100
@@ -80,7 +80,7 @@ class Case:
 
 
 def revert(node: Node, entry: int) -> tuple[str, list[str]]:
-    """Returns how it has ended, with the time or else with the refusals."""
+    """Runs the revert. Returns its outcome, and either its duration or the refusal messages."""
     refusals = []
     for ending, options in (("at once", []), ("with file", ["--conflicts", CONFLICTS])):
         start = time.monotonic()

@@ -61,7 +61,7 @@ def create(file: Path, sales: int, dice: Random) -> None:
 
 
 def time_sqlite(shop: Path, folder: Path, name: str) -> float:
-    """sqlite3 has its defaults. Like a revert, it runs no trigger."""
+    """Times sqlite3 with its default settings. Like a revert, it runs no triggers."""
     mistake, repair = MISTAKES[name]
     command = ["sqlite3", "-bail", str(shutil.copy(shop, folder / "plain.db"))]
     subprocess.check_output([*command, mistake, "DROP TRIGGER spend"])

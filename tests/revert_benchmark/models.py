@@ -1,4 +1,4 @@
-"""The tables of the shop, their first rows, and the mistakes."""
+"""The shop application's tables, their initial rows, and the mistaken statements to revert."""
 
 import sqlite3
 from contextlib import closing
@@ -44,7 +44,7 @@ class Base(DeclarativeBase):
 
 
 class Stamped(Base):
-    """SQLite reuses ids, so the judge knows a row by the stamp of its creation."""
+    """A row with a stamp (a unique creation number) to identify it, because SQLite reuses ids."""
 
     __abstract__ = True
     id: Mapped[int] = mapped_column(primary_key=True, sort_order=-2)

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-# Seconds for any command, such as a large revert by a debug build.
+# The timeout in seconds for any command, long enough for a large revert by a debug build.
 PATIENCE = 1800
 
 

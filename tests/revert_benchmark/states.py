@@ -1,7 +1,7 @@
-"""Reads backups with plain SQLite, and runs the application's record on them.
+"""Reads backups with plain SQLite, and replays the application's recorded writes on them.
 
-All ids are replaced by stamps. So a row that has taken another's id is a different row, and a child
-that has come under another parent is a wrong row.
+All ids are replaced by stamps (unique creation numbers), so that a row that reuses another row's id
+counts as a different row, and a child attached to the wrong parent counts as incorrect.
 """
 
 import sqlite3
@@ -59,7 +59,7 @@ def state_of(db: sqlite3.Connection) -> State:
             stored = key_of(table, row)
             if "id" in row:
                 row["id"] = stamps[stored] = row["created"]
-            # The right total depends on which lines are back, so `wrong_totals` checks it.
+            # The correct total depends on which lines were recovered, so `wrong_totals` checks it.
             if "total" in row:
                 row["total"] = 0
             for column, parent in PARENTS[table].items():
@@ -71,7 +71,7 @@ def state_of(db: sqlite3.Connection) -> State:
 
 
 def replay(rows: Rows, record: list[Intent]) -> tuple[Rows, dict[Key, list[Intent]]]:
-    """Returns the result, and what has written each row. It skips what a constraint forbids."""
+    """Returns the resulting rows and the writes to each. Skips writes that violate a constraint."""
     writers: dict[Key, list[Intent]] = defaultdict(list)
     written: list[Key] = []
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:

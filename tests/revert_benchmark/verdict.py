@@ -1,6 +1,6 @@
-"""Compares the reverted rows with the right ones.
+"""Compares the rows after a revert with the expected rows.
 
-The right rows are those that the application's record gives without the mistake.
+The expected rows result from replaying the application's recorded writes without the mistake.
 """
 
 import json
@@ -12,7 +12,7 @@ from .models import TABLES
 from .states import Key, opened, parents_of, read, replay, violations, wrong_totals
 
 CONFLICTS = "conflicts.db"
-# Rows that are printed of each kind, for each case.
+# The maximum number of example rows printed for each kind in each case.
 EXAMPLES_MAX = 3
 
 
@@ -27,7 +27,7 @@ class Verdict:
         if beside:
             self.present, self.writers = replay(self.wrong, later + beside)
         self.right, self.right_writers = replay(self.old, later + beside)
-        # A later insert or delete stands even if only the mistake has made it possible.
+        # A later insert or delete is kept even if only the mistake made it possible.
         for key in self.present.keys() - self.wrong.keys():
             self.right.setdefault(key, self.present[key])
         inserted = self.writers.keys() - self.old.keys()
@@ -62,7 +62,7 @@ class Verdict:
         return any(now[name] not in (present[name], (right or present)[name]) for name in now)
 
     def awaits_listed_statements(self, key: Key) -> bool:
-        """Whether the row is right but for bulk statements that missed it, and are in the file."""
+        """Whether the row lacks only the effects of bulk statements listed in the conflict file."""
         got = self.writers.get(key, [])
         missed = [it for it in self.right_writers.get(key, []) if it.entry and it not in got]
         if key not in self.reverted or not missed:
@@ -77,7 +77,7 @@ class Verdict:
         return repeated.get(key) == self.right.get(key)
 
     def blocked(self) -> set[Key]:
-        """Returns the mistake's rows that a constraint keeps from coming back or from going."""
+        """Returns the mistake's rows that a constraint prevents from being restored or deleted."""
         newer = self.present.keys() - self.wrong.keys()
         taken = {self.stored_key(key) for key in newer}
         emails = {row["email"] for row in self.present.values() if "email" in row}

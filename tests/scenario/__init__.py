@@ -1,11 +1,13 @@
-"""The play: runs the real programs as an owner would, and judges what they promise.
+"""The scenario test: operates the real programs as an operator would, injects failures, and checks
+the documented guarantees after each step. A check is "green" if it raises no alarm.
 
-It knows only the manual, and the programs' output and statuses. scripts/testing/scenario starts it.
+The test relies only on the manual, and on the programs' output and exit statuses.
+scripts/testing/scenario starts it.
 
-    __main__   plays the seeds, and prints the counts
-    acts       steps that the owner means to take
-    mishaps    steps that happen to the owner
-    crowded    a step with looks and reverts on a card that is nearly full
+    __main__   runs the seeds, and prints the counts
+    acts       deliberate actions of the operator
+    mishaps    failures, and the recovery from them
+    crowded    time travel and reverts on an SD card that is nearly full
     steps      the list of steps, and how to add one
     judge      the check after each step
     advice     finds the commands in a message, and runs them
@@ -14,7 +16,7 @@ It knows only the manual, and the programs' output and statuses. scripts/testing
     setups     the four set-ups of the guides
     routine    cron, the logger, the mirror and the open transaction
     entrances  the different ways to do one job
-    truth      the right rows, in plain SQLite
-    hardware   boxes, disks and the LAN
+    truth      the expected rows, in plain SQLite
+    hardware   hosts, disks and the LAN
     journal    the record of commands, and the kinds of faults
 """

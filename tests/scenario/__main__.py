@@ -1,4 +1,4 @@
-"""Plays each seed on each set-up, and prints the faults and the counts."""
+"""Runs the scenario test for each seed and set-up, and prints the failures and the counts."""
 
 import shutil
 import sys
@@ -14,7 +14,7 @@ from random import Random
 from subprocess import check_call
 from textwrap import indent
 
-# The import adds their steps.
+# Importing these modules registers their steps.
 from . import access, acts, crowded, data_disks, judge, mishaps, sums  # noqa: F401
 from .hardware import STAGE, Site
 from .journal import Fault, Journal, Kind, UnknownOutcome
@@ -23,7 +23,7 @@ from .steps import STEPS, Step, deal
 from .world import World
 
 TESTS = Path(__file__).parent.parent
-# A world ends after this many steps, so that a fault never takes longer to repeat.
+# A world (one test cluster) ends after this many steps, to limit the time to reproduce a failure.
 WORLD_STEPS_MAX = 60
 
 
@@ -84,7 +84,7 @@ def play(options: Namespace, logs: Path, seed: int, setup: Setup) -> Counter[str
 def play_world(
     site: Site, seed: int, setup: Setup, steps: deque[tuple[int, Step]], counts: Counter[str]
 ) -> bool:
-    """Takes at least one of `steps`, and returns whether the world had no fault."""
+    """Runs at least one of `steps`, and returns whether no failure was found."""
     first, world = steps[0][0], None
     counts["worlds"] += 1
     try:
@@ -94,7 +94,8 @@ def play_world(
                 world = World(site, setup, Random(f"{seed} {setup.name} world {first}"), counts)
                 judge.check(world)
             site.journal.note(f"== step {number}: {step.name}")
-            # Each step has its own dice, so the timing of one does not change those of the next.
+            # Each step has its own random generator, so that its timing cannot affect the next
+            # step.
             world.dice = Random(f"{seed} {setup.name} {number}")
             counts.update(["steps", f"step {step.name}"])
             world.run_routine()
@@ -133,7 +134,7 @@ def main() -> int:
         print(f"The logs are in {logs}")
     else:
         logs.rmdir()
-    # A run without a green check has proved nothing.
+    # A run in which no check passed has verified nothing, so it fails too.
     return int(any(counts[name] for name in faults) or not counts[judge.GREEN])
 
 

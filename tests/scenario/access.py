@@ -1,4 +1,7 @@
-"""A box with a file of users is lost. Its logins and foreign keys must come back with its rows."""
+"""Tests the loss of a host that has a users file.
+
+A restore must recover the logins and the foreign key setting together with the rows.
+"""
 
 import json
 import shutil

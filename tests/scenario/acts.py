@@ -1,4 +1,4 @@
-"""Steps that the owner means to take."""
+"""Scenario steps that are deliberate actions of the operator. Failures are in mishaps.py."""
 
 import json
 
@@ -10,7 +10,7 @@ from .steps import step
 from .truth import ALL_ROWS, SCHEMA, rows_of_file, rows_of_list
 from .world import World
 
-# Each mistake, and a later write that puts one of its rows in doubt.
+# Each mistake, and a later write that conflicts with reverting one of its rows.
 MISTAKES = {
     "DELETE FROM notes": "INSERT INTO notes VALUES ({}, 'later')",
     "UPDATE notes SET text = 'oops'": "UPDATE notes SET text = 'later' WHERE id = {}",
@@ -28,7 +28,7 @@ def write(world: World) -> None:
 
 
 def make_mistake(world: World, box: Box, sql: str) -> int:
-    """Returns the entry of a wrong statement, which the truth does not get."""
+    """Runs a mistaken statement without updating the expected rows, and returns its log entry."""
     # A line of the logger could share the entry.
     world.routine.finish_logger()
     before = int(box.insist("quorlite status store.raft.commit_index").out)
@@ -47,7 +47,7 @@ def mistake_and_revert(world: World) -> None:
     world.write()
     box, sql = world.any_box(), world.dice.choice(list(MISTAKES))
     entry = make_mistake(world, box, sql)
-    # The logger has the owner's user, and writes last.
+    # The logger uses the operator's login, and writes last.
     reading = ("readings", next(world.numbers), "warm")
     world.truth.unknown.add(reading)
     if world.routine.log_now(f"{reading[1]},warm"):
@@ -116,7 +116,7 @@ def read_mirror(world: World) -> None:
 def back_up_now(world: World) -> None:
     world.write_perhaps()
     box = world.any_box()
-    # A failure leaves an alarm, which the judge then sees.
+    # A failure raises an alarm, which the check after this step detects.
     box.run(world.dice.choice(entrances.back_up_now(box)))
 
 
@@ -125,7 +125,7 @@ def restore_moments(world: World) -> None:
     moments = [moment for moment in world.moments if moment.disk == world.first_disk()]
     if not world.has_log:
         return
-    # A target alone knows nothing of the time after its last write.
+    # A backup target has no information about the time after its last write.
     world.write()
     judge.check(world)
     for moment in world.dice.sample(moments, min(len(moments), MOMENTS_PER_STEP)):
@@ -140,7 +140,7 @@ def restore_on_bench(world: World) -> Box:
     if world.dice.random() < 0.5:
         key = "?identity_file=/owner/backup.key" if world.setup.is_encrypted else ""
         bench.flags = f"-auto-restore '{world.url(world.setup.places[0])}{key}'"
-    # The users of an encrypted target come back too, so the owner needs a login.
+    # The users of an encrypted target come back too, so the operator needs a login.
     if world.setup.is_encrypted:
         bench.must(f"quorlited init {DATA}")
     world.boot(bench)
@@ -151,7 +151,7 @@ def restore_on_bench(world: World) -> Box:
 
 
 def write_astray(world: World, box: Box) -> None:
-    """Tries to get a row of a box that is not production into the targets. It may refuse."""
+    """Tries to get a row from a non-production host into the targets. The host may refuse."""
     box.run(f"quorlite execute \"INSERT INTO notes VALUES ({next(world.numbers)}, 'stray')\"")
     box.run(f"quorlite backups sync --timeout {PATIENCE}s")
 
@@ -195,7 +195,7 @@ def swap_disk(world: World) -> str | None:
     box = world.any_box()
     known = world.shelf.get(box)
     world.shelf[box] = box.disks[USB]
-    # The disk that leaves cannot know how long its last state has lasted.
+    # The removed disk does not record how long its last state remained current.
     for moment in world.moments:
         is_last = moment.state.certain | moment.state.unknown >= world.truth.state().certain
         moment.may_be_lost |= is_last and moment.disk == box.disks[USB]

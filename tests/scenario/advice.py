@@ -1,8 +1,8 @@
-"""Finds the commands in a message, as a reader would."""
+"""Extracts the commands that Quorlite's messages recommend, so that the test can run them."""
 
 import re
 
-# A command stands in backticks, or follows a colon or "run", or has a line of its own.
+# A command is in backticks, follows a colon or "run", or is on a line of its own.
 COMMAND = re.compile(
     r"`(?:sudo )?(quorlited? [^`]+)`"
     r"|(?:: +|\brun |^ *)(?:sudo )?(quorlited? [a-z-].*?)(?=[;,.] | \(|  |\.?$)",
@@ -10,7 +10,7 @@ COMMAND = re.compile(
 )
 # A word that the reader has to replace, such as URL.
 BLANK = re.compile(r"[ =][A-Z_]{2,}\b")
-# These silence an alarm and leave its cause, so they would hide faults from the judge.
+# These commands silence an alarm without fixing its cause, so they would hide failures.
 GIVING_UP = ("backups remove", "--accept", "prune")
 TIMELINE = re.compile(r"[0-9a-f]{32}-[0-9a-f]{8}")
 IN_THE_WAY = re.compile(r"(/mnt/\S+) is not known as .*: move it away")
@@ -36,7 +36,7 @@ def choices(command: str, refusal: str) -> list[str]:
 
 
 def harmless(command: str) -> str:
-    """Makes a dry run of an offer to replace the live rows, because the owner wants those."""
+    """Turns a command that would replace the live rows into a dry run, to preserve those rows."""
     replaces = " restore " in command and not re.search(" -o | --dry-run", command)
     return f"{command} --dry-run" if replaces else command
 

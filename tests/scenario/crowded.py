@@ -1,7 +1,8 @@
-"""A look, a dry run or a failure changes nothing, even on a card that is 50 to 95 % full.
+"""Tests that read-only commands, dry runs and failed commands change nothing, even on an SD card
+that is 50 to 95 % full.
 
-This happens on a spare box. It has no target that could stand in for the local past, and no other
-writer for which the past might rightly give up room.
+The step runs on a separate host. That host has no backup target that could substitute for the undo
+log, and no other writer for which undo records could legitimately be deleted.
 """
 
 import json
@@ -19,7 +20,7 @@ from .steps import step
 from .world import World
 
 # The card and its margins are small, so that a few megabytes are a large mistake. The table is
-# larger than the past's usual 5 % of the card.
+# larger than the undo log's usual 5 % of the card.
 SMALL_CARD_SIZE = "64M"
 FLAGS = f"-disk-free-min {1 << 20} -disk-reserve {1 << 20}"
 ROWS = range(2000, 3000)
@@ -29,7 +30,7 @@ LOOKS_PER_LEVEL = 3
 PERCENT_FREED = 7
 
 LATER_EDIT = "UPDATE scans SET image = 'later' WHERE id = 1"
-# Each mistake, and a later write that puts row 1 in doubt.
+# Each mistake, and a later write that conflicts with reverting row 1.
 MISTAKES = {
     "DELETE FROM scans": "INSERT INTO scans VALUES (1, 'later')",
     f"UPDATE scans SET image = hex(substr(image, 1, {ROW_BYTES // 2}))": LATER_EDIT,
@@ -44,7 +45,7 @@ NO_ROOM = re.compile(r"disk|space|room|must be free|error: 507")
 
 
 class Spare:
-    """The box, its right rows in plain SQLite, and how far back its past has to reach."""
+    """The host, its expected rows in plain SQLite, and how far back its undo log must reach."""
 
     def __init__(self, world: World) -> None:
         self.dice, self.counts = world.dice, world.counts
@@ -81,7 +82,7 @@ class Spare:
         self.truth.execute(sql)
 
     def fill(self, percent: int) -> None:
-        """Other files take as much of the card as is needed for that."""
+        """Fills the SD card to `percent` with unrelated files."""
         self.box.path("owner/films").unlink(missing_ok=True)
         usage = shutil.disk_usage(self.box.card)
         self.box.note(f"{usage.used >> 10} KiB are in use, and films fill the card to {percent} %")
@@ -105,7 +106,7 @@ class Spare:
             raise Fault(Kind.WRONG_RESTORE, f"the rows before entry {entry} are wrong")
 
     def attempt(self, command: str) -> Outcome:
-        """Runs a command that may be refused for a conflict or for lack of room."""
+        """Runs a command that may be refused for a conflict or for lack of free space."""
         outcome = self.box.run(command)
         if outcome.is_unknown:
             raise UnknownOutcome(command)
@@ -118,9 +119,9 @@ class Spare:
         return outcome
 
     def make_mistake(self, sql: str) -> int | None:
-        """Returns its entry, unless the client was warned that the past lacks it."""
+        """Returns the mistake's entry, or None after a warning that the undo log omits it."""
         command = self.dice.choice(entrances.write(self.box, sql)).replace("curl ", "curl -i ")
-        # The owner makes room bit by bit, so the write often only just fits.
+        # The operator frees space gradually, so the write often only just fits.
         for percent in range(self.dice.randint(50, 95), 0, -PERCENT_FREED):
             self.fill(percent)
             if (outcome := self.attempt(command)).ok:
@@ -141,7 +142,7 @@ class Spare:
         entry = int(json.loads(found)["entry"])
         self.require_old_rows(entry)
         self.counts["large mistakes that the past has kept"] += 1
-        # Older moments may have made room for this write.
+        # Older undo records may have been deleted to make space for this write.
         self.reach = self.oldest_entry()
         return entry
 
@@ -168,7 +169,7 @@ class Spare:
             f"quorlite revert {entry} --dry-run",
         ]
         for command in self.dice.sample(looks, LOOKS_PER_LEVEL):
-            # A look may fail. The client's file is on the card too.
+            # A read-only command may fail. The client's file is on the SD card too.
             outcome = self.box.run(command)
             if outcome.status == 2:
                 raise Fault(Kind.OTHER, outcome.text)

@@ -1,4 +1,7 @@
-"""Boxes of their own, without a target, that boot with an old data directory or with none."""
+"""Tests hosts that boot with an outdated or missing data directory.
+
+These steps use separate hosts that have no backup target.
+"""
 
 from .hardware import CARD_SIZE, DATA, Box, host
 from .journal import Fault, Kind, attempts
@@ -53,7 +56,7 @@ def images_elect_a_leader(world: World) -> None:
         box.insist("quorlite ready --sync --wait 5s")
     for box in boxes:
         box.cut_power()
-    # A box that stays off is as old as an image.
+    # A host that stays off is as outdated as one restored from a disk image.
     imaged = {box: world.site.new_folder() for box in others[: world.dice.randint(1, 2)]}
     for box, image in imaged.items():
         host(f"cp -a {box.path(DATA)}/. {image}")

@@ -1,4 +1,5 @@
-"""The different ways to do one job. Each function returns command lines to choose from."""
+"""Equivalent ways to do each task. Each function returns command lines for a step to choose from.
+"""
 
 import json
 from shlex import quote

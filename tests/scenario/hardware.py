@@ -1,7 +1,8 @@
-"""Disks, boxes and their LAN, made of tmpfs and namespaces.
+"""Simulates disks, hosts (`Box`) and their LAN with tmpfs and namespaces.
 
-A box has its card as its root, and its own network and name. So the commands of the guides and of
-messages run as printed, and can change nothing outside the play. scripts/testing/scenario provides /run/play.
+Each host has a simulated SD card as its root, and its own network and host name, so that commands
+from the guides and from messages run as printed and cannot change anything outside the test.
+scripts/testing/scenario provides /run/play.
 """
 
 import os
@@ -17,7 +18,7 @@ from .journal import PATIENCE, Fault, Journal, Kind, Outcome, UnknownOutcome, at
 
 STAGE = Path("/run/play")
 DATA = "/var/lib/quorlite"
-# A node with default flags wants 64 MiB free for backups, beside its reserve and its log.
+# With default flags, a node needs 64 MiB free for backups, in addition to its reserve and log.
 CARD_SIZE = "192M"
 DISK_SIZE = "32M"
 ENVIRONMENT = {"PATH": "/opt:/usr/bin:/usr/sbin:/bin:/sbin", "HOME": "/owner", "TZ": "UTC"}
@@ -55,7 +56,7 @@ class Site:
         return disk
 
     def new_box(self) -> "Box":
-        """Returns a box with an address that the last 250 new ones did not have."""
+        """Returns a host with an address that the last 250 new ones did not have."""
         taken = {box.number for box in self.boxes}
         return Box(self, next(number for number in self.numbers if number not in taken))
 
@@ -72,7 +73,7 @@ class Box:
         self.site, self.number = site, number
         self.name, self.address = f"box{number}", f"10.0.0.{number}"
         self.card = site.new_disk(CARD_SIZE)
-        # The disk that belongs at each place, whether or not it is mounted.
+        # The disk that belongs at each mount point, whether or not it is mounted.
         self.disks: dict[str, Path] = {}
         self.flags = ""
         self.node: Process | None = None
@@ -122,7 +123,7 @@ class Box:
     def plug_in(self) -> None:
         self.note("on the LAN")
         host(f"ip link set {self.card.name} master {self.site.lan}")
-        # The others may remember the hardware address of the box that this one replaces.
+        # Other hosts may have cached the MAC address of the host that this one replaces.
         for box in self.site.boxes:
             host(f"nsenter --net={box.card}.net ip neighbour flush all")
 
@@ -194,7 +195,7 @@ class Box:
         return self.site.journal.folder / f"{self.name}-{name}.log"
 
     def spawn(self, name: str, command: str) -> Process:
-        """Starts a process that ends with the box's power at the latest."""
+        """Starts a process that is killed, at the latest, when the host is powered off."""
         with self.log(name).open("ab") as log:
             process = subprocess.Popen(
                 self.shell(f"exec {command}"),

@@ -1,4 +1,4 @@
-"""Records what was run and printed, and names the ways in which a world can fail."""
+"""Records the scenario test's commands and their output, and defines the kinds of failure."""
 
 import time
 from collections import deque
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
-# Seconds that any command or condition gets. A run without faults never waits this long.
+# The timeout in seconds for any command or condition. Only a failing run reaches it.
 PATIENCE = 60
 # The end of the journal that is printed with a fault. The file has all of it.
 RECENT_ENTRIES = 10
@@ -25,7 +25,7 @@ class Kind(Enum):
 
 
 class Fault(Exception):
-    """A broken promise. It ends the world in which it was found."""
+    """A violated guarantee. It ends the run on the current cluster."""
 
     def __init__(self, kind: Kind, text: str) -> None:
         super().__init__(text)
@@ -33,7 +33,7 @@ class Fault(Exception):
 
 
 class UnknownOutcome(Exception):
-    """An election has interrupted an act that cannot be repeated. Its world gets no verdict."""
+    """An election interrupted an action that cannot be retried, so the run is inconclusive."""
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Outcome:
 
     @property
     def is_early(self) -> bool:
-        """Nothing was done, because there is no node or no leader yet."""
+        """Whether the command had no effect because there is no node or no leader yet."""
         return self.status in (3, 4)
 
     @property
@@ -78,7 +78,7 @@ class Journal:
 
 
 def attempts(kind: Kind, text: str) -> Iterator[None]:
-    """Repeats a loop with growing pauses. It is a fault if the caller never leaves the loop."""
+    """Drives a retry loop with growing pauses. Raises `Fault` if the caller never leaves it."""
     deadline, pause = time.monotonic() + PATIENCE, 0.05
     while time.monotonic() < deadline:
         yield

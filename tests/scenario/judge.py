@@ -1,4 +1,8 @@
-"""Green means restorable, and red means that something is wrong which the advice mends."""
+"""The check that runs after each step of the scenario test.
+
+If Quorlite raises no alarm ("green"), every backup target must be restorable. If it raises an alarm
+("red"), something must really be wrong, and the commands that it advises must fix the problem.
+"""
 
 import json
 import re
@@ -24,7 +28,7 @@ class Alarm:
 
 
 def check(world: World, cause: str | None = None) -> None:
-    """Ends with a green check. Without a `cause`, that must come without the owner's help."""
+    """Requires a green check. Without a `cause`, it must be green without operator action."""
     box = world.any_box()
     followed: set[tuple[str, str]] = set()
     alarms: list[Alarm] = []
@@ -34,7 +38,7 @@ def check(world: World, cause: str | None = None) -> None:
             before = world.truth.state()
             if not (alarms := look(world, box)):
                 break
-            # A node may come upon damage long after it was done.
+            # A node may detect damage long after it occurred.
             if any(name in alarm.text for alarm in alarms for name in world.damaged_files):
                 cause = cause or "damage to a file"
             if cause and (failed := follow(world, box, alarms, followed)):
@@ -69,7 +73,7 @@ def look(world: World, box: Box) -> list[Alarm]:
     rows = world.read(box)
     world.truth.state().require(rows, Kind.OTHER, "the live cluster")
     world.truth.confirm(rows)
-    # Of disks that the boxes do not share, only the leader's is promised to be up to date.
+    # If the hosts do not share disks, only the leader's is guaranteed to be up to date.
     has_own_disks = len(world.setup.places) > 1
     holder = world.leader() if has_own_disks else box
     sync = box.run(f"quorlite backups sync --timeout {PATIENCE}s")
@@ -87,7 +91,7 @@ def look(world: World, box: Box) -> list[Alarm]:
 
 
 def require_equal_members(world: World) -> None:
-    """A read through the leader does not show a follower with other rows."""
+    """Compares the members, because a read through the leader cannot detect a diverged follower."""
     for box in world.members if len(world.members) > 1 else []:
         for _ in attempts(Kind.OTHER, f"all is green, but {box.name} has other rows"):
             if not box.node or world.truth.state().allows(world.read(box, "none")):
@@ -110,7 +114,7 @@ def ask_doctor(world: World, box: Box, accepted: str = "") -> list[Alarm]:
         )
         if not is_chosen_risk or problem.get("id") == accepted:
             alarms.append(alarm)
-        # A release that gives no id cannot accept a risk, so its owner reads past that line.
+        # A release that reports no id cannot accept a risk, so its operator ignores that line.
         elif "id" in problem:
             box.run(f"quorlite doctor -q --accept {problem['id']}")
             return ask_doctor(world, box, problem["id"])
@@ -136,7 +140,7 @@ def follow(
     for command, where in due.items():
         world.counts["advised commands run"] += 1
         outcome = where.run(advice.harmless(command))
-        # At a terminal, the owner would be asked.
+        # At a terminal, the operator would be asked to confirm.
         if not outcome.ok and "--yes" in outcome.err:
             outcome = where.run(f"{outcome.command} --yes")
         if outcome.is_early or outcome.is_unknown:
@@ -164,7 +168,7 @@ def times_of_change(disk: Path) -> dict[Path, int]:
 
 
 def restore_to_file(box: Box, command: str, kind: Kind) -> tuple[Outcome, Rows]:
-    """Runs a restore that writes restored.db. It gives no rows if it fails."""
+    """Runs a restore that writes restored.db. Returns no rows if the restore fails."""
     file = box.path("owner/restored.db")
     file.unlink(missing_ok=True)
     outcome = box.run(command)
@@ -172,7 +176,7 @@ def restore_to_file(box: Box, command: str, kind: Kind) -> tuple[Outcome, Rows]:
 
 
 def restore_or_ask(world: World, command: str, state: State, *, may_be_lost: bool) -> str:
-    """Requires that a restore in the vault gives `state`, or offers it. Says which it was."""
+    """Requires that a restore on the offline host yields or offers `state`, and reports which."""
     command += " -o restored.db"
     outcome, rows = restore_to_file(world.vault, command, Kind.WRONG_RESTORE)
     if outcome.ok:

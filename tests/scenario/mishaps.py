@@ -1,4 +1,4 @@
-"""Steps that happen to the owner, with what the guides say to do then."""
+"""Scenario steps that inject a failure and then follow the guides' recovery procedure."""
 
 import os
 import shutil
@@ -18,7 +18,7 @@ from .world import World
 HOUR = 3600
 # A restore needs none of the files whose names end like this.
 CACHES = (".index", ".json", "timelines")
-# Seconds in which a revived box can call the cluster. If it is slower, the step only proves less.
+# Seconds allowed for a revived host to contact the cluster. A slower host only weakens the test.
 MEETING = 3
 
 
@@ -44,7 +44,7 @@ def wrong_clock(world: World) -> str:
     world.write()
     judge.check_in_trouble(world)
     box.set_clock(0)
-    # No time can name the state after a misdated write, until a write has the right date again.
+    # No timestamp can select the state after a misdated write until a correctly dated one follows.
     world.write()
     return "a boot with a wrong clock"
 
@@ -85,17 +85,17 @@ def damaged_file(world: World) -> str:
         moment.may_be_lost |= moment.disk == disk and not file.name.endswith(CACHES)
     world.write()
     judge.check(world, "damage to a file")
-    # This stands for the daily check.
+    # This simulates the daily check.
     box.run("quorlite backups now")
     return "damage to a file"
 
 
 @step()
 def restore_from_damaged_copy(world: World) -> None:
-    """No leader mends the vault's copy, as after a total loss."""
+    """Restores a damaged copy of a target, which no leader can repair, as after a total loss."""
     place = world.dice.choice(world.setup.places)
     files = sorted(path for path in world.vault.path(place).rglob("*") if path.is_file())
-    # Without a log, the manual promises only the newest backup that is sound.
+    # Without an archive, the manual guarantees only the newest intact backup.
     file = world.dice.choice([f for f in files if world.has_log or f.name.endswith(CACHES)])
     world.vault.note(f"{file.name} {damage(file, world.dice)}")
     command, may_be_lost = world.plain_restore(place), not file.name.endswith(CACHES)
@@ -145,7 +145,7 @@ def prepare_usb(world: World, box: Box) -> None:
 
 
 def lose_and_buy(world: World) -> Box:
-    """Loses a member, and returns a new box that has not joined yet."""
+    """Loses a member, and returns a new host that has not joined yet."""
     lost = world.any_box()
     world.lose(lost)
     keeps_address = world.dice.random() < 0.5
@@ -198,7 +198,7 @@ def removed_box_revived(world: World) -> str:
     if world.routine.box is removed:
         world.routine.stop()
     world.members.remove(removed)
-    # A box that is off does not learn of its removal.
+    # A host that is off does not learn of its removal.
     if world.setup == THREE and world.dice.random() < 0.5:
         removed.cut_power()
         world.write()

@@ -1,4 +1,4 @@
-"""Runs a revert, and the one command that its refusal offers."""
+"""Runs a revert and, if Quorlite refuses it, the command that the refusal suggests."""
 
 import json
 import re

@@ -1,7 +1,7 @@
-"""What runs beside the steps: a cron backup, a logger, a mirror and an open transaction.
+"""Background jobs of the scenario test: a cron backup, a logger, a mirror and an open transaction.
 
-They run on one member, end with its power, and are started again before the next step. The steps
-set their pace, so a slow machine does not get more work.
+The jobs run on one member, die when it is powered off, and are restarted before the next step. The
+steps set their pace, so that a slow machine does not get more work.
 """
 
 from contextlib import suppress
@@ -51,7 +51,7 @@ class Routine:
             return 0
         mail = self.box.log("cron").read_bytes()[self.mail_read :]
         self.mail_read += len(mail)
-        # A backup that has failed met a mishap, which the owner has mended since.
+        # A failed backup ran into an injected failure, which the operator has since fixed.
         commands = advice.commands(mail.decode()) if self.jobs["cron"].returncode == 0 else []
         for command in commands:
             self.box.must(advice.harmless(command), kind=Kind.FAILED_ADVICE)

@@ -1,4 +1,4 @@
-"""The set-ups of the guides."""
+"""The deployments that the guides describe, on which the scenario test runs."""
 
 from dataclasses import dataclass
 

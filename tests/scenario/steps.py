@@ -1,8 +1,9 @@
-"""The list of steps.
+"""The registry of the scenario test's steps.
 
-To add one, write a function with `@step()` in acts.py or mishaps.py. It begins in a green world,
-keeps `world.truth` right, and leaves all members running and all disks mounted. If an alarm would
-then be right, it returns the cause. The judge checks the world after each step.
+To add a step, write a function with `@step()` in acts.py or mishaps.py. A step starts with a
+cluster that has no alarms. It must keep `world.truth` (the expected rows) up to date, and leave all
+members running and all disks mounted. If an alarm is then expected, the step returns the cause.
+judge.py checks the cluster after each step.
 """
 
 from collections.abc import Callable, Iterator

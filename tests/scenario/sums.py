@@ -1,4 +1,4 @@
-"""Mistakes in a table whose triggers keep a sum in another one."""
+"""Tests recovery from mistakes in a table whose triggers maintain a sum in another table."""
 
 import sqlite3
 from contextlib import closing
@@ -54,7 +54,7 @@ def plain_rows(later: str = "") -> list[str]:
 
 @step(weight=2)
 def mistake_beside_triggers(world: World) -> None:
-    """A way back gives the old rows and sums, on each member."""
+    """Undoing the mistake must restore the old rows and sums on each member."""
     box, mistake = world.any_box(), world.dice.choice(MISTAKES)
     box.insist(f'quorlite execute --transaction "{DROP}; {SCHEMA}; {ROWS}"')
     box.insist("rm -f sums.db*; quorlite backup -o sums.db")

@@ -1,4 +1,4 @@
-"""The rows that the cluster must have. Plain SQLite runs each acknowledged statement too."""
+"""Tracks the expected rows by running each acknowledged statement on plain SQLite too."""
 
 import sqlite3
 from contextlib import closing
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from .journal import Fault, Kind
 
-# The owner writes the notes, and the logger the readings.
+# The operator writes the notes, and the logger the readings.
 SCHEMA = (
     "CREATE TABLE IF NOT EXISTS notes (id INTEGER PRIMARY KEY, text TEXT)",
     "CREATE TABLE IF NOT EXISTS readings (id INTEGER PRIMARY KEY, text TEXT)",

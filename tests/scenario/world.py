@@ -1,4 +1,6 @@
-"""One cluster with its targets, set up as the guides say, and what the owner knows of it."""
+"""The state of one scenario run (a "world"): a cluster and its backup targets, set up as the guides
+describe, and what the operator knows about them.
+"""
 
 import shutil
 from collections import Counter
@@ -17,12 +19,12 @@ from .truth import ALL_ROWS, SCHEMA, Rows, State, Truth, rows_of_list
 
 @dataclass
 class Moment:
-    """A time just before a green check, and the disk that was then the first target."""
+    """A time just before a check that passed, and the disk that was then the first target."""
 
     time: str
     state: State
     disk: Path
-    # After damage to the target, a restore may refuse the moment. It may never give other rows.
+    # After damage to the target, a restore to this time may fail, but must never yield other rows.
     may_be_lost: bool = False
 
 
@@ -33,12 +35,13 @@ class World:
         self.numbers = count(1)
         self.moments: list[Moment] = []
         self.damaged_files: set[str] = set()
-        # The USB disk that each box has used before its present one.
+        # The USB disk that each host has used before its present one.
         self.shelf: dict[Box, Path] = {}
         self.ids: dict[Box, str] = {}
         self.has_log = setup != STICK or dice.random() < 0.7
         self.has_flag = setup == DISKLESS or (setup == STICK and dice.random() < 0.3)
-        # The vault is never on the LAN. It has the key, and gets copies of the targets.
+        # The vault is a host that is never on the LAN. It has the key, and gets copies of the
+        # targets.
         self.vault = Box(site, 254)
         self.recipient = self.vault.must("quorlite keygen -o backup.key").out.strip()
         self.members: list[Box] = []
@@ -149,7 +152,8 @@ class World:
         self.execute(f"INSERT OR IGNORE INTO notes VALUES ({next(self.numbers)}, '{text}')")
 
     def write_perhaps(self) -> None:
-        """An idle cluster and a busy one leave different things at their targets."""
+        """Writes at random, because idle and busy clusters leave different files at their targets.
+        """
         if self.dice.random() < 0.5:
             self.write()
 
