@@ -1,4 +1,4 @@
-// JavaScript's clients against three nodes. They share one cluster, so they run in turn.
+// Tests JavaScript clients against three nodes. The tests share one cluster, so they run serially.
 
 import { test } from "node:test";
 import * as client from "./client.js";
@@ -9,7 +9,7 @@ import * as kysely from "./kysely.js";
 import * as prisma from "./prisma.js";
 
 test("applications", async (all) => {
-  // No test waits for this limit: it commits only after a rival's write has returned.
+  // No test depends on this timing: each commits only after a competing write has returned.
   const cluster = startCluster(["-tx-blocking-idle-timeout", "300ms"]);
   try {
     for (const [library, { tests }] of Object.entries({ client, drizzle, knex, kysely, prisma })) {

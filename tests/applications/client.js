@@ -1,4 +1,4 @@
-// @libsql/client by itself.
+// Tests @libsql/client without an ORM.
 
 import assert from "node:assert/strict";
 import { explain } from "./cluster.js";

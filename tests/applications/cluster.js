@@ -32,7 +32,7 @@ export function startCluster(flags) {
 }
 
 /**
- * Repeats a failed test only if there was an election that it has not asked for.
+ * Runs a test, and retries a failure only if an unplanned election occurred.
  * @param {Cluster} cluster
  * @param {(nodes: Nodes) => Promise<void>} body
  * @returns {Promise<void>}

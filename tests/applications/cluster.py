@@ -1,8 +1,8 @@
-"""Three nodes on 127.0.0.1, with a users file.
+"""A test cluster of three nodes on 127.0.0.1, with a users file.
 
-As a program it serves the JavaScript tests. Its arguments are flags for the nodes. Each line of its
-input names a method of `Cluster`, and gets the result as a line of JSON. It stops the nodes at the
-end of its input.
+When run as a program, it serves the JavaScript tests. Its arguments are flags for the nodes. Each
+input line specifies a method of `Cluster`, whose result is printed as a line of JSON. The nodes are
+stopped at the end of the input.
 """
 
 import hashlib
@@ -122,7 +122,7 @@ class Cluster:
         self.scratch.cleanup()
 
     def start(self, number: int) -> None:
-        # The kernel ends the node even if this process is killed.
+        # The kernel kills the node even if this process is killed.
         command = ["setpriv", "--pdeathsig", "KILL", os.environ["QUORLITED"]]
         command += ["-node-id", str(number), "-auth", str(self.folder / "users.json")]
         command += ["-http-addr", self.http[number], "-raft-addr", self.raft[number]]
@@ -137,7 +137,7 @@ class Cluster:
         return [json.loads(fetch(f"{url}/status?key=store.raft")) for url in self.urls]
 
     def settle(self) -> dict[str, object]:
-        """Waits until every node serves reads of one leader, and notes the roles."""
+        """Waits until all nodes agree on a leader and serve reads, and records the roles."""
 
         def agreed() -> list[dict[str, Any]] | None:
             states = self.states()
@@ -158,7 +158,7 @@ class Cluster:
         return {"urls": self.urls, "leader": self.leader, "follower": self.follower, "token": TOKEN}
 
     def is_disturbed(self) -> bool:
-        """Whether a leader has lost its place unasked since `empty`, as on a stalled machine."""
+        """Whether an unplanned election has occurred since `empty`, as on a stalled machine."""
         self.settle()
         return self.had_election
 
@@ -193,7 +193,7 @@ class Cluster:
         return nodes
 
     def run(self, test: Callable[[], None]) -> None:
-        """Repeats a failed test only if there was an election that it has not asked for."""
+        """Runs a test, and retries a failure only if an unplanned election occurred."""
         for attempts_left in reversed(range(5)):
             self.empty()
             try:

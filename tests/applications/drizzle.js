@@ -53,7 +53,7 @@ const ROWS = ["INSERT INTO authors(id, name) VALUES (1, 'ann')", "INSERT INTO bo
  * @returns {Promise<void>}
  */
 async function inProject(nodes, dialect, body, local) {
-  // The schema imports drizzle, so it must be below the folder that has node_modules.
+  // The schema imports drizzle, so it must be below the directory that has node_modules.
   const folder = await mkdtemp("project-");
   const [file, out, config] = ["schema.js", "out", "drizzle.config.json"].map(
     (it) => `${folder}/${it}`,

@@ -1,4 +1,4 @@
-// knex with its dialect for libSQL. Its pool keeps one session for good.
+// Tests knex with its libSQL dialect, whose pool keeps one session open permanently.
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";

@@ -1,4 +1,4 @@
-// What the tests of all libraries share.
+// Helpers shared by the tests of all libraries.
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";

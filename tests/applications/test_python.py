@@ -1,4 +1,4 @@
-"""Python's clients against three nodes. `Driver` holds what is true of each DB-API driver."""
+"""Tests Python clients against three nodes. `Driver` has the tests common to DB-API drivers."""
 
 import contextlib
 import functools
@@ -23,7 +23,7 @@ from cluster import TOKEN, Cluster, eventually, fetch
 
 Case = TypeVar("Case")
 
-# The drivers share no class of errors, so the tests match the text.
+# The drivers have no common exception class, so the tests match the message.
 LOST = "transaction is lost|transaction was rolled back"
 TIMED_OUT = "-tx-blocking-idle-timeout"
 
@@ -32,7 +32,7 @@ cluster: Cluster
 
 def setUpModule() -> None:
     global cluster
-    # No test waits for this limit: it commits only after a rival's write has returned.
+    # No test depends on this timing: each commits only after a competing write has returned.
     cluster = unittest.enterModuleContext(Cluster(["-tx-blocking-idle-timeout", "300ms"]))
 
 

@@ -13,7 +13,7 @@ import { connect, stored } from "./support.js";
 const [CLIENTS, ACCOUNTS, OPENING] = [16, 100, 1000];
 const [KILL_MILLIS, BACKUP_MILLIS, RETRY_MILLIS] = [10_000, 1000, 100];
 
-// The codes that promise that nothing was written. After any other error of COMMIT, it is unknown.
+// These codes guarantee that nothing was written. After other COMMIT errors the outcome is unknown.
 const NOT_WRITTEN = /TRANSACTION_LOST|TRANSACTION_TIMEOUT|UNAVAILABLE|SQLITE_BUSY/;
 
 const accounts = sqliteTable("accounts", {

@@ -1,4 +1,4 @@
-"""Prints the client's processor time for a point query, beside that of `turso-serverless`."""
+"""Prints the client's CPU time for a point query, compared with `turso-serverless`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stands between the driver and a node, and breaks their connections at chosen bytes."""
+"""A TCP proxy between the driver and a node that injects faults when it sees chosen bytes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Change = Callable[[bytes], bytes]
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """Each fault happens once."""
+    """The proxy. Each configured fault is injected once."""
 
     daemon_threads = True
 
@@ -24,18 +24,18 @@ class Relay(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.port = int(address.split(":")[1])
-        # All that has reached the node.
+        # All bytes that have reached the node.
         self.sent = b""
         # A request with these bytes does not reach the node.
         self.drop_request: bytes | None = None
-        # A request with these bytes runs, but `instead` takes the place of its response.
+        # A request with these bytes runs, but `instead` replaces its response.
         self.drop_response: bytes | None = None
         self.instead = b""
         # Runs before the client learns that its request or response is dropped.
         self.after_drop: Callable[[], object] = lambda: None
         # The body of the last dropped request.
         self.dropped = b""
-        # Whether the node appears to be of a release without tickets.
+        # Whether to simulate a release that does not support tickets.
         self.hides_tickets = False
         # A request with these bytes is sent twice, and gets the second response.
         self.repeat: bytes | None = None

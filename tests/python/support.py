@@ -1,4 +1,4 @@
-"""Real nodes on 127.0.0.1. The variable QUORLITED names the server's program."""
+"""Runs real nodes on 127.0.0.1 for the tests. QUORLITED specifies the server executable."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_SECONDS = 120
 
-# With these, a test that stands still does not lose its transaction.
+# These flags keep a stalled test from losing its transaction.
 PATIENT = ("-tx-blocking-idle-timeout", "0", "-tx-blocking-timeout", "0")
 
 # The range and the reservations are those of tests/support/ports.rs.
 PORTS = range(10_000, 20_000, 100)
 
-# No test may find the cluster of the person who runs it.
+# Keep the tests from connecting to the developer's own cluster.
 os.environ.update(QUORLITE_CONFIG="", QUORLITE_HOST="", RQLITE_HOST="", QUORLITE_USER="")
 os.environ["no_proxy"] = "127.0.0.1"
 
-# A node that stands still on a loaded machine must not count as dead.
+# A node that stalls on a loaded machine must not count as dead.
 quorlite._http.SILENCE_SECONDS = DEADLINE_SECONDS
 # The same for a program that a test starts.
 PATIENT_DRIVER = f"quorlite._http.SILENCE_SECONDS = {DEADLINE_SECONDS}"
@@ -63,7 +63,7 @@ def reserve_ports(count: int) -> tuple[socket.socket, list[int]]:
         ports = list(range(first, first + count))
         reservation = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         with suppress(OSError):
-            # To try a port of another test would keep its node from starting.
+            # Reserve first, since probing another test's port could keep its node from starting.
             reservation.bind(f"\0quorlite-test-ports-{first}")
             for port in ports:
                 socket.create_server(("127.0.0.1", port)).close()
@@ -104,7 +104,7 @@ class Cluster:
         self.scratch.cleanup()
 
     def start(self, number: int, *verb: str) -> None:
-        # The kernel ends the node with the thread that has started it.
+        # The kernel kills the node when the thread that started it exits.
         command = ["setpriv", "--pdeathsig", "KILL", os.environ["QUORLITED"], *verb]
         command += ["-node-id", str(number)]
         command += ["-http-addr", self.addresses[number], "-raft-addr", self.raft[number]]
@@ -155,7 +155,7 @@ class Cluster:
 
 @functools.cache
 def shared_node() -> Cluster:
-    """One node for all tests of a run. It has no elections, so it loses nothing unasked."""
+    """Returns the node shared by all tests. It has no elections that could lose a transaction."""
     node = Cluster().__enter__()
     atexit.register(node.__exit__)
     return node

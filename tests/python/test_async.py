@@ -158,7 +158,7 @@ class Cancellation(AsyncTest):
         self.assertEqual(self.committed(), [3])
 
     async def hold(self, db: aiosqlite.Connection) -> tuple[asyncio.Future[Any], threading.Event]:
-        """Starts a write of the row 1 that no interrupt ends, and that waits for the event."""
+        """Starts an uninterruptible write of row 1, which waits for the returned event."""
         has_started, may_continue = threading.Event(), threading.Event()
         self.addCleanup(may_continue.set)
 

@@ -1,4 +1,4 @@
-"""Nodes that are killed or stand still."""
+"""Tests the driver against nodes that are killed or stalled."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from support import DEADLINE_SECONDS, Cluster, eventually, shared_node
 THREADS = 16
 ACCOUNTS = 10
 
-# No key hides a row that is written twice.
+# The tables have no unique keys, so that a row that is written twice is detected.
 TABLES = f"""CREATE TABLE transfers (name, payer, payee, amount);
     CREATE TABLE notes (name);
     CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance);

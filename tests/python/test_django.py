@@ -1,4 +1,4 @@
-"""The backend's SQL and transactions. Django's own SQLite backend is the judge."""
+"""Tests the Django backend's SQL and transactions, with Django's SQLite backend as reference."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class Expressions(BackendTest):
         self.insert(rows)
 
     def check(self, *expressions: Any) -> None:
-        """Compares values before Django converts them, because filters see those."""
+        """Compares values before Django converts them, because filters use the raw values."""
         named = {f"e{number}": it for number, it in enumerate(expressions)}
         query = Thing.objects.order_by("pk").values(**named).query
         ours, plain = (

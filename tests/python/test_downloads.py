@@ -1,4 +1,4 @@
-"""Large results and backups arrive whole, or raise."""
+"""Tests that large results and backups either arrive complete or raise an error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a program sees when a connection breaks, or when its transaction is taken from it."""
+"""Tests the errors that a program gets when a connection breaks or its transaction is lost."""
 
 from __future__ import annotations
 

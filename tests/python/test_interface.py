@@ -29,7 +29,7 @@ class Colour(enum.IntEnum):
 
 
 def outcome(db: Any, call: Call) -> str:
-    """All that a program can see of a call. The text tells 1 from 1.0, and 0.0 from -0.0."""
+    """Describes a call's visible effects as text, which distinguishes 1/1.0 and 0.0/-0.0."""
     try:
         if isinstance(call, str):
             call = (call, ())

@@ -118,7 +118,7 @@ class SameLeader(OutcomeTest):
     def test_a_delayed_request_cannot_commit(self) -> None:
         self.relay.drop_request = b"INSERT"
         self.db.execute(INSERT, [1])
-        # Without its baton, only the ticket can stop it.
+        # Without the baton, only the ticket can stop the delayed request.
         delayed = json.dumps({**json.loads(self.relay.dropped), "baton": None})
         self.assertIn(self.post(delayed.encode())["code"], ("TICKET_USED", "TICKET_EXPIRED"))
         self.assertEqual(self.rows(), [1])
@@ -136,7 +136,7 @@ class NewLeader(SameLeader):
 
     def setUp(self) -> None:
         super().setUp()
-        # A node ends with the thread that has started it, which must outlive the relay's.
+        # A node dies with the thread that started it, so that thread must outlive the relay's.
         starter = ThreadPoolExecutor(1)
         self.addCleanup(starter.shutdown)
         self.relay.after_drop = lambda: starter.submit(self.node.kill_leader).result()

@@ -1,4 +1,4 @@
-"""The application of the soak: one sale for each line of the input, exactly once."""
+"""The soak test's application: records exactly one sale for each line of input."""
 
 import sys
 import time

@@ -1,6 +1,6 @@
-// Parses the results of statements while they arrive, in bounded memory.
+// Parses statement results incrementally as they arrive, in bounded memory.
 //
-// JSON.parse would need the whole answer at once, and it would round 64-bit integers.
+// JSON.parse would need the whole response at once, and would round 64-bit integers.
 
 /**
  * @typedef {object} Cell
@@ -17,21 +17,21 @@
  * @property {number} [time]
  * @property {string} [error]
  * @property {string} [cause]
- * @property {string} [remark] The page adds it if the result alone would mislead.
- * @property {import("./download.js").Read} [read] The page adds it if it may run the statement again.
+ * @property {string} [remark] Added by the console if the result alone would mislead.
+ * @property {import("./download.js").Read} [read] Set if the statement may be run again.
  *
  * @typedef {{ results?: Result[], error?: string }} Answer
  */
 
-/** Rows kept of one result, characters kept of one value, and rough bytes kept of one answer. */
+/** Limits on rows per result, characters per value, and approximate bytes per response. */
 const ROWS_MAX = 10_000;
 const CELL_MAX = 100_000;
 const KEPT_MAX = 32_000_000;
 
-/** What a cell costs beside its text. */
+/** The memory overhead of a cell, in addition to its text. */
 const CELL_BYTES = 50;
 
-/** Open brackets around a cell: the answer, `results`, the result, `values` and the row. */
+/** The nesting depth of a cell: the response, `results`, the result, `values` and the row. */
 const ROW_DEPTH = 5;
 
 /** Neither pattern matches a token that the next chunk may continue. */

@@ -1,4 +1,5 @@
-// Calls the node, and tells a refusal from a write whose outcome is unknown.
+// The console's HTTP client. It distinguishes a rejected request from a write whose outcome is
+// unknown, and cancels running writes by killing them on the node.
 
 import { Parser } from "./answer.js";
 import { fill, notice, waiting } from "./dom.js";
@@ -6,13 +7,13 @@ import { sentence, shorten } from "./format.js";
 
 /** @typedef {RequestInit & { writes?: boolean }} Options */
 
-/** The parser lets the browser draw and take clicks this often. */
+/** The parser yields this often, so that the browser can render and handle clicks. */
 const SLICE_MS = 30;
 
-/** Characters between two looks at the clock. One chunk from the network may have millions. */
+/** Characters parsed between two checks of the clock. One network chunk may have millions. */
 const SLICE_LENGTH = 32_768;
 
-/** A proxy may answer with a whole page. */
+/** Error messages are truncated, because a proxy may respond with a whole page. */
 const MESSAGE_MAX = 1000;
 
 /** A proxy sends these statuses when it has lost the node's answer. */
@@ -20,9 +21,9 @@ const OF_PROXY = [502, 504];
 
 /** With this header, the node refuses a write that the browser has silently sent again. */
 const ONCE = "X-QUORLITE-ONCE";
-/** By this header's value, the request can be killed. */
+/** This header's value identifies the request, so that it can be killed. */
 const TAG = "X-QUORLITE-TAG";
-/** "Stop" repeats its kill, which can overtake the request. In the end it hangs up. */
+/** "Stop" repeats its kill, which can arrive before the request, and finally disconnects. */
 const [KILL_EVERY_MS, KILL_MAX_MS] = [200, 10_000];
 
 const unique = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
@@ -38,7 +39,8 @@ export const session = {
 export const may = (...needed) => needed.every((one) => session.permissions.includes(one));
 
 /**
- * Works below a proxy's prefix, and leaves out a password in the address, which `fetch` refuses.
+ * Returns the URL of an API path. Works under a proxy's prefix, and omits any password in the
+ * page's URL, which `fetch` rejects.
  * @param {string} path
  */
 export const address = (path) => new URL(`../${path}`, location.origin + location.pathname).href;
@@ -76,7 +78,8 @@ async function judge(response, { writes }) {
 }
 
 /**
- * Makes "Stop" kill a write, which would go on after a mere hang-up. Its answer gives the outcome.
+ * Makes "Stop" kill a write, which would keep running after a mere disconnect. The write's own
+ * response then reports the outcome.
  * @template T
  * @param {AbortSignal} stop
  * @param {(tag: string, hangUp: AbortSignal) => Promise<T>} send
@@ -121,7 +124,7 @@ export async function json(path, options = {}) {
 }
 
 /**
- * Runs statements. It hangs up once the last one has given more rows than the console keeps.
+ * Runs statements. Disconnects once the last one has returned more rows than the console keeps.
  * @param {string} path
  * @param {(string | string[])[]} statements
  * @param {Options} options
@@ -156,7 +159,7 @@ export async function run(path, statements, options = {}) {
 }
 
 /**
- * A failed statement has status 200. This throws its error.
+ * Throws the first statement error, because a failed statement still has HTTP status 200.
  * @param {import("./answer.js").Result[]} results
  */
 export function succeeded(results = []) {
@@ -170,7 +173,7 @@ export function succeeded(results = []) {
  * @type {(path: string, file: File, tell: (sent: number) => void, options: Options) => Promise<any>}
  */
 export async function upload(path, file, tell, options) {
-  // A browser adds the password only after a 401. This request takes it instead of the file.
+  // A browser sends the password only after a 401. Trigger that 401 before uploading the file.
   if (session.user) await call(path, { signal: options.signal }).catch(() => null);
   if (options.signal?.aborted) throw lost({ signal: options.signal });
   const request = new XMLHttpRequest();
@@ -200,8 +203,8 @@ export async function upload(path, file, tell, options) {
 }
 
 /**
- * A browser forgets a password when the node refuses another one in its place. Unlike `fetch`, this
- * request can name one, and its refusal opens no prompt.
+ * Makes the browser forget the password by sending a wrong one, which the node rejects. Unlike
+ * `fetch`, XMLHttpRequest can specify a password, and its rejection opens no prompt.
  */
 export async function forgetPassword() {
   const request = new XMLHttpRequest();
@@ -210,7 +213,7 @@ export async function forgetPassword() {
     request.onloadend = resolve;
     request.send();
   });
-  // The address may be closed for wrong passwords. The browser has dropped the right one anyway.
+  // 429 means that wrong passwords have blocked this address. The password is forgotten anyway.
   return [401, 429].includes(request.status);
 }
 
@@ -226,7 +229,7 @@ export function explain(title, error) {
 }
 
 /**
- * Shows that work runs, and then its result or its error. Later work in the same place wins.
+ * Shows a progress indicator in `place`, then the result or error. A later call supersedes it.
  * @param {HTMLElement} place
  * @param {{ doing: string | HTMLElement, failed: string }} words
  * @param {() => Promise<import("./dom.js").Child[]>} work

@@ -11,7 +11,7 @@ import { quote } from "./sql.js";
 /**
  * @import { Item } from "./catalog.js"
  * @typedef {{ name: string, type: string, key: number, rules: string[] }} Column
- * @typedef {{ columns: Column[], key: string[] }} Shape `key` tells any two rows apart, if it can.
+ * @typedef {{ columns: Column[], key: string[] }} Shape `key` identifies a row, if possible.
  * @typedef {{ column?: Column, test: string, value: string }} Filter Without a column, any may match.
  * @typedef {{ column: Column, isDown: boolean }} Order
  */
@@ -23,7 +23,7 @@ const COLUMNS = `SELECT c.name, c.type, c.pk, c."notnull", c.dflt_value IS NOT N
 
 const TESTS = ["contains", "=", "!=", "<", "<=", ">", ">=", "is NULL", "is not NULL"];
 
-/** The node would take a parameter like x'00' for a blob. So each has a prefix that SQL removes. */
+/** The node would parse a parameter like x'00' as a blob, so each has a prefix that SQL strips. */
 const TEXT = "substr(?, 2)";
 const bound = (text = "") => `:${text}`;
 
@@ -48,7 +48,7 @@ async function readShape({ name, kind }, level) {
   return { columns, key: ["rowid", "_rowid_", "oid"].filter(isFree).slice(0, 1) };
 }
 
-/** With the table's alias, SQLite cannot take the name of a dropped column for a text. */
+/** Qualified with the alias, so that SQLite cannot read a dropped column's name as a string. */
 const cell = (name = "") => `t.${quote(name)}`;
 
 /**
@@ -66,7 +66,7 @@ function condition({ column, test, value }, columns) {
   const hex = /^x'((?:[\da-f]{2})*)'$/i.exec(value)?.[1];
   const isNumber =
     /^[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?$/i.test(value) && !/CHAR|CLOB|TEXT/i.test(column.type);
-  // A column may hold any kind of value, so the text stands for each one that it could be.
+  // A column may hold any type, so compare with every value that the text could represent.
   const meanings = [[TEXT, value]];
   if (isNumber) meanings.unshift([`CAST(${TEXT} AS NUMERIC)`, value]);
   if (hex !== undefined) meanings.unshift([`unhex(${TEXT})`, hex]);
@@ -79,7 +79,7 @@ function condition({ column, test, value }, columns) {
 /** @type {(name: string, shape: Shape, filter?: Filter, order?: Order) => string[]} */
 function select(name, { columns, key }, filter, order) {
   const [where, ...values] = filter ? condition(filter, columns) : [];
-  // Equal values need an order too, or a row could be on two pages. A view keeps its own order.
+  // Break ties, or a row could appear on two pages. A view keeps its own order.
   const all = order ? columns.map((it) => `${cell(it.name)} COLLATE BINARY`) : [];
   const terms = [
     ...(order ? [cell(order.column.name)] : []),
@@ -163,7 +163,7 @@ export async function rowsView(item, level) {
     // The page keeps its height meanwhile, so the window does not jump.
     page.style.minHeight = `${page.offsetHeight}px`;
     fill(place);
-    // If a new order or filter fails, the old one's pages must not go on.
+    // If a new order or filter fails, the user must not keep paging through the old one.
     if (first === 0) [back.disabled, forth.disabled] = [true, true];
     const read = async () => {
       const statement = [`${sql} LIMIT ${size + 1} OFFSET ${first}`, ...values];

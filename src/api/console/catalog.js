@@ -8,7 +8,7 @@ import { quote } from "./sql.js";
 
 export const SHADOWS = "SELECT name FROM pragma_table_list WHERE type = 'shadow'";
 
-/** Leaves out the tables that SQLite and its modules keep for themselves. */
+/** Omits the internal tables of SQLite and its modules. */
 const SCHEMA = `SELECT type, name, tbl_name, sql FROM sqlite_schema
   WHERE sql IS NOT NULL AND name NOT GLOB 'sqlite_*'
   AND name NOT IN (${SHADOWS})
@@ -36,7 +36,7 @@ const REFERENCES = `SELECT DISTINCT t.name, k."table", k.on_delete
   WHERE t.type = 'table' AND k.on_delete NOT IN ('NO ACTION', 'RESTRICT')`;
 
 /**
- * Says which other tables change if these ones lose their rows. Returns "" if none does.
+ * Describes which other tables change if these tables lose their rows. Returns "" if none does.
  * @param {string[]} names
  */
 export async function cascades(names) {

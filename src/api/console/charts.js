@@ -1,11 +1,11 @@
-// Draws the last hour. A line has a gap where no member knows the figure.
+// Draws charts of the last hour. A line has a gap where no member has data.
 
 import { card, drawing, el, fill } from "./dom.js";
 import { bytes, duration, number } from "./format.js";
 
 /** @typedef {(number | null)[]} Series */
 
-/** A young cluster's few steps would be stretched too far in a shorter span. */
+/** The minimum span, so that the few samples of a new cluster are not stretched too far. */
 const STEPS_MIN = 20;
 
 /** @type {(title: string, values: Series, step: number, write: (value: number) => string) => HTMLElement} */

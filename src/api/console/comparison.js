@@ -1,4 +1,4 @@
-// Compares a file or a past state with the live database, as `quorlite restore --dry-run` does.
+// Compares a file or historical state with the live database, like `quorlite restore --dry-run`.
 
 import { explain, may } from "./api.js";
 import {
@@ -50,7 +50,7 @@ function pairs(others, lives) {
 }
 
 /**
- * Returns the verbs with which SQL text harms a live item. An index is dropped with its table.
+ * Returns the destructive SQL verbs that affect a live item. An index is dropped with its table.
  * @type {(item: Item, risks: Risk[]) => string[]}
  */
 function harms(item, risks) {
@@ -76,7 +76,7 @@ async function warning(risks, lives) {
 }
 
 /**
- * Says what a restore does to one table, index, view or trigger.
+ * Describes what a restore does to one table, index, view or trigger.
  * @type {(pair: Pair, described: Description) => HTMLElement | null}
  */
 function effect({ other, live }, { kind, risks = [] }) {
@@ -147,7 +147,7 @@ export async function comparison(described, title) {
   }
   try {
     const live = await readLive();
-    // The check of a file does not know which tables an extension keeps for itself.
+    // The file check cannot recognise the shadow tables of an extension.
     const shadows = (await readTexts(SHADOWS)).flat();
     const elements = described.elements.filter((item) => !shadows.includes(item.name));
     return [

@@ -1,4 +1,4 @@
-// Builds elements. A string always becomes a text node, so nothing here can produce markup.
+// Helpers that build DOM elements. Strings always become text nodes, so they cannot inject markup.
 
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {"" | "neutral" | "good" | "warn" | "bad"} Tone */
@@ -137,7 +137,7 @@ export const breakable = (text) =>
   el("span", {}, ...text.split(/(?=[.:])/).flatMap((part) => [el("wbr"), part]));
 
 /**
- * Opens a dialog, and says whether the user chose `verb`. The focus begins on the safe button.
+ * Opens a dialog, and returns whether the user chose `verb`. The safe button has the focus.
  * @type {(title: string, content: Child, verb?: string) => Promise<boolean>}
  */
 export function ask(title, content, verb) {
@@ -170,7 +170,7 @@ export async function copy(text, message = "Copied.") {
   try {
     await navigator.clipboard.writeText(text);
   } catch {
-    // A page that came over plain HTTP has only the older interface.
+    // The Clipboard API is unavailable over plain HTTP, so fall back to the older interface.
     document.oncopy = (event) => {
       event.clipboardData?.setData("text/plain", text);
       event.preventDefault();

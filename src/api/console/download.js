@@ -9,7 +9,7 @@ import { bytes } from "./format.js";
  * @typedef {{ statement: Statement, parameters: string }} Read
  */
 
-/** The browser needs the file's address until it has begun to save it. */
+/** How long the object URL stays valid. The browser needs it until it has begun to save. */
 const KEPT_MS = 60_000;
 
 /** @type {(file: Blob, name: string) => HTMLElement} */
@@ -21,8 +21,8 @@ export function save(file, name) {
 }
 
 /**
- * Runs a read again for all its rows. /db/query refuses every write, and breaks the connection if
- * an error comes after the first rows.
+ * Runs a query again to fetch all its rows. /db/query rejects writes, and breaks the connection if
+ * an error occurs after the first rows.
  * @type {(place: HTMLElement, read: Read, name: string) => Promise<void>}
  */
 export function download(place, { statement, parameters }, name) {

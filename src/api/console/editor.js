@@ -1,4 +1,4 @@
-// The SQL editor with its results, for the live database and for a past one.
+// The SQL editor and its results, for the live database and for historical states.
 
 import { attempt } from "./api.js";
 import { button, card, el, fill, folded, notice, row, stack, waiting } from "./dom.js";

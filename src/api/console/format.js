@@ -1,4 +1,4 @@
-// Writes numbers, sizes and times for people.
+// Formats numbers, sizes and times for display.
 
 /** @param {number} value */
 export const number = (value) => value.toLocaleString("en");
@@ -40,7 +40,7 @@ export const moment = (time) => `${day(time)}, ${clock(time)}`;
 export const shorten = (text, max) => (text.length > max ? `${text.slice(0, max)}\u2026` : text);
 
 /**
- * The server's errors begin in lower case and have no full stop.
+ * Formats a server error, which begins in lower case and has no full stop, as a sentence.
  * @param {string} text
  */
 export const sentence = (text) =>

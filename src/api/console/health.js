@@ -1,4 +1,4 @@
-// Shows the server's judgement, which /overview has in `doctor`.
+// Shows the server's health findings, from the `doctor` field of /overview.
 
 import { el, notice } from "./dom.js";
 import { sentence } from "./format.js";
@@ -42,7 +42,7 @@ function acceptedLine({ check, text, id }) {
 }
 
 /**
- * Shows the findings that are no problems.
+ * Shows the findings that do not count as problems: notes and accepted findings.
  * @param {{ notes: Problem[], accepted: Accepted[] }} verdict
  */
 export function otherFindings({ notes, accepted }) {

@@ -1,4 +1,4 @@
-// Starts the console: the theme, the user, and the view that the address names.
+// Starts the console: applies the theme, loads the user, and shows the view that the URL selects.
 
 import { address, call, explain, forgetPassword, json, may, session } from "./api.js";
 import {
@@ -26,7 +26,7 @@ import { timelineView } from "./views/timeline.js";
 import { usersView } from "./views/users.js";
 
 /**
- * A view is built once, so its input and its uploads outlast a visit to another one.
+ * A view is built once, so that its input and uploads survive switching to another view.
  * @typedef {{ element: HTMLElement, onShow?: () => unknown }} View
  */
 
@@ -94,7 +94,7 @@ function themeButton() {
     toggle.title = toggle.ariaLabel;
   };
   const change = () => {
-    // Whoever returns to the system's theme follows the system again.
+    // Switching back to the system's theme clears the override.
     page.theme = other() === usual() ? "" : other();
     remember("theme", page.theme);
     label();
@@ -109,7 +109,7 @@ function themeButton() {
 async function signOut() {
   if (!(await forgetPassword())) return toast("You are still signed in. The node does not answer.");
   forget(session.user ?? "");
-  // The browser may keep this page for its button "Back".
+  // The browser may cache this page for its "Back" button.
   session.permissions = [];
   built.clear();
   fill(byId("views"));
@@ -152,7 +152,7 @@ async function start() {
 const theme = themeButton();
 fill(byId("host"), breakable(location.host));
 byId("skip").onclick = () => focus(byId("main"));
-// A password in the address would undo "Sign out" at a reload or a step back. The browser has
-// stored it by now. `location` hides it.
+// A password in the URL would undo "Sign out" on a reload or "Back", so remove it. The browser has
+// already stored it. `location` hides the password, so `baseURI` is checked instead.
 if (new URL(document.baseURI).username) location.replace(address(`console/${location.hash}`));
 else await start();

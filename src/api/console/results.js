@@ -1,4 +1,4 @@
-// Shows the result of one statement. A value is exact, or it says that it is cut.
+// Shows the result of one statement. Each value is either exact or marked as truncated.
 
 import { ask, badge, button, copy, el, fill, notice, row, stack, table } from "./dom.js";
 import { download, save } from "./download.js";
@@ -7,7 +7,7 @@ import { changesRows, verb } from "./sql.js";
 
 /** @import { Cell, Result } from "./answer.js" */
 
-/** A page has so few cells that the browser draws it at once. */
+/** Pages are small enough for the browser to render without delay. */
 const PAGE_ROWS = 100;
 const PAGE_CELLS = 4000;
 
@@ -57,8 +57,8 @@ function content(cell, column) {
 }
 
 /**
- * NULL is an empty field, and an empty text is `""`. It quotes what the node quotes, and like
- * the node puts `'` before text that a spreadsheet would run as a formula.
+ * Formats rows as CSV. NULL is an empty field, and an empty string is `""`. Quoting matches the
+ * node's, including the `'` before text that a spreadsheet would run as a formula.
  * @type {(columns: string[], rows: Cell[][], write?: (cell: Cell) => string) => string}
  */
 export function toCsv(columns, rows, write = written) {
@@ -85,7 +85,7 @@ const inFile = ({ kind, text }) =>
 
 /** @type {(columns: string[], rows: Cell[][]) => string} */
 export function toJson(columns, rows) {
-  // A reader would keep only one of two equal keys.
+  // A JSON parser would keep only one of two duplicate keys.
   const keys = columns.map((name, at) => (columns.indexOf(name) < at ? `${name}:${at + 1}` : name));
   /** @type {(cell: Cell, at: number) => string} */
   const pair = (cell, at) => {
@@ -167,7 +167,7 @@ export function resultView(result, sql) {
   const cut = values.some((cells) => cells.some(isCut)) ? " Very long values are cut." : "";
   const copied = `Copied ${said.toLowerCase()}.${cut}`;
   const saving = stack();
-  // Only a read runs again, and only if the page lacks a part of its result.
+  // Only a read is run again, and only if the displayed result is incomplete.
   const saveAll =
     !hasMore && !cut
       ? () => fill(saving, save(new Blob([toCsv(columns, values, inFile)]), "result.csv"))

@@ -1,4 +1,4 @@
-// Takes back one entry of the timeline, and keeps all later writes.
+// Reverts one entry of the timeline, and keeps all later writes.
 
 import { attempt, call, json } from "./api.js";
 import { ask, badge, button, card, el, fill, notice, row, stack, table } from "./dom.js";
@@ -30,7 +30,7 @@ function listed(title, all = []) {
 }
 
 /**
- * The buttons take the place of the lines about options. The last line is the advice.
+ * Removes the lines about options, which the buttons replace. The last line is the advice.
  * @param {string} refusal
  * @param {boolean} hasButton
  */

@@ -1,4 +1,4 @@
-// Lists the targets and their backups, and takes those at once.
+// Lists the backup targets and their backups, and runs the scheduled backups on demand.
 
 import { json } from "./api.js";
 import { badge, card, el, empty, notice, row, table, textTable } from "./dom.js";

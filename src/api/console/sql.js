@@ -1,4 +1,4 @@
-// Splits, classifies and colours SQL text. The server alone decides what it means.
+// Splits, classifies and highlights SQL text. Only the server interprets the SQL.
 
 import { el } from "./dom.js";
 
@@ -13,7 +13,7 @@ const KEYWORDS = new Set(
   TRIGGER UNION UNIQUE UPDATE USING VALUES VIEW VIRTUAL WHEN WHERE WITH`.split(/\s+/),
 );
 
-/** Longer text gets no colours, because each word would be an element. */
+/** Longer text is not highlighted, because each word would need an element. */
 const COLOURED_MAX = 10_000;
 
 /** @param {string} text */
@@ -32,7 +32,7 @@ export const unquote = (word) => word.replace(/^["'`[](.*).$/s, "$1");
 export const quote = (name) => `"${name.replaceAll('"', '""')}"`;
 
 /**
- * The server gives one result for each string, so each statement must be a string of its own.
+ * Splits text into statements, because the server returns one result for each string.
  * @param {string} text
  */
 export function split(text) {

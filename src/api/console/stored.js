@@ -1,4 +1,4 @@
-// Remembers choices in this browser. The console also works if the storage is forbidden or full.
+// Stores preferences in the browser. The console also works if storage is blocked or full.
 
 /** @typedef {"localStorage" | "sessionStorage"} Place */
 

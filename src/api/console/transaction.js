@@ -1,7 +1,7 @@
-// Turns a text with its own transactions into one request with the parameter `transaction`.
+// Turns a script with its own BEGIN and COMMIT into one request with the `transaction` parameter.
 //
-// Without that parameter, the node would go on to COMMIT after a failure. It would also apply the
-// PRAGMA foreign_keys of a dump to the whole cluster.
+// Without that parameter, the node would continue to the COMMIT after a failure. It would also
+// apply a dump's PRAGMA foreign_keys to the whole cluster.
 
 import { Failure } from "./api.js";
 import { unquote, wordsOf } from "./sql.js";
@@ -25,12 +25,12 @@ const refusal = (at, fault) => new Failure(`Nothing was run: statement ${at + 1}
  */
 export function plan(statements) {
   const sent = [...statements];
-  /** Whether a ROLLBACK of the text takes the statement back. */
+  /** Whether a ROLLBACK in the script undoes each statement. */
   const undone = statements.map(() => false);
   /** @type {{ at: number, name?: string }[]} The open savepoints. BEGIN has no name. */
   const open = [];
   let isWhole = false;
-  // The node must know whether that pragma stands in a transaction of the text.
+  // The node must know whether PRAGMA foreign_keys is inside one of the script's transactions.
   const keepsBrackets = statements.some(setsKeys);
   for (const [at, sql] of statements.entries()) {
     const words = wordsOf(sql);

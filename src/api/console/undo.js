@@ -1,4 +1,4 @@
-// Takes back the last restore.
+// Undoes the last restore.
 
 import { attempt, call } from "./api.js";
 import { ask, button, notice, row, stack } from "./dom.js";
@@ -16,7 +16,7 @@ export function undoControl(onUndone) {
     const question = `The database from just before the last restore (${bytes(previous.bytes)})
       replaces the current one on every node. ${previous.warning ?? UNCOUNTED}`;
     if (!(await ask("Undo the last restore?", question, "Undo"))) return [];
-    // The tag makes sure that the node loads the database that the question described.
+    // The ETag ensures that the node loads the database that the confirmation dialog described.
     const headers = { "If-Match": response.headers.get("ETag") ?? "" };
     const done = await call("db/undo", { method: "POST", headers, writes: true });
     const { warning = UNCOUNTED } = await done.json();

@@ -1,7 +1,7 @@
 """The interface of `sqlite3` for a Quorlite cluster. `quorlite help python` is its manual.
 
     import quorlite as sqlite3
-    db = sqlite3.connect("https://box1:4001,box2:4001,box3:4001")
+    db = sqlite3.connect("https://host1:4001,host2:4001,host3:4001")
 
 | module        | job                                                       |
 |---------------|-----------------------------------------------------------|
@@ -11,19 +11,19 @@
 | `_backup`     | downloads and verifies a copy of the database             |
 | `_control`    | when transactions begin and end; batches and threads      |
 | `_callbacks`  | refuses statements that use functions written in Python   |
-| `_session`    | what is retried, what is lost, and what is unknown        |
+| `_session`    | retries, lost transactions and unknown outcomes           |
 | `_tickets`    | asks the leader what an unanswered request has committed  |
 | `_context`    | what a session carries from one transaction to the next   |
 | `_hrana`      | the bodies of requests and responses                      |
 | `_download`   | receives a large result while the program reads it        |
 | `_values`     | parameters, adapters and converters                       |
 | `_limits`     | `getlimit()` and `setlimit()`                             |
-| `_sql`        | what the text of a statement says about it                |
+| `_sql`        | splits and classifies SQL statements                      |
 | `_nodes`      | chooses the node, and ends running work                   |
 | `_http`       | one HTTP connection                                       |
-| `_settings`   | the variables and the file of the command `quorlite`      |
+| `_settings`   | environment and configuration file of `quorlite`          |
 | `_address`    | addresses and their options                               |
-| `_errors`     | from the server's codes to exceptions                     |
+| `_errors`     | maps the server's codes to exceptions                     |
 | `_patterns`   | translates the regular expressions of Python              |
 | `_redirect`   | `redirect()`, for libraries that import `sqlite3`         |
 | `aiosqlite`   | the interface of `aiosqlite`; cancellation                |
@@ -118,7 +118,8 @@ __all__ = [
     "threadsafety",
 ]
 
-# Programs choose their SQL by this, so it is the oldest SQLite of any server, not the local one.
+# Programs choose their SQL by this version, so it is the oldest SQLite version of any server rather
+# than the local one.
 sqlite_version_info = (3, 54, 1)
 sqlite_version = ".".join(map(str, sqlite_version_info))
 
@@ -135,7 +136,8 @@ def __getattr__(name: str) -> Any:
         if name in vars(sqlite3):
             return getattr(sqlite3, name)
         with suppress(AttributeError):
-            # The warning about an outdated name would blame this file, and Python would hide it.
+            # Re-issue deprecation warnings for the caller. Python would otherwise attribute them to
+            # this file and hide them.
             with warnings.catch_warnings(record=True) as caught:
                 warnings.simplefilter("always")
                 value = getattr(sqlite3, name)

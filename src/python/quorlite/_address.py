@@ -1,4 +1,7 @@
-"""Reads an address and its options. No message quotes an address, which may hold a password."""
+"""Parses a cluster address and its options.
+
+Error messages never quote an address, because it may contain a password.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ class Node(NamedTuple):
 
 @dataclass
 class Address:
-    """Where a cluster is, and how to log in."""
+    """The nodes of a cluster, with the login and connection options."""
 
     nodes: list[Node]
     uses_tls: bool = False
@@ -45,7 +48,7 @@ class Address:
     options: dict[str, Any] = field(default_factory=dict, repr=False)
 
     def override(self, options: dict[str, Any]) -> None:
-        """Takes the keywords of `connect()`. Another user never gets the old password."""
+        """Applies the keywords of `connect()`. Changing the user discards the old credentials."""
         for name in options.keys() - OPTIONS:
             raise TypeError(f"connect() got an unexpected keyword argument {name!r}")
         given = {name: value for name, value in options.items() if value not in (None, "")}
@@ -61,7 +64,7 @@ class Address:
         return f"/{inner}/" if inner else "/"
 
     def authorization(self) -> str | None:
-        """The value of the header of that name."""
+        """Returns the value of the `Authorization` header, or None if there is no login."""
         if token := self.options.get("token", "").strip():
             if not token.isprintable():
                 raise cannot_open("the token has a control character")
@@ -114,12 +117,12 @@ def parse_node(text: str, default_port: int = PORT) -> Node:
 
 
 def socket_node(path: str) -> Node:
-    # The program may change its directory before the next socket is opened.
+    # Use an absolute path, because the working directory may change before a reconnect.
     return Node(os.path.abspath(path), None)
 
 
 def read_text(path: Path) -> str:
-    """Reads a file as any editor may have saved it."""
+    """Reads a UTF-8 or UTF-16 file, removing any byte order mark and normalising newlines."""
     try:
         content = path.read_bytes()
         text = content.decode(

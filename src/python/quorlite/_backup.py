@@ -1,4 +1,4 @@
-"""Downloads a copy of the database, and verifies it with this Python's SQLite."""
+"""Downloads a backup of the database, and verifies it with the local SQLite library."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._nodes import Attempts, Nodes, Unserved
 
 @contextmanager
 def verified_copy(nodes: Nodes) -> Iterator[Path]:
-    """Gives a temporary file with the committed state."""
+    """Yields the path of a temporary file with a verified backup of the committed state."""
     with tempfile.TemporaryDirectory(prefix="quorlite-") as folder:
         path = Path(folder, "backup.db").absolute()
         _download(nodes, path)
@@ -33,7 +33,7 @@ def verified_copy(nodes: Nodes) -> Iterator[Path]:
 
 
 def open_copy(path: Path) -> closing[sqlite3.Connection]:
-    # A read-only connection does not take a violated CHECK for damage.
+    # Open read-only, so that the integrity check does not report CHECK violations as corruption.
     return closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True))
 
 

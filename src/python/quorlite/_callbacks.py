@@ -93,7 +93,7 @@ class Callbacks:
         self._collations.discard(name.lower())
 
     def check(self, step: Step) -> None:
-        """Raises if the server would run its own code in place of the program's."""
+        """Raises if the server would run its own function or collation instead of the program's."""
         statement = step.statement
         # A pragma can take effect while it is compiled.
         if statement.kind not in (Kind.QUERY, Kind.WRITE) or statement.verb == "PRAGMA":
@@ -129,7 +129,7 @@ class Callbacks:
                     self._check_actions(self._check_program(Statement(sql)), checked)
 
     def reword(self, failure: Failure) -> Failure:
-        """Explains why SQLite does not know a name that the program has registered."""
+        """Replaces SQLite's error for an unknown name if the program registered that name."""
         if failure.code == "SQLITE_ERROR":
             found = _MISSING_FUNCTION.search(failure.message)
             if found and found[1].lower() in self._functions:
@@ -163,7 +163,7 @@ class Callbacks:
     def _check_instruction(self, opcode: str, operand: str) -> Failure | None:
         if opcode.startswith(_CALL_OPCODES):
             if call := _CALL.fullmatch(operand):
-                # This is the number that the server's function declares, not that of the call.
+                # This is the argument count that the server's function declares, not the call's.
                 declared = int(call[2])
                 counts = self._functions.get(call[1].lower(), ())
                 if any(count == declared or min(count, declared) < 0 for count in counts):

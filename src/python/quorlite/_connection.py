@@ -18,8 +18,8 @@ from ._cursor import AnyCursor, Cursor
 from ._nodes import Nodes
 from ._session import Session
 
-# Libraries know SQLite by this base class. It is always closed, so its own code refuses to run.
-# A type checker does not see it, because the cursors are of another class.
+# Libraries recognise SQLite by this base class. The base connection is always closed, so its own
+# methods refuse to run. It is hidden from type checkers, because our cursors have another class.
 if TYPE_CHECKING:
     _Base = object
 else:
@@ -28,7 +28,7 @@ else:
 AnyConnection = TypeVar("AnyConnection", bound="Connection")
 Location = Union[str, bytes, os.PathLike[str], os.PathLike[bytes]]
 
-# The place of `factory` among the arguments after the address.
+# The position of `factory` among the arguments after the address.
 _FACTORY_PLACE = 4
 
 _NO_CALLBACKS = "the server runs the SQL, and cannot call Python"
@@ -36,7 +36,7 @@ _NO_EXTENSIONS = "the server loads extensions; see: quorlite help extensions"
 
 
 def connect(database: Location | None = None, *arguments: Any, **keywords: Any) -> Connection:
-    """Opens a `Connection`, or what the argument `factory` makes of the same arguments."""
+    """Opens a `Connection`, or calls `factory` with the same arguments if it is given."""
     factory: Callable[..., Connection] = keywords.get("factory", Connection)
     if len(arguments) > _FACTORY_PLACE:
         factory = arguments[_FACTORY_PLACE]
@@ -60,10 +60,11 @@ def _unsupported(name: str, why: str) -> Callable[..., None]:
 class Connection(_Base):
     """A connection to a cluster.
 
-    `database` is like `https://box1:4001,box2:4001` or `unix:/run/quorlite/socket`. Without it, the
-    settings of the command `quorlite` apply. The options are `user`, `password`, `password_file`,
-    `token`, `ca_cert`, `client_cert`, `client_key`, `insecure` and `failover_timeout`. They may
-    also follow a question mark in the address. `cached_statements` and `uri` have no effect.
+    `database` is an address such as `https://host1:4001,host2:4001` or `unix:/run/quorlite/socket`.
+    Without it, the settings of the `quorlite` command apply. The options are `user`, `password`,
+    `password_file`, `token`, `ca_cert`, `client_cert`, `client_key`, `insecure` and
+    `failover_timeout`. They may also be given in the address's query string. `cached_statements`
+    and `uri` have no effect.
     """
 
     __module__ = "quorlite"
@@ -153,19 +154,19 @@ class Connection(_Base):
         return Connection.cursor(self).executescript(script)
 
     def commit(self) -> None:
-        """Commits, unless `autocommit` is True. A lost transaction raises in any mode."""
+        """Commits, unless `autocommit` is True. Raises in any mode if the transaction is lost."""
         control = self._usable()
         if control.autocommit is not True or control.session.loss:
             control.commit()
 
     def rollback(self) -> None:
-        """Rolls back, unless `autocommit` is True. A lost transaction ends in any mode."""
+        """Rolls back, unless `autocommit` is True. Ends a lost transaction in any mode."""
         control = self._usable()
         if control.autocommit is not True or control.session.loss:
             control.rollback()
 
     def interrupt(self) -> None:
-        """Ends the running statement, and with it its transaction. Any thread may call it."""
+        """Aborts the running statement and its transaction. May be called from any thread."""
         control = self._open()
         control.notice_fork()
         control.session.interrupt()
@@ -178,12 +179,12 @@ class Connection(_Base):
 
     @property
     def in_transaction(self) -> bool:
-        """Also true for a lost transaction, until `rollback()`."""
+        """Whether a transaction is open. A lost transaction counts until `rollback()`."""
         return self._open().is_in_transaction
 
     @property
     def isolation_level(self) -> str | None:
-        """The kind of BEGIN before a change of rows. None commits, and turns that BEGIN off."""
+        """The kind of implicit BEGIN before a write. Setting None commits and disables it."""
         return self._open().isolation_level
 
     @isolation_level.setter
@@ -203,7 +204,7 @@ class Connection(_Base):
 
     @property
     def total_changes(self) -> int:
-        """The rows that the session has changed. It takes a request."""
+        """The number of rows that the session has changed. Reading it sends a request."""
         return int(Cursor(self).execute("SELECT total_changes()").fetchone()[0])
 
     def getlimit(self, category: int, /) -> int:
@@ -211,7 +212,7 @@ class Connection(_Base):
         return self._usable().limits.replace(category, -1)
 
     def setlimit(self, category: int, limit: int, /) -> int:
-        """Sets the length of SQL or the number of parameters, and returns the old limit."""
+        """Sets the limit on SQL length or parameter count, and returns the old limit."""
         return self._usable().limits.replace(category, limit)
 
     def backup(
@@ -223,7 +224,7 @@ class Connection(_Base):
         name: str = "main",
         sleep: float = 0.25,
     ) -> None:
-        """Verifies a copy, and only then writes it to a file or a connection of `sqlite3`."""
+        """Verifies a backup, and only then writes it to a file or a `sqlite3` connection."""
         if isinstance(target, Connection):
             raise sqlite3.NotSupportedError(
                 "the target must be a file name or a connection of sqlite3. To replace a "
@@ -250,7 +251,10 @@ class Connection(_Base):
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
     ) -> None:
-        """Registers the name, or removes it for None. Using it raises NotSupportedError."""
+        """Registers the name, or removes it if `func` is None.
+
+        A statement that uses the function raises NotSupportedError.
+        """
         control = self._usable()
         with control.turn():
             if func is None:
@@ -269,7 +273,10 @@ class Connection(_Base):
         Connection.create_function(self, name, num_params, aggregate_class)
 
     def create_collation(self, name: str, callback: Callable[[str, str], int] | None, /) -> None:
-        """Registers the name, or removes it for None. Using it raises NotSupportedError."""
+        """Registers the name, or removes it if `callback` is None.
+
+        A statement that uses the collation raises NotSupportedError.
+        """
         control = self._usable()
         with control.turn():
             if callback is None:
@@ -305,7 +312,7 @@ class Connection(_Base):
 
     def __del__(self) -> None:
         if self._control and not self._control.is_closed:
-            # While Python exits, any module may be gone. The server's time limits remain.
+            # Modules may be gone at interpreter exit. The server's timeouts still apply.
             with suppress(Exception):
                 self._control.close()
             if sys.version_info >= (3, 13):
@@ -342,7 +349,8 @@ class Connection(_Base):
         if self.in_transaction:
             yield from dump(self, **keywords)
             return
-        # A transaction on this connection would take in what the program writes meanwhile.
+        # Use a separate connection, because a transaction on this one would include whatever the
+        # program writes during the dump.
         reader = Connection.__new__(Connection)
         reader._start(self._address, timeout=0, check_same_thread=False)
         with closing(reader):

@@ -1,8 +1,9 @@
-"""What a session carries from one transaction to the next.
+"""Tracks the state that a session carries from one transaction to the next.
 
-The server's baton holds all of it, and works on a new leader. But a baton works only once, so a
-lost response can end a session. The next one then gets the pragmas again. What it cannot get is
-refused, because a statement would silently mean something else.
+The baton (Hrana's token for continuing a session) holds this state, and is also valid on a new
+leader. A baton can be used only once, however, so a lost response can end a session. The pragmas
+are then replayed in the next session. Temporary objects and counters such as `changes()` cannot be
+restored, so statements that may depend on them are refused rather than silently changing meaning.
 """
 
 from __future__ import annotations
@@ -26,14 +27,14 @@ class Context:
         self._lost_counters: set[str] = set()
 
     def note(self, statement: Statement, result: Entry, is_in_transaction: bool) -> None:
-        """Follows a statement that has succeeded."""
+        """Records the effects of a successful statement on the session state."""
         if result["last_insert_rowid"] is not None:
             self.last_rowid = int(result["last_insert_rowid"])
         if statement.sets_counters:
             self._used_counters |= statement.sets_counters
             self._lost_counters -= statement.sets_counters
         elif statement.setting:
-            # SQLite ignores this one in a transaction.
+            # SQLite ignores this pragma in a transaction.
             if not (statement.setting == "FOREIGN_KEYS" and is_in_transaction):
                 self.pragmas[statement.setting] = Step(statement)
         elif statement.may_create_temporary or (statement.verb == "DROP" and self.has_temporary):
@@ -41,7 +42,7 @@ class Context:
             self.has_temporary |= not is_in_transaction
 
     def assume_temporary(self) -> None:
-        """Settles a doubt about temporary objects when their session can no longer be asked."""
+        """Assumes that unconfirmed temporary objects exist, as the session cannot be queried."""
         self.has_temporary |= self.is_temporary_in_doubt
         self.is_temporary_in_doubt = False
 
@@ -50,7 +51,7 @@ class Context:
         self._lost_counters = set(self._used_counters)
 
     def refusal(self, steps: Sequence[Step]) -> Failure | None:
-        """Says why the steps cannot run, if they need what has ended with a session."""
+        """Returns an error if the steps need state that was lost with an earlier session."""
         if self._is_temporary_lost:
             return TEMPORARY_LOST
         lost = self._lost_counters

@@ -1,4 +1,8 @@
-"""Begins and ends transactions when `sqlite3` would, and gathers statements into requests."""
+"""Begins and ends transactions when `sqlite3` would, and batches statements into requests.
+
+`Control` sits between the public connection and cursor classes and the `Session`. Its lock
+serialises the threads that share a connection.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +19,14 @@ from ._sql import Kind, Statement, parse
 
 LEGACY_TRANSACTION_CONTROL = -1
 
-# After this time the server takes the write lock from an idle transaction. A program that would
-# wait as long is better served by the server's queue than by an error.
+# After this time, the server revokes the write lock of an idle transaction. If the program's
+# timeout is at least this long, it waits in the server's queue instead of getting an error.
 _QUEUE_SECONDS = 5.0
 
-# A shorter wait for the lock could not be told from the time of a request.
+# A shorter wait for the lock would be indistinguishable from the latency of a request.
 _LOCK_SECONDS_MIN = 0.5
 
-# A node with a small memory budget takes a request of this size.
+# Even a node with a small memory budget accepts a request of this size.
 _BATCH_STEPS_MAX = 1000
 _BATCH_BYTES_MAX = 256 << 10
 
@@ -43,7 +47,8 @@ class Control:
         self._timeout = timeout
         self._thread = threading.get_ident() if check_same_thread else None
         self._process = os.getpid()
-        # With `autocommit=False`, BEGIN waits for a statement. So an idle connection loses nothing.
+        # With `autocommit=False`, BEGIN is deferred until the next statement, so that an idle
+        # connection has no transaction to lose.
         self._is_begin_due = False
 
     @property
@@ -71,7 +76,7 @@ class Control:
             self.session.leave_to_parent()
 
     def turn(self) -> threading.RLock:
-        """Returns the lock, once all earlier statements have run."""
+        """Sends any pending batch, and returns the connection's lock for the caller to acquire."""
         self.notice_fork()
         if batch := self.batch:
             batch.send()
@@ -139,7 +144,7 @@ class Control:
                 self.session.close()
 
     def _begin_after_loss(self, steps: Sequence[Step], may_begin: bool) -> Answer:
-        """Ends a failed transaction by BEGIN, unless that fails too."""
+        """Lets BEGIN replace a transaction whose COMMIT failed. If BEGIN fails, the loss stays."""
         session, loss = self.session, self.session.loss
         session.rollback()
         self._is_begin_due = False

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 AnyCursor = TypeVar("AnyCursor", bound="Cursor")
 
-# A row factory may return None.
+# Marks the end of the rows. None cannot be used, because a row factory may return it.
 _END = object()
 
 
@@ -49,7 +49,7 @@ class Cursor(Described):
 
     @property
     def rowcount(self) -> int:
-        """The rows that an INSERT, UPDATE, DELETE or REPLACE has changed, or else -1."""
+        """The number of rows changed by INSERT, UPDATE, DELETE or REPLACE, otherwise -1."""
         return self._rowcount
 
     @property
@@ -80,7 +80,7 @@ class Cursor(Described):
         statement = control.prepare(sql)
         if statement.kind is not Kind.WRITE:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        # A row that commits by itself must not wait for a generator, which may take hours.
+        # An autocommitted row is sent immediately, as a generator may block for hours.
         begins = statement.is_dml and control.begins_before_changes
         may_wait = begins or control.is_in_transaction or isinstance(parameters, Sized)
         batch = Batch(control, may_begin=True)
@@ -94,7 +94,7 @@ class Cursor(Described):
             batch.send()
         batch.check()
         with control.turn():
-            # `sqlite3` begins its transaction even for no row.
+            # `sqlite3` begins a transaction even if there are no parameter sets.
             if begins and not control.is_in_transaction:
                 control.run([Step(parse(f"BEGIN {control.isolation_level}"))], may_begin=False)
         if statement.is_dml:
@@ -116,7 +116,8 @@ class Cursor(Described):
             try:
                 for statement in split(script):
                     if statement.setting:
-                        # Its effect depends on the transaction, which is known between requests.
+                        # A pragma's effect depends on whether a transaction is open, which is only
+                        # known between requests.
                         batch.send()
                     batch.add(Step(statement, b",".join([NULL] * len(statement.parameters))))
             finally:

@@ -1,7 +1,8 @@
 """Receives the rest of a large result while the program reads its beginning.
 
-The server cuts a reader that rests, or that keeps the WAL from shrinking. So a thread takes the
-rows as fast as they come. Those that the program has not reached wait in a temporary file.
+The server disconnects a reader that is idle or that keeps the WAL from shrinking. A background
+thread therefore receives the rows as fast as they arrive, and buffers unread rows in a temporary
+file.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Download:
         self._file = tempfile.SpooledTemporaryFile(_MEMORY_BYTES_MAX, buffering=0)  # noqa: SIM115
         # The offset and the size of each waiting block.
         self._waiting: deque[tuple[int, int]] = deque()
-        # What a reader gets that asks for more than has come.
+        # The error raised when the reader requests more blocks than were received.
         self._failure: Failure | None = None
         name = "quorlite-rows"
         try:
@@ -43,7 +44,7 @@ class Download:
             self._receive(blocks)
 
     def take(self) -> bytes:
-        """Waits for the next block. The last block says that it is the last."""
+        """Waits for the next block. The last block contains the end marker of the result."""
         if self._process != os.getpid():
             raise cut("its rows belong to the parent process").exception()
         with self._changed:
@@ -56,8 +57,8 @@ class Download:
             return zlib.decompress(self._file.read(size))
 
     def end(self, failure: Failure) -> None:
-        """Drops the rows that are not taken, and stops the query."""
-        # In both cases the thread is gone, and may have left with the lock.
+        """Discards unread rows and stops the query. Later reads raise `failure`."""
+        # In both cases the receiving thread no longer exists, and may have held the lock.
         if self._process != os.getpid() or sys.is_finalizing():
             return
         with self._changed:

@@ -1,4 +1,4 @@
-"""Turns the server's codes into the exceptions of `sqlite3`, and adds two."""
+"""Maps the server's error codes to `sqlite3` exceptions, and defines two new exceptions."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from typing import NamedTuple
 
 
 class TransactionLost(sqlite3.OperationalError):
-    """Nothing of the transaction is written. Call `rollback()`, and run all of it again."""
+    """The transaction was not committed. Call `rollback()`, and retry the whole transaction."""
 
     __module__ = "quorlite"
 
 
 class OutcomeUnknown(sqlite3.DatabaseError):
-    """The write may have committed. Call `rollback()`, and look before you repeat it.
+    """The write may have committed. Call `rollback()`, and check the data before retrying.
 
-    It is no `OperationalError`, because many programs repeat a write after one of those.
+    This is not an `OperationalError`, because many programs retry a write after such an error.
     """
 
     __module__ = "quorlite"
@@ -48,17 +48,17 @@ _CLASSES: dict[str, type[sqlite3.Error]] = {
     "SQLITE_TOOBIG": sqlite3.DataError,
 }
 
-# The number of a code that this Python does not know.
+# The fallback number for an error code that this Python version does not define.
 _SQLITE_ERROR = 1
 
 
 class Failure(NamedTuple):
-    """An error as data. A kept exception would keep its connection alive through its traceback."""
+    """An error as data. A stored exception's traceback would keep the connection alive."""
 
     code: str
     message: str
     extended_code: str | None = None
-    # Whether something other than a node has answered, so that the request may still have run.
+    # Whether the response came from something other than a node, so the request may have run.
     is_from_proxy: bool = False
 
     @property

@@ -1,7 +1,8 @@
-"""The bodies of Hrana's requests and responses.
+"""Encodes requests and decodes responses of Hrana, the libSQL protocol for SQL over HTTP.
 
-A query goes to `/v3/cursor`, whose result has any size. All else goes to `/v3/pipeline`, which also
-says whether a transaction is open afterwards.
+Queries use `/v3/cursor`, which streams results of any size. Everything else uses `/v3/pipeline`,
+which also reports whether a transaction is open afterwards. Each response carries a baton, the
+single-use token with which the next request continues the session.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from ._sql import Statement
 
 Entry = dict[str, Any]
 
-# A result up to this size is whole when `execute()` returns. It takes ten times that in memory.
+# A result up to this size is fully received before `execute()` returns. Decoded, it needs ten times
+# as much memory.
 _WHOLE_BYTES_MAX = 128 << 10
 
 _CLOSED = cut("its cursor is closed")
@@ -52,7 +54,7 @@ class Rows:
         self._has_gap = False
 
     def take(self) -> Entry | None:
-        """Returns None only after the server has said that no row is left."""
+        """Returns the next row, or None once the server has reported the end of the result."""
         if not self._entries:
             if self._has_gap or not self.download:
                 raise _BROKEN_OFF.exception()
@@ -77,14 +79,15 @@ class Answer:
     baton: str | None
     # The result of each step that has succeeded, except for a cursor.
     results: Sequence[Entry] = ()
-    # The error of the step after those.
+    # The error of the first failed step.
     failure: Failure | None = None
     # The rows of the last step.
     rows: Rows | None = None
-    # A cursor does not say.
+    # None for a cursor response, which does not report the transaction state.
     is_in_transaction: bool | None = None
     ticket: str | None = None
-    # Whether it comes from the log. It then ends at the last commit, and its session is gone.
+    # Whether the answer was rebuilt from the leader's log after a lost response. If so, it ends at
+    # the request's last commit, and the session no longer exists.
     is_rebuilt: bool = False
 
 
@@ -134,7 +137,7 @@ def read_pipeline(link: Link) -> Answer:
 
 
 def read_cursor(link: Link) -> Answer:
-    """If the rows have a download, the link belongs to that."""
+    """Reads a cursor response. For a large result, `rows.download` takes over the link."""
     blocks = _whole_lines(link.body())
     entries: list[Entry] = []
     size = 0

@@ -1,7 +1,8 @@
-"""One HTTP/1.1 connection. Each failure is an OSError.
+"""A minimal HTTP/1.1 client connection. Every failure is raised as an OSError.
 
-`http.client` cannot wait for `100 Continue`, and cannot go on after a time-out. The first tells a
-closed socket from an unknown outcome. The second lets a statement run as long as its node lives.
+`http.client` lacks two features that the driver needs. Waiting for `100 Continue` distinguishes a
+socket that was already closed from a request with an unknown outcome. Resuming a read after a
+timeout lets a statement run for as long as its node is alive.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from ._address import Node
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-# After this many seconds of silence, a node has as long again to answer on a second socket.
+# After this many seconds of silence, the node is probed on a second socket with the same timeout.
 SILENCE_SECONDS = 5.0
 
-# One read or write, and the limit of a response's head.
+# The maximum size of one read or write, and of a response's headers.
 _PIECE_BYTES = 64 << 10
 
-# The kernel notices a box that has rebooted, although it answers on a second socket.
+# TCP keepalive detects a rebooted host, which the probe on a second socket would report as alive.
 _KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 4}
 
 _STATUS = re.compile(rb"http/1\.[01] (\d{3})")
@@ -34,13 +35,13 @@ _CHUNK_SIZE = re.compile(rb"[0-9a-fA-F]+")
 
 
 class Link:
-    """A socket to one node. It takes the next request once a body is read to its end."""
+    """A socket to one node. It can be reused once the previous response is fully read."""
 
     def __init__(self, node: Node, tls: SSLContext | None, prefix: str) -> None:
         self.node = node
-        # Whether it waits for a silent node as long as that lives.
+        # Whether to keep waiting after a timeout, as long as the node answers probes.
         self.is_patient = True
-        # Whether the node may have the whole of the last request.
+        # Whether the node may have received the complete last request.
         self.has_sent = False
         self._tls = tls
         self._prefix = prefix
@@ -51,7 +52,7 @@ class Link:
     def request(
         self, method: str, path: str, headers: str, body: bytes = b"", asks_first: bool = False
     ) -> int:
-        """Returns the status. With `asks_first`, the body leaves only once the node reads it."""
+        """Returns the status. With `asks_first`, waits for `100 Continue` before the body."""
         self.has_sent = False
         head = (
             f"{method} {self._prefix}{path} HTTP/1.1\r\nHost: {self._host}\r\n"
@@ -71,7 +72,7 @@ class Link:
         return status
 
     def body(self) -> Iterator[bytes]:
-        """Yields the response in pieces."""
+        """Yields the response in chunks."""
         if _CHUNKED.search(self._head):
             while size := int(_expect(_CHUNK_SIZE, self._read_until(b"\r\n"))[0], 16):
                 yield from self._read(size)
@@ -84,9 +85,9 @@ class Link:
             raise ConnectionError("the response has no length")
 
     def abort(self) -> None:
-        """Wakes the thread that reads."""
+        """Shuts down the socket, which wakes any thread that is blocked reading it."""
         with suppress(OSError):
-            # The method of a TLS socket would take its state from under that thread.
+            # The TLS socket's own `shutdown` would discard state that the reader is using.
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
@@ -97,7 +98,7 @@ class Link:
         try:
             self._buffer += self._socket.recv(_PIECE_BYTES)
         except socket.timeout as silence:
-            # Some proxies never send it.
+            # Some proxies never send `100 Continue`.
             self._check_alive(silence)
             return 100
         return self._read_head()
@@ -149,7 +150,7 @@ class Link:
 
 
 def is_from_signal(error: BaseException) -> bool:
-    """Whether a signal's handler has raised it. An alarm's TimeoutError looks like a socket's."""
+    """Whether a signal handler raised `error`. An alarm's TimeoutError resembles a socket's."""
     handlers = [getattr(signal.getsignal(it), "__code__", None) for it in signal.valid_signals()]
     call = error.__traceback__
     while call and call.tb_frame.f_code not in handlers:

@@ -1,4 +1,4 @@
-"""The limits of SQLite. A program may lower those that the text of a statement decides."""
+"""SQLite's limits. A program may lower those that can be checked from the SQL text alone."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Limits:
         self._values = dict(_OF_SERVER)
 
     def replace(self, category: int, limit: int) -> int:
-        """Returns the old limit. A negative one changes nothing."""
+        """Sets a limit and returns the old value. A negative `limit` changes nothing."""
         if category not in _OF_SERVER:
             raise sqlite3.ProgrammingError("'category' is out of bounds")
         old = self._values[category]

@@ -1,6 +1,6 @@
-"""Sends a request to one of the nodes, and says of each failure whether it may have run.
+"""Sends a request to one of the nodes, and reports for each failure whether it may have run.
 
-It follows no redirect and uses no proxy, so a login goes only to the nodes of the address.
+Redirects and proxy settings are ignored, so credentials go only to the nodes in the address.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _QUOTED_BYTES_MAX = 500
 
 
 class Unserved(Exception):
-    """A request has no result. It may have written only if the code is `UNKNOWN`."""
+    """A request returned no result. It may have written only if the code is `UNKNOWN`."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)
@@ -46,7 +46,7 @@ class Nodes:
         self.failover_seconds = float(address.options.get("failover_timeout", _FAILOVER_SECONDS))
         self.has_answered = False
         self.order = list(address.nodes)
-        # Names this connection's running work for `kill`.
+        # Identifies this connection's running work for `kill`.
         self.tag = _random_name()
         self._prefix = address.path()
         self._link: Link | None = None
@@ -61,7 +61,7 @@ class Nodes:
             self._headers += f"Authorization: {authorization}\r\n"
 
     def call(self, path: str, body: bytes, read: Callable[[Link], T], may_commit: bool) -> T:
-        """Makes one attempt. After a failure of the node, the next one goes to another."""
+        """Makes one attempt. If the node fails, the next attempt goes to another node."""
         link, was_open = self._link, self._link is not None
         try:
             if link is None:
@@ -93,7 +93,7 @@ class Nodes:
         raise Unserved(failure)
 
     def kill(self, tag: str) -> bool:
-        """Tries to end the work with this tag, and says whether it has. Any thread may call it."""
+        """Tries to kill the work with this tag, and returns whether it did. Thread-safe."""
         for node in self.order:
             with suppress(OSError), closing(Link(node, self._tls, self._prefix)) as link:
                 link.is_patient = False
@@ -104,7 +104,7 @@ class Nodes:
         self.tag = _random_name()
 
     def detach(self) -> None:
-        """Leaves the socket to a download, which no later `kill` may end."""
+        """Leaves the socket to a download, and renews the tag so that `kill` cannot abort it."""
         self._link = None
         self.renew_tag()
 
@@ -115,7 +115,7 @@ class Nodes:
 
 
 class Attempts:
-    """Counts the failures of one request. Each node gets a new socket, however short the time."""
+    """Paces the retries of a request. Every node is tried on a new socket, even after timeout."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._round = len(nodes.order) + 1
@@ -123,7 +123,7 @@ class Attempts:
         self._first_failure = 0.0
 
     def wait_for_next(self, seconds: float) -> bool:
-        """Returns False if the first failure is longer ago than `seconds`."""
+        """Returns whether to retry: False once all nodes were tried and `seconds` have passed."""
         self._count += 1
         if self._count == 1:
             self._first_failure = time.monotonic()
@@ -144,7 +144,7 @@ def _refusal(status: int, link: Link) -> Failure:
     body = b"".join(link.body())
     with suppress(ValueError, LookupError, TypeError):
         said = json.loads(body)
-        # A gateway's JSON lacks this pair, and its code says nothing about the outcome.
+        # Only a node sends both keys. A gateway's error code does not indicate the outcome.
         if said["error"] == said["message"]:
             return Failure(said["code"], said["message"])
     text = body[:_QUOTED_BYTES_MAX].decode(errors="replace").strip()
@@ -161,7 +161,7 @@ def _refusal(status: int, link: Link) -> Failure:
 
 
 def _tls_context(options: dict[str, Any]) -> SSLContext:
-    # The module takes megabytes, which a program without TLS can save.
+    # Imported lazily, because the module uses megabytes of memory.
     import ssl
 
     try:

@@ -1,8 +1,8 @@
 r"""Translates Python's regular expressions for the server's REGEXP.
 
-With `sqlite3`, Django and SQLAlchemy match by `re.search`. The server reads the
-same syntax differently: its `.` matches a line break, and its `\w` and `(?i)` know
-only ASCII. So each set of characters is spelled out as `re` understands it.
+With `sqlite3`, Django and SQLAlchemy match using `re.search`. The server interprets the same syntax
+differently: its `.` matches a line break, and its `\w` and `(?i)` cover only ASCII. Each character
+class is therefore expanded to the explicit ranges that `re` would match.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def translate(pattern: str) -> str:
 
 
 def _sequence(items: Any, flags: int, *, is_first: bool, is_last: bool) -> str:
-    """Translates items. At an edge of the pattern, a test may consume a character."""
+    """Translates items. At either end of the pattern, an assertion may consume a character."""
     parts = []
     for index, (kind, value) in enumerate(items):
         first = is_first and index == 0
@@ -113,7 +113,7 @@ def _anchor(name: str, flags: int, *, is_last: bool) -> str:
 
 
 def _has_letter_at(items: Any, edge: int, flags: int) -> bool:
-    r"""Tells whether each match surely begins (0) or ends (-1) with one of `\w`."""
+    r"""Whether every match begins (`edge` 0) or ends (`edge` -1) with a `\w` character."""
     if not items:
         return False
     kind, value = items[edge]
@@ -168,7 +168,7 @@ def _ranges(source: str, flags: int) -> str:
 
 @functools.lru_cache(maxsize=1)
 def _all_characters() -> str:
-    # The gap is that of the surrogates, which UTF-8 lacks.
+    # Skip the surrogates, which UTF-8 cannot encode.
     points = array("I", range(0xD800)) + array("I", range(0xE000, sys.maxunicode + 1))
     return points.tobytes().decode("utf-32")
 

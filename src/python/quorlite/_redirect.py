@@ -1,4 +1,4 @@
-"""Points a library that imports `sqlite3` itself at a cluster.
+"""Redirects a library that imports `sqlite3` directly to a cluster.
 
 `sqlite3.connect` is replaced by a function that looks at the file name. Choosing by file, and not
 by importing module, leaves all other databases local, including those of the same library.
@@ -85,7 +85,7 @@ def _redirected(paths: list[str]) -> str | None:
 def _parse(database: Any) -> tuple[list[str], set[tuple[str, str]]]:
     """Returns the paths of the file, if there is one, and the parameters of a URI.
 
-    The path counts with and without its symbolic links, because a deployment may change a link.
+    Both the unresolved and the resolved path are returned, as a deployment may change a symlink.
     """
     try:
         name, parameters = os.fsdecode(database), set()

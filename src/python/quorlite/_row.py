@@ -1,4 +1,4 @@
-"""`sqlite3.Row` takes only a cursor of its own module, so this class stands in for it."""
+"""A replacement for `sqlite3.Row`, which accepts only cursors of the `sqlite3` module."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ class Described:
 
     @property
     def description(self) -> Any:
-        """A tuple of seven for each column, of which only the name is set, or None."""
+        """A 7-tuple for each column, with only the name set, or None if there is no result."""
         return self._description
 
 
 class Row:
-    """A row whose values have positions and names. The case of ASCII letters does not count."""
+    """A row that is indexed by position or by column name, ignoring ASCII case."""
 
     __module__ = "quorlite"
     __slots__ = ("_description", "_values")

@@ -1,4 +1,7 @@
-"""Runs statements in a session, and decides what a failure means.
+"""Runs statements in a server session, and decides which failed requests are safe to retry.
+
+A baton is the single-use token with which a request continues its session. A ticket identifies a
+request that may commit, so that its outcome can be looked up if the response is lost.
 
 | the request            | outside a transaction | inside one                               |
 |------------------------|-----------------------|------------------------------------------|
@@ -34,11 +37,12 @@ from ._sql import Kind, Statement
 
 _REUSED = "BATON_REUSED"
 _BAD_REQUEST = "BAD_REQUEST"
-# A leader without tickets takes a request with one for malformed.
+# A leader that does not support tickets rejects a request with a ticket as malformed.
 _TICKET_REFUSED = (_tickets.EXPIRED, _BAD_REQUEST)
 _SESSION_GONE = ("BATON_INVALID", _REUSED, "STREAM_EXPIRED", LOST)
 
-# A kill misses a request that is still on its way. A signal handler cannot wait for its end.
+# A kill is repeated because it misses a request that is still in transit. The attempts are limited
+# because a signal handler cannot wait for the request to end.
 _KILLS_MAX = 20
 
 _ROLLBACK = Step(Statement("ROLLBACK"))
@@ -49,7 +53,7 @@ _FIND_TEMPORARY = Step(
 
 
 class _InDoubt(Unserved):
-    """A request may have committed, and no leader has told whether it has."""
+    """A request may have committed, and no leader has reported its outcome."""
 
 
 class Session:
@@ -73,7 +77,7 @@ class Session:
         self._downloads: list[weakref.ref[Download]] = []
 
     def run(self, steps: Sequence[Step]) -> Answer:
-        """Runs steps until one fails. The error of a step is returned, and any other is raised."""
+        """Runs steps until one fails. Returns a step's error in the answer, and raises others."""
         if self.loss:
             raise self.loss.exception()
         answer = self._exchange(steps, self.nodes.failover_seconds)
@@ -89,7 +93,7 @@ class Session:
         return answer
 
     def begin_within(self, begin: Step, seconds: float) -> Answer:
-        """Runs a BEGIN that takes the write lock, and gives up after this time."""
+        """Runs a BEGIN that takes the write lock. Raises SQLITE_BUSY after `seconds`."""
         steps, has_ended = [begin], threading.Event()
 
         def watch() -> None:
@@ -109,7 +113,7 @@ class Session:
         return answer
 
     def rollback(self) -> None:
-        """Needs no node, because a transaction that gets no COMMIT never commits."""
+        """Rolls back. Works with no node reachable, because only a COMMIT could commit."""
         self._check_idle()
         if self.is_in_transaction and self._baton:
             with suppress(sqlite3.Error):
@@ -130,7 +134,7 @@ class Session:
             self._kill(steps)
 
     def leave_to_parent(self) -> None:
-        """Goes on in a child process, without a word on the parent's socket or session."""
+        """Drops the session in a forked child, without sending anything on the parent's socket."""
         self._running = None
         self._tickets.discard()
         self._forget()
@@ -138,7 +142,7 @@ class Session:
             self._lose(_errors.lost("it belongs to the parent process"))
 
     def close(self) -> None:
-        """Frees the write lock and the temporary tables. The leader keeps nothing else."""
+        """Releases the write lock and temporary tables, the only state that the leader holds."""
         self._end_downloads(cut("its connection is closed"))
         if self._running is not None:
             self.interrupt()
@@ -160,7 +164,7 @@ class Session:
     def _exchange(self, steps: Sequence[Step], seconds: float) -> Answer:
         self._check_idle()
         if self._interrupted:
-            # Its kill may still be on the way.
+            # The kill for the interrupted request may still be in transit, so change the tag.
             self._interrupted = None
             self.nodes.renew_tag()
         was_open, may_commit = self.is_in_transaction, self._may_commit(steps)
@@ -246,7 +250,7 @@ class Session:
     def _find_commit(
         self, ticket: str, failure: Failure, may_try_again: Callable[[], bool]
     ) -> Entry | None:
-        """Returns what a request has committed, or None if it never will commit anything."""
+        """Returns what a request has committed, or None if it has not and never will commit."""
         while True:
             try:
                 outcome = self._tickets.outcome(ticket)
@@ -326,7 +330,7 @@ class Session:
     def _accept_failure(self, statement: Statement, failure: Failure, was_open: bool) -> None:
         # With OR FAIL, a statement keeps the rows before its error.
         self.has_written |= statement.kind is Kind.WRITE
-        # With OR ROLLBACK, the program has asked for the end of its transaction.
+        # With OR ROLLBACK, the program itself requested the rollback.
         is_asked_for = failure.code == "SQLITE_CONSTRAINT" and statement.kind is Kind.WRITE
         if statement.kind is Kind.ROLLBACK or not (was_open or self.is_in_transaction):
             return
@@ -338,7 +342,7 @@ class Session:
     def _give_up(
         self, steps: Sequence[Step], failure: Failure, was_open: bool, may_commit: bool
     ) -> Failure:
-        """Settles the state after a request without a result, and returns what to raise."""
+        """Updates the state after a request without a result, and returns the error to raise."""
         may_have_run = failure.code == UNKNOWN
         self.is_in_transaction = was_open
         if may_have_run and may_commit:
@@ -349,7 +353,7 @@ class Session:
             is_reused = failure.code == _REUSED
             loss = _errors.lost("a response has not arrived" if is_reused else failure.message)
             self._lose(loss)
-            # To run it again does not help against a full disk or a wrong password.
+            # Retrying does not help with errors such as a full disk or a wrong password.
             if failure.code in (UNKNOWN, UNAVAILABLE, *_SESSION_GONE):
                 failure = loss
         else:
@@ -362,7 +366,7 @@ class Session:
         self.loss, self.is_in_transaction = loss, True
 
     def _abandon(self) -> None:
-        """Gives up the session. Its transaction would keep other writers waiting."""
+        """Drops the session and kills its transaction, which would block other writers."""
         tag, had_session = self.nodes.tag, self._baton is not None
         self._forget()
         if had_session:
@@ -396,5 +400,5 @@ class Session:
 
 
 def _without_doubt(failure: Failure) -> Failure:
-    """The failure of a request that cannot have committed anything."""
+    """Turns `UNKNOWN` into `UNAVAILABLE`, for a request that cannot have committed anything."""
     return failure._replace(code=UNAVAILABLE) if failure.code == UNKNOWN else failure

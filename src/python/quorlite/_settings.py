@@ -1,7 +1,7 @@
-"""Finds the cluster as the command `quorlite` does: from its variables, and then from its file.
+"""Finds the cluster as the `quorlite` command does: from the environment, then the config file.
 
-The rules are those of src/client/connection/sources.rs. If the file names a host, its login is
-only for the hosts that it names.
+The rules match the Rust module `client::connection::sources`. If the file specifies a host, its
+login is used only for the hosts that it lists.
 """
 
 from __future__ import annotations
@@ -73,14 +73,14 @@ def _find_file() -> Path | None:
         except (FileNotFoundError, NotADirectoryError):
             continue
         except OSError as error:
-            # The next file may name another cluster.
+            # Do not fall back to the next file, which may specify another cluster.
             raise cannot_open(f"cannot read {path}: {error}") from None
         return path
     return Path(_SERVICE_FILE) if os.path.exists(_SERVICE_FILE) else None
 
 
 def _read_file(path: Path) -> dict[str, str]:
-    """Returns all options by their long names, also those that only the command knows."""
+    """Returns all options by long name, including those that only the command uses."""
     options: dict[str, str] = {}
     for number, line in enumerate(map(str.strip, read_text(path).split("\n")), 1):
         if not line or line.startswith("#"):

@@ -1,4 +1,4 @@
-"""What the text of a statement says about it. A statement of no known kind counts as a write."""
+"""Splits and classifies SQL statements. An unrecognised statement is treated as a write."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _SESSION_PRAGMAS = frozenset(
         "TRUSTED_SCHEMA",
     }
 )
-# These write if they have a value, and the next ones always.
+# `_FILE_PRAGMAS` write only when given a value, and `_ACTING_PRAGMAS` always write.
 _FILE_PRAGMAS = ("APPLICATION_ID", "AUTO_VACUUM", "PAGE_SIZE", "SCHEMA_VERSION", "USER_VERSION")
 _ACTING_PRAGMAS = ("INCREMENTAL_VACUUM", "OPTIMIZE")
 
@@ -88,11 +88,11 @@ class Statement:
         words = [token.upper() for token in tokens] or [""]
         self.text = sql
         self.json = encode_basestring(sql).encode()
-        # The name of each parameter with its sign, or None for a bare `?`.
+        # The name of each parameter with its prefix, or None for a bare `?`.
         self.parameters = _parameters(tokens)
         self.verb = _verb_after_with(words) if words[0] == "WITH" else words[0]
         self.kind = _KINDS.get(self.verb, Kind.WRITE)
-        # `sqlite3` goes by the first word when it begins a transaction or counts rows.
+        # `sqlite3` checks only the first word to decide on an implicit BEGIN and on `rowcount`.
         self.is_dml = words[0] in _CHANGES
         self.takes_lock = words[:2] in (["BEGIN", "IMMEDIATE"], ["BEGIN", "EXCLUSIVE"])
         self.is_bare = words[1:] in ([], ["TRANSACTION"])
@@ -101,10 +101,10 @@ class Statement:
         }
         self.reads_counters = set() if self.verb == "CREATE" else called & _COUNTERS
         self.sets_counters = _CHANGES.get(self.verb, set())
-        # The pragma of the session that it sets.
+        # The name of the session pragma that the statement sets, if any.
         self.setting: str | None = None
 
-        # The longest beginning is CREATE VIRTUAL TABLE IF NOT EXISTS temp.
+        # The longest prefix is CREATE VIRTUAL TABLE IF NOT EXISTS temp.
         names = [word.strip("'\"`[]") for word in words[1:7]]
         self.may_create_temporary = self.verb == "CREATE" and bool({"TEMP", "TEMPORARY"} & {*names})
         if self.verb == "ROLLBACK" and "TO" in words:

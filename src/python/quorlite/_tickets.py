@@ -2,7 +2,7 @@
 
 A request that may commit carries a ticket from the previous response. The leader records the
 ticket in its log, with the row count and the row id. Any later leader can then report the outcome.
-The answer is final, because the request cannot commit once somebody has asked about its ticket.
+The answer is final, because the request cannot commit once its ticket has been looked up.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ class Tickets:
         self._received_at: float | None = None
 
     def keep(self, ticket: str | None) -> None:
-        """Stores a ticket. None means that the leader has no tickets."""
+        """Stores a ticket. None means that the leader does not support tickets."""
         self._ticket, self._received_at = ticket, time.monotonic()
 
     def discard(self) -> None:
         self._ticket = self._received_at = None
 
     def take(self) -> str | None:
-        """Returns an unused ticket, unless the leader has no tickets."""
+        """Returns an unused ticket, or None if the leader does not support tickets."""
         if self._received_at is None or time.monotonic() - self._received_at > _RENEWAL_SECONDS:
             self.keep(self._call({"requests": [], "wants_ticket": True}).get("ticket"))
         if ticket := self._ticket:
@@ -57,7 +57,7 @@ class Tickets:
         return ticket
 
     def outcome(self, ticket: str) -> Entry:
-        """Asks once. The outcome's type is `committed`, `not_committed` or `unknown`."""
+        """Looks up a ticket once. The type is `committed`, `not_committed` or `unknown`."""
         response = self._call({"requests": [], "outcome_of": ticket})
         self.keep(response.get("ticket"))
         outcome: Entry = response.get("outcome", {"type": "unknown"})

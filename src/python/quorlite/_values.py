@@ -1,4 +1,4 @@
-"""Values on their way to the server and back, with the adapters and converters of `sqlite3`."""
+"""Encodes parameters and decodes rows, applying the adapters and converters of `sqlite3`."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def _encode(value: Any, place: int) -> bytes:
 
 
 class Columns:
-    """The columns of a result, which turn its rows into tuples."""
+    """Describes the columns of a result, and decodes its rows into tuples."""
 
     def __init__(self, columns: list[dict[str, Any]], detect_types: int) -> None:
         names = [column["name"] for column in columns]
@@ -105,7 +105,7 @@ class Columns:
         converted = list(values)
         for place, (value, converter) in enumerate(zip(values, self._converters)):
             if converter:
-                # `sqlite3` takes an empty value for NULL.
+                # `sqlite3` treats an empty value as NULL.
                 content = stored.get(place) or _as_bytes(value)
                 converted[place] = converter(content) if content else None
             elif isinstance(value, str):

@@ -2,12 +2,12 @@
 
     from quorlite import aiosqlite
 
-    async with aiosqlite.connect("https://box1:4001,box2:4001") as db:
+    async with aiosqlite.connect("https://host1:4001,host2:4001") as db:
         await db.execute("INSERT INTO t VALUES (1)")
         await db.commit()
 
 `aiosqlite` queues all calls of a connection for one thread, and completes a call even if its task
-is cancelled. A cancelled INSERT would thus open a transaction that nobody ends, and that holds the
+is cancelled. A cancelled INSERT would thus open a transaction that never ends, and that holds the
 write lock of the whole cluster. This module adds three rules:
 
 * A cancelled call is skipped, or interrupted if it has started. The exceptions are `commit()`,
@@ -77,7 +77,7 @@ __all__ = [
     "sqlite_version_info",
 ]
 
-# This method came with the queue entries that have no future, which `_abandon_soon` relies on.
+# `stop` was added together with queue entries without a future, which `_abandon_soon` needs.
 if not hasattr(aiosqlite.Connection, "stop"):
     raise ImportError(f"quorlite needs aiosqlite 0.22.1 or later, not {__version__}")
 
@@ -153,7 +153,7 @@ class Connection(aiosqlite.Connection):
         self._last_calls: dict[asyncio.Task[Any], _Call] = {}
 
     async def interrupt(self) -> None:
-        """Ends the running statement, and with it its transaction."""
+        """Aborts the running statement and its transaction."""
         await asyncio.to_thread(self._conn.interrupt)
 
     def stop(self) -> asyncio.Future[Any] | None:
@@ -182,7 +182,7 @@ class Connection(aiosqlite.Connection):
                 self._watch(call)
 
     def _watch(self, call: _Call) -> None:
-        """Follows the current task for as long as its transaction is open."""
+        """Watches the current task for cancellation while its transaction is open."""
         if call.transaction is None:
             while self._last_calls:
                 self._last_calls.popitem()[0].remove_done_callback(self._on_task_done)
@@ -200,7 +200,7 @@ class Connection(aiosqlite.Connection):
             self._abandon_soon(call)
 
     def _abandon_soon(self, call: _Call) -> None:
-        """Does not wait, because a cancelled task may be cancelled again at any `await`."""
+        """Queues the rollback without waiting, as the task may be cancelled at any `await`."""
         self._tx.put_nowait((None, partial(self._abandon, call)))
 
     def _run(self, call: _Call) -> Any:
@@ -226,7 +226,7 @@ class Connection(aiosqlite.Connection):
             return
         with control.turn():
             session = control.session
-            # Nobody has seen the error of a cancelled COMMIT, so a BEGIN must not discard it.
+            # The error of a cancelled COMMIT was never reported, so BEGIN must not discard it.
             session.has_commit_failed &= not call.is_cancelled
             if call.is_cancelled and transaction.call_count == 1:
                 control.rollback()

@@ -1,6 +1,6 @@
 """The dialect `sqlite+quorlite://`: SQLAlchemy's dialect for `sqlite3`, with an address.
 
-sqlite+quorlite://app:PASSWORD@box1,box2,box3:4001?scheme=https
+sqlite+quorlite://app:PASSWORD@host1,host2,host3:4001?scheme=https
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _OVERRIDDEN: WeakSet[quorlite.Connection] = WeakSet()
 
 
 class _Pattern(types.TypeDecorator[str]):
-    """Translates at each execution, because a compiled statement serves many patterns."""
+    """Translates the pattern at each execution, as a compiled statement serves many patterns."""
 
     impl = types.String
     cache_ok = True
@@ -44,7 +44,7 @@ class _Pattern(types.TypeDecorator[str]):
 
 
 class _Compiler(SQLiteCompiler):
-    """Stands in for `re.search` and `math.floor`, which SQLAlchemy gives to `sqlite3`."""
+    """Replaces `re.search` and `math.floor`, which SQLAlchemy registers with `sqlite3`."""
 
     def visit_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         return self._match(binary, "REGEXP", kw)
@@ -67,7 +67,7 @@ class _Compiler(SQLiteCompiler):
 
 
 class QuorliteDialect(SQLiteDialect_pysqlite):
-    """A pool keeps its connections in a failover, because each finds the next node itself."""
+    """Pooled connections survive a failover, because each finds the next node itself."""
 
     driver = "quorlite"
     supports_statement_cache = True
@@ -103,7 +103,7 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
         if url.username:
             options["user"] = url.username
         if url.password:
-            # SQLAlchemy hides only this place when it prints a URL.
+            # A token goes in the password field, the only one hidden in a printed URL.
             options["password" if "user" in options else "token"] = str(url.password)
         return [address], {"check_same_thread": False, **options}
 
@@ -112,7 +112,7 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
 
     def set_isolation_level(self, dbapi_connection: Any, level: Any) -> None:
         # SQLAlchemy sets only `isolation_level`, which `autocommit=False` ignores. The pool
-        # would then roll back what the program takes for committed.
+        # would then roll back what the program considers committed.
         if level == "AUTOCOMMIT" and dbapi_connection.autocommit is False:
             dbapi_connection.autocommit = quorlite.LEGACY_TRANSACTION_CONTROL
             _OVERRIDDEN.add(dbapi_connection)
@@ -132,7 +132,7 @@ class QuorliteDialect(SQLiteDialect_pysqlite):
         try:
             dbapi_connection.commit()
         except quorlite.DatabaseError:
-            # SQLAlchemy takes the transaction for ended, and may pool the connection as it is.
+            # SQLAlchemy considers the transaction ended, and may pool the connection as it is.
             dbapi_connection.rollback()
             raise
 

@@ -1,6 +1,6 @@
-// Lists the scheduled backups, and downloads a new one.
+// Lists the scheduled backups, and downloads a new backup.
 //
-// The browser writes it straight to the disk, and marks a broken transfer.
+// The browser writes the download directly to disk, and marks an interrupted transfer as failed.
 
 import { address, attempt, call, Failure, may } from "../api.js";
 import { readSchema } from "../catalog.js";
@@ -16,7 +16,7 @@ const FORMATS = [
 ];
 
 /**
- * A typing error must not give a backup that silently lacks a table.
+ * Checks the table names, so that a typo cannot silently omit a table from the backup.
  * @param {URLSearchParams} parameters
  */
 async function checkTables(parameters) {
@@ -34,7 +34,7 @@ async function checkTables(parameters) {
 async function download(parameters) {
   await checkTables(parameters);
   const path = `db/backup?${parameters}`;
-  // The page cannot see the download, so it asks first. Only a GET has the reason of a refusal.
+  // The page cannot observe the download, so probe first. Only a GET returns the error message.
   const probe = await call(path, { method: "HEAD" }).catch(() => call(path));
   await probe.body?.cancel();
   const time = new Date().toISOString().replace(/[-:]|\.\d+/g, "");

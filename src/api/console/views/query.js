@@ -110,13 +110,13 @@ async function send(statements, parameters, signal) {
   });
   for (const [at, result] of results.entries()) {
     if (undone[at]) result.remark = "then rolled back";
-    // Alone, a read of a transaction would not see what it saw there.
+    // Rerun outside its transaction, a read could return different rows.
     if (may("query") && onlyReads(statements[at]) && !isWhole)
       result.read = { statement: statements[at], parameters: `${parameters}` };
     if (isWhole && setsKeys(statements[at])) result.remark = "for this text only";
     if (result.cause === "read-only" && !may("execute"))
       result.error = "Your user may only read. This statement needs the permission execute.";
-    // The earlier results would count rows that are not changed any more.
+    // The earlier results would report changes that have been rolled back.
     if (result.error && writes && parameters.has("transaction"))
       throw rolledBack(statements, at, result.error);
   }

@@ -107,7 +107,7 @@ async function restore(file, kind, output) {
   await attempt(output, { doing, failed: "The restore failed" }, async () => {
     // A node may have joined since the page was loaded.
     const { is_alone, has_leader } = await json("console/session");
-    // A browser misses a refusal that comes during a large upload.
+    // Check first, because a browser misses an error response during a large upload.
     if (!has_leader) throw new Failure("The cluster has no leader. Nothing was sent");
     const boots = is_alone && (await sniff(file)) === "database";
     succeeded((await send(boots ? "boot" : "db/load")).results);

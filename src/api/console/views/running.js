@@ -1,4 +1,4 @@
-// The running work of all members, each piece with a button that ends it.
+// Lists the running work of all members, with a button to kill each item.
 
 import { attempt, explain, json, may } from "../api.js";
 import { ask, badge, button, card, el, empty, fill, heading, notice, row, stack } from "../dom.js";
@@ -19,7 +19,7 @@ import { coloured } from "../sql.js";
  */
 
 const REFRESH_MS = 2000;
-/** A node that hangs must not show an old list for longer than this. */
+/** The request timeout, so that a hung node cannot leave a stale list on display. */
 const SILENCE_MS = 15_000;
 
 /** @param {Work} work */

@@ -70,7 +70,7 @@ function details(item, level, reload) {
 }
 
 /**
- * Counts one table at a time, and only while it is on the page. A small node has other work too.
+ * Counts one table at a time, and only while it is on the page, to limit the load on the node.
  * @param {Entry[]} entries
  */
 async function countRows(entries) {
@@ -115,7 +115,7 @@ export function schemaView() {
     countRows(entries);
   };
   const read = async () => {
-    // The leader knows a table that was created a moment ago. A follower may not.
+    // Read from the leader, because a follower may not have a newly created table yet.
     const current = await readSchema("weak&timeout=2s").catch(() => null);
     const open = new Set(entries.filter((it) => it.element.open).map((it) => it.item.name));
     entries = (current ?? (await readSchema("none"))).map((item) => {

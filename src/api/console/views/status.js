@@ -176,7 +176,7 @@ export function statusView() {
     fill(cards, ...figures(JSON.parse(text)));
     fill(raw, text);
     fill(updated, `As of ${clock(Date.now())}`);
-    /** @param {Listed} it Only the leader knows what an unreachable member lacks. */
+    /** @param {Listed} it Only the leader knows how far behind an unreachable member is. */
     const described = (it) => ({
       behind: ofLeader(overview)?.lacking[it.id],
       ...it,

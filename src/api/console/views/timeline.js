@@ -1,4 +1,5 @@
-// The changes in the local past and the archive, the data at any point, and the way back to it.
+// The timeline view: lists the changes in the undo log and the archive, shows the data at any point
+// in time, and restores the database to that point.
 
 import { attempt, explain, json, may, run, succeeded } from "../api.js";
 import { isTable } from "../catalog.js";
@@ -38,10 +39,10 @@ import { undoControl } from "../undo.js";
 const STATEMENTS_MAX = 3;
 const SQL_MAX = 300;
 
-/** How often the page asks for a state that the archive does not have yet. */
+/** How often the page polls for a state that is not in the archive yet. */
 const ASK_EVERY_MS = 2000;
 
-/** How the leader's errors write a time, and how they name a state that is available. */
+/** Patterns for a timestamp, and for a suggested available state, in the leader's errors. */
 const TIME = /\d{4}-\d\d-\d\d [\d:.]+[+-]\d\d:\d\d/g;
 const OFFER = /: get it with before=(\d+)/g;
 
@@ -180,7 +181,7 @@ async function stateView(state, sql, onChange) {
 }
 
 /**
- * Without a local past, the list shows an entry before the archive has it. This waits for that.
+ * Without an undo log, an entry is listed before it reaches the archive. This waits until it does.
  * @type {(path: string, signal: AbortSignal, sign: HTMLElement) => Promise<any>}
  */
 async function readPast(path, signal, sign) {
@@ -207,18 +208,18 @@ function unavailable({ message }, failed, again, open) {
 }
 
 /**
- * Shows a past state, or the preview of a revert, in place of the list. Back returns to the list.
+ * Replaces the list with a historical state or a revert preview. "Back" returns to the list.
  * @type {(overview: HTMLElement, onChange: () => void) => { element: HTMLElement, open: Open }}
  */
 function detailView(overview, onChange) {
   const element = stack();
   let stopper = new AbortController();
   let opener = document.activeElement;
-  /** Marks the step of the browser's history that shows the state. */
+  /** Identifies the browser history entry that shows the state. */
   let step = 0;
   addEventListener("popstate", () => {
     if (location.hash !== "#timeline" && location.hash !== "") return;
-    // An open state outlasts a visit to another view.
+    // An open state survives switching to another view.
     if (!element.isConnected && overview.hidden && history.state !== step)
       history.pushState(step, "");
     overview.hidden = history.state === step;

@@ -5,8 +5,8 @@
 | base       | connects, and begins transactions                       |
 | client     | starts `dbshell`                                        |
 | creation   | gives tests a node of their own, and guards the cluster |
-| operations | answers Django's requests for SQL                       |
-| compiler   | replaces the expressions for which Django does not ask  |
+| operations | implements Django's SQL hooks                           |
+| compiler   | replaces the expressions that have no such hook         |
 | dates      | SQL for dates, times and durations                      |
 | zones      | SQL that converts between time zones                    |
 | fragments  | SQL with its parameters                                 |

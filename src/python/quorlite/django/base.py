@@ -1,4 +1,4 @@
-"""The connection: that of Django's SQLite backend, with our driver."""
+"""Django's SQLite connection wrapper, adapted to the Quorlite driver."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _BATCH_PARAMETERS_MAX = 32766
 
 
 class DatabaseFeatures(features.DatabaseFeatures):
-    """Django would judge these by the local SQLite, or by a trial that takes the write lock."""
+    """Fixed values, as Django would check the local SQLite or probe with the write lock held."""
 
     can_alter_table_drop_column = True
     can_return_columns_from_insert = True
@@ -34,12 +34,12 @@ class DatabaseFeatures(features.DatabaseFeatures):
 
     @property
     def max_query_params(self) -> int:
-        """Django 6 would make its batches as large as `getlimit()` allows."""
+        """Caps the batch size, which Django 6 would raise to the limit from `getlimit()`."""
         return min(int(super().max_query_params), _BATCH_PARAMETERS_MAX)
 
 
 class Cursor(quorlite.Cursor):
-    """Takes Django's placeholders, `%s` and `%(name)s`."""
+    """Accepts Django's placeholders, `%s` and `%(name)s`."""
 
     def execute(self, sql: str, params: Any = None) -> Cursor:
         if params is None:
@@ -91,7 +91,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
             "detect_types": quorlite.PARSE_DECLTYPES | quorlite.PARSE_COLNAMES,
             **options,
             "database": name or None,
-            # Django has its own check.
+            # Django checks the thread itself.
             "check_same_thread": False,
         }
 
@@ -105,7 +105,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
         return connection
 
     def create_cursor(self, name: str | None = None) -> Cursor:
-        # The connection may be older than the tests.
+        # The connection may have been opened before the tests started.
         if not self._is_on_test_node:
             creation.refuse_in_tests(self.alias)
         return Cursor(self.connection)
@@ -115,8 +115,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
             cursor.execute(f"BEGIN {self.transaction_mode}")
 
     def _savepoint_rollback(self, sid: str) -> None:
-        # After an error here, Django would end the outer block with a silent rollback, as if it
-        # had succeeded. The transaction stays lost, so this way its commit raises.
+        # If this raised, Django would silently roll back the outer block as if it had succeeded.
+        # Suppressing the error leaves the transaction lost, so that its commit raises.
         try:
             super()._savepoint_rollback(sid)
         except DatabaseError as error:

@@ -16,7 +16,7 @@ _FILE_OPTIONS = ("password_file", "ca_cert", "client_cert", "client_key")
 
 def login_options(settings: dict[str, Any]) -> dict[str, Any]:
     """Returns OPTIONS with USER and PASSWORD."""
-    # Django redirects only NAME for tests, so nothing else may name the cluster.
+    # Django overrides only NAME for tests, so no other setting may specify the cluster.
     if settings["HOST"] or settings["PORT"] or "database" in settings["OPTIONS"]:
         raise ImproperlyConfigured(
             "Quorlite takes its address only from NAME, such as 'https://box1:4001,box2:4001'. "
@@ -53,6 +53,7 @@ class DatabaseClient(BaseDatabaseClient):
 
         if "token" in options and not {"-u", "--user"} & set(parameters):
             raise CommandError("The shell takes no token. Name a user: dbshell -- --user NAME")
-        # Other users can read a command line. The client's file may name another cluster.
+        # Pass the login in the environment, because other users can read a command line. Disable
+        # the client's configuration file, because it may specify another cluster.
         login = ":".join(options[part] for part in ("user", "password") if part in options)
         return [*command, *parameters], {"QUORLITE_USER": login, "QUORLITE_CONFIG": ""}

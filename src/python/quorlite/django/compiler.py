@@ -81,7 +81,7 @@ class SQLCompiler(compiler.SQLCompiler):
     def _function(self, name: str, node: Any) -> Sql:
         if name == "REVERSE" and node.contains_over_clause:
             raise refusal("Reverse() of a Window()")
-        # Django's own way to an argument covers one that is known to be empty.
+        # Compiling through `Func` lets Django handle an argument that is known to be empty.
         arguments = (
             Func(argument, template="%(expressions)s").as_sql(self, self.connection)
             for argument in node.get_source_expressions()

@@ -1,7 +1,8 @@
-"""Gives each test database a node of its own, and keeps tests away from all others.
+"""Starts a separate node for each test database, and keeps tests away from all other nodes.
 
-A cluster has one database, and Django's tests empty theirs. So no setting can name an existing
-node for them. Like SQLite's database in memory, a test node ends with the process.
+A cluster has only one database, and Django's tests empty the database that they use. No setting can
+therefore point tests at an existing node. Like an in-memory SQLite database, a test node ends with
+the process.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ import quorlite
 
 from .. import _address, _http
 
-# A spawned worker has only NAME to tell a test node by.
+# A spawned worker can recognise a test node only by this prefix in NAME.
 _FOLDER_PREFIX = "quorlite-django-test-"
 
-# Enough for a small board under load. A node that fails is noticed at once.
+# Long enough for a single-board computer under load. A node that exits is detected immediately.
 _START_SECONDS = 120
 _PAUSE_SECONDS = 0.05
 
@@ -35,11 +36,12 @@ _FLAGS = {
     # Only the socket is used. The two addresses must be spelled differently.
     "-http-addr": "localhost:0",
     "-raft-addr": "127.0.0.1:0",
-    # A test may rest in a debugger.
+    # A test may be paused in a debugger.
     "-tx-idle-timeout": "0",
 }
 
-# The input ends when this process does, even by SIGKILL. $0 is the node's folder.
+# Kills the node when standard input closes, which happens even if this process gets SIGKILL. $0 is
+# the node's directory.
 _SUPERVISOR = """
 exec 3<&0
 "$@" &
@@ -57,7 +59,7 @@ def is_test_node(name: object) -> bool:
 
 
 def without_login(options: dict[str, Any]) -> dict[str, Any]:
-    """Leaves out what only the live cluster needs. Its files may be missing where tests run."""
+    """Removes the login and TLS options, whose files may be missing where tests run."""
     live = _address.LOGIN_OPTIONS | _address.TLS_OPTIONS
     return {name: value for name, value in options.items() if name not in live}
 
@@ -114,7 +116,7 @@ class _Node:
 
     def stop(self) -> None:
         atexit.unregister(self.stop)
-        # A line, because a forked worker may still hold the pipe open.
+        # Send a line instead of relying on EOF, because a forked worker may hold the pipe open.
         self._supervisor.communicate(b"\n")
 
 

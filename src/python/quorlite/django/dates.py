@@ -2,7 +2,7 @@
 
 Django stores "YYYY-MM-DD HH:MM:SS.ffffff" or a part of it, and a duration in
 microseconds. SQLite's functions round to milliseconds, so they get only the whole
-seconds, and the fraction is computed apart.
+seconds, and the fraction is computed separately.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Pieces of SQL that keep their parameters when they are combined."""
+"""SQL fragments that keep their parameters when they are combined."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RANDOM = f"((random() & {2**53 - 1}) / {2**53}.0)"
 
 
 def fill(template: str, **parts: Sql) -> Sql:
-    """Puts each part wherever the plain SQL of `template` has its name in braces.
+    """Substitutes each part for its `{name}` in `template`, repeating its parameters.
 
     A subquery could evaluate a part only once, but indexes, constraints and
     generated columns allow none.

@@ -1,4 +1,4 @@
-"""Answers Django's requests for SQL without Python functions."""
+"""Implements Django's SQL generation hooks without calling Python functions from SQL."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class DatabaseOperations(operations.DatabaseOperations):
         return dates.difference(lhs, rhs, width)
 
     def combine_duration_expression(self, connector: str, sub_expressions: list[str]) -> Any:
-        # Sums repeat their parameters, which only the compiler can do.
+        # Addition and subtraction repeat their parameters, so the compiler handles them.
         if connector == "*":
             return " * ".join(sub_expressions)
         if connector == "/":
@@ -98,8 +98,8 @@ class DatabaseOperations(operations.DatabaseOperations):
             return [name for (name,) in cursor.execute(_REFERRING_TABLES, [table_name])]
 
     def _quote_params_for_last_executed_query(self, params: _Params) -> tuple[str, ...]:
-        # With DEBUG, asking the server would double the requests, and its error in a
-        # lost transaction would replace the first one.
+        # Quote locally. With DEBUG, querying the server would double the requests, and in a lost
+        # transaction that query's error would replace the original error.
         with closing(sqlite3.connect(":memory:")) as local:
             return tuple(
                 local.execute("SELECT quote(?)", [value]).fetchone()[0] for value in params

@@ -1,8 +1,8 @@
-"""SQL that converts times between zones, as `zoneinfo` does in this process.
+"""SQL that converts times between time zones, as `zoneinfo` does in this process.
 
-SQLite knows no zones, so the SQL carries a zone's offsets in two tables. One has
-the past, by year. The other has today's rule, by the 14 calendars that a year can
-have. A plain list of changes would repeat the converted expression for each.
+SQLite has no time zone support, so the SQL embeds a zone's offsets in two lookup tables. One holds
+historical offsets by year. The other holds the current rule for each of the 14 calendars that a
+year can have. A plain list of transitions would repeat the converted expression for each one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from .fragments import Sql, fill
 # The tz database has single changes from 1844 to 2087. The years after those
 # must include all 14 calendars.
 _YEARS = range(1840, 2130)
-# No offset of that database has lasted for less than this.
+# The probing interval. No offset in the tz database has lasted for less than this.
 _PROBE = timedelta(days=3)
 _SECOND = timedelta(seconds=1)
 # The weekday and the number of a year's last day determine its calendar.
