@@ -359,7 +359,8 @@ pub(super) fn assemble<T>(
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.writer.cluster_state.set(machine.standing().cluster_state());
     let logged = state_at_end(machine.standing(), &directory.log);
-    channels.shared.writer.cluster_state.set_logged(logged, directory.log.last());
+    let last = directory.log.last();
+    channels.shared.writer.cluster_state.set_logged(logged, last.term, last.index);
     channels.shared.set_start(machine.applied(), directory.log.last());
     let loads = UploadStore { body_refs: Arc::clone(&body_refs), dir: settings.directory.clone() };
 

@@ -124,7 +124,7 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ("proxy", &[]),
     ("manual", &[]),
     ("inspect", &["command", "raft", "storage"]),
-    ("settings", &["duration", "os", "raft", "size"]),
+    ("settings", &["duration", "os", "size"]),
     ("size", &[]),
     ("stats", &[]),
     ("text", &[]),

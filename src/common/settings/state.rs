@@ -25,7 +25,6 @@ use sha2::{Digest as _, Sha256};
 use crate::common::os;
 use crate::common::util::hex;
 use crate::common::util::injected_bug::{InjectedBug, planted};
-use crate::replication::raft::EntryId;
 
 /// The size limit of the encoded state, which each checkpoint writes in full. It fits about a
 /// thousand users or locks.
@@ -244,7 +243,9 @@ struct NodeStates {
 #[derive(Debug)]
 struct LoggedState {
     state: Arc<ClusterState>,
-    last: EntryId,
+    /// The term and the index of the last entry in that log.
+    last_term: u64,
+    last_index: u64,
 }
 
 impl SharedClusterState {
@@ -262,17 +263,17 @@ impl SharedClusterState {
         Arc::clone(states.logged.as_ref().map_or(&states.applied, |logged| &logged.state))
     }
 
-    pub(crate) fn set_logged(&self, state: ClusterState, last: EntryId) {
+    pub(crate) fn set_logged(&self, state: ClusterState, last_term: u64, last_index: u64) {
         let mut states = os::lock(&self.0);
         if state.settings_version != states.applied.settings_version {
-            states.logged = Some(LoggedState { state: Arc::new(state), last });
+            states.logged = Some(LoggedState { state: Arc::new(state), last_term, last_index });
         }
     }
 
     /// Drops the logged state once its entries are applied, or a later leader has replaced them.
-    pub(crate) fn record_applied(&self, applied: EntryId) {
+    pub(crate) fn record_applied(&self, term: u64, index: u64) {
         let logged = &mut os::lock(&self.0).logged;
-        logged.take_if(|state| applied.index >= state.last.index || applied.term > state.last.term);
+        logged.take_if(|state| index >= state.last_index || term > state.last_term);
     }
 
     pub(crate) fn set(&self, state: ClusterState) {
@@ -312,8 +313,8 @@ mod tests {
         let (shared, mut logged) = (SharedClusterState::default(), ClusterState::default());
         logged.apply(setting(&logged, "user/a", json!(1)));
         for (term, index, counts) in [(2, 8, true), (2, 9, false), (3, 7, false)] {
-            shared.set_logged(logged.clone(), EntryId { term: 2, index: 9 });
-            shared.record_applied(EntryId { term, index });
+            shared.set_logged(logged.clone(), 2, 9);
+            shared.record_applied(term, index);
             assert_eq!(shared.with_logged().has_settings(), counts);
         }
     }

@@ -135,7 +135,7 @@ impl SharedWriter {
         if may_have_new_state {
             self.cluster_state.set(state_in(&disk.membership));
         }
-        self.cluster_state.record_applied(disk.applied);
+        self.cluster_state.record_applied(disk.applied.term, disk.applied.index);
         // A new cluster state counts as a change too, because a watched query may read the locks in
         // it.
         let has_changed = disk.changed != before || may_have_new_state;
