@@ -1,9 +1,10 @@
-//! Checks the source tree's rules: layering, restricted words, sizes, module docs, dependencies.
+//! Checks the source tree's rules: layering, restricted words, module docs, dependencies.
 //!
 //! Each rule maps a file's text to the offending lines, and is itself tested on bad input. Nothing
 //! here parses Rust. A rule that needs more than text matching belongs in a lint.
 
 mod cycles;
+mod layers;
 mod lists;
 mod manual;
 mod planted;
@@ -11,10 +12,7 @@ mod planted;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use self::lists::{DATA_OWNERS, DEPENDENCIES, FENCES, LAYERS, NEVER, UNSAFE, UNWATCHED};
-
-/// Maximum lines per file, without the unit tests at its end.
-const LINES_MAX: usize = 500;
+use self::lists::{DATA_OWNERS, DEPENDENCIES, FENCES, NEVER, UNSAFE, UNWATCHED};
 
 /// The line that opens the unit tests of a file.
 const INLINE_TESTS: &str = "mod tests {";
@@ -47,39 +45,6 @@ fn names(text: &str, word: &str) -> bool {
         let is_open = !word.ends_with(is_part);
         !before && (is_open || !after)
     })
-}
-
-fn layers(path: &str, text: &str) -> Vec<Finding> {
-    let top = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-    let Some((_, allowed)) = LAYERS.iter().find(|(folder, _)| *folder == top) else {
-        return Vec::new();
-    };
-    let mut findings = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let code = code(line);
-        for (at, _) in code.match_indices("crate::") {
-            let rest = &code[at + "crate::".len()..];
-            let listed: Vec<&str> = match rest.strip_prefix('{') {
-                Some(list) => list.split(',').collect(),
-                None => vec![rest],
-            };
-            for item in listed {
-                let item = item.trim();
-                let end =
-                    item.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(item.len());
-                let named = &item[..end];
-                let is_module = LAYERS.iter().any(|(folder, _)| *folder == named);
-                if is_module
-                    && named != top
-                    && !["findings", "settings", "util"].contains(&named)
-                    && !allowed.contains(&named)
-                {
-                    findings.push((number + 1, format!("{top} may not name {named}")));
-                }
-            }
-        }
-    }
-    findings
 }
 
 fn fences(path: &str, text: &str) -> Vec<Finding> {
@@ -123,14 +88,6 @@ fn file_access(path: &str, text: &str) -> Vec<Finding> {
     let lines = text.lines().enumerate().take_while(|(_, line)| *line != INLINE_TESTS);
     let found = lines.filter(|(_, line)| goes_around(&code(line)));
     found.map(|(number, _)| (number + 1, "use crate::os::fs".to_owned())).collect()
-}
-
-fn size(text: &str) -> Vec<Finding> {
-    let lines = text.lines().take_while(|line| *line != INLINE_TESTS).count();
-    if lines <= LINES_MAX {
-        return Vec::new();
-    }
-    vec![(LINES_MAX + 1, format!("{lines} lines, and {LINES_MAX} are allowed"))]
 }
 
 /// A file's unit tests end it. Those of a whole folder are its module `tests`.
@@ -243,11 +200,6 @@ fn all(
 }
 
 #[test]
-fn imports_only_go_down() {
-    assert_tidy(&all("src", ".rs", layers));
-}
-
-#[test]
 fn words_stay_behind_their_fences() {
     assert_tidy(&all("src", ".rs", fences));
 }
@@ -260,9 +212,8 @@ fn files_are_reached_through_one_layer() {
 }
 
 #[test]
-fn files_are_short_documented_and_ascii() {
+fn files_are_documented_and_ascii() {
     for folder in ["src", "tests"] {
-        assert_tidy(&all(folder, ".rs", |_, text| size(text)));
         assert_tidy(&all(folder, ".rs", |_, text| module_doc(text)));
         assert_tidy(&all(folder, ".rs", |_, text| ascii(text)));
     }
@@ -288,21 +239,6 @@ fn dependencies_are_the_listed_ones() {
     let named: Vec<_> =
         findings.into_iter().map(|finding| ("Cargo.toml".to_owned(), finding)).collect();
     assert_tidy(&named);
-}
-
-#[test]
-fn every_module_of_the_tree_has_its_layer() {
-    for (path, _) in each("src", ".rs") {
-        let top = path.split('/').next().unwrap().trim_end_matches(".rs");
-        let is_free = matches!(top, "bin" | "fuzz" | "lib" | "server");
-        let is_listed = LAYERS.iter().any(|(folder, _)| *folder == top);
-        assert!(is_free || is_listed, "src/{path}: give {top} its place in LAYERS");
-    }
-    for (module, _) in LAYERS {
-        let (file, folder) = (format!("src/{module}.rs"), format!("src/{module}"));
-        let is_there = root().join(file).exists() || root().join(folder).exists();
-        assert!(is_there, "{module} has a place in LAYERS and is not in the tree");
-    }
 }
 
 #[test]

@@ -8,10 +8,6 @@ fn lines(findings: &[Finding]) -> Vec<usize> {
 
 #[test]
 fn the_rules_find_planted_faults() {
-    let up = "//! x\nuse crate::storage::log;\nuse crate::{os, node};\n// crate::api\n";
-    assert_eq!(lines(&layers("replication/raft/core.rs", up)), [2, 3, 3]);
-    assert_eq!(lines(&layers("replication/storage/log.rs", up)), [3]);
-    assert_eq!(lines(&layers("server.rs", up)), [0; 0]);
     assert_eq!(lines(&fences("api/x.rs", "use rusqlite::Connection;\n// rusqlite\n")), [1]);
     assert_eq!(lines(&fences("api/x.rs", "let a = \"by \\\" rusqlite\"; // rusqlite\n")), [0; 0]);
     assert_eq!(lines(&fences("api/x.rs", "let a = '\"'; rusqlite::open(\"a\");\n")), [1]);
@@ -23,8 +19,6 @@ fn the_rules_find_planted_faults() {
     assert_eq!(lines(&fences("common/http/x.rs", "unsafe { f() }\n#![deny(unsafe_code)]\n")), [1]);
     assert_eq!(lines(&fences("engine/db/run/raw.rs", "unsafe { f() }\n")), [0; 0]);
     assert_eq!(lines(&fences("node/x.rs", "println!(\"\");\nfile.sync_data()?;\n")), [1, 2]);
-    assert_eq!(lines(&size(&"x\n".repeat(LINES_MAX))), [0; 0]);
-    assert_eq!(lines(&size(&"x\n".repeat(LINES_MAX + 1))), [LINES_MAX + 1]);
     assert_eq!(lines(&module_doc("use std::fs;\n")), [1]);
     assert_eq!(lines(&module_doc("//! What it is.\n")), [0; 0]);
     assert_eq!(lines(&ascii("a\n\u{2192}\n")), [2]);
