@@ -8,19 +8,17 @@
 //! `observe` watches arbitrary work on the current thread. `is_read_by` evaluates the parts of an
 //! expression in an empty in-memory database, called the probe.
 
-#![allow(unsafe_code, reason = "a VFS is a table of C functions")]
-
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CStr, c_int};
-use std::ptr;
+use std::ffi::CStr;
 use std::sync::{Mutex, Once};
 
 use rusqlite::limits::Limit;
-use rusqlite::{Connection, OpenFlags, ffi, params_from_iter};
+use rusqlite::{Connection, OpenFlags, params_from_iter};
 
 use super::sql::lexer::{Kind, Token};
 use super::sql::tokens::{name_of, top_level};
+use super::vfs_adapter::{ResultCode, Vfs, VfsHandle};
 use crate::common::os;
 
 const VFS_NAME: &CStr = c"quorlite-clock-probe";
@@ -71,30 +69,26 @@ pub(super) fn is_read_by(expression: &[Token<'_>]) -> bool {
     })
 }
 
-/// The `xCurrentTimeInt64` of a watched VFS. Records the call, and returns the time of the default
-/// VFS.
-pub(super) unsafe extern "C" fn current_time(
-    _: *mut ffi::sqlite3_vfs,
-    time: *mut ffi::sqlite3_int64,
-) -> c_int {
+/// Returns the time of the VFS below, and records for [`observe`] that the clock was read.
+pub(super) fn current_time(below: VfsHandle) -> Result<i64, ResultCode> {
     WAS_READ.set(true);
-    // SAFETY: the default VFS is static, and SQLite passes a valid output pointer.
-    unsafe {
-        let default = ffi::sqlite3_vfs_find(ptr::null());
-        (*default).xCurrentTimeInt64.map_or(ffi::SQLITE_ERROR, |read| read(default, time))
+    below.current_time()
+}
+
+/// The VFS of the [`ClockProbe`].
+struct ProbeVfs;
+
+impl Vfs for ProbeVfs {
+    fn current_time(&self, below: VfsHandle) -> Result<i64, ResultCode> {
+        current_time(below)
     }
 }
 
 impl ClockProbe {
     fn open() -> rusqlite::Result<Self> {
         static REGISTERED: Once = Once::new();
-        // SAFETY: the default VFS is static, and is plain data that may be copied. The copy is never
-        // freed.
-        REGISTERED.call_once(|| unsafe {
-            let mut watched = *ffi::sqlite3_vfs_find(ptr::null());
-            (watched.pNext, watched.zName) = (ptr::null_mut(), VFS_NAME.as_ptr());
-            watched.xCurrentTimeInt64 = Some(current_time);
-            ffi::sqlite3_vfs_register(Box::into_raw(Box::new(watched)), 0);
+        REGISTERED.call_once(|| {
+            VfsHandle::current_default().register_above(VFS_NAME, &ProbeVfs);
         });
         let connection =
             Connection::open_in_memory_with_flags_and_vfs(OpenFlags::default(), VFS_NAME)?;

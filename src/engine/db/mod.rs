@@ -81,6 +81,7 @@ pub mod state_machine;
 pub(crate) mod state_pages;
 pub(crate) mod temporary_vfs;
 pub(crate) mod undo_log;
+mod vfs_adapter;
 pub(crate) mod virtual_file;
 mod write;
 mod write_back;

@@ -1,19 +1,18 @@
-//! The VFS that takes the checksum of each page that SQLite writes, and checks each that it reads.
+//! The VFS that records the checksum of each page that SQLite writes, and verifies each page that
+//! it reads.
 //!
-//! It lies between SQLite's own VFS and the connections that use a node's files directly: the one
-//! that writes pages, and those of snapshots. It passes other files through.
+//! SQLite itself does not notice a page that the disk has changed. This VFS lies below the
+//! connections that use a node's files directly: the one that applies log entries, and those of
+//! snapshots. It passes the files of other databases through.
 //!
-//! No page may come in without its checksum. So SQLite sees no frame of the WAL that lacks one, and
-//! the connection that writes keeps its locks until it closes. Other programs can only read.
-
-#![allow(unsafe_code, reason = "a VFS is a table of C functions")]
+//! No page may enter the database without a checksum. Therefore SQLite is shown only the WAL frames
+//! that have one, and the writing connection keeps its locks until it closes, so that other programs
+//! can only read.
 
 use std::cell::Cell;
-use std::ffi::{CStr, OsStr, c_int, c_void};
-use std::os::unix::ffi::OsStrExt as _;
+use std::ffi::{CStr, c_int};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
-use std::{ptr, slice};
 
 use rusqlite::ffi;
 
@@ -25,6 +24,9 @@ use crate::engine::db::files::checksum::PageId;
 use crate::engine::db::files::header::HEADER_BYTES;
 use crate::engine::db::files::page_sums::{PageLocation, PageSums};
 use crate::engine::db::files::wal;
+use crate::engine::db::vfs_adapter::{
+    FileFeatures, InnerFile, OpenRequest, OpenResult, ResultCode, Vfs, VfsFile, VfsHandle,
+};
 
 const NAME: &CStr = c"quorlite-checked";
 
@@ -37,13 +39,8 @@ const PAGE_SIZE_AT: usize = 16;
 /// The first locks of the WAL index: for a write and for a checkpoint (SQLite: walformat.html).
 const KEPT_LOCKS: c_int = 2;
 
-type IoMethods = ffi::sqlite3_io_methods;
-
-/// The databases that are checked, the latest last.
+/// The registered databases. If a path occurs twice, the later registration counts.
 static CHECKED_DATABASES: Mutex<Vec<(PathBuf, PageSums)>> = Mutex::new(Vec::new());
-
-/// Our methods for each of SQLite's tables of methods.
-static METHODS: Mutex<Vec<(&'static IoMethods, &'static IoMethods)>> = Mutex::new(Vec::new());
 
 thread_local! {
     /// The page that this thread overwrites as a whole, or 0.
@@ -53,13 +50,15 @@ thread_local! {
 /// Connections that open a database through this VFS are checked, until this is dropped.
 pub(in crate::engine::db) struct ChecksumRegistration(PathBuf);
 
-/// What follows SQLite's own state of an open file.
+struct ChecksumVfs;
+
+/// The main file or the WAL of a registered database.
 struct ChecksummedFile {
-    default: &'static IoMethods,
+    inner: InnerFile,
     sums: PageSums,
     is_wal: bool,
     may_write: bool,
-    has_kept_locks: Cell<bool>,
+    has_kept_locks: bool,
 }
 
 impl ChecksumRegistration {
@@ -72,9 +71,9 @@ impl ChecksumRegistration {
 
 impl Drop for ChecksumRegistration {
     fn drop(&mut self) {
-        let mut watched = os::lock(&CHECKED_DATABASES);
+        let mut databases = os::lock(&CHECKED_DATABASES);
         let _oldest =
-            watched.iter().position(|(path, _)| *path == self.0).map(|at| watched.remove(at));
+            databases.iter().position(|(path, _)| *path == self.0).map(|at| databases.remove(at));
     }
 }
 
@@ -88,254 +87,141 @@ pub(in crate::engine::db) fn overwriting<T>(page: u32, write: impl FnOnce() -> T
 
 /// Returns the name to open a connection with.
 pub(in crate::engine::db) fn name() -> &'static CStr {
-    static REGISTERED: OnceLock<()> = OnceLock::new();
-    REGISTERED.get_or_init(|| {
-        // SAFETY: the default VFS is static, and is plain data that may be copied.
-        let mut ours = unsafe { *vfs::default() };
-        ours.szOsFile =
-            c_int::try_from(tail_at() + size_of::<ChecksummedFile>()).expect("it is small");
-        (ours.pNext, ours.zName) = (ptr::null_mut(), NAME.as_ptr());
-        ours.xOpen = Some(open);
-        // SAFETY: the structure is never freed. Registering only links a list.
-        unsafe { ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0) };
-    });
+    vfs();
     NAME
 }
 
-/// Returns the VFS, which is static.
-pub(super) fn vfs() -> *mut ffi::sqlite3_vfs {
-    // SAFETY: the name ends with NUL.
-    unsafe { ffi::sqlite3_vfs_find(name().as_ptr()) }
+/// Returns the VFS, and registers it at the first call.
+pub(super) fn vfs() -> VfsHandle {
+    static REGISTERED: OnceLock<VfsHandle> = OnceLock::new();
+    *REGISTERED.get_or_init(|| vfs::default().register_above(NAME, &ChecksumVfs))
 }
 
-fn tail_at() -> usize {
-    static AT: OnceLock<usize> = OnceLock::new();
-    // SAFETY: the default VFS is static.
-    let own = || unsafe { (*vfs::default()).szOsFile }.unsigned_abs() as usize;
-    *AT.get_or_init(|| own().next_multiple_of(align_of::<ChecksummedFile>()))
-}
-
-/// The file itself need not exist yet.
+/// Resolves symbolic links, even if the file itself does not exist yet.
 fn canonical(path: &Path) -> PathBuf {
-    let in_folder = || Some(fs::canonicalize(path.parent()?).ok()?.join(path.file_name()?));
-    fs::canonicalize(path).ok().or_else(in_folder).unwrap_or_else(|| path.to_owned())
+    let in_directory = || Some(fs::canonicalize(path.parent()?).ok()?.join(path.file_name()?));
+    fs::canonicalize(path).ok().or_else(in_directory).unwrap_or_else(|| path.to_owned())
 }
 
-/// # Safety
-/// `file` must have the size that this VFS asks for. SQLite aligns it to 8 bytes.
-unsafe fn tail(file: *mut ffi::sqlite3_file) -> *mut ChecksummedFile {
-    // SAFETY: the caller guarantees the space.
-    unsafe { file.byte_add(tail_at()).cast() }
-}
-
-fn methods_over(default: &'static IoMethods) -> &'static IoMethods {
-    let mut known = os::lock(&METHODS);
-    if let Some((_, ours)) = known.iter().find(|(other, _)| ptr::eq(*other, default)) {
-        return ours;
-    }
-    let ours = Box::leak(Box::new(IoMethods {
-        // Later versions may map the file into memory.
-        iVersion: default.iVersion.min(2),
-        xClose: Some(close),
-        xRead: Some(read),
-        xWrite: Some(write),
-        xTruncate: Some(truncate),
-        xFileSize: Some(size),
-        xShmLock: Some(lock_index),
-        xShmUnmap: Some(close_index),
-        xDeviceCharacteristics: Some(characteristics),
-        ..*default
-    }));
-    known.push((default, ours));
-    ours
-}
-
-unsafe extern "C" fn open(
-    _: *mut ffi::sqlite3_vfs,
-    name: ffi::sqlite3_filename,
-    file: *mut ffi::sqlite3_file,
-    flags: c_int,
-    out_flags: *mut c_int,
-) -> c_int {
-    let is_wal = flags & ffi::SQLITE_OPEN_WAL != 0;
-    // SAFETY: these are SQLite's own arguments, and the default VFS gets its own pointer. A file
-    // that has opened has static methods, and a database or its WAL has a name with both names.
-    unsafe {
-        let default = vfs::default();
-        let code =
-            (*default).xOpen.expect("a VFS opens files")(default, name, file, flags, out_flags);
-        let has_pages = is_wal || flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
-        if code != ffi::SQLITE_OK || !has_pages || name.is_null() {
-            return code;
-        }
-        let database = CStr::from_ptr(ffi::sqlite3_filename_database(name)).to_bytes();
-        let database = canonical(Path::new(OsStr::from_bytes(database)));
-        if let Some((_, sums)) =
-            os::lock(&CHECKED_DATABASES).iter().rfind(|(path, _)| *path == database)
-        {
-            let default = &*(*file).pMethods;
-            tail(file).write(ChecksummedFile {
-                default,
-                sums: sums.clone(),
-                is_wal,
-                may_write: flags & ffi::SQLITE_OPEN_READWRITE != 0,
-                has_kept_locks: Cell::new(false),
-            });
-            (*file).pMethods = methods_over(default);
-        }
-        code
-    }
-}
-
-unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: only files with a tail have these methods, and SQLite closes a file once.
-    unsafe {
-        let tail = tail(file).read();
-        tail.default.xClose.expect("a file can be closed")(file)
-    }
-}
-
-unsafe extern "C" fn read(
-    file: *mut ffi::sqlite3_file,
-    into: *mut c_void,
-    length: c_int,
-    at: ffi::sqlite3_int64,
-) -> c_int {
-    // SAFETY: SQLite passes an open file and a writable buffer of `length` bytes.
-    let (tail, code, bytes) = unsafe {
-        let tail = &*tail(file);
-        let code = tail.default.xRead.expect("a file can be read")(file, into, length, at);
-        let bytes = match code {
-            // A short read has filled the rest with zeros.
-            ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ => {
-                slice::from_raw_parts_mut(into.cast::<u8>(), length.unsigned_abs() as usize)
-            }
-            // This is a bad sector.
-            ffi::SQLITE_IOERR_CORRUPTFS => vfs::zeroed(into, length),
-            _ => return code,
-        };
-        (tail, code, bytes)
-    };
-    let Some(location) = tail.location(at.cast_unsigned(), bytes.len()) else {
-        // SQLite takes the page size from a read of the header alone. A wrong one would make all
-        // later reads miss the pages.
-        if !tail.is_wal
-            && at == 0
-            && code != ffi::SQLITE_IOERR_SHORT_READ
-            && bytes.len() == HEADER_BYTES
-        {
-            let [_, high, middle, _] = tail.sums.page_bytes().to_be_bytes();
-            bytes[PAGE_SIZE_AT..PAGE_SIZE_AT + 2].copy_from_slice(&[middle, high]);
-            return ffi::SQLITE_OK;
-        }
-        return code;
-    };
-    let overwritten = OVERWRITTEN.get();
-    let is_overwritten = |id: Option<PageId>| id.is_some_and(|id| id.page == overwritten);
-    if overwritten > 1 && tail.sums.at(location).is_ok_and(is_overwritten) {
-        return ffi::SQLITE_OK;
-    }
-    tail.sums.check(location, bytes).map_or_else(|error| code_of(&error), |()| ffi::SQLITE_OK)
-}
-
-/// The result code for a page that could not be read.
-pub(in crate::engine::db) fn code_of(error: &std::io::Error) -> c_int {
-    // SQLite would end the transaction after an I/O error, and so after each damaged page.
+/// Returns the result code for a page that could not be read.
+pub(in crate::engine::db) fn read_error_code(error: &std::io::Error) -> ResultCode {
+    // A damaged page is not reported as an I/O error, because SQLite would end the transaction.
     if PageCorruption::is(error) { ffi::SQLITE_CORRUPT } else { ffi::SQLITE_IOERR_READ }
 }
 
-unsafe extern "C" fn write(
-    file: *mut ffi::sqlite3_file,
-    from: *const c_void,
-    length: c_int,
-    at: ffi::sqlite3_int64,
-) -> c_int {
-    // SAFETY: SQLite passes an open file and `length` readable bytes.
-    let (tail, bytes) = unsafe {
-        (&*tail(file), slice::from_raw_parts(from.cast::<u8>(), length.unsigned_abs() as usize))
-    };
-    match tail.note_write(at.cast_unsigned(), bytes) {
-        // SAFETY: these are SQLite's own arguments.
-        Ok(()) => unsafe {
-            tail.default.xWrite.expect("a file can be written")(file, from, length, at)
-        },
-        Err(error) if os::is_no_room(&error) => {
-            note_disk_full();
-            ffi::SQLITE_FULL
-        }
-        Err(_) => ffi::SQLITE_IOERR_WRITE,
+impl Vfs for ChecksumVfs {
+    fn open(&self, _: VfsHandle, request: &mut OpenRequest<'_>) -> OpenResult {
+        let inner = vfs::default().open(request)?;
+        let sums = request.database_path().map(canonical).and_then(|database| {
+            let databases = os::lock(&CHECKED_DATABASES);
+            databases.iter().rfind(|(path, _)| *path == database).map(|(_, sums)| sums.clone())
+        });
+        let Some(sums) = sums else { return Ok(Box::new(inner)) };
+        Ok(Box::new(ChecksummedFile {
+            inner,
+            sums,
+            is_wal: request.has(ffi::SQLITE_OPEN_WAL),
+            may_write: request.has(ffi::SQLITE_OPEN_READWRITE),
+            has_kept_locks: false,
+        }))
     }
 }
 
-unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, size: ffi::sqlite3_int64) -> c_int {
-    // SAFETY: SQLite passes an open file.
-    unsafe {
-        let tail = &*tail(file);
-        if tail.is_wal && size == 0 {
-            tail.sums.record_wal_restart([0; 8]);
-        }
-        tail.default.xTruncate.expect("a file can be cut")(file, size)
+impl VfsFile for ChecksummedFile {
+    fn inner(&mut self) -> Option<&mut InnerFile> {
+        Some(&mut self.inner)
     }
-}
 
-unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
-    // SAFETY: SQLite passes an open file and a valid output pointer, which a success has filled.
-    unsafe {
-        let tail = &*tail(file);
-        let code = tail.default.xFileSize.expect("a file has a size")(file, size);
-        if code == ffi::SQLITE_OK && tail.is_wal {
-            *size = (*size).min(tail.sums.wal_bytes().cast_signed());
-        }
-        code
+    fn features(&mut self) -> FileFeatures {
+        // A memory-mapped page would not be verified.
+        FileFeatures { has_fetch: false, ..self.inner.features() }
     }
-}
 
-unsafe extern "C" fn lock_index(
-    file: *mut ffi::sqlite3_file,
-    first: c_int,
-    count: c_int,
-    flags: c_int,
-) -> c_int {
-    // SAFETY: SQLite passes an open file whose index it has opened. All ranges are valid.
-    unsafe {
-        let tail = &*tail(file);
-        let lock = tail.default.xShmLock.expect("an index has locks");
-        if !tail.may_write {
-            return lock(file, first, count, flags);
+    fn read(&mut self, into: &mut [u8], offset: u64) -> ResultCode {
+        let code = self.inner.read(into, offset);
+        match code {
+            // A short read has filled the rest with zeros.
+            ffi::SQLITE_OK | ffi::SQLITE_IOERR_SHORT_READ => {}
+            // A bad sector is treated like a page with a wrong checksum.
+            ffi::SQLITE_IOERR_CORRUPTFS => into.fill(0),
+            _ => return code,
         }
-        if !tail.has_kept_locks.get() {
-            match lock(file, 0, KEPT_LOCKS, ffi::SQLITE_SHM_LOCK | ffi::SQLITE_SHM_EXCLUSIVE) {
-                ffi::SQLITE_OK => tail.has_kept_locks.set(true),
+        let Some(location) = self.location(offset, into.len()) else {
+            // SQLite takes the page size from a read of the header alone, which has no checksum.
+            // With a wrong size, no later read would be aligned to a page, and none would be verified.
+            if !self.is_wal
+                && offset == 0
+                && code != ffi::SQLITE_IOERR_SHORT_READ
+                && into.len() == HEADER_BYTES
+            {
+                let [_, high, middle, _] = self.sums.page_bytes().to_be_bytes();
+                into[PAGE_SIZE_AT..PAGE_SIZE_AT + 2].copy_from_slice(&[middle, high]);
+                return ffi::SQLITE_OK;
+            }
+            return code;
+        };
+        let overwritten = OVERWRITTEN.get();
+        let is_overwritten = |id: Option<PageId>| id.is_some_and(|id| id.page == overwritten);
+        if overwritten > 1 && self.sums.at(location).is_ok_and(is_overwritten) {
+            return ffi::SQLITE_OK;
+        }
+        let result = self.sums.check(location, into);
+        result.map_or_else(|error| read_error_code(&error), |()| ffi::SQLITE_OK)
+    }
+
+    fn write(&mut self, bytes: &[u8], offset: u64) -> ResultCode {
+        match self.record_write(offset, bytes) {
+            Ok(()) => self.inner.write(bytes, offset),
+            Err(error) if os::is_no_room(&error) => {
+                note_disk_full();
+                ffi::SQLITE_FULL
+            }
+            Err(_) => ffi::SQLITE_IOERR_WRITE,
+        }
+    }
+
+    fn truncate(&mut self, length: u64) -> ResultCode {
+        if self.is_wal && length == 0 {
+            self.sums.record_wal_restart([0; 8]);
+        }
+        self.inner.truncate(length)
+    }
+
+    fn size(&mut self) -> Result<u64, ResultCode> {
+        let size = self.inner.size()?;
+        Ok(if self.is_wal { size.min(self.sums.wal_bytes()) } else { size })
+    }
+
+    fn lock_index(&mut self, first: c_int, count: c_int, flags: c_int) -> ResultCode {
+        if !self.may_write {
+            return self.inner.lock_index(first, count, flags);
+        }
+        if !self.has_kept_locks {
+            let exclusive = ffi::SQLITE_SHM_LOCK | ffi::SQLITE_SHM_EXCLUSIVE;
+            match self.inner.lock_index(0, KEPT_LOCKS, exclusive) {
+                ffi::SQLITE_OK => self.has_kept_locks = true,
                 code => return code,
             }
         }
         let (start, end) = (first.max(KEPT_LOCKS), first + count);
-        if start < end { lock(file, start, end - start, flags) } else { ffi::SQLITE_OK }
+        if start < end { self.inner.lock_index(start, end - start, flags) } else { ffi::SQLITE_OK }
     }
-}
 
-unsafe extern "C" fn close_index(file: *mut ffi::sqlite3_file, removes: c_int) -> c_int {
-    // SAFETY: SQLite passes an open file. Its index is open for as long as it has the locks.
-    unsafe {
-        let tail = &*tail(file);
-        if tail.has_kept_locks.take() {
+    fn unmap_index(&mut self, deletes: c_int) -> ResultCode {
+        if std::mem::take(&mut self.has_kept_locks) {
             let unlock = ffi::SQLITE_SHM_UNLOCK | ffi::SQLITE_SHM_EXCLUSIVE;
-            tail.default.xShmLock.expect("an index has locks")(file, 0, KEPT_LOCKS, unlock);
+            self.inner.lock_index(0, KEPT_LOCKS, unlock);
         }
-        tail.default.xShmUnmap.expect("an index can be closed")(file, removes)
+        self.inner.unmap_index(deletes)
     }
-}
 
-unsafe extern "C" fn characteristics(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: SQLite passes an open file.
-    unsafe {
-        let of = (*tail(file)).default.xDeviceCharacteristics.expect("a file has properties");
-        of(file) & !IOCAP_SUBPAGE_READ
+    fn device_characteristics(&mut self) -> c_int {
+        self.inner.device_characteristics() & !IOCAP_SUBPAGE_READ
     }
 }
 
 impl ChecksummedFile {
-    /// The page that these bytes of the file are, if they are exactly one.
+    /// Returns the location of the page in this range of the file, if the range is exactly one page.
     fn location(&self, at: u64, length: usize) -> Option<PageLocation> {
         let page_bytes = self.sums.page_bytes();
         let location = if self.is_wal {
@@ -346,8 +232,9 @@ impl ChecksummedFile {
         (length == page_bytes as usize && self.sums.offset(location) == at).then_some(location)
     }
 
-    /// SQLite writes the WAL's header, each frame's header and each page in one call of its own.
-    fn note_write(&self, at: u64, bytes: &[u8]) -> std::io::Result<()> {
+    /// Updates the checksums for a write. SQLite writes the WAL's header, each frame's header and
+    /// each page with a separate call.
+    fn record_write(&self, at: u64, bytes: &[u8]) -> std::io::Result<()> {
         let Self { sums, is_wal, .. } = self;
         let frame = wal::frame_at(sums.page_bytes(), at);
         let begins = |frame: &u32| wal::frame_offset(sums.page_bytes(), *frame) == at;

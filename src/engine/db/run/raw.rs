@@ -11,25 +11,12 @@ use rusqlite::functions::Context;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Result, ffi};
 
-use super::vfs::JULIAN_EPOCH_MILLISECONDS;
-use crate::engine::db::query::clock;
-
 /// The heap memory used by the loaded schema.
 pub(in crate::engine::db) fn schema_bytes(connection: &Connection) -> u64 {
     let (what, mut bytes, mut peak) = (ffi::SQLITE_DBSTATUS_SCHEMA_USED, 0, 0);
     // SAFETY: the connection is borrowed, and the call only writes the two numbers.
     unsafe { ffi::sqlite3_db_status(connection.handle(), what, &raw mut bytes, &raw mut peak, 0) };
     bytes.unsigned_abs().into()
-}
-
-/// The `xCurrentTimeInt64` method of the VFS of read connections.
-pub(in crate::engine::db) unsafe extern "C" fn time_of_query(
-    _: *mut ffi::sqlite3_vfs,
-    time: *mut ffi::sqlite3_int64,
-) -> c_int {
-    // SAFETY: SQLite passes a valid output pointer.
-    unsafe { *time = JULIAN_EPOCH_MILLISECONDS.saturating_add(clock::now()) };
-    ffi::SQLITE_OK
 }
 
 /// Makes `last_insert_rowid()` return `row_id` until the next insert.

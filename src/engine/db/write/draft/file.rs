@@ -1,12 +1,13 @@
-//! The VFS files of a draft or a virtual database, of their journal, and of temporary data.
-
-#![allow(unsafe_code, reason = "a file of SQLite's is a table of C functions")]
+//! The files that SQLite sees in place of real ones.
+//!
+//! There are three kinds: the database of a draft (the leader's copy-on-write overlay) or of a
+//! virtual database, its rollback journal, and temporary files with checksums. Each belongs to one
+//! connection and need not survive a crash, so none has locks or syncs.
 
 use std::cell::RefCell;
-use std::ffi::{c_int, c_void};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::{io, ptr};
 
 use rusqlite::ffi;
 
@@ -15,11 +16,12 @@ use crate::common::os;
 use crate::engine::db::run::fault::{
     Fault, FaultKind, PageCorruption, UnreadableState, note_disk_full,
 };
-use crate::engine::db::run::{meanwhile, vfs};
+use crate::engine::db::run::meanwhile;
+use crate::engine::db::vfs_adapter::{OpenRequest, OpenResult, ResultCode, VfsFile};
 use crate::replication::storage::checked_file::CheckedFile;
 
 thread_local! {
-    /// The first failure of such a file on this thread, since [`unless_files_fail`] began.
+    /// The first failure of one of these files on this thread since [`unless_files_fail`] began.
     static FAILURE: RefCell<Option<Fault>> = const { RefCell::new(None) };
 }
 
@@ -48,72 +50,29 @@ enum FileStorage {
     Temporary(CheckedFile),
 }
 
-/// An open file. SQLite's struct comes first, so a pointer can be cast between the two.
-#[repr(C)]
-struct DraftFile {
-    base: ffi::sqlite3_file,
-    content: *mut FileStorage,
-}
-
-/// Bytes that SQLite must set aside for an open file.
-pub(in crate::engine::db) const FILE_BYTES: usize = size_of::<DraftFile>();
-
-static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
-    xClose: Some(close),
-    xRead: Some(read),
-    xWrite: Some(write),
-    xTruncate: Some(truncate),
-    xFileSize: Some(size),
-    ..vfs::UNSHARED
-};
-
 /// Opens the draft's database or journal. Returns `None` for other files, such as sort files.
-///
-/// # Safety
-/// `file` must point to [`FILE_BYTES`] bytes allocated by SQLite.
-pub(in crate::engine::db) unsafe fn open(
+pub(in crate::engine::db) fn open(
     files: &PagedFiles,
-    file: *mut ffi::sqlite3_file,
-    flags: c_int,
-) -> Option<c_int> {
-    let content = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
-        FileStorage::Database(Arc::clone(&files.draft))
-    } else if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 {
-        FileStorage::Journal(SpooledFile::new(Path::new(&files.folder)))
+    request: &OpenRequest<'_>,
+) -> Option<Box<dyn VfsFile>> {
+    if request.has(ffi::SQLITE_OPEN_MAIN_DB) {
+        Some(Box::new(FileStorage::Database(Arc::clone(&files.draft))))
+    } else if request.has(ffi::SQLITE_OPEN_MAIN_JOURNAL) {
+        Some(Box::new(FileStorage::Journal(SpooledFile::new(&files.folder))))
     } else {
-        return None;
-    };
-    // SAFETY: the caller guarantees that `file` is large enough.
-    unsafe { attach(content, file) };
-    Some(ffi::SQLITE_OK)
-}
-
-/// Hands a temporary file to SQLite, or the failure to make one.
-///
-/// # Safety
-/// As for [`open`].
-pub(in crate::engine::db) unsafe fn open_temporary(
-    made: io::Result<CheckedFile>,
-    file: *mut ffi::sqlite3_file,
-) -> c_int {
-    // SAFETY: the caller guarantees that `file` is large enough.
-    unsafe {
-        (*file).pMethods = ptr::null();
-        code(made.map(|it| attach(FileStorage::Temporary(it), file)), ffi::SQLITE_CANTOPEN)
+        None
     }
 }
 
-/// # Safety
-/// As for [`open`].
-unsafe fn attach(content: FileStorage, file: *mut ffi::sqlite3_file) {
-    let content = Box::into_raw(Box::new(content));
-    let base = ffi::sqlite3_file { pMethods: &raw const METHODS };
-    // SAFETY: the caller guarantees that `file` is large enough.
-    unsafe { ptr::write(file.cast::<DraftFile>(), DraftFile { base, content }) };
+/// Passes a temporary file to SQLite, or the failure to create one.
+pub(in crate::engine::db) fn open_temporary(created: io::Result<CheckedFile>) -> OpenResult {
+    let file = created.map_err(|error| report(&error, ffi::SQLITE_CANTOPEN))?;
+    Ok(Box::new(FileStorage::Temporary(file)))
 }
 
-/// Runs SQL, and fails if one of these files has failed. SQLite reports no error of a rollback. It
-/// leaves the rest to the next reader of the journal, and these journals have none.
+/// Runs SQL, and fails if one of these files has failed. SQLite does not report an error during a
+/// rollback, because it expects the next connection to finish the rollback from the journal. No
+/// other connection ever opens these journals.
 pub(crate) fn unless_files_fail<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     FAILURE.set(None);
     match (work(), FAILURE.take()) {
@@ -123,113 +82,76 @@ pub(crate) fn unless_files_fail<T>(work: impl FnOnce() -> Result<T, Fault>) -> R
     }
 }
 
-/// Converts an I/O result into a SQLite result code.
-fn code(result: io::Result<()>, other: c_int) -> c_int {
-    if let Err(error) = &result {
-        FAILURE.set(FAILURE.take().or_else(|| Some(Fault::unwritable(error))));
+/// Records a failure, and returns its result code. `otherwise` is the code for a general I/O error.
+fn report(error: &io::Error, otherwise: ResultCode) -> ResultCode {
+    FAILURE.set(FAILURE.take().or_else(|| Some(Fault::unwritable(error))));
+    if UnreadableState::note(error) {
+        return UnreadableState::CODE;
     }
-    match result {
-        Ok(()) => ffi::SQLITE_OK,
-        Err(error) if UnreadableState::note(&error) => UnreadableState::CODE,
-        Err(error) => {
-            log::error!("a draft or a temporary file of the database: {error}");
-            if !os::is_no_room(&error) {
-                return other;
+    log::error!("a draft or a temporary file of the database: {error}");
+    if !os::is_no_room(error) {
+        return otherwise;
+    }
+    note_disk_full();
+    ffi::SQLITE_FULL
+}
+
+impl VfsFile for FileStorage {
+    fn read(&mut self, into: &mut [u8], offset: u64) -> ResultCode {
+        let result = match self {
+            Self::Database(draft) => lock(draft).read_at(into, offset),
+            Self::Journal(journal) => journal.read_at(into, offset),
+            Self::Temporary(file) => file.read_at(into, offset),
+        };
+        match result {
+            Ok(count) if count < into.len() => ffi::SQLITE_IOERR_SHORT_READ,
+            Ok(_) => ffi::SQLITE_OK,
+            Err(error) if PageCorruption::is(&error) => ffi::SQLITE_CORRUPT,
+            Err(error) => report(&error, ffi::SQLITE_IOERR_READ),
+        }
+    }
+
+    fn write(&mut self, bytes: &[u8], offset: u64) -> ResultCode {
+        // The journal gets a 4-byte number before and after each page. The callback reads the
+        // clock, so it is skipped for those writes.
+        if bytes.len() > size_of::<u32>() {
+            meanwhile::run();
+        }
+        #[cfg(test)]
+        if let Some(code) = crate::engine::db::run::vfs::failure() {
+            return code;
+        }
+        let result = match self {
+            Self::Database(draft) => lock(draft).write_at(bytes, offset),
+            Self::Journal(journal) => journal.write_at(bytes, offset),
+            Self::Temporary(file) => file.write_at(bytes, offset),
+        };
+        result.map_or_else(|error| report(&error, ffi::SQLITE_IOERR_WRITE), |()| ffi::SQLITE_OK)
+    }
+
+    fn truncate(&mut self, length: u64) -> ResultCode {
+        let result = match self {
+            Self::Database(draft) => {
+                lock(draft).truncate(length);
+                Ok(())
             }
-            note_disk_full();
-            ffi::SQLITE_FULL
-        }
+            Self::Journal(journal) => journal.truncate(length),
+            Self::Temporary(file) => file.set_length(length),
+        };
+        result.map_or_else(|error| report(&error, ffi::SQLITE_IOERR_TRUNCATE), |()| ffi::SQLITE_OK)
+    }
+
+    fn size(&mut self) -> Result<u64, ResultCode> {
+        let result = match self {
+            Self::Database(draft) => Ok(lock(draft).length()),
+            Self::Journal(journal) => journal.len(),
+            Self::Temporary(file) => Ok(file.length()),
+        };
+        result.map_err(|error| report(&error, ffi::SQLITE_IOERR_FSTAT))
     }
 }
 
-/// Returns the storage behind a file.
-///
-/// # Safety
-/// `file` must come from `open`, still be open, and be used by one thread at a time.
-unsafe fn content<'a>(file: *mut ffi::sqlite3_file) -> &'a mut FileStorage {
-    // SAFETY: the caller guarantees an open file and exclusive access.
-    unsafe { &mut *(*file.cast::<DraftFile>()).content }
-}
-
-unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: SQLite closes a file once, and uses it no more.
-    drop(unsafe { Box::from_raw((*file.cast::<DraftFile>()).content) });
-    ffi::SQLITE_OK
-}
-
-unsafe extern "C" fn read(
-    file: *mut ffi::sqlite3_file,
-    into: *mut c_void,
-    length: c_int,
-    at: ffi::sqlite3_int64,
-) -> c_int {
-    // SAFETY: SQLite passes a writable buffer of `length` bytes.
-    let (into, at) = (unsafe { vfs::zeroed(into, length) }, at.cast_unsigned());
-    // SAFETY: as for `content`.
-    let read = match unsafe { content(file) } {
-        FileStorage::Database(draft) => lock(draft).read_at(into, at),
-        FileStorage::Journal(scratch) => scratch.read_at(into, at),
-        FileStorage::Temporary(checked) => checked.read_at(into, at),
-    };
-    match read {
-        Ok(count) if count < into.len() => ffi::SQLITE_IOERR_SHORT_READ,
-        Err(error) if PageCorruption::is(&error) => ffi::SQLITE_CORRUPT,
-        read => code(read.map(drop), ffi::SQLITE_IOERR_READ),
-    }
-}
-
-unsafe extern "C" fn write(
-    file: *mut ffi::sqlite3_file,
-    bytes: *const c_void,
-    length: c_int,
-    at: ffi::sqlite3_int64,
-) -> c_int {
-    // The journal gets a number before and after each page, and the callback reads the clock.
-    if length.unsigned_abs() as usize > size_of::<u32>() {
-        meanwhile::run();
-    }
-    #[cfg(test)]
-    if let Some(code) = vfs::failure() {
-        return code;
-    }
-    let (length, at) = (usize::try_from(length).unwrap_or(0), at.cast_unsigned());
-    // SAFETY: SQLite passes a readable buffer of `length` bytes.
-    let bytes = unsafe { std::slice::from_raw_parts(bytes.cast::<u8>(), length) };
-    // SAFETY: as for `content`.
-    let written = match unsafe { content(file) } {
-        FileStorage::Database(draft) => lock(draft).write_at(bytes, at),
-        FileStorage::Journal(scratch) => scratch.write_at(bytes, at),
-        FileStorage::Temporary(checked) => checked.write_at(bytes, at),
-    };
-    code(written, ffi::SQLITE_IOERR_WRITE)
-}
-
-unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, length: ffi::sqlite3_int64) -> c_int {
-    // SAFETY: as for `content`.
-    let cut = match unsafe { content(file) } {
-        FileStorage::Database(draft) => {
-            lock(draft).truncate(length.cast_unsigned());
-            Ok(())
-        }
-        FileStorage::Journal(scratch) => scratch.truncate(length.cast_unsigned()),
-        FileStorage::Temporary(checked) => checked.set_length(length.cast_unsigned()),
-    };
-    code(cut, ffi::SQLITE_IOERR_TRUNCATE)
-}
-
-unsafe extern "C" fn size(file: *mut ffi::sqlite3_file, size: *mut ffi::sqlite3_int64) -> c_int {
-    // SAFETY: as for `content`.
-    let length = match unsafe { content(file) } {
-        FileStorage::Database(draft) => Ok(lock(draft).length()),
-        FileStorage::Journal(scratch) => scratch.len(),
-        FileStorage::Temporary(checked) => Ok(checked.length()),
-    };
-    // SAFETY: SQLite passes a valid output pointer.
-    let told = length.map(|length| unsafe { *size = length.cast_signed() });
-    code(told, ffi::SQLITE_IOERR_FSTAT)
-}
-
-/// Like [`os::lock`], whose released signature takes no trait object.
+/// Like [`os::lock`], which cannot accept a trait object without changing its released signature.
 fn lock<T: ?Sized>(file: &Mutex<T>) -> MutexGuard<'_, T> {
     file.lock().unwrap_or_else(PoisonError::into_inner)
 }

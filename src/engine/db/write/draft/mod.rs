@@ -37,7 +37,7 @@ use crate::engine::db::cache::{PageSlots, WriteBackCache};
 use crate::engine::db::files::header::WAL_BYTES;
 
 pub(crate) use file::unless_files_fail;
-pub(in crate::engine::db) use file::{DraftFiles, FILE_BYTES, PagedFiles, open, open_temporary};
+pub(in crate::engine::db) use file::{DraftFiles, PagedFiles, open, open_temporary};
 pub(in crate::engine::db) use paged_file::PagedFile;
 pub(crate) use spooled_file::SpooledFile;
 pub(crate) use spooled_file::counting_spills;
