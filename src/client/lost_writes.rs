@@ -9,7 +9,6 @@ use std::cmp::Reverse;
 use super::connection::ConnectionSettings;
 use super::screen::message;
 use crate::common::util::advice::advice;
-use crate::common::util::sort;
 use crate::recovery::restore::{BackupInventory, ListedTimeline};
 
 /// Returns one line for each timeline with lost writes, starting with the one that reaches the
@@ -18,7 +17,7 @@ pub(super) fn lines(inventory: &BackupInventory, settings: &ConnectionSettings) 
     let timelines = inventory.targets.iter().flat_map(|target| &target.timelines);
     let mut lost: Vec<_> =
         timelines.filter_map(|timeline| Some((timeline.lost_up_to?, timeline))).collect();
-    sort::by_key(&mut lost, |(entry, timeline)| (Reverse(*entry), timeline.log.is_empty()));
+    lost.sort_by_cached_key(|(entry, timeline)| (Reverse(*entry), timeline.log.is_empty()));
     lost.dedup_by(|a, b| a.1.name == b.1.name);
     lost.iter().map(|(entry, timeline)| line(*entry, timeline, settings)).collect()
 }

@@ -83,7 +83,7 @@ impl SettingsPlan {
             }
             // Only warn, because the key for an old state may not decrypt the newest settings file.
             Err(error) if error.is_locked() && !origin.is_url() => {
-                warn(plan.failure_message(&error.into()))
+                warn(plan.failure_message(&error.into()));
             }
             Err(error) => plan.failure = Some(error.into()),
         }

@@ -291,7 +291,7 @@ fn waiting_work(job: &WriteJob) -> CurrentWork {
             facts.sql = WorkSql::Batch(Arc::downgrade(batch));
         }
         (WriteJob::Call(request), _) if request.opens_transaction() => {
-            facts.kind = WorkKind::Transaction
+            facts.kind = WorkKind::Transaction;
         }
         (WriteJob::Call(_), WorkKind::Query) => facts.kind = WorkKind::Write,
         _ => {}

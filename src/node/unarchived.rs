@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 use crate::common::memory;
 use crate::common::os::fs::{self, File};
 use crate::common::os::{self, lock};
-use crate::common::util::sort;
 use crate::engine::db::snapshot::Snapshot;
 use crate::replication::command::Command;
 use crate::replication::raft::{EntryId, Index};
@@ -97,7 +96,7 @@ impl Unarchived {
                 remove(&dir);
             }
         }
-        sort::by_key(&mut lock(&self.0).saved, |saved| saved.log.last().index);
+        lock(&self.0).saved.sort_by_cached_key(|saved| saved.log.last().index);
     }
 
     /// Switches to a new set of archives. The whole log is kept until they have determined which

@@ -125,7 +125,7 @@ impl World {
                 match self.restored_version(from, &self.keyring.before(recipient), None) {
                     Err(error) if error.contains("key") => events.push("wrong key refused"),
                     restored => {
-                        assert_eq!(restored, newest, "a wrong key must not give an older copy")
+                        assert_eq!(restored, newest, "a wrong key must not give an older copy");
                     }
                 }
             }

@@ -26,7 +26,6 @@ use serde_json::{Value, json};
 use crate::api::Api;
 use crate::api::settings::members::{POLL_EVERY, SETTINGS_ANSWER_MAX};
 use crate::common::settings::UndoLogCutoff;
-use crate::common::util::sort;
 use crate::common::util::streams;
 use crate::common::{memory, os};
 use crate::node::Member;
@@ -109,7 +108,7 @@ pub(super) fn extend_undo_log(
             Some(_) | None => {}
         }
     }
-    sort::by_key(&mut older, |(point, _)| point.entry);
+    older.sort_by_key(|(point, _)| point.entry);
     peers.oldest = older.first().map(|(point, _)| *point).filter(|point| !point.reaches(moment));
     let ticket = os::random_name();
     os::lock(&api.local_facts.tickets).insert(ticket.clone());

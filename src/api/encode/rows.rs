@@ -68,7 +68,7 @@ impl QueryResponder {
     ) -> io::Result<Vec<u8>> {
         let Self { reading, statements, form, started, shows_index, work: _work } = self;
         running::with_current(|work| {
-            work.facts().sql = WorkSql::Queries(Arc::downgrade(&statements))
+            work.facts().sql = WorkSql::Queries(Arc::downgrade(&statements));
         });
         let raft_index = if shows_index { reading.index } else { 0 };
         let run = |receiver: &mut dyn Receiver| match tag {

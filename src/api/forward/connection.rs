@@ -33,7 +33,6 @@ use ureq::unversioned::transport::{
 use ureq::{Error, Timeout};
 
 use crate::common::tls::{self, Caller, Session};
-use crate::common::util::sort;
 use crate::common::{os, outbound};
 
 /// Interval between cancellation checks while waiting.
@@ -170,7 +169,7 @@ fn connect_first(authority: &str, deadline: Instant) -> Result<TcpStream, Error>
             ErrorKind::WouldBlock => Error::Io(error),
             _ => Error::HostNotFound,
         })?;
-    sort::by_key(&mut addresses, SocketAddr::is_ipv6);
+    addresses.sort_by_key(SocketAddr::is_ipv6);
     let mut reached = Err(Error::HostNotFound);
     for address in &addresses {
         reached = reached.or_else(|_| match left() {

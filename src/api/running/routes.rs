@@ -19,7 +19,6 @@ use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::reply;
 use crate::api::forward::NodeCallError;
 use crate::common::os;
-use crate::common::util::sort;
 use crate::engine::db::running::{KillOutcome, WorkId};
 
 /// The longest time for which an unresponsive member delays the list.
@@ -51,7 +50,7 @@ pub(in crate::api) fn list(call: &mut RouteCall<'_, '_>) -> RouteResult {
             Err(error) => drop(unknown.insert(member, explain(&error))),
         }
     }
-    sort::by_key(&mut all.work, |work| Reverse(work.age_ms));
+    all.work.sort_by_key(|work| Reverse(work.age_ms));
     let (WorkResponse { work, in_the_way, .. }, leader) = (all, call.node.cluster().leader);
     Ok(call.json(&json!(WorkList { work, in_the_way, leader, unknown })))
 }

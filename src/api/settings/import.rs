@@ -54,7 +54,7 @@ impl HostConfig {
             match target.check(api.node.folder()) {
                 Ok(()) => files.targets.push(target),
                 Err(error) => {
-                    unshared.push(format!("{} stays this box's: {error}", target.place()))
+                    unshared.push(format!("{} stays this box's: {error}", target.place()));
                 }
             }
         }

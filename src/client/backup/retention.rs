@@ -20,7 +20,6 @@ use crate::client::failure::Failure;
 use crate::client::sidecar::{self, Sidecar};
 use crate::client::terminal::Terminal;
 use crate::common::os::fs;
-use crate::common::util::sort;
 use crate::engine::db::verdict::{CopyVerdict, DataVersion};
 use crate::replication::storage::copies;
 
@@ -197,7 +196,7 @@ impl<'a> BackupDir<'a> {
 /// Returns the backups to remove when the newest `keep` are kept, oldest first.
 fn surplus(mut backups: Vec<&BackupInDir>, keep: usize) -> Vec<&BackupInDir> {
     // The name breaks ties.
-    sort::by_key(&mut backups, |backup| {
+    backups.sort_by_cached_key(|backup| {
         (backup.sidecar.facts.sequence, backup.modified, backup.path.clone())
     });
     let newest_verified = backups.iter().rposition(|backup| backup.sidecar.facts.is_verified);

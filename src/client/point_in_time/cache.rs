@@ -20,7 +20,6 @@ use crate::client::interrupt::TempPath;
 use crate::client::{inspect, private_dir};
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File};
-use crate::common::util::sort;
 use crate::replication::storage::copies;
 
 /// The number of states that stay in the cache when no command uses them. A diff needs two.
@@ -103,7 +102,7 @@ fn evict(dir: &Path, kept: usize) {
         let metadata = fs::metadata(entry.path()).ok().filter(fs::Metadata::is_file);
         files.extend(metadata.map(|metadata| (metadata.modified().ok(), entry.path())));
     }
-    sort::by_key(&mut files, |(last_use, _)| *last_use);
+    files.sort_by_cached_key(|(last_use, _)| *last_use);
     for (_, path) in files.iter().rev().skip(kept) {
         if let Some(_lock) = try_lock(path, NonBlockingLockExclusive) {
             fs::remove_file(path).ok();

@@ -18,7 +18,6 @@ use crate::client::live_cluster;
 use crate::client::session::Session;
 use crate::client::terminal::{command_line, warn};
 use crate::common::util::advice::advice;
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::recovery::restore::{
     ArchiveSet, ClusterOrigin, HistoryAnswer, TimelineOptions, local_time,
@@ -115,6 +114,6 @@ fn read_timelines(cluster: &str, session: &mut Session) -> Result<Vec<ArchivedTi
             is_live_cluster: archive.cluster() == Some(cluster),
         });
     }
-    sort::by_key(&mut timelines, |timeline| Reverse(timeline.start));
+    timelines.sort_by_key(|timeline| Reverse(timeline.start));
     Ok(timelines)
 }

@@ -299,7 +299,7 @@ mod tests {
             match expected {
                 None => assert_eq!(result, Ok(()), "{sql}"),
                 Some(expected) => {
-                    assert!(result.clone().unwrap_err().contains(expected), "{result:?}")
+                    assert!(result.clone().unwrap_err().contains(expected), "{result:?}");
                 }
             }
         }

@@ -12,7 +12,6 @@ use age::secrecy::ExposeSecret as _;
 use age::{pq, x25519};
 
 use crate::common::text;
-use crate::common::util::sort;
 
 const PUBLIC_PREFIX: &str = "age1";
 const POST_QUANTUM_PREFIX: &str = "age1pq1";
@@ -141,7 +140,7 @@ impl Recipients {
                 keys.push(recipient(line, name)?);
             }
         }
-        sort::by(&mut keys, |left, right| left.public.cmp(&right.public));
+        keys.sort_by(|left, right| left.public.cmp(&right.public));
         keys.dedup_by(|left, right| left.public == right.public);
         let is_post_quantum = |key: &AgeKey<_>| key.public.starts_with(POST_QUANTUM_PREFIX);
         let first = keys.first().map(is_post_quantum).ok_or(KeyError::NoRecipient)?;

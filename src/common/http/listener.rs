@@ -25,7 +25,6 @@ use super::registry::{ClientSocket, SocketRegistry};
 use super::types::Handler;
 use crate::common::os;
 use crate::common::tls::Doorkeeper;
-use crate::common::util::sort;
 
 /// The response at the connection limit. It is static because memory may be scarce.
 const TOO_MANY: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nServer: quorlite\r\n\
@@ -344,7 +343,7 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         return Ok(all.map(|host| SocketAddr::new(host, port)).to_vec());
     }
     let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
-    sort::by_key(&mut addresses, SocketAddr::is_ipv6);
+    addresses.sort_by_key(SocketAddr::is_ipv6);
     Ok(addresses)
 }
 

@@ -293,9 +293,9 @@ impl SocketRegistry {
         let (open, _) = waited.unwrap_or_else(PoisonError::into_inner);
         for socket in open.sockets.values() {
             if socket.state.load(Ordering::SeqCst) == BUSY {
-                socket.reset()
+                socket.reset();
             } else {
-                socket.shutdown()
+                socket.shutdown();
             }
         }
     }

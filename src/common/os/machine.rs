@@ -21,14 +21,14 @@ const PROGRAM_BYTES: u64 = 16 << 20;
 /// The percentage of the program file that a node never reads, and that therefore costs no memory.
 ///
 /// The client's code is 18 % of the file. The tables for unwinding after a panic are at least
-/// another 3 %, but a development build needs that much for its larger stack frames. A
+/// another 4 %, but a development build needs that much for its larger stack frames. A
 /// profile-guided build keeps rarely used code apart, so that much less of it becomes resident.
 ///
 /// The limits on bodies and values follow from the rest of the budget. Before a release, check that
 /// the growth of the program has not made them smaller.
 const UNREAD_PERCENT: u64 = match (build::IS_TRAINED, build::IS_RELEASE) {
     (true, _) => 28,
-    (false, true) => 21,
+    (false, true) => 22,
     (false, false) => 18,
 };
 

@@ -3,7 +3,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use crate::common::util::sort;
 use if_addrs::IfAddr;
 
 /// The flags `IFA_F_TEMPORARY`, `IFA_F_DADFAILED` and `IFA_F_TENTATIVE` of an IPv6 address.
@@ -43,7 +42,7 @@ impl LocalAddress {
             });
             Self { ip: interface.ip(), interface: interface.index.unwrap_or(0), prefix_bits }
         }));
-        sort::by_key(&mut addresses, |address| (address.ip.is_ipv6(), address.interface));
+        addresses.sort_by_cached_key(|address| (address.ip.is_ipv6(), address.interface));
         addresses
     }
 

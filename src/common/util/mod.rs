@@ -11,7 +11,6 @@ pub(crate) mod holes;
 pub(crate) mod injected_bug;
 pub(crate) mod packed;
 pub(crate) mod separated;
-pub(crate) mod sort;
 pub(crate) mod sql_cause;
 pub(crate) mod stop;
 pub(crate) mod streams;

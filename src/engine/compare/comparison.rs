@@ -25,7 +25,6 @@ use rusqlite::Connection;
 use super::DiffError;
 use super::narrowing::find_filters;
 use super::rows::{self, Counts};
-use crate::common::util::sort;
 use crate::engine::compare::schema::{FileSchema, RowPairs, SchemaObject, TableInfo};
 use crate::engine::db::connection::cache_kib;
 use crate::engine::db::dump::RowStorage;
@@ -194,7 +193,7 @@ impl Comparison {
         let mut elements: Vec<_> = both
             .filter(|object| seen.insert((&object.kind, object.name.to_ascii_lowercase())))
             .collect();
-        sort::by_key(&mut elements, |object| {
+        elements.sort_by_cached_key(|object| {
             let rank = if object.kind == "table" { ListRank::Table } else { ListRank::Dependent };
             (&object.owner, rank, &object.name)
         });

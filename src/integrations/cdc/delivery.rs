@@ -17,7 +17,6 @@ use super::peers::{self, GapResolution};
 use crate::common::os::{self, Worker, lock};
 use crate::common::settings::Setting;
 use crate::common::stats::{self, Stat};
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::node::{Handle, Member};
 use crate::replication::command::events;
@@ -308,7 +307,7 @@ impl Delivery {
         let cluster = self.shared.node.cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
         voters.retain(|member| member.is_voter && member.id != cluster.id);
-        sort::by_key(&mut voters, |member| member.id != self.source);
+        voters.sort_by_cached_key(|member| member.id != self.source);
         voters
     }
 

@@ -270,7 +270,7 @@ impl Consensus {
             ConsensusEvent::SendSnapshot { to, reply } => self.send_snapshot(&to, reply),
             ConsensusEvent::SetClockBack { reply } => self.set_clock_back(reply),
             ConsensusEvent::StepDown { to, reply } => {
-                self.transfer_leadership(to.as_deref(), reply)
+                self.transfer_leadership(to.as_deref(), reply);
             }
             ConsensusEvent::Report { reply } => self.report(reply),
             ConsensusEvent::Reported { from, report } => self.record_report(&from, report),

@@ -24,7 +24,6 @@ use crate::common::memory;
 use crate::common::os::fs::File;
 use crate::common::settings::ClusterState;
 use crate::common::util::advice::Advice;
-use crate::common::util::sort;
 use crate::engine::db::lineage::{Lineage, TermRange};
 use crate::engine::db::mark::Standing;
 use crate::replication::command::Command;
@@ -176,7 +175,7 @@ impl ArchiveRecovery<'_> {
                 Err(error) => comparison.failures.push(error),
             }
         }
-        sort::by_key(&mut ahead, |timeline| timeline.last().index);
+        ahead.sort_by_cached_key(|timeline| timeline.last().index);
         for timeline in ahead.iter().rev() {
             if self.is_ahead(&**timeline, log, tail)? {
                 comparison.failures.extend(self.append(&**timeline, log).err());

@@ -58,7 +58,6 @@ use super::calls::{ClusterBinding, JoinHost, JoinState, PeerCaller};
 use super::error::JoinError;
 use super::info::NodeInfo;
 use super::messages::MemberRequest;
-use crate::common::util::sort;
 use crate::node::cluster::membership::{Member, Membership};
 
 /// The result of one polling round.
@@ -277,7 +276,7 @@ impl BootstrapPoll {
         if nodes.is_empty() {
             return RoundOutcome::Waits(JoinError::BoundElsewhere(join_state.own().id.clone()));
         }
-        sort::by_key(&mut nodes, |(info, _)| info.leader.is_none());
+        nodes.sort_by_cached_key(|(info, _)| info.leader.is_none());
         RoundOutcome::Join(nodes.into_iter().map(|(_, address)| address.clone()).collect())
     }
 }
@@ -294,7 +293,7 @@ fn all_addresses(addresses: &[String], join_state: &JoinState) -> Vec<String> {
 
 /// Picks the initial voters, founder first.
 fn initial_voters(expected: usize, mut candidates: Vec<Member>) -> Result<Vec<Member>, JoinError> {
-    sort::by(&mut candidates, |left, right| left.id.cmp(&right.id));
+    candidates.sort_by(|left, right| left.id.cmp(&right.id));
     for pair in candidates.windows(2) {
         if pair[0].id == pair[1].id {
             let (one, other) = (pair[0].raft_address.clone(), pair[1].raft_address.clone());

@@ -111,7 +111,7 @@ impl RebuildAttempts {
         log::error!("the database cannot be rebuilt without its damaged pages: {error}");
         match error {
             RebuildError::RowsLost | RebuildError::NotExact(_) => {
-                self.healed_at_row_loss = Some(healed)
+                self.healed_at_row_loss = Some(healed);
             }
             RebuildError::Overtaken => return,
             _ => self.not_before = Some(Instant::now() + RETRY_AFTER),

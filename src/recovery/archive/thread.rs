@@ -399,7 +399,7 @@ impl Archiver {
                 // Retention may have deleted the older backup during the verification.
                 Err(_) if !self.status.with(|status| status.lists(&pair[0])) => {}
                 Err(ArchiveError::Damaged(reason)) => {
-                    writer.record_verification(&pair[1], ReplayCheck::Failed(reason))
+                    writer.record_verification(&pair[1], ReplayCheck::Failed(reason));
                 }
                 Err(error) if error.is_locked() => {
                     let reason =

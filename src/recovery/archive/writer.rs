@@ -25,7 +25,6 @@ use super::expiry;
 use super::receipts::LogReceipts;
 use super::timeline_lookup::TimelineLookup;
 use crate::common::util::clock_record::DatedEntry;
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::common::{memory, os};
 use crate::engine::db::lineage::Lineage;
@@ -356,7 +355,7 @@ impl ArchiveWriter {
         }
         self.index.breaks.retain(|known| known.first != log_break.first);
         self.index.breaks.push(log_break);
-        sort::by_key(&mut self.index.breaks, |known| known.last);
+        self.index.breaks.sort_by_key(|known| known.last);
         self.save()
     }
 
@@ -400,7 +399,7 @@ impl ArchiveWriter {
             if !self.index.bases.iter().any(is_same) {
                 self.index.forget_base(&backup.name, retired);
                 self.index.bases.push(backup.clone());
-                sort::by_key(&mut self.index.bases, BaseBackup::entry);
+                self.index.bases.sort_by_cached_key(BaseBackup::entry);
             }
         }
         for name in &(&names(&self.index.bases) - &names(backups)) - &self.uncatalogued {

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::policy::{RemovalKind, RetentionPolicy};
-use crate::common::util::sort;
 use crate::recovery::archive;
 use crate::recovery::backends::{self, BackendError, StorageBackend};
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue};
@@ -30,7 +29,7 @@ pub(super) fn expired(keep: RetentionPolicy, succession: &Succession) -> Vec<Bac
     let counted = |backup: &BackupRecord| BackupRecord { is_extra: false, ..backup.clone() };
     let mut records: Vec<_> = succession.replaced.iter().flatten().map(counted).collect();
     records.extend_from_slice(&succession.own);
-    sort::by_key(&mut records, |backup| backup.sequence);
+    records.sort_by_key(|backup| backup.sequence);
     let catalogue = Catalogue { records, ..Catalogue::default() };
     let removable = keep.removable(&catalogue);
     let is_expired = |old: &&BackupRecord| {

@@ -232,7 +232,7 @@ impl BackupRunner {
         let serves = self.is_scheduled && catalogue.newest().is_some_and(|newest| newest.is_extra);
         if serves {
             self.update(catalogue, |latest| {
-                latest.count_newest_as_scheduled(os::unix_milliseconds())
+                latest.count_newest_as_scheduled(os::unix_milliseconds());
             })?;
         }
         Ok(serves)

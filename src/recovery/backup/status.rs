@@ -20,7 +20,6 @@ use super::shared::summary::TargetSummary;
 use super::target_status::{Gauges, TargetStatus};
 use crate::common::findings::{Finding, FindingKind, Probe};
 use crate::common::os;
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::engine::db::verdict::DataVersion;
 use crate::recovery::archive::{
@@ -264,7 +263,7 @@ impl Board {
     /// read best come first.
     pub(crate) fn timelines(&self) -> Vec<String> {
         let mut list = self.archives();
-        sort::by_key(&mut list, |target| target.archive(|log| Readability::for_archive(log)));
+        list.sort_by_cached_key(|target| target.archive(|log| Readability::for_archive(log)));
         list.iter().filter_map(|target| target.archive.timeline().ok()).collect()
     }
 

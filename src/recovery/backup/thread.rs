@@ -26,7 +26,6 @@ use super::timetable::{ClockTimes, Timetable};
 use crate::common::findings::{FindingKind, Probe};
 use crate::common::os::{self, GateKey, Sleeper, Worker};
 use crate::common::stats::{self, Stat};
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::recovery::archive::ArchiverHandle;
 use crate::recovery::backends::BackendKind;
@@ -88,7 +87,7 @@ impl Thread {
         archives.iter().for_each(|archive| archive.send_now());
         // Drain healthy archives first, because a supervisor may kill the node while it waits for
         // an unavailable target.
-        sort::by_key(&mut archives, |archive| archive.has_alarm());
+        archives.sort_by_cached_key(|archive| archive.has_alarm());
         let mut was_cancelled = false;
         for archive in archives {
             archive.drain(&mut || {

@@ -47,7 +47,7 @@ impl SidecarFields {
             // The credentials may only allow reading the backup.
             Err(BackendError::Missing(_) | BackendError::Denied(_)) => {}
             Err(error) => {
-                log::warn!("{backup} is not compared with {}: {error}", backend.locate(name))
+                log::warn!("{backup} is not compared with {}: {error}", backend.locate(name));
             }
         }
         None

@@ -211,7 +211,7 @@ impl BackupCandidates {
             match fault {
                 Some(_) => log::error!("{error}; an older one is tried"),
                 None => {
-                    log::error!("{error}; that target is left out, and may have a newer backup")
+                    log::error!("{error}; that target is left out, and may have a newer backup");
                 }
             }
             first_error.get_or_insert(error);

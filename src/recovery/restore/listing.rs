@@ -21,7 +21,6 @@ use super::reader::Archive;
 use super::store::ArchiveError;
 use crate::common::fields::ConfigError;
 use crate::common::os;
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::engine::db::verdict::DataVersion;
 use crate::recovery::backends::{
@@ -105,7 +104,7 @@ impl BackupListing {
     fn can_do_without_catalogue(&self) -> bool {
         let (plain, mut files) = (self.backend.name(), self.list());
         files.retain(|file| file.name == plain || time_of(&file.name, plain).is_some());
-        sort::by_key(&mut files, |file| time_of(&file.name, plain));
+        files.sort_by_cached_key(|file| time_of(&file.name, plain));
         match &files[..] {
             [.., older, newest] => {
                 self.label(&newest.name).is_some() || self.label(&older.name).is_none()
@@ -147,7 +146,7 @@ impl BackupListing {
         let mut unknown: Vec<_> = unknown
             .filter_map(|file| Some((file.stored_at, time_of(&file.name, &plain)?, file)))
             .collect();
-        sort::by_key(&mut unknown, |(stored_at, time, _)| (*stored_at, *time));
+        unknown.sort_by_cached_key(|(stored_at, time, _)| (*stored_at, *time));
         let mut unlabelled = Vec::new();
         for (count, (_, time, file)) in unknown.into_iter().rev().enumerate() {
             let label = if count < LABELS_MAX { self.label(&file.name) } else { None };
@@ -269,7 +268,7 @@ fn states_from_names(
             // If backups use the plain name, a timestamped file is an old one that was set aside.
             && last.is_none_or(|last| last.backup.name != plain)
     });
-    sort::by_key(&mut unlabelled, |(time, _)| *time);
+    unlabelled.sort_by_cached_key(|(time, _)| *time);
     let to_state = |((taken_at, number), file): DatedFile<'_>, last: Option<&StoredState>| {
         let mut state = StoredState::new(
             target,

@@ -26,7 +26,6 @@ use super::{label, zstd_label};
 use crate::common::encrypt::DecryptionError;
 use crate::common::os;
 use crate::common::util::clock_record::DatedEntry;
-use crate::common::util::sort;
 use crate::common::util::streams;
 
 /// Enough bytes for a gzip header with the longest label.
@@ -78,7 +77,7 @@ impl DataFiles {
                 }
             }
         }
-        sort::by_key(&mut data.backups, |backup| backup.index);
+        data.backups.sort_by_key(|backup| backup.index);
         let dir = store.path("");
         for path in names(store.storage.list(&dir))?.unwrap_or_default() {
             let name = path.strip_prefix(&dir).filter(|name| is_name(name));
@@ -89,7 +88,7 @@ impl DataFiles {
             match merged {
                 Some(_) => groups.entry(number).or_default().is_merged = true,
                 None => {
-                    groups.entry(number / SMALL_FILES_MAX).or_default().small_files.push(number)
+                    groups.entry(number / SMALL_FILES_MAX).or_default().small_files.push(number);
                 }
             }
         }

@@ -24,7 +24,6 @@ use crate::common::os;
 use crate::common::util::clock_record::{
     ClockRecord, ClockStep, DatedEntry, TimeCrossing, WantedTime,
 };
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::replication::storage::Entry;
 
@@ -395,7 +394,7 @@ pub(super) fn add_later_backups<'c>(
     store: &ArchiveStore,
 ) -> Result<(), ArchiveError> {
     let mut bases: Vec<_> = backups.filter_map(catalogue::BackupRecord::base).collect();
-    sort::by_key(&mut bases, |(_, base)| base.entry());
+    bases.sort_by_cached_key(|(_, base)| base.entry());
     for (timeline, base) in bases {
         let is_later = index.bases.last().is_none_or(|last| last.entry() < base.entry());
         if timeline == index.timeline && is_later && store.has(&base.name)? {

@@ -20,7 +20,6 @@ use super::store::{ArchiveError, ArchiveStore};
 use crate::common::encrypt::{self, DecryptionError};
 use crate::common::settings::{NamedValues, STATE_BYTES_MAX, Setting};
 use crate::common::util::advice::{Advice, advice};
-use crate::common::util::sort;
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::engine::db::lineage::{Ancestor, Lineage};
@@ -239,9 +238,8 @@ fn successors(locations: &[TargetLocation], cluster: &str, stop: &Stop) -> Vec<S
     // Any cluster outranks an empty one.
     own.retain(|timeline| timeline.head().data_version.changed.index > 0);
     later.retain(|timeline| own.iter().any(|own| timeline.outranks(own)));
-    sort::by_key(&mut later, |timeline| {
-        all.iter().filter(|other| timeline.outranks(other)).count()
-    });
+    later
+        .sort_by_cached_key(|timeline| all.iter().filter(|other| timeline.outranks(other)).count());
     later.iter().map(|timeline| timeline.head().data_version.cluster.clone()).collect()
 }
 

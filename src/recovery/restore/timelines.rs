@@ -16,7 +16,6 @@ use super::log_file::FileDefect;
 use super::lost_index::{DataFiles, warn_once};
 use super::reader::add_later_backups;
 use super::store::{ArchiveDamage, ArchiveError, ArchiveStore, TIMELINES, index_name};
-use crate::common::util::sort;
 use crate::recovery::backends::BackendKind;
 
 /// The timelines according to the caches. Reading this costs no request per timeline.
@@ -93,7 +92,7 @@ impl<'s> KnownTimelines<'s> {
         let line =
             |index: &ArchiveIndex| self.lines.iter().position(|line| *line == index.timeline);
         let unlisted: Vec<_> = all.extract_if(.., |index| line(index).is_none()).collect();
-        sort::by_key(&mut all, line);
+        all.sort_by_cached_key(line);
         for index in unlisted {
             let later = all.iter().position(|other| other.bases[0].time > index.bases[0].time);
             all.insert(later.unwrap_or(all.len()), index);

@@ -189,7 +189,7 @@ impl LastWrite {
                 }
             }
             RequestEffect::None if request[0].attempt.is_none() => {
-                push_distinct(&mut self.skipped, candidate)
+                push_distinct(&mut self.skipped, candidate);
             }
             RequestEffect::None => {}
         }

@@ -229,7 +229,7 @@ impl SetupHandler {
         Box::new(move || {
             if let Err(error) = self.setup.update_spare() {
                 warned.call_once(|| {
-                    log::warn!("the files of the set-up have no spare copy: {error}")
+                    log::warn!("the files of the set-up have no spare copy: {error}");
                 });
             }
             self.finish_founding();

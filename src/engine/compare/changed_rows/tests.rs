@@ -126,7 +126,7 @@ fn changed_pages_yield_exactly_the_changed_rows() {
             for (table, (first, second)) in TABLES.iter().zip(first.iter().zip(second)) {
                 match changed.for_table(table) {
                     TableRows::Only(rows) => {
-                        assert_eq!(*rows, differing(first, second), "{context}")
+                        assert_eq!(*rows, differing(first, second), "{context}");
                     }
                     TableRows::Any => assert!(changed.is_schema_changed, "{context}"),
                 }

@@ -269,7 +269,7 @@ fn check_indexes(
         match run_check(connection, INTEGRITY_CHECK, CheckScope::Table(&table), messages) {
             Ok(count) => hit_limit |= count >= TABLE_MESSAGES_MAX,
             Err(error) if needs_extension(&error) => {
-                messages.warn_missing_extension(&table, &error)
+                messages.warn_missing_extension(&table, &error);
             }
             Err(error) => return Err(error),
         }

@@ -315,7 +315,7 @@ fn identify_state(
     let mut sums = sums_table::read_version_1(dir).unwrap_or_default().into_iter();
     let mut matches_sums = true;
     let checksum = DatabaseChecksum::compute(&database, |_, sum| {
-        matches_sums &= sums.next() == Some(Some(sum))
+        matches_sums &= sums.next() == Some(Some(sum));
     })
     .map_err(|error| RecoveryError::Files(durable::at(&database, &error)))?;
     if checksum.is_none() {

@@ -77,7 +77,7 @@ impl SlicedCheckpoint {
 /// Records that SQLite starts or stops copying frames. Its other reads of the WAL are not affected.
 pub(super) fn set_copying(is_copying: bool) {
     ACTIVE.with_borrow_mut(|active| {
-        active.iter_mut().for_each(|state| state.is_copying = is_copying)
+        active.iter_mut().for_each(|state| state.is_copying = is_copying);
     });
 }
 

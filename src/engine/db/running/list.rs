@@ -17,7 +17,6 @@ use super::current::{set_current, with_current};
 use super::work::{KillOutcome, RunningWork, WorkClient, WorkId, WorkKind, WorkPhase};
 use crate::common::os;
 use crate::common::util::advice::{Advice, advice};
-use crate::common::util::sort;
 use crate::engine::db::sql::lexer::{Kind, Tokens};
 
 /// The number of separately locked shards. Consecutive requests use different shards, so they do
@@ -108,7 +107,7 @@ impl WorkList {
         for shard in &self.shards {
             all.extend(os::lock(shard).iter().filter(|work| !work.is_over()).cloned());
         }
-        sort::by_key(&mut all, |work| work.id.number);
+        all.sort_by_key(|work| work.id.number);
         all
     }
 

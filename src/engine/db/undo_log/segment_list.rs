@@ -17,7 +17,6 @@ use super::segment::{self, SegmentCut, UndoSegment};
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File};
 use crate::common::util::advice::advice;
-use crate::common::util::sort;
 use crate::replication::raft::Index;
 use crate::replication::storage::{durable, pacing};
 
@@ -125,7 +124,7 @@ impl UndoLog {
                 }
             }
         }
-        sort::by_key(&mut list.segments, |segment| segment.span.end.id.index);
+        list.segments.sort_by_key(|segment| segment.span.end.id.index);
         let oldest = list.start();
         list.end_at(end);
         if let (Some(oldest), Some(start)) = (oldest, list.start())

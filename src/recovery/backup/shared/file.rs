@@ -82,7 +82,7 @@ impl FileTargets {
                     targets.shared.push(target);
                 }
                 Err(error) => {
-                    targets.unshared.push(format!("{name} cannot be the cluster's: {error}"))
+                    targets.unshared.push(format!("{name} cannot be the cluster's: {error}"));
                 }
             }
         }

@@ -116,7 +116,7 @@ impl TargetTrial {
             let (board, targets, stop) = (board.clone(), targets.to_vec(), stop.clone());
             let (step, names) = (step.clone(), names.map(str::to_owned));
             let work = move || {
-                drop(reply.send(take_step(&board, &targets, position, &step, &names, stop)))
+                drop(reply.send(take_step(&board, &targets, position, &step, &names, stop)));
             };
             os::spawn("backup-trial", work).map(|_| answer)
         };

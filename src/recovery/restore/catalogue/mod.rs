@@ -40,7 +40,6 @@ use serde_json::{Value, json};
 use self::age::CountedAge;
 use super::index::{BaseBackup, stored_start};
 use crate::common::fields::lenient;
-use crate::common::util::sort;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::start::Start;
 use crate::engine::db::verdict::DataVersion;
@@ -234,7 +233,7 @@ impl Catalogue {
     }
 
     fn from_records(sequence: u64, mut records: Vec<BackupRecord>) -> Self {
-        sort::by_key(&mut records, |record| record.sequence);
+        records.sort_by_key(|record| record.sequence);
         let highest = records.last().map_or(0, |record| record.sequence);
         Self { sequence: sequence.max(highest), records, ..Self::default() }
     }
@@ -266,7 +265,7 @@ impl Catalogue {
 
     pub(crate) fn to_json(&self) -> Value {
         let mut copies = [&self.records[..], &self.others].concat();
-        sort::by_key(&mut copies, |record| record.sequence);
+        copies.sort_by_key(|record| record.sequence);
         let (sequence, place) = (self.sequence, self.place.clone());
         let mut value = json!(CatalogueFile { version: VERSION, sequence, copies, place });
         // Without an archive, the key `extra` is only written when it is true.

@@ -25,7 +25,6 @@ mod ranking;
 use std::cmp::Reverse;
 
 use super::catalogue::BackupRecord;
-use crate::common::util::sort;
 use crate::engine::db::lineage::{Ancestor, TermRange};
 use crate::engine::db::verdict::DataVersion;
 use crate::replication::raft::EntryId;
@@ -175,7 +174,7 @@ impl<'s> TimelineStates<'s> {
     /// Groups states into timelines.
     pub(crate) fn all(states: impl IntoIterator<Item = &'s StoredState>) -> Vec<Self> {
         let mut states: Vec<&StoredState> = states.into_iter().collect();
-        sort::by_key(&mut states, |state| Reverse(state.order()));
+        states.sort_by_cached_key(|state| Reverse(state.order()));
         let mut all: Vec<Self> = Vec::new();
         for state in states {
             match all.iter_mut().find(|timeline| {
@@ -185,7 +184,7 @@ impl<'s> TimelineStates<'s> {
                 None => all.push(Self(vec![state])),
             }
         }
-        sort::by_key(&mut all, |timeline| Reverse(timeline.head().backup.taken_at));
+        all.sort_by_cached_key(|timeline| Reverse(timeline.head().backup.taken_at));
         all
     }
 

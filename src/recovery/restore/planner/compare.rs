@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 
 use super::{ArchiveFacts, LogSearch, PlanRefusal, PlanWarning, RestorePlan, SearchOutcome, ids};
 use crate::common::util::clock_record::ClockSetback;
-use crate::common::util::sort;
 use crate::recovery::restore::descent::TimelineStates;
 use crate::recovery::restore::moment::{Moment, Point};
 
@@ -57,7 +56,7 @@ pub(super) fn best_of<'a>(
         refuse_disagreement(archives, moment)?;
     }
     let mut ranked = archives.to_vec();
-    sort::by_key(&mut ranked, |archive| Reverse(SourceRank::new(archive, &setbacks)));
+    ranked.sort_by_cached_key(|archive| Reverse(SourceRank::new(archive, &setbacks)));
     let (best, others) = (ranked[0], &ranked[1..]);
     if moment == Moment::Latest
         && let Some(plan) = damaged_but_later(best, others)

@@ -25,7 +25,6 @@ use super::rows::TableScript;
 use super::suspects;
 use super::taken_ids::TakenIds;
 use super::target::RevertTarget;
-use crate::common::util::sort;
 use crate::engine::compare::schema::{FileSchema, SchemaObject};
 use crate::engine::compare::{Change, Comparison, DiffError, Number};
 use crate::engine::db::dump::literal::{literal_of, quote_name};
@@ -345,7 +344,7 @@ impl<'p> RevertScript<'p> {
         // Source tables come first, because a reinserted row already has the backup's sums and no
         // trigger may add to it.
         let mut tables: Vec<_> = self.preview.tables().collect();
-        sort::by_key(&mut tables, |table| {
+        tables.sort_by_cached_key(|table| {
             self.preview.feeders(&table.name.to_ascii_lowercase()).len()
         });
         for (number, table) in tables.into_iter().enumerate() {
@@ -398,7 +397,7 @@ impl<'p> RevertScript<'p> {
             }
             objects.push((rank.unwrap_or(usize::MAX), object));
         }
-        sort::by_key(&mut objects, |(rank, _)| *rank);
+        objects.sort_by_cached_key(|(rank, _)| *rank);
         for kind in ["index", "view", "trigger"] {
             for (_, object) in objects.iter().filter(|(_, object)| object.kind == kind) {
                 writeln!(out, "{};", object.sql)?;

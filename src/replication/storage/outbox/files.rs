@@ -20,7 +20,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::common::os::fs;
-use crate::common::util::sort;
 use crate::replication::raft::Index;
 use crate::replication::storage::durable;
 
@@ -178,7 +177,7 @@ impl OutboxFiles {
                 segments.push(OutboxSegment { last, bytes: file.metadata()?.len() });
             }
         }
-        sort::by_key(&mut segments, |segment| segment.last);
+        segments.sort_by_key(|segment| segment.last);
         Ok(segments)
     }
 

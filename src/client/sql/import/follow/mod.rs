@@ -108,7 +108,7 @@ pub(super) fn from_pipe(
         let trial = parser.trial()?;
         let trial: Vec<&str> = trial.iter().map(String::as_str).collect();
         if !trial.is_empty()
-            && let TransactionResult::Failed(_, StatementError { message: message, .. })
+            && let TransactionResult::Failed(_, StatementError { message, .. })
             | TransactionResult::TooLarge(message) = requests::post(session, &trial, None)?
         {
             return Err(Failure::refused(format!("{name}: {message}")));

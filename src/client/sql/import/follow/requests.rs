@@ -108,7 +108,7 @@ pub(super) fn add_record(session: &mut Session, key: &str, values: &str) -> Resu
     // First send a request with an idempotency key, because that makes the server create the table
     // and remove expired rows from it.
     for (sql, request_key) in [(IMPORT_START, Some(os::random_name())), (insert.as_str(), None)] {
-        if let TransactionResult::Failed(_, StatementError { message: message, .. })
+        if let TransactionResult::Failed(_, StatementError { message, .. })
         | TransactionResult::TooLarge(message) = post(session, &[sql], request_key)?
         {
             return Err(Failure::refused(format!(

@@ -212,7 +212,7 @@ fn compare(files: usize, times: usize) {
                     bad_index += 1;
                     match load::reindex(&path, || true) {
                         Ok(()) => {
-                            assert_eq!(reference_check(&path), None, "seed {seed}, time {time}")
+                            assert_eq!(reference_check(&path), None, "seed {seed}, time {time}");
                         }
                         Err(error) if error.to_string().contains("rows repeat") => continue,
                         // REINDEX lets NULL repeat in a column that is NOT NULL and UNIQUE.

@@ -16,7 +16,6 @@ use super::literal::{push_value, quote_name};
 use super::module::{RowStorage, ShadowTables, VirtualModule};
 use super::rows::InsertFormat;
 use super::{Selection, table_error};
-use crate::common::util::sort;
 use crate::engine::db::keys;
 use crate::engine::db::sql::lexer::Tokens;
 use crate::engine::db::sql::scan;
@@ -105,8 +104,8 @@ impl DumpPlan {
                 _ => plan.others.push(element),
             }
         }
-        sort::by(&mut plan.tables, |left, right| left.name.cmp(&right.name));
-        sort::by(&mut plan.virtuals, |left, right| left.element.name.cmp(&right.element.name));
+        plan.tables.sort_by(|left, right| left.name.cmp(&right.name));
+        plan.virtuals.sort_by(|left, right| left.element.name.cmp(&right.element.name));
         Ok(plan)
     }
 

@@ -17,7 +17,6 @@ use super::super::error::RevertError;
 use super::super::plan::RevertPlan;
 use super::super::staging::{TableShape, staged};
 use super::super::suspects::RowVersion;
-use crate::common::util::sort;
 use crate::engine::compare::schema::{FileSchema, KeyPart};
 use crate::engine::compare::{self, Purpose};
 use crate::engine::db::dump::RowStorage;
@@ -103,7 +102,7 @@ impl RowLedger {
         // Tables that triggers write to come last, because a trigger must create its rows before
         // the patch looks for them. Children come before parents, because a trigger may read a
         // parent.
-        sort::by_key(&mut ledger.tables, |table| {
+        ledger.tables.sort_by_cached_key(|table| {
             (
                 preview.new.triggers_writing_to(&table.name.to_ascii_lowercase()).next().is_some(),
                 !preview

@@ -71,7 +71,7 @@ impl TriggerEffect {
                 });
                 match (&column_rule.column, link_of_child(wanted, &column_rule.target, source)?) {
                     (Some(column), _) => {
-                        add(&column_rule.target, EffectKind::Column(column.clone()), link)
+                        add(&column_rule.target, EffectKind::Column(column.clone()), link);
                     }
                     (None, None) => add(&column_rule.target, EffectKind::Rows, None),
                     (None, link) => add(&column_rule.target, EffectKind::Adds, link),

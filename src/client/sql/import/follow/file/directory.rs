@@ -13,7 +13,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::position::InodeBirth;
 use crate::common::os::fs::{self, Metadata};
-use crate::common::util::sort;
 
 /// The extensions of compressed files.
 pub(super) const COMPRESSED_EXTENSIONS: [&str; 6] = ["gz", "zst", "xz", "bz2", "lz4", "zip"];
@@ -74,7 +73,7 @@ fn list(live: &Path, is_wanted: fn(&RotationRole) -> bool) -> io::Result<Vec<Dir
             files.push(DirectoryFile { path, role, inode, modified, length: metadata.len() });
         }
     }
-    sort::by(&mut files, |a, b| (&a.role, &a.path).cmp(&(&b.role, &b.path)));
+    files.sort_by(|a, b| (&a.role, &a.path).cmp(&(&b.role, &b.path)));
     // While a file is being compressed, both forms exist and only the plain file is complete.
     files.dedup_by(|packed, plain| {
         packed.role == plain.role && packed.path.with_extension("") == plain.path

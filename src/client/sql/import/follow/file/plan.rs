@@ -29,7 +29,6 @@ use super::cursor::FileCursor;
 use super::directory::{self, DirectoryFile, RotationRole};
 use super::position::{FileMark, FilePoint, FollowPosition};
 use crate::client::sql::import::lines::BadLine;
-use crate::common::util::sort;
 
 /// A compressor or a file system may round a modification time down by this many microseconds.
 const ROUNDING: u64 = 2_000_000;
@@ -409,7 +408,7 @@ impl ReadingPlan {
             .map(|cursor| cursor.listed.clone());
         let rotated: Vec<DirectoryFile> =
             marked.filter(|file| file.role < RotationRole::Live).collect();
-        sort::by_key(&mut self.cursors, |FileCursor { listed, .. }| {
+        self.cursors.sort_by_cached_key(|FileCursor { listed, .. }| {
             if listed.role != RotationRole::Other {
                 return (Some(listed.role.clone()), 0);
             }
@@ -437,7 +436,7 @@ fn likely_files<'f>(
         file.role != RotationRole::Other
             || name.strip_prefix(live_name).is_some_and(|suffix| suffix.starts_with(b"."))
     });
-    sort::by_key(&mut likely, |file| {
+    likely.sort_by_cached_key(|file| {
         (
             file.role == RotationRole::Other,
             file.modified + ROUNDING < mark.modified,
