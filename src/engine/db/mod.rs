@@ -21,8 +21,10 @@
 //! | `state_machine` | applies log entries, using the modules below |
 //! | `write_back/` | flushes the cache and runs checkpoints, in slices between entries |
 //! | `sizes` | the disk space that the database uses |
+//! | `btree_page` | parses a b-tree page without SQLite |
 //! | `state_pages` | access to the pages of one database state |
 //! | `virtual_file/` | presents such a state to SQLite as a file with a path |
+//! | `vfs_adapter` | the safe interface that all our VFSes implement |
 //! | `temporary_vfs` | adds checksums to SQLite's temporary files |
 //! | `clock_reads` | detects whether SQL reads the clock |
 //! | `sql/` | analysis of SQL text: tokens, statement classes, pragmas |
@@ -59,6 +61,7 @@
 //!   limit. Those reads are then aborted.
 //! * **User SQL cannot touch a file**, another database or a setting that others rely on.
 
+pub(crate) mod btree_page;
 mod cache;
 pub mod capture;
 mod check;

@@ -14,10 +14,11 @@ use std::sync::Arc;
 
 use rusqlite::types::ValueRef;
 
-use crate::engine::compare::changed_rows::btree::{BtreeError, BtreePage, BtreeReader};
+use crate::engine::compare::changed_rows::btree::BtreeReader;
+use crate::engine::db::btree_page::{BtreeError, BtreePage, DEPTH_MAX};
 use crate::engine::db::dump::{RowStorage, VirtualModule};
 use crate::engine::db::header::TextEncoding;
-use crate::engine::db::index_scan::{DEPTH_MAX, record_values, utf8};
+use crate::engine::db::index_scan::{record_values, utf8};
 use crate::engine::db::state_pages::StatePages;
 
 /// The first and the last row id that a page can hold.

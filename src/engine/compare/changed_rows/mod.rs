@@ -32,15 +32,15 @@ use std::hash::RandomState;
 use std::io;
 use std::sync::Arc;
 
-use self::btree::{BtreeError, BtreeReader};
+use self::btree::BtreeReader;
 use self::parents::{PageParents, ParentSearch};
 use self::rows::RowCollector;
 use self::trees::SchemaTrees;
 use self::walk::PairWalk;
 use crate::common::memory;
+use crate::engine::db::btree_page::BtreeError;
 use crate::engine::db::state_pages::StatePages;
 
-pub(crate) use self::btree::take_varint;
 pub(crate) use self::rows::{ChangedRow, Presence, RowFilter, RowKey, TableRows};
 
 /// The memory limit for the keys of one comparison, enough for about 50,000 row ids. If more rows

@@ -8,8 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use super::btree::{BtreeError, BtreePage, BtreeReader};
+use super::btree::BtreeReader;
 use crate::common::memory;
+use crate::engine::db::btree_page::{BtreeError, BtreePage};
 
 /// The memory limit for the hints, enough for a 64 GiB database with the default page size.
 const HINTS_BYTES_MAX: usize = 64 << 20;

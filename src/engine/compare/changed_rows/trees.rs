@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use rusqlite::Connection;
 
-use super::btree::{BtreeError, BtreeReader};
+use super::btree::BtreeReader;
 use super::rows::FilterColumn;
+use crate::engine::db::btree_page::BtreeError;
 use crate::engine::db::load::open_untrusted;
 use crate::engine::db::virtual_file::VirtualDatabase;
 

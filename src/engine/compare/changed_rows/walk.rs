@@ -11,9 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
-use super::btree::{BtreeError, BtreePage, BtreeReader};
+use super::btree::BtreeReader;
 use super::parents::PageParents;
 use super::rows::{Presence, RowCollector};
+use crate::engine::db::btree_page::{BtreeError, BtreePage};
 
 /// How much of a record is searched for its key. Few keys are longer.
 const KEY_BYTES_MAX: usize = 16 << 10;

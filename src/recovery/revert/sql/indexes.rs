@@ -16,10 +16,10 @@ use std::io::{self, Write};
 use super::script::{RevertScript, refuse};
 use super::staging::differ;
 use crate::engine::compare::DiffError;
-use crate::engine::compare::changed_rows::take_varint;
 use crate::engine::compare::schema::{
     FileSchema, SchemaObject, Trigger, WriteStatement, WriteVerb,
 };
+use crate::engine::db::btree_page::take_varint;
 use crate::engine::db::dump::RowStorage;
 use crate::engine::db::dump::literal::quote_name;
 use crate::engine::db::lexer::Tokens;

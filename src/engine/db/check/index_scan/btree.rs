@@ -10,20 +10,11 @@ use std::path::Path;
 use super::Unverified;
 use super::record::varint;
 use crate::common::os::fs::File;
+use crate::engine::db::btree_page::{
+    BtreeCell, BtreeError, BtreePage, DEPTH_MAX, RESERVED_AT, number_at,
+};
 use crate::engine::db::check::untrusted::CheckCancellation;
 use crate::engine::db::files::header::{DatabaseHeader, HEADER_BYTES, TextEncoding};
-
-/// Header offset of the number of reserved bytes per page.
-pub(crate) const RESERVED_AT: usize = 20;
-
-/// The page type (first byte) of an interior index page.
-const INTERIOR: u8 = 2;
-
-/// The page type (first byte) of an index leaf.
-const LEAF: u8 = 10;
-
-/// Maximum b-tree depth. SQLite's cursors fail at 20 levels, and real trees have far fewer.
-pub(crate) const DEPTH_MAX: usize = 18;
 
 /// At most this many bytes of an entry are read, to bound memory use. Few keys are longer.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
@@ -75,44 +66,40 @@ struct BtreeWalk<'a, 'v> {
 
 impl BtreeWalk<'_, '_> {
     fn descend(&mut self, number: u32, depth: usize) -> Result<(), Unverified> {
-        let page = self.read(number)?;
-        let (is_leaf, pointers_at) = match page[0] {
-            LEAF => (true, 8),
-            INTERIOR if depth < DEPTH_MAX => (false, 12),
-            _ => return Err(Unverified),
-        };
-        let cells = usize::from(u16::from_be_bytes([page[3], page[4]]));
-        // Only a root leaf may have no cells. SQLite fails on any other empty page, but
-        // `quick_check` does not report it.
-        if cells == 0 && !(is_leaf && depth == 0) {
+        let page = BtreePage::new(number, self.read(number)?)?;
+        if !page.is_index() || (!page.is_leaf() && depth >= DEPTH_MAX) {
             return Err(Unverified);
         }
-        let pointers = page.get(pointers_at..pointers_at + 2 * cells).ok_or(Unverified)?;
-        for pointer in pointers.as_chunks().0 {
-            let mut cell =
-                page.get(usize::from(u16::from_be_bytes(*pointer))..).ok_or(Unverified)?;
-            if !is_leaf {
-                self.descend(take_page_number(&mut cell)?, depth + 1)?;
+        let (cells, children) = (page.cells()?, page.children()?);
+        // Only a root leaf may have no cells. SQLite fails on any other empty page, but
+        // `quick_check` does not report it.
+        if cells.is_empty() && !(page.is_leaf() && depth == 0) {
+            return Err(Unverified);
+        }
+        // An interior page has one child before each cell, and one after the last cell.
+        let mut children = children.into_iter();
+        for cell in &cells {
+            if let Some(child) = children.next() {
+                self.descend(child, depth + 1)?;
             }
             self.visit_cell(cell)?;
         }
-        if is_leaf { Ok(()) } else { self.descend(take_page_number(&mut &page[8..])?, depth + 1) }
+        children.try_for_each(|child| self.descend(child, depth + 1))
     }
 
-    fn visit_cell(&mut self, mut cell: &[u8]) -> Result<(), Unverified> {
-        let (bytes, usable) = (varint(&mut cell)?, self.trees.usable);
-        let local = local_bytes(bytes, index_local_max(usable), usable);
-        if bytes == local {
-            return (self.visit)(cell.get(..bytes).ok_or(Unverified)?, true);
+    fn visit_cell(&mut self, cell: &BtreeCell<'_>) -> Result<(), Unverified> {
+        // Unlike the page's parser, this accepts only the encoding that SQLite writes.
+        let bytes = varint(&mut { cell.size_field })?;
+        if cell.overflow_bytes == 0 {
+            return (self.visit)(cell.local, true);
         }
-        let (start, mut rest) = cell.split_at_checked(local).ok_or(Unverified)?;
-        let (mut entry, mut next) = (start.to_vec(), take_page_number(&mut rest)?);
+        let (mut entry, mut next) = (cell.local.to_vec(), cell.first_overflow);
         let wanted = bytes.min(ENTRY_BYTES_MAX);
         while entry.len() < wanted {
             let page = self.read(next)?;
-            let mut rest = &page[..];
-            next = take_page_number(&mut rest)?;
-            entry.extend_from_slice(&rest[..rest.len().min(wanted - entry.len())]);
+            next = number_at(&page, 0)?;
+            let content = &page[size_of::<u32>()..];
+            entry.extend_from_slice(&content[..content.len().min(wanted - entry.len())]);
         }
         (self.visit)(&entry, wanted == bytes)
     }
@@ -133,24 +120,8 @@ impl BtreeWalk<'_, '_> {
     }
 }
 
-/// The size of the longest record that fits on an index page without overflow pages.
-pub(crate) fn index_local_max(usable: usize) -> usize {
-    (usable - 12) * 64 / 255 - 23
-}
-
-/// Returns how many of a record's `bytes` are stored in its cell. The rest is in overflow pages.
-pub(crate) fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usize {
-    if bytes <= local_max {
-        return bytes;
+impl From<BtreeError> for Unverified {
+    fn from(_: BtreeError) -> Self {
+        Self
     }
-    let local_min = (usable - 12) * 32 / 255 - 23;
-    let local = local_min + (bytes - local_min) % (usable - 4);
-    if local <= local_max { local } else { local_min }
-}
-
-/// Consumes a page number from the front of `bytes`.
-fn take_page_number(bytes: &mut &[u8]) -> Result<u32, Unverified> {
-    let (number, rest) = bytes.split_first_chunk().ok_or(Unverified)?;
-    *bytes = rest;
-    Ok(u32::from_be_bytes(*number))
 }

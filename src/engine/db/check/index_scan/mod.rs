@@ -37,7 +37,6 @@ use super::error::LoadError;
 use super::untrusted::CheckCancellation;
 use crate::engine::db::files::header::TextEncoding;
 
-pub(crate) use self::btree::{DEPTH_MAX, RESERVED_AT, index_local_max, local_bytes};
 pub(super) use self::plan::partial_index_filter;
 pub(crate) use self::record::{IndexRecord, record_values, utf8};
 

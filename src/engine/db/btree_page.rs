@@ -1,0 +1,164 @@
+//! Parses one page of a SQLite b-tree (SQLite: fileformat2.html, section 1.6).
+//!
+//! Three features read b-trees without SQLite: the check of indexes in `check::index_scan`, the
+//! search for changed rows in `compare`, and `salvage`. Each walks the trees in a different way,
+//! and all use this parser. The page may be damaged, so a bad offset results in an error, and never
+//! in a panic.
+
+use std::io;
+
+use self::BtreeError::Unusual;
+use super::files::header::HEADER_BYTES;
+
+/// Header offset of the number of reserved bytes per page.
+pub(crate) const RESERVED_AT: usize = 20;
+
+/// Maximum b-tree depth. SQLite's cursors fail at 20 levels, and real trees have far fewer.
+pub(crate) const DEPTH_MAX: usize = 18;
+
+/// The page types, as stored in the first byte of a b-tree page's header.
+const INDEX_INTERIOR: u8 = 2;
+const TABLE_INTERIOR: u8 = 5;
+const INDEX_LEAF: u8 = 10;
+const TABLE_LEAF: u8 = 13;
+
+pub(crate) enum BtreeError {
+    Read(io::Error),
+    /// The pages are malformed, or there are too many of them. The caller must leave the work
+    /// to SQLite.
+    Unusual,
+}
+
+pub(crate) struct BtreePage {
+    pub(crate) number: u32,
+    bytes: Vec<u8>,
+    /// The offset of the b-tree header, which follows the database header on page 1.
+    start: usize,
+}
+
+/// A table row or an index entry.
+pub(crate) struct BtreeCell<'p> {
+    pub(crate) rowid: Option<i64>,
+    /// The first part of the record, which is stored on the b-tree page itself.
+    pub(crate) local: &'p [u8],
+    /// The varint that holds the size of the record.
+    pub(crate) size_field: &'p [u8],
+    /// The size of the rest of the record, and the page on which that rest begins.
+    pub(crate) overflow_bytes: usize,
+    pub(crate) first_overflow: u32,
+}
+
+impl BtreePage {
+    /// `bytes` is the usable part of the page, without the reserved bytes. It has at least 480 bytes.
+    pub(crate) fn new(number: u32, bytes: Vec<u8>) -> Result<Self, BtreeError> {
+        let page = Self { number, bytes, start: if number == 1 { HEADER_BYTES } else { 0 } };
+        let is_known = page.is_leaf() || matches!(page.kind(), INDEX_INTERIOR | TABLE_INTERIOR);
+        if is_known { Ok(page) } else { Err(Unusual) }
+    }
+
+    pub(crate) fn is_index(&self) -> bool {
+        matches!(self.kind(), INDEX_INTERIOR | INDEX_LEAF)
+    }
+
+    fn kind(&self) -> u8 {
+        self.bytes[self.start]
+    }
+
+    pub(crate) fn is_leaf(&self) -> bool {
+        matches!(self.kind(), INDEX_LEAF | TABLE_LEAF)
+    }
+
+    pub(crate) fn last_child(&self) -> Result<u32, BtreeError> {
+        number_at(&self.bytes, self.start + 8)
+    }
+
+    /// Returns the cell pointer array: the big-endian offset of each cell.
+    fn pointers(&self) -> Result<&[[u8; 2]], BtreeError> {
+        let head = &self.bytes[self.start..];
+        let count = usize::from(u16::from_be_bytes([head[3], head[4]]));
+        head[if self.is_leaf() { 8 } else { 12 }..].as_chunks().0.get(..count).ok_or(Unusual)
+    }
+
+    pub(crate) fn children(&self) -> Result<Vec<u32>, BtreeError> {
+        if self.is_leaf() {
+            return Ok(Vec::new());
+        }
+        let pointers = self.pointers()?;
+        let mut children = Vec::with_capacity(pointers.len() + 1);
+        for pointer in pointers {
+            children.push(number_at(&self.bytes, u16::from_be_bytes(*pointer).into())?);
+        }
+        children.push(self.last_child()?);
+        Ok(children)
+    }
+
+    /// For an interior page of a table, returns the highest row id that each child except the last
+    /// can hold. For other pages the result is empty.
+    pub(crate) fn dividers(&self) -> Result<Vec<i64>, BtreeError> {
+        let pointers = if self.kind() == TABLE_INTERIOR { self.pointers()? } else { &[] };
+        let key = |at: usize| take_varint(&mut self.bytes.get(at + 4..)?);
+        pointers.iter().map(|at| key(u16::from_be_bytes(*at).into()).ok_or(Unusual)).collect()
+    }
+
+    /// Returns the cells that contain a record: those of leaf pages and of interior index pages.
+    pub(crate) fn cells(&self) -> Result<Vec<BtreeCell<'_>>, BtreeError> {
+        let pointers = if self.kind() == TABLE_INTERIOR { &[] } else { self.pointers()? };
+        let mut cells = Vec::with_capacity(pointers.len());
+        for pointer in pointers {
+            cells.push(self.cell(u16::from_be_bytes(*pointer).into()).ok_or(Unusual)?);
+        }
+        Ok(cells)
+    }
+
+    fn cell(&self, at: usize) -> Option<BtreeCell<'_>> {
+        let cell = self.bytes.get(if self.is_leaf() { at } else { at + 4 }..)?;
+        let mut rest = cell;
+        let bytes = u32::try_from(take_varint(&mut rest)?).ok()? as usize;
+        let size_field = &cell[..cell.len() - rest.len()];
+        let usable = self.bytes.len();
+        let (rowid, local_max) = match self.kind() {
+            TABLE_LEAF => (Some(take_varint(&mut rest)?), usable - 35),
+            _ => (None, index_local_max(usable)),
+        };
+        let (local, rest) = rest.split_at_checked(local_bytes(bytes, local_max, usable))?;
+        let overflow_bytes = bytes - local.len();
+        let first_overflow = if overflow_bytes == 0 { 0 } else { number_at(rest, 0).ok()? };
+        Some(BtreeCell { rowid, local, size_field, overflow_bytes, first_overflow })
+    }
+}
+
+/// Reads a big-endian 32-bit number, such as a page number.
+pub(crate) fn number_at(bytes: &[u8], at: usize) -> Result<u32, BtreeError> {
+    match bytes.get(at..) {
+        Some(&[a, b, c, d, ..]) => Ok(u32::from_be_bytes([a, b, c, d])),
+        _ => Err(Unusual),
+    }
+}
+
+/// Consumes an SQLite varint from the front of `bytes`. Returns `None` if it is truncated.
+pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<i64> {
+    let mut number = 0;
+    for _ in 0..8 {
+        let byte = *bytes.split_off_first()?;
+        number = (number << 7) | i64::from(byte & 0x7f);
+        if byte & 0x80 == 0 {
+            return Some(number);
+        }
+    }
+    Some((number << 8) | i64::from(*bytes.split_off_first()?))
+}
+
+/// The size of the longest record that fits on an index page without overflow pages.
+fn index_local_max(usable: usize) -> usize {
+    (usable - 12) * 64 / 255 - 23
+}
+
+/// Returns how many of a record's `bytes` are stored in its cell. The rest is in overflow pages.
+fn local_bytes(bytes: usize, local_max: usize, usable: usize) -> usize {
+    if bytes <= local_max {
+        return bytes;
+    }
+    let local_min = (usable - 12) * 32 / 255 - 23;
+    let local = local_min + (bytes - local_min) % (usable - 4);
+    if local <= local_max { local } else { local_min }
+}
