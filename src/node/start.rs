@@ -337,24 +337,16 @@ pub(super) fn assemble<T>(
     // other sender waits for its reply.
     let (writer_queue, writer_inbox) = unbounded();
     let (tasks, scrub_tasks) = bounded(scrub::TASKS_MAX);
-    let channels = NodeChannels {
-        events,
-        writer_queue,
-        tasks,
-        shared: Arc::default(),
-        sessions: Arc::default(),
-    };
+    let (shared, sessions) = (Arc::default(), Arc::default());
+    let channels = NodeChannels { events, writer_queue, tasks, shared, sessions };
     let shared = || Arc::clone(&channels.shared);
     publish_restrictions(&channels.shared, settings)?;
 
     let machine = &mut directory.machine;
     let (readers, interrupter) = (machine.readers(), machine.interrupter());
     share_with_reads(&readers, &channels.shared);
-    channels
-        .shared
-        .writer
-        .undo_log
-        .set(machine.open_undo_log(settings.directory.join(undo_log::DIR_NAME)));
+    let undo_log = machine.open_undo_log(settings.directory.join(undo_log::DIR_NAME));
+    channels.shared.writer.undo_log.set(undo_log);
     let backups = BackupTracker::new(machine.pins());
     let writer_pragmas = machine.pragmas().map_err(start_error)?;
     channels.shared.writer.cluster_state.set(machine.standing().cluster_state());

@@ -166,9 +166,8 @@ pub(crate) fn inventory(
         }
         let has_log = |state: &StoredState| state.target == target && state.backup.log.is_some();
         if contents.archives[target].is_empty() && contents.states.iter().any(has_log) {
-            error = error.or(open_timelines(&listing.location, None, stop)
-                .err()
-                .map(|error| error.to_string()));
+            let failure = open_timelines(&listing.location, None, stop).err();
+            error = error.or(failure.map(|failure| failure.to_string()));
         }
         let pins = pins::list(&*listing.backend);
         if error.is_none() && described.is_empty() && pins.is_empty() {

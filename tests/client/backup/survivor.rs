@@ -97,12 +97,8 @@ fn a_lone_survivor_refuses_backups_but_can_be_rescued() {
     assert!(reply.status() == 503 && reply.text().contains("only in its log"), "{}", reply.text());
     let query = ["query", "--level", "none", "SELECT 1"];
     let queried = quorlite(survivor, &query).run();
-    assert_eq!(
-        (queried.status, queried.stderr.lines().count()),
-        (Some(0), 1),
-        "{}",
-        queried.stderr
-    );
+    let warnings = queried.stderr.lines().count();
+    assert_eq!((queried.status, warnings), (Some(0), 1), "{}", queried.stderr);
     assert!(queried.stderr.contains("may lack acknowledged writes"), "{}", queried.stderr);
     let quiet = quorlite(survivor, &[&["-q"][..], &query].concat()).run();
     assert_eq!((quiet.status, quiet.stderr.as_str()), (Some(0), ""));
@@ -136,10 +132,7 @@ fn a_lone_survivor_refuses_backups_but_can_be_rescued() {
     for node in &mut nodes {
         node.await_ready();
     }
-    assert_eq!(
-        nodes[1].get(LOCAL_QUERY).header("X-QUORLITE-UNAPPLIED"),
-        "",
-        "it has a leader again"
-    );
+    let reply = nodes[1].get(LOCAL_QUERY);
+    assert_eq!(reply.header("X-QUORLITE-UNAPPLIED"), "", "it has a leader again");
     backup(&nodes[1], &good, &[]).expect();
 }

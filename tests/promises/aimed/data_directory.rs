@@ -14,7 +14,7 @@ fn changes_nothing(read: impl FnOnce(&Server)) {
 #[test]
 fn server_log() {
     changes_nothing(|server| {
-        assert!(run(&["log", text(server.directory())]).1.contains("order-1-"))
+        assert!(run(&["log", text(server.directory())]).1.contains("order-1-"));
     });
 }
 

@@ -99,7 +99,7 @@ fn server_start_with_a_log_to_mend_and_a_bad_peers_file() {
 #[test]
 fn server_start_with_lost_marks() {
     refused_start(|server| {
-        ["db/mark", "db/mark.spare"].iter().for_each(|name| put(server, name, ""))
+        ["db/mark", "db/mark.spare"].iter().for_each(|name| put(server, name, ""));
     });
 }
 

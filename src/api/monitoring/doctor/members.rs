@@ -89,11 +89,8 @@ pub(super) fn evaluate(facts: &ClusterFacts<'_>, node: &ProbedMember) -> HealthC
     }
     check_files(&mut check, report);
     // `OutOfReach` is irrelevant on a read replica, which takes no backups.
-    for finding in report
-        .findings
-        .iter()
-        .filter(|finding| node.voter || finding.kind != FindingKind::OutOfReach)
-    {
+    let applies = |finding: &&Finding| node.voter || finding.kind != FindingKind::OutOfReach;
+    for finding in report.findings.iter().filter(applies) {
         check.push(finding.clone());
     }
     check

@@ -170,21 +170,16 @@ fn run_scenario(seed: u64, seen: &mut BTreeMap<&'static str, u32>) {
                 world.machine.begin_write_back(goal).unwrap();
             }
             90 | 91 => {
-                let connect_to_files = random.chance(300) && world.machine.flush().is_ok();
+                let is_direct = random.chance(300) && world.machine.flush().is_ok();
                 let machine = &world.machine;
-                let read = if connect_to_files {
-                    self::connect_to_files(machine)
-                } else {
-                    machine.readers.connect()
-                };
+                let read =
+                    if is_direct { connect_to_files(machine) } else { machine.readers.connect() };
                 read.execute_batch("PRAGMA cache_size=0; BEGIN; SELECT 1 FROM t LIMIT 1").unwrap();
                 old_reads.push((read, world.expected()));
             }
             92..96 => {
-                see(
-                    "old read beside a checkpoint",
-                    !old_reads.is_empty() && !world.machine.is_whole(),
-                );
+                let is_concurrent = !old_reads.is_empty() && !world.machine.is_whole();
+                see("old read beside a checkpoint", is_concurrent);
                 world.machine.finish_write_back().unwrap();
                 for (read, expected) in old_reads.drain(..) {
                     assert_eq!(content(&read), expected, "seed {seed}, step {step}");

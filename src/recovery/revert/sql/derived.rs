@@ -76,42 +76,26 @@ impl<'s> DerivedColumn<'s> {
             let tokens = parts.iter().copied().flatten().chain(&condition);
             let names: BTreeSet<_> =
                 tokens.filter_map(name_of).map(|name| quote_name(&name)).collect();
-            owner_columns
-                .iter()
-                .filter(|column| names.contains(&column.to_ascii_lowercase()))
-                .cloned()
-                .collect()
+            let is_read = |column: &&String| names.contains(&column.to_ascii_lowercase());
+            owner_columns.iter().filter(is_read).cloned().collect()
         };
         let (mut derived, condition) = (Vec::new(), &condition[..]);
         let mut add = |step: &WriteStatement<'_>, column, formula, inputs, link, stays_in_row| {
             let target = step.target.clone();
-            derived.push(Self {
-                trigger,
-                event,
-                target,
-                column,
-                formula,
-                inputs,
-                link,
-                stays_in_row,
-            });
+            let item = Self { trigger, event, target, column, formula, inputs, link, stays_in_row };
+            derived.push(item);
         };
         for step in &steps {
             // A write to a view is carried out by the view's triggers, for an unknown set of rows.
             let is_view = schema.find("view", &step.target).is_some();
-            let inner: Vec<_> = schema
+            let on_view: Vec<_> = schema
                 .triggers()
                 .filter(|nested| is_view && nested.object.owner == step.target)
-                .collect();
-            let inner = inner
-                .iter()
                 .filter(|nested| nested.event == step.verb)
-                .flat_map(|nested| &nested.steps);
-            for statement in inner.chain([step]) {
-                if schema
-                    .find("table", &statement.target)
-                    .is_none_or(|table| table.module.is_some())
-                {
+                .collect();
+            for statement in on_view.iter().flat_map(|nested| &nested.steps).chain([step]) {
+                let table = schema.find("table", &statement.target);
+                if table.is_none_or(|table| table.module.is_some()) {
                     continue;
                 }
                 let is_own = statement.target == trigger.owner;
@@ -119,16 +103,11 @@ impl<'s> DerivedColumn<'s> {
                 let feeders: Vec<_> = schema.triggers_writing_to(&statement.target).collect();
                 let others =
                     || feeders.iter().flat_map(|nested| nested.steps_to(&statement.target));
-                let maintained: Vec<_> = others()
-                    .flat_map(WriteStatement::assignments)
-                    .map(|assigned| assigned.column)
-                    .collect();
+                let assignments = others().flat_map(WriteStatement::assignments);
+                let maintained: Vec<_> = assignments.map(|assigned| assigned.column).collect();
                 for assignment in statement.assignments() {
-                    let read = if is_view {
-                        [&step.rest[..], &[]]
-                    } else {
-                        [assignment.value, assignment.filter]
-                    };
+                    let expressions = [assignment.value, assignment.filter];
+                    let read = if is_view { [&step.rest[..], &[]] } else { expressions };
                     let (column, mut inputs) = (quote_name(&assignment.column), inputs(&read));
                     inputs.retain(|input| !(is_own && input.eq_ignore_ascii_case(&column)));
                     let link = if is_view { None } else { assignment.link() };
@@ -146,20 +125,12 @@ impl<'s> DerivedColumn<'s> {
                         && schema.identifies_row(&statement.target, &shared_columns(&assignment));
                     // The statement closes the other rows that are still open, as in
                     // `WHERE until IS NULL`.
-                    if is_own
-                        && !stays_in_row
-                        && assignment.reads().any(|read| read == assignment.column)
-                    {
+                    let is_assigned = |read| read == assignment.column;
+                    if is_own && !stays_in_row && assignment.reads().any(is_assigned) {
                         formula = formula.max(Formula::Query);
                     }
-                    add(
-                        statement,
-                        Some(column),
-                        formula,
-                        inputs,
-                        link.as_ref().map(quoted),
-                        stays_in_row,
-                    );
+                    let link = link.as_ref().map(quoted);
+                    add(statement, Some(column), formula, inputs, link, stays_in_row);
                 }
                 if let Some(formula) = formula_of_rows(statement, others()) {
                     add(statement, None, formula, inputs(&[&step.rest]), None, false);

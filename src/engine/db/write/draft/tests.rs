@@ -79,9 +79,8 @@ fn run(seed: u64) {
         let setup = Connection::open(&path).unwrap();
         setup.execute_batch("PRAGMA auto_vacuum=INCREMENTAL; VACUUM").unwrap();
     }
-    let mut base =
-        BaseDatabase::open(&crate::engine::db::files::page_sums::PageSums::from_file(&path))
-            .unwrap();
+    let sums = crate::engine::db::files::page_sums::PageSums::from_file(&path);
+    let mut base = BaseDatabase::open(&sums).unwrap();
     let mut random = Random::new(seed);
     let mut chain = ChainChecksum::default();
     let (mut writer, mut draft) = begin(&base, dir.path(), chain);
@@ -130,10 +129,8 @@ fn run(seed: u64) {
             let mut steps: Vec<StepChanges<'_>> =
                 sources.iter_mut().map(|(changes, step)| changed((changes, *step))).collect();
             let written = base.write(&mut steps, &|_| Ok(()), &mut UndoRecorder::default());
-            let count = written
-                .unwrap_or_else(|error| panic!("seed {seed} batch {batch}: {error:?}"))
-                .count;
-            for (_, step) in ahead.drain(..count) {
+            let written = written.unwrap_or_else(|error| panic!("{seed}, {batch}: {error:?}"));
+            for (_, step) in ahead.drain(..written.count) {
                 assert_eq!(step.from, chain, "seed {seed} batch {batch}");
                 assert!(draft.lock().unwrap().note_applied(step));
                 chain = step.to;
