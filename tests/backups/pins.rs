@@ -37,6 +37,23 @@ fn assert_restores(node: &Server, options: &str) {
 }
 
 #[test]
+fn the_command_that_a_refused_table_restore_offers_uses_the_same_pin() {
+    let target = TestTarget::new();
+    let config = target.config(&json!({}));
+    let node = Options::default().flags(&["-fk", "-auto-backup", &config]).start();
+    node.execute(&[
+        "CREATE TABLE customer(id INTEGER PRIMARY KEY)",
+        "CREATE TABLE sale(id INTEGER PRIMARY KEY, customer REFERENCES customer)",
+        "INSERT INTO customer VALUES(1), (2)",
+        "INSERT INTO sale VALUES(1, 1), (2, 2)",
+    ]);
+    run(&node, "backups now --pin before-upgrade", 0);
+    node.execute(&["DELETE FROM sale", "DELETE FROM customer WHERE id = 2"]);
+    let refusal = run(&node, "restore --pin before-upgrade --table sale", 1);
+    assert!(refusal.contains("quorlite restore --pin before-upgrade --table sale"), "{refusal}");
+}
+
+#[test]
 fn a_pin_is_listed_restored_and_deleted_by_its_name() {
     let target = TestTarget::new();
     let config = target.config(&json!({ "timestamp": true, "keep": 1, "log": "100ms" }));

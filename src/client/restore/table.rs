@@ -287,7 +287,10 @@ impl RestoreCommand {
         let command = match (&self.file, moment) {
             (Some(file), _) => advice!("quorlite restore {}", file.display()),
             (None, Some(Point { entry, .. })) => advice!("quorlite restore --before {}", entry + 1),
-            (None, None) => advice!("quorlite restore --newest-copy"),
+            (None, None) => match &self.pin {
+                Some(pin) => advice!("quorlite restore --pin {}", pin),
+                None => advice!("quorlite restore --newest-copy"),
+            },
         };
         command
             .and(self.tables.iter().map(|name| advice!("--table {}", name)))
