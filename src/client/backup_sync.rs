@@ -81,7 +81,10 @@ impl SyncOptions {
     ) -> Result<(), Failure> {
         let labels: Vec<_> = targets.iter().map(|target| target.label.clone()).collect();
         let label = if let [label] = &labels[..] { label.as_str() } else { "LABEL" };
-        let remove = session.client.settings().aim(advice!("quorlite backups remove {}", label));
+        let remove = session
+            .client
+            .settings()
+            .with_connection_options(advice!("quorlite backups remove {}", label));
         let aftermath = format!("{NOT_READ} {remove}");
         interrupt::set_progress_message(aftermath.clone());
         announce(session)?;

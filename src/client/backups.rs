@@ -360,8 +360,11 @@ impl VerifyCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (dir, terminal) = (private_dir::enter()?, session.terminal);
         let from = self.from.iter().map(|file| advice!("--from {}", target_url::reader_part(file)));
-        let command =
-            session.client.settings().aim(advice!("quorlite restore").and(from)).to_string();
+        let command = session
+            .client
+            .settings()
+            .with_connection_options(advice!("quorlite restore").and(from))
+            .to_string();
         for_each_target(self.from.as_deref(), session, |spec| {
             let _waiting = terminal.spinner("verifying");
             let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(&dir)?;

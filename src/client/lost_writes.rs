@@ -24,7 +24,7 @@ pub(super) fn lines(inventory: &BackupInventory, settings: &ConnectionSettings) 
 
 fn line(entry: u64, timeline: &ListedTimeline, settings: &ConnectionSettings) -> String {
     let name = &timeline.name;
-    let restore = settings.aim(if timeline.log.is_empty() {
+    let restore = settings.with_connection_options(if timeline.log.is_empty() {
         advice!("quorlite restore --newest-copy --timeline={}", name)
     } else {
         advice!("quorlite restore --at latest --timeline={}", name)

@@ -271,8 +271,8 @@ fn offline_output(command: &Command, terminal: Terminal) -> Result<Option<Vec<u8
     match command {
         Command::Completions(options) => Ok(Some(options.text())),
         Command::Man => Ok(Some(manual::page()?)),
-        Command::HashPassword(options) => Ok(Some(options.text()?)),
-        Command::Keygen(options) => Ok(Some(options.text(terminal)?)),
+        Command::HashPassword(options) => Ok(Some(options.prompt_and_hash()?)),
+        Command::Keygen(options) => Ok(Some(options.generate(terminal)?)),
         Command::Mirror(options) => options.text(),
         _ => Ok(None),
     }

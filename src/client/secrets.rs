@@ -49,7 +49,7 @@ pub(super) struct Keygen {
 
 impl Keygen {
     /// Generates the key, and returns the text for standard output.
-    pub(super) fn text(&self, terminal: Terminal) -> Result<Vec<u8>, Failure> {
+    pub(super) fn generate(&self, terminal: Terminal) -> Result<Vec<u8>, Failure> {
         let key = encrypt::generate(self.post_quantum);
         let created =
             format_time(Timestamp::UNIX_EPOCH.checked_add(os::wall_clock()).unwrap_or_default());
@@ -112,7 +112,7 @@ pub(super) struct HashPassword {
 
 impl HashPassword {
     /// Reads the password and returns its hash with a newline.
-    pub(super) fn text(&self) -> Result<Vec<u8>, Failure> {
+    pub(super) fn prompt_and_hash(&self) -> Result<Vec<u8>, Failure> {
         let password = read_new_password()?;
         if password.is_empty() {
             return Err(Failure::usage("an empty password lets everybody in: give one"));

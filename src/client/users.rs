@@ -171,7 +171,11 @@ impl UsersCommand {
         let printed = writeln!(session.output, "{line}").and_then(|()| session.output.flush());
         printed.map_err(|error| {
             let name = self.name.as_deref().unwrap_or("NAME");
-            let again = session.client.settings().aim(advice!("quorlite users {} {}", field, name));
+            let again = session.client.settings().with_connection_options(advice!(
+                "quorlite users {} {}",
+                field,
+                name
+            ));
             Failure::local_file(format!(
                 "the change was sent, but its result cannot be printed: {error}. If that has lost \
                  a new {field}, make another with {again}"

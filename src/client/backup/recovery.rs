@@ -26,7 +26,7 @@ pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> Stri
          targets, they may hold {later}, so first run `{}`",
         how_to_compare(copy, settings),
         kept.restore(),
-        settings.aim(advice!("quorlite backups")),
+        settings.with_connection_options(advice!("quorlite backups")),
     )
 }
 
@@ -54,7 +54,7 @@ impl<'a> KeptCopy<'a> {
         };
         let tables = dump.tables().unwrap_or_else(|| vec!["NAME"]);
         if tables.is_empty() {
-            let run = self.settings.aim(advice!("quorlite restore -"));
+            let run = self.settings.with_connection_options(advice!("quorlite restore -"));
             return format!("{} | {run}", self.diff().and([advice!("--sql")]));
         }
         restore.and(tables.iter().map(|table| advice!("--table={}", table))).to_string()
@@ -64,7 +64,7 @@ impl<'a> KeptCopy<'a> {
     fn with_keys(&self, command: Advice) -> Advice {
         let is_encrypted =
             self.sidecar.as_ref().is_some_and(|sidecar| !sidecar.recipients().is_empty());
-        let command = self.settings.aim(command);
+        let command = self.settings.with_connection_options(command);
         match &self.settings.identity_files[..] {
             _ if !is_encrypted => command,
             [] => command.and([advice!("--identity FILE")]),

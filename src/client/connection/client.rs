@@ -211,7 +211,7 @@ impl Client {
                 "quorlite: the database is smaller, but the local past still holds its old pages, \
                  and takes {}. To free that, if you need to take back no write so far: {}",
                 indicatif::DecimalBytes(bytes),
-                self.settings.aim(advice!("quorlite history --forget"))
+                self.settings.with_connection_options(advice!("quorlite history --forget"))
             ));
         }
     }

@@ -29,8 +29,8 @@ impl Client {
         {
             return None;
         }
-        let doctor = self.settings().aim(advice!("quorlite doctor"));
-        let wait = self.settings().aim(advice!("quorlite ready --wait 1m"));
+        let doctor = self.settings().with_connection_options(advice!("quorlite doctor"));
+        let wait = self.settings().with_connection_options(advice!("quorlite ready --wait 1m"));
         Some(match self.fetch_readiness() {
             Some((200, _)) => {
                 format!("The node knows a leader again. If this happens often, run: {doctor}")

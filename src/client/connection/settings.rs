@@ -296,7 +296,7 @@ impl ConnectionSettings {
 
     /// Appends the connection options to a suggested command, so that it reaches this cluster and
     /// not the default one.
-    pub(in crate::client) fn aim(&self, command: Advice) -> Advice {
+    pub(in crate::client) fn with_connection_options(&self, command: Advice) -> Advice {
         command.and([self.given_options.clone()])
     }
 

@@ -119,7 +119,7 @@ fn write_summary(judgement: &DoctorReport, session: &mut Session) -> Result<(), 
 fn offer_acceptance(finding: &ListedFinding, session: &mut Session) -> Result<(), Failure> {
     if finding.can_accept {
         let command = advice!("quorlite doctor --accept {}", finding.id);
-        let command = session.client.settings().aim(command);
+        let command = session.client.settings().with_connection_options(command);
         writeln!(session.output, "  or accept it: {command}")?;
     }
     Ok(())

@@ -272,7 +272,7 @@ impl StatusCommand {
             && let Some(status) = NodeStatus::from_json(&status)
         {
             let [doctor, all] = [advice!("quorlite doctor"), advice!("quorlite status --json")]
-                .map(|command| session.client.settings().aim(command));
+                .map(|command| session.client.settings().with_connection_options(command));
             let summary = status.summary();
             return Ok(writeln!(
                 session.output,

@@ -77,7 +77,7 @@ impl ArchiveOptions {
         let settings = session.client.settings();
         let keys =
             settings.identity_files.iter().map(|file| advice!("--identity {}", file.display()));
-        settings.aim(from.and(keys))
+        settings.with_connection_options(from.and(keys))
     }
 
     /// Returns these options as the user gave them, plus those for the keys and the cluster.
@@ -88,7 +88,7 @@ impl ArchiveOptions {
         let timeline = self.timeline.iter().map(|name| advice!("--timeline {}", name));
         let keys =
             settings.identity_files.iter().map(|file| advice!("--identity {}", file.display()));
-        settings.aim(Advice::default().and(from).and(timeline).and(keys))
+        settings.with_connection_options(Advice::default().and(from).and(timeline).and(keys))
     }
 
     pub(in crate::client) fn locations(

@@ -108,8 +108,8 @@ pub(in crate::client) fn replace_advice(file: &Path, session: &Session) -> Strin
     format!(
         "SQL text adds to the database. The next command replaces the whole database with it \
          instead, so it also removes tables that the file lacks:\n  {}\nTo revert that, run: {}",
-        settings.aim(advice!("quorlite restore --replace {}", file).and(keys)),
-        settings.aim(advice!("quorlite undo"))
+        settings.with_connection_options(advice!("quorlite restore --replace {}", file).and(keys)),
+        settings.with_connection_options(advice!("quorlite undo"))
     )
 }
 

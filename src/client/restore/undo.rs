@@ -72,7 +72,7 @@ impl UndoCommand {
             return Err(Failure::not_of_this_api());
         };
         let node = session.client.node().to_owned();
-        let again = session.client.settings().aim(advice!("quorlite undo"));
+        let again = session.client.settings().with_connection_options(advice!("quorlite undo"));
         let how_to_reverse = format!("Until another file is loaded, `{again}` reverses this");
         let description = format!(
             "This replaces the database of {node} by the one from before the last load of a whole \

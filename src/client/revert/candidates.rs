@@ -11,7 +11,9 @@ pub(super) fn add_commands(report: &mut RevertReport, settings: &ConnectionSetti
     let Some(ambiguity) = &mut report.doubt else { return };
     let mut lines: Vec<_> = ambiguity.lines().map(str::to_owned).collect();
     for (line, target) in lines.iter_mut().skip(1).zip(&report.candidates) {
-        line.extend(target.map(|target| format!("\n    {}", settings.aim(command_for(target)))));
+        line.extend(target.map(|target| {
+            format!("\n    {}", settings.with_connection_options(command_for(target)))
+        }));
     }
     *ambiguity = lines.join("\n");
 }

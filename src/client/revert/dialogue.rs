@@ -110,7 +110,7 @@ impl RevertDialogue {
                 return Err(Failure::refused(format!(
                     "nothing was changed, because {ambiguity}\nGive an entry in place of last. For the \
                      one that is shown: {}",
-                    session.client.settings().aim(command_for(target))
+                    session.client.settings().with_connection_options(command_for(target))
                 )));
             }
             warn(ambiguity);
@@ -141,8 +141,10 @@ impl RevertDialogue {
             }
             (Status::Unknown, Some(target)) => {
                 let dry_run = command_for(target).and([advice!("--dry-run")]);
-                let check =
-                    format!("compare it with \"{}\"", session.client.settings().aim(dry_run));
+                let check = format!(
+                    "compare it with \"{}\"",
+                    session.client.settings().with_connection_options(dry_run)
+                );
                 let reason = failure.text.split("; compare it with").next().unwrap_or_default();
                 Failure::new(Status::Unknown, format!("{reason}; {check}"))
             }

@@ -205,7 +205,7 @@ fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_of
             terminal::print_error(format_args!(
                 "PRAGMA foreign_keys=ON has turned foreign keys on for all clients of the \
                  cluster. To turn them off again, run: {}",
-                session.client.settings().aim(command)
+                session.client.settings().with_connection_options(command)
             ));
         } else {
             terminal::print_error(warning);
@@ -221,6 +221,6 @@ fn print_warnings(session: &Session, response: &ServerResponse, may_turn_keys_of
     terminal::print_error(format_args!(
         "PRAGMA foreign_keys=OFF {has} turned foreign keys off for all clients of the cluster. To \
          turn them on, run: {}",
-        session.client.settings().aim(command)
+        session.client.settings().with_connection_options(command)
     ));
 }

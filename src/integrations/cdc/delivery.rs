@@ -29,14 +29,14 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// How long a shutdown waits for a batch in flight. An unconfirmed batch is sent again later.
-const STOP_MAX: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for asking a node for its confirmed position. A missing response only causes events
 /// to be sent twice.
-const POSITION_MAX: Duration = Duration::from_secs(1);
+const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for fetching a batch from a node, enough for the largest event on a slow link.
-const FETCH_MAX: Duration = Duration::from_secs(60);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// After this time, a running attempt is shown as an error. This matters for standard output, which
 /// has no timeout.
@@ -119,7 +119,7 @@ impl CdcThread {
             source: String::new(),
             notice: None,
         };
-        Ok(Self { shared, _worker: Worker::spawn("cdc", STOP_MAX, |_| delivery.run())? })
+        Ok(Self { shared, _worker: Worker::spawn("cdc", STOP_TIMEOUT, |_| delivery.run())? })
     }
 
     pub(super) fn is_current(&self) -> bool {
@@ -200,7 +200,7 @@ impl Delivery {
 
     /// Asks a member for its confirmed position, and drops the events up to there.
     fn fetch_position(&mut self, member: &Member) {
-        let answer = (self.ask)(&member.raft_address, &json!({}), POSITION_MAX);
+        let answer = (self.ask)(&member.raft_address, &json!({}), POSITION_TIMEOUT);
         if let Some(answer) = answer.and_then(peers::CdcAnswer::from_json) {
             self.shared.outbox.confirm(answer.delivered);
             self.source.clone_from(&member.id);
@@ -239,7 +239,8 @@ impl Delivery {
     /// no voter has them, and the batch then holds only a notice of that.
     fn fill_gap(&mut self, after: Position, gap: Gap) -> Result<(Batch, bool), NoBatch> {
         let question = peers::question(after, self.shared.config.batch_size);
-        let ask = |voter: Member| (voter.id, (self.ask)(&voter.raft_address, &question, FETCH_MAX));
+        let ask =
+            |voter: Member| (voter.id, (self.ask)(&voter.raft_address, &question, FETCH_TIMEOUT));
         match peers::resolve_gap(after, gap, self.voters().into_iter().map(ask)) {
             GapResolution::Found(id, batch) => {
                 self.source = id;

@@ -1,7 +1,7 @@
 //! Reads the records of the undo log (the old form of each changed page), newest entry first.
 //!
 //! A reader works on an `UndoView`, a copy of the segment list, so that the writer can append and
-//! expire segments concurrently. Damage is reported to `UndoLog::failure`, which shortens the undo
+//! expire segments concurrently. Damage is reported to `UndoLog::handle_read_error`, which shortens the undo
 //! log so that it begins after the damage.
 
 use std::io;
@@ -74,7 +74,8 @@ impl UndoView {
         let mut visit = |head, offset| visit(head, segment.address + offset);
         let visited =
             segment.file().and_then(|file| segment::visit_pages(file, record, &mut visit));
-        visited.map_err(|error| self.log.failure(&segment.listed.path, record.after, &error))
+        visited
+            .map_err(|error| self.log.handle_read_error(&segment.listed.path, record.after, &error))
     }
 
     /// Reads the bytes at an address that `visit_pages` has reported.
@@ -83,7 +84,7 @@ impl UndoView {
             &self.segments[self.segments.partition_point(|segment| segment.address <= address) - 1];
         let (offset, UndoSegment { path, span, .. }) = (address - segment.address, &segment.listed);
         let read = segment.file().and_then(|file| segment::read(file, offset..offset + length));
-        read.map_err(|error| self.log.failure(path, span.end, &error))
+        read.map_err(|error| self.log.handle_read_error(path, span.end, &error))
     }
 }
 
@@ -124,7 +125,8 @@ impl UndoRecords {
                 .records(self.next - 1, intact.id.index)
                 .try_for_each(|record| record.map(drop))?;
         }
-        self.block = block.map_err(|error| self.view.log.failure(path, intact, &error))?;
+        self.block =
+            block.map_err(|error| self.view.log.handle_read_error(path, intact, &error))?;
         self.reached = Some((intact, end));
         Ok(())
     }

@@ -238,7 +238,7 @@ impl UndoLog {
 
     /// Converts a failed read of a segment into an `UndoError`. If the cause is damage, also
     /// shortens the undo log so that it begins at `intact`.
-    pub(super) fn failure(
+    pub(super) fn handle_read_error(
         &self,
         path: &Path,
         intact: UndoPosition,

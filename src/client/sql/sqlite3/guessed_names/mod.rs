@@ -189,7 +189,7 @@ impl GuessedName {
             "{} means the cluster, so .restore has replaced the live database. `{}` reverts that. \
              To avoid this warning, {REMEDY}",
             self.name,
-            settings.aim(advice!("quorlite undo"))
+            settings.with_connection_options(advice!("quorlite undo"))
         ));
     }
 
