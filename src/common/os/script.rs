@@ -118,7 +118,7 @@ impl CallingScript {
     }
 }
 
-/// Whether the process identified by a [`CallingScript::run`] still exists.
+/// Whether the process identified by a [`CallingScript::run_id`] still exists.
 pub(crate) fn is_running(run: &str) -> bool {
     let process = run.split_once('-').and_then(|(id, _)| SessionProcess::read(id));
     process.is_some_and(|process| format_run_id(&process) == run)

@@ -56,7 +56,7 @@ impl OldDatabase {
         fs::is_dir(&self.dir) && self.base() == Some(self.aside.join(NAME))
     }
 
-    /// The disk space that [`Self::give_up`] would reuse.
+    /// The disk space that [`Self::begin_overwrite`] would reuse.
     pub(crate) fn bytes(&self) -> u64 {
         self.base().map_or(0, |path| length_of(&path) + length_of(&wal::path_of(&path)))
     }

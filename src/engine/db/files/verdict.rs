@@ -142,7 +142,7 @@ impl DataVersion {
         CopyVerdict::evaluate(copy.term_range(), &Vec::from_iter(self.term_ranges()), has_ids)
     }
 
-    /// Whether `old` is an ancestor on the same timeline. See [`CopyVerdict::of`] for `needs_ids`.
+    /// Whether `old` is an ancestor on the same timeline. See [`CopyVerdict::evaluate`] for `needs_ids`.
     pub(crate) fn continues(&self, old: &Self, needs_ids: bool) -> bool {
         self.cluster == old.cluster && self.includes(old.term_range(), needs_ids)
     }
