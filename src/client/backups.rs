@@ -8,6 +8,7 @@
 //! `verify` and `prune` maintain the targets from another machine, and need no running node if
 //! `--from` is given. A failure at one target does not stop them from processing the others.
 
+use std::cmp::Reverse;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 use super::backup_pins;
 use super::backup_sync::{SyncOptions, WORK_MAX};
 use super::backup_targets::{self, AddTargetOptions};
-use super::connection::{ClientCall, TimeoutPolicy};
+use super::connection::{ClientCall, ConnectionSettings, TimeoutPolicy};
 use super::failure::{Failure, Status};
 use super::point_in_time::{self, FoundTargets, config_file, targets_required};
 use super::private_dir;
@@ -34,8 +35,8 @@ use crate::common::util::target_url;
 use crate::common::{duration, os};
 use crate::recovery::backup::{self, OnDemandAnswer, PruneOptions, TargetSpec};
 use crate::recovery::restore::{
-    ArchiveError, BackupInventory, PinName, VerifiedBackup, inventory, local_time, verify,
-    verify_pins,
+    ArchiveError, BackupInventory, ListedTimeline, PinName, VerifiedBackup, inventory, local_time,
+    verify, verify_pins,
 };
 
 const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so a restore of the \
@@ -211,7 +212,7 @@ impl BackupsCommand {
     ) -> Result<(), Failure> {
         if !self.json {
             write_inventory(inventory, session.output.is_terminal(), &mut session.output)?;
-            for line in super::lost_writes::lines(inventory, session.client.settings()) {
+            for line in lost_write_notices(inventory, session.client.settings()) {
                 writeln!(session.output, "{line}")?;
             }
         }
@@ -489,4 +490,35 @@ fn print_unless_quiet(text: &str, session: &mut Session) -> Result<(), Failure> 
         writeln!(session.output, "{text}")?;
     }
     Ok(())
+}
+
+/// Builds the notices at the end of `quorlite backups` about writes that the cluster has lost, but
+/// that a backup target still has. Each notice gives the `restore` command for their timeline.
+///
+/// Returns one line for each timeline with lost writes, starting with the one that reaches the
+/// highest log entry.
+fn lost_write_notices(inventory: &BackupInventory, settings: &ConnectionSettings) -> Vec<String> {
+    let timelines = inventory.targets.iter().flat_map(|target| &target.timelines);
+    let mut lost: Vec<_> =
+        timelines.filter_map(|timeline| Some((timeline.lost_up_to?, timeline))).collect();
+    lost.sort_by_cached_key(|(entry, timeline)| (Reverse(*entry), timeline.log.is_empty()));
+    lost.dedup_by(|a, b| a.1.name == b.1.name);
+    lost.iter().map(|(entry, timeline)| lost_write_notice(*entry, timeline, settings)).collect()
+}
+
+fn lost_write_notice(
+    entry: u64,
+    timeline: &ListedTimeline,
+    settings: &ConnectionSettings,
+) -> String {
+    let name = &timeline.name;
+    let restore = settings.with_connection_options(if timeline.log.is_empty() {
+        advice!("quorlite restore --newest-copy --timeline={}", name)
+    } else {
+        advice!("quorlite restore --at latest --timeline={}", name)
+    });
+    message(format_args!(
+        "The timeline {name} has writes up to entry {entry} that the cluster has lost. `{restore}` \
+         puts its rows in the place of the present ones."
+    ))
 }

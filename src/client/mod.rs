@@ -89,7 +89,6 @@ mod interrupt;
 mod live_cluster;
 mod local;
 mod lock;
-mod lost_writes;
 mod manual;
 mod mirror;
 mod misread_help;

@@ -5,19 +5,21 @@
 //! target). It starts with the leader's local logs, because the newest writes may not have been
 //! archived yet, and then continues in the archive.
 
+use std::time::Duration;
+
 use serde_json::json;
 
-use super::freshness;
 use super::source::{self, ARCHIVE_ENCRYPTED, NO_UNDO_LOG};
 use crate::api::call::{RouteCall, RouteResult};
 use crate::api::encode::errors::ApiError;
 use crate::api::encode::reply;
-use crate::api::params::QueryFlag;
+use crate::api::params::{Params, QueryFlag};
 use crate::api::remote::{ForwardBody, ForwardKind};
+use crate::common::http::Reply;
 use crate::common::util::stop::Stop;
 use crate::engine::db::history::{self, LoggedStatement};
 use crate::engine::db::lineage::Ancestor;
-use crate::node::Handle;
+use crate::node::{Handle, Level};
 use crate::recovery::backup::Board;
 use crate::recovery::restore::{
     Archive, ArchiveAnswer, ArchiveError, ClusterOrigin, HistoryAnswer, LockedEntries, Point,
@@ -30,11 +32,18 @@ const LISTED_MAX: usize = 100;
 /// does not make a request slow.
 const SEARCHED_MAX: usize = 20_000;
 
+/// The timeout for confirming leadership. A leader that takes longer is about to lose its
+/// leadership.
+const CONFIRM_MAX: Duration = Duration::from_secs(2);
+
+/// How long a follower waits for the leader to confirm its leadership and return the page.
+const FORWARD_MAX: Duration = Duration::from_secs(5);
+
 /// `/db/archive`: returns one page of writes, going backwards from the entry `index`, or from the
 /// newest entry.
 pub(in crate::api) fn changes(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Backup)?;
-    freshness::ensure_current(call)?;
+    ensure_current(call)?;
     let board = source::archives(call);
     let archive = board.map(|board| source::cluster_archive(call, board, &Stop::default()));
     // An unreachable backup target must not prevent listing the writes in the undo log.
@@ -139,7 +148,7 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     if call.has(QueryFlag::Leader) {
         call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
     }
-    freshness::ensure_current(call)?;
+    ensure_current(call)?;
     let last = if call.params.index == 0 { u64::MAX } else { call.params.index };
     let (changes, next, has_more) = source::history_page(call.api, last)?;
     let clock = || call.node.time_travel().and_then(|past| past.clock_record()).ok();
@@ -159,4 +168,35 @@ fn cluster_origin(node: &Handle) -> ClusterOrigin {
     let mut sources = lineage.ancestors.iter().filter_map(Ancestor::as_source);
     let restored_from = sources.find(|(name, _)| *name != cluster).map(|(name, _)| name.to_owned());
     ClusterOrigin { cluster, restored_from }
+}
+
+/// Ensures that the history lists every write that was acknowledged before the request.
+///
+/// A follower or a newly elected leader may not have applied the latest writes. Before listing
+/// them, a leader therefore confirms its leadership, and a follower forwards the request to the
+/// leader. A node that cannot reach a leader lists what it has, because the history is needed most
+/// during an outage.
+///
+/// Returns `Ok` if this node should serve the requested page of history itself. `Err` holds the
+/// page as returned by the leader.
+fn ensure_current(call: &mut RouteCall<'_, '_>) -> Result<(), Reply> {
+    let (_, applied) = call.node.progress();
+    if (1..=applied).contains(&call.params.index) || call.has(QueryFlag::NoLeader) {
+        return Ok(());
+    }
+    // A new leader may not have applied the latest writes yet, and an old leader may have been
+    // replaced without knowing it.
+    if call.node.is_leader() && call.node.await_leader(Level::Linearizable, CONFIRM_MAX).is_ok() {
+        return Ok(());
+    }
+    if !call.node.has_leader() {
+        return Ok(());
+    }
+    let mut params = Params::default();
+    (params.given_timeout, params.origin) = (Some(FORWARD_MAX), call.params.origin);
+    let mut call = RouteCall { request: call.request, params: &params, admission: None, ..*call };
+    match call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small) {
+        Err(page) if page.status == 200 => Err(page),
+        Ok(()) | Err(_) => Ok(()),
+    }
 }

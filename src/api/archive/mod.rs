@@ -8,7 +8,6 @@
 //! | module | purpose |
 //! |---|---|
 //! | `history` | lists the writes |
-//! | `freshness` | makes that list include every acknowledged write |
 //! | `moments` | handles the query parameters `at` and `before` |
 //! | `source` | chooses the source of a point in time, and opens its state |
 //! | `borrowing` | copies older undo records from another member |
@@ -19,7 +18,6 @@
 
 pub(super) mod borrowing;
 pub(super) mod diff;
-mod freshness;
 pub(super) mod history;
 pub(super) mod keys;
 pub(super) mod moments;

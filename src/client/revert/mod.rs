@@ -13,9 +13,7 @@
 //! | conflicts_file | the file of `--conflicts`                               |
 //! | dialogue       | prints the report, and asks for confirmation            |
 //! | parts          | `revert last` for a command interleaved with others     |
-//! | candidates     | suggests commands if `revert last` is ambiguous         |
 
-mod candidates;
 mod command;
 mod conflicts_file;
 mod dialogue;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::dialogue::{AfterPreview, RevertDialogue};
+use super::dialogue::{AfterPreview, RevertDialogue, command_for};
 use crate::client::connection::{
     self, CallBody, Client, ClientCall, ConnectionSettings, ServerResponse, SideEffect,
     TimeoutPolicy,
@@ -82,7 +82,7 @@ impl RevertDialogue {
                 return Err(Failure::refused(self.report.nothing_changed(OLD_LEADER)));
             }
             self.receive(response.successful()?, effect)?;
-            super::candidates::add_commands(&mut self.report, session.client.settings());
+            add_candidate_commands(&mut self.report, session.client.settings());
             let is_behind = matches!(self.report.refusal, Some((RefusalKind::Behind, _)));
             if !is_behind || os::now() >= deadline {
                 return Ok(());
@@ -187,4 +187,19 @@ fn read_report(body: &[u8], effect: SideEffect) -> Result<RevertReport, Failure>
         SideEffect::None => Failure::not_of_this_api(),
         SideEffect::Some => connection::unknown(&Failure::not_of_this_api().text),
     })
+}
+
+/// If `revert last` is ambiguous, the node lists the writes that the user may mean. This function
+/// adds, below each of them, the command that reverts it.
+///
+/// The node cannot build those commands, because only the client knows its connection options.
+fn add_candidate_commands(report: &mut RevertReport, settings: &ConnectionSettings) {
+    let Some(ambiguity) = &mut report.doubt else { return };
+    let mut lines: Vec<_> = ambiguity.lines().map(str::to_owned).collect();
+    for (line, target) in lines.iter_mut().skip(1).zip(&report.candidates) {
+        line.extend(target.map(|target| {
+            format!("\n    {}", settings.with_connection_options(command_for(target)))
+        }));
+    }
+    *ambiguity = lines.join("\n");
 }

@@ -17,7 +17,6 @@
 //! | `cluster` | whether this node may write, and which entries it must keep |
 //! | `writer`, `expiry` | uploading entries; deleting expired ones |
 //! | `thread` | the thread that schedules all of this work |
-//! | `verification` | checking that a backup plus the log reproduces the next backup |
 //! | `timeline_lookup` | distinguishing an unavailable target from a new one |
 //! | `receipts`, `log_check` | recording what was stored; detecting lost files |
 //! | `drain` | completing the archive before the node stops |
@@ -35,7 +34,6 @@ mod report;
 mod status;
 mod thread;
 mod timeline_lookup;
-mod verification;
 mod writer;
 
 pub use cluster::Peers;

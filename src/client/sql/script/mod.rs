@@ -12,16 +12,13 @@
 //! | `dialect`          | receives the interpreter's items, and ends the script    |
 //! | `outcomes`         | sends the requests, and reports their results            |
 //! | `commands`         | dispatches the dot-commands                              |
-//! | `file_transaction` | the file's own BEGIN and COMMIT under `--transaction`    |
 //! | `as_sqlite3`       | `quorlite sqlite3`                                       |
 
 mod as_sqlite3;
 mod commands;
 mod dialect;
-mod file_transaction;
 mod outcomes;
 
-use self::file_transaction::FileTransaction;
 use super::level::ReadLevelOptions;
 use super::printing::PrintOptions;
 use super::source::{InputFile, SharedProgress};
@@ -381,5 +378,40 @@ impl<'a> ScriptRunner<'a> {
     /// Prefixes the failure with the file name and `line`.
     fn at_line(&self, line: u64, failure: &Failure) -> Failure {
         Failure::new(failure.status, format!("{}:{line}: {}", self.input.name, failure.text))
+    }
+}
+
+/// Tracks a file's own BEGIN and COMMIT while `script --transaction` wraps the whole file in one
+/// transaction.
+///
+/// The file's BEGIN and COMMIT are not sent. But the server must know whether a
+/// `PRAGMA foreign_keys` is between them, so in that case they are replaced by a savepoint.
+#[derive(Clone, Copy, Default)]
+enum FileTransaction {
+    #[default]
+    Outside,
+    Inside,
+    /// Inside, and the savepoint that replaces the BEGIN has been sent.
+    InSavepoint,
+}
+
+impl FileTransaction {
+    /// Updates the state for the next statement, and returns any SQL to send before that statement.
+    fn follow(&mut self, class: StatementClass) -> Option<&'static str> {
+        let (next, sql) = match (*self, class) {
+            (Self::Outside, class) if class.is_begin() => (Self::Inside, None),
+            // Also create the savepoint before any of the file's own. It must be the outermost, or
+            // a RELEASE in the file would end it.
+            (Self::Inside, StatementClass::ForeignKeys(_) | StatementClass::Savepoint) => {
+                (Self::InSavepoint, Some("SAVEPOINT quorlite_begin"))
+            }
+            (Self::Inside, StatementClass::Commit) => (Self::Outside, None),
+            (Self::InSavepoint, StatementClass::Commit) => {
+                (Self::Outside, Some("RELEASE quorlite_begin"))
+            }
+            (same, _) => (same, None),
+        };
+        *self = next;
+        sql
     }
 }

@@ -8,12 +8,10 @@
 //! | file | purpose |
 //! |---|---|
 //! | `table` | a table's columns and key |
-//! | `filters` | the rows of each table that may differ from the other file |
 //! | `row_pairs` | pairs the rows of a table without a key, by their values and order |
 //! | `migration` | decides whether a name still refers to the same column |
 //! | `trigger` | parses triggers |
 
-mod filters;
 mod migration;
 mod row_pairs;
 mod table;
@@ -24,6 +22,7 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, OptionalExtension as _, Result};
 
+use crate::engine::compare::changed_rows::RowFilter;
 use crate::engine::db::dump::literal::quote_name;
 use crate::engine::db::dump::{RowStorage, ShadowTables, VirtualModule};
 use crate::engine::db::lexer::{Kind, Tokens};
@@ -32,7 +31,6 @@ use crate::engine::db::scan;
 pub(crate) use crate::engine::db::assignment::{Assignment, Formula, RowLink, TriggerScope};
 pub(crate) use crate::engine::db::statement::{WriteStatement, WriteVerb};
 pub(crate) use crate::engine::db::tokens::{name_of, top_level};
-pub(crate) use filters::TableFilters;
 pub(crate) use migration::TableMigration;
 pub(crate) use row_pairs::RowPairs;
 pub(crate) use table::{KeyPart, TableInfo};
@@ -49,6 +47,28 @@ pub(crate) struct FileSchema {
     /// The rows that the comparison must be able to find by key. Other rows may have NULL in their
     /// primary key without making the key unusable.
     pub(crate) keyed: Arc<TableFilters>,
+}
+
+/// For each table, a filter that selects the rows that may differ between two compared files.
+///
+/// Keyed by the table name in lower case. In a table without a filter, any row may differ.
+#[derive(Default)]
+pub(crate) struct TableFilters(BTreeMap<String, RowFilter>);
+
+impl TableFilters {
+    pub(crate) fn insert(&mut self, table: &str, filter: RowFilter) {
+        self.0.insert(table.to_ascii_lowercase(), filter);
+    }
+
+    pub(crate) fn get(&self, table: &str) -> Option<&RowFilter> {
+        self.0.get(&table.to_ascii_lowercase())
+    }
+
+    /// Returns an SQL condition that selects the rows of `table` that may differ. `prefix` is a
+    /// table alias followed by a dot, or empty.
+    pub(crate) fn condition(&self, table: &str, prefix: &str) -> String {
+        self.get(table).map_or_else(|| "1".to_owned(), |filter| filter.condition(prefix))
+    }
 }
 
 /// A table, index, view or trigger.

@@ -4,10 +4,15 @@
 //! as JSON with the read position, so that a restart in the middle of the file parses the remaining
 //! lines in the same way.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::signs::DecimalSigns;
-use super::skipped::SkippedLines;
+
+/// The maximum number of skipped lines to remember, which is more than a title has. It is limited
+/// because every request carries their checksums.
+const REMEMBERED_MAX: usize = 64;
 
 /// How to parse the next line of a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,5 +53,31 @@ impl LineLayout {
         !header.is_empty()
             && (header.contains(&*line)
                 || line.strip_suffix(header.as_str()).is_some_and(|before| !is_new_column(before)))
+    }
+}
+
+/// Remembers the lines that `import --follow --skip-lines` skipped in the first file, typically a
+/// title.
+///
+/// After a rotation, the next file may repeat that title. But if its writer did not notice the
+/// rotation, it begins with rows, which must not be skipped. Checksums of the skipped lines show
+/// whether a later file has the same text there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SkippedLines {
+    /// The checksum of each skipped line, by line number.
+    checksums: BTreeMap<u64, u32>,
+}
+
+impl SkippedLines {
+    /// Returns whether the first file had different text on line `number`. If that line number is
+    /// new, remembers `line` and returns false.
+    pub(super) fn is_changed(&mut self, number: u64, line: &[u8]) -> bool {
+        let checksum = crc32c::crc32c(line);
+        if let Some(first) = self.checksums.get(&number) {
+            return *first != checksum;
+        } else if self.checksums.len() < REMEMBERED_MAX {
+            self.checksums.insert(number, checksum);
+        }
+        false
     }
 }

@@ -14,7 +14,6 @@
 //! | parser      | turns each line into an INSERT                               |
 //! | line_layout | the format that earlier lines have established               |
 //! | signs       | chooses the decimal separator of each number                 |
-//! | skipped     | remembers the lines that `--skip-lines` has skipped          |
 //! | fit         | detects that no line fits the table                          |
 //! | inserts     | the pending rows, and JSON keys without a column             |
 //! | sender      | stores rows together with the progress record                |
@@ -33,7 +32,6 @@ mod parser;
 mod requests;
 mod sender;
 mod signs;
-mod skipped;
 mod table;
 
 use std::io::{self, BufRead as _, BufReader};
