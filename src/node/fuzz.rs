@@ -83,7 +83,7 @@ impl JoinHost for RecordingHost {
         Ok(())
     }
 
-    fn note_address(&self, _: &Member) {}
+    fn record_address(&self, _: &Member) {}
 
     fn set_cluster(&self, _: &str) {}
 }

@@ -16,7 +16,7 @@ use super::shared::SharedState;
 use crate::common::os::UndoTrimming;
 
 thread_local! {
-    static PAST_USE: Cell<UndoTrimming> = const { Cell::new(UndoTrimming::MayShorten) };
+    static TRIMMING: Cell<UndoTrimming> = const { Cell::new(UndoTrimming::MayShorten) };
     static HAS_LOSS: Cell<bool> = const { Cell::new(false) };
     static HAS_SHRUNK: Cell<bool> = const { Cell::new(false) };
 }
@@ -24,15 +24,15 @@ thread_local! {
 /// Runs `work` under the given policy. Returns its result, and whether it made a write that the
 /// undo log could not keep.
 pub(crate) fn run<T>(policy: UndoTrimming, work: impl FnOnce() -> T) -> (T, bool) {
-    let (outer_use, outer_loss) = (PAST_USE.replace(policy), HAS_LOSS.replace(false));
+    let (outer_policy, outer_loss) = (TRIMMING.replace(policy), HAS_LOSS.replace(false));
     let result = work();
-    PAST_USE.set(outer_use);
+    TRIMMING.set(outer_policy);
     (result, HAS_LOSS.replace(outer_loss))
 }
 
 /// Returns the policy of the request that runs on this thread.
 pub(super) fn undo_use() -> UndoTrimming {
-    PAST_USE.get()
+    TRIMMING.get()
 }
 
 /// Records that the undo log could not keep a write of the current request.

@@ -101,8 +101,8 @@ impl JoinHost for NonBlockingHost {
         self.0.leader()
     }
 
-    fn note_address(&self, member: &Member) {
-        self.0.note_address(member);
+    fn record_address(&self, member: &Member) {
+        self.0.record_address(member);
     }
 
     fn set_cluster(&self, cluster: &str) {

@@ -316,7 +316,7 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
 
     fn rebuild(&mut self, archive: &Archive, entry: u64) -> Result<TempCopy, ApiError> {
         archive.locate_confirmed(Moment::Before(entry + 1), |_, _| false)?;
-        let dir = self.scratch()?;
+        let dir = self.temp_path()?;
         fs::create_dir(&dir).map_err(temp_db::write_failed(self.call.node.folder()))?;
         let (_, file) = archive.build_checked(entry, &dir, &mut drop).map_err(|error| {
             error.with_dir_advice(self.call.node.folder(), source::REBUILD_ELSEWHERE)
@@ -328,12 +328,12 @@ impl RevertHost for NodeRevertHost<'_, '_, '_> {
     fn copy_live(&mut self) -> Result<PathBuf, ApiError> {
         let mut live = self.call.node.backup(&Format::Binary, false)?;
         self.bytes = live.length.unwrap_or(0);
-        let copy = self.scratch()?;
+        let copy = self.temp_path()?;
         let copied = File::create(&copy).and_then(|mut file| io::copy(&mut live.source, &mut file));
         copied.map(|_| copy).map_err(temp_db::write_failed(self.call.node.folder()))
     }
 
-    fn scratch(&mut self) -> Result<PathBuf, ApiError> {
+    fn temp_path(&mut self) -> Result<PathBuf, ApiError> {
         let Room { folder: dir, reserve, .. } = &self.temp_space;
         let free = os::free_bytes(dir).map_err(temp_db::failed)?;
         if free < reserve.saturating_add(self.bytes) {

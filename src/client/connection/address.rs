@@ -37,8 +37,8 @@ pub(super) enum AddressSyntax {
 /// The reason why an address is invalid. The message never includes a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::client) enum BadAddress {
-    #[error("{why}; it should be like {wanted}")]
-    Shape { why: &'static str, wanted: &'static str },
+    #[error("{reason}; it should be like {wanted}")]
+    Shape { reason: &'static str, wanted: &'static str },
     #[error("credentials are not allowed here: use QUORLITE_USER")]
     Credentials,
     #[error("the host is missing")]
@@ -83,7 +83,7 @@ impl NodeAddress {
             AddressSyntax::Url => "http://HOST:PORT",
             AddressSyntax::UrlOrHost => "http://HOST:PORT or HOST:PORT",
         };
-        let refused = |reason| BadAddress::Shape { why: reason, wanted };
+        let refused = |reason| BadAddress::Shape { reason, wanted };
         let (scheme, rest) = match text.split_once("//") {
             Some((scheme, rest)) => (scheme, rest),
             None if syntax == AddressSyntax::UrlOrHost => ("", text),

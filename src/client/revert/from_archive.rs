@@ -152,7 +152,7 @@ impl RevertHost for LocalRevertFiles<'_> {
         Ok(self.keep(live))
     }
 
-    fn scratch(&mut self) -> Result<PathBuf, Failure> {
+    fn temp_path(&mut self) -> Result<PathBuf, Failure> {
         let (_, file) = inspect::make_temp_file(&inspect::temp_file_dir())?;
         Ok(self.temp_files.push_mut(file).path().to_owned())
     }

@@ -61,10 +61,10 @@ pub(super) enum InvalidUsers {
     NoArray,
     #[error("it is not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
-    #[error("entry {place}: {why}")]
-    UserEntry { place: usize, why: InvalidUser },
-    #[error("entry {place} (user {name:?}): {why}")]
-    User { place: usize, name: String, why: InvalidUser },
+    #[error("entry {place}: {reason}")]
+    UserEntry { place: usize, reason: InvalidUser },
+    #[error("entry {place} (user {name:?}): {reason}")]
+    User { place: usize, name: String, reason: InvalidUser },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -138,10 +138,10 @@ impl UsersFile {
         let mut names = BTreeSet::new();
         for (position, entry) in (1..).zip(entries) {
             let entry = UserEntry::read(entry)
-                .map_err(|error| InvalidUsers::UserEntry { place: position, why: error })?;
+                .map_err(|error| InvalidUsers::UserEntry { place: position, reason: error })?;
             let name = entry.name.clone();
             let user_error =
-                |error| InvalidUsers::User { place: position, name: name.clone(), why: error };
+                |error| InvalidUsers::User { place: position, name: name.clone(), reason: error };
             if !names.insert(name.clone()) {
                 return Err(user_error(InvalidUser::SameUser));
             }

@@ -29,13 +29,13 @@ pub(crate) enum UndoTrimming {
 /// Manages the free space on one disk. The node implements this for its data directory.
 pub(crate) trait SpaceManager: Send + Sync {
     /// Tries to make `needed` bytes free, and waits until that attempt has finished.
-    fn make_room(&self, needed: u64, trimming: UndoTrimming);
+    fn reclaim_space(&self, needed: u64, trimming: UndoTrimming);
 
     /// The disk space that the undo log uses.
-    fn past_bytes(&self) -> u64;
+    fn undo_log_bytes(&self) -> u64;
 
     /// Advice on freeing space by shrinking the undo log, or `None` if that is not worthwhile.
-    fn past_advice(&self) -> Option<String>;
+    fn undo_log_advice(&self) -> Option<String>;
 
     /// The free bytes that the calling thread must leave for writes.
     fn claimed_bytes(&self) -> u64;
@@ -76,7 +76,7 @@ pub(crate) fn reclaim_space_with(
     if free < needed
         && let Some(manager) = manager_for(path)
     {
-        manager.make_room(needed, trimming);
+        manager.reclaim_space(needed, trimming);
         return free_bytes(path);
     }
     Ok(free)
@@ -85,7 +85,7 @@ pub(crate) fn reclaim_space_with(
 /// The size of the undo log on the disk of `path`. This space counts as available for the data that
 /// writes store permanently.
 pub(crate) fn undo_log_bytes(path: &Path) -> u64 {
-    manager_for(path).map_or(0, |manager| manager.past_bytes())
+    manager_for(path).map_or(0, |manager| manager.undo_log_bytes())
 }
 
 /// Returns the advice for an error about too little space in `dir`. `alternative` explains how to
@@ -102,7 +102,7 @@ pub(crate) fn space_advice(dir: &Path, alternative: &str) -> String {
 /// Returns a sentence to append to an error if the undo log uses space on the disk of `path`, and
 /// otherwise an empty string.
 pub(crate) fn undo_log_advice(path: &Path) -> String {
-    let advice = manager_for(path).and_then(|manager| manager.past_advice());
+    let advice = manager_for(path).and_then(|manager| manager.undo_log_advice());
     advice.map_or_else(String::new, |advice| format!(". {advice}"))
 }
 

@@ -30,8 +30,8 @@ pub(crate) enum BadSource {
         "{0} holds no library for Linux: name a .so file, or a folder, .zip or .tar.gz of them"
     )]
     Empty(PathBuf),
-    #[error("{name} from {path}: {why}")]
-    Library { name: PathBuf, path: PathBuf, why: io::Error },
+    #[error("{name} from {path}: {reason}")]
+    Library { name: PathBuf, path: PathBuf, reason: io::Error },
 }
 
 /// Returns the libraries in the order of `paths`, and sorted by name within each path. Archives are
@@ -59,7 +59,7 @@ pub(super) fn libraries(
             let twice = || io::Error::other("two libraries have this name: remove one");
             let checked = if names.insert(name.clone()) { check(&library) } else { Err(twice()) };
             let (name, path) = (name.into(), path.clone());
-            checked.map_err(|error| BadSource::Library { name, path, why: error })?;
+            checked.map_err(|error| BadSource::Library { name, path, reason: error })?;
             libraries.push(library);
         }
     }

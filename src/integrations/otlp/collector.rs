@@ -71,8 +71,8 @@ pub(crate) enum BadCollector {
 /// The reason why a push failed. It is not retried, because the next push supersedes it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum PushError {
-    #[error("it rejects {count} of the values: {why}")]
-    Rejected { count: usize, why: String },
+    #[error("it rejects {count} of the values: {reason}")]
+    Rejected { count: usize, reason: String },
     #[error("{0}")]
     Refused(String),
     /// No protocol has worked.
@@ -119,7 +119,7 @@ impl Collector {
                     let Some((count, reason)) = message::rejected(&response) else {
                         return Ok(name);
                     };
-                    return Err(PushError::Rejected { count, why: quote(reason) });
+                    return Err(PushError::Rejected { count, reason: quote(reason) });
                 }
                 Err(ProtocolFailure::Refused(reason)) => return Err(PushError::Refused(reason)),
                 Err(ProtocolFailure::NotDelivered(reason)) if reasons.contains(&reason) => {}

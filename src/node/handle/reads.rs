@@ -40,7 +40,7 @@ use crate::replication::raft::{Index, Term};
 
 thread_local! {
     /// The spin-wait with which this connection's thread waits for its read index.
-    static EAGER: RefCell<os::SpinWait> = RefCell::default();
+    static SPIN_WAIT: RefCell<os::SpinWait> = RefCell::default();
 }
 
 const NOT_RECEIVED: &str =
@@ -256,7 +256,7 @@ impl Handle {
         if !self.inner.consensus.deliver(ConsensusEvent::Read { reply }) {
             return Err(ReadError::Stopped);
         }
-        let index = EAGER.with_borrow_mut(|spin| spin.receive(&index, wait_max));
+        let index = SPIN_WAIT.with_borrow_mut(|spin| spin.receive(&index, wait_max));
         if index.is_ok() {
             stats::add(Stat::LeaderChecks, 1);
             stats::set_duration(Stat::LeaderCheckDuration, os::since(began));

@@ -77,7 +77,7 @@ impl HandleInner {
 }
 
 impl SpaceManager for HandleInner {
-    fn make_room(&self, needed: u64, undo_policy: UndoTrimming) {
+    fn reclaim_space(&self, needed: u64, undo_policy: UndoTrimming) {
         let (reply, done) = oneshot::channel();
         if self
             .writer
@@ -88,11 +88,11 @@ impl SpaceManager for HandleInner {
         }
     }
 
-    fn past_bytes(&self) -> u64 {
+    fn undo_log_bytes(&self) -> u64 {
         self.shared.writer.undo_log.get().bytes()
     }
 
-    fn past_advice(&self) -> Option<String> {
+    fn undo_log_advice(&self) -> Option<String> {
         self.shared.writer.undo_log.get().shortening_advice()
     }
 

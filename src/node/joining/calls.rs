@@ -68,7 +68,7 @@ pub(in crate::node) trait JoinHost {
     fn found(&self, membership: Membership) -> Result<(), JoinError>;
 
     /// Records the address that a node announced. A member is contacted there from now on.
-    fn note_address(&self, member: &Member);
+    fn record_address(&self, member: &Member);
 
     /// Sets this node's cluster id (empty for none). Messages from other clusters are rejected.
     fn set_cluster(&self, cluster: &str);
@@ -119,7 +119,7 @@ pub(in crate::node) trait JoinHost {
     }
 
     /// Whether this node may have lost log entries or its vote.
-    fn is_in_doubt(&self) -> bool {
+    fn distrusts_log(&self) -> bool {
         false
     }
 
@@ -290,7 +290,7 @@ fn record_caller(member: &Member, own: &Member, host: &dyn JoinHost) -> Result<(
     // Only a leader can detect a stale clone, so a follower with a leader accepts a new address
     // only from that leader. It learns of other moves through the log.
     if host.leader().is_none_or(|leader| leader == member.id || leader == own.id) {
-        host.note_address(member);
+        host.record_address(member);
     }
     Ok(())
 }
@@ -434,7 +434,7 @@ fn info(join_state: &JoinState, host: &dyn JoinHost) -> Value {
         restored: local_data == LocalData::RestoredBackup,
         takeover: membership.takeover.clone(),
         superseded: host.is_superseded(),
-        in_doubt: host.is_in_doubt(),
+        in_doubt: host.distrusts_log(),
         upgraded: true,
         log: host.log_summary().as_ref().map(LogInfo::new),
     })

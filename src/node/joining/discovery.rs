@@ -158,7 +158,7 @@ impl Joiner<'_> {
                     return Ok(());
                 }
                 Err(error) => {
-                    failure = JoinError::Via { address: address.clone(), why: Box::new(error) }
+                    failure = JoinError::Via { address: address.clone(), reason: Box::new(error) }
                 }
             }
         }
@@ -223,7 +223,7 @@ impl Joiner<'_> {
         self.join_among(&record.addresses(), cluster).map_err(|error| JoinError::ViaKey {
             key,
             id: record.id.clone(),
-            why: Box::new(error),
+            reason: Box::new(error),
         })
     }
 }

@@ -36,8 +36,8 @@ pub(in crate::node) enum JoinError {
     InvalidResponse,
     #[error("the leader was not found at {0} nodes")]
     TooManyHops(usize),
-    #[error("failed to join via node at {address}: {why}")]
-    Via { address: String, why: Box<JoinError> },
+    #[error("failed to join via node at {address}: {reason}")]
+    Via { address: String, reason: Box<JoinError> },
     #[error("a cluster is at {}, but joining it failed", .0.join(", "))]
     NotAdmitted(Vec<String>),
     #[error("no node of a cluster was found")]
@@ -84,8 +84,10 @@ pub(in crate::node) enum JoinError {
     NoKeyYet(String, Duration),
     #[error("{0} describes no node: delete it, or use another -disco-key")]
     InvalidKey(String),
-    #[error("{key} names node {id:?}: {why}; delete the key only if its cluster is gone for good")]
-    ViaKey { key: String, id: String, why: Box<JoinError> },
+    #[error(
+        "{key} names node {id:?}: {reason}; delete the key only if its cluster is gone for good"
+    )]
+    ViaKey { key: String, id: String, reason: Box<JoinError> },
     #[error(
         "{key} belongs to another cluster, at {address}: give each cluster its own -disco-key, or \
          delete the key if that cluster is gone"
@@ -136,8 +138,8 @@ pub(in crate::node) enum CloneConflict {
 pub(in crate::node) enum FatalJoinError {
     #[error("clustering failure: failed to join cluster: failed to join cluster")]
     AttemptsExhausted,
-    #[error("clustering failure: bootstrap: no cluster within {waited:?}: {why}")]
-    BootstrapTimeout { waited: Duration, why: JoinError },
+    #[error("clustering failure: bootstrap: no cluster within {waited:?}: {reason}")]
+    BootstrapTimeout { waited: Duration, reason: JoinError },
     #[error(transparent)]
     CloneConflict(JoinError),
     #[error(transparent)]

@@ -276,7 +276,7 @@ impl Joiner<'_> {
             if is_late() && !self.has_members() {
                 return Err(FatalJoinError::BootstrapTimeout {
                     waited: begun.elapsed(),
-                    why: waits_for,
+                    reason: waits_for,
                 });
             }
             if rounds % ROUNDS_PER_LINE == 0 {

@@ -240,7 +240,7 @@ impl JoinHost for Neighbours {
         ask(&self.handle.inner.events, event).ok_or(JoinError::Stopping)?
     }
 
-    fn note_address(&self, member: &Member) {
+    fn record_address(&self, member: &Member) {
         // Pass on the address even if it is the listed one, because a clone of the member may have
         // announced another address before.
         let is_listed = self.handle.inner.shared.consensus.with_raft(|view| {
@@ -302,7 +302,7 @@ impl JoinHost for Neighbours {
         Some(self.handle.inner.shared.consensus.with_raft(|view| view.log.clone()))
     }
 
-    fn is_in_doubt(&self) -> bool {
+    fn distrusts_log(&self) -> bool {
         self.handle.distrusts_log()
     }
 

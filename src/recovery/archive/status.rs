@@ -457,8 +457,10 @@ mod tests {
     fn a_failed_verification_blames_only_the_backup_that_it_names() {
         let mut index =
             ArchiveIndex::parse("t", include_bytes!("../restore/index.golden.json")).unwrap();
-        let damage =
-            ArchiveDamage::BadBackup { name: "1_db".to_owned(), why: "it is cut short".to_owned() };
+        let damage = ArchiveDamage::BadBackup {
+            name: "1_db".to_owned(),
+            reason: "it is cut short".to_owned(),
+        };
         index.bases[0].proof = ReplayCheck::Failed(damage.to_string());
         let status = ArchiveStatus { index: Some(index), ..ArchiveStatus::default() };
         assert_eq!(

@@ -30,7 +30,7 @@ use crate::common::{memory, os};
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::verdict::CopyVerdict;
 use crate::node::{Fork, Handle, body_of};
-use crate::recovery::backends::throttle::MeteredReader;
+use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::restore::index::{
     ArchiveIndex, BaseBackup, LogBreak, LogRun, ReplayCheck, SMALL_FILES_MAX, TakeoverRecord,
 };

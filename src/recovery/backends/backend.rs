@@ -45,7 +45,7 @@ pub(crate) trait StorageBackend: Send + Sync {
 
     /// Tries to free `needed` bytes by trimming the undo log, if the target is on the node's own
     /// disk.
-    fn make_room(&self, _needed: u64) {}
+    fn reclaim_space(&self, _needed: u64) {}
 
     /// Free space, if known.
     fn free_bytes(&self) -> Option<u64> {

@@ -16,7 +16,7 @@
 //! | `command` | the backend that runs the operator's commands |
 //! | `s3`, `gcs`, `bucket` | the two object stores, and the code that they share |
 //! | `facts` | observations about a target that survive restarts |
-//! | `throttle` | counting and hashing a stream |
+//! | `hashing` | counting and hashing a stream |
 //! | `link` | the upload rate limit, and waiting for the end of an outage |
 
 mod backend;
@@ -27,11 +27,11 @@ mod folder;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod gcs;
+pub(crate) mod hashing;
 mod link;
 mod s3;
 pub(crate) mod series;
 pub(crate) mod source;
-pub(crate) mod throttle;
 pub(crate) mod versions;
 
 use std::path::{Path, PathBuf};

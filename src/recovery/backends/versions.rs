@@ -226,8 +226,8 @@ impl StorageBackend for VersionedBackend {
         !self.is_append_only && self.backend.can_remove()
     }
 
-    fn make_room(&self, needed: u64) {
-        self.backend.make_room(needed);
+    fn reclaim_space(&self, needed: u64) {
+        self.backend.reclaim_space(needed);
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -40,8 +40,8 @@ pub(super) enum BackupError {
     NoSpaceAtTarget { target: String, needed: u64, free: u64 },
     #[error("the catalogue at {target} was written by a newer version of this program")]
     NewerCatalogue { target: String },
-    #[error("the catalogue at {target} is damaged ({why}), and cannot be set aside: {error}")]
-    DamagedCatalogue { target: String, why: String, error: BackendError },
+    #[error("the catalogue at {target} is damaged ({reason}), and cannot be set aside: {error}")]
+    DamagedCatalogue { target: String, reason: String, error: BackendError },
     #[error("the catalogue at {target} has vanished")]
     VanishedCatalogue { target: String },
     #[error(

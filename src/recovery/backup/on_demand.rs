@@ -31,8 +31,8 @@ pub(super) enum OnDemandError {
          lost one. The first write will replace that: restore it first, or add \"timestamp\""
     )]
     Empty,
-    #[error("{name} was sent, but it cannot be read back: {why}")]
-    Unread { name: String, why: BackendError },
+    #[error("{name} was sent, but it cannot be read back: {reason}")]
+    Unread { name: String, reason: BackendError },
     #[error("{0}")]
     Failed(String),
 }

@@ -17,7 +17,7 @@ use super::target_status::TargetStatus;
 use crate::common::os;
 use crate::common::util::advice::advice;
 use crate::common::util::stop::Stop;
-use crate::recovery::backends::throttle::MeteredReader;
+use crate::recovery::backends::hashing::MeteredReader;
 use crate::recovery::backends::{
     BackendError, BackendKind, BackendPurpose, FileRole, PutRequest, Seen,
 };

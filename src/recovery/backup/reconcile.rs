@@ -67,11 +67,7 @@ impl BackupRunner {
                 "the catalogue at {destination} is damaged ({reason}): it is kept as {kept_as}, and a new one begins"
             ),
             Err(error) if self.target.is_shared() => {
-                return Err(BackupError::DamagedCatalogue {
-                    target: destination,
-                    why: reason,
-                    error,
-                });
+                return Err(BackupError::DamagedCatalogue { target: destination, reason, error });
             }
             Err(_) => log::warn!("the list of backups is damaged, and a new one begins: {reason}"),
         }

@@ -22,7 +22,7 @@ use crate::engine::db::start::Start;
 use crate::engine::db::{compress, copy, inventory, load, temporary_vfs};
 use crate::node::Content;
 use crate::recovery::backends::BoxedReader;
-use crate::recovery::backends::throttle::digest;
+use crate::recovery::backends::hashing::digest;
 use crate::recovery::restore::catalogue::BackupRecord;
 use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::durable::{self, TemporaryPath};

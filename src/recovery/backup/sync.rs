@@ -26,7 +26,7 @@ use crate::common::util::stop::Stop;
 use crate::common::util::streams;
 use crate::node::Handle;
 use crate::recovery::archive::LogCheck;
-use crate::recovery::backends::{BackendError, BackendPurpose, throttle};
+use crate::recovery::backends::{BackendError, BackendPurpose, hashing};
 use crate::recovery::restore::catalogue::BackupRecord;
 
 /// The number of attempts to read a backup back. A newer backup can replace the one that is being
@@ -288,7 +288,7 @@ fn read_newest(
         if reads == READS_MAX
             || target.newest().is_some_and(|newest| newest.sequence == backup.sequence)
         {
-            return Err(OnDemandError::Unread { name: backup.name, why: error });
+            return Err(OnDemandError::Unread { name: backup.name, reason: error });
         }
     }
 }
@@ -310,7 +310,7 @@ fn check_stored_bytes(
         }
         file.read(buffer).inspect(|count| bytes += *count as u64)
     });
-    let digest = throttle::digest(&mut source, &stop)?;
+    let digest = hashing::digest(&mut source, &stop)?;
     drop(source);
     // A leader that died right after its upload has recorded no checksum.
     if bytes == backup.stored_bytes && backup.stored_sha256.iter().all(|sent| *sent == digest) {

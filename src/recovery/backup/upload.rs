@@ -18,7 +18,7 @@ use super::target_status::TargetStatus;
 use crate::common::os;
 use crate::engine::db::lineage::Lineage;
 use crate::engine::db::running;
-use crate::recovery::backends::throttle::{self, MeteredReader};
+use crate::recovery::backends::hashing::{self, MeteredReader};
 use crate::recovery::backends::{BackendError, BoxedReader, Copy, LinkState, Seen, Waiter};
 use crate::recovery::restore::catalogue::{BackupRecord, Catalogue, LogAnchor, rfc3339};
 use crate::recovery::restore::{label, next_alive_at, zstd_label};
@@ -237,7 +237,7 @@ impl BackupRunner {
         if self.sent_tag.is_some() {
             return Ok(true);
         }
-        Ok(throttle::digest(&mut self.target.backend.get(name)?, &self.stop)? == *digest)
+        Ok(hashing::digest(&mut self.target.backend.get(name)?, &self.stop)? == *digest)
     }
 
     /// Cleans up after a failed upload. If that fails too, a later run does it.
@@ -262,7 +262,7 @@ impl BackupRunner {
             catalogue.newest().filter(|newest| newest.packed == self.plan.compression.name());
         let guess = alike.map_or(0, |newest| newest.stored_bytes.min(bytes));
         let needed = stored_bytes.unwrap_or(guess).saturating_add(self.plan.min_free.bytes());
-        self.target.backend.make_room(needed);
+        self.target.backend.reclaim_space(needed);
         let Some(free) = self.target.backend.free_bytes() else { return Ok(()) };
         if free < needed {
             let target = self.target.backend.describe();

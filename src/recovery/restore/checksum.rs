@@ -17,7 +17,7 @@ use super::{hidden_sidecar, sidecar_attribute};
 use crate::common::os::fs::{self, File};
 use crate::common::util::stop::Stop;
 use crate::common::util::streams;
-use crate::recovery::backends::{BackendError, BackendKind, CATALOGUE, StorageBackend, throttle};
+use crate::recovery::backends::{BackendError, BackendKind, CATALOGUE, StorageBackend, hashing};
 
 /// Limit on the bytes that are read from a sidecar. It is far more than any sidecar has, but a
 /// large file of the user may have the same name.
@@ -110,6 +110,6 @@ impl RecordedChecksum {
     }
 
     pub(crate) fn matches(&self, backup: &Path) -> io::Result<bool> {
-        Ok(throttle::digest(&mut File::open(backup)?, &Stop::default())? == self.sha256)
+        Ok(hashing::digest(&mut File::open(backup)?, &Stop::default())? == self.sha256)
     }
 }

@@ -18,7 +18,7 @@ use crate::common::util::streams;
 use crate::engine::db::load::{self, LoadError};
 use crate::engine::db::upload::{Kind, Room, Upload};
 use crate::recovery::backends::BoxedReader;
-use crate::recovery::backends::throttle::MeteredReader;
+use crate::recovery::backends::hashing::MeteredReader;
 use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::durable;
 
@@ -29,9 +29,9 @@ const COPY_BYTES: usize = 256 << 10;
 
 /// The reason why a backup cannot be restored.
 #[derive(Debug, thiserror::Error)]
-#[error("{why}")]
+#[error("{reason}")]
 pub(crate) struct UnusableBackup {
-    pub(crate) why: String,
+    pub(crate) reason: String,
     pub(crate) cause: UnusableCause,
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn download(
         let reason = format!(
             "it has changed since it was stored: its SHA-256 is {actual}, and {sha256} in {place}"
         );
-        return Err(UnusableBackup { why: reason, cause: UnusableCause::Content });
+        return Err(UnusableBackup { reason, cause: UnusableCause::Content });
     }
     Ok(unpacked?)
 }
@@ -103,7 +103,7 @@ pub(super) fn download_checked(
     let file = download(stream, path, recorded, identities, stop)?;
     file.release();
     file.verify().map_err(|error| UnusableBackup {
-        why: error.to_string(),
+        reason: error.to_string(),
         cause: UnusableCause::LocalDisk,
     })?;
     for warning in load::check(path, stop.should_continue())? {
@@ -113,7 +113,7 @@ pub(super) fn download_checked(
 }
 
 fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup> {
-    let local = |reason: String| UnusableBackup { why: reason, cause: UnusableCause::LocalDisk };
+    let local = |reason: String| UnusableBackup { reason, cause: UnusableCause::LocalDisk };
     let failed = |error: io::Error| local(durable::at(path, &error).to_string());
     let dir = path.parent().map(PathBuf::from).unwrap_or_default();
     let reserve = crate::common::os::margin(&dir, FREE_BYTES_MIN);
@@ -122,7 +122,7 @@ fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup>
         let detail =
             if upload.kind() == Kind::Empty { ", but empty: nothing was loaded" } else { "" };
         let reason = format!("it is no SQLite database{detail}");
-        return Err(UnusableBackup { why: reason, cause: UnusableCause::Content });
+        return Err(UnusableBackup { reason, cause: UnusableCause::Content });
     }
     // This may become the user's file, so the umask decides its mode.
     let plain = File::create(path).map_err(failed)?;
@@ -143,7 +143,7 @@ impl From<DecryptionError> for UnusableBackup {
             DecryptionError::NoIdentity | DecryptionError::WrongIdentity => UnusableCause::Key,
             DecryptionError::Foreign => UnusableCause::Foreign,
         };
-        Self { why: format!("it {error}"), cause }
+        Self { reason: format!("it {error}"), cause }
     }
 }
 
@@ -157,6 +157,6 @@ impl From<LoadError> for UnusableBackup {
             LoadError::NoSpace { .. } => UnusableCause::LocalDisk,
             _ => UnusableCause::Content,
         };
-        Self { why: error.to_string(), cause }
+        Self { reason: error.to_string(), cause }
     }
 }

@@ -22,10 +22,10 @@ pub(crate) enum FetchError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     #[error(
-        "{place}: the catalogue of the backups is not understood ({why}), so it is not known which \
-         is the newest: name one in sub, as TIME_{name} or {name}"
+        "{place}: the catalogue of the backups is not understood ({reason}), so it is not known \
+         which is the newest: name one in sub, as TIME_{name} or {name}"
     )]
-    Catalogue { place: String, why: CatalogueError, name: String },
+    Catalogue { place: String, reason: CatalogueError, name: String },
     #[error(
         "there is no backup at {0}. If it is a disk, mount it. If the catalogue is lost, name a \
          backup in sub, or ask for the latest state of an archive"

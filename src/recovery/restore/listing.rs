@@ -86,7 +86,7 @@ impl BackupListing {
             Ok(bytes) => Catalogue::parse_summed(&bytes).or_else(|error| {
                 let place = self.backend.locate(&file);
                 if error == CatalogueError::Newer || !self.can_do_without_catalogue() {
-                    return Err(FetchError::Catalogue { place, why: error, name });
+                    return Err(FetchError::Catalogue { place, reason: error, name });
                 }
                 warn_once(&format!("{place} is not understood ({error})"));
                 Ok(Catalogue::default())

@@ -26,7 +26,7 @@ use crate::common::os::fs::{self, File};
 use crate::engine::db::load::{self, LoadError};
 use crate::engine::db::{snapshot, start};
 use crate::node::{Unapplied, body_of};
-use crate::recovery::backends::throttle::MeteredReader;
+use crate::recovery::backends::hashing::MeteredReader;
 use crate::replication::storage::checked_file::CheckedFile;
 use crate::replication::storage::{Entry, durable};
 
@@ -178,9 +178,10 @@ impl Archive {
             Err(unusable) if unusable.cause != UnusableCause::Content => {
                 Err(unusable.at(&base.name))
             }
-            Err(unusable) => {
-                Ok(Err(ArchiveDamage::BadBackup { name: base.name.clone(), why: unusable.why }))
-            }
+            Err(unusable) => Ok(Err(ArchiveDamage::BadBackup {
+                name: base.name.clone(),
+                reason: unusable.reason,
+            })),
         }
     }
 

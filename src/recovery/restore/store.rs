@@ -68,8 +68,8 @@ pub(crate) enum ArchiveDamage {
     File(String, FileDefect),
     #[error("the backup {0} is missing")]
     MissingBackup(String),
-    #[error("the backup {name}: {why}")]
-    BadBackup { name: String, why: String },
+    #[error("the backup {name}: {reason}")]
+    BadBackup { name: String, reason: String },
     #[error("\"keep\" has removed the log of that time")]
     Expired,
     #[error("entries {first} to {last} were never archived")]
@@ -433,7 +433,7 @@ impl ArchiveDamage {
     /// Whether a verification has failed because this backup is damaged. The message is matched,
     /// because the index stores nothing else.
     pub(crate) fn has_failed_verification(index: &ArchiveIndex, backup: &str) -> bool {
-        let start = Self::BadBackup { name: backup.to_owned(), why: String::new() }.to_string();
+        let start = Self::BadBackup { name: backup.to_owned(), reason: String::new() }.to_string();
         let mut bases = index.bases.iter();
         bases.any(
             |base| matches!(&base.proof, ReplayCheck::Failed(reason) if reason.starts_with(&start)),

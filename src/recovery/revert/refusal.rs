@@ -78,8 +78,8 @@ pub(crate) enum RevertRefusal {
         .0.with_verb()
     )]
     ConcurrentWrite(RevertTarget),
-    #[error("{} reverted, but that cannot be checked: {why}", .target.with_verb())]
-    Unchecked { target: RevertTarget, why: String },
+    #[error("{} reverted, but that cannot be checked: {reason}", .target.with_verb())]
+    Unchecked { target: RevertTarget, reason: String },
     #[error("{0}")]
     Script(RevertError),
 }

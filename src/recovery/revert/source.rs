@@ -41,7 +41,7 @@ pub(crate) trait RevertHost {
     /// Makes a copy of the live database for the dry run to modify.
     fn copy_live(&mut self) -> Result<PathBuf, Self::Error>;
     /// Returns the path of a temporary file that the revert may write.
-    fn scratch(&mut self) -> Result<PathBuf, Self::Error>;
+    fn temp_path(&mut self) -> Result<PathBuf, Self::Error>;
     /// Reports the next step to the user. Fails if nobody is waiting for the result any more.
     fn begin_step(&mut self, step: &str) -> HostResult<(), Self>;
     /// Blocks other writes until a script has run, if this implementation is able to.

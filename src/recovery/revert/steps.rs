@@ -65,7 +65,7 @@ impl PlannedRevert {
         let [before, after] = source.states(target, host)?;
         let mut states = [before.as_path(), after.as_path()];
         let mut entry = source.requests::<H>(target.last)?;
-        let mut temp_file = || host.scratch().map_err(RevertFailure::Host);
+        let mut temp_file = || host.temp_path().map_err(RevertFailure::Host);
         let (mut following, mut separated) = (Vec::new(), None);
         let request = target.request.filter(|number| (*number, entry.requests.len()) != (1, 1));
         if let Some(number) = request {
@@ -277,7 +277,7 @@ impl PlannedRevert {
             Err(RevertFailure::Refused(error)) => error.to_string(),
             Err(RevertFailure::Host(error)) => H::describe(error),
         };
-        Err(RevertRefusal::Unchecked { target: self.target, why: reason }.into())
+        Err(RevertRefusal::Unchecked { target: self.target, reason }.into())
     }
 
     fn report_preview(&self, report: &mut RevertReport) -> Result<(), RevertError> {

@@ -69,7 +69,7 @@ impl JoinHost for FakeHost<'_> {
         Ok(())
     }
 
-    fn note_address(&self, _: &Member) {}
+    fn record_address(&self, _: &Member) {}
 
     fn info_at(&self, address: &str) -> Option<NodeInfo> {
         NodeInfo::from_json(&self.call(address, "info", &Value::Null).ok()?)

@@ -123,7 +123,7 @@ impl InputProcess {
         kill(self.group());
         // Reap the guard only after the kill: until then its process group ID cannot be reused.
         self.guard.wait().map_err(CommandFailure::Broken)?;
-        Err(CommandError { cause, said: self.stderr.tail() })
+        Err(CommandError { cause, stderr_tail: self.stderr.tail() })
     }
 
     fn send(&mut self, source: &mut dyn Read) -> io::Result<()> {
@@ -293,7 +293,7 @@ impl OutputProcess {
             return Ok(());
         }
         let error =
-            CommandError { cause: CommandFailure::Failed(status), said: self.stderr.tail() };
+            CommandError { cause: CommandFailure::Failed(status), stderr_tail: self.stderr.tail() };
         Err(io::Error::other(format!("{} {error}", self.program.name())))
     }
 }

@@ -43,11 +43,11 @@ pub(super) struct ExternalCommand {
 
 /// A failed command. The message is worded to follow the program's name.
 #[derive(Debug, thiserror::Error)]
-#[error("{cause}{said}")]
+#[error("{cause}{stderr_tail}")]
 pub(crate) struct CommandError {
     pub(super) cause: CommandFailure,
     /// The end of the command's stderr, formatted as a suffix of the message; may be empty.
-    pub(super) said: String,
+    pub(super) stderr_tail: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +70,7 @@ pub(super) enum CommandFailure {
 
 impl From<CommandFailure> for CommandError {
     fn from(cause: CommandFailure) -> Self {
-        Self { cause, said: String::new() }
+        Self { cause, stderr_tail: String::new() }
     }
 }
 

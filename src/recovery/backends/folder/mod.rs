@@ -29,7 +29,7 @@ use super::backend::{
     BackendError, BackendKind, BackendPurpose, BoxedReader, CATALOGUE, Copy, FileMetadata,
     FileRole, MayReplace, PutRequest, Seen, StorageBackend, VERSIONS, optional,
 };
-use super::{ListedFile, throttle};
+use super::{ListedFile, hashing};
 use crate::common::fields::{ConfigError, Fields, forbid};
 use crate::common::os;
 use crate::common::os::fs::{self, DirBuilder, File, OpenOptions};
@@ -265,7 +265,7 @@ impl StorageBackend for DirectoryBackend {
         format!("dir:{}, file:{}", self.dir.display(), self.name)
     }
 
-    fn make_room(&self, needed: u64) {
+    fn reclaim_space(&self, needed: u64) {
         drop(os::reclaim_space_with(&self.dir, needed, os::UndoTrimming::ForBackup));
     }
 
@@ -315,7 +315,7 @@ impl StorageBackend for DirectoryBackend {
 
     fn digest(&self, name: &str) -> Result<Option<String>, BackendError> {
         let path = self.path(name);
-        let read = open(&path).and_then(|mut file| throttle::digest(&mut file, &self.stop));
+        let read = open(&path).and_then(|mut file| hashing::digest(&mut file, &self.stop));
         Ok(Some(read.map_err(|error| durable::at(&path, &error))?))
     }
 

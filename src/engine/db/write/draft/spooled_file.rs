@@ -20,15 +20,15 @@ const BUFFER_BYTES: usize = 64 << 10;
 thread_local! {
     /// Set during [`counting_spills`]: the largest number of bytes by which a file has exceeded the
     /// free disk space.
-    static LACKING: Cell<Option<u64>> = const { Cell::new(None) };
+    static MAX_SHORTFALL: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Runs `work` in a measuring mode, in which files that would spill only track their length and
 /// cannot be read. A draft's pages still spill. Returns the result of `work`, and how many more
 /// bytes of disk space those files would have needed.
 pub(crate) fn counting_spills<T>(work: impl FnOnce() -> T) -> (T, u64) {
-    LACKING.set(Some(0));
-    (work(), LACKING.take().unwrap_or(0))
+    MAX_SHORTFALL.set(Some(0));
+    (work(), MAX_SHORTFALL.take().unwrap_or(0))
 }
 
 /// Random-access temporary storage.
@@ -46,7 +46,7 @@ pub(crate) struct SpooledFile {
 impl SpooledFile {
     pub(crate) fn new(dir: &Path) -> Self {
         let memory_bytes_max = memory::scaled(MEMORY_BYTES_MAX);
-        let counted = LACKING.get().map(|_| 0);
+        let counted = MAX_SHORTFALL.get().map(|_| 0);
         Self { dir: dir.to_owned(), memory: Vec::new(), memory_bytes_max, file: None, counted }
     }
 
@@ -115,7 +115,7 @@ impl SpooledFile {
         let Some(length) = &mut self.counted else { return self.file()?.write_at(bytes, at) };
         *length = (*length).max(end as u64);
         let shortfall = length.saturating_sub(os::free_bytes(&self.dir)?);
-        LACKING.set(LACKING.get().map(|most| most.max(shortfall)));
+        MAX_SHORTFALL.set(MAX_SHORTFALL.get().map(|most| most.max(shortfall)));
         Ok(())
     }
 
