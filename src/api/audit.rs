@@ -58,6 +58,7 @@ pub(super) struct AuditRecord {
     requester: Mutex<Requester>,
     address: IpAddr,
     origin: RequestOrigin,
+    /// The text that follows the path in the line, such as ` id="3" force`.
     fields: Mutex<String>,
     is_forwarded: AtomicBool,
 }
@@ -144,6 +145,7 @@ impl AuditRecord {
         self.add_flag("dry_run", fields.dry_run);
     }
 
+    /// Records whether the request may have reached the leader.
     pub(super) fn record_forwarding(&self, passed: &Passed) {
         let was_sent =
             matches!(passed, Passed::Answer(_) | Passed::Failed { fate: Fate::Unknown, .. });

@@ -165,6 +165,7 @@ impl RouteCall<'_, '_> {
         if is_refused { Err(self.disallowed(form)) } else { Ok(()) }
     }
 
+    /// Builds the response that rejects a disallowed pragma.
     pub(super) fn disallowed(&self, form: ResultOptions) -> Reply {
         form.failed(self.without_results("disallowed pragma", form))
     }
@@ -242,7 +243,7 @@ impl RouteCall<'_, '_> {
 }
 
 /// Builds the limit on waiting for memory: a request waits up to its `timeout`, and only while its
-/// client is connected.
+/// client is connected. Each check during the wait may also abort the most stalled read.
 fn memory_timeout(node: Handle, client: Client, params: &Params) -> MemoryTimeout {
     let is_wanted = move || {
         node.readers().abort_most_stalled();

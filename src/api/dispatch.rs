@@ -183,6 +183,8 @@ impl Api {
         reply
     }
 
+    /// Parses the query string of an authorised request, runs the remaining checks and calls the
+    /// handler.
     fn run_admitted(
         &self,
         route: &Route,
@@ -345,6 +347,7 @@ pub(super) fn enforce(verdict: &Verdict) -> Result<(), Reply> {
     enforce_with(verdict, &Denial::Login)
 }
 
+/// Like `enforce`. A 401 response reports `denial` as its reason, in a header.
 fn enforce_with(verdict: &Verdict, denial: &Denial) -> Result<(), Reply> {
     let (stat, outcome) = match *verdict {
         Verdict::Allowed => (Stat::AuthSuccesses, Ok(())),

@@ -163,8 +163,11 @@ pub struct Api {
     settings: Settings,
     /// The users from `settings`, if any, combined with those stored in the cluster.
     pub(crate) all_users: Arc<Users>,
+    /// Facts that only this node knows, and that other members may ask it about.
     local_facts: settings::members::LocalFacts,
+    /// Forwards requests to the leader, and sends the calls to other nodes.
     remote: Arc<LeaderClient>,
+    /// Whether each of the other nodes serves HTTP or HTTPS.
     schemes: SchemeCache,
     queue: WriteQueue,
     /// The memory pool for request bodies and parsed statements.
@@ -175,9 +178,13 @@ pub struct Api {
     waiters: ConcurrencyLimit,
     /// Requests that other nodes have forwarded. [`forward::Gate`] sets the limit.
     forwarded: ConcurrencyLimit,
+    /// Detects requests that a browser has sent twice.
     repeat_guard: once::RepeatGuard,
+    /// The Hrana session tokens (batons) that were recently used, and so are refused.
     used_batons: hrana::UsedBatons,
+    /// Issues the tokens with which a Hrana client asks what a batch has committed.
     tickets: hrana::Tickets,
+    /// The Hrana clients whose `PRAGMA foreign_keys=OFF` was lost with their session.
     lost_pragmas: hrana::LostPragmas,
     forwarded_sessions: hrana::ForwardedSessions,
     temp_db: Arc<temp_db::TempWorkspace>,
@@ -187,6 +194,7 @@ pub struct Api {
     /// failed on its own leaves no entry in the log.
     recent_senders: Mutex<VecDeque<String>>,
     started: Instant,
+    /// The start time, since the Unix epoch.
     started_wall: Duration,
     /// The time of the last backup in milliseconds since the Unix epoch, or 0 before the first.
     last_backup: AtomicU64,

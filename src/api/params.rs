@@ -20,7 +20,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// [`Params::set`] knows.
 const VALUES_MAX: usize = 30;
 
-/// Parameters that are on or off.
+/// Parameters that are on or off. `flag` maps their names in the query string to the variants.
 #[derive(Clone, Copy)]
 pub(super) enum QueryFlag {
     Pretty,
@@ -40,12 +40,15 @@ pub(super) enum QueryFlag {
     NoFormulas,
     QualifyColumns,
     RaftIndex,
+    /// `norwrandom`: `/db/sql` does not replace `random()` and `randomblob(N)`.
     KeepRandom,
+    /// `norwtime`: `/db/sql` does not replace `'now'`.
     KeepTime,
     Vacuum,
     Compress,
     NonVoters,
     Sync,
+    /// Accepts the write even when disk space is low.
     UseReserve,
     KeepUndoLog,
     Force,
@@ -65,6 +68,7 @@ pub(super) enum QueryFlag {
     Incomplete,
     Fail,
     Codes,
+    /// Undoes a `PRAGMA foreign_keys=OFF` in the request when the request ends.
     KeepForeignKeys,
     Leader,
     Clock,
@@ -116,6 +120,7 @@ impl RequestOrigin {
 /// All parameters of a request.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Params {
+    /// One bit for each `QueryFlag`.
     flags: u64,
     /// Determined by the listener that received the request, not by the query string.
     pub(super) origin: RequestOrigin,
@@ -128,6 +133,7 @@ pub(super) struct Params {
     pub(super) linearizable_timeout: Option<Duration>,
     pub(super) freshness: Option<Freshness>,
     pub(super) level: RequestedLevel,
+    /// The number of log entries that `/snapshot` keeps when it compacts the log.
     pub(super) trailing_logs: u64,
     /// A log index. Depending on the route, it is the entry that must have been applied, the entry
     /// to revert, or the first entry of a page of history.
@@ -167,6 +173,7 @@ pub(super) struct Params {
     pub(super) ancestors: Lineage,
     /// The id of the running work that `/kill` cancels.
     pub(super) work_id: Option<String>,
+    /// The client's tag of the running work that `/kill` cancels, as an alternative to `work_id`.
     pub(super) work_tag: Option<String>,
 }
 

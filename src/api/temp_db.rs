@@ -79,6 +79,7 @@ pub(super) struct RebuiltState {
 
 struct CachedState {
     state: RebuiltState,
+    /// When a request last stored or looked up the state.
     used: Instant,
     /// Dropping this ends the thread that expires the state.
     _sweeping: Sender<()>,
@@ -153,6 +154,8 @@ impl TempWorkspace {
         source.with_advice(too_large(self.reserve(source)), &self.data_dir)
     }
 
+    /// Drops the cached state if it has been idle for `IDLE_MAX` or the disk is short of space.
+    /// Does nothing while a request holds the lock.
     fn sweep(self: &Arc<Self>, now: Instant) {
         if let Ok(mut guard) = self.acquire(Duration::ZERO) {
             guard.cached.take_if(|cached| {
@@ -178,8 +181,9 @@ impl TempGuard {
         (is_wanted && state.database.failure().is_none()).then(|| state.clone())
     }
 
-    /// Empties the temporary directory and runs `work` in it. Calls `halt` if the disk gets too
-    /// full or the client disconnects.
+    /// Empties the temporary directory and runs `work` in it, which gets the directory and the free
+    /// space that must remain (`Room`). Calls `halt` if the disk gets too full or the client
+    /// disconnects.
     pub(super) fn fill<T>(
         &mut self,
         source: TempSource,

@@ -201,6 +201,7 @@ pub(super) fn parse(words: &[OsString]) -> Result<Arguments, clap::Error> {
     parse_plain(&words)
 }
 
+/// Parses without the special handling of `sqlite3` and `help` that `parse` adds.
 fn parse_plain(words: &[OsString]) -> Result<Arguments, clap::Error> {
     Arguments::from_arg_matches_mut(&mut matches(words)?)
 }

@@ -38,7 +38,8 @@ pub(super) fn unpin(
         return send_to_leader("DELETE", &name, session);
     }
     let remove = |spec: backup::TargetSpec| {
-        // As for `prune`, the user has supplied credentials that are allowed to delete.
+        // The target is not treated as append-only (`false`), because, as for `prune`, the user has
+        // supplied credentials that are allowed to delete.
         let (result, backup, error) = match backup::remove_pin(&spec.location, &name, false) {
             Ok(true) => ("deleted", Some(name.to_string()), None),
             Ok(false) => ("absent", None, None),

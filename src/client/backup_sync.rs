@@ -38,6 +38,8 @@ const FAILOVER_MAX: Duration = Duration::from_secs(45);
 /// The pause between two attempts, and between two progress requests.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// This and the next three messages describe the state that a failed or interrupted command leaves
+/// behind.
 const NOT_SYNCED: &str = "the targets may lack acknowledged writes. The leader goes on trying";
 
 const NOT_ACCEPTED: &str = "no backup has been read back from that target";
@@ -50,6 +52,7 @@ const NOT_READ: &str = "the cluster keeps the target and goes on trying, but no 
 
 #[derive(Clone, Copy)]
 pub(super) struct SyncOptions {
+    /// The value of `--timeout`. The default is `WORK_MAX`.
     pub(super) timeout: Option<Duration>,
     pub(super) as_json: bool,
 }
@@ -207,6 +210,7 @@ pub(super) fn parse_report(mut response: ServerResponse) -> Result<Value, Failur
     response.json()
 }
 
+/// Prints the warnings of the targets that have not failed.
 pub(super) fn warn_of_targets(targets: &[TargetOutcome]) {
     for target in targets.iter().filter(|target| target.error.is_none()) {
         if let Some(warning) = &target.warning {
@@ -215,6 +219,7 @@ pub(super) fn warn_of_targets(targets: &[TargetOutcome]) {
     }
 }
 
+/// Fetches the progress of the transfers, and shows the first one in the spinner.
 fn show_progress(client: &mut Client, spinner: &Spinner) {
     let Ok(SyncProgress { transfers }) = client.fetch(ROUTE).and_then(|json| read(&json)) else {
         return;

@@ -102,6 +102,7 @@ impl AddTargetOptions {
         self.send(&FileTargets { shared, ..FileTargets::default() }, as_json, session)
     }
 
+    /// Adds `targets` to the cluster, and waits until a backup has been read back from each.
     fn send(
         &self,
         targets: &FileTargets,
@@ -191,6 +192,7 @@ pub(super) fn remove(label: &str, as_json: bool, session: &mut Session) -> Resul
     Ok(())
 }
 
+/// Runs `backups targets`, which lists the targets that the connected node uses.
 pub(super) fn show(as_json: bool, session: &mut Session) -> Result<(), Failure> {
     let answer = get(ROUTE, session)?;
     if as_json {

@@ -39,10 +39,13 @@ use crate::recovery::restore::{
     verify, verify_pins,
 };
 
+/// Printed after a listing that has diverged timelines, of which none continues the others.
 const DIVERGED_TIMELINES: &str = "None of the diverged timelines descends from the others, so a restore of the \
     newest state asks for --timeline. That ends when you restore one by its name, or when the \
     cluster with the right rows runs: quorlite backups claim";
 
+/// The warning that the user must confirm before `backups claim`, which makes later restores choose
+/// this cluster's timeline.
 const CLAIM: &str = "From now on, a restore takes this cluster's rows, and leaves out the writes that only \
     other timelines have. Their files stay, and --timeline still restores them.";
 
@@ -172,6 +175,7 @@ impl BackupsCommand {
         self.print_response(&response, is_backup_now, session)
     }
 
+    /// Prints the outcome at each target if `is_change` is set, and otherwise the list of backups.
     fn print_response(
         &self,
         response: &Value,
@@ -243,6 +247,7 @@ pub(super) fn read<'a, T: Deserialize<'a>>(response: &'a Value) -> Result<T, Fai
     T::deserialize(response).map_err(|_| Failure::not_of_this_api())
 }
 
+/// Sends a POST to `route` if `is_backup_now` is set, and otherwise a GET. Returns the JSON report.
 fn send_to_leader(
     route: &str,
     is_backup_now: bool,
@@ -266,8 +271,9 @@ fn send_to_leader(
     super::backup_sync::parse_report(response)
 }
 
-/// Prints the timelines, backups and pins of each target. Scripts parse these lines, so a pipe gets
-/// the released words (`history`, `copy`, `rival`) and only a terminal gets the manual's terms.
+/// Prints the timelines, backups and pins (named backups that retention keeps) of each target.
+/// Scripts parse these lines, so a pipe gets the words of earlier releases: `history` for timeline,
+/// `copy` for backup and `rival` for diverged. Only a terminal gets the manual's terms.
 fn write_inventory(
     inventory: &BackupInventory,
     is_terminal: bool,
@@ -278,6 +284,7 @@ fn write_inventory(
     for target in &inventory.targets {
         writeln!(output, "target {}: {}", message(&target.label), message(&target.place))?;
         for timeline in &target.timelines {
+            // The rank is `newest`, `earlier`, or `rival` for a diverged timeline.
             let (name, rank) = (message(&timeline.name), message(&timeline.rank));
             let rank = if is_terminal && rank == "rival" { "diverged" } else { &rank };
             writeln!(output, "\n  {timeline_word} {name} ({rank})")?;
@@ -360,6 +367,8 @@ pub(super) struct PruneCommand {
 impl VerifyCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         let (dir, terminal) = (private_dir::enter()?, session.terminal);
+        // Build the `restore` command that messages suggest, with only those URL parameters that
+        // reading needs.
         let from = self.from.iter().map(|file| advice!("--from {}", target_url::reader_part(file)));
         let command = session
             .client
@@ -371,6 +380,7 @@ impl VerifyCommand {
             let (temp_dir, _remove_on_drop) = point_in_time::temp_dir_in(&dir)?;
             let verified = verify(&spec.location, spec.has_log(), &command, &temp_dir)
                 .map_err(|error| with_advice(error, &spec).with_dir_advice(&dir, os::SET_TMPDIR))?;
+            // With diverged timelines, a restore would ask the user to choose one.
             if let Some(text) = &verified.question {
                 warn(format_args!("a restore would ask: {text}"));
             }
@@ -387,6 +397,7 @@ impl VerifyCommand {
         })
     }
 
+    /// Fails if the newest state at the target is older than `--max-age`, or has no known time.
     fn check_age(&self, verified: &VerifiedBackup) -> Result<(), Failure> {
         let Some(age_max) = self.max_age else { return Ok(()) };
         let since = |time| Duration::from_millis(u64::try_from(time).unwrap_or(0));
@@ -403,6 +414,8 @@ impl VerifyCommand {
 
 impl PruneCommand {
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
+        // Without `--from` or `QUORLITE_ARCHIVE`, the retention would come from a node, and
+        // `--delay` must not trust any node.
         if self.delay.is_some() && config_file(self.from.as_deref()).is_none() {
             return Err(targets_required(
                 "--delay trusts no node, and so takes no retention from one",
@@ -463,6 +476,7 @@ fn for_each_target(
     session: &mut Session,
     mut work: impl FnMut(TargetSpec) -> Result<String, Failure>,
 ) -> Result<(), Failure> {
+    // `unread` has a message for each target of the cluster that this client cannot read.
     let FoundTargets { mut specs, unread } = point_in_time::targets(from, session)?;
     if specs.len() == 1 && unread.is_empty() {
         return print_unless_quiet(&work(specs.remove(0))?, session);

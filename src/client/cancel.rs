@@ -40,6 +40,7 @@ pub(super) enum KillReply {
 }
 
 struct CancelState {
+    /// The tag of the current requests. Created on first use.
     tag: Option<String>,
     /// Sends the kill to the node that received the latest request.
     killer: Option<TagKiller>,

@@ -95,6 +95,7 @@ impl DiffCommand {
         let call = ClientCall::post("db/archive/diff", CallBody::Json(&body), SideEffect::None)
             .with_timeout(TimeoutPolicy::Transfer(RESPONSE_TIMEOUT));
         let response = session.client.send(call)?;
+        // Status 409 means that the node cannot make this comparison.
         if response.status == 409 { Ok(None) } else { response.successful().map(Some) }
     }
 

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use crate::common::util::error_code::ErrorCode;
 
-/// The exit status of the program.
+/// The exit status of the program. `STATUSES` gives the meaning of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Status {

@@ -33,8 +33,8 @@ const SHARED_MAX: usize = 8;
 /// The prefix of a truncated request that is listed because its missing part may match the filter.
 const MAY_MATCH: &str = "-- may match: the log keeps only the beginning of this request:";
 
-/// The route on which the leader continues the list from the undo log of the member that reaches
-/// furthest back.
+/// The route on which the leader continues the list from the undo log (a node's record of recent
+/// states) of the member that reaches furthest back.
 const MEMBERS_ROUTE: &str = "db/history?leader&";
 
 /// Help text below the options.
@@ -89,6 +89,7 @@ struct PrintedStatement<'c> {
     #[serde(flatten)]
     change: &'c LoggedStatement,
     time: String,
+    /// Whether the statement is listed only because its truncated part may match the filter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     may_match: bool,
 }
@@ -126,6 +127,8 @@ impl HistoryCommand {
             if !self.print_page(&changes, clock.flatten(), &mut printed, session)? || next == 0 {
                 return Ok(());
             }
+            // When the node has no older entries, switch to the other members. When those have none
+            // either, continue with the archive.
             if !has_more && std::mem::replace(&mut route, MEMBERS_ROUTE) == MEMBERS_ROUTE {
                 break next;
             }

@@ -193,12 +193,15 @@ pub(super) fn load_failure(name: &str, error: LoadError) -> Failure {
 enum FileCheckError {
     #[error(transparent)]
     File(#[from] LoadError),
+    /// The SQL text has failed, or the file is empty or of the wrong kind. Contains the message.
     #[error("{0}")]
     Text(String),
+    /// A failure on this machine that is not the file's fault.
     #[error(transparent)]
     Local(#[from] Failure),
 }
 
+/// Converts `error` into a failure with an exit status and advice. `dir` holds the temporary files.
 fn explain(name: &str, error: FileCheckError, dir: &Path) -> Failure {
     let alternative =
         if dir == temp_file_dir() { os::SET_TMPDIR } else { "name a file on another disk" };
@@ -303,6 +306,7 @@ impl FileCheck<'_> {
         let path = temp_path.path().to_owned();
         let mut temp_files = vec![temp_path];
         temp_files.extend(rehearse::files(&path).iter().skip(1).map(|path| TempPath::new(path)));
+        // Foreign keys are off (`false`).
         self.run_sql(upload, &path, false).map(|()| temp_files)
     }
 
@@ -367,6 +371,7 @@ impl FileCheck<'_> {
         Ok(index_damage)
     }
 
+    /// Decompresses a gzipped database into a temporary file.
     fn unpack(&self, upload: &mut Upload<'_>) -> Result<TempPath, FileCheckError> {
         let (mut file, unpacked) = make_temp_file(&self.disk_space.folder)?;
         let mut buffer = vec![0; COPY_BYTES];

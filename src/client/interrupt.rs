@@ -123,6 +123,8 @@ fn stop_work(signal: i32) -> bool {
     !continues
 }
 
+/// Ends the child command, removes the temporary files, restores the terminal, reports what was
+/// done, and exits the process.
 fn end() {
     let temp_paths = os::lock(&TEMP_PATHS);
     if HAS_COMMAND.load(Ordering::Relaxed) {

@@ -36,6 +36,7 @@ pub(super) struct LocalDatabase {
     pub(super) path: PathBuf,
     /// Temporary files, removed on drop.
     temp_files: Vec<TempPath>,
+    /// For a historical state, the guard of its file in the local cache.
     _state: Option<StateGuard>,
 }
 
@@ -74,6 +75,8 @@ impl LocalDatabase {
         })
     }
 
+    /// Opens and decrypts the file at `path`, and passes its name and the unencrypted file to
+    /// `check`.
     fn file(
         path: &Path,
         rule: CompanionCheck,

@@ -139,6 +139,8 @@ use crate::manual as pages;
 /// Runs the client. `args` is the command line, starting with the program name.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
+    // The client also starts itself as a helper process: to delete its directory of decrypted
+    // backups, or to guard the command of `lock`.
     if let [_, first, dir] = &args[..]
         && first == private_dir::SWEEP
     {
@@ -228,6 +230,7 @@ fn status(outcome: Result<(), Failure>) -> ExitCode {
     failure.status.into()
 }
 
+/// Sets up signal handling and the session, then runs the command, or the shell if there is none.
 fn perform(arguments: Arguments) -> Result<(), Failure> {
     if let Some(Command::Sqlite3(command)) = &arguments.command {
         command.pass_on_other_file()?;

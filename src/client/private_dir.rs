@@ -71,6 +71,7 @@ pub(super) fn enter() -> Result<PathBuf, Failure> {
     Ok(path)
 }
 
+/// Returns the directory if `enter` has created it.
 pub(super) fn entered() -> Option<PathBuf> {
     os::lock(&DIRECTORY).as_ref().map(|(dir, _)| dir.path().to_owned())
 }

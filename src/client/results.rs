@@ -47,6 +47,7 @@ pub(super) enum PartEnd {
 }
 
 impl PartPosition {
+    /// Whether an earlier part precedes this one.
     fn is_later(self) -> bool {
         self.first > 0 || self.is_continued
     }
@@ -192,6 +193,7 @@ pub(super) struct Rows<'a> {
     pub(super) is_continued: bool,
     /// Whether the result continues in the next part.
     pub(super) has_more: bool,
+    /// The statement's run time, if timings were requested.
     pub(super) seconds: Option<f64>,
 }
 
@@ -199,6 +201,7 @@ pub(super) struct Rows<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Values<'a> {
     cells: Vec<&'a RawValue>,
+    /// The number of values in a row.
     width: usize,
 }
 
@@ -207,6 +210,7 @@ pub(super) struct Values<'a> {
 pub(super) struct WriteCounts {
     pub(super) last_insert_id: Option<i64>,
     pub(super) rows_affected: Option<i64>,
+    /// The statement's run time, if timings were requested.
     pub(super) seconds: Option<f64>,
 }
 

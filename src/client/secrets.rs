@@ -77,12 +77,15 @@ fn advise(terminal: Terminal) {
     ADVICE.lines().for_each(|line| terminal.remark(line));
 }
 
+/// Writes `text` durably to a new file that only its owner can read. An error or a signal removes
+/// the file.
 fn save(path: &Path, text: &str) -> io::Result<()> {
     let create = || File::options().write(true).create_new(true).mode(0o600).open(path);
     let (temp_path, mut file) = TempPath::create(path, create)?;
     file.write_all(text.as_bytes())?;
     durable::sync(&file, path)?;
     copies::sync_folder_of(path)?;
+    // The file is complete, so keep it.
     temp_path.forget();
     Ok(())
 }

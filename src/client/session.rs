@@ -19,6 +19,7 @@ pub(super) struct Session {
     pub(super) terminal: Terminal,
     /// Standard output, which is only for data. Messages go to `terminal`.
     pub(super) output: Screen<StdoutLock<'static>>,
+    /// The secret keys for encrypted backups, once they have been read.
     pub(super) identities: OnceCell<Identities>,
     pub(super) downloads: OnceCell<Downloads>,
 }

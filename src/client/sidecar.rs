@@ -51,7 +51,8 @@ pub(super) struct Sidecar {
 pub(super) struct BackupFacts {
     /// The file name under which the backup was written.
     pub(super) name: Option<String>,
-    /// Orders the backups of one file name pattern, independently of the clock.
+    /// Orders the backups that share a file name pattern such as `app-%Y%m%d.db`, independently of
+    /// the clock.
     pub(super) sequence: Option<u64>,
     pub(super) bytes: Option<u64>,
     pub(super) sha256: Option<String>,
@@ -69,6 +70,7 @@ pub(super) struct BackupFacts {
     /// descends from another. Release 0.5.0 did not record them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) lineage: Option<String>,
+    /// All format options, of which the file format is one.
     #[serde(flatten)]
     pub(super) form: BackupForm,
 }
@@ -76,6 +78,7 @@ pub(super) struct BackupFacts {
 /// The format options with which a backup was requested.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct BackupForm {
+    /// The value of `--fmt`: `binary`, `delete` or `sql`.
     #[serde(rename = "fmt")]
     pub(super) format: Option<String>,
     pub(super) vacuum: Option<bool>,
@@ -83,7 +86,7 @@ pub(super) struct BackupForm {
     /// The tables of a dump. Empty means all. `None` if the names are withheld because the backup
     /// is encrypted.
     pub(super) tables: Option<Vec<String>>,
-    /// The short names of the keys to which the backup is encrypted.
+    /// The abbreviated public keys to which the backup is encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) recipients: Option<Vec<String>>,
 }
@@ -136,6 +139,8 @@ pub(super) fn is_visible(backup: &Path) -> bool {
     Sidecar::read_at(&SidecarLocation::Visible.path_for(backup)).is_some()
 }
 
+/// Returns the sidecar in the backup's extended attribute, unless a visible sidecar takes
+/// precedence.
 fn attribute_in_use(backup: &Path) -> Option<Vec<u8>> {
     if is_visible(backup) { None } else { sidecar_attribute::read(backup) }
 }
@@ -151,6 +156,7 @@ pub(super) fn name_in_messages(backup: &Path) -> String {
 /// Whether a sidecar's path may be overwritten: it is free, or holds a valid or damaged sidecar.
 pub(super) fn is_replaceable(path: &Path) -> bool {
     let Some(text) = read(path) else { return fs::symlink_metadata(path).is_err() };
+    // A file that is empty or all zeros, as a power cut may leave it, holds nothing to protect.
     text.iter().all(|&byte| byte == 0) || Sidecar::parse(&text).is_some() || is_damaged(&text)
 }
 
@@ -244,8 +250,8 @@ impl Sidecar {
         is_sidecar.then(|| Sidecar { facts, stored: stored.into() })
     }
 
-    /// Returns the sidecar to store at `location`. A hidden sidecar also records the identity of
-    /// the backup, which is currently at `path`.
+    /// Returns the contents for a sidecar at `location`, without writing anything. A hidden sidecar
+    /// also records the identity of the backup, which is currently at `path`.
     pub(super) fn stored_in(&self, location: SidecarLocation, path: &Path) -> Sidecar {
         match location {
             SidecarLocation::Visible => self.clone(),
@@ -265,7 +271,7 @@ impl Sidecar {
         format!("{:#}\n", self.stored)
     }
 
-    /// Returns the sidecar's fields plus `more`, for `--json`.
+    /// Returns the sidecar's JSON object, extended by the fields of the object `more`.
     pub(super) fn with(&self, more: Value) -> Value {
         let mut object = self.stored.clone();
         if let (Value::Object(object), Value::Object(more)) = (&mut object, more) {
@@ -300,7 +306,7 @@ impl Sidecar {
         Some(self.facts.form.tables.as_ref()?.iter().map(String::as_str).collect())
     }
 
-    /// The short names of the keys to which the backup is encrypted. Empty if it is unencrypted.
+    /// The abbreviated public keys to which the backup is encrypted. Empty if it is unencrypted.
     pub(super) fn recipients(&self) -> &[String] {
         self.facts.form.recipients.as_deref().unwrap_or_default()
     }

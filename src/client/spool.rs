@@ -27,9 +27,11 @@ static BLOCKS: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) struct Spool {
     file: Option<File>,
+    /// The number of blocks in the file.
     blocks: usize,
     /// The bytes that follow the blocks in the file.
     tail: Vec<u8>,
+    /// The length in bytes at which `tail` is written to the file.
     tail_max: usize,
     /// The error that stopped the file from growing.
     disk_error: Option<io::Error>,

@@ -44,12 +44,15 @@ enum LineEndState {
     Plain,
     /// After a minus, which may begin a comment.
     Minus,
+    /// Inside a `--` comment.
     Comment,
     /// After a slash, which may begin a comment.
     Slash,
+    /// Inside a block comment.
     Block,
     /// After a star in a block comment, which may end it.
     Star,
+    /// Inside text that this quote character ends.
     Quoted(u8),
     /// After a carriage return, which is held back until the next byte.
     Return,

@@ -24,6 +24,7 @@ const RESERVED_BYTES: u64 = 32 << 20;
 const RESIDENT_COPIES: u64 = 2;
 const RESERVED_COPIES: u64 = 3;
 
+/// The length of the longest statement that fits in the memory and address space of this process.
 static FITTING_BYTES_MAX: LazyLock<usize> = LazyLock::new(|| {
     let MachineMemory { bytes, address_bytes, program_bytes } = MachineMemory::read();
     let addresses =

@@ -33,6 +33,7 @@ pub(super) struct SettingsPlan {
     failure: Option<Failure>,
     /// The command that restores only the settings.
     command: Advice,
+    /// Messages to print after the restore.
     advice: Vec<String>,
 }
 
@@ -41,8 +42,8 @@ fn restore_command(cluster: &str, source: &Advice) -> Advice {
 }
 
 impl SettingsPlan {
-    /// Decides and prints which settings a restore of a state with this `ancestry` brings back.
-    /// Changes nothing.
+    /// Decides and prints which settings a restore of a state with this `ancestry` (the states from
+    /// which it descends) brings back. Changes nothing.
     pub(super) fn for_restore(
         origin: &ArchiveOptions,
         ancestry: &Lineage,
@@ -53,6 +54,8 @@ impl SettingsPlan {
         let command = restore_command(cluster, &source);
         let mut plan = Self { command, ..Self::default() };
         if !live_cluster::is_new(&mut session.client) {
+            // A dry run with only the cluster's name reveals whether the backup is this cluster's
+            // own.
             let name = StoredSettings { cluster: cluster.to_owned(), ..StoredSettings::default() };
             if locations.iter().any(TargetLocation::has_keys)
                 && send(&name, true, session).is_ok_and(|(restored, _)| !restored.is_own)
@@ -94,6 +97,8 @@ impl SettingsPlan {
         self.settings.as_ref().is_some_and(|settings| settings.foreign_keys)
     }
 
+    /// Applies the settings, unless this is a dry run, prints the advice, and returns any deferred
+    /// failure.
     pub(super) fn finish(mut self, is_dry_run: bool, session: &mut Session) -> Result<(), Failure> {
         if !is_dry_run && let Some(settings) = &self.settings {
             self.failure = send(settings, false, session).err();
@@ -172,6 +177,7 @@ fn read(
     })
 }
 
+/// Sends the settings as a dry run, and prints what they would change.
 fn preview(
     settings: &StoredSettings,
     session: &mut Session,

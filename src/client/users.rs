@@ -153,6 +153,7 @@ impl UsersCommand {
         Ok((body, Some(secret.text)))
     }
 
+    /// Prints the warnings and the new secret, or with `--json` the response including the secret.
     fn report(
         &self,
         mut answer: Value,

@@ -13,6 +13,7 @@ pub(super) enum BadValue {
     Not(&'static str),
     #[error("a duration is never negative")]
     Negative,
+    /// A backup's maximum age is zero.
     #[error("no backup is of this very moment: give it some time")]
     NoAge,
     #[error("unsupported encoding; try windows-1252, macintosh or shift_jis")]

@@ -37,6 +37,7 @@ pub(super) struct BodyRefs {
 
 #[derive(Default)]
 struct RefCounts {
+    /// The number of references to each body, keyed by its SHA-256.
     counts: BTreeMap<String, usize>,
     /// Bodies received from a peer, with the time of the peer's last query. Each holds a reference.
     peer_refs: VecDeque<(Instant, String)>,

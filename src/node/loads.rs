@@ -135,6 +135,7 @@ impl UploadStore {
         // margin.
         let is_revert = undo_use == os::UndoTrimming::Keep && matches!(accept, Accept::FileOrText);
         let waived = if is_revert { margin } else { os::undo_log_bytes(&self.dir) };
+        // At least an eighth of the margin always stays free.
         let reserve = margin.saturating_sub(waived).max(margin / 8);
         let capacity = Room { folder: self.dir.clone(), reserve };
         let mut upload = Upload::new(upload, capacity).map_err(upload_error)?;

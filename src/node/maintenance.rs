@@ -28,8 +28,11 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 struct MaintenanceJob {
     sql: &'static str,
     interval: Setting,
+    /// The counter of successful runs.
     done: Stat,
+    /// The counter of failed runs.
     failed: Stat,
+    /// The duration of the last successful run.
     spent: Stat,
 }
 

@@ -115,6 +115,7 @@ pub(super) enum ConsensusEvent {
 pub(super) struct IncomingMessage {
     pub(super) from: NodeId,
     pub(super) message: Message,
+    /// Identifies the sender's last committed entry, so that forked logs can be detected.
     pub(super) tag: Option<HistoryTag>,
     /// The entries of an append, with their bodies.
     pub(super) entries: Vec<Entry>,
@@ -171,6 +172,7 @@ pub(super) struct WriteHoldRequest {
     pub(super) holder: std::sync::Weak<()>,
     /// Receives a message once all earlier writes are applied.
     pub(super) begun: Sender<()>,
+    /// The requester's item in the list of running work. Killing it ends the hold.
     pub(super) work: CurrentWork,
 }
 
@@ -197,6 +199,7 @@ pub(super) struct AppendBatch {
     /// `Ready`.
     pub(super) failures: u64,
     pub(super) hard_state: Option<HardState>,
+    /// A snapshot from the leader that is to replace the database.
     pub(super) install: Option<LeaderSnapshot>,
     pub(super) entries: Vec<NewEntry>,
     pub(super) commit: Index,
@@ -241,8 +244,10 @@ pub(super) type TaskReply<E> = oneshot::Sender<Result<(), E>>;
 
 /// The queues of the node's threads, and the state that they share.
 pub(super) struct NodeChannels {
+    /// The queue of the consensus thread.
     pub(super) events: Sender<ConsensusEvent>,
     pub(super) writer_queue: Sender<WriterMessage>,
+    /// The queue of the scrub thread.
     pub(super) tasks: Sender<ScrubTask>,
     pub(super) shared: Arc<SharedState>,
     pub(super) sessions: Arc<Sessions>,

@@ -46,6 +46,7 @@ pub(super) struct Proposal {
     /// Keeps the command's detached body (the file that it refers to by SHA-256) alive until the
     /// log entry holds a reference.
     pub(super) staged: Option<Arc<StagedBody>>,
+    /// Whether the write may use the reserved disk space.
     pub(super) allowance: Allowance,
 }
 
@@ -134,6 +135,7 @@ pub(crate) struct WriteOptions {
     /// When the request arrived, and a check of whether its client has disconnected.
     pub(crate) client: Option<(Instant, Gone)>,
     pub(crate) key: Option<Arc<IdempotencyKey>>,
+    /// Exchanges further details about the request between its caller and the writer thread.
     pub(crate) report: Option<Arc<RequestReport>>,
     /// The arrival time, if the request is a barrier: an empty write that only waits for earlier
     /// writes.
@@ -237,6 +239,7 @@ impl WriterRequest {
         self.session_request().is_some_and(|session_request| session_request.call.continues)
     }
 
+    /// Returns the name of the user who sent the request, if one is recorded.
     pub(super) fn user(&self) -> Option<String> {
         let name = split_user(&self.payload).1.filter(|name| !name.is_empty());
         let recorded = || name.map(|bytes| String::from_utf8_lossy(bytes).into());
@@ -324,7 +327,7 @@ pub(super) struct PreparedEntry {
 /// The requests of an in-flight entry.
 pub(super) struct ExecutedBatch {
     pub(super) ran: Vec<ExecutedRequest>,
-    /// Counts this entry in `Writer::under_way` until it is applied.
+    /// Counts this entry in `Writer::in_flight` until it is applied.
     pub(super) under_way: Option<Arc<()>>,
     /// The only term in which the entry may be proposed.
     pub(super) required_term: Option<Term>,
@@ -487,6 +490,7 @@ impl AnswerQueue {
     pub(super) fn start() -> Self {
         let (queue, queued) = unbounded::<(ExecutedBatch, Answer)>();
         let answer = move || queued.iter().for_each(|(batch, answer)| batch.answer(&Ok(answer)));
+        // `patience` returns zero in the single-threaded simulation, which must start no thread.
         let may_wait = !os::patience(Duration::MAX).is_zero();
         Self((may_wait && os::spawn("answers", answer).is_ok()).then_some(queue))
     }

@@ -51,6 +51,7 @@ const LISTED_PAGES_MAX: usize = 10;
 /// The granularity at which the kernel reports read errors.
 const BLOCK_BYTES: usize = 4096;
 
+/// Bytes of log entries that are read at a time.
 const READ_BYTES: usize = 4 << 20;
 
 /// The subdirectories of the data directory that are copied.
@@ -131,6 +132,7 @@ struct RescuedState {
 
 /// Builds the output file from the temporary copy.
 fn write(directory: &Path, file: &Path, temp: &RescueTempDir) -> Result<Rescued, StartError> {
+    // An intact database needs space for only one copy.
     let frames = temp.fill(directory, file, 1)?;
     let mut state = match replay_intact(directory, temp)? {
         Some(state) => state,

@@ -103,6 +103,8 @@ impl<'r> RemainsReplay<'r> {
         Ok(())
     }
 
+    /// Writes the entry's changes to the pages. While the start is `Unknown`, skips the entry
+    /// unless it matches the pages, in which case the start becomes `Exact`.
     fn patch(&mut self, entry: &Entry, pages: &Pages) -> Result<(), Unapplied> {
         let fit = self.remains.fit(pages, &mut self.changes(entry, pages)?).map_err(disk_error)?;
         match self.start {

@@ -88,7 +88,7 @@ pub struct ClusterSettings {
     pub connect_timeout: Duration,
     /// The secret shared by all nodes of the cluster.
     pub secret: Option<Secret>,
-    /// TLS for connections to other nodes; `None` means plain text.
+    /// TLS for connections to other nodes; `None` means unencrypted.
     pub tls: Option<Arc<Caller>>,
     /// The user this node joins as.
     pub join_as: Option<JoinAs>,

@@ -78,6 +78,7 @@ pub struct Node {
     neighbours: Arc<Neighbours>,
     /// Dropping this stops the `joining` and `clocks` threads.
     joining: Option<Sender<()>>,
+    /// The consensus thread and the writer thread.
     threads: Vec<JoinHandle<()>>,
     maintenance: Option<os::Worker>,
     scrub: JoinHandle<()>,

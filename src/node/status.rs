@@ -252,6 +252,7 @@ pub struct ScrubReport {
 #[derive(Default)]
 pub(super) struct SharedScrub {
     pub(super) status: ScrubStatus,
+    /// When the next scheduled scrub begins.
     pub(super) due: Option<Instant>,
 }
 

@@ -177,6 +177,8 @@ impl Unarchived {
         0..=lock(&self.0).more_archives
     }
 
+    /// Keeps the snapshot of a newly loaded database for the next backup of `archive`. If
+    /// `LOADED_MAX` snapshots are already waiting, it replaces the newest one.
     pub(super) fn set_loaded(&self, archive: usize, snapshot: Snapshot) {
         let mut state = lock(&self.0);
         let loaded = state.loaded.entry(archive).or_default();

@@ -53,6 +53,7 @@ impl Restore {
         directory: &Path,
         stop: &Stop,
     ) -> Result<Option<Self>, String> {
+        // `false`: the node does not join a cluster that may already have data.
         Self::begin_as(false, file, None, directory, stop).map_err(|error| error.to_string())
     }
 }

@@ -23,7 +23,7 @@ use crate::recovery::backup::{ReloadingBackups, StartingBackups};
 
 /// The parts of a server that are built from its configuration files.
 pub(super) struct Components {
-    /// Accepts TLS on the HTTP address.
+    /// Accepts TLS on the HTTP address. A `Doorkeeper` is a TLS acceptor.
     pub(super) api_tls: Option<Arc<Doorkeeper>>,
     /// Accepts TLS on the Raft address.
     pub(super) node_tls: Option<Arc<Doorkeeper>>,
@@ -37,9 +37,12 @@ pub(super) struct Components {
     /// The credentials for joining a cluster.
     pub(super) join_as: Option<JoinAs>,
     /// The credentials for calling `/node/cdc`. A node that has them also requires credentials from
-    /// its callers.
+    /// its callers. Despite its name, `JoinAs` only produces an `Authorization` header.
     pub(super) cdc_as: Option<JoinAs>,
+    /// The backup configuration as it was read at startup.
     pub(super) backups: StartingBackups,
+    /// The scheduled backups while they run; `None` before the node has started and after they have
+    /// ended.
     pub(super) running_backups: Option<ReloadingBackups>,
     /// Change data capture, until it is started.
     pub(super) cdc: Option<cdc::CdcConfig>,
@@ -52,6 +55,7 @@ impl Components {
         let backups = StartingBackups::read(config.auto_backup.as_deref(), &config.folder);
         let backups = backups.map_err(failed_to("start auto-backups"))?;
         let issued = SetupDir::find(&config.folder).map(|setup| setup.certificates());
+        // The last argument: only the Raft address logs failed handshakes as warnings.
         let api_tls = acceptor(&config.http_tls, issued.unwrap_or_default(), false)?;
         let node_tls = acceptor(&config.node_tls, Vec::new(), true)?;
         let caller = if node_tls.is_some() {
@@ -83,11 +87,14 @@ impl Components {
         })
     }
 
+    /// Adds the part that depends on the newer flags in `ExtraConfig`: the credentials of
+    /// `-cdc-as`.
     pub(super) fn with_extras(mut self, extras: &ExtraConfig) -> Result<Self, ServerError> {
         self.cdc_as = credentials("run CDC", extras.cdc_as.clone(), self.users.as_ref())?;
         Ok(self)
     }
 
+    /// Returns what the node must record for change data capture, if `-cdc-config` is set.
     pub(super) fn capture(&self) -> Option<&Capture> {
         self.cdc.as_ref().map(|cdc| &cdc.capture)
     }
@@ -152,7 +159,8 @@ fn trust(tls: &Tls) -> Trust {
 }
 
 /// Builds a listener's TLS acceptor; `None` if the listener has no certificate. `issued` lists the
-/// certificate files that `init` or `join` has created.
+/// certificate files that `init` or `join` has created. With `warns`, failed handshakes are logged
+/// as warnings.
 fn acceptor(
     tls: &Tls,
     issued: Vec<PathBuf>,

@@ -29,6 +29,7 @@ use crate::common::os;
 /// join, a panic in one of its threads, or a shutdown that a running statement blocks.
 pub struct Server {
     url: String,
+    /// Closing this handle asks the node to stop.
     stop: Handle,
     thread: Option<JoinHandle<Result<(), ServerError>>>,
 }

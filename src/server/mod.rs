@@ -292,6 +292,7 @@ fn refill(
     signals: &mut Signals,
 ) -> Result<Option<AfterStop>, ServerError> {
     let bind = || bind_for_nodes(config, components);
+    // `false`: no `-auto-restore` backup is waiting to be loaded.
     refill::run(&settings::node(config, components, false), &bind, has_moved, signals)
 }
 

@@ -34,6 +34,8 @@ use crate::replication::transport::{self, Inbound, SECRET_HEADER};
 /// Size limit of a JSON request. A membership of 1,000 nodes needs a tenth of it.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
 
+/// This and the next three lists hold the permissions of which a caller needs one: to add a voter,
+/// to add a replica, and to remove either.
 const VOTERS: &[Permission] = &[Permission::Join];
 const REPLICAS: &[Permission] =
     &[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica];
@@ -75,7 +77,10 @@ pub(super) fn serve(
 
 /// The handler for all requests on the Raft address except forwarded ones.
 struct PeerHandler {
+    /// Receives Raft messages for the transport.
     inbound: Arc<Inbound>,
+    /// Checks the cluster's secret, and handles the questions that `answer_to` has no other handler
+    /// for.
     neighbours: Arc<node::Neighbours>,
     api: Arc<api::Api>,
     users: Option<Arc<Users>>,

@@ -29,6 +29,7 @@ pub(super) struct PendingSettings {
     data_dir: PathBuf,
     /// The remembered flags as they were at startup.
     flags: Option<String>,
+    /// The status of the scheduled backups, through which their configuration is reloaded.
     backups: Board,
 }
 

@@ -48,6 +48,7 @@ pub(super) fn run(
 
 struct RefillHandler {
     refill: Refill,
+    /// Checks the cluster's secret in each request.
     own: Own,
 }
 

@@ -105,6 +105,7 @@ pub(super) fn inherited_queue() -> io::Result<Vec<UnwrittenBatch>> {
     Ok(serde_json::from_slice(&json)?)
 }
 
+/// Puts the queued writes into an in-memory file, and makes that file this process's stdin.
 fn pass_queue(queued: &[UnwrittenBatch]) -> io::Result<()> {
     let mut file = File::from(memfd_create(QUEUE, MemfdFlags::CLOEXEC)?);
     file.write_all(&serde_json::to_vec(queued)?)?;

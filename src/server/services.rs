@@ -27,7 +27,9 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Dropping this stops the threads.
 pub(super) struct BackgroundServices {
+    /// The thread that samples the node's activity.
     _activity: Worker,
+    /// The thread that watches for differences between the members' configurations.
     _differences: Worker,
     cdc: Arc<CdcService>,
     _extensions: Option<ExtensionMonitor>,

@@ -35,6 +35,8 @@ const CACHE_PAGES_MIN: usize = 32;
 /// heap, which stay resident and which the budget does not account for.
 const SMALL_REUSED_BYTES: i32 = 256 << 10;
 
+/// Builds the node's settings. `restores` is true if a backup of `-auto-restore` is waiting to be
+/// loaded.
 pub(super) fn node(config: &Config, components: &Components, restores: bool) -> node::Settings {
     let DiskLimits { free_bytes_min, reserve_bytes } =
         config.disk.for_disk_size(os::disk_bytes(&config.folder));
@@ -268,6 +270,7 @@ pub(super) fn install_budget(
 }
 
 fn install_shares(shares: MemoryShares, machine: &os::MachineMemory) {
+    // A third is added because the default budget is three quarters of a machine's memory.
     os::limit_arenas_for(shares.bytes.saturating_add(shares.bytes / 3), machine);
     http::limit_threads(shares.stacks);
     memory::install(shares);
@@ -281,6 +284,7 @@ fn install_shares(shares: MemoryShares, machine: &os::MachineMemory) {
     }
 }
 
+/// Collects the parts of the configuration that affect the memory budget.
 fn needs(
     config: &Config,
     extras: &ExtraConfig,

@@ -54,10 +54,13 @@ struct OldestResponse {
 #[derive(Serialize, Deserialize)]
 struct SliceRequest {
     up_to: u64,
+    /// The position of the slice within the segment, in bytes.
     offset: u64,
     bytes_max: Option<usize>,
+    /// The id of the requesting member.
     #[serde(default)]
     member: String,
+    /// The random token that the lender has `member` confirm.
     #[serde(default)]
     ticket: String,
 }
@@ -190,6 +193,8 @@ impl Api {
         }
     }
 
+    /// Returns the requested slice of this node's undo log, once the member has confirmed the
+    /// ticket.
     fn lend(&self, request: &SliceRequest) -> Result<Vec<u8>, String> {
         if self.has_ticket(request.member.as_bytes(), &request.ticket) != Ok(true) {
             return Err("no member confirms that it has asked".to_owned());

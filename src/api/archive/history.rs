@@ -109,7 +109,9 @@ struct ChangesPage {
     /// The search words, in lower case. A statement must contain all of them.
     search_words: String,
     changes: Vec<LoggedStatement>,
+    /// The number of statements examined so far, whether or not they matched.
     searched: usize,
+    /// Drops the repeats of a statement that changed nothing.
     repeats: history::RepeatFilter,
     /// The entry of the most recently examined statement.
     entry: Option<u64>,
@@ -163,6 +165,8 @@ pub(in crate::api) fn history(call: &mut RouteCall<'_, '_>) -> RouteResult {
     Ok(call.served(reply::with_unapplied(call.json(&json!(page)), call.node.unapplied())))
 }
 
+/// Returns this cluster's name, and that of another cluster from which its database was restored,
+/// if any.
 fn cluster_origin(node: &Handle) -> ClusterOrigin {
     let (cluster, (_, lineage)) = (node.cluster_name(), node.lineage());
     let mut sources = lineage.ancestors.iter().filter_map(Ancestor::as_source);

@@ -1,9 +1,10 @@
 //! `/db/archive/preview` and `/db/archive/revert`: run a revert on the leader.
 //!
 //! A revert undoes one log entry or a range of entries, and keeps all later writes. The algorithm
-//! is in the top-level `revert` module. This module translates the query parameters, gives the
-//! algorithm access to the node (`NodeRevertHost`), and turns the outcome into a response. Both
-//! routes rehearse the revert, and only `/db/archive/revert` then applies it.
+//! is in `recovery::revert`. This module translates the query parameters, gives the algorithm
+//! access to the node (`NodeRevertHost`), and turns the outcome into a response. Both routes
+//! rehearse the revert (try it without changing the live database), and only `/db/archive/revert`
+//! then applies it.
 //!
 //! Two query flags change the response:
 //!
@@ -124,6 +125,8 @@ fn build_response(
     Ok(json!({ "report": report }))
 }
 
+/// Plans and rehearses the revert, and applies it if that is the `goal`. Fills in `report` and
+/// `file` on the way, and returns the response for a request without the `report` flag.
 fn run(
     call: &RouteCall<'_, '_>,
     goal: RevertGoal,
@@ -290,6 +293,7 @@ fn options(params: &Params) -> RevertOptions {
 /// the node's temporary directory.
 struct NodeRevertHost<'s, 'a, 'c> {
     call: &'s RouteCall<'a, 'c>,
+    /// The temporary directory, and the free space that must remain on its disk.
     temp_space: Room,
     /// The number of temporary paths handed out so far. Each path is named after its number.
     files: u32,
@@ -298,6 +302,7 @@ struct NodeRevertHost<'s, 'a, 'c> {
     bytes: u64,
     /// Other writes are blocked while this guard exists.
     write_hold: Option<Arc<()>>,
+    /// The SQLite file of the conflicting rows, once the algorithm has produced it.
     conflicts: Option<CheckedFile>,
 }
 

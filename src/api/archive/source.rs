@@ -50,6 +50,7 @@ pub(in crate::api) enum StateSource {
 /// A point in time that was found in the undo log, with the pages of its state.
 pub(super) struct LocalMoment {
     pub(super) undo_log: UndoReader,
+    /// The last entry that the state includes, and its time.
     pub(super) point: Point,
     pub(super) pages: Arc<dyn StatePages>,
 }

@@ -180,6 +180,7 @@ fn transfer(
 ) -> Result<Answer, LoadError> {
     let (announced, origin) = (call.request.body.length(), origin(call));
     let (options, wait_max) = (upload_options(call), call.api.settings.apply_timeout);
+    // The limit only counts: `u64::MAX - rest.limit()` is the number of bytes read.
     let mut rest = (&mut call.request.body).take(u64::MAX);
     let mut whole = start.chain(&mut rest);
     let mut upload = streams::FnReader(|buffer: &mut [u8]| {
@@ -222,6 +223,7 @@ fn has_only_refused_pragmas(start: &[u8]) -> bool {
     is_whole && !statements.is_empty() && statements.into_iter().all(disallowed_pragma)
 }
 
+/// Consumes and returns up to `PEEK_BYTES` of the body. The caller must put them before the rest.
 fn peek(request: &mut Request<'_>) -> Result<Vec<u8>, Reply> {
     let start = streams::read_prefix(running::receiving(&mut request.body), PEEK_BYTES as u64);
     start.map_err(|error| reply::text(400, &format!("cannot read the request body: {error}")))

@@ -119,6 +119,7 @@ fn no_target(call: &RouteCall<'_, '_>) -> Reply {
     reply::text(409, &format!("the leader takes no scheduled backups: {reason}"))
 }
 
+/// Lists the backups that are being sent or read back, each with its bytes so far.
 pub(in crate::api) fn transfers(call: &mut RouteCall<'_, '_>) -> RouteResult {
     call.forward_unless_leader(ForwardBody::AsSent(&[]), ForwardKind::Small)?;
     let board = call.api.backups().ok_or_else(|| no_target(call))?;
@@ -188,6 +189,7 @@ struct FlushedQueues {
     losses: Map<String, Value>,
 }
 
+/// Sends the call `flush` to all members, including this node, and returns their responses.
 fn ask_queues(call: &RouteCall<'_, '_>, request: &Value) -> Vec<(Member, Value)> {
     let api = call.api;
     api.ask_all("flush", request, FLUSH_MAX * 2, &|| api.answer_flush(request))

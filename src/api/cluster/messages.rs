@@ -10,8 +10,11 @@ use crate::common::findings::Finding;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MemberList {
     pub(crate) nodes: Vec<ListedMember>,
+    /// Set if another node has performed a takeover (a manual failover) without this node. The text
+    /// explains what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) superseded: Option<String>,
+    /// The differences between the members' users, backup targets and settings.
     #[serde(skip_deserializing, skip_serializing_if = "Vec::is_empty")]
     pub(crate) settings_differ: Vec<Finding>,
 }
@@ -44,8 +47,10 @@ pub(crate) struct ListedMember {
     /// The member's `-raft-priority`, or `None` if it is the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) priority: Option<u64>,
+    /// The number of damaged pages that the member has repaired since it started, or `None` for 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pages_healed: Option<u64>,
+    /// The member's warning, while it holds writes that the rest of the cluster has lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_writes: Option<String>,
 }
@@ -60,6 +65,7 @@ pub(crate) struct RecoveryResponse {
     /// A description of what the operation does, and of what may be lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) warning: Option<String>,
+    /// The part of the warning about the users, backup targets and settings that a rejoin discards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_settings: Option<String>,
     /// The file to which the node's data is saved.
@@ -91,16 +97,21 @@ pub(crate) struct ScrubState {
     pub(crate) repairing: bool,
     /// The number of scrubs finished since the node started.
     pub(crate) finished: u64,
+    /// A description of any known damage to the database.
     pub(crate) damage: Option<String>,
-    /// This field and the next two are missing up to release 0.3.0.
+    /// The number of damaged pages repaired since the node started. This field and the next two are
+    /// missing up to release 0.3.0.
     pub(crate) pages_healed: Option<u64>,
+    /// The numbers of the damaged pages that no other node has supplied.
     pub(crate) pages_unhealed: Option<Vec<u32>>,
+    /// The index of the last applied entry.
     pub(crate) applied: Option<u64>,
     pub(crate) interval: Option<String>,
+    /// The limit on bytes read per second, if any.
     pub(crate) rate: Option<u64>,
     pub(crate) next_in: Option<String>,
     pub(crate) last: Option<LastScrub>,
-    /// The progress of a running scrub.
+    /// The progress of a running scrub, out of `pages`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pages_read: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -141,12 +152,16 @@ pub(crate) struct SkippedTable {
 pub(crate) struct ScrubComparison {
     /// `alone`, `same`, `differ`, `split` or `unknown`. The client prints other values as they are.
     pub(crate) result: String,
+    /// For `same`: the other nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) with: Option<Vec<String>>,
+    /// For `differ`: the nodes that differ from the majority. For `split`: all compared nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nodes: Option<Vec<String>>,
+    /// The log index at which the databases were compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) index: Option<u64>,
+    /// For `unknown`: the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<String>,
 }

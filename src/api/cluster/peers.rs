@@ -59,17 +59,22 @@ pub(super) struct ProbeResponse {
     pub(super) cdc: Option<bool>,
     /// The reason why the node cannot write at present.
     pub(super) trouble: Option<String>,
+    /// The node's commit index.
     commit: Option<u64>,
     applied: Option<u64>,
+    /// The names of the node's SQLite extensions.
     extensions: Vec<String>,
+    /// The version of rqlite's API that the node implements.
     version: String,
     quorlite_version: Option<String>,
+    /// The address that the node advertises to clients.
     http: String,
     https: bool,
     /// This field and `in_doubt` are only read here, because the `node` layer writes them into the
     /// response.
     #[serde(skip_serializing)]
     member: Option<RespondingMember>,
+    /// Whether the node distrusts its log, because it may have lost entries or its vote.
     #[serde(skip_serializing)]
     in_doubt: bool,
 }
@@ -189,7 +194,7 @@ impl Api {
         })
     }
 
-    /// Probes one member. This node always counts as reachable.
+    /// Probes one member, and caches its URL scheme. This node always counts as reachable.
     fn ask_member(&self, member: &Member, cluster: &Cluster, timeout: Duration) -> MemberProbe {
         let began = Instant::now();
         let (mut progress, mut priority, mut pages_healed) = (None, None, 0);

@@ -156,6 +156,7 @@ pub(in crate::api) struct Indenter {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum IndentState {
+    /// Outside a string, and not directly after an opening bracket or brace.
     #[default]
     Between,
     /// Directly after an opening bracket or brace.

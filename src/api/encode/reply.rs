@@ -30,6 +30,7 @@ const UNAPPLIED_HEADER: &str = "X-QUORLITE-UNAPPLIED";
 type HeaderText = Cow<'static, str>;
 
 impl Reply {
+    /// Adds a header.
     pub(in crate::api) fn with(
         mut self,
         header: &'static str,

@@ -36,7 +36,9 @@ pub(in crate::api) enum SqlEndpoint {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::api) struct ResultOptions {
     pub(in crate::api) endpoint: SqlEndpoint,
+    /// Returns each row as an object with the column names as keys, instead of as an array.
     pub(in crate::api) associative: bool,
+    /// Returns a blob as an array of numbers, instead of as base64.
     pub(in crate::api) blob_array: bool,
     /// Returns booleans and dates as stored, ignoring the declared type.
     pub(in crate::api) stored: bool,
@@ -100,9 +102,11 @@ pub(in crate::api) struct ResponseEnvelope<'e> {
     pub(in crate::api) error: Option<&'e str>,
     /// Printed only with `timings`.
     pub(in crate::api) seconds: f64,
+    /// The number of a queued write.
     pub(in crate::api) sequence_number: Option<u64>,
     /// Not printed when 0.
     pub(in crate::api) raft_index: u64,
+    /// SQLite's result codes of the failed statements, by position in the results.
     pub(in crate::api) codes: Option<&'e ResultCodes>,
 }
 

@@ -59,7 +59,8 @@ pub(in crate::api) struct OutcomeCounts {
 
 impl QueryResponder {
     /// Runs the queries, streams the response to `outlet` and returns its final bytes unsent. Fails
-    /// if the client is gone or sending was abandoned. Adds the results to `tag`.
+    /// if the client is gone or sending was abandoned. Adds the results to `tag`, and passes the
+    /// number of outcomes to `count`.
     pub(in crate::api) fn run(
         self,
         outlet: &mut dyn ResponseSink,
@@ -161,6 +162,8 @@ impl<'o> JsonEncoder<'o> {
         }
     }
 
+    /// Sets the HTTP status of a failure. If that is too late and the request has the parameter
+    /// `fail`, keeps the error so that `finish` aborts the connection.
     fn record_failure(&mut self, status: u16, error: &str) {
         self.outlet.set_status(status);
         self.has_error_status |= !self.outlet.has_begun();
@@ -195,6 +198,7 @@ impl<'o> JsonEncoder<'o> {
         Ok(indented)
     }
 
+    /// Ends the response with a top-level error, which replaces all results if none have been sent.
     fn fail(mut self, error: ReadError) -> io::Result<Vec<u8>> {
         if self.is_lost {
             return Err(ErrorKind::ConnectionAborted.into());

@@ -24,6 +24,7 @@ struct OutputColumn {
     name: String,
     /// `"name":`, for objects.
     key: Vec<u8>,
+    /// The declared type, or an empty string if the column has none.
     declared: String,
     rendering: Rendering,
     /// Whether a blob is an array of numbers.
@@ -108,6 +109,8 @@ impl ResultSetEncoder {
         }
     }
 
+    /// Appends the names and types of the columns. An undeclared column gets the type of its value
+    /// in the row `first`.
     fn push_heading(&self, out: &mut Vec<u8>, first: Option<&dyn Row>) {
         let kind = |index: usize| match (first, self.columns[index].declared.as_str()) {
             (Some(row), "") if row.text_bytes(index).is_some() => "text",

@@ -15,6 +15,7 @@ const TAG_BYTES: usize = 16;
 #[derive(Default)]
 pub(in crate::api) struct ResultEtag {
     digest: Sha256,
+    /// The number of columns of the current statement.
     width: usize,
 }
 

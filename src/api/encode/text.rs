@@ -62,6 +62,7 @@ pub(super) struct TextEncoder<'s> {
     form: ResultOptions,
     /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
+    /// The number of columns of the current statement.
     width: usize,
     /// The first error of a statement.
     error: Option<String>,

@@ -190,6 +190,8 @@ struct SendProgress {
 }
 
 impl SendProgress {
+    /// Classifies a failed attempt. `is_refused` means that the receiver certainly did not execute
+    /// the request, because it is not the leader or the TLS handshake failed.
     fn failed(self, link: &PooledAgent, is_refused: bool, message: String) -> AttemptError {
         let signals = &link.signals;
         let evidence = AttemptFacts {
@@ -243,6 +245,7 @@ struct RelayedBody {
     body: BodyReader<'static>,
     /// Bytes remaining, if known.
     remaining: Option<u64>,
+    /// The connection, until it is released or has failed.
     link: Option<PooledAgent>,
     address: String,
     pool: Arc<LeaderPool>,

@@ -61,6 +61,7 @@ pub(super) struct SendSignals {
     has_stopped_sending: AtomicBool,
     /// The response may arrive before the body is fully sent.
     is_upload: AtomicBool,
+    /// The cancellation check of the current request, and the address to call it with.
     watch: Mutex<Option<(Watch, String)>>,
 }
 
@@ -193,8 +194,10 @@ impl Resolver for NoResolver {
 /// One connection.
 pub(super) struct LeaderConnection {
     pub(super) stream: TcpStream,
+    /// The TLS session; `None` for plain TCP.
     pub(super) session: Option<Box<Session>>,
     pub(super) buffers: LazyBuffers,
+    /// Limits how many bytes are handed to the kernel at a time.
     window: os::SendWindow,
     pub(super) signals: Arc<SendSignals>,
 }

@@ -232,6 +232,7 @@ impl Forwarder {
         wait: Duration,
         credentials: Option<&str>,
     ) -> NodeCallResult {
+        // `false`: small buffers, since this is not a database transfer.
         let mut builder =
             self.pool.new_agent(false).agent.post(format!("http://{address}/node/{name}"));
         if let Some(secret) = &self.secret {

@@ -42,7 +42,8 @@ pub(super) struct LeaderPool {
 struct IdleAgents {
     /// The address that all `links` connect to.
     address: String,
-    /// Idle connections. The most recently used is at the end and is reused first.
+    /// Idle connections, each with the time at which it became idle. The most recently used is at
+    /// the end and is reused first.
     links: VecDeque<(PooledAgent, Instant)>,
 }
 

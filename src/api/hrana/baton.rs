@@ -40,6 +40,7 @@ pub(in crate::api) struct Baton {
     /// A random value that makes each baton unique.
     pub(super) nonce: u64,
     pub(super) context: SessionContext,
+    /// Set if the leader keeps state for the session that `context` does not hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) kept: Option<SessionRef>,
 }
@@ -49,6 +50,7 @@ pub(in crate::api) struct Baton {
 pub(super) struct SessionRef {
     pub(super) key: SessionKey,
     pub(super) is_in_transaction: bool,
+    /// Whether the session has temporary tables or other temporary objects.
     pub(super) has_temporary: bool,
     /// Whether the session's transaction has only read, or has been lost.
     #[serde(default)]
@@ -99,6 +101,7 @@ pub(in crate::api) struct UsedBatons(Mutex<Nonces>);
 #[derive(Default)]
 struct Nonces {
     all: HashSet<u64>,
+    /// The nonces with the time of their use, oldest first.
     in_order: VecDeque<(u64, Instant)>,
 }
 

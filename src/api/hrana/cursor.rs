@@ -20,6 +20,7 @@ use crate::common::http::Reply;
 use crate::engine::db::outcome::{Cell, Columns, Outcome, Receiver, Row, Rows};
 use crate::engine::db::session::{SessionStepResult, StepError, StepOutput};
 
+/// Builds the streamed response, which also runs the query in `caller.streamed`, if there is one.
 pub(super) fn answer(caller: HranaCaller<'_>, (baton, mut responses): PipelineResponse) -> Reply {
     let HranaCaller { api, mut request_state, held, streamed, .. } = caller;
     let (node, wait_max) = (api.node.clone(), api.settings.apply_timeout);
@@ -71,6 +72,7 @@ struct CursorEncoder<'o> {
     outlet: &'o mut dyn ResponseSink,
     /// The encoded bytes that have not been sent yet.
     buffer: Vec<u8>,
+    /// The position of the current step in the batch.
     step: usize,
     /// The number of columns of the current step, once its `step_begin` line has been written.
     columns: Option<usize>,

@@ -57,6 +57,7 @@ pub(super) fn refusal(failure: &StepError) -> Vec<u8> {
     out
 }
 
+/// Opens the response object, and writes the next baton (session token). The object stays open.
 pub(super) fn push_head(out: &mut Vec<u8>, baton: Option<&str>) {
     out.extend(br#"{"baton":"#);
     push_optional(out, baton);

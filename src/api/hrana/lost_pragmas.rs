@@ -64,6 +64,8 @@ impl LostPragmas {
         }
     }
 
+    /// Whether this client has lost the pragma within `KEPT_FOR`, and so may believe that foreign
+    /// keys are off.
     pub(super) fn expects_keys_off(&self, client: &ClientKind) -> bool {
         os::lock(&self.0).iter().any(|(other, at)| other == client && os::since(*at) < KEPT_FOR)
     }

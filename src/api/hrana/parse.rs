@@ -75,9 +75,12 @@ pub(super) enum TicketUse {
 pub(in crate::api) enum HranaRequest {
     Execute(HranaStatement),
     Batch(Vec<(Option<StepCondition>, HranaStatement)>),
+    /// A script, which stops at the first statement that fails.
     Sequence(SqlSource),
     Describe(SqlSource),
+    /// Stores SQL in the session under an id, for use as `SqlSource::Stored`.
     StoreSql(i32, String),
+    /// Deletes the stored SQL with this id.
     CloseSql(i32),
     GetAutocommit,
     Close,
@@ -85,6 +88,7 @@ pub(in crate::api) enum HranaRequest {
 
 pub(in crate::api) enum SqlSource {
     Text(String),
+    /// The id of a text that `StoreSql` has stored in the session.
     Stored(i32),
     /// Several INSERTs in one step of a batch. This is Quorlite's extension to the protocol.
     Inserts(String),
@@ -391,6 +395,8 @@ impl<'de> Deserialize<'de> for Argument {
 pub(crate) struct HranaResult {
     cols: Vec<WireColumn>,
     rows: Vec<Vec<Argument>>,
+    /// The raw bytes of some text values, in base64, each with the value's index in the whole
+    /// result.
     #[serde(default)]
     stored_texts: Vec<(usize, String)>,
     pub(crate) affected_row_count: i64,

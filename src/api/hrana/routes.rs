@@ -272,6 +272,8 @@ fn build_caller<'a>(
         has_committed: false,
         held: None,
     };
+    // `None` leaves the choice to the session's default. With `rows`, the client enables foreign
+    // keys if the cluster has them, and otherwise keeps that default.
     let foreign_keys = match request.header(FOREIGN_KEYS_HEADER) {
         Some("cluster") => Some(api.node.has_foreign_keys()),
         Some("rows") if api.node.has_foreign_keys() => Some(true),

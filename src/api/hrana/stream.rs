@@ -48,8 +48,10 @@ const SESSION_GONE: &str = "this leader does not have the session: it was idle f
 pub(super) struct HranaCaller<'a> {
     pub(super) api: &'a Api,
     pub(super) request_state: ClientRequestState,
+    /// Identifies the client's program, for `lost_pragmas`.
     pub(super) kind: ClientKind,
     pub(super) may_read: bool,
+    /// The client's own tag for the request, by which it can later kill it.
     pub(super) tag: Option<u64>,
     /// Whether a new session enforces foreign keys, or `None` for the default.
     pub(super) foreign_keys: Option<bool>,
@@ -93,8 +95,10 @@ pub(super) enum PipelineError {
 
 /// A request that is ready to run.
 enum PreparedRequest {
+    /// The steps to run, and the function that turns their results into the response.
     Steps(Vec<SessionStep>, fn(Vec<SessionStepResult>) -> HranaResponse),
     Autocommit,
+    /// A request that needs no steps, with its response.
     Done(HranaResponse),
 }
 
@@ -197,6 +201,7 @@ impl HranaCaller<'_> {
         format!("{} {user}", self.api.node.cluster_name())
     }
 
+    /// Decodes a baton and marks it as used. Fails if it is invalid or has been used before.
     fn accept(&self, text: &str) -> Result<Baton, PipelineError> {
         let baton = Baton::decode(text, &self.owner()).ok_or_else(|| {
             bad_baton("BATON_INVALID", "this cluster has not given this baton to this user")
@@ -209,6 +214,8 @@ impl HranaCaller<'_> {
         Err(bad_baton("BATON_REUSED", message))
     }
 
+    /// Takes the baton's session from the node, or rebuilds it from the baton. If its transaction
+    /// no longer exists, returns a session that reports the loss.
     fn resume(&self, baton: Baton, requests: &[HranaRequest]) -> Result<Session, PipelineError> {
         let Some(kept) = &baton.kept else { return Ok(Session::new(baton.context)) };
         let user = self.request_state.sender.user.as_deref();
@@ -275,6 +282,7 @@ impl HranaCaller<'_> {
         session.context.has_unused_state = false;
         if closes {
             losses.extend(steps.iter().map(|step| RollbackLoss::for_step(step)));
+            // A count of 2 is the close and one other request.
             closing::refuse_lost_state(steps, count == 2);
         }
         session.context.expects_keys_off = self.api.lost_pragmas.expects_keys_off(&self.kind);
@@ -321,6 +329,7 @@ impl HranaCaller<'_> {
         Ok(finished.into_iter().map(respond).collect())
     }
 
+    /// Runs the requests, and then closes the session or issues its next baton.
     fn run_requests(
         &mut self,
         mut session: Session,
@@ -505,6 +514,7 @@ impl StepBuilder<'_, '_> {
         Ok(SessionStep { condition, wants_rows, ..step })
     }
 
+    /// Returns the SQL text. Reserves memory for the copies of a stored text.
     fn text(&mut self, sql: SqlSource) -> Result<String, PipelineError> {
         let id = match sql {
             SqlSource::Text(text) | SqlSource::Inserts(text) => return Ok(text),
@@ -521,6 +531,7 @@ impl StepBuilder<'_, '_> {
         self.charge(text.len() as u64 * BODY_COPIES).map(|()| text)
     }
 
+    /// Adds `bytes` to the request's memory reservation, waiting if necessary.
     fn charge(&mut self, bytes: u64) -> Result<(), PipelineError> {
         let HranaCaller { held, request_state, .. } = &mut *self.caller;
         let to_error =

@@ -151,6 +151,8 @@ impl HranaCaller<'_> {
         Ok(json!({ "outcome": outcome, "ticket": self.issue_ticket() }))
     }
 
+    /// Consumes the ticket, and searches the log for its receipts. Fails while its batch is
+    /// running.
     fn settle_ticket(&self, ticket: Ticket) -> Result<TicketOutcome, ReadError> {
         let node = &self.api.node;
         if self.api.tickets.redeem(ticket, node.term()).err() == Some(TicketRefusal::Running) {

@@ -34,6 +34,7 @@ pub(super) struct ActivitySample {
     writes: Option<u64>,
     /// The total duration of these writes, in microseconds.
     micros: u64,
+    /// The size of the database.
     bytes: Option<u64>,
 }
 

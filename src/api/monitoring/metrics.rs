@@ -108,6 +108,7 @@ fn counters(clients: &Counters, nodes: &Counters) -> Vec<Sample> {
         counters.get(Count::Handshakes) + counters.get(Count::FailedHandshakes)
     };
     let (accepted, refused) = (nodes.get(Count::Accepted), nodes.get(Count::Refused));
+    // Each row is group, key, help text, whether it is a gauge, and value.
     let derived = [
         // Tools for rqlite read this key. It is always 0, because the database file is itself the
         // Raft snapshot.

@@ -62,6 +62,7 @@ fn examine_settled(api: &Api) -> (Overview, Vec<ListedFinding>) {
     )
 }
 
+/// Probes all members, collects their reports and settings, and runs the diagnosis.
 fn examine(api: &Api, request: ReportRequest) -> (Overview, Vec<ListedFinding>) {
     let cluster = api.node.cluster();
     let all: Vec<&Member> = cluster.members.values().collect();

@@ -37,7 +37,8 @@ pub(crate) fn answer_overview(api: &Api, request: &Value) -> Value {
     own_report(api, ReportRequest::deserialize(request).unwrap_or_default())
 }
 
-/// Builds this node's part of the overview.
+/// Builds this node's part of the overview. Unless it is for a scrape, this also starts a check of
+/// the backup targets.
 pub(super) fn own_report(api: &Api, request: ReportRequest) -> Value {
     if request.is_scrape {
         return report(api);
@@ -131,6 +132,7 @@ fn cleartext_finding(api: &Api) -> Option<Finding> {
     has_secrets.then(|| Finding::new(FindingKind::Cleartext, text, fix))
 }
 
+/// Returns the section of `/status` that an optional component has added under `key`, or null.
 fn section(api: &Api, key: &str) -> Value {
     os::lock(&api.sections)
         .iter()

@@ -106,6 +106,7 @@ impl BatchSender {
         }
         let work = node.running().begin(WorkKind::Write, client);
         QUEUED.clone_into(&mut work.facts().detail);
+        // The arguments are `keeps_foreign_keys` and `shares_counters`.
         let report = Arc::new(RequestReport::new(false, true));
         let options = WriteOptions {
             is_queued: true,

@@ -89,6 +89,7 @@ pub(in crate::api) fn enqueue(call: &mut RouteCall<'_, '_>) -> RouteResult {
     let is_empty = body.bytes.is_empty();
     // Go clients encode a nil slice as `null`.
     let is_null = body.bytes.trim_ascii() == b"null";
+    // `true`: the request stays in memory after its response.
     let body = body.reserve_for_parsing(body::BodyFormat::Json, &call.memory_timeout(), true)?;
     let submission = match body::parse_json(body, &call.api.settings.limits) {
         Ok(submission) => submission,

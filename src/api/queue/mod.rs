@@ -74,6 +74,7 @@ pub struct QueueSettings {
 pub(super) struct WriteQueue {
     messages: Sender<QueueMessage>,
     settings: QueueSettings,
+    /// The sequence number for the next accepted request.
     sequence: AtomicU64,
     shared: Arc<QueueState>,
 }
@@ -98,6 +99,8 @@ struct QueueState {
     for_next_process: OnceLock<Mutex<Vec<UnwrittenBatch>>>,
     /// The number of statements that have been accepted, but neither written nor abandoned yet.
     unwritten: AtomicU64,
+    /// Tracks whether acknowledged writes may have been lost, so that `/backups/sync` can report
+    /// it.
     losses: Mutex<QueueLosses>,
     /// The number of written batches that could not be recorded in the undo log.
     undo_losses: AtomicU64,
@@ -238,6 +241,8 @@ impl QueueWriter {
         }
     }
 
+    /// Waits for the next request, and writes any inherited batches on the way. Returns `None` once
+    /// the queue stops.
     fn receive(&self) -> Option<WriteQueueItem> {
         match self.messages.recv() {
             Ok(QueueMessage::Inherited(batches)) => {

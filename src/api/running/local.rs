@@ -120,6 +120,8 @@ impl Api {
                 log::info!("{}", work.refusal().unwrap_or_default());
                 response.work.push(described);
             }
+            // If several pieces of work have the tag, the first variant of `KillOutcome` among
+            // their outcomes wins.
             response.outcome = response.outcome.into_iter().chain([outcome]).min();
         }
         response

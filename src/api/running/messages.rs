@@ -28,10 +28,14 @@ pub(crate) struct WorkRow {
     pub(crate) node: String,
     pub(crate) user: Option<String>,
     pub(crate) age_ms: i64,
+    /// The name of a `WorkKind`: a query, write, transaction, backup, restore or revert.
     pub(crate) kind: String,
+    /// `running`, `waiting`, `idle`, `receiving`, `sending`, `committing`, or `ending` after a
+    /// kill.
     pub(crate) state: String,
     pub(crate) blocks_writes: bool,
     pub(crate) sql: String,
+    /// Extra text to display, such as a route, a backup target or the current step.
     pub(crate) detail: String,
     /// Fields from a later release, which are preserved so that other members and `--json` can pass
     /// them on.

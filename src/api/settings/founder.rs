@@ -49,6 +49,7 @@ struct FounderProgress {
 }
 
 impl HostConfig {
+    /// Copies this host's targets and values into `state`, unless `init` has already done so.
     fn make_copies(&self, state: &mut ClusterState) {
         let is_empty = self.targets.is_empty() && self.values.is_empty();
         if is_empty || state.get::<InitDone>("done").is_some() {
@@ -102,6 +103,7 @@ impl HostConfig {
     }
 }
 
+/// Returns the names of the settings whose values are still copies of the founder's flags.
 fn inherited_values(state: &ClusterState) -> Vec<String> {
     let all = state.all::<ClusterValue>().into_iter();
     all.filter(|(_, value)| value.is_from_init).map(|(name, _)| name).collect()

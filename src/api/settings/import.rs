@@ -39,6 +39,8 @@ pub(super) struct HostConfig {
 }
 
 impl HostConfig {
+    /// Reads this host's backup targets and flags. Also makes the node reload its `-auto-backup`
+    /// file.
     pub(super) fn without_users(api: &Api) -> Result<Self, ApiError> {
         let file = api.settings.backups.as_ref().and_then(Board::file);
         let FileTargets { shared, mut unshared, notices, .. } =

@@ -45,7 +45,9 @@ pub(in crate::api) struct LocalFacts {
     /// for clients on its own host, and the tokens with which it copies undo records from other
     /// members.
     pub(in crate::api) tickets: Mutex<BTreeSet<String>>,
+    /// On the host that ran `init`: whether the cluster's copies of its configuration are current.
     pub(in crate::api) founder: FounderStatus,
+    /// The user of `-join-as`.
     join_as: OnceLock<String>,
     /// Whether the Raft listener requires a client certificate.
     verifies_nodes: OnceLock<bool>,

@@ -22,7 +22,9 @@ pub(in crate::api) enum UserRoute {
     Remove,
     Password,
     Perms,
+    /// Adds a token to a user.
     Token,
+    /// Revokes a user's tokens.
     Revoke,
 }
 

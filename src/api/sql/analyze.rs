@@ -85,6 +85,7 @@ fn is_about_syntax(error: &str) -> bool {
 struct Rewriter<'r> {
     replaces_random: bool,
     replaces_time: bool,
+    /// The current time, which replaces `'now'`.
     julian_day: f64,
     random: &'r mut dyn FnMut() -> u64,
 }
@@ -93,6 +94,7 @@ struct Rewriter<'r> {
 struct Bracket {
     name: String,
     argument: usize,
+    /// Whether the position is inside an ORDER BY clause, where `random()` is not replaced.
     is_ordering: bool,
 }
 
@@ -165,6 +167,7 @@ impl Rewriter<'_> {
     }
 }
 
+/// Whether the current argument is the time value of one of SQLite's date functions.
 fn takes_time(bracket: &Bracket) -> bool {
     match bracket.name.as_str() {
         "date" | "time" | "datetime" | "julianday" | "unixepoch" => bracket.argument == 0,

@@ -310,6 +310,8 @@ pub(super) fn level(call: &RouteCall<'_, '_>) -> Level {
     if is_voter { Level::Weak } else { Level::None }
 }
 
+/// Counts the outcomes of a request, and builds its response. `held` is kept until a streamed
+/// response is sent.
 fn results(
     call: &RouteCall<'_, '_>,
     answer: Answer,

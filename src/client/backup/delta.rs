@@ -53,6 +53,7 @@ impl DeltaBase {
         let path = if destination.pattern.has_fields() {
             BackupDir::read(destination)?.newest_path()
         } else {
+            // The name has no time fields, so any time gives the same path.
             Some(destination.target(Timestamp::UNIX_EPOCH)).filter(|path| path.exists())
         };
         let path = path.ok_or_else(|| NoDeltaBase::Missing(destination.display_path()))?;
@@ -91,6 +92,7 @@ impl DeltaBase {
         }
     }
 
+    /// Returns another handle to the base, after moving the shared file offset to the start.
     fn rewound(&self) -> io::Result<File> {
         let mut file = self.file.try_clone()?;
         file.rewind().map(|()| file)

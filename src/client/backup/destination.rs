@@ -65,7 +65,8 @@ pub(super) enum BackupOutput {
 pub(super) struct FileDestination {
     dir: PathBuf,
     pub(super) pattern: FileNamePattern,
-    /// The random part of the temporary names that are used when the predictable names are taken.
+    /// The random part of the fallback temporary names, which are used when the predictable names
+    /// are taken.
     token: String,
 }
 
@@ -146,6 +147,7 @@ impl FileDestination {
     /// Follows symlinks, so that the backup replaces the linked file and not the link itself. Fails
     /// if the path exists and is not a regular file.
     fn resolved(self) -> Result<FileDestination, Failure> {
+        // The name has no time fields, so any time gives the same path.
         let path = self.target(Timestamp::UNIX_EPOCH);
         refuse_foreign_symlinks(&path)?;
         let Ok(metadata) = fs::symlink_metadata(&path) else { return Ok(self) };

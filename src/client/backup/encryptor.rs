@@ -44,6 +44,7 @@ enum PlainChunk {
 
 /// The encryption of one backup. Dropping it abandons the work.
 pub(super) struct BackupEncryptor {
+    /// The queue to the thread. `wait` closes it by setting this to `None`.
     chunks: Option<Sender<PlainChunk>>,
     thread: Option<JoinHandle<io::Result<Downloaded>>>,
     is_abandoned: Arc<AtomicBool>,
@@ -122,6 +123,7 @@ impl BackupEncryptor {
         })
     }
 
+    /// Returns the path of the unencrypted copy, if there is one.
     pub(super) fn plaintext_path(&self) -> Option<&Path> {
         self.plain.as_ref().map(|(_, copy)| copy.path())
     }
@@ -199,6 +201,7 @@ impl EncryptionWorker {
         })
     }
 
+    /// Waits for the next chunk. Fails if the encryption has been abandoned.
     fn next(&self) -> io::Result<PlainChunk> {
         let chunk = self.chunks.recv().map_err(|_| abandoned())?;
         if self.is_abandoned.load(Ordering::Relaxed) { Err(abandoned()) } else { Ok(chunk) }

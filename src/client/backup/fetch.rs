@@ -54,10 +54,13 @@ const SPACE_CHECK_BYTES: u64 = 16 << 20;
 
 /// Metadata of a backup response.
 pub(super) struct BackupHeaders {
+    /// The Raft index of the backup, if the server reports it.
     pub(super) index: Option<u64>,
     pub(super) term: Option<u64>,
     pub(super) etag: Option<String>,
+    /// Identifies the backup's data, for comparison with other backups.
     pub(super) version: DataVersion,
+    /// The address of the node that served the backup.
     pub(super) node: String,
     pub(super) taken_at: Timestamp,
 }
@@ -68,6 +71,7 @@ pub(super) struct BackupRequest<'a> {
     pub(super) terminal: Terminal,
     pub(super) options: &'a SharedBackupOptions,
     pub(super) spec: &'a BackupSpec,
+    /// The public keys to encrypt to. `None` for an unencrypted backup.
     pub(super) recipients: Option<&'a Recipients>,
     /// The old backup on which a delta is to be based. `None` requests the whole database.
     pub(super) base: Option<DeltaBase>,

@@ -34,6 +34,8 @@ impl BackupRequest<'_> {
         if new.verdict_on(old) != CopyVerdict::Ahead || new.changed >= old.changed {
             return false;
         }
+        // With the leader's lineage, the node is lagging if the leader has all writes of `old`. The
+        // argument `false` allows a comparison by term and index where the random ids are missing.
         match self.leader_lineage() {
             Some(lineage) => DataVersion::at_end(&new.cluster, &lineage).continues(old, false),
             None => self.options.needs_no_leader() && old.verdict_on(new) == CopyVerdict::Ancestor,

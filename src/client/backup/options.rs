@@ -15,6 +15,7 @@ use crate::client::sidecar::SidecarLocation;
 use crate::client::values::{BadValue, read_duration, read_size};
 use crate::common::encrypt::Recipients;
 
+/// An uncompressed copy of the whole database file.
 const PLAIN: BackupSpec = BackupSpec {
     format: BackupFileFormat::Binary,
     vacuum: false,

@@ -54,7 +54,9 @@ pub(super) struct ExistingFile {
 
 /// An old file that was preserved under a new name.
 pub(in crate::client) struct PreservedFile {
+    /// The original path.
     old: PathBuf,
+    /// The path under which the file is kept.
     pub(in crate::client) path: PathBuf,
     reason: PreserveReason,
     /// The old and the new path of its sidecar.
@@ -172,6 +174,8 @@ impl PreservedFile {
         )
     }
 
+    /// Gives the old file and its sidecar their new names. Fails if a WAL or journal holds part of
+    /// the file.
     fn link(&self) -> io::Result<()> {
         if let Some(part) = inspect::unmerged_journals(&self.old).into_iter().flatten().next() {
             let text = format!("{} holds a part of it, or a program uses it", part.display());
@@ -199,6 +203,8 @@ impl PreservedFile {
     }
 }
 
+/// Returns an unused path of the form `OLD.REASON-DATE`, with a number appended if needed. The date
+/// is that of the file's last modification.
 fn free_name(old: &Path, reason: PreserveReason, metadata: &Metadata) -> PathBuf {
     let modified = metadata.modified().ok().and_then(|at| Timestamp::try_from(at).ok());
     let date = modified.map(|at| at.strftime("%F").to_string()).unwrap_or_default();

@@ -41,6 +41,7 @@ pub(super) const OLD_SIDECAR: &str = ".json.old";
 
 /// The paths involved in publishing.
 struct PublishPaths<'a> {
+    /// The temporary file with the finished backup.
     part: &'a Path,
     target: &'a Path,
     /// The temporary path of the new sidecar. `None` if it is an extended attribute of the backup.
@@ -166,6 +167,7 @@ impl PartFile {
 /// Sets the mode and group of a private file. If the group cannot be set, no group gets access.
 fn set_access(file: &File, mode: u32, group: u32) -> io::Result<()> {
     let has_group = file.metadata()?.gid() == group || fchown(file, None, Some(group)).is_ok();
+    // `0o707` clears the group's permissions.
     let mode = mode & if has_group { 0o777 } else { 0o707 };
     if mode == MODE { Ok(()) } else { copies::set_mode(file, mode) }
 }

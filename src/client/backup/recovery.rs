@@ -30,6 +30,7 @@ pub(super) fn how_to_restore(copy: &Path, settings: &ConnectionSettings) -> Stri
     )
 }
 
+/// A preserved file, for which commands are suggested.
 struct KeptCopy<'a> {
     path: String,
     sidecar: Option<Sidecar>,

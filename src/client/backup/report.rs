@@ -23,6 +23,7 @@ use crate::engine::db::load;
 
 /// A backup that has been downloaded completely.
 pub(super) struct FinishedBackup {
+    /// The final path of the backup.
     pub(super) target: PathBuf,
     pub(super) headers: BackupHeaders,
     pub(super) downloaded: Downloaded,

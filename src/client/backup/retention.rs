@@ -91,6 +91,7 @@ impl<'a> BackupDir<'a> {
             .map_err(|error| Failure::unreadable(destination.dir().display(), &error))
     }
 
+    /// Records the directory entry `name` if it is a backup or an orphaned sidecar.
     fn add_entry(&mut self, name: &OsStr) -> io::Result<()> {
         let path = self.destination.path_for(name);
         if self.destination.pattern.matches(name) {
@@ -114,6 +115,7 @@ impl<'a> BackupDir<'a> {
         Ok(())
     }
 
+    /// Returns the sequence number for the next backup, which is higher than all in the directory.
     pub(super) fn next_sequence(&self) -> u64 {
         let used = self.backups.iter().filter_map(|backup| backup.sidecar.facts.sequence);
         used.max().unwrap_or(0).saturating_add(1)

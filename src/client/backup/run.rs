@@ -308,6 +308,7 @@ impl BackupRequest<'_> {
         let failed = |error| Failure::local("cannot finish the copy", &error);
         let (file, path) = (part.file.try_clone().map_err(failed)?, part.path().to_owned());
         let syncing = os::spawn("sync", move || durable::sync(&file, &path)).map_err(failed)?;
+        // The other thread is quiet, so that only the verification shows its progress.
         let (target, new) = (target.to_owned(), new.clone());
         let examine = move || ExistingFile::examine(&target, &new, Terminal { is_quiet: true });
         let examining = os::spawn("old-copy", examine).map_err(failed)?;

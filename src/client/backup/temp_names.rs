@@ -43,6 +43,8 @@ impl TempNames {
         self.make(|path| fs::DirBuilder::new().mode(0o700).create(path)).map(|(path, ())| path)
     }
 
+    /// Calls `make` with the predictable name, or with the random name if the predictable one
+    /// exists.
     fn make<T>(&self, make: impl Fn(&Path) -> io::Result<T>) -> io::Result<(TempPath, T)> {
         match TempPath::create(&self.plain, || make(&self.plain)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

@@ -157,6 +157,8 @@ impl BenchCommand {
     }
 }
 
+/// Prepares the tables and measures each workload at each number of clients. Appends the results to
+/// `lines`, so that they survive a later failure. `show` displays progress.
 fn measure_all(
     server: &BenchServer,
     settings: &BenchCommand,

@@ -155,6 +155,7 @@ fn run_client(plan: &RoundPlan<'_>, number: usize, round: &AtomicUsize) -> Vec<R
 struct BenchClient<'a> {
     plan: &'a RoundPlan<'a>,
     connection: Option<BenchConnection>,
+    /// The body of the last reply.
     body: Vec<u8>,
 }
 
@@ -194,6 +195,8 @@ impl BenchClient<'_> {
         Ok(200)
     }
 
+    /// Records the latency of a success, or counts an error. Sleeps for `PAUSE` after a broken
+    /// connection.
     fn record(
         &self,
         sample: &mut RoundSample,

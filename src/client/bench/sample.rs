@@ -7,6 +7,7 @@ use std::time::Duration;
 
 /// Log2 of the number of buckets per power of two.
 const PRECISION_BITS: u32 = 6;
+/// The number of buckets per power of two.
 const PER_OCTAVE: usize = 1 << PRECISION_BITS;
 
 /// Latencies are capped at 137 s, which exceeds the request timeout.

@@ -79,9 +79,13 @@ const LOG: &str = "INSERT INTO quorlite_bench_item(title, cents, stock) VALUES(?
 /// What the clients of a workload do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ShopAction {
+    /// Reads a customer's last 10 sales.
     Page,
+    /// `Page`, with one `Sale` in every `REQUESTS_PER_SALE` requests.
     Mixed,
+    /// Lowers an item's stock and inserts a sale, in one transaction.
     Sale,
+    /// Inserts one item, which involves no index, foreign key or trigger.
     Log,
 }
 

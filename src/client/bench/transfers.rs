@@ -48,6 +48,7 @@ struct TransferTiming {
 /// A failed transfer.
 #[derive(Debug, thiserror::Error)]
 enum TransferError {
+    /// The server reported an error: the HTTP status and the start of the body.
     #[error("{}", describe(*.0, .1))]
     Reply(u16, Vec<u8>),
     #[error(transparent)]
@@ -78,6 +79,7 @@ pub(super) fn measure_load(server: &BenchServer) -> Result<TransferStats, Failur
     repeat(|| send(server, &mut file))
 }
 
+/// Runs `transfer` `TRANSFERS` times, and returns the medians and the error counts.
 fn repeat(
     mut transfer: impl FnMut() -> Result<Result<TransferTiming, TransferError>, Failure>,
 ) -> Result<TransferStats, Failure> {

@@ -212,6 +212,7 @@ impl Workload {
 
 /// Returns `VARIANTS` row ids that are scattered between 1 and `rows`.
 fn spread(rows: u64) -> impl Iterator<Item = u64> {
+    // 7919 is a prime stride.
     (0..VARIANTS).map(move |variant| 1 + variant * 7919 % rows)
 }
 

@@ -31,6 +31,7 @@ static CALLER: LazyLock<Option<CallerId>> =
         None => id_for_chain(&ancestors::in_session()),
     });
 
+/// The id of the current command, and whether it has already sent a request that may write.
 static COMMAND: LazyLock<Mutex<CallerCommand>> = LazyLock::new(|| {
     // Every write stores the command id, so use a short one if the caller's id already identifies
     // this process.

@@ -87,6 +87,7 @@ struct RequestBodyReader<'a> {
     inner: Box<dyn Read + 'a>,
     length: Option<u64>,
     send_state: &'a SendState,
+    /// The number of bytes read so far.
     read: u64,
     /// Whether the whole body has been read.
     is_whole: bool,
@@ -94,6 +95,7 @@ struct RequestBodyReader<'a> {
     /// Set only once the whole body of a write has been read, because servers ignore partial
     /// bodies.
     in_flight: Option<InFlightWrite>,
+    /// The error with which reading `inner` failed.
     failed: Option<io::Error>,
 }
 
@@ -458,6 +460,8 @@ impl Read for RequestBodyReader<'_> {
     }
 }
 
+/// Builds the request's method, URL and headers, including the credentials, the caller id and the
+/// tag by which Ctrl-C kills it.
 fn head(
     url: &Uri,
     user: Option<&(String, String)>,

@@ -67,6 +67,7 @@ impl Client {
     }
 }
 
+/// Asks the cluster, over a new connection, to kill the work with this tag.
 fn kill(settings: ConnectionSettings, tag: &str) -> KillReply {
     let (target, wait) = (format!("kill?tag={tag}"), TimeoutPolicy::Within(CANCEL_WAIT_MAX));
     let call = ClientCall::post(&target, CallBody::Empty, SideEffect::None).with_timeout(wait);

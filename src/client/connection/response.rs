@@ -175,6 +175,8 @@ impl ServerResponse {
         self.check(message)
     }
 
+    /// Returns a successful response unchanged. Otherwise reads the error body, and chooses the
+    /// exit status.
     fn check(self, message: impl FnOnce(&str, &str) -> String) -> Result<ServerResponse, Failure> {
         // If the server does not know the outcome, the HTTP status is irrelevant.
         let is_unknown = self.header("x-quorlite-outcome") == Some("unknown");

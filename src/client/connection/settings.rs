@@ -101,6 +101,7 @@ pub(in crate::client) struct ConnectionSettings {
     pub(in crate::client) user: Option<(String, String)>,
     pub(in crate::client) password_file: Option<PathBuf>,
     pub(in crate::client) password_scope: PasswordScope,
+    /// The TLS options: which servers to trust, and the client's own certificate.
     pub(in crate::client) trust: Trust,
     /// The files of the secret keys for encrypted backups.
     pub(in crate::client) identity_files: Vec<PathBuf>,
@@ -205,6 +206,8 @@ impl ConnectionArguments {
         self.has_password() && self.user.as_ref().is_some_and(|known| known.name == user.name)
     }
 
+    /// Fills in the default host and, unless the host is a Unix socket, the default port and
+    /// scheme.
     fn with_whole_address(mut self) -> Self {
         if !is_path(self.host.get_or_insert_with(|| HOST.to_owned())) {
             self.port.get_or_insert(PORT);
@@ -300,7 +303,7 @@ impl ConnectionSettings {
         command.and([self.given_options.clone()])
     }
 
-    /// Like `aim`, for a message from the server that ends with a command.
+    /// Like `with_connection_options`, for a message from the server that ends with a command.
     pub(in crate::client) fn aim_sentence(&self, sentence: &str) -> String {
         format!("{sentence} {}", self.given_options).trim_end().to_owned()
     }

@@ -150,6 +150,7 @@ pub(in crate::client) fn placeholder_in_file() -> Result<Option<(PathBuf, PathBu
     Ok(parse_lines(&text, &path)?.placeholder.map(|list| (list, path)))
 }
 
+/// Returns the text and path of the configuration file, or `None` if there is none.
 fn read_file() -> Result<Option<(String, PathBuf)>, Failure> {
     /// Caches the text and path of a configuration that came from a pipe, which can be read only
     /// once.

@@ -27,6 +27,7 @@ const ROLES: [(&str, &str); 3] = [
     ("admin root superuser", "all"),
 ];
 
+/// Common words for a schedule, and the equivalent cron expressions.
 const SCHEDULES: [(&str, &str); 3] = [
     ("nightly daily @daily @midnight", "0 3 * * *"),
     ("hourly @hourly", "0 * * * *"),

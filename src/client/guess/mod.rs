@@ -1,9 +1,9 @@
 //! Suggests the command that a wrong client command line probably meant.
 //!
-//! `util::guess` rewrites the line by the table in `rules`. A rewritten line becomes a *hint* only
-//! if the client's parser accepts it. Hints are printed and never run, so they add no command names
-//! that must stay supported. A hint keeps the user's arguments and connection options, but never a
-//! password.
+//! `common::util::guess` rewrites the line by the table in `rules`. A rewritten line becomes a
+//! *hint* only if the client's parser accepts it. Hints are printed and never run, so they add no
+//! command names that must stay supported. A hint keeps the user's arguments and connection
+//! options, but never a password.
 //!
 //! | file  | purpose                                |
 //! |-------|----------------------------------------|
@@ -187,6 +187,7 @@ fn hints_for_lines(given: &[String], lines: Vec<CommandLine>) -> Vec<Hint> {
 /// Formats a line as a hint, with its passwords masked. Returns `None` if the client would reject
 /// the line.
 fn hint(mut line: CommandLine) -> Option<Hint> {
+    // The rules write the shell's `> FILE` as the pseudo-option `->`.
     let redirect = line.options.iter().position(|option| option.name == "->");
     let file = redirect.and_then(|at| line.options.remove(at).value);
     for option in line.options.iter_mut().filter(|flag| ["-u", "--user"].contains(&&*flag.name)) {

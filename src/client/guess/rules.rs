@@ -1,8 +1,8 @@
 //! The table that maps what users of other tools type to the equivalent client command.
 //! `client::guess` uses it to print a hint after a wrong command line.
 //!
-//! Each rule has the form `PATTERN => COMMAND # NOTE`; `util::guess` describes the syntax, and
-//! `guess::kinds` the placeholders in braces. A rule must not match a command line that already
+//! Each rule has the form `PATTERN => COMMAND # NOTE`; `common::util::guess` describes the syntax,
+//! and `guess::kinds` the placeholders in braces. A rule must not match a command line that already
 //! works. Its result may be a line that a later step rewrites again, such as `backups schedule`.
 //! The pseudo-option `->` represents the shell's `>`.
 

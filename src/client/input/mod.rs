@@ -113,6 +113,8 @@ impl CheckedInput {
         input.with_content(decrypt::copy(&input.name, reader, bytes, session)?)
     }
 
+    /// Compares the backup with its companion files, and returns the sidecar if the backup matches
+    /// it. `start` holds the backup's first bytes. A stream has no companion files.
     fn compare(
         &self,
         start: &[u8],

@@ -35,6 +35,7 @@ struct Stream(Rc<RefCell<StreamState>>);
 
 struct StreamState {
     reader: Box<dyn Read>,
+    /// Whether the stream has been read from, after which it cannot be opened again.
     is_begun: bool,
 }
 

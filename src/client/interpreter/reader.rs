@@ -49,7 +49,9 @@ pub(super) struct InputReader {
     name: String,
     source: BufReader<SqlText<Box<dyn Read>>>,
     syntax: Syntax,
+    /// Returns whether a read would block right now.
     may_wait: fn() -> bool,
+    /// Whether a `Pause` has been yielded for the next read, so that it is yielded only once.
     has_paused: bool,
     has_ended: bool,
     splitter: Splitter,
@@ -58,6 +60,7 @@ pub(super) struct InputReader {
     /// How many bytes of `line` have been split into items. `None` while `line` is still being
     /// read.
     at: Option<usize>,
+    /// Whether `line` starts at the beginning of a line, and is not a later part of one.
     starts_line: bool,
     /// The statement read so far. `number` is the line on which this text starts.
     text: Vec<u8>,
@@ -157,6 +160,7 @@ impl InputReader {
         count_lines(&self.text[..self.text.len() - self.text.trim_ascii_start().len()])
     }
 
+    /// Applies the rules of `Syntax::Sqlite3` for `go`, `/`, `#` and CR LF to `line`.
     fn rewrite_as_sqlite3(&mut self) {
         let words = self.line.trim_ascii();
         let is_end = words == b"/" || words.eq_ignore_ascii_case(b"go");

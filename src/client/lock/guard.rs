@@ -136,8 +136,10 @@ impl GuardProcess {
 
 /// What the guard waits for.
 enum GuardEvent {
+    /// A new end of the lease, or a negated signal number.
     FromClient(i64),
     ClientGone,
+    /// The command has exited.
     Ended(WaitStatus),
 }
 

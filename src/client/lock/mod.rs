@@ -43,8 +43,9 @@ const NAME_BYTES_MAX: usize = 255;
 /// Pause after a request that has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Timeout of the holder's check whether the database was restored. The holder checks every second,
-/// so it has ended its command before a new holder has waited for the shortest lease.
+/// Timeout of the holder's check whether the database was restored, which may remove the lock's
+/// row. The holder checks every second, so it has ended its command before a new holder has waited
+/// for the shortest lease.
 const RESTORE_CHECK_MAX: Duration = Duration::from_millis(500);
 
 /// How long a release is retried. The lock becomes free after its lease anyway.
@@ -126,6 +127,8 @@ impl LockWaiter {
             return WaiterAction::GiveUp;
         }
         let lease = Duration::from_millis(row.lease.into());
+        // `kept` is the rest of an `--at-least` period, and `held` is the rest of the holder's
+        // lease.
         let kept =
             Duration::from_millis(row.kept_until.saturating_sub(self.now).try_into().unwrap_or(0));
         let held = match row.holder {
@@ -141,7 +144,9 @@ impl LockWaiter {
         }
         // The timeout has passed. But if waiters always gave up now, none would ever get the lock
         // of a dead holder, so keep waiting if the holder seems dead. The leader's clock is only a
-        // hint, so the waiter must still observe a whole lease.
+        // hint, so the waiter must still observe a whole lease. An age of zero or less may mean
+        // that this clock has gone back. Only a change of the row then shows that the holder is
+        // alive.
         let age = self.now.saturating_sub(row.renewed);
         let seems_dead = age > row.lease.into() || (age <= 0 && !self.has_seen_change);
         if kept.is_zero() && seems_dead { WaiterAction::Wait(held) } else { WaiterAction::GiveUp }
@@ -151,6 +156,7 @@ impl LockWaiter {
 /// A lock that this process holds. Times are measured as system uptime.
 struct HeldLock {
     claim: LockClaim,
+    /// The fencing number, which the command gets in `QUORLITE_FENCE`.
     fence: i64,
     /// When the last successful write was sent.
     renewed: Duration,
@@ -172,7 +178,8 @@ impl HeldLock {
         if self.renewal_error.is_some() { RETRY_AFTER } else { due }
     }
 
-    /// Whether a restore may have removed the lock's row since the last renewal.
+    /// Whether a restore may have removed the lock's row since the last renewal. Asks the leader,
+    /// and switches to the next node if that fails.
     fn may_have_lost_row(&self, session: &mut Session) -> bool {
         let response = self
             .claim
@@ -181,8 +188,9 @@ impl HeldLock {
         matches!(response, Ok((_, Some(age))) if self.renewed + age <= uptime())
     }
 
-    /// Like `LockClaim::clock`, but returns `None` after a transient failure. A permanent failure
-    /// releases the lock and ends the run.
+    /// Returns the leader's clock in Unix milliseconds, and the time since a restore or a takeover,
+    /// if there was one. Returns `None` after a transient failure. A permanent failure releases the
+    /// lock and ends the run.
     fn clock_or_release(
         &self,
         session: &mut Session,
@@ -238,6 +246,8 @@ impl LockCommand {
         let mut held = self.acquire(session)?;
         let variables =
             [("QUORLITE_LOCK", self.name.clone()), ("QUORLITE_FENCE", held.fence.to_string())];
+        // The command gets SIGTERM 15% of the lease before it would be killed, so at 75% of the
+        // lease.
         let guard =
             GuardProcess::start(&self.command, variables, (held.end(), self.lease * 3 / 20));
         let mut guard = guard.map_err(|error| {
@@ -293,9 +303,9 @@ impl LockCommand {
             }
         };
         let mut held = HeldLock { claim, fence, renewed, is_lost: false, renewal_error: None };
-        // A takeover (manual failover), or a restore under release 0.4.0, can remove the row of a
-        // holder that does not notice immediately. After either, wait for one lease before
-        // starting.
+        // A takeover (manual failover), or a restore on a server of release 0.4.0, can remove the
+        // row of a holder that does not notice immediately. Start only once a whole lease has
+        // passed since then. `replaced` is the time that has already passed.
         let mut start = None;
         while uptime() < held.end() && start.is_none_or(|start| uptime() < start) {
             if start.is_none()
@@ -318,6 +328,7 @@ impl LockCommand {
         Ok(held)
     }
 
+    /// Returns how long to wait for the lock, according to `--no-wait` and `--timeout`.
     fn limit(&self) -> Duration {
         if self.no_wait { Duration::ZERO } else { self.timeout.unwrap_or(Duration::MAX) }
     }
@@ -377,6 +388,7 @@ impl LockCommand {
         Ok(None)
     }
 
+    /// Returns a message that says who holds the lock, or that it is kept after a run.
     fn state(&self, row: Option<&LockRow>) -> String {
         let holder = row.and_then(|row| row::host_and_process(row.holder.as_deref()?));
         let state = holder.map_or("kept after a run (--at-least)".to_owned(), |(host, process)| {

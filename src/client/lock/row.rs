@@ -32,10 +32,12 @@ const REPLACED_HEADER: &str = "x-quorlite-replaced";
 /// A lock's row. Times are in milliseconds, by the leader's clock.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub(super) struct LockRow {
-    /// `None` after a release.
+    /// The holder as `HOST PID RANDOM`. `None` after a release.
     pub(super) holder: Option<String>,
+    /// A random value that changes with every write to the row.
     pub(super) token: String,
     pub(super) lease: u32,
+    /// The time of the acquisition or of the last renewal.
     pub(super) renewed: i64,
     /// The lock stays unavailable until this time even after a release, because of `--at-least`.
     pub(super) kept_until: i64,
@@ -98,6 +100,8 @@ impl LockClaim {
         self.update(session, "holder = NULL").map(drop)
     }
 
+    /// Applies the SQL assignment `change` and sets a new token, if this run holds the lock.
+    /// Returns the fencing number, or `None` if it does not hold the lock.
     fn update(&self, session: &mut Session, change: &str) -> Result<Option<i64>, Failure> {
         let sql = format!(
             "UPDATE quorlite_locks SET token = ?, {change} WHERE name = ? AND holder = ? \
@@ -122,7 +126,7 @@ impl LockClaim {
     }
 
     /// Returns the leader's clock in Unix milliseconds, and the time since a restore or a takeover
-    /// replaced the locks, if one did.
+    /// replaced the locks, if one did. `time` is the timeout of the request.
     pub(super) fn clock(
         &self,
         session: &mut Session,

@@ -29,6 +29,7 @@ const UNKNOWN: u64 = 1;
 
 pub(super) struct MirrorLockFile {
     file: File,
+    /// When the time was last written to the file.
     written_at: Option<Instant>,
 }
 
@@ -74,6 +75,7 @@ impl MirrorLockFile {
     /// Records that the mirror was up to date `ago`. Errors are ignored, since they only make it
     /// seem older.
     pub(super) fn record_up_to_date(&mut self, ago: Duration) {
+        // The offset keeps the length above `UNKNOWN`. `age` subtracts it again.
         os::lock_first(&self.file, uptime().saturating_sub(ago).as_secs() + UNKNOWN + 1).ok();
         if self.written_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
             let time = os::wall_clock().saturating_sub(ago).as_secs();

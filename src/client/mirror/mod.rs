@@ -85,7 +85,7 @@ struct MirrorState<'a> {
     file: &'a Path,
     lock_file: MirrorLockFile,
     position_file: PositionFile,
-    /// `None` if a full comparison is needed.
+    /// The open mirror to which new entries are applied. `None` if a full comparison is needed.
     following: Option<OpenMirror>,
     /// Whether the file can be patched in place.
     is_patchable: bool,
@@ -95,6 +95,7 @@ struct MirrorState<'a> {
 struct OpenMirror {
     file: file::Mirror,
     position: MirrorPosition,
+    /// When the last full comparison ended.
     compared_at: Instant,
 }
 
@@ -261,6 +262,7 @@ impl MirrorState<'_> {
             fs::rename(&path, self.file)
         };
         temp_path.publish(self.file, publish).map_err(local)?;
+        // This command keeps running, so a later signal must not report the file as just published.
         interrupt::forget_published();
         let file = file::Mirror::open(self.file).map_err(|error| self.failure(&error))?;
         Ok(file.was_opened_as(sealed).then(|| OpenMirror {
@@ -287,6 +289,7 @@ impl MirrorState<'_> {
     }
 }
 
+/// Fails on an error status, and marks server errors as retryable.
 fn check_response(response: ServerResponse) -> Result<ServerResponse, Failure> {
     if response.lacks_route() {
         return Err(Failure::refused("mirror needs Quorlite 0.4.0 or later, also on the leader"));

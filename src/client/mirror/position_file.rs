@@ -84,6 +84,7 @@ impl TimelinePosition {
 pub(super) struct PositionFile {
     path: PathBuf,
     text: String,
+    /// False if the last write failed, so that `text` may differ from the file.
     is_written: bool,
 }
 

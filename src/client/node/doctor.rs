@@ -73,6 +73,8 @@ impl DoctorCommand {
         if judgement.problems.is_empty() { Ok(()) } else { Err(Failure::silent(Status::NotReady)) }
     }
 
+    /// Accepts the finding `id` (POST) or withdraws its acceptance (DELETE). `result` begins the
+    /// message for the user.
     fn change(
         &self,
         method: &'static str,
@@ -116,6 +118,7 @@ fn write_summary(judgement: &DoctorReport, session: &mut Session) -> Result<(), 
     Ok(writeln!(session.output, "\n{title}{end}")?)
 }
 
+/// Prints the command that accepts `finding`, if it can be accepted.
 fn offer_acceptance(finding: &ListedFinding, session: &mut Session) -> Result<(), Failure> {
     if finding.can_accept {
         let command = advice!("quorlite doctor --accept {}", finding.id);

@@ -253,7 +253,8 @@ impl RejoinCommand {
     }
 }
 
-/// Asks the node what a takeover or rejoin would do, and fails if it would refuse.
+/// Asks the node what a takeover or rejoin would do, and fails if it would refuse. From here on,
+/// the client uses only this node.
 fn plan(session: &mut Session, operation: &str) -> Result<RecoveryResponse, Failure> {
     session.client.pin_node();
     let response = session.client.get(operation)?;

@@ -92,7 +92,9 @@ struct Difference {
 #[serde(default)]
 struct Member {
     id: Option<String>,
+    /// The address of the HTTP API.
     api_addr: Option<String>,
+    /// The Raft address.
     addr: Option<String>,
     leader: bool,
     voter: Option<bool>,
@@ -103,7 +105,9 @@ struct Member {
     behind: Option<u64>,
     /// Sent only if the priority is not the default.
     priority: Option<u64>,
+    /// The number of damaged pages that the member has repaired.
     pages_healed: Option<u64>,
+    /// The member's warning about lost writes, if it has one.
     lost_writes: Option<String>,
 }
 
@@ -309,6 +313,7 @@ fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     inner(path).or_else(|| path.match_indices('.').find_map(deeper))
 }
 
+/// Writes a line `path: value` for each leaf of `value`.
 fn write_lines(output: &mut dyn Write, path: &str, value: &Value) -> Result<(), Failure> {
     let below =
         |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };

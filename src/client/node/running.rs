@@ -58,6 +58,7 @@ impl PsCommand {
             write_aligned(&mut session.output, &rows)?;
         }
         session.output.flush()?;
+        // `unknown` maps each node whose work could not be listed to the reason.
         for (node, reason) in &unknown {
             terminal::print_error(format_args!("the work of node {node} is missing: {reason}"));
         }

@@ -205,6 +205,7 @@ fn is_configuration(file: &Path) -> bool {
     bytes.is_ok_and(|mut bytes| matches!(bytes.find(u8::is_ascii_graphic), Some(b'{' | b'[')))
 }
 
+/// Starts the operation at the route `target`, which is `scrub` or `repair`.
 fn begin(session: &mut Session, target: &str) -> Result<(), Failure> {
     post(session, target, CallBody::Empty).map(drop)
 }

@@ -42,6 +42,7 @@ struct Build {
 #[serde(default)]
 struct Listener {
     api_addr: Option<String>,
+    /// The string `true` if the API uses TLS.
     https: Option<String>,
 }
 
@@ -68,6 +69,7 @@ struct Store {
     nodes: Option<Vec<StoreMember>>,
     raft: Raft,
     sqlite3: Database,
+    /// The undo log, under its released JSON key.
     local_past: UndoStatus,
     quorlite: Health,
 }
@@ -81,6 +83,7 @@ struct Leader {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct StoreMember {
+    /// `Voter`, in any case, for a voter. Any other value means a read replica.
     suffrage: String,
 }
 
@@ -126,6 +129,7 @@ struct Clock {
 #[serde(default)]
 struct Disk {
     free_bytes: Option<u64>,
+    /// Whether the disk is too full for writes.
     is_short: bool,
 }
 
@@ -168,6 +172,7 @@ impl NodeStatus {
         lines.map(|(name, text)| shorten(&format!("{name:9} {text}")) + "\n").collect()
     }
 
+    /// Returns the label and the text of each line that precedes the backups and the problems.
     fn facts(&self) -> [(&'static str, Option<String>); 10] {
         let Self { build, store, .. } = self;
         let Raft { state, term, applied_index, commit_index } = &store.raft;

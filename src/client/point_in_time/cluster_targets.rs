@@ -84,6 +84,7 @@ fn fetch_targets(session: &mut Session) -> Result<FoundTargets, Failure> {
     Ok(targets)
 }
 
+/// Returns the specification with which this client can read `target`, or the reason why it cannot.
 fn readable(
     target: &TargetSummary,
     leader_inventory: &BackupInventory,

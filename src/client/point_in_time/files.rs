@@ -53,6 +53,8 @@ pub(in crate::client) fn write_new(
 ) -> Result<(), Failure> {
     let dir = output_dir(file)?;
     let failed = |error| Failure::unwritable(file, &error);
+    // A directory that supports only sequential writes, such as a mounted bucket, gets a copy of a
+    // database that is built elsewhere.
     let (built, _temp_dir) = if copies::only_streams(&dir) {
         let (local, _temp_dir) = build(&inspect::temp_file_dir())?;
         let (path, temp_dir) = temp_dir_in(&dir)?;

@@ -92,6 +92,7 @@ impl FoundState {
         Err(refusal)
     }
 
+    /// Like `locate`, but always reads the archive.
     pub(in crate::client) fn in_archive(
         origin: &ArchiveOptions,
         moment: Moment,
@@ -101,6 +102,8 @@ impl FoundState {
         Ok(Self::Archive(Box::new(origin.locate_in(archive, moment, session)?)))
     }
 
+    /// Wraps a state from the cluster and prints its entry. For `--before`, also warns if the
+    /// excluded entry holds several requests.
     fn announced(state: NodeState, moment: Moment, session: &mut Session) -> Self {
         session.terminal.remark(format_args!("the state after {}", state.point));
         if let Moment::Before(entry) = moment {

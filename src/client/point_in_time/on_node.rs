@@ -24,6 +24,7 @@ const TIME_SAMPLE: &str = "2026-12-18 10:42:00.000+01:00";
 
 /// A historical state that the cluster can serve.
 pub(in crate::client) struct NodeState {
+    /// The last entry that the state includes, and its time.
     pub(in crate::client) point: Point,
     /// The name of the cluster's timeline (line of history) in an archive that this client can read
     /// itself.

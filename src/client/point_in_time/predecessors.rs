@@ -36,6 +36,7 @@ struct ArchivedTimeline {
 
 /// What is known about the clusters that came before the live one.
 pub(in crate::client) struct Predecessors {
+    /// The cluster from which the live one was restored, if any.
     restored_from: Option<String>,
     /// The timelines at the targets, newest first.
     timelines: Result<Vec<ArchivedTimeline>, Failure>,
@@ -96,6 +97,7 @@ impl Predecessors {
         }
     }
 
+    /// Returns the timelines that do not belong to the live cluster.
     fn others(&self) -> Vec<&ArchivedTimeline> {
         self.timelines.iter().flatten().filter(|timeline| !timeline.is_live_cluster).collect()
     }

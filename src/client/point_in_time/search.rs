@@ -52,6 +52,7 @@ impl ArchiveOptions {
         self.from.is_some() || self.timeline.is_some()
     }
 
+    /// Whether `QUORLITE_ARCHIVE` is set.
     pub(in crate::client) fn is_in_environment() -> bool {
         std::env::var_os(ARCHIVE_VARIABLE).is_some()
     }
@@ -91,6 +92,8 @@ impl ArchiveOptions {
         settings.with_connection_options(Advice::default().and(from).and(timeline).and(keys))
     }
 
+    /// Returns the targets to read. If any has keys, later temporary files go into a private
+    /// directory, because they may hold decrypted data.
     pub(in crate::client) fn locations(
         &self,
         session: &mut Session,

@@ -22,6 +22,7 @@ use crate::replication::storage::copies;
 /// A historical state of the database that has been located in an archive.
 pub(in crate::client) struct StateInArchive {
     pub(super) archive: Archive,
+    /// The last entry that the state includes, and its time.
     pub(in crate::client) point: Point,
     pub(super) terminal: Terminal,
     /// Whether the user has selected the timeline (line of history) with `--timeline`.

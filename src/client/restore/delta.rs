@@ -56,6 +56,7 @@ pub(super) fn send_delta(
     }
 }
 
+/// Computes a delta and uploads it. Starts again if the database has changed in between.
 fn patch(session: &mut Session, source: &CheckedInput) -> Result<SentUpload, DeltaUploadError> {
     let name = &source.name;
     if source.path().is_none() {

@@ -32,6 +32,7 @@ pub(super) struct DryRunReport<'a> {
     pub(super) is_encrypted: bool,
     /// Whether the file is SQL text that runs in the live database instead of replacing it.
     pub(super) is_added: bool,
+    /// `None` with `--offline`, or if the live database could not be read.
     pub(super) live: Option<&'a LiveSummary>,
 }
 
@@ -184,6 +185,7 @@ impl DryRunReport<'_> {
         text + &format!(", says {}", self.sidecar_name())
     }
 
+    /// Returns the names of the checks that the file has passed.
     fn checks(&self) -> Vec<&'static str> {
         let is_database = self.verified.kind == Kind::Database;
         let is_reindexed = self.verified.index_damage.is_some();

@@ -83,6 +83,8 @@ pub(super) fn check_against_live(
     }
 }
 
+/// Runs the SQL text in a downloaded copy of the live database. Returns the error of the first
+/// statement that fails, if any.
 fn try_in_live_copy(
     source: &CheckedInput,
     session: &mut Session,

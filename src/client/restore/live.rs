@@ -59,6 +59,7 @@ fn query(client: &mut Client, statements: &[impl serde::Serialize]) -> Result<Ve
     client.post("db/query", body.as_bytes(), SideEffect::None)?.successful()?.bytes()
 }
 
+/// Counts the rows of each table on the server, and stores the counts in `elements`.
 fn count(client: &mut Client, elements: &mut [Element]) -> Result<(), Failure> {
     let tables: Vec<&mut Element> =
         elements.iter_mut().filter(|element| element.kind == "table").collect();

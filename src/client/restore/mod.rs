@@ -147,9 +147,11 @@ struct UploadOptions {
 
 /// Describes a temporary file that was fetched from a backup target or from the cluster's undo log.
 struct FetchedState {
+    /// The name used in messages.
     name: String,
     /// The states from which the restored database will descend.
     ancestry: Lineage,
+    /// The entry and time of a historical state. `None` for a whole backup.
     moment: Option<Point>,
     /// Whether the cluster settings that are restored after the data turn foreign keys on.
     enables_foreign_keys: bool,
@@ -186,6 +188,7 @@ impl RestoreCommand {
             if let Some(output) = &self.output {
                 return self.finish_output(output, json!({ "copy": place }), &ancestry, session);
             }
+            // `true`: a whole backup always comes from a target.
             let settings = self.plan_settings(true, &ancestry, session)?;
             let enables_foreign_keys = settings.enables_foreign_keys();
             let fetched =
@@ -254,6 +257,8 @@ impl RestoreCommand {
         if self.reindex { OnBrokenIndex::Reindex } else { OnBrokenIndex::Refuse }
     }
 
+    /// Restores the database, or the tables of `--table`, from `file`. `fetched` describes the file
+    /// if the client has fetched it.
     fn restore(
         &self,
         file: &Path,

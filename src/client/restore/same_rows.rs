@@ -20,6 +20,7 @@ use crate::recovery::revert::{ReusedParents, SameRowsRequest, SameRowsResponse};
 /// state `since`.
 pub(super) struct SameRows<'s> {
     since: Option<Point>,
+    /// The names of the tables that are being restored.
     restored: &'s [String],
     /// The names, in lower case, of the tables in which no key was reused.
     pub(super) tables: BTreeSet<String>,
@@ -70,6 +71,7 @@ impl<'s> SameRows<'s> {
 
     /// Queries the node again. Returns a table in which a key may have been reused in the meantime.
     pub(super) fn recheck(&self, session: &mut Session) -> Option<String> {
+        // Without any earlier finding there is nothing to check again.
         self.tables.first().or(self.reused.keys().next())?;
         let now = Self::fetch(self.since, self.restored, session);
         self.differs_from(&now)

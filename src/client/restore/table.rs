@@ -57,6 +57,7 @@ pub(in crate::client) struct Confirmations {
 impl Confirmations {
     pub(super) const IDS: [&str; 4] = ["same_rows", "same_parents", "trust_keys", "same_columns"];
 
+    /// Converts these confirmations into options for the planner.
     pub(in crate::client) fn choices(&self) -> RevertOptions {
         let (same_rows, same_columns) = (self.same_rows || self.same_parents, self.same_columns);
         let trusted = self.trust_keys.clone();
@@ -88,6 +89,7 @@ impl RestoreCommand {
             Some(name) if !self.dry_run => Some(ConflictsFile::reserve(name.as_deref())?),
             Some(_) | None => None,
         };
+        // `true`: the first plan shows its preview.
         let mut planned = self.plan((file, moment), true, conflicts.as_mut(), session)?;
         if self.conflicts.is_some() && (should_ask || self.dry_run) {
             warn(planned.counts);
@@ -202,6 +204,8 @@ impl RestoreCommand {
         })
     }
 
+    /// Asks the node about key reuse, and plans the changes that make the tables in `live` equal to
+    /// those in `file`, or that only add the missing rows.
     fn compare(
         &self,
         live: &LocalDatabase,

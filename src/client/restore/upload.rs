@@ -66,6 +66,7 @@ pub(in crate::client) fn transfer(
         let (reader, length) = source.open()?;
         let length = length.map(|length| length + tail.len() as u64);
         let body = Box::new(reader.chain(io::Cursor::new(tail.to_vec())));
+        // Reset the counts, because a retry opens the body again.
         tally.take();
         Ok(with_progress((body, length), Rc::clone(&tally), *terminal))
     };

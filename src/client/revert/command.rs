@@ -109,6 +109,8 @@ impl RevertCommand {
         }
     }
 
+    /// Sets the entries to revert and, except in a dry run, reserves the conflicts file and decides
+    /// whether to ask for confirmation.
     fn prepare(&self, dialogue: &mut RevertDialogue) -> Result<(), Failure> {
         dialogue.report.target = self.target()?;
         if !self.dry_run {

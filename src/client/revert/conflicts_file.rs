@@ -102,10 +102,12 @@ impl ConflictsFile {
     }
 }
 
+/// Like `with_options`, but also adds `--conflicts` with an unused file name.
 pub(super) fn with_file(command: Advice, options: &RevertOptions) -> Advice {
     with_options(command, options).and([advice!("--conflicts {}", free_name())])
 }
 
+/// Adds `options` to `command` as command-line flags.
 pub(super) fn with_options(command: Advice, options: &RevertOptions) -> Advice {
     let trusted = options.trusted.iter().map(|table| advice!("--trust-keys {}", table));
     command.and(options.flags().map(flag_for)).and(trusted)

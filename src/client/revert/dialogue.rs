@@ -71,6 +71,7 @@ struct PrintedRevert<'e> {
     request: Option<usize>,
     /// `None` if the outcome is not known.
     reverted: Option<bool>,
+    /// The numbers of conflicts, under their released JSON key.
     doubts: Option<ConflictCounts>,
     conflicts_file: Option<String>,
     error: Option<&'e str>,
@@ -118,6 +119,7 @@ impl RevertDialogue {
         Ok(())
     }
 
+    /// Whether `last` has found a command whose entries have other callers' writes between them.
     pub(super) fn has_several_parts(&self) -> bool {
         !self.report.earlier_parts.is_empty()
     }
@@ -193,6 +195,7 @@ impl RevertDialogue {
         done
     }
 
+    /// Prints the final message, or converts the report's refusal into a failure with advice.
     fn outcome(&self, session: &Session) -> Result<(), Failure> {
         let Some((kind, reason)) = &self.report.refusal else {
             let name = self.report.target.map(name_of).unwrap_or_default();

@@ -37,8 +37,8 @@ use crate::replication::storage::checked_file::CheckedFile;
 const OLD_LEADER: &str = "the leader's release does not list later writes that changed nothing, so \
     the revert may undo them. quorlite history --from CONFIG lists them; repeat them afterwards";
 
-/// The client's `RevertHost`. It provides the local files that a revert needs, and removes them
-/// when it is dropped.
+/// The client's `RevertHost`, which is how the shared revert code reaches the log and the database.
+/// It provides the local files that a revert needs, and removes them when it is dropped.
 struct LocalRevertFiles<'s> {
     origin: &'s ArchiveOptions,
     session: &'s mut Session,
@@ -122,6 +122,7 @@ impl LocalRevertFiles<'_> {
         }
     }
 
+    /// Keeps `file` until the revert ends, and returns its path.
     fn keep(&mut self, file: LocalDatabase) -> PathBuf {
         self.files.push_mut(file).path.clone()
     }
@@ -131,6 +132,7 @@ impl RevertHost for LocalRevertFiles<'_> {
     type Error = Failure;
 
     fn page(&mut self, last: u64) -> Result<HistoryPage, Failure> {
+        // Index 0 requests the newest page.
         let index = if last == u64::MAX { 0 } else { last };
         let page = live_cluster::history_page(index, &mut self.session.client)?;
         Ok((page.changes, page.next, page.has_more))

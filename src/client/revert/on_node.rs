@@ -35,6 +35,7 @@ const OLD_LEADER: &str = "the leader's release keeps no local past. Upgrade it, 
     entry's number and name an archive with --from";
 
 impl RevertDialogue {
+    /// Requests the preview from the leader and then, if it is to be applied, the revert.
     pub(super) fn run_on_node(&mut self, session: &mut Session) -> Result<(), Failure> {
         if self.options.conflicts && is_too_old_for_conflicts(session)? {
             return Err(Failure::refused(self.report.nothing_changed(NO_CONFLICTS)));
@@ -117,6 +118,8 @@ impl RevertDialogue {
         is_unable && self.printed.is_none()
     }
 
+    /// Returns the query parameters of the request. `shown` is the checksum of the preview that the
+    /// user has seen.
     fn parameters(&self) -> Vec<String> {
         let (options, RevertReport { target, shown, .. }) = (&self.options, &self.report);
         let flags = [

@@ -90,6 +90,7 @@ impl RevertCommand {
     }
 }
 
+/// Returns the commands that revert `parts`, each on a line of its own.
 fn steps(parts: &[RevertTarget], dialogue: &RevertDialogue) -> String {
     let step = |part: &RevertTarget| command_for(*part).and([dialogue.source.clone()]);
     parts.iter().map(step).fold(String::new(), |all, step| format!("{all}\n  {step}"))

@@ -60,8 +60,10 @@ pub(super) const TRANSACTION_BYTES_MAX: usize = 64 << 20;
 pub(super) const TRANSACTION_STATEMENTS_MAX: usize = 1_000_000;
 
 pub(super) struct StatementSender {
+    /// The client's view of the session. Hrana calls a session a stream.
     pub(super) stream: HranaStream,
     pub(super) pragmas: PragmaRule,
+    /// The options of `--once`, which sends a write with an idempotency key.
     once: OnceOptions,
     /// Whether the input's `PRAGMA foreign_keys` is meant for the cluster, judging by the input so
     /// far.
@@ -102,6 +104,7 @@ impl StatementSender {
         }
     }
 
+    /// Applies the options of `--once`.
     pub(super) fn with_key(mut self, once: &OnceOptions) -> Self {
         // An idempotency key covers a single request, so sessions must not be used.
         self.stream.is_unsupported = once.is_on();
@@ -236,6 +239,8 @@ impl StatementSender {
         Ok(replies)
     }
 
+    /// Returns the failure for a transaction that must be a single request, but does not fit into
+    /// one.
     fn too_long(&self) -> Failure {
         let reason = if self.once.is_on() {
             "--once needs a single request"

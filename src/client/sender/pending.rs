@@ -62,6 +62,8 @@ impl PendingStatements {
         self.spool.as_ref().is_some_and(|spool| spool.borrow().check_space().is_err())
     }
 
+    /// Moves the run of INSERTs at the end of `list` to disk, and replaces it with one folded
+    /// statement.
     fn store_run(&mut self) -> Result<(), Failure> {
         let run = self.list.split_off(self.list.len() - self.run_count);
         (self.run_count, self.run_bytes) = (0, 0);

@@ -48,6 +48,7 @@ pub(in crate::client) struct SqlReplies {
 }
 
 enum ReplySource {
+    /// The results from a session, one for each statement that has run.
     Steps(Vec<HranaOutcome>),
     /// A streamed response, and the number of results that are expected.
     Parts(ResponseParts, usize),

@@ -23,6 +23,7 @@ pub(in crate::client) struct InputStatement {
     /// The line number in the input.
     pub(in crate::client) line: u64,
     pub(in crate::client) class: StatementClass,
+    /// Why the statement needs a session, if it does.
     pub(in crate::client) need: Option<SessionNeed>,
     /// Whether the statement begins on the line where the previous one ends.
     pub(in crate::client) is_joined: bool,
@@ -56,6 +57,7 @@ pub(super) enum ForeignKeysScope {
     /// The whole cluster, with this value. The input contains nothing else, so the pragma would
     /// have no effect if it were confined to the input.
     ForCluster(bool),
+    /// Only the statements of this input.
     ForInput,
 }
 

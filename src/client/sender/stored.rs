@@ -21,6 +21,7 @@ pub(super) type StoredInsert<'s> = (&'s str, u64, bool);
 #[derive(Clone)]
 pub(in crate::client) struct StoredRows {
     spool: Rc<RefCell<Spool>>,
+    /// The position in the spool at which the SQL starts.
     offset: u64,
     sql_bytes: usize,
     pub(super) count: usize,

@@ -110,6 +110,7 @@ struct Autocommit {
 struct StepErrorReply {
     message: String,
     code: String,
+    /// In a step that several INSERTs share, how many of them succeeded before the error.
     #[serde(default)]
     inserts_done: usize,
 }
@@ -172,6 +173,7 @@ impl HranaStream {
         result
     }
 
+    /// Does the work of `run`, except for recording the transaction's SQL in `copy`.
     fn exchange(
         &mut self,
         client: &mut Client,
@@ -346,6 +348,7 @@ impl HranaStream {
         let query = url_parameters.join("&");
         let mut steps = Vec::with_capacity(all.step_results.len());
         for (pair, group) in all.step_results.into_iter().zip(all.step_errors).zip(groups) {
+            // The number of statements in this step that succeeded without a result of their own.
             let implied = match &pair {
                 (_, Some(error)) if group[0].stored.is_some() => {
                     self.stored_rows_done = error.inserts_done;

@@ -37,6 +37,7 @@ pub(super) struct CompletionHelper {
     pub(super) names: RefCell<SchemaNameCache>,
     /// The lines of the statement before the one that is being typed.
     pub(super) before: String,
+    /// Whether the line that is being typed is empty, in which case Ctrl-C may end the shell.
     pub(super) is_line_empty: Cell<bool>,
 }
 

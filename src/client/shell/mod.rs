@@ -125,6 +125,7 @@ impl<'s> Shell<'s> {
         Ok(())
     }
 
+    /// Ends the server session, which rolls back an open transaction, and prints rqlite's goodbye.
     fn farewell(&mut self) -> Result<(), Failure> {
         self.leave().into_iter().for_each(terminal::warn);
         writeln!(self.session.output, "bye~")?;

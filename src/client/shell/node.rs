@@ -211,6 +211,7 @@ fn write_tree(output: &mut dyn Write, members: &JsonMembers<'_>, indent: usize) 
     Ok(())
 }
 
+/// Formats a value on one line, in Go's syntax.
 fn flat(value: &RawValue) -> serde_json::Result<String> {
     let text = value.get();
     Ok(match text.as_bytes().first() {

@@ -15,9 +15,12 @@ use crate::common::os::fs::File;
 /// The settings that `.show` prints.
 #[derive(Default)]
 pub(super) struct ShellOptions {
+    /// Whether BLOBs are shown as arrays of numbers.
     pub(super) blobarray: bool,
+    /// Whether the last insert id is printed after every write.
     pub(super) changes: bool,
     pub(super) consistency: LevelOption,
+    /// Whether statements outside a session go to `/db/execute`, even if they only read.
     pub(super) forcewrites: bool,
     pub(super) mode: RowFormat,
     /// The file that gets the rows instead of standard output.

@@ -70,6 +70,7 @@ pub(in crate::client) struct ExecuteCommand {
 /// print its results.
 struct ExecuteRequest {
     body: Spool,
+    /// The kind of each statement, in order.
     classes: Vec<StatementClass>,
     /// All pragmas, and the first statement that is not a pragma.
     outline: Vec<InputStatement>,

@@ -74,6 +74,7 @@ impl QueryCommand {
         let (batch, statements) = batch(self.sql.as_deref(), &self.parameters)?;
         let (count, errors) = (batch.len(), ErrorRule::Continue);
         let to_replies = |parts| SqlReplies::from_parts(parts, count, errors);
+        // `false`: the cluster may be asked, because `query` has no `--offline`.
         let local = match (&self.file, self.past.locate(false, session)?) {
             (_, Some(FoundState::Node(state))) => {
                 let failure =

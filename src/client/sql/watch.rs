@@ -201,6 +201,8 @@ impl WatchCommand {
         Ok(())
     }
 
+    /// Returns the outcome after `--timeout`: a failure if `--until` or `--once` is still unmet,
+    /// and success otherwise.
     fn time_out(&self) -> Result<(), Failure> {
         let what = match &self.until {
             Some(_) => "the condition has not become true",

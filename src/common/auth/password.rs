@@ -201,6 +201,7 @@ impl StoredPassword {
         })
     }
 
+    /// Whether a node with the smallest memory budget can verify this password.
     pub(super) fn fits_any_budget(&self) -> bool {
         self.memory_bytes() <= u64::from(SMALL_ARGON2_KIB) << 10
     }
@@ -283,6 +284,7 @@ fn bcrypt_hash(text: &str) -> Result<StoredPassword, BadPassword> {
     let damaged = BadPassword::Damaged("bcrypt");
     let parts: HashParts = text.parse().map_err(|_| damaged)?;
     let cost = parts.get_cost();
+    // The last 31 characters are the hash. The format allows costs from 4 to 31.
     let hash = base64::Engine::decode(&BASE_64, &text[text.len() - 31..]).map_err(|_| damaged)?;
     if !(4..=31).contains(&cost) {
         return Err(damaged);

@@ -23,6 +23,7 @@ use crate::common::settings::{ClusterState, SharedClusterState};
 use crate::common::util::hex;
 use crate::common::{memory, os};
 
+/// Any permission that lets a node join the cluster.
 pub(super) const JOINS: Needed<'static> =
     Needed::OneOf(&[Permission::Join, Permission::JoinReadOnly, Permission::JoinReadReplica]);
 
@@ -60,6 +61,7 @@ impl Users {
         Arc::clone(&os::lock(&self.current))
     }
 
+    /// Locks the sources, and first rebuilds the users in effect if the records have changed.
     fn current_sources(&self) -> MutexGuard<'_, UserSources> {
         let mut sources = os::lock(&self.sources);
         let state = sources.cluster.with_logged();
@@ -76,6 +78,8 @@ impl Users {
         sources
     }
 
+    /// Puts a reloaded users file into effect. Warns of each edit that has no effect because a
+    /// record overrides it.
     pub(super) fn replace_file(&self, file: UsersFile) {
         self.in_effect();
         let (old, mut edited) = (self.file(), os::lock(&self.sources).records.clone());
@@ -118,6 +122,7 @@ impl Users {
         self.has_record(name) && !is_accepted && !users.everybody.covers(JOINS)
     }
 
+    /// Rebuilds the users in effect from the file and the records.
     fn combine(&self, sources: &UserSources) {
         let users = if sources.records.is_empty() {
             Arc::clone(&sources.file)
@@ -128,6 +133,8 @@ impl Users {
         *current = Arc::new(current.followed_by(users));
     }
 
+    /// For each record that is not in `before`, logs if it overrides the file's entry or exceeds
+    /// the memory budget.
     fn announce_records(&self, sources: &UserSources, before: &ClusterUsers) {
         let users = Arc::clone(&os::lock(&self.current).users_file);
         for name in sources.records.keys().filter(|name| !before.contains_key(*name)) {

@@ -33,6 +33,7 @@ pub(super) struct LoginThrottle {
 
 #[derive(Clone, Copy, Debug)]
 struct Penalty {
+    /// The number of recent failures, less their decay up to `updated_at`.
     value: f64,
     /// When `value` was last updated.
     updated_at: Instant,

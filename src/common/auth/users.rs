@@ -77,6 +77,7 @@ pub struct State {
 pub struct Users {
     /// The path of the users file, which is empty if there is none.
     pub(super) path: PathBuf,
+    /// The key for the digests of cached passwords.
     key: DigestKey,
     /// Lock order: `file_watch`, then `sources`, then `current`.
     pub(super) sources: Mutex<UserSources>,
@@ -98,6 +99,7 @@ struct UsersFileWatch {
     read: UsersFileStamp,
     /// The stamp at the last poll, if it differed from `read`.
     changed: Option<UsersFileStamp>,
+    /// Unix time and error of the latest reload, if it failed.
     refused: Option<(Duration, String)>,
     /// False for a pipe, which can be read only once.
     is_regular: bool,
@@ -430,6 +432,7 @@ fn stamp(metadata: &Metadata) -> UsersFileStamp {
     Some((metadata.dev(), metadata.ino(), metadata.size(), seconds, nanoseconds))
 }
 
+/// Logs that the users file was read, and any warnings about it.
 fn announce(path: &Path, users_file: &UsersFile, metadata: &Metadata) {
     let path = path.display();
     log::info!("{} users read from {path}", users_file.len());
@@ -464,6 +467,7 @@ pub(super) struct LoadedUsers {
     pub(super) users_file: Arc<UsersFile>,
     /// Each user's verified password digest and the time of its last use.
     cached: Mutex<BTreeMap<String, (KeyedDigest, Instant)>>,
+    /// The cached result of `Users::digests`.
     pub(super) digests: OnceLock<[String; 3]>,
 }
 

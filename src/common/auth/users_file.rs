@@ -50,7 +50,8 @@ pub(super) struct UsersFile {
     pub(super) notices: Vec<String>,
 }
 
-/// Why a users file is rejected. The message identifies the entry and never includes a password.
+/// Why a users file is rejected. The message identifies the entry by its position (`place`, counted
+/// from 1), and never includes a password.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidUsers {
     #[error("it is not UTF-8: save it in that encoding")]

@@ -23,16 +23,19 @@ pub struct Failure {
     pub text: String,
 }
 
+/// Builds an error with exit status 1, for a command line that is well-formed but cannot be used.
 pub(super) fn fatal(text: impl Display) -> Failure {
     Failure { code: 1, text: format!("fatal: {text}\n") }
 }
 
-/// A flag's parsed value. The variants correspond to those of `FlagKind`.
+/// A flag's parsed value. The variants correspond to those of `FlagKind`, except that its `Bytes`
+/// is stored as `Count`, and its `File` as `Text`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum FlagValue {
     Switch(bool),
     Int(i64),
     Count(u64),
+    /// A duration.
     Span(Span),
     Text(String),
 }
@@ -75,6 +78,7 @@ impl ServerArguments {
                 return Ok(arguments);
             }
             let flag = find(name)?;
+            // A `Flag` is a tuple: `flag.0` is its name, and `flag.1` its kind.
             let text = match (inline, flag.1) {
                 (Some(text), _) => text.to_owned(),
                 (None, FlagKind::Switch(_)) => "true".to_owned(),
@@ -102,7 +106,7 @@ fn find(name: &str) -> Result<&'static Flag, Failure> {
     })
 }
 
-/// Returns the flag of which `name` is most likely a misspelling, a prefix or an extension.
+/// Returns the flag that `name` most likely means: `name` may be misspelt, too short or too long.
 fn nearest(name: &str) -> Option<&'static str> {
     guess::nearest(name, flags::all().map(|flag| flag.0))
 }
@@ -161,6 +165,7 @@ impl Default for FlagValues {
 }
 
 impl FlagValues {
+    /// Whether the flag was on the command line, even if with its default or an empty value.
     pub(crate) fn is_given(&self, name: &str) -> bool {
         self.given.iter().any(|(given, _)| *given == name)
     }
@@ -195,7 +200,7 @@ impl FlagValues {
         value
     }
 
-    /// Whether a text flag has a non-empty value.
+    /// Whether a text flag has a non-empty value, whether given or by default.
     pub(super) fn has(&self, name: &str) -> bool {
         !self.text(name).is_empty()
     }

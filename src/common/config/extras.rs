@@ -25,6 +25,8 @@ pub(crate) struct ExtraConfig {
     pub(crate) query_log: Option<QueryLogConfig>,
     /// How many times a queued batch is retried; `None` is no limit.
     pub(crate) queue_retries: Option<u64>,
+    /// The user in the `-auth` file as whom this node makes the calls of change data capture to
+    /// other nodes.
     pub(crate) cdc_as: Option<String>,
 }
 
@@ -32,7 +34,9 @@ pub(crate) struct ExtraConfig {
 #[derive(Clone, Debug)]
 pub(crate) struct SocketFlags {
     pub(crate) path: PathBuf,
+    /// The permission bits of the socket file.
     pub(crate) mode: u32,
+    /// The user that the socket's clients act as, unless they log in.
     pub(crate) user: Option<String>,
 }
 

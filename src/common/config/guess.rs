@@ -86,6 +86,7 @@ const COMMANDS: [(&str, usize); 7] = [
 const ADDRESSES: [(&str, &str); 3] =
     [("-http-addr", "http"), ("-raft-addr", "raft"), ("-join", "raft")];
 
+/// Describes the server's flags to the rewrite engine.
 struct Server;
 
 impl Program for Server {

@@ -18,7 +18,9 @@ const BYTES_MAX: usize = 64 << 10;
 #[derive(Default)]
 pub(super) struct LogQueue {
     state: Mutex<QueueState>,
+    /// Signalled when a line has been queued.
     filled: Condvar,
+    /// Signalled when a line has been written.
     written: Condvar,
 }
 
@@ -28,6 +30,7 @@ struct QueueState {
     bytes: usize,
     /// The number of lines queued so far.
     queued: u64,
+    /// The number of lines written so far.
     written: u64,
     /// The number of dropped lines that have not been reported yet.
     dropped: u64,

@@ -16,6 +16,7 @@ const DURATION_DEFAULT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueryLogConfig {
     pub(crate) duration_min: Duration,
+    /// Whether the values of a statement's parameters are logged too.
     pub(crate) shows_values: bool,
 }
 

@@ -22,6 +22,7 @@ pub(crate) const FLAGS: &str = "flags";
 /// The file that lists the other members, one per line, with their Raft and HTTP addresses.
 pub(crate) const MEMBERS: &str = "members";
 
+/// The file with the private key of the cluster's certificate authority.
 pub(crate) const AUTHORITY_KEY: &str = "ca.key";
 
 /// The file with the client's options, next to the set-up directory.
@@ -269,6 +270,8 @@ fn is_file(name: &str) -> bool {
     flags::all().any(|flag| flag.0 == name && matches!(flag.1, FlagKind::File))
 }
 
+/// Reads a file of the set-up directory. Returns `None` if it cannot be read, unless the node
+/// appears to have been set up and needs that file, which is an error.
 fn read(path: &Path) -> Result<Option<String>, Failure> {
     let setup_dir = path.parent().unwrap_or(path);
     let is_needed = |kind| path.ends_with(FLAGS) || kind != io::ErrorKind::NotFound;

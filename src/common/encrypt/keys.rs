@@ -115,6 +115,7 @@ impl EncryptionKeys {
     }
 }
 
+/// A public or secret key, together with the text of its public key.
 pub(super) struct AgeKey<K: ?Sized> {
     public: String,
     pub(super) key: Box<K>,

@@ -15,6 +15,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use super::keys::{Identities, Recipients};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
+/// The start of a file in age's text form ("ASCII armor"), which is recognised but not decrypted.
 const ARMOR: &[u8] = b"-----BEGIN AGE ENCR";
 
 /// The number of leading bytes that [`is_encrypted`] needs.
@@ -42,6 +43,7 @@ pub(crate) enum DecryptionError {
          hold old and new keys"
     )]
     WrongIdentity,
+    /// The file uses a passphrase or age's text form, which only the program `age` can open.
     #[error("is encrypted with a passphrase, or as text. Open it with age -d first")]
     Foreign,
     #[error("is damaged or cut short")]

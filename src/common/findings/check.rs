@@ -52,6 +52,7 @@ pub(crate) struct HealthCheck {
     /// name of a backup target's check changes with the number of targets.
     #[serde(skip)]
     subject: String,
+    /// The findings that have been added, until `conclude` sorts them.
     #[serde(skip)]
     found: Vec<Finding>,
 }
@@ -81,6 +82,7 @@ pub(crate) struct ListedFinding {
     state: &'static str,
     pub(crate) text: String,
     pub(crate) fix: String,
+    /// The probes that this finding makes fail.
     #[serde(skip_deserializing)]
     fails: &'static [Probe],
     #[serde(default)]
@@ -97,6 +99,7 @@ impl HealthCheck {
         Self { name, tone, state, detail, problems: Vec::new(), subject, found: Vec::new() }
     }
 
+    /// Sets the subject from which finding ids are computed.
     pub(crate) fn about(self, subject: String) -> Self {
         Self { subject, ..self }
     }

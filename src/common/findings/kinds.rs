@@ -11,11 +11,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Probe {
     Doctor,
+    /// `quorlite backups sync`.
     Sync,
     #[serde(rename = "readyz")]
     Ready,
     #[serde(rename = "backup_max_age")]
     BackupAge,
+    /// The heartbeat that a backup target's configuration sends to a monitoring service.
     Heartbeat,
 }
 
@@ -49,7 +51,8 @@ pub(crate) struct KindRow {
     remedy: Remedy,
 }
 
-/// Defines the kinds and their rows in the same order.
+/// Defines the kinds and their rows in the same order. A row holds the name, the state, the tone,
+/// the probes that the kind fails, and the remedy.
 macro_rules! kinds {
     ($($kind:ident = $name:literal, $state:literal, $tone:ident, [$($probe:ident)*], $remedy:ident;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

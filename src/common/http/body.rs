@@ -234,7 +234,9 @@ impl RequestReader {
 #[derive(Default)]
 struct BodyTimeout {
     stall_max: Duration,
+    /// The minimum average rate, in bytes per second.
     rate_min: u64,
+    /// The bytes received so far.
     received: u64,
     waited: Duration,
     /// When false, only buffered bytes are available and `receive` fails with `WouldBlock`.

@@ -17,7 +17,8 @@ pub(super) const PLAIN_HTTP_REPLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nServer:
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 50\r\nConnection: close\r\n\r\n\
     this port speaks HTTPS: the request was plain HTTP";
 
-/// Whether a response is this server's rejection of plain HTTP on a TLS port.
+/// Whether a response is this server's rejection of plain HTTP on a TLS port. "Clear" means
+/// unencrypted.
 pub fn is_refusal_of_clear(status: u16, body: &[u8]) -> bool {
     status == 400 && !body.is_empty() && PLAIN_HTTP_REPLY.ends_with(body)
 }
@@ -38,7 +39,7 @@ impl From<io::Error> for TlsAcceptError {
     }
 }
 
-/// Completes the handshake before `deadline`.
+/// Completes the TLS handshake before `deadline`.
 pub(super) fn handshake(
     mut session: Session,
     mut socket: &ClientSocket,

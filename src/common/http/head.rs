@@ -37,6 +37,7 @@ pub(super) struct HeadError {
     pub(super) reason: &'static str,
 }
 
+/// Builds the error with which a request is rejected.
 const fn refusal(status: u16, reason: &'static str) -> HeadError {
     HeadError { status, reason }
 }
@@ -153,6 +154,7 @@ pub(super) fn parse(head: &[u8], fields: &mut HeadFields) -> Result<RequestHead,
 /// The parsed headers that control framing and the connection.
 #[derive(Default)]
 struct ControlHeaders {
+    /// The number of `Host` headers.
     hosts: usize,
     length: Option<u64>,
     is_chunked: bool,
@@ -200,6 +202,8 @@ impl ControlHeaders {
         Ok(())
     }
 
+    /// Returns the initial state of the body decoder. A chunked body starts in
+    /// `Framing::ChunkSize`.
     fn framing(&self, is_http_1_0: bool) -> Result<Framing, HeadError> {
         if !self.is_chunked {
             Ok(Framing::Sized { left: self.length.unwrap_or(0) })

@@ -51,7 +51,9 @@ pub struct Listener {
     sockets: Vec<Socket>,
     address: SocketAddr,
     limits: Limits,
+    /// The live counters for metrics.
     tally: Arc<Tally>,
+    /// Starts the TLS session of each connection; `None` for plain HTTP.
     tls_acceptor: Option<Arc<Doorkeeper>>,
 }
 
@@ -136,8 +138,10 @@ impl Listener {
             Arc::new(ListenerState { handler, limits, registry, tally, tls_acceptor, is_paced });
         let worker = Arc::clone(&shared);
         let threads_max = shared.limits.connections_max + THREADS_SPARE;
+        // `link` is an accepted connection, a `ClientSocket`.
         let work = Box::new(move |link| connection::serve(&worker, &link));
         let pool = ThreadPool::new(name, threads_max, Arc::clone(&shared.tally), work);
+        // Dropping `waker` makes `stop_signal` reach EOF, which stops the accept thread.
         let (waker, stop_signal) = UnixStream::pair()?;
         let acceptor = Acceptor {
             listeners: sockets,
@@ -211,8 +215,9 @@ impl Acceptor {
                 return;
             }
             // Reopening the spare descriptor can fail if another thread holds the last free one, so
-            // retry here. If a client got that descriptor instead, later clients could be neither
-            // accepted nor refused.
+            // retry here, before the next accept. Otherwise a new connection could take the next
+            // free descriptor, and without a spare, later clients could be neither accepted nor
+            // refused.
             if self.spare.is_none() {
                 self.spare = File::open("/dev/null").ok();
             }

@@ -44,6 +44,7 @@ const CACHED_BYTES_MAX: usize = 512;
 /// `Date` header changes, which happens once a second.
 #[derive(Default)]
 struct CachedHead {
+    /// The Unix time, in seconds, at which the head was formatted.
     second: u64,
     status: u16,
     headers: Vec<Header>,

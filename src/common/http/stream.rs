@@ -30,6 +30,7 @@ pub(super) struct ClientStream {
     /// How long `read_idle` waits.
     idle_timeout: Duration,
     spin: SpinWait,
+    /// The TLS session; `None` for plain HTTP.
     session: Option<Box<Session>>,
 }
 

@@ -79,9 +79,11 @@ impl Write for TimedWriter<'_> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WriteTimeout {
     stall_max: Duration,
+    /// The minimum average rate, in bytes per second.
     rate_min: u64,
     /// Time since the client last accepted a byte.
     stalled: Duration,
+    /// The total time spent in writes of this response.
     waited: Duration,
     bytes: u64,
 }

@@ -44,10 +44,12 @@ thread_local! {
 pub(crate) struct MemoryJob(Option<JobAccount>);
 
 struct JobAccount {
+    /// The job's reservation in the work pool.
     held: Reservation,
     timeout: MemoryTimeout,
     /// Bytes charged from the start, for buffers that are not charged individually.
     base: u64,
+    /// Bytes that are currently charged, including `base`.
     used: u64,
     /// Memory from the pool for requests, which the job uses before it reserves more.
     borrowed: Option<Reservation>,
@@ -55,6 +57,7 @@ struct JobAccount {
     kept: u64,
     /// Set only for a job of the writer thread.
     writer: Option<WriterAllowance>,
+    /// The reason, if any allocation of this job has been refused.
     shortage: Option<MemoryShortage>,
     /// Whether an allocation of the running statement has been refused.
     is_refused: bool,

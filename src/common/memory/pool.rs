@@ -71,7 +71,9 @@ pub(crate) struct PoolStats {
     pub(crate) size: u64,
     /// The most that a single holder can reserve.
     pub(crate) size_for_one: u64,
+    /// The total that is reserved now.
     pub(crate) held: u64,
+    /// The number of holders that are waiting now.
     pub(crate) waiting: u64,
     /// The number of waits so far. `timeouts` counts the waits that were abandoned, and `refusals`
     /// the requests that could never fit.
@@ -85,6 +87,7 @@ pub(crate) struct PoolStats {
 pub(crate) struct MemoryPool {
     size: PoolSize,
     queue: Mutex<WaitQueue<Thread>>,
+    /// The next ticket to issue.
     tickets: AtomicU64,
     waits: AtomicU64,
     timeouts: AtomicU64,

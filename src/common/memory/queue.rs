@@ -56,6 +56,7 @@ pub(super) struct WaitQueue<W> {
     size: PoolSize,
     /// A new holder must wait if the total would exceed this, unless the pool is empty.
     admitted_max: u64,
+    /// The total bytes of all reservations.
     held: u64,
     /// The largest holder and its bytes. If this is `None`, all holders fit into the common part.
     largest: Option<(QueueTicket, u64)>,

@@ -36,6 +36,7 @@ pub(crate) struct SessionProcess {
     session: u64,
     /// The foreground process group of its terminal, if it has a terminal.
     foreground: Option<u64>,
+    /// A bit mask, in which signal `n` is bit `n - 1`.
     ignored_signals: u64,
 }
 

@@ -24,9 +24,11 @@ struct Mount {
     device: String,
     /// The directory of the file system that is visible at `point`.
     root: PathBuf,
+    /// The mount point.
     point: PathBuf,
     /// Whether this is a slave mount: a copy of a mount that another namespace still has.
     has_master: bool,
+    /// The file system type, without a subtype such as `.sshfs`.
     kind: String,
 }
 

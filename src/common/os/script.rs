@@ -36,7 +36,7 @@ pub(crate) struct CallingScript {
 }
 
 impl CallingScript {
-    /// Finds the calling script. `is_wrapper` returns whether a command line only wraps ours.
+    /// Finds the calling script. `passes_on` returns whether a command line only wraps ours.
     /// Returns `None` if `/proc` is not available.
     pub(crate) fn find(passes_on: &dyn Fn(&[String]) -> bool) -> Option<Self> {
         let mut processes = ancestors::in_session();

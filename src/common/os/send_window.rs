@@ -37,12 +37,13 @@ pub(crate) struct SendWindow {
     /// far.
     recent: u64,
     recent_peak: u64,
+    /// The kernel's total of acknowledged bytes at the last sample.
     acknowledged: u64,
     sampled_at: Option<Instant>,
 }
 
 impl SendWindow {
-    /// Raises the target delay of all connections for a longer election timeout.
+    /// Raises the target delay of all connections to 30 % of a longer election timeout.
     pub(crate) fn allow_for(election_timeout: Duration) {
         TARGET.fetch_max(microseconds(election_timeout) / 10 * 3, Ordering::Relaxed);
     }

@@ -33,6 +33,7 @@ static IS_ALONE: AtomicBool = AtomicBool::new(false);
 /// The state of one place in the code where a thread waits repeatedly.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SpinWait {
+    /// Whether the previous wait ended within `POLL_MAX`.
     was_short: bool,
 }
 

@@ -14,8 +14,10 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, bounded, unb
 #[derive(Debug)]
 pub(crate) struct Worker<T = ()> {
     name: &'static str,
+    /// How long stopping waits for the thread to finish.
     wait_max: Duration,
     wake: Option<Sender<()>>,
+    /// Disconnects when the thread ends. Nothing is ever sent.
     ended: Receiver<()>,
     thread: Option<JoinHandle<T>>,
 }

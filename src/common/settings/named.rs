@@ -43,7 +43,8 @@ pub(crate) struct Setting {
     default: &'static str,
 }
 
-/// Defines a constant for each setting, and the list `Setting::ALL`.
+/// Defines a constant for each setting, and the list `Setting::ALL`. The released names `past-*`
+/// are the limits of the undo log.
 macro_rules! settings {
     ($($constant:ident = $name:literal, $kind:ident, $default:expr;)*) => {
         impl Setting {

@@ -14,6 +14,7 @@ pub(crate) struct ValueRequest {
     /// Turns off change data capture even if undelivered events remain.
     #[serde(default)]
     pub(crate) force: bool,
+    /// Lets a secret travel between the nodes without TLS.
     #[serde(default)]
     pub(crate) allow_cleartext: bool,
 }
@@ -31,6 +32,7 @@ pub(crate) struct ListedSetting {
     pub(crate) name: String,
     /// The value, with secrets removed.
     pub(crate) value: Value,
+    /// Where the value comes from: `cluster`, `flag` or `default`.
     pub(crate) source: String,
 }
 
@@ -93,7 +95,9 @@ pub(crate) struct UserList {
 pub(crate) struct ListedUser {
     pub(crate) username: String,
     pub(crate) perms: Vec<String>,
+    /// The number of the user's bearer tokens.
     pub(crate) tokens: usize,
+    /// Where the user is defined: `cluster`, `file`, or `default` on a node without a users file.
     pub(crate) source: String,
 }
 
@@ -107,8 +111,10 @@ pub(crate) struct UserRequest {
     pub(crate) perms: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) password: Option<String>,
+    /// The hash of a password or token, for a client that does not send the secret itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) hash: Option<String>,
+    /// When tokens are revoked, keeps the newest one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) keep_newest: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -1,5 +1,5 @@
 //! Creates a cluster's own certificate authority (CA) and issues the certificates of its nodes, for
-//! `quorlite init` and `quorlite join`.
+//! `quorlited init` and `quorlited join`.
 //!
 //! All certificates are valid from 1970 to 9999, because a machine without a clock battery boots in
 //! 1970, and an unattended machine has no operator who would notice an expiry date.

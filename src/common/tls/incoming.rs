@@ -64,6 +64,7 @@ pub struct Demands {
 pub struct Doorkeeper {
     demands: Demands,
     config: Watched<ListenerConfig>,
+    /// When a failed handshake was last logged as a warning.
     warned_at: Mutex<Option<Instant>>,
 }
 

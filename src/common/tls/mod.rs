@@ -8,7 +8,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `files`, `watched` | loads PEM files; reloads them on change |
-//! | `authority` | issues the certificates for `quorlite init` and `quorlite join` |
+//! | `authority` | issues the certificates for `quorlited init` and `quorlited join` |
 //! | `expiry` | warns about certificates that expire |
 //! | `provider` | selects the cryptography library |
 //! | `rsa` | RSA signatures outside TLS |

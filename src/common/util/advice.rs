@@ -6,7 +6,7 @@
 //! word in capitals, such as FILE, is a placeholder for the user to fill in.
 //!
 //! If a command is meant for the cluster that the client is connected to, the client passes it
-//! through `ConnectionSettings::aim`.
+//! through `ConnectionSettings::with_connection_options`.
 
 use std::fmt;
 use std::path::Path;

@@ -62,6 +62,7 @@ pub(crate) struct CommandLine {
     pub(crate) options: Vec<LineOption>,
     /// Whether any rule has matched.
     pub(crate) is_rewritten: bool,
+    /// The notes of the rules that have matched, which are printed before the command.
     notes: Vec<&'static str>,
 }
 

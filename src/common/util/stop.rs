@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A shutdown flag, shared by all clones.
+/// A shutdown flag, shared by all clones. The second field is the parent of a flag made by `child`.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>, Option<Arc<Stop>>);
 

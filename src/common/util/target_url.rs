@@ -24,6 +24,7 @@ const INTERVAL_DEFAULT: &str = "24h";
 /// If a path ends in one of these, its last segment is the name of the backups, as in `/status`.
 const ENDINGS: [&str; 4] = [".gz", ".zst", ".zstd", ".age"];
 
+/// The characters that are percent-encoded when a URL is built.
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':');
 
@@ -43,6 +44,7 @@ const RESTORE_PARAMS: [&str; 5] = ["at", "before", "timeline", "settings", "cont
 /// The parameters that are needed to read backups, in addition to the backend parameters.
 const READER_PARAMS: [&str; 2] = ["name", "identity_file"];
 
+/// The parameters that control how backups are taken and stored.
 const WRITER_PARAMS: [&str; 10] = [
     "keep",
     "recipient",
@@ -65,6 +67,7 @@ pub(crate) struct TargetUrl<'a> {
     /// The value of the JSON field `type`.
     kind: &'static str,
     bucket: &'a str,
+    /// The decoded segments of the path.
     segments: Vec<String>,
     parameters: Vec<(&'a str, String)>,
 }
@@ -207,6 +210,7 @@ impl<'a> TargetUrl<'a> {
         target
     }
 
+    /// Returns the backend's JSON object (`sub`) with the location, and the name of the backups.
     fn sub_and_name(&self) -> (Value, &str) {
         let is_backup_name = |last: &str| ENDINGS.iter().any(|ending| last.ends_with(ending));
         let (dir, name) = match (self.value("name"), self.segments.split_last()) {

@@ -184,6 +184,8 @@ impl Comparison {
         self.differences.is_empty() && self.pragmas.is_empty()
     }
 
+    /// Returns the differences in `tables` and their indexes and triggers, or in all elements if
+    /// `tables` is empty.
     pub(crate) fn compare_elements(&self, tables: &[String]) -> Result<Vec<Difference>, DiffError> {
         let is_selected = |object: &&SchemaObject| {
             tables.is_empty() || tables.iter().any(|name| name.eq_ignore_ascii_case(&object.owner))
@@ -280,6 +282,7 @@ impl Comparison {
         self.read_pair(self.sides("table", name))
     }
 
+    /// Looks up an element in both files.
     pub(crate) fn sides(&self, kind: &str, name: &str) -> ObjectPair<'_> {
         [self.old.find(kind, name), self.new.find(kind, name)]
     }

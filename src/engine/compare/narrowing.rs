@@ -1,9 +1,9 @@
 //! Narrows a comparison to the rows on changed pages, so that it need not scan whole tables.
 //!
 //! The changed pages are known only if both files are virtual databases (database states shown to
-//! SQLite through a VFS) that `db::virtual_file` has recorded as related. `changed_rows` then finds
-//! the keys of the changed rows, and this module turns them into one filter for each table. A table
-//! that gets no filter is compared in full.
+//! SQLite through a VFS), and `db::virtual_file` has a record of the pages in which the two may
+//! differ. `changed_rows` then finds the keys of the changed rows, and this module turns them into
+//! one filter for each table. A table that gets no filter is compared in full.
 
 use std::path::Path;
 
@@ -36,6 +36,7 @@ pub(super) fn find_filters(
         }
     }
     for table in schemas[0].objects.iter().filter(|object| object.module.is_some()) {
+        // Only a virtual table that stores its own rows has rows to compare.
         if table.storage() == RowStorage::Internal
             && schemas[1].find("table", &table.name).is_some_and(|object| object.sql == table.sql)
             && let Some(filter) = virtual_table_filter(schemas[0], table, &filters)
@@ -79,5 +80,6 @@ fn virtual_table_filter(
         return (!hides_rowid).then(|| content.clone());
     }
     let is_same = |shadow: SchemaObject| filters.get(&shadow.name).is_some_and(RowFilter::is_empty);
+    // The default filter selects no rows.
     (table.shadows().next().is_some() && table.shadows().all(is_same)).then(RowFilter::default)
 }

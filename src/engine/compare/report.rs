@@ -33,8 +33,10 @@ pub(crate) struct DiffReport {
 pub(crate) struct DiffRequest {
     pub(crate) old: String,
     pub(crate) new: String,
+    /// The tables to compare. Empty to compare the whole databases.
     #[serde(default)]
     pub(crate) tables: Vec<String>,
+    /// Whether to return SQL instead of a report.
     #[serde(default)]
     pub(crate) sql: bool,
 }

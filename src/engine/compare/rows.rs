@@ -252,6 +252,7 @@ impl<'t> DiffScan<'t> {
         format!("{verb} INTO {name}({}) VALUES({})", columns.join(","), values.join(","))
     }
 
+    /// Counts a row in `tally`, and keeps its key as an example if there are not yet enough.
     fn count_row(&self, row: &Row<'_>, tally: &mut Tally) {
         tally.rows += 1;
         if tally.keys.len() == KEYS_MAX || self.key.is_empty() {

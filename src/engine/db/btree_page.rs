@@ -117,6 +117,8 @@ impl BtreePage {
         let size_field = &cell[..cell.len() - rest.len()];
         let usable = self.bytes.len();
         let (rowid, local_max) = match self.kind() {
+            // The limit for a table leaf, like the formulas below, is fixed by SQLite's file
+            // format.
             TABLE_LEAF => (Some(take_varint(&mut rest)?), usable - 35),
             _ => (None, index_local_max(usable)),
         };

@@ -72,6 +72,7 @@ pub struct Wal {
 pub struct StateMachine {
     /// The committed database.
     pub(super) base: BaseDatabase,
+    /// The progress of flushing the cache and of checkpoints, which run in slices between entries.
     pub(super) write_back: WriteBack,
     pub(super) undo: UndoRecorder,
     /// The draft in which SQL runs, created on demand.

@@ -108,6 +108,7 @@ struct RowCopy<'s> {
     survey: PageSurvey<'s>,
     strays: StrayTable,
     is_schema_intact: bool,
+    /// A sentence for the user about each loss.
     losses: Vec<String>,
 }
 
@@ -170,6 +171,7 @@ impl RowCopy<'_> {
         Ok(())
     }
 
+    /// Runs the object's SQL in the new file. Fails unless it is a CREATE statement.
     fn define(&self, record: &SchemaRecord) -> rusqlite::Result<usize> {
         if !record.sql.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("CREATE")) {
             return Err(rusqlite::Error::InvalidQuery);
@@ -277,6 +279,7 @@ impl RowCopy<'_> {
 }
 
 impl SalvagedTree<'_> {
+    /// Whether an orphan's record can have come from below one of this tree's lost pages.
     fn may_have_lost(&self, &FoundRecord { rowid, values, .. }: &FoundRecord<'_>) -> bool {
         self.remains.inner_gaps().any(|gap| rowid.is_none_or(|rowid| gap.has(rowid)))
             && self
@@ -311,6 +314,7 @@ impl SalvagedTree<'_> {
 }
 
 impl RowTally {
+    /// Records a loss, merging it with the previous one if their row ids are adjacent.
     fn lose(&mut self, page: u32, rowids: RowidRange) {
         let is_full = self.lost.len() == LISTED_MAX;
         match self.lost.last_mut() {
@@ -327,6 +331,7 @@ struct StrayTable {
     name: String,
     value_columns: Cell<usize>,
     rows: Cell<u64>,
+    /// How many of the `rows` may come from free pages.
     maybe_deleted: Cell<u64>,
 }
 

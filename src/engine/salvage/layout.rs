@@ -25,6 +25,7 @@ const ROWID: &str = "SELECT column1 FROM (VALUES('rowid'), ('_rowid_'), ('oid'))
 pub(super) struct RecordLayout {
     fields: Vec<StoredField>,
     has_rowids: bool,
+    /// The name under which an INSERT can set the row id, if there is one.
     rowid_name: Option<String>,
 }
 

@@ -68,6 +68,7 @@ pub(super) fn add(
     Ok(changes)
 }
 
+/// Runs SQL that writes to `sqlite_schema`, and then reloads the schema.
 fn edit(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
     connection
         .execute_batch(&format!("PRAGMA writable_schema=ON; {sql}; PRAGMA writable_schema=RESET"))

@@ -30,6 +30,7 @@ const QUEUE_BYTES: u64 = 512 << 20;
 pub(crate) struct CdcConfig {
     /// The JSON object that was parsed. It may hold secrets.
     pub(crate) json: Value,
+    /// Which changes are captured, and the size limit of the outbox.
     pub(crate) capture: Capture,
     pub(super) endpoint: CdcEndpoint,
     pub(super) service_id: Option<String>,
@@ -43,6 +44,7 @@ pub(crate) struct CdcConfig {
 pub(super) struct DeliveryRetries {
     /// `None` retries indefinitely.
     count_max: Option<u64>,
+    /// Whether the pause doubles after each failure.
     doubles: bool,
     pause_min: Duration,
     pause_max: Duration,
@@ -160,6 +162,7 @@ pub(crate) fn for_cluster(mut value: Value) -> Result<Value, ConfigError> {
     Ok(in_older_units(value))
 }
 
+/// Rewrites the durations and sizes in units that older releases understand.
 fn in_older_units(mut value: Value) -> Value {
     let times = [
         "max_batch_delay",
@@ -187,6 +190,7 @@ pub(crate) fn describe(value: &Value) -> String {
     outbound::web_url(&endpoint).map_or(endpoint, |url| origin(&url))
 }
 
+/// Whether the endpoint's URL has more than a scheme, host and port. Anything more may be a secret.
 pub(crate) fn has_secret(value: &Value) -> bool {
     endpoint_in(value).trim_end_matches('/') != describe(value)
 }

@@ -51,6 +51,8 @@ pub(crate) type AskPeer = Arc<dyn Fn(&str, &Value, Duration) -> Option<Value> + 
 enum NoBatch {
     #[error(transparent)]
     Outbox(#[from] io::Error),
+    /// The events up to entry `index` are missing here, and the node `id`, which has not responded
+    /// or is behind, may have them.
     #[error(
         "this node lacks the events up to entry {index}, and node {id} may have them: start that \
          node with this version, or remove it from the cluster"
@@ -89,7 +91,8 @@ struct Delivery {
     head: String,
     /// Failures of the current batch.
     failures: u32,
-    /// When the current batch got its first group of events.
+    /// When the current batch got its first group (the events of one log entry, or of one part of a
+    /// large entry).
     gathering_since: Option<Instant>,
     /// The id of the node that last responded, which is asked first.
     source: String,
@@ -200,6 +203,7 @@ impl Delivery {
 
     /// Asks a member for its confirmed position, and drops the events up to there.
     fn fetch_position(&mut self, member: &Member) {
+        // A request without `after` asks only for the position.
         let answer = (self.ask)(&member.raft_address, &json!({}), POSITION_TIMEOUT);
         if let Some(answer) = answer.and_then(peers::CdcAnswer::from_json) {
             self.shared.outbox.confirm(answer.delivered);
@@ -265,7 +269,7 @@ impl Delivery {
         let DeliveryState { config, stop, .. } = &*self.shared;
         let notice = self.notice.as_ref().map(|notice| format!("{notice},")).unwrap_or_default();
         // Log indexes may repeat after a takeover (a manual failover), so tell the endpoint which
-        // timeline they belong to.
+        // timeline they belong to. The released key for it is `history`.
         let history = self.shared.node.monitor().timeline_since_takeover();
         let history = history.map(|name| format!(r#""history":{},"#, json!(name)));
         let (head, history, groups) =
@@ -304,6 +308,7 @@ impl Delivery {
         true
     }
 
+    /// Returns the other voters, beginning with the one that responded last.
     fn voters(&self) -> Vec<Member> {
         let cluster = self.shared.node.cluster();
         let mut voters: Vec<Member> = cluster.members.into_values().collect();
@@ -312,6 +317,7 @@ impl Delivery {
         voters
     }
 
+    /// Records why delivery is stalled, logs it if the stall is new, and pauses.
     fn stall(&self, reason: String, pause: Duration) {
         if lock(&self.shared.health).stall_reason.is_none() {
             log::warn!("change events wait for another attempt: {reason}");
@@ -320,6 +326,7 @@ impl Delivery {
         self.pause(pause, true);
     }
 
+    /// Sleeps for `time`, or until the node stops or its leadership differs from `was_leader`.
     fn pause(&self, time: Duration, was_leader: bool) {
         let DeliveryState { node, stop, .. } = &*self.shared;
         let began = os::now();

@@ -24,6 +24,7 @@ struct CdcQuestion {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct CdcAnswer {
+    /// The position up to which the endpoint has confirmed events.
     pub(super) delivered: Position,
     #[serde(skip_serializing_if = "Option::is_none")]
     groups: Option<Vec<String>>,

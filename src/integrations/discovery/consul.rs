@@ -24,6 +24,7 @@ pub(super) struct Consul {
     /// appended.
     target: String,
     token: ConsulToken,
+    /// The value of the `Authorization` header, if basic authentication is configured.
     login: Option<String>,
     _tls: KvTls,
 }

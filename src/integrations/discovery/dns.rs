@@ -34,7 +34,9 @@ const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// The mode `dns`.
 pub(super) enum DnsHosts {
+    /// The name to look up, and the port for its addresses.
     Named(String, u16),
+    /// The addresses from the environment variable `OVERRIDE`.
     Given(Vec<String>),
 }
 
@@ -107,6 +109,7 @@ type SrvTargets = Vec<(String, u16)>;
 
 pub(super) struct Resolver {
     servers: Vec<IpAddr>,
+    /// The search domains.
     search: Vec<String>,
     /// A name with fewer dots is tried in the search domains first.
     dots_min: usize,
@@ -170,6 +173,7 @@ impl Resolver {
         Err(failure)
     }
 
+    /// Returns the full names to try for `name`, in order.
     fn candidates(&self, name: &str) -> Vec<String> {
         if let Some(absolute) = name.strip_suffix('.') {
             return vec![absolute.to_owned()];

@@ -314,6 +314,7 @@ impl LanKey {
         [&random, text.as_slice()].concat()
     }
 
+    /// Decrypts a sealed message. Returns `None` unless it was sealed with this key and `context`.
     fn open(&self, context: &str, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
         let (nonce, text) = sealed.split_first_chunk_mut()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);

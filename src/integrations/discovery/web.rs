@@ -52,6 +52,7 @@ pub(crate) enum KvRequestError {
     NoAnswer { url: String, error: ureq::Error },
     #[error("{url} gives the unexpected answer {status} {text:?}")]
     Unexpected { url: String, status: u16, text: String },
+    /// An error, with advice on how to fix it.
     #[error("{0}: {1}")]
     Remedied(Box<KvRequestError>, &'static str),
     /// Every server has failed. Holds the error of each.

@@ -27,6 +27,7 @@ pub(super) fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result
     if !header.starts_with(MAGIC) {
         return Err(BadLibrary::NotElf);
     }
+    // Reads a field of the header. Byte 5 is 1 in a little-endian file.
     let number = |at: usize, bytes: usize| {
         let mut digits = header.get(at..at + bytes).ok_or(BadLibrary::Truncated)?.to_vec();
         if header.get(5) == Some(&1) {
@@ -38,7 +39,8 @@ pub(super) fn check_elf(header: &[u8], length: u64, own: &'static str) -> Result
     if let Some((_, other)) = MACHINES.iter().find(|known| known.0 == machine && known.1 != own) {
         return Err(BadLibrary::Processor { other, own });
     }
-    // The section table is at the end of the file.
+    // The section table is at the end of the file. Its offset is at byte 32 in a 32-bit file (byte
+    // 4 is 1), and otherwise at byte 40.
     let sections = if number(4, 1)? == 1 { number(32, 4)? } else { number(40, 8)? };
     if sections > length { Err(BadLibrary::Truncated) } else { Ok(()) }
 }

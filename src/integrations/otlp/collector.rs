@@ -44,6 +44,7 @@ pub(crate) struct Collector {
     agent: Agent,
     /// The TLS client for gRPC. `None` sends unencrypted.
     caller: Option<Caller>,
+    /// Whether the collector's certificate is accepted without verification.
     trusts_any: bool,
     /// The index in [`PROTOCOLS`] of the protocol that worked last.
     first: usize,
@@ -153,6 +154,7 @@ impl Collector {
         }
     }
 
+    /// Sends the request over gRPC, and returns the response message.
     fn call(&self, request: &[u8]) -> Result<Vec<u8>, ProtocolFailure> {
         let socket = DeadlineSocket::connect(&self.endpoint, REQUEST_MAX)?;
         let response = match &self.caller {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::common::stats::Sample;
 
+/// This and the next two constants are the wire types of Protocol Buffers.
 const VARINT: u8 = 0;
 const FIXED_64: u8 = 1;
 const DELIMITED: u8 = 2;

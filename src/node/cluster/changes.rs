@@ -83,7 +83,8 @@ impl ChangeRefused {
     }
 }
 
-/// How long members may be unreachable before they are removed. `None` disables removal.
+/// How long members may be unreachable before they are reaped (removed automatically). `None`
+/// disables reaping.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct ReapAfter {
     pub(in crate::node) voters: Option<Duration>,

@@ -45,6 +45,7 @@ pub(in crate::node) const COPY: &str = "identity.copy";
 /// Version of the file format.
 const VERSION: u64 = 1;
 
+/// The reason that `IdentityError::Damaged` holds if the format version is not `VERSION`.
 const OTHER_VERSION: &str = "another version has written it";
 
 /// File size limit. A membership of a thousand nodes needs a tenth of it.

@@ -77,6 +77,7 @@ pub(in crate::node) struct Takeover {
     pub(in crate::node) replaces: Vec<String>,
     /// The members that the takeover left out.
     pub(in crate::node) former: Vec<Member>,
+    /// The point at which the new timeline branched off.
     #[serde(default)]
     pub(in crate::node) fork: Box<Fork>,
     /// Whether the node was on one side of a fork, in which members have committed different
@@ -199,6 +200,7 @@ impl Membership {
         self.members.values().map(Member::node_id).eq([node])
     }
 
+    /// Whether every voter must send the history tags that detect forked logs.
     pub(in crate::node) fn are_all_voters_tagging(&self) -> bool {
         self.tagging.len() >= self.voters()
     }

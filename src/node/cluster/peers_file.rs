@@ -74,6 +74,7 @@ pub(in crate::node) enum PeersFileError {
     Empty,
     #[error("it names no voter")]
     NoVoter,
+    /// The node at this position in the list, counted from 1, is invalid.
     #[error("node {0}: {1}")]
     PeerEntry(usize, PeerEntryError),
     #[error("it names node {0} twice")]

@@ -106,6 +106,7 @@ struct VoterState {
 /// This node's last `stepdown`.
 #[derive(Clone, Copy, Debug)]
 struct Stepdown {
+    /// The tick at which the stepdown was requested.
     at: u64,
     /// Whether a new leader has been seen since the stepdown.
     has_successor: bool,
@@ -116,10 +117,12 @@ struct Stepdown {
 pub(in crate::node) struct Ranking {
     /// The number of ticks so far.
     now: u64,
+    /// The other voters that respond, keyed by Raft id. Empty unless this node leads.
     others: BTreeMap<NodeId, VoterState>,
     /// How often each node has lost the leadership or failed to take it over, and the tick of the
     /// last such failure.
     failures: BTreeMap<NodeId, (u32, u64)>,
+    /// The last leader that was recorded.
     leader: Option<NodeId>,
     stepdown: Option<Stepdown>,
 }

@@ -15,7 +15,8 @@ use crate::replication::raft::NodeId;
 #[derive(Debug, Default)]
 pub(super) struct AddressOverrides {
     announced: BTreeMap<NodeId, AddressOverride>,
-    /// Other addresses at which the peers were found to respond.
+    /// The addresses at which this node has itself located peers; see `cluster::routes`. A route
+    /// takes precedence over the address for which it was found.
     pub(super) routes: PeerRoutes,
 }
 
@@ -46,6 +47,8 @@ impl AddressOverrides {
         self.routes.resolve(&member.node_id(), self.advertised_by(member))
     }
 
+    /// Returns the address that `member` advertises: the one that it has announced, or else the one
+    /// in the membership.
     fn advertised_by<'a>(&'a self, member: &'a Member) -> &'a str {
         let entry =
             self.announced.get(&member.node_id()).filter(|entry| entry.from == member.raft_address);

@@ -63,6 +63,8 @@ impl ClockWatch {
         self.observe(ClockReading { term, time, at, uptime }, entry)
     }
 
+    /// Stores the reading `now`, and returns the step since the previous reading of the same term,
+    /// if there is one that must be recorded.
     fn observe(&mut self, now: ClockReading, entry: u64) -> Option<ClockStep> {
         let Some(last) = self.last.replace(now).filter(|last| last.term == now.term) else {
             self.since = now.time;

@@ -61,6 +61,7 @@ impl Consensus {
         false
     }
 
+    /// Whether a dropped message may be logged now. If so, restarts the interval.
     fn is_log_line_due(&mut self) -> bool {
         is_due(&mut self.peers.dropped_logged_at, LOG_DROPPED_EVERY)
     }

@@ -52,6 +52,7 @@ pub(super) enum DrainStep {
 /// The progress of a leader that waits for its requests before it steps down.
 #[derive(Default)]
 pub(super) struct RequestDrain {
+    /// The total time since the leader began to wait, across all attempts.
     pub(super) waited: Duration,
     /// How many generations of request permits the gate has begun during this attempt. After two,
     /// all requests from before the attempt have ended.

@@ -272,6 +272,7 @@ mod simulated {
             self.with_state(Consensus::members_changed);
         }
 
+        /// Takes one turn, which begins with a tick if `ticks` is true.
         pub(in crate::node) fn turn(&self, ticks: bool) {
             self.with_state(|consensus| {
                 if ticks {

@@ -59,6 +59,8 @@ pub(super) struct LeaderTransferState {
     phase: LeaderTransferPhase,
     /// This node has closed its request gate.
     is_closed: bool,
+    /// The wait for running requests before a requested transfer, or before a demotion or removal
+    /// of this leader.
     drain: Option<RequestDrain>,
     /// When this node last stepped down or offered leadership because of a local problem.
     resigned_at: Option<Instant>,
@@ -84,6 +86,7 @@ enum LeaderTransferPhase {
 struct SuccessorRank {
     /// `None` for a voter that has not caught up.
     priority: Option<u32>,
+    /// The last entry that the voter is known to have.
     matched: Index,
     silent_ticks: Reverse<u32>,
 }
@@ -202,6 +205,8 @@ impl Consensus {
         }
     }
 
+    /// Logs why the transfer to `to` is postponed, and counts a failure against that voter, which
+    /// restarts its waiting period.
     fn postpone(&mut self, to: &NodeId, reason: &str) {
         log::info!("the hand-over to node {} is put off: {reason}", id_of(to));
         self.transfer.ranking.record_failure(to);

@@ -83,6 +83,7 @@ pub(super) struct Consensus {
     /// The source of the random seeds in entries. Starts at a random value and advances with each
     /// entry.
     seed: u64,
+    /// The length of one tick.
     tick: Duration,
     /// The identity and state that this node shares with its transport.
     transport: Arc<Own>,
@@ -91,6 +92,7 @@ pub(super) struct Consensus {
     /// The last change of data that this node applied before it was restarted. The database file
     /// may not contain that change yet.
     changed_before_start: TermRange,
+    /// The queued and running membership changes.
     changes: ChangeQueue,
     transfer: LeaderTransferState,
     state: WorkingState,
@@ -101,6 +103,7 @@ pub(super) struct Consensus {
 struct WorkingState {
     /// The reply channels of pending read-index requests, by request number.
     reads: BTreeMap<u64, Sender<Index>>,
+    /// The number of the most recent read-index request.
     next_read: u64,
     read_only_tail: ReadOnlyTail,
     pending_pages: PendingPages,

@@ -60,6 +60,7 @@ pub(super) struct PeerTracker {
     arrived: BTreeMap<EntryId, Arc<[u8]>>,
     /// The snapshot received since the last `process_ready`.
     snapshot: Option<LeaderSnapshot>,
+    /// The detached bodies that are being sent to the peers, keyed by SHA-256.
     pub(super) body_transfers: BTreeMap<String, BodyTransfer>,
     /// When a dropped message was last logged.
     pub(super) dropped_logged_at: Option<Instant>,
@@ -86,6 +87,8 @@ impl PeerTracker {
         self.snapshot.take()
     }
 
+    /// Adds `entry` to the cache, replacing any entries from its index on. If the cache is too
+    /// large, evicts the oldest entries up to the index `durable`.
     pub(super) fn keep_recent(&mut self, entry: &Entry, durable: Index) {
         self.forget_recent(entry.id.index - 1);
         self.recent_bytes += entry.body.len();
@@ -178,6 +181,7 @@ impl Consensus {
             self.notify_writer(WriterMessage::Discard(snapshot.file));
             return;
         }
+        // `true` selects the slot for appends, through which a snapshot is also acknowledged.
         self.peers.slots.insert((from.clone(), true), reply);
         self.peers.snapshot = Some(snapshot);
         self.core.step_admitted(from, message, &provenance);
@@ -374,9 +378,11 @@ impl Consensus {
 /// The progress of sending a detached body (a large payload that is stored outside the log) to the
 /// peers.
 pub(super) struct BodyTransfer {
+    /// When the transfer began.
     pub(super) since: Instant,
     /// When the body was last offered to the holders, which keeps them from deleting it.
     pub(super) offered_at: Instant,
+    /// The members that have stored the body, including this node.
     pub(super) holders: BTreeSet<NodeId>,
     /// The voters that refused the body for lack of disk space, and have not stored it since.
     pub(super) refusers: BTreeSet<NodeId>,

@@ -30,6 +30,7 @@ use crate::replication::storage::Entry;
 pub(super) struct AcceptedEntry {
     pub(super) id: EntryId,
     pub(super) body: Vec<u8>,
+    /// The local caller that waits for the entry's outcome, if any.
     pub(super) waiting: Option<PendingReply>,
 }
 

@@ -32,8 +32,8 @@ use crate::replication::raft::{EntryId, EntryKind, Index, NodeId, Refusal, Term}
 /// Limit on queued requests, far above the size of a cluster.
 const WAITING_MAX: usize = 64;
 
-/// A response proves that a member is alive only if it arrives at least this long after a request
-/// to remove a member. An earlier response may have been in flight when its sender died.
+/// A response shows that a member is alive only if it arrives at least this long after a request to
+/// remove a member. An earlier response may have been in flight when its sender died.
 const IN_FLIGHT_TICKS: u32 = TICKS_PER_ELECTION / 2;
 
 pub(super) type ChangeReply = oneshot::Sender<Result<(), MemberError>>;
@@ -41,6 +41,7 @@ pub(super) type ChangeReply = oneshot::Sender<Result<(), MemberError>>;
 /// State of queued and running membership changes.
 #[derive(Default)]
 pub(super) struct ChangeQueue {
+    /// The queued requests. Those that the leader queued itself have no reply channel.
     waiting: VecDeque<(ChangeRequest, Option<ChangeReply>)>,
     /// The step that is in the log but not yet committed.
     pending: Option<(Index, ChangeRequest, Option<ChangeReply>)>,
@@ -48,6 +49,8 @@ pub(super) struct ChangeQueue {
     ends: VecDeque<Index>,
     /// Ticks for which the first queued request has waited to hear from every voter.
     waited_ticks: Option<u32>,
+    /// For each member that has been silent for an election timeout, when the leader first noticed
+    /// this.
     silent_since: BTreeMap<NodeId, Instant>,
     reap_after: ReapAfter,
     addresses: AddressOverrides,

@@ -131,6 +131,7 @@ pub(super) struct ArchiveRecovery<'a> {
     /// The name under which the archives store this node's writes.
     pub(super) timeline_name: &'a str,
     pub(super) directory: &'a Path,
+    /// The applied state of the database, as stored in the checkpoint record.
     pub(super) checkpoint: &'a Standing,
 }
 
@@ -231,6 +232,8 @@ impl ArchiveRecovery<'_> {
         Ok(lineage.up_to(changed))
     }
 
+    /// Downloads the entries of `timeline` that follow `log`, with their detached bodies, and
+    /// appends them durably.
     fn append(&self, timeline: &dyn ArchivedTimeline, log: &mut Log) -> io::Result<()> {
         let bodies = Bodies::open(&self.directory.join("bodies"))?;
         let temp_dir = self.directory.join("raft").join(DOWNLOAD_DIR);
@@ -262,6 +265,7 @@ impl ArchiveRecovery<'_> {
 /// that both lineages cover are compared.
 fn continues(archived: &[TermRange], local: &[TermRange], last: EntryId) -> bool {
     let (Some(oldest), Some(newest)) = (archived.first(), archived.last()) else { return true };
+    // The archive's newest term range may extend further than recorded.
     let open = TermRange { last: Index::MAX, ..*newest };
     let is_archived =
         |range: &TermRange| open.has(range) || archived.iter().any(|other| other.has(range));

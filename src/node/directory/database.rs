@@ -29,7 +29,7 @@ const BUILD_DIR: &str = "raft/database";
 
 /// The database that a node would start with.
 pub(super) enum DatabasePlan {
-    /// Start with the existing files.
+    /// Start with the existing files. `Marked` is the examined database with its checkpoint record.
     Keep(Marked),
     /// Move the damaged files aside. `built` is the replacement from an archive, with its temporary
     /// directory. If it is `None`, the database comes from the leader.

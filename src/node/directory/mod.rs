@@ -85,6 +85,7 @@ pub(super) struct DataDirectory {
     pub(super) reserve: Reserve,
     pub(super) identity: IdentityFile,
     pub(super) log: Log,
+    /// The database, to which committed entries are applied.
     pub(super) machine: StateMachine,
     /// The last entry that changed the database before this start, or the default id if the log no
     /// longer has it.
@@ -102,6 +103,7 @@ pub(super) struct DataDirectory {
     pub(super) body_refs: Arc<BodyRefs>,
     /// The term of each entry in the log.
     pub(super) terms: Vec<Term>,
+    /// Which leadership wrote each part of the log. It is used to detect forks; see `raft::forks`.
     pub(super) history: History,
     /// The SHA-256 of each detached body (a large payload stored outside the log), with the index
     /// of the entry that refers to it.

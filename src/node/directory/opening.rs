@@ -91,7 +91,7 @@ impl LogOpener<'_> {
         }
     }
 
-    /// Checks an intact log against the archives. The watermark may lag behind, so it cannot prove
+    /// Checks an intact log against the archives. The watermark may lag behind, so it cannot show
     /// that the end of the log is complete.
     fn check_end(
         &self,

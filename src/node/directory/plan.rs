@@ -188,6 +188,8 @@ impl StartPlan {
         }
     }
 
+    /// Adds the manual recovery that `raft/peers.json` requests to the plan, if that file exists.
+    /// Fails if the file is invalid, or if a peer reports that the cluster still has a leader.
     fn apply_peers_file(&mut self, settings: &Settings) -> Result<(), StartError> {
         let log_dir = settings.directory.join("raft");
         let refused = |error| StartError(peers_file::refusal(&error));
@@ -364,6 +366,7 @@ fn new_identity(
 
 /// Checks that the id and incarnation together fit the name length that peers accept.
 fn check_length(id: &str) -> Result<(), StartError> {
+    // The 1 is for the slash between the id and the incarnation.
     let bytes_max = NAME_BYTES_MAX - os::RANDOM_NAME_BYTES - 1;
     if id.len() <= bytes_max {
         return Ok(());

@@ -70,6 +70,7 @@ impl From<PinError> for BackupError {
 /// live database.
 pub(crate) struct EarlierState {
     pub(crate) path: PathBuf,
+    /// The index of the log entry after which the database had this state.
     pub(crate) entry: u64,
     /// Equal tags mean equal pages.
     pub(crate) tag: String,
@@ -85,7 +86,9 @@ struct BackupSource {
 /// Tracks the running backups.
 pub(in crate::node) struct BackupTracker {
     pins: Pins,
+    /// The number of existing `BackupSlot` permits.
     running: Arc<AtomicUsize>,
+    /// The number in the name of the next vacuumed copy's temporary file.
     next_name: AtomicU64,
 }
 
@@ -232,6 +235,8 @@ pub(super) fn start(
     Ok((Backup { id, tag, length, source }, chain))
 }
 
+/// Opens the `earlier` state, or else pins a snapshot of the live database, and builds the backup's
+/// tag.
 fn source(
     node: &Handle,
     earlier: Option<&EarlierState>,

@@ -65,6 +65,7 @@ impl Digest {
         node: &HandleInner,
         pin: &dyn Fn() -> Result<Snapshot, PinError>,
     ) -> Result<Self, DigestError> {
+        // The permit reserves 0 bytes, because a dump reserves its own memory.
         let _slot = backups::slot(node, 0).map_err(DigestError::Backup)?;
         let pinned = pin().map_err(|error| DigestError::Backup(error.into()))?;
         let failed = |error: io::Error| DigestError::Backup(BackupError::Failed(error.to_string()));

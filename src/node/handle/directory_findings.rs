@@ -118,6 +118,7 @@ fn few_inodes(dir: &Path) -> Option<Finding> {
     let text = format!("its disk runs out of inodes: {} more files fit", disk.f_favail);
     let count = advice!("df -i {}", absolute(dir));
     let fix = format!("remove other files from that disk; to count them, on that box: {count}");
+    // The finding's id changes only when the number of free inodes crosses a power of two.
     Some(
         Finding::new(FindingKind::FewInodes, &text, &fix)
             .identified_by(disk.f_favail.leading_zeros()),

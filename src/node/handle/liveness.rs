@@ -28,12 +28,14 @@ pub enum Dead {
 /// Runs repeated liveness checks.
 pub struct Pulse {
     events: Sender<ConsensusEvent>,
+    /// The queue of the writer thread.
     orders: Sender<WriterMessage>,
     shared: Arc<SharedState>,
     /// The reply channel of the writer's unanswered ping.
     pending_ping: Option<Receiver<()>>,
     /// When the writer last failed to respond, and its activity at that time.
     last_activity: Option<(Instant, Activity)>,
+    /// Returns how long the disk has been idle.
     disk_idle_for: fn() -> Duration,
 }
 

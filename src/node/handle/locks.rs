@@ -53,6 +53,9 @@ impl Handle {
             && matches!(self.stored_locks(), Ok(StoredLocks::Outdated | StoredLocks::UserDefined))
     }
 
+    /// Proposes a batch that writes only locks. If the locks have moved to the cluster state and
+    /// `stored` shows that the old lock table still exists, also proposes an empty write, which
+    /// drops that table.
     pub(super) fn write_locks(
         &self,
         batch: Batch,

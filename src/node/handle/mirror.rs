@@ -19,8 +19,11 @@ const BYTES_PER_RESPONSE: usize = 1 << 20;
 
 /// A response to a mirror. Each step holds the pages that one entry has changed.
 pub(crate) struct MirrorSteps {
+    /// Whether the steps change data, or further applied entries follow them.
     pub(crate) has_changes: bool,
+    /// The size of the response in bytes.
     pub(crate) length: u64,
+    /// The bytes of the response that are held in memory. The rest is streamed from a file.
     pub(crate) memory_bytes: u64,
     pub(crate) source: Box<dyn Read + Send>,
 }

@@ -57,6 +57,7 @@ pub struct Handle {
 }
 
 pub(super) struct HandleInner {
+    /// The queue of the consensus thread.
     pub(super) events: Sender<ConsensusEvent>,
     /// Handles an event on the caller's thread if possible, which avoids waiting for the consensus
     /// thread to wake.
@@ -68,13 +69,16 @@ pub(super) struct HandleInner {
     pub(super) counters: shared_counters::SharedCounters,
     pub(super) backups: BackupTracker,
     pub(super) loads: UploadStore,
+    /// Reads the Raft log.
     pub(super) log: Reader,
+    /// The queue of the scrub thread.
     pub(super) tasks: Sender<ScrubTask>,
     pub(super) scrub: Mutex<SharedScrub>,
     pub(super) monitor: IdentityMonitor,
     /// The write connection's pragmas at startup. Later entries may change some of them.
     pub(super) writer_pragmas: Pragmas,
     pub(super) transport: Arc<crate::replication::transport::Own>,
+    /// The length of one Raft tick.
     pub(super) tick: Duration,
 }
 

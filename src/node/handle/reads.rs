@@ -449,6 +449,7 @@ impl Reading {
 /// the result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadVersion {
+    /// The value of the database's change counter.
     changes: u64,
     has_leader: bool,
 }

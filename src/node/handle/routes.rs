@@ -19,6 +19,7 @@ use crate::replication::raft::NodeId;
 pub(crate) struct PeerContact {
     /// The Raft addresses of all members, as the log lists them.
     pub(crate) listed: BTreeMap<NodeId, String>,
+    /// The leader's node id, if known.
     pub(crate) leader: Option<String>,
     /// On the leader, a member is not responding. On another node, the leader is not responding.
     pub(crate) has_silent_peer: bool,

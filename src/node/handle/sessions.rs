@@ -42,8 +42,11 @@ const RECEIPT_SEARCH_BYTES_MAX: usize = 1 << 30;
 /// The sessions, for `/status`.
 pub(crate) struct SessionsStatus {
     pub(crate) limits: SessionLimits,
+    /// The number of idle sessions that are stored between requests.
     pub(crate) kept: usize,
+    /// The memory that those sessions occupy.
     pub(crate) bytes: u64,
+    /// The transaction that has the exclusive right to write, if any.
     pub(crate) lease_holder: Option<LeaseHolder>,
 }
 

@@ -1,5 +1,6 @@
 //! Lets a revert hold back other writes, so that the database does not change until the revert's
-//! SQL script has run. The writer thread enforces the hold.
+//! SQL script has run. A revert undoes earlier log entries and keeps the later writes. The writer
+//! thread enforces the hold.
 
 use std::sync::Arc;
 use std::time::Duration;

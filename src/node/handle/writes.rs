@@ -107,6 +107,7 @@ impl Handle {
             // that older releases use.
             self.begin_cluster_state::<()>(options).ok();
         }
+        // The clone counts this write as in progress, so that a strong read waits for it.
         let _under_way = Arc::clone(&self.inner.shared.writes);
         let sharing = options.report.as_ref().filter(|report| report.shares_counters);
         let term = self.term();
@@ -195,6 +196,8 @@ impl Handle {
         self.load_over(upload, accept, wait_max, (Replaces::Anything, origin), options)
     }
 
+    /// Stages the upload, replicates it if the other nodes need the file, and proposes its entry.
+    /// `replaces` specifies whether a database file may replace a database that is not empty.
     fn load_over(
         &self,
         upload: &mut dyn Read,

@@ -60,7 +60,7 @@ pub(in crate::node) struct NodeFacts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodePhase {
-    /// The node does not serve yet. `was_always_alone` is true if the log proves that its cluster
+    /// The node does not serve yet. `was_always_alone` is true if the log shows that its cluster
     /// never had a second member.
     Start { was_always_alone: bool },
     /// The node runs as a follower or a candidate.

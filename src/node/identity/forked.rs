@@ -24,8 +24,8 @@ impl NodeFacts {
     }
 
     /// Whether the voters on this node's side of the fork may still be a majority. The majority of
-    /// `leader` proves nothing in that case, because its disk image may date from a time when it
-    /// was the only voter.
+    /// `leader` means nothing in that case, because its disk image may date from a time when it was
+    /// the only voter.
     pub(super) fn may_outvote(&self, answers: &PeerAnswers, leader: &NodeInfo) -> bool {
         // A sole voter stops leading when it meets such a leader, so it has nothing to wait for.
         // After a manual recovery, the operator has chosen the leader's side.

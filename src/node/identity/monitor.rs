@@ -68,6 +68,7 @@ pub(crate) struct ProcessHooks {
 pub(crate) struct IdentityMonitor {
     pub(super) shared: Arc<SharedState>,
     readers: Arc<Readers>,
+    /// This node as the transport sees it. It records which node of another cluster has claimed it.
     own: Arc<Own>,
     pub(in crate::node) settings: Settings,
     pub(in crate::node) join_state: JoinState,
@@ -193,6 +194,8 @@ impl IdentityMonitor {
         (os::since(seen_at) < CLAIM_LIFETIME).then_some(finding)
     }
 
+    /// Whether this poll must query the other nodes. If the query is a periodic one, restarts its
+    /// interval in `poll_state`.
     fn should_ask(&self, facts: &NodeFacts, poll_state: &mut PollState) -> bool {
         let is_superseded = facts.successor.is_some();
         if !is_superseded && (facts.announced_takeover.is_some() || self.has_silent_peer()) {
@@ -376,10 +379,13 @@ impl IdentityMonitor {
 /// What a running node keeps between two polls.
 #[derive(Default)]
 pub(in crate::node) struct PollState {
+    /// When the last periodic query was made, which `ASK_OTHERS_EVERY` limits.
     asked_at: Option<Instant>,
+    /// When a wiped voter or a second cluster was last logged.
     reported_at: Option<Instant>,
     /// Whether the last poll postponed a reset, so that another empty node could reset first.
     has_yielded: bool,
+    /// Whether this run has written the `claimed` file.
     has_recorded_claim: bool,
     warnings: WarnOnce,
     stalemates: WarnOnce,

@@ -15,7 +15,7 @@ use crate::replication::raft::{Elector, LogSummary};
 
 impl NodeFacts {
     /// Returns the voters that respond and take part in elections, sorted by id. This node is
-    /// included unless a takeover has superseded it.
+    /// included unless it `is_superseded`, which means that another node has taken over without it.
     pub(super) fn electors<'a>(
         &'a self,
         answers: &'a PeerAnswers,
@@ -26,8 +26,8 @@ impl NodeFacts {
             .filter(|info| !info.superseded && !self.is_outdated(info))
             .map(|info| (&info.member, info.log_summary(), info.in_doubt));
         let own = (!is_superseded).then(|| (&self.own, self.log.clone(), self.distrusts_log));
-        // A node that may have lost log entries or its vote does not vote while any voter is
-        // unresponsive.
+        // A node that distrusts its log (`in_doubt` in its answer) may have lost log entries or its
+        // vote. It does not vote while any voter is unresponsive.
         let all_answer = self.silent_voters(answers) == 0;
         let mut electors: Vec<(&Member, Elector)> = Vec::new();
         for (member, log, distrusts_log) in others.chain(own) {
@@ -46,7 +46,9 @@ impl NodeFacts {
         electors.iter().any(|candidate| candidate.can_win(&electors, self.membership.voters()))
     }
 
-    /// Whether a member is ignored because it runs an older release than it once did.
+    /// Whether a member is ignored because it has been downgraded, as after a restore from a disk
+    /// image. `Membership::tagging` records that it once ran a release that detects forks, but its
+    /// answer has no log summary, which such a release always sends.
     fn is_outdated(&self, info: &NodeInfo) -> bool {
         info.log.is_none() && self.membership.tagging.contains(&info.member.node_id())
     }
@@ -55,6 +57,7 @@ impl NodeFacts {
     pub(super) fn stalemate(&self, answers: &PeerAnswers) -> Option<String> {
         let electors = self.electors(answers, false);
         let mut members = self.on_same_timeline(answers);
+        // Another node has taken over, so this node needs a rejoin and not an election.
         if self.successor.is_some() {
             return None;
         }
@@ -78,7 +81,9 @@ impl NodeFacts {
         let logs: Vec<&LogSummary> = electors.iter().map(|(_, elector)| &elector.log).collect();
         let furthest =
             logs.iter().map(|log| log.committed).max_by_key(|point| point.entry.index)?;
-        // All nodes must recommend the same node, so ties go to the lowest id.
+        // Choose the node whose data is to be kept: the one with the newest log among those that
+        // have the highest committed entry. All nodes must recommend the same node, so ties go to
+        // the lowest id.
         let (kept, _) = electors
             .iter()
             .filter(|(_, elector)| !elector.log.history.lacks(furthest))

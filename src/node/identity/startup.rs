@@ -53,6 +53,8 @@ pub(in crate::node) fn open(
         action => action,
     };
     let mut directory = DataDirectory::carry_out(plan, settings)?;
+    // After a manual recovery, record that the voters left behind must never supply this node's
+    // database.
     if let Some(forced) = directory.identity.forced() {
         alone::write(directory.machine.folder(), EntryId { term: forced.since, index: 0 });
     }
@@ -71,6 +73,8 @@ pub(in crate::node) fn open(
         },
         _ => log_ignored_flags(&facts, settings),
     }
+    // Store the incarnation next to the database, so that a refill can identify this node if its
+    // identity file is lost.
     owner::write(directory.machine.folder(), &directory.identity.incarnation);
     Ok(directory)
 }

@@ -158,6 +158,8 @@ pub(in crate::node) struct JoinState {
     identity: Mutex<IdentityFile>,
     /// Counts the successful calls of `bind`. It is used only under the lock of `identity`.
     bind_count: AtomicU64,
+    /// The Raft addresses of the nodes that have sent `notify`, each with the time of its last
+    /// call.
     notified: Mutex<BTreeMap<String, Instant>>,
     routes: Mutex<PeerRoutes>,
     /// Instructions for the operator, if a member has different keys than this node.

@@ -231,8 +231,11 @@ impl Joiner<'_> {
 /// The content of the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct DiscoveryRecord {
+    /// The key's revision when it was read, for compare-and-set. It is 0 for a key that does not
+    /// exist yet.
     #[serde(skip)]
     revision: u64,
+    /// The leader's id. The next two fields are its addresses.
     id: String,
     #[serde(rename = "api_addr")]
     http_address: String,

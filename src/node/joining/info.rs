@@ -94,10 +94,14 @@ pub(in crate::node) struct NodeInfo {
 /// The wire format of a [`LogSummary`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::node) struct LogInfo {
+    /// The text form of the log's `History`: which leadership wrote each part of the log.
     leaderships: String,
     last: LastEntry,
+    /// The text form of the last entry that is known to be committed.
     committed: String,
+    /// The highest commit index that a leader has announced to the node.
     announced_index: Index,
+    /// The last entry announced as committed whose term is also known.
     announced_entry: LastEntry,
 }
 

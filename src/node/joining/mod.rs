@@ -78,7 +78,9 @@ pub(super) struct Joiner<'a> {
     pub(super) leave_marker: &'a LeaveMarker,
     pub(super) settings: &'a ClusterSettings,
     pub(super) join_state: &'a JoinState,
+    /// The local node.
     pub(super) host: &'a dyn JoinHost,
+    /// Sends calls to other nodes.
     pub(super) caller: &'a dyn PeerCaller,
     /// Closed when the node is to stop.
     pub(super) stop: &'a Receiver<()>,

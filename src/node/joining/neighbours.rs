@@ -58,7 +58,9 @@ const OLD_ADDRESS_TRIES: usize = 2;
 pub struct Neighbours {
     pub(super) handle: Handle,
     leave_marker: LeaveMarker,
+    /// The digest of the database that a peer has requested for a comparison.
     digests: Arc<DigestJobs>,
+    /// The snapshots from which starting members fetch the database; see `refill`.
     deltas: DeltaSource,
 }
 

@@ -30,8 +30,10 @@ const UNKNOWN_CALL: u16 = 409;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct RankQuestion {
+    /// The ids of the members that the leader reaches, and that the voter must reach too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     reached: Vec<String>,
+    /// The caller's Raft id, if the call announces that the caller has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     started: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]

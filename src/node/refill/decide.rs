@@ -42,7 +42,9 @@ pub(super) struct OwnFacts {
     /// data directory), or else by `address`.
     pub(super) node: Option<String>,
     pub(super) incarnation: Option<String>,
+    /// The node id, if the flags specify one.
     pub(super) id: Option<String>,
+    /// The advertised Raft address.
     pub(super) address: String,
     /// See `Membership::since`.
     pub(super) since: Term,

@@ -200,8 +200,8 @@ impl Refill {
             self.fetch_database(source, own, is_stopped)?;
         }
         if self.own.node.is_none() {
-            // Nothing proves that the log has this member's votes, so record a loss, which makes
-            // the node distrust its log.
+            // Nothing shows that the log has this member's votes, so record a loss, which makes the
+            // node distrust its log.
             durable::create_folder(&directory.join("raft"))?;
             Watermark::record_loss(&directory.join("raft"), EntryId::default())?;
             self.restore_identity(own, &offer.membership)?;

@@ -37,7 +37,9 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_mins(1);
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct DeltaQuestion {
+    /// The caller's Raft id.
     pub(super) node: NodeId,
+    /// A random token. The source sends it back to the member's address, to verify the caller.
     pub(super) ticket: String,
     /// The caller's Raft address.
     pub(super) raft: String,
@@ -70,6 +72,7 @@ pub(in crate::node) struct DeltaSource(Mutex<BTreeMap<NodeId, DeltaSession>>);
 struct DeltaSession {
     ticket: String,
     stream: SnapshotStream,
+    /// The byte offset at which the next window must begin.
     offset: u64,
     last_call_at: Instant,
 }
@@ -124,6 +127,8 @@ impl DeltaSource {
         Ok(json!(DeltaWindow { delta: STANDARD.encode(delta) }))
     }
 
+    /// Handles the first `delta` request: verifies that `caller` is the Raft address of the member
+    /// `node`, and opens a snapshot for it.
     fn begin(
         &self,
         handle: &Handle,

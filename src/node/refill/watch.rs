@@ -21,12 +21,14 @@ const RESTART_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 /// Tracks how long this node has been refusing data. The `joining` thread polls it.
 pub(in crate::node) struct FreeSpaceWatch {
+    /// How long the refusals must last before the node restarts.
     wait: Duration,
     refusing_since: Option<Instant>,
 }
 
 impl FreeSpaceWatch {
     pub(in crate::node) fn new(handle: &Handle) -> Self {
+        // A request file that still exists means that the refill at this start has failed.
         let has_failed = durable::unlink(&handle.folder().join(REQUEST_FILE)).unwrap_or(true);
         let wait = if has_failed { RESTART_AGAIN_AFTER } else { RESTART_AFTER };
         Self { wait, refusing_since: None }

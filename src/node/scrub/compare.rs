@@ -64,6 +64,7 @@ impl Comparison {
 struct DigestQuestion {
     /// A random id for the comparison, which stays the same while the caller polls.
     session: Option<String>,
+    /// The log entry as of which the digest is to be computed.
     index: Option<Index>,
     /// The version of the dump format. Releases up to 0.2.0 omit it.
     text: Option<u64>,
@@ -72,6 +73,7 @@ struct DigestQuestion {
 /// The response to the call `digest`.
 #[derive(Serialize, Deserialize)]
 struct DigestAnswer {
+    /// The version of the dump format.
     text: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pending: bool,
@@ -81,6 +83,7 @@ struct DigestAnswer {
 
 #[derive(Serialize, Deserialize)]
 struct PeerDigest {
+    /// The last entry that changed data before the digest was computed.
     #[serde(with = "StoredEntryId")]
     changed: EntryId,
     sha256: String,
@@ -219,6 +222,7 @@ fn choose_index(shared: &SharedState, attempt: u64) -> Index {
     let before = shared.writer.applied();
     std::thread::sleep(RATE_OVER);
     let now = shared.writer.applied().max(shared.consensus.with_raft(|view| view.commit));
+    // Allow for twice the entries that arrived during the pause, and for more with each attempt.
     now + 2 + (now - before.min(now)) * attempt * 2
 }
 

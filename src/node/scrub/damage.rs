@@ -42,10 +42,12 @@ pub(super) const ANY_SUM: u32 = 0;
 struct DamageRecord {
     #[serde(skip_deserializing)]
     version: u64,
+    /// The name of the damaged database file.
     database: String,
     /// A description of the damage.
     #[serde(default)]
     what: String,
+    /// The checks that failed, or `None` if they are unknown.
     #[serde(default, deserialize_with = "read_checks")]
     doubts: Option<FailedChecks>,
 }

@@ -249,11 +249,14 @@ impl Scrubber {
         true
     }
 
+    /// Returns the name of the database file, which changes when the database is replaced.
     pub(super) fn database_name(&self) -> String {
         let path = self.handle.inner.readers.path();
         path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
+    /// Publishes, stores and logs the damage that `findings` describe. `new` is merged with the
+    /// failed checks of any damage that is already known.
     pub(super) fn record_damage(&self, findings: &[Finding], new: FailedChecks) {
         let first: Vec<String> = findings.iter().take(3).map(ToString::to_string).collect();
         let more = findings.len().saturating_sub(first.len());

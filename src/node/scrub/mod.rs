@@ -301,6 +301,7 @@ impl Scrubber {
     /// Rereads a bad page, because faulty memory or cables can cause transient errors.
     fn confirm(&mut self, finding: Finding, totals: &mut ScrubTotals) -> Result<(), ScrubError> {
         let Some(page) = finding.page else { return Ok(()) };
+        // A limit of one byte reads only this page.
         let again = self.with_slice(|slice| slice.read(page, 1))?;
         if again.findings.is_empty() {
             log::warn!("{finding}; a second read was correct");

@@ -44,6 +44,7 @@ const FREE_SPACE_FACTOR: u64 = 2;
 enum RebuildError {
     #[error("they hold rows")]
     RowsLost,
+    /// The new file would not have all the data. The text describes the first loss.
     #[error("{0}")]
     NotExact(String),
     #[error("that needs {0} free bytes on the disk")]
@@ -79,6 +80,7 @@ impl From<LoadError> for RebuildError {
 /// Tracks the attempts to rebuild the database for the current damage.
 #[derive(Default)]
 pub(super) struct RebuildAttempts {
+    /// The earliest time for the next attempt.
     not_before: Option<Instant>,
     /// The number of healed pages (restored from a peer or a backup) when a rebuild last found rows
     /// to be lost. Another attempt is pointless until one more page has been healed.
@@ -86,6 +88,8 @@ pub(super) struct RebuildAttempts {
 }
 
 impl RebuildAttempts {
+    /// Whether a rebuild should be attempted now. The first call that finds one possible starts the
+    /// wait for the peers.
     pub(super) fn is_due(&mut self, node: &Handle) -> bool {
         let wait = if node.cluster().members.len() > 1 { PEERS_WAIT } else { Duration::ZERO };
         node.may_rebuild()

@@ -15,6 +15,7 @@ use crate::node::requests::{ProposeError, ReadError};
 pub(in crate::node) struct BatchProgress {
     pub(super) steps: Arc<[SessionStep]>,
     pub(in crate::node) done: Vec<SessionStepResult>,
+    /// Whether each step in `done` has succeeded. The conditions of later steps refer to this.
     pub(super) succeeded: Vec<bool>,
 }
 

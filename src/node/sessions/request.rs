@@ -23,7 +23,10 @@ pub(in crate::node) struct SessionRequest {
     /// steps and would slow the writer.
     pub(in crate::node) recorded_bytes: usize,
     pub(in crate::node) token: Arc<TransactionToken>,
+    /// The nonce of the request's baton (the Hrana protocol's session token), which the log stores
+    /// with the commit.
     pub(super) baton: Option<u64>,
+    /// The id, issued in advance, with which the client can look up the outcome; see `receipt`.
     pub(in crate::node) ticket: Option<Arc<ActiveTicket>>,
     /// The last entry that changed data in the transaction's snapshot, if the transaction has read.
     pub(in crate::node) read_at: Option<EntryId>,

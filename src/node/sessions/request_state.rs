@@ -18,6 +18,7 @@ pub(crate) struct ClientRequestState {
     /// The nonce of the request's baton (the Hrana protocol's session token), if it continues a
     /// transaction. The log stores the nonce with the commit.
     pub(crate) baton: Option<u64>,
+    /// The id, issued in advance, with which the client can look up the outcome; see `receipt`.
     pub(crate) ticket: Option<Arc<ActiveTicket>>,
     pub(crate) may_write: bool,
     /// Whether the request's protocol lets the client check if a transaction is open.
@@ -38,6 +39,8 @@ pub(crate) struct ClientRequestState {
 }
 
 impl ClientRequestState {
+    /// Charges the results to the memory pool, if they have outgrown their reservation by more than
+    /// `UNCHARGED_BYTES`.
     pub(super) fn charge_results(&mut self) {
         if self.results.bytes > self.held.as_ref().map_or(0, Reservation::bytes) + UNCHARGED_BYTES {
             self.held = Some(memory::work().record(self.results.bytes));

@@ -54,6 +54,7 @@ pub(crate) struct Session {
     pub(in crate::node) permit: Option<RequestPermit>,
     /// The id of the node that forwarded the session's last request, if any.
     pub(crate) forwarder: Option<u64>,
+    /// The session's item in the list of running work.
     pub(crate) work: SessionWork,
 }
 
@@ -344,6 +345,7 @@ impl Session {
         Some(SessionStepResult::Failed(StepError::new("SQLITE_AUTH", &message)))
     }
 
+    /// Builds the request with which the writer thread runs the remaining steps of the batch.
     fn session_request(
         &self,
         progress: &BatchProgress,

@@ -36,6 +36,7 @@ const SHORT_OF_DISK_IDLE_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionKey {
     number: u64,
+    /// A random value that keeps other clients from guessing the key.
     secret: u128,
 }
 
@@ -51,6 +52,7 @@ struct SessionTable {
     waiting: BTreeMap<u64, IdleSession>,
     last_number: u64,
     bytes: u64,
+    /// The number of sessions that keep files open.
     connections: usize,
 }
 
@@ -58,13 +60,16 @@ struct IdleSession {
     session: Session,
     secret: u128,
     user: Option<String>,
+    /// The Raft term in which the session was stored. The session is valid only in that term.
     term: Term,
     since: Instant,
     bytes: u64,
+    /// Charges the session to the memory pool until it is dropped.
     _held: Option<Reservation>,
 }
 
 impl Sessions {
+    /// Stores a session and returns its new key. Evicts other idle sessions if the table is full.
     pub(in crate::node) fn put(
         &self,
         session: Session,

@@ -29,6 +29,7 @@ pub(in crate::node) struct RaftView {
 /// are tracked in `snapshot_transfers` instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) struct ReplicationState {
+    /// The cluster has members other than this node.
     pub(in crate::node) has_others: bool,
     /// A member has not responded to this leader for an election timeout.
     pub(in crate::node) has_silent: bool,

@@ -109,10 +109,12 @@ pub(super) struct SharedState {
     pub(super) writer: SharedWriter,
     pub(super) request_gate: RequestGate,
     pub(super) rank_queue: RankQueue,
+    /// The list of running work, which users can inspect and kill.
     pub(super) running: WorkList,
     /// The work that was blocking other writes when an operator requested that this leader step
     /// down.
     pub(super) blocker_at_stepdown: SharedValue<Option<WorkId>>,
+    /// The value of `-raft-priority`.
     priority: OnceLock<u32>,
     /// The disk has damaged so many pages that this node leads only if no other node can.
     is_disk_failing: AtomicBool,
@@ -125,6 +127,7 @@ pub(super) struct SharedState {
     /// The last log index at startup.
     last_index_at_start: AtomicU64,
     pub(super) snapshot_transfers: SnapshotTransfers,
+    /// The part of the log that the archive (the log copy at a backup target) still needs.
     pub(super) unarchived: Unarchived,
     is_stopping: AtomicBool,
     /// A backup must be restored before writes are accepted.
@@ -159,6 +162,7 @@ pub(super) struct RebuildState {
     pub(super) keeps_lead: bool,
     /// A rebuild is running. Writes are refused in the meantime.
     pub(super) is_running: bool,
+    /// An attempt to rebuild has failed, so requests do not wait for a rebuild.
     pub(super) has_failed: bool,
 }
 

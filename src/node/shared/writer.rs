@@ -44,7 +44,9 @@ pub(in crate::node) struct DiskView {
     /// The text of [`Standing::membership`], which also contains the lineage (the terms and loads
     /// that produced the data) and the cluster state.
     pub(in crate::node) membership: Arc<str>,
+    /// The last entry that a checkpoint covers.
     pub(in crate::node) checkpoint: EntryId,
+    /// The entry after which the log begins.
     pub(in crate::node) log_start: EntryId,
     pub(in crate::node) log_bytes: u64,
     pub(in crate::node) foreign_keys: bool,

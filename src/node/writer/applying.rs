@@ -152,6 +152,8 @@ impl Writer {
         result
     }
 
+    /// Applies the leading entries of `run` that can share one transaction, or else only the first
+    /// entry. Their change events go to the outbox first.
     fn apply_run(&mut self, run: &VecDeque<NewEntry>) -> Result<AppliedRun, Fault> {
         let mut commands = Vec::new();
         let mut bytes = 0;

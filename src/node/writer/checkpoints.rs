@@ -91,6 +91,7 @@ type CheckpointRequest = (u64, oneshot::Sender<Result<bool, Fault>>);
 /// When and why the running checkpoint was started.
 struct RunningCheckpoint {
     at: Instant,
+    /// Whether the WAL's size has triggered the checkpoint. Used only for statistics.
     is_for_wal: bool,
     /// The number of entries to keep in the log. `None` means the usual number.
     trailing: Option<u64>,
@@ -125,6 +126,7 @@ pub(super) struct Checkpoints {
     flushes: FlushLimiter,
     /// When a flush last failed.
     flush_failed_at: Option<Instant>,
+    /// When the last slice ran.
     sliced_at: Instant,
     /// Whether requests were held back since the last `write_back`.
     has_delayed: bool,
@@ -374,6 +376,8 @@ impl Writer {
         }
     }
 
+    /// Whether a checkpoint should begin now. `to_copy` is the bytes of the WAL that are not yet in
+    /// the main file. Restarts the interval of the configured thresholds if it checks them.
     fn is_checkpoint_due(&mut self, to_copy: u64) -> bool {
         let is_unreadable = self.saver().log.reader().unreadable().is_some();
         let is_overdue = self.has_old_uncovered_change() || is_unreadable;

@@ -33,6 +33,7 @@ impl Writer {
             self.checkpoints.settings_changed_at = self.machine.applied().index;
             // `begin_checkpoint` collects the result of the interrupted flush or checkpoint.
             self.machine.cut_write_back().ok();
+            // `u64::MAX` keeps all entries in the log.
             self.begin_checkpoint(u64::MAX);
             self.machine.await_mark();
             self.collect_written_back();

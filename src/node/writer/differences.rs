@@ -3,7 +3,8 @@
 //! Each page entry records the chain checksum (an identifier of the database state) that it starts
 //! from, and a checksum of the pages that it overwrites. If either differs from the local data, the
 //! entry was computed from another database and must not be applied. The node then stops serving
-//! reads, and the scrub thread decides whether to replace the database.
+//! reads. The scrub thread, which finds and repairs corruption, decides whether to replace the
+//! database.
 
 use super::Writer;
 use crate::engine::db::fault::Fault;
@@ -25,12 +26,14 @@ pub(super) enum Difference {
 }
 
 impl Writer {
-    /// Returns how many of these entries to apply, which is normally those that continue the chain
-    /// of checksums.
+    /// Returns how many of these entries to pass to the database. That is the number of leading
+    /// entries that continue the chain of checksums from the applied state (`Standing`), with one
+    /// exception.
     ///
-    /// An entry that does not continue it means damage, unless its leader had no leadership id.
-    /// Such a leader runs an older release, which logs entries that were computed from an outdated
-    /// database, and every node skips them.
+    /// An entry that does not continue the chain means damage, unless its leader had no leadership
+    /// id (a random id for one leader's time in office). Such a leader runs an older release, which
+    /// logs entries that were computed from an outdated database. Every node skips those, so in
+    /// that case all entries are passed on.
     pub(super) fn count_fitting<'a>(
         &self,
         entries: impl ExactSizeIterator<Item = &'a Pages>,
@@ -43,8 +46,10 @@ impl Writer {
             let point = standing.history().point_at(standing.applied.index);
             match point.and_then(|point| point.leadership) {
                 Some(id) => id == NO_ID,
-                // The id is unknown if an older release applied the leader's no-op, as on the last
-                // node to be upgraded.
+                // The id is stored in the leader's first entry, a no-op. It is unknown if this node
+                // still ran an older release when it applied that entry. The leader may then run an
+                // older release too, unless the membership records that all voters run one with
+                // leadership ids.
                 None => !Membership::decode(standing.membership.as_bytes())
                     .is_some_and(|members| members.are_all_voters_tagging()),
             }
@@ -66,6 +71,8 @@ impl Writer {
         if self.shared.damage().is_none() {
             self.shared.set_damage(Some(message.clone()));
         }
+        // `Repair(None)` replaces the database without asking the voters, and has no reply channel.
+        // `Differs` first checks whether a majority has applied the entry.
         self.maintenance.request_repair(match difference {
             Difference::Outvoted => Repair(None),
             Difference::Pages => Differs { index: next, is_forked: false },

@@ -398,6 +398,7 @@ impl Writer {
 /// Detects when a node has become idle. The node then flushes its cache, and shrinks its WAL and
 /// its log.
 pub(super) struct IdleTimer {
+    /// The time without entries that counts as a long pause.
     pause: Duration,
     /// The applied index at `since`.
     applied: Index,

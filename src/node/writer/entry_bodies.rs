@@ -37,6 +37,7 @@ pub(super) struct EntryBodies {
     referenced: VecDeque<(Index, String, u64)>,
     /// The queue of the scrub thread, which fetches missing bodies.
     tasks: Sender<ScrubTask>,
+    /// When a missing body was last requested from the peers.
     requested_at: Option<Instant>,
     /// The body that is becoming the database. No entry that is appended in the meantime may refer
     /// to it.

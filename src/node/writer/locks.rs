@@ -30,7 +30,7 @@ impl Writer {
         match result {
             Ok(None) => return Some(request),
             _ if !request.begin_commit() => request.refuse_killed(&self.shared),
-            // Propose an entry even if nothing changed, because only its commit proves that the
+            // Propose an entry even if nothing changed, because only its commit shows that the
             // request saw the current locks.
             Ok(Some((outcomes, after))) => {
                 let (command, body) = Command::for_state_change(&state.change_to(&after));

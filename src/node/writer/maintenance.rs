@@ -55,6 +55,7 @@ pub(super) struct Maintenance {
     compared_at: Option<Instant>,
     /// The applied index when memory was last returned.
     seen_index: Index,
+    /// When memory was last returned to the OS.
     returned_at: Instant,
     /// The scrub thread's task queue.
     tasks: Sender<ScrubTask>,
@@ -155,6 +156,7 @@ impl Writer {
         self.return_memory();
         self.shared.unarchived.expire(self.shared.consensus.is_leading());
         self.saver().bodies.body_refs.expire_peer_refs();
+        // The alarm means that a read has found a damaged page since the last check.
         if self.machine.take_alarm() {
             self.shared.record_healed(self.machine.readers().healer().healed());
             self.maintenance.tasks.try_send(ScrubTask::CorruptRead).ok();

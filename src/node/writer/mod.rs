@@ -88,6 +88,7 @@ pub(super) struct Writer {
     /// The log and the queues. SQLite's callback also uses them while a statement runs, so hold
     /// this lock across an SQLite call only to keep the log from changing.
     saver: Arc<Mutex<LogSaver>>,
+    /// The database, to which committed entries are applied.
     machine: StateMachine,
     shared: Arc<SharedState>,
     answers: AnswerQueue,
@@ -124,6 +125,7 @@ pub(super) struct Writer {
     /// An entry whose changes are too large for the log, and are being sent to the peers before it
     /// is proposed.
     detaching: Option<DetachedUpload>,
+    /// Set while a revert keeps other writes waiting.
     write_hold: Option<WriteHoldRequest>,
     /// Set while a transaction is open in the draft.
     transaction: Option<OpenTransaction>,
@@ -132,6 +134,7 @@ pub(super) struct Writer {
     outbox: Option<Arc<Outbox>>,
     /// Whether the outbox already has a notice that the latest changes came without events.
     lacks_events: bool,
+    /// Whether the change data capture endpoint is notified when a file replaces the database.
     announces_loads: bool,
     outbox_opener: OutboxOpener,
     host_settings: HostSettings,

@@ -389,6 +389,7 @@ impl Writer {
                 WriteJob::State(_) => unreachable!("it needs no draft"),
             });
         }
+        // `true` gives a request that changes the schema or many rows an entry of its own.
         let (parts, results) = self.machine.draft_entries(&all, true, callback)?;
         let logged = request_count(&parts);
         let logged_calls =

@@ -56,6 +56,7 @@ pub(super) struct LogSaver {
     pub(super) unmeasured_bytes: u64,
     pub(super) messages: Receiver<WriterMessage>,
     spin: os::SpinWait,
+    /// The appends that have been received, but not written to the log yet.
     unsaved: VecDeque<AppendBatch>,
     /// Messages that need the database.
     pub(super) database_messages: VecDeque<WriterMessage>,
@@ -268,6 +269,7 @@ impl LogSaver {
         LogWrite { commit: self.commit, common: self.log.last().index, ..LogWrite::default() }
     }
 
+    /// Writes and syncs `batch`, or only adopts its commit index if it has nothing to save.
     fn finish(&mut self, batch: LogWrite) {
         if batch.number > 0 {
             self.sync(batch);
@@ -336,6 +338,8 @@ impl LogSaver {
         synced
     }
 
+    /// Syncs the log, then caches the entries and publishes the progress. If the disk is full,
+    /// refuses the entries and notifies the Raft core. Any other error ends the process.
     fn sync(&mut self, batch: LogWrite) {
         let bytes: u64 = batch.entries.iter().map(|new| new.entry.body.len() as u64).sum();
         let usual = Options::default().ahead_bytes;

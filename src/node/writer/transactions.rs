@@ -82,6 +82,8 @@ impl Writer {
         self.transaction.is_some()
     }
 
+    /// Whether all entries that the draft builds on are applied, so that a response cannot reveal
+    /// data that may still be lost.
     fn shows_only_committed(&self) -> bool {
         self.machine.is_caught_up() || planted(InjectedBug::ShowsUncommitted)
     }

@@ -31,8 +31,8 @@ const WAIT_MAX: Duration = Duration::from_mins(10);
 /// Limit on the wait while no log file is stored and no required backup is running.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
-/// A second attempt recovers from an index that was replaced at the target. More attempts would
-/// only delay the shutdown.
+/// How often a stopping leader tries to complete the archive. A second attempt recovers from an
+/// index that was replaced at the target. More attempts would only delay the shutdown.
 const ATTEMPTS: u32 = 2;
 
 /// How much later the leader may get the signal when a whole cluster is stopped.
@@ -45,6 +45,7 @@ pub(crate) struct ArchiverHandle {
     pub(super) node: Handle,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) status: SharedArchiveStatus,
+    /// An earlier `drain` has failed, so later calls do not wait again.
     pub(super) has_given_up: bool,
 }
 
@@ -97,6 +98,7 @@ impl ArchiverHandle {
     }
 
     fn drain_as_leader(&self, is_cancelled: &mut dyn FnMut() -> bool) -> Result<(), DrainError> {
+        // The goal is the applied index.
         let (goal, began) = (self.node.progress().1, os::now());
         let (mut progressed_at, mut reached, mut attempts, mut has_logged) = (began, 0, 0, false);
         while !self.status.with(|status| status.can_restore(goal)) {

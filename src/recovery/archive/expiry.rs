@@ -1,12 +1,14 @@
-//! Deletes the archive's log files once retention has removed the backups that they continue.
+//! Deletes the archive's log files once retention has removed the backups from which they would be
+//! replayed.
 //!
 //! The leader calls `remove_expired` in small steps between uploads. The command `prune` calls
 //! `prune` for an append-only target, where the leader deletes nothing. `prune_ended` cleans up a
 //! timeline (one cluster's sequence of entries) that is no longer written.
 //!
-//! A *run* is the series of log files that one leader wrote. A leader first uploads small files and
-//! later uploads their entries again as a merged file, after which the small files are deleted here
-//! too. A *detached body* is a large entry's content, which is stored as a separate file.
+//! A timeline's *index* is the file that records its backups (`bases`) and its log files. A *run*
+//! is the series of log files that one leader wrote. A leader first uploads small files and later
+//! uploads their entries again as a merged file, after which the small files are deleted here too.
+//! A *detached body* is a large entry's content, which is stored as a separate file.
 //!
 //! Some targets cannot list their files. Deletions are therefore ordered so that an interrupted one
 //! can be resumed from the file names alone.
@@ -17,9 +19,9 @@ use crate::recovery::restore::index::{ArchiveIndex, LogRun};
 use crate::recovery::restore::log_file::{FileDefect, LogFileSummary};
 use crate::recovery::restore::store::{ArchiveDamage, ArchiveError, ArchiveStore, index_name};
 
-/// Deletes up to `max_files` log files that hold only entries up to `expired`, drops them from
-/// `index`, and returns their number. The last file is kept, and so is the last run, because its
-/// leader may still merge it.
+/// Deletes up to `max_files` log files that hold only entries up to the Raft index `expired`, drops
+/// them from `index`, and returns their number. The last file is kept, and so is the last run,
+/// because its leader may still merge it.
 pub(super) fn remove_expired(
     store: &ArchiveStore,
     index: &mut ArchiveIndex,
@@ -37,6 +39,8 @@ pub(super) fn remove_expired(
     let bodies = bodies_in(store, index, count)?.into_iter().filter(|entry| *entry <= last);
     let mut paths: Vec<_> = bodies.map(|entry| store.body_path(&index.timeline, entry)).collect();
     for (run, number) in (0..count).filter_map(|position| index.find(position)) {
+        // After the last file of a run of small files (for which `small_files_of` is `None`), there
+        // may be files that the index does not record.
         if number + 1 == run.files.end && run.small_files_of(0).is_none() {
             remove_unlisted(store, run)?;
         }
@@ -169,6 +173,7 @@ pub(crate) fn prune(
             backups.remove(&newest.name);
         }
         for name in &*backups {
+            // With `u64::MAX`, the backup counts as deleted by retention, so its log expires too.
             index.forget_base(name, u64::MAX);
         }
         backups.extend(confirm_redundant(store, &index, redundant)?);
@@ -197,14 +202,17 @@ pub(crate) fn prune_ended(
         let expired = index.expired;
         remove_expired(store, &mut index, expired, usize::MAX)?;
         let lists = lists.filter(|lists| !lists.is_append_only);
+        // `false`: the index has no new backup.
         return lists.map_or(Ok(()), |lists| lists.put_index(&index, false));
     }
     unlist(lists, timeline)?;
-    // At an append-only target, the leader does not delete the small files that it has merged.
+    // At an append-only target, which is recognised by the numbered versions of its indexes, the
+    // leader does not delete the small files that it has merged.
     let has_small_files = store.has_versions();
     for run in index.runs.iter().filter(|run| has_small_files && run.small_files_of(0).is_some()) {
         remove_small_files(store, run)?;
     }
+    // Expire all entries. The limit is not `u64::MAX`, because `count_expired` adds 1 to it.
     remove_expired(store, &mut index, u64::MAX - 1, usize::MAX)?;
     let mut paths = Vec::new();
     for position in 0..index.file_count() {
@@ -237,6 +245,8 @@ fn prune_unindexed(
     store.remove_all(&paths)
 }
 
+/// Removes a timeline from the target's list of timelines. Does nothing in a dry run, where `lists`
+/// is `None`.
 fn unlist(lists: Option<&ArchiveStore>, timeline: &str) -> Result<(), ArchiveError> {
     // At an append-only target, readers require an index only for the last timeline in the list, so
     // the other lines can stay.

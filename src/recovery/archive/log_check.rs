@@ -32,9 +32,13 @@ pub(crate) struct LogCheck {
     stop: Stop,
     /// The archive's index, including the files that were stored since it was last saved.
     pub(crate) index: ArchiveIndex,
+    /// The last entry in the archive.
     pub(crate) archived: u64,
     receipts: LogReceipts,
+    /// The target's listing, by path.
     listed: BTreeMap<String, ListedFile>,
+    /// The runs (each a leader's series of log files) that were listed separately, because the
+    /// target has too many files for one listing.
     listed_prefixes: BTreeSet<String>,
     status: SharedArchiveStatus,
     /// The last entry and the path of each checked file that is listed in a cold storage class.
@@ -198,10 +202,12 @@ impl LogCheck {
         losses
     }
 
+    /// Deletes the saved receipts of all earlier timelines.
     pub(crate) fn forget_earlier(&self) {
         fs::remove_dir_all(self.receipts.earlier_dir()).ok();
     }
 
+    /// Checks the log files from the newest back to the backup `base`, and returns the losses.
     fn check_log(&mut self, base: &BaseBackup) -> Result<Vec<ArchiveLoss>, ArchiveError> {
         let first = base.entry() + 1;
         if first > self.archived {
@@ -242,6 +248,7 @@ impl LogCheck {
         Ok(self.losses_in(files, base))
     }
 
+    /// Checks one log file and its detached bodies, and updates its receipt.
     fn check_file(
         &mut self,
         run: &LogRun,

@@ -34,7 +34,9 @@ pub(super) struct LogReceipt {
     pub(super) name: String,
     pub(super) first: u64,
     pub(super) last: u64,
+    /// The time of the last entry that has a time.
     pub(super) unix_ms: Option<i64>,
+    /// The size and checksums of the stored file.
     pub(super) mark: FileFingerprint,
     /// The entries whose body is stored as a separate file, each with that file's fingerprint if it
     /// is known.
@@ -61,6 +63,7 @@ pub(crate) struct LogReceipts(Arc<Mutex<ReceiptState>>);
 
 #[derive(Default)]
 struct ReceiptState {
+    /// Where the receipts are saved.
     file: PathBuf,
     timeline: String,
     by_last_entry: BTreeMap<u64, LogReceipt>,

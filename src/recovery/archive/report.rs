@@ -35,6 +35,7 @@ pub(super) struct ArchiveLocation {
     /// The hash that identifies the leader's target.
     pub(super) target: String,
     pub(super) timeline: Option<String>,
+    /// The id of the disk that holds the archive, if it has one.
     pub(super) disk: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) receipts: Option<SharedReceipts>,
@@ -51,8 +52,10 @@ pub(super) struct SharedReceipts {
 /// Tells followers whether a stopping leader still needs them for a majority.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct DrainState {
+    /// The newest entries cannot be restored until another backup is stored.
     #[serde(rename = "needs_copy")]
     pub(crate) needs_backup: bool,
+    /// The leader is stopping and waits for the archive to catch up.
     #[serde(rename = "settling")]
     pub(crate) is_draining: bool,
 }

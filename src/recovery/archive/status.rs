@@ -86,6 +86,7 @@ pub(crate) struct ArchiveStatus {
     pub(super) applied: u64,
     /// Since when entries have been waiting for their upload, or the target has not responded.
     pub(super) behind_since: Option<Instant>,
+    /// Why the leader's last round of archiving failed, if it did.
     pub(crate) error: Option<String>,
     /// The reason why the last verification could not run.
     pub(super) verification_error: Option<String>,
@@ -143,6 +144,7 @@ impl ArchiveStatus {
         }
     }
 
+    /// The uncompressed size of the whole log so far, plus a fixed cost in bytes for each file.
     pub(crate) fn log_cost(&self) -> Option<u64> {
         self.index.as_ref()?.log_cost
     }
@@ -237,6 +239,7 @@ impl ArchiveStatus {
         self.has_missed_file = false;
     }
 
+    /// The losses that the last daily check found in earlier timelines.
     pub(crate) fn earlier_losses(&self) -> &[EarlierLoss] {
         self.check().map_or(&[], |check| &check.earlier)
     }
@@ -355,6 +358,7 @@ impl ArchiveStatus {
         all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
     }
 
+    /// The alarm text for points in time that were recently lost, in this or an earlier timeline.
     pub(crate) fn lost_moments(&self) -> Option<String> {
         let all = [self.loss_alarm(), self.earlier_alarm()];
         all.into_iter().flatten().reduce(|lost, other| format!("{lost}. Also, {other}"))
@@ -432,6 +436,7 @@ pub(crate) struct ArchiveSettings {
     pub(crate) expires: bool,
     /// Bytes of disk space to leave free.
     pub(crate) min_free: os::FreeMargin,
+    /// The settings of the target's backend.
     pub(crate) address: BackendConfig,
     pub(crate) keys: EncryptionKeys,
     /// The position of this archive among the node's archives.

@@ -76,13 +76,16 @@ struct Archiver {
     status: SharedArchiveStatus,
     data_dir: PathBuf,
     stop: Stop,
+    /// `Some` while this node leads and has the archive open.
     writer: Option<ArchiveWriter>,
     /// When a leader next uploads entries, or a follower next polls the leader.
     due: Instant,
     /// The end of the pause after an error.
     retry_at: Instant,
     verification: Option<RunningVerification>,
+    /// No verification starts before this time.
     verify_at: Instant,
+    /// The pause that follows if the next verification cannot run.
     verify_pause: Duration,
     receipts: LogReceipts,
     /// A backup whose verification needs a key that this node does not have.
@@ -325,6 +328,8 @@ impl Archiver {
         self.start_verification().map_err(ArchiveWriteError::NoThread)
     }
 
+    /// Opens the archive for writing. If the timeline that this node knew before is not continued,
+    /// it is recorded in the status so that the daily check looks for it.
     fn open(&mut self) -> Result<ArchiveWriter, ArchiveWriteError> {
         if let Some(timeline) = &self.garbled
             && is_garbled(&self.store, timeline)?

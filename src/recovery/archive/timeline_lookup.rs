@@ -71,6 +71,7 @@ pub(super) struct TimelineLookup {
     has_own_list: bool,
     /// The timeline that the user has just declared to be elsewhere.
     abandoned: Option<String>,
+    /// When the expected timeline was first found missing. The wait is measured from then.
     missed_since: Option<Instant>,
 }
 
@@ -131,6 +132,7 @@ impl TimelineLookup {
         facts.get(TargetFact::Timeline).map(str::to_owned)
     }
 
+    /// Persists `timeline` as the cluster's timeline at this target and on the selected disk.
     pub(super) fn remember(&mut self, timeline: &str) {
         if let Some((_, facts)) = &mut self.on_disk {
             facts.record(TargetFact::Timeline, timeline);

@@ -266,10 +266,12 @@ impl ArchiveWriter {
         if is_first || is_due { self.save() } else { Ok(()) }
     }
 
+    /// This writer's run of small files, which is the last run in the index.
     fn run(&mut self) -> &mut LogRun {
         self.index.runs.last_mut().expect("a writer has a run")
     }
 
+    /// Compresses and uploads one log file, and records its receipt (its size and checksum).
     fn put(
         &mut self,
         name: &str,
@@ -348,6 +350,7 @@ impl ArchiveWriter {
         Ok(actual == sha256)
     }
 
+    /// Adds a break to the index, and saves the index.
     fn record_break(&mut self, log_break: LogBreak) -> Result<(), ArchiveWriteError> {
         if !log_break.is_load && !self.index.breaks.contains(&log_break) {
             let LogBreak { first, last, .. } = log_break;

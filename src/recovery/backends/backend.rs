@@ -144,8 +144,10 @@ pub(crate) trait StorageBackend: Send + Sync {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BackendKind {
+    /// The directory backend.
     Folder,
     Command,
+    /// S3 or Google Cloud Storage.
     Bucket,
 }
 

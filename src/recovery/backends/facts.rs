@@ -58,6 +58,7 @@ impl TargetFact {
 /// The stored facts about one target.
 pub(crate) struct TargetFacts {
     pub(super) file: PathBuf,
+    /// The key of this target's facts in the file.
     target: String,
     known: Map<String, Value>,
 }

@@ -35,6 +35,7 @@ pub(crate) type Waiter = Arc<dyn Fn(LinkState<'_>) -> bool + Send + Sync>;
 /// The state of a transfer, as reported to a `Waiter`. The strings are error messages.
 #[derive(Clone, Copy)]
 pub(crate) enum LinkState<'a> {
+    /// The link works, and any outage has ended.
     Moving,
     /// The connection is open, but shows no progress.
     Silent(&'a str),
@@ -52,6 +53,7 @@ pub(crate) struct Link {
     waiter: Arc<Mutex<Option<Waiter>>>,
     /// The size of the database that is being sent, before compression and encryption.
     database_bytes: Arc<Mutex<Option<u64>>>,
+    /// What the responses of an object store have revealed, such as its clock offset.
     pub(super) service: Arc<LearnedService>,
 }
 
@@ -93,6 +95,7 @@ impl Link {
         os::lock(&self.waiter).as_ref().is_some_and(|waiter| waiter(state))
     }
 
+    /// Wraps `source` in a reader that stays within the rate limit.
     pub(super) fn pace<'a, R: Read>(&'a self, source: R, stop: &'a Stop) -> PacedReader<'a, R> {
         PacedReader { source, link: self, stop }
     }

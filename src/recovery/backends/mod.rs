@@ -67,6 +67,7 @@ pub(crate) struct BackendConfig {
     /// If set, an append-only target is read as it was at this time, in milliseconds since 1970:
     /// later versions of its catalogue and indexes are ignored (see `versions`).
     pub(crate) as_of: Option<i64>,
+    /// The upload rate limit and the state of the connection to the target.
     pub(crate) link: Link,
 }
 

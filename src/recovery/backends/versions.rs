@@ -27,6 +27,7 @@ use super::backend::{
 use super::series;
 use crate::common::os;
 
+/// The versions of one list, by their numbers.
 type Versions = BTreeMap<u64, ListedFile>;
 
 pub(super) struct VersionedBackend {
@@ -303,6 +304,7 @@ impl StorageBackend for VersionedBackend {
         })?;
         if self.can_remove() {
             let mut stale = vec![name.to_owned()];
+            // Version 1 is never removed.
             stale.extend(older.range(2..).map(|(_, file)| file.name.clone()));
             let removed = self.backend.remove_all(&stale);
             removed.unwrap_or_else(|error| log::debug!("an old version of a list stays: {error}"));

@@ -94,6 +94,7 @@ pub(crate) struct BackupsReport {
     /// Whether the node has the requested target.
     pub(crate) has_target: bool,
     pub(crate) alarm: Option<String>,
+    /// The age of the last verified backup.
     pub(crate) verified_age_ms: Option<u64>,
     /// The label of the target that `verified_age_ms` refers to, if there are several targets.
     pub(crate) stalest: Option<String>,

@@ -71,6 +71,7 @@ impl BackupRunner {
             && broken.any(|backup| matches!(self.target.find(&backup.name), Ok(Found::Bytes(_))))
     }
 
+    /// Whether this node's last check found this backup damaged.
     pub(super) fn is_damaged(&self, backup: &BackupRecord) -> bool {
         self.damaged.iter().any(|damaged| {
             damaged.sequence == backup.sequence && damaged.stored_sha256 == backup.stored_sha256

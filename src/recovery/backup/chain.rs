@@ -1,5 +1,5 @@
 //! Decides when to take a full backup at a target that has an archive (the Raft log stored between
-//! backups) but no interval or schedule.
+//! backups) but no interval or schedule. The *chain* is a full backup plus the log after it.
 //!
 //! A restore replays the log from the last full backup, so a new backup shortens restores. It is
 //! also the only file that can be opened without Quorlite. The *cost* of a log is the size of a
@@ -69,7 +69,8 @@ fn age(backup: &BackupRecord, now: i64) -> Duration {
 fn is_log_long(catalogue: &Catalogue, log: LogProgress, span: Duration, now: i64) -> bool {
     let scheduled = catalogue.taken().rfind(|backup| !backup.is_extra);
     let Some(base) = scheduled.or(catalogue.taken().next()) else { return false };
-    // An older release drops the count when it saves the index.
+    // The cost of the files since that backup. The archive's total may have restarted from 0,
+    // because an older release drops it when it saves the index.
     let files = log.cost.checked_sub(base.log_cost.unwrap_or(0)).unwrap_or(log.cost);
     let (entries, age) = (log.entry.saturating_sub(base.index), age(base, now));
     let cost = if age < MANY_WRITES_GAP {

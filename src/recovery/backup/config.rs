@@ -54,6 +54,7 @@ pub(super) struct BackupPlan {
     pub(super) compression: BackupCompression,
     /// Whether names of backups get a timestamp prefix.
     pub(super) timestamp: bool,
+    /// Whether the copy of the database is vacuumed.
     pub(super) vacuum: bool,
     pub(super) verify: bool,
     /// The retention policy; `None` keeps everything.
@@ -68,6 +69,7 @@ pub(super) struct BackupPlan {
     pub(super) heartbeat: Option<MonitorHeartbeat>,
     /// The target's name in `/status`, `/metrics` and `/readyz`.
     pub(super) label: String,
+    /// The settings of the target's backend.
     pub(super) address: BackendConfig,
     /// Whether the target was added through the API, as opposed to this host's `-auto-backup` file.
     pub(super) is_from_cluster: bool,
@@ -95,6 +97,7 @@ impl BackupPlan {
         BackupTarget::new(&self.writing_address(), context)
     }
 
+    /// The backend's settings, with this plan's `is_append_only` applied.
     pub(super) fn writing_address(&self) -> BackendConfig {
         BackendConfig { is_append_only: self.is_append_only, ..self.address.clone() }
     }
@@ -259,6 +262,7 @@ pub(super) fn plan(
     Ok((plan, target))
 }
 
+/// Removes the field `keep` from `fields`, and parses it as a retention policy.
 pub(super) fn keep(
     fields: &mut Fields,
     has_log: bool,

@@ -125,6 +125,8 @@ impl BackupRunner {
         self.status.with(|state| state.check_failure = failure);
     }
 
+    /// Examines the backups and the log files, and merges the result with the losses that are
+    /// already known.
     fn find_losses(&mut self, check: &mut LogCheck) -> Result<ArchiveCheck, DailyCheckError> {
         let (unix_ms, catalogue) = (os::unix_milliseconds(), self.load()?);
         let expired = check.read_expired()?;
@@ -196,6 +198,8 @@ impl BackupRunner {
         Ok(ArchiveCheck { unix_ms, losses, earlier })
     }
 
+    /// Whether something of this age is older than the time span of `keep`. Also true if `keep` has
+    /// no span.
     fn is_before_span(&self, age_ms: i64) -> bool {
         self.plan.span().is_none_or(|span| age_ms >= os::milliseconds(span))
     }

@@ -81,6 +81,7 @@ fn key_of(plan: &BackupPlan) -> String {
 }
 
 impl BackupPlan {
+    /// The safeguards that really apply: the stated ones, plus any that were kept from `old`.
     fn in_effect(&self, old: Option<&Safeguards>) -> Safeguards {
         let mut effective = self.stated;
         effective.keep = self.keep;
@@ -90,6 +91,8 @@ impl BackupPlan {
         effective
     }
 
+    /// Changes the plan so that the safeguards of `old` that it drops implicitly stay in effect,
+    /// and records the reason in `held`.
     fn keep_safeguards(&mut self, old: &Safeguards, place: &str) {
         for lapse in self.stated.lapses(old) {
             match lapse {

@@ -12,7 +12,9 @@ use crate::common::text::FileDigest;
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ConfigFingerprint {
     pub(super) path: PathBuf,
+    /// The hash of the file at `path`.
     file: Option<FileDigest>,
+    /// The hashes of the key files that it may refer to.
     keys: Vec<Option<FileDigest>>,
 }
 

@@ -34,6 +34,7 @@ impl BackupPlan {
     /// retention span needs the full backup before it. Without `keep`, a backup must last until the
     /// next one.
     fn needed_days(&self) -> Option<u64> {
+        // The longest and the usual time between two full backups, in milliseconds.
         let (longest, usual) = match &self.frequency {
             BackupFrequency::Every(gap) => (os::milliseconds(*gap), os::milliseconds(*gap)),
             BackupFrequency::At(schedule) => (schedule.longest_gap()?, schedule.mean_gap()?),

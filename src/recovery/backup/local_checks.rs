@@ -63,6 +63,8 @@ impl BackupRunner {
         self.status.set_finding(FindingKind::OutOfReach, problem);
     }
 
+    /// Records the directory's disk in the status, and reports a directory that is on the data
+    /// disk.
     fn check_same_disk(&self) {
         let disk = BackupDisk::for_target(&self.plan.address, &self.target.context.folder);
         let dir_on_data_disk =
@@ -94,6 +96,8 @@ impl BackupRunner {
         );
     }
 
+    /// Reports a directory in which backups are not durable, because it is in memory or cannot be
+    /// synced.
     fn check_folder_sync(&self) {
         let text = self.target_dir().and_then(|dir| {
             if copies::is_in_memory(&dir) {

@@ -156,6 +156,7 @@ use thread::TargetThreads;
 /// Automatic backups that are configured but not started.
 pub struct Configured {
     targets: Vec<(BackupPlan, target::BackupTarget)>,
+    /// The shared status of all targets.
     board: Board,
     users: Arc<Users>,
 }

@@ -67,6 +67,8 @@ impl super::Board {
 }
 
 impl TargetStatus {
+    /// Builds this target's outcome for the client. Without an error, it includes a warning if a
+    /// default restore would not return this cluster's data.
     pub(super) fn report(
         &self,
         result: &str,
@@ -101,6 +103,8 @@ pub(super) fn request_backup(target: &TargetStatus) -> Receiver<OnDemandResult> 
     report
 }
 
+/// Waits for the reply of the `backup` thread. Fails early if the upload has long been waiting for
+/// a connection.
 pub(super) fn wait(
     report: &Receiver<OnDemandResult>,
     target: &TargetStatus,

@@ -88,6 +88,7 @@ pub(crate) fn offer_targets(
             TimelineOptions { accepts_any: true, ..TimelineOptions::default() },
         );
         if from_log {
+            // `&mut drop` discards warnings and progress reports.
             let archive = ArchiveSet::open(locations, options, stop, &mut drop)?
                 .pick(Moment::Latest, &mut drop)?;
             let (end, _) = archive.locate_confirmed(Moment::Latest, |_, _| false)?;
@@ -98,6 +99,7 @@ pub(crate) fn offer_targets(
         Ok(file)
     };
     let archives = locations.iter().filter(|location| !location.has_no_log);
+    // The second value is `from_log`: all backups are tried before any archive.
     let sources =
         locations.iter().map(|target| (target, false)).chain(archives.map(|target| (target, true)));
     let mut failures = Vec::new();
@@ -119,6 +121,7 @@ pub(super) fn start_page_repair(node: Handle, board: Board) -> io::Result<Backup
     os::spawn("healing", move || {
         os::lower_priority();
         fs::remove_dir_all(&temp_dir).ok();
+        // `tried` holds the pages that the last attempt did not find, and when it ended.
         let (mut tried, mut intact_at) = (None::<(Vec<u32>, Instant)>, Instant::now());
         while !stop.is_set() {
             node.expect_pages_from_backups(tried.is_none() && board.has_targets());

@@ -72,6 +72,8 @@ pub(crate) fn prune(
     let open =
         |address| ArchiveStore::new(address, EncryptionKeys::default(), &stop).map_err(unusable);
     let writing = BackendConfig { is_append_only, ..location.address.clone() };
+    // `store` sees the target as it was before the delay. `lists` writes the changed indexes and
+    // the list of timelines.
     let (mut store, lists) = (open(&address)?, open(&writing)?);
     store.removes &= !options.is_dry_run;
     let (mut backups, mut ended) = (BTreeSet::new(), Vec::new());

@@ -61,12 +61,14 @@ struct Reloader {
 struct ReloaderState {
     file: BackupFile,
     guard: FileGuard,
+    /// All targets in the cluster state, as last applied.
     cluster: Vec<ClusterTarget>,
     /// The targets in `cluster` that have their own threads on this node.
     added: Vec<ClusterTarget>,
     threads: BackupThreads,
     /// Started together with the first target.
     page_repair: Option<BackupRepairThread>,
+    /// The memory that the archives hold beyond `budgeted`.
     memory: Option<Reservation>,
 }
 
@@ -180,6 +182,8 @@ impl Reloader {
         self.first.as_ref().map(ConfigFingerprint::reread)
     }
 
+    /// Applies the cluster's targets, and the file too if its fingerprint `current` has changed.
+    /// Records the outcome in the status.
     fn apply_changes(&self, current: Option<&ConfigFingerprint>) -> Result<(), ReloadError> {
         let mut state = os::lock(&self.state);
         if matches!(state.threads, BackupThreads::Stopping) {
@@ -259,6 +263,8 @@ impl Reloader {
         Ok(())
     }
 
+    /// Ends the threads of all targets, and starts those of `new` unless the node is still waiting
+    /// to join.
     fn replace(&self, state: &mut ReloaderState, new: Configured) -> Result<(), ReloadError> {
         let is_waiting = matches!(state.threads, BackupThreads::Waiting(_));
         if let BackupThreads::Running(threads) =

@@ -65,6 +65,8 @@ pub(super) fn only_stored(
     Ok(succession)
 }
 
+/// Whether the backup has a valid name and exists, with the recorded size if the target reports
+/// sizes.
 pub(super) fn is_stored(
     backend: &dyn StorageBackend,
     backup: &BackupRecord,
@@ -84,7 +86,7 @@ pub(super) fn has_backup_name(backend: &dyn StorageBackend, backup: &BackupRecor
 
 /// Removes the log files and settings that only `backups` need, and returns the names of those
 /// backups. The caller must remove the backups afterwards, so that an interrupted run can be
-/// repeated.
+/// repeated. `lists` is the store to which changed indexes are written, or `None` in a dry run.
 pub(super) fn remove_logs(
     store: &ArchiveStore,
     lists: Option<&ArchiveStore>,

@@ -64,10 +64,12 @@ impl LookupTimes {
 #[derive(Debug)]
 pub(super) struct PinRequest {
     pub(super) name: PinName,
+    /// Identifies the command that creates the pin. It is the same at all targets.
     pub(super) id: String,
     pub(super) reply: Sender<OnDemandResult>,
 }
 
+/// Both ends of the channels to one target's `backup` thread.
 #[derive(Debug)]
 pub(super) struct BackupRequests {
     request_lookup: Sender<Sender<()>>,
@@ -180,6 +182,7 @@ impl BackupRunner {
         self.status.with(|state| state.lookup_failure = failure);
     }
 
+    /// Downloads a bucket's catalogue as a test, unless that has succeeded within `READ_EVERY`.
     fn try_download(&mut self) -> Result<(), BackendError> {
         let read = lock(&self.status.requests.times).read;
         if self.target.backend.kind() == BackendKind::Bucket

@@ -56,6 +56,8 @@ impl TargetStatus {
         restore::find_divergence(self.location(), &live, stop)
     }
 
+    /// Sets the finding about a diverged timeline, or clears it with `None`. Logs it when it first
+    /// appears.
     pub(super) fn record_diverged(&self, diverged: Option<&TimelineDivergence>) {
         let problem =
             diverged.map(|diverged| describe(diverged, self.plan.keys.recipients.is_some()));

@@ -51,7 +51,8 @@ impl BackupRunner {
         catalogue: &Catalogue,
     ) -> Result<(), ArchiveError> {
         // Reading the timelines costs requests, so first check whether anything would expire even
-        // if all other clusters had been replaced long ago.
+        // if all other clusters had been replaced long ago. The empty list stands for the most
+        // recently replaced cluster, which `replaced::expired` may protect.
         let replaced = vec![Vec::new(), catalogue.taken_by_others().cloned().collect()];
         let at_most = Succession { own: catalogue.taken().cloned().collect(), replaced };
         let old = replaced::expired(keep, &at_most);

@@ -164,6 +164,7 @@ impl BackupRunner {
         Ok(outcome)
     }
 
+    /// Performs the steps of one backup with the loaded `catalogue`, including retention.
     fn run_with(&mut self, catalogue: &mut Catalogue) -> Result<BackupOutcome, BackupError> {
         self.check_keys(catalogue)?;
         check_no_foreign_file(&self.plan, &self.target)?;

@@ -94,6 +94,7 @@ impl Safeguards {
         lapses
     }
 
+    /// Whether this retention may remove backups that `old` keeps.
     pub(super) fn shortens(&self, old: &Self) -> bool {
         self.keep_with(old) != self.keep
     }

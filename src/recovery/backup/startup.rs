@@ -35,6 +35,7 @@ impl BackupFile {
 pub(crate) struct StartingBackups {
     data_dir: PathBuf,
     pub(super) file: BackupFile,
+    /// The memory that is set aside for backups, once `budget` has decided it.
     pub(super) budgeted: OnceLock<BackupNeeds>,
     pub(crate) board: Board,
 }
@@ -52,6 +53,8 @@ impl StartingBackups {
     /// starting.
     pub(crate) fn budget(&self, fit: impl FnOnce(BackupNeeds) -> bool) -> BackupNeeds {
         *self.budgeted.get_or_init(|| {
+            // The checkpoint record (`Mark`) holds the applied state (`Standing`), which includes
+            // the cluster state.
             let state =
                 Mark::read(&self.data_dir.join("db")).map(|record| record.standing.cluster_state());
             let needs = BackupNeeds::for_plans(&self.plans_with(&state.unwrap_or_default()));

@@ -181,6 +181,7 @@ impl Board {
         os::lock(&self.0).targets = new.targets();
     }
 
+    /// Registers the reloader that later calls of `reload` use.
     pub(super) fn reload_with(&self, reloader: Weak<dyn Reload>) {
         os::lock(&self.0).reloader = Some(reloader);
     }
@@ -425,6 +426,7 @@ impl Board {
         let mut report =
             requested.map(|target| target.archive(|log| log.report(question))).unwrap_or_default();
         report.drain = Some(DrainState {
+            // `can_restore(0)` checks only that the archive has a usable backup.
             needs_backup: archives.iter().any(|target| target.archive(|log| !log.can_restore(0))),
             is_draining: archives.iter().any(|target| target.archive(|log| log.is_draining)),
         });

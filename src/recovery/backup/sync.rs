@@ -181,6 +181,8 @@ fn check_restorable(
     keep_waiting().then(|| target.record_diverged(diverged.as_ref())).ok_or(OnDemandError::Ended)
 }
 
+/// Reads the newest backup of a directory target if it is small, and returns whether that fails or
+/// finds other bytes than were sent.
 fn has_damaged_backup(target: &TargetStatus, keep_waiting: &dyn Fn() -> bool) -> bool {
     let small = target.newest().filter(|backup| backup.stored_bytes <= READ_BYTES_MAX);
     target.plan.address.kind == "file"
@@ -223,6 +225,8 @@ fn sync_and_check(
     Ok(())
 }
 
+/// Waits until the archive can restore the entry `goal`. Requests a backup if the newest one is
+/// lost, or a needed one has failed.
 fn sync_archive(
     target: &TargetStatus,
     goal: u64,

@@ -87,7 +87,9 @@ pub(super) struct TargetState {
     last_upload_bytes: u64,
     /// Set only for a command target, whose catalogue is kept by the nodes.
     catalogue: Option<Catalogue>,
+    /// The highest sequence number that the catalogue has assigned.
     sequence: u64,
+    /// Number of this cluster's backups in the catalogue.
     kept: usize,
     /// The backups for the overview, newest first. Row counts and lineage are omitted to save
     /// memory.
@@ -117,6 +119,7 @@ pub(super) struct TargetState {
     pub(super) wants_claim: bool,
     /// Time since the database last matched the newest verified backup.
     verified_age: Age,
+    /// Failures since the last successful run.
     pub(super) failures: u32,
     pub(super) last_error: Option<String>,
     /// Since when the running upload has been waiting for a connection.
@@ -271,6 +274,8 @@ impl TargetStatus {
         self.record_kept(catalogue);
     }
 
+    /// Updates the counts and lists that derive from the catalogue, and passes its backups to the
+    /// archive.
     pub(super) fn record_kept(&self, catalogue: &Catalogue) {
         let bases = catalogue.taken().filter_map(BackupRecord::base);
         self.archive(|log| {

@@ -357,6 +357,7 @@ impl BackupScheduler {
         }
     }
 
+    /// Reschedules from the newest scheduled backup in the catalogue.
     fn resume(&mut self, catalogue: &Catalogue) {
         let newest =
             catalogue.taken().rfind(|backup| !backup.is_extra).map(|newest| newest.taken_at);
@@ -423,8 +424,8 @@ impl BackupScheduler {
                 diverged.map_err(|error| OnDemandError::Failed(error.to_string()))?;
         }
         let goal = self.runner.host.position().changed;
-        // After a load (a replacement of the database), the archive first gets the state right
-        // after it, so a second backup may be needed.
+        // Take an unscheduled backup. After a load (a replacement of the database), the archive
+        // first gets the state right after it, so a second backup may be needed.
         let first = self.take_one(false)?;
         self.runner.check_rules();
         let is_old =

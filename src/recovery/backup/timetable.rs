@@ -295,6 +295,7 @@ impl CronSchedule {
 
     /// The first occurrence after `now`. Both are in milliseconds since 1970.
     pub(super) fn next(&self, now: i64) -> Option<i64> {
+        // `false`: an occurrence exactly at `now` does not count.
         let next = self.pattern.find_next_occurrence(&civil(now)?, false).ok()?;
         Some(TimeZone::UTC.to_timestamp(next).ok()?.as_millisecond())
     }

@@ -86,8 +86,8 @@ impl BackupRunner {
         Ok(taken)
     }
 
-    /// Embeds the backup's metadata label in the compressed stream and encrypts it. Returns the
-    /// description for the backend, and the stream to upload.
+    /// Embeds the backup's *label* (metadata that describes it) in the compressed stream and
+    /// encrypts it. Returns the description for the backend, and the stream to upload.
     pub(super) fn prepare_upload(
         &self,
         backup: &BackupRecord,

@@ -165,6 +165,8 @@ impl ArchiveSet {
         }
     }
 
+    /// Gathers the planner's input. Where the choice depends on it, this downloads and searches
+    /// logs, and opens the timelines from before a takeover.
     fn read_archives<'a>(&'a self, moment: Moment, states: &'a [StoredState]) -> ReadArchives<'a> {
         let archives: Vec<&Archive> = self.timelines().collect();
         let mut facts = Vec::new();
@@ -204,6 +206,8 @@ impl ArchiveSet {
 }
 
 impl ReadArchives<'_> {
+    /// Searches the logs of the archives `ids` for the point in time, and stores the results in the
+    /// planner's input.
     fn search_logs(&mut self, ids: &[usize]) {
         let moment = self.input.moment;
         let results: Vec<_> = ids.iter().map(|id| self.archives[*id].search(moment)).collect();
@@ -229,6 +233,8 @@ impl ReadArchives<'_> {
         }
     }
 
+    /// For each of the archives `ids`, opens the timeline from before its takeover, if that
+    /// timeline has `entry`.
     fn open_parents(&mut self, ids: &[usize], entry: u64) {
         for &id in ids {
             let shared = &mut self.input.archives[id].shared_with_parent;

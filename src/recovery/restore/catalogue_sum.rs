@@ -7,6 +7,7 @@
 
 use super::catalogue::{Catalogue, CatalogueError};
 
+/// The bytes with which a catalogue that has a checksum begins.
 const KEY: &str = "{\n  \"crc32c\": ";
 
 /// The start of the file up to and including the checksum of `rest`.

@@ -36,6 +36,7 @@ struct SidecarFields {
     sha256: String,
     #[serde(rename = "sequence")]
     _sequence: u64,
+    /// The backup's modification time as the sidecar recorded it, which reveals a later edit.
     modified: Option<ModificationTime>,
 }
 

@@ -37,6 +37,7 @@ impl LogEnds {
         location.store(stop).ok()?.run_ends().ok()?.map(Self)
     }
 
+    /// Returns 40 bits of a hash over the name and the last file number of each run of `timeline`.
     fn digest(&self, timeline: &str) -> u64 {
         let mut digest = Sha256::new();
         for (run, last) in self.0.iter().filter(|(run, _)| is_run_of(run, timeline)) {

@@ -95,6 +95,9 @@ pub(crate) fn find_divergence(
     Ok(Some(divergence))
 }
 
+/// Reads the states at the target, and then the live state, which replaces the end of the leader's
+/// own log. In another log that cannot be decrypted, the last request counts as a write, unless
+/// that log is `closed` or a restore or takeover has received it.
 fn read(
     location: &TargetLocation,
     known: Option<Catalogue>,
@@ -154,6 +157,8 @@ fn restored<'s>(timeline: &TimelineStates<'s>) -> &'s StoredState {
     timeline.0.iter().copied().find(|state| !state.is_missing).unwrap_or(timeline.head())
 }
 
+/// Ranks the timelines as a restore would. Returns `None` if that restore would yield the live
+/// state.
 fn evaluate(contents: &TargetContents, live: &LiveState) -> Option<TimelineDivergence> {
     let top = descent::top_ranked(&contents.states);
     let (own, others): (Vec<_>, Vec<_>) = TimelineStates::all(&contents.states)

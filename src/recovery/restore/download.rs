@@ -25,6 +25,7 @@ use crate::replication::storage::durable;
 /// Bytes that stay free on the disk while the backup is staged.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
+/// Size of the buffer through which the unpacked database is written.
 const COPY_BYTES: usize = 256 << 10;
 
 /// The reason why a backup cannot be restored.
@@ -112,6 +113,7 @@ pub(super) fn download_checked(
     Ok(file.length())
 }
 
+/// Decompresses a backup into `path` and syncs it. Fails unless it is a SQLite database.
 fn unpack(packed: impl Read, path: &Path) -> Result<CheckedFile, UnusableBackup> {
     let local = |reason: String| UnusableBackup { reason, cause: UnusableCause::LocalDisk };
     let failed = |error: io::Error| local(durable::at(path, &error).to_string());

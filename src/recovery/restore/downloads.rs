@@ -36,6 +36,7 @@ pub(crate) struct Downloads {
 
 struct DownloadCache {
     file: File,
+    /// The offset in `file` at which the next bytes are appended.
     bytes: AtomicU64,
     bytes_max: u64,
     is_full: AtomicBool,
@@ -147,6 +148,8 @@ impl DownloadCache {
         }))
     }
 
+    /// Returns a reader of `source` that also appends its bytes to the cache. The download is
+    /// registered under `key` once it has been read to its end.
     fn recorder(self: Arc<Self>, key: String, mut source: BoxedReader) -> BoxedReader {
         let mut recorded = Some(Vec::new());
         Box::new(streams::FnReader(move |buffer: &mut [u8]| {

@@ -28,6 +28,7 @@ impl ModificationTime {
         Self::read(backup)
     }
 
+    /// Gives the sidecar file the modification time of its backup.
     pub(crate) fn copy_to_sidecar(backup: &Path, sidecar: &Path) {
         if let Ok(time) = fs::metadata(backup).and_then(|metadata| metadata.modified()) {
             set_time(sidecar, time);

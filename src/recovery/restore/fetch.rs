@@ -87,6 +87,7 @@ impl BackupCandidates {
         chosen.unwrap_or_else(|| plain.collect::<Vec<_>>().join(" or "))
     }
 
+    /// Returns the states at the targets. The first call reads the targets.
     fn contents(&mut self) -> &mut TargetContents {
         self.contents
             .get_or_insert_with(|| TargetContents::read(&mut self.listings, Vec::new(), &self.stop))
@@ -284,6 +285,7 @@ impl BackupCandidates {
         if self.options.accepts_any {
             return;
         }
+        // An index of `u64::MAX` marks the file with the plain configured name; see `listing`.
         if backup.tag.is_empty()
             && backup.sequence == 0
             && backup.index != u64::MAX

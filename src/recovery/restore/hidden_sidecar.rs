@@ -25,11 +25,13 @@ const ENDING: &str = ".sidecar";
 /// The properties that stay the same when a file is renamed within its directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct FileIdentity {
+    /// The inode of the file's directory.
     folder: u64,
     inode: u64,
+    /// The creation time, since 1970.
     created: Option<Duration>,
-    /// Replaces `created` on file systems without creation times. The inode alone is not enough,
-    /// because inodes are reused.
+    /// The modification time in seconds and nanoseconds. It replaces `created` on file systems
+    /// without creation times. The inode alone is not enough, because inodes are reused.
     modified: Option<(i64, i64)>,
 }
 

@@ -58,7 +58,9 @@ pub(crate) struct ArchiveAnswer {
     pub(crate) next: Option<u64>,
     /// A description of each part of the archive that cannot be read.
     pub(crate) gaps: Vec<String>,
+    /// The oldest state in either the archive or the leader's undo log.
     pub(crate) oldest: Option<Point>,
+    /// The oldest state in the leader's undo log.
     pub(crate) local_oldest: Option<Point>,
     /// The first of `timelines`.
     pub(crate) timeline: Option<String>,

@@ -45,6 +45,7 @@ pub(crate) struct ArchiveIndex {
     pub(crate) bases: Vec<BaseBackup>,
     pub(crate) runs: Vec<LogRun>,
     pub(crate) breaks: Vec<LogBreak>,
+    /// The recorded steps of the leaders' clocks, which are needed to resolve a time to an entry.
     #[serde(flatten)]
     pub(crate) clock: ClockRecord,
     /// Retention has expired the entries up to and including this one.
@@ -101,8 +102,10 @@ pub(crate) struct BaseBackup {
     /// SHA-256 of the stored file.
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) sha256: Option<String>,
+    /// The backup's position in the log, and what else a replay needs in order to start from it.
     #[serde(with = "stored_start")]
     pub(crate) start: Start,
+    /// The result of verifying this backup against the log.
     #[serde(flatten)]
     pub(crate) proof: ReplayCheck,
 }
@@ -118,6 +121,7 @@ pub(crate) enum ReplayCheck {
 
 #[derive(Deserialize, Serialize)]
 struct StoredReplayCheck {
+    /// Whether the verification passed; `None` if it has not been tried.
     #[serde(default, deserialize_with = "lenient")]
     proven: Option<bool>,
     #[serde(default, deserialize_with = "lenient")]
@@ -217,6 +221,7 @@ impl ArchiveIndex {
         self.runs.push(LogRun { name, files: 0..0 });
     }
 
+    /// Adds `files` files with `bytes` uncompressed bytes in total to `log_cost`.
     pub(crate) fn add_cost(&mut self, files: usize, bytes: u64) {
         let cost = files as u64 * FILE_COST + bytes;
         if cost > 0 {

@@ -23,8 +23,10 @@ use crate::common::util::stop::Stop;
 use crate::common::util::target_url;
 use crate::engine::db::verdict::{CopyVerdict, DataVersion};
 
+/// The rank of a timeline that another timeline outranks.
 const EARLIER: &str = "earlier";
 
+/// The error of a target that has no backup, log or pin.
 const NOTHING: &str = "it holds no backup; if it is a disk, mount it";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -38,6 +40,7 @@ pub(crate) struct BackupInventory {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListedTarget {
     pub(crate) label: String,
+    /// Where the backups are stored, or only the type of the target if it cannot be opened.
     pub(crate) place: String,
     pub(crate) error: Option<String>,
     /// The timelines, newest first.
@@ -55,6 +58,7 @@ pub(crate) struct ListedTimeline {
     pub(crate) rank: String,
     #[serde(rename = "copies")]
     pub(crate) backups: Vec<ListedBackup>,
+    /// The restorable spans of the archive.
     pub(crate) log: Vec<ListedSpan>,
     /// The timeline's last change, if the leader does not have that change.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,6 +77,7 @@ pub(crate) struct ListedBackup {
     pub(crate) rows: Option<u64>,
     #[serde(rename = "encrypted")]
     is_encrypted: bool,
+    /// `missing`, `broken`, `verified` or `not verified`.
     pub(crate) health: String,
 }
 

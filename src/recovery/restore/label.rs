@@ -47,6 +47,7 @@ pub(crate) fn attach_label<R: Read>(
     let mut head = vec![0; HEADER_BYTES];
     packed.read_exact(&mut head)?;
     let text = encode_label(backup)?;
+    // The subfield begins with 4 bytes: its id and its length.
     if let Ok(length) = u16::try_from(text.len() + 4) {
         head[FLAGS_AT] |= HAS_EXTRA;
         head.extend([length.to_le_bytes(), ID, (length - 4).to_le_bytes()].concat());
@@ -57,6 +58,7 @@ pub(crate) fn attach_label<R: Read>(
 
 /// Reads the label at the start of a backup that is not encrypted.
 pub(crate) fn read_label(mut backup: impl Read) -> Option<BackupRecord> {
+    // The 6 bytes are the length of the extra field, and the id and length of its first subfield.
     let mut head = [0; HEADER_BYTES + 6];
     backup.read_exact(&mut head).ok()?;
     let [0x1f, 0x8b, _, HAS_EXTRA, .., first, second, low, high] = head else { return None };

@@ -183,6 +183,8 @@ impl BackupListing {
             {
                 (last.data_version, last.backup.taken_at) =
                     (newest.data_version.clone(), newest.backup.taken_at);
+                // The highest possible index ranks this file above the others of the same data
+                // version.
                 last.backup.index = u64::MAX;
             }
             all.push(last);
@@ -193,6 +195,7 @@ impl BackupListing {
         all
     }
 
+    /// Whether the backend confirms that the file exists.
     pub(super) fn shows(&self, name: &str) -> bool {
         self.backend.stat(name).is_ok()
     }

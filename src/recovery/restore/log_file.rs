@@ -55,6 +55,7 @@ pub(crate) enum FileDefect {
 /// about the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct LogFileSummary {
+    /// The Raft index of the file's first entry; `last` is that of its last entry.
     pub(crate) first: u64,
     pub(crate) last: u64,
     /// The [`fingerprint`] of the last entry.

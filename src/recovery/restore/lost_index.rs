@@ -52,6 +52,7 @@ struct MergeGroup {
 struct IndexBuilder<'s> {
     store: &'s ArchiveStore,
     index: ArchiveIndex,
+    /// The last entry of the files added so far, and the last time seen in them.
     reached: DatedEntry,
 }
 

@@ -60,6 +60,7 @@ pub(crate) enum TimeError {
     NoTime(String),
     #[error("\"{0}\" is a whole day: write '{1} 00:00' for its start, or another time of that day")]
     WholeDay(String, Date),
+    /// The input, the two days that it may mean, and its time of day.
     #[error("\"{0}\" may mean two days: write '{1} {3}' or '{2} {3}'")]
     TwoDays(String, Date, Date, Time),
     #[error("the time zone {0} is not known: give an offset, as in {1}+01:00")]

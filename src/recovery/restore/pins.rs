@@ -59,6 +59,7 @@ pub(crate) struct ListedPin {
     pub(crate) taken_at: Option<String>,
     pub(crate) stored_bytes: Option<u64>,
     pub(crate) rows: Option<u64>,
+    /// `missing`, `broken`, `verified` or `not verified`.
     pub(crate) health: String,
 }
 

@@ -318,9 +318,8 @@ impl Archive {
         })
     }
 
-    /// Narrows the positions of the log files down to the last file for which `is_next_read_stale`
-    /// holds. `is_next_read_stale` receives the file's first entry, or `None` if the file cannot be
-    /// read.
+    /// Narrows the positions of the log files down to the last file for which `is_early` holds.
+    /// `is_early` receives the file's first entry, or `None` if the file cannot be read.
     pub(super) fn bisect(
         &self,
         is_early: &dyn Fn(Option<u64>) -> bool,
@@ -411,6 +410,7 @@ pub(super) fn point_of(base: &BaseBackup) -> Point {
 /// Reads entries in order and without duplicates, one file at a time.
 pub(crate) struct LogCursor<'a> {
     archive: &'a Archive,
+    /// The position of the next file to read, among all log files of the index.
     position: usize,
     /// The positions from the cursor's first file up to the last file that was read ahead.
     fetched: Range<usize>,

@@ -276,6 +276,8 @@ impl Archive {
         }
     }
 
+    /// Closes the database, checks it and syncs it. If `reindexes` is set, damaged SQLite indexes
+    /// are recreated.
     fn finish(&self, mut replay: ReplayedBackup) -> Result<BuiltState, ArchiveError> {
         let has_foreign_keys = replay.has_foreign_keys();
         let (database, mut file) = replay.finish().map_err(local_error)?;

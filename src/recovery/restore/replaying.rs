@@ -88,6 +88,8 @@ impl ReplayedBackup {
         self.take_replay()
     }
 
+    /// Takes the database engine out of `self`. If it is not open yet, opens it, installs the
+    /// patched file into it, and removes that file's old path.
     fn take_replay(&mut self) -> Result<Replay, String> {
         if let Some(replay) = self.replay.take() {
             return Ok(replay);

@@ -53,7 +53,9 @@ pub(crate) struct StoredSettings {
     pub(crate) users: BTreeMap<String, Value>,
     /// The users in the leader's users file.
     pub(crate) file_users: BTreeMap<String, Value>,
+    /// The named settings.
     pub(crate) values: NamedValues,
+    /// The configurations of the backup targets.
     pub(crate) targets: Vec<Value>,
 }
 

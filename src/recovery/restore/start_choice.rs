@@ -60,6 +60,9 @@ impl TimelineOptions {
         self.resolve_name(&TargetContents::at(locations, stop))
     }
 
+    /// Returns options that select the newest continuation of the named timeline. They name no
+    /// timeline if a plain restore would choose that continuation anyway. Fails if the user must
+    /// choose again.
     fn resolve_name(&self, contents: &TargetContents) -> Result<Self, FetchError> {
         let (Some(name), states) = (&self.timeline, &contents.states) else {
             return Ok(self.clone());

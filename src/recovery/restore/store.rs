@@ -361,7 +361,8 @@ impl ArchiveStore {
         self.upload(&self.path(TIMELINES), &mut (timelines.join("\n") + "\n").as_bytes())
     }
 
-    /// Removes a timeline from the list. Readers that can list the files still find its index.
+    /// Removes a timeline from the file `timelines`. Readers that can list the target's files still
+    /// find its index.
     pub(crate) fn unlist(&self, timeline: &str) -> Result<(), ArchiveError> {
         let mut timelines = self.timelines()?;
         timelines.retain(|other| other != timeline);

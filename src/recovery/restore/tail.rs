@@ -39,7 +39,9 @@ struct PendingTail {
 
 struct ArchiveTail {
     archive: Archive,
+    /// The last entry that the archive has, in its log or in a backup.
     last: EntryId,
+    /// The target's configuration file, for the suggested restore command.
     config: PathBuf,
 }
 
@@ -59,6 +61,7 @@ impl ArchiveSource for ConfiguredArchives<'_> {
 }
 
 impl PendingTail {
+    /// Starts a thread that opens the newest archive of `cluster` at the target.
     fn ask(location: TargetLocation, config: PathBuf, cluster: &str) -> io::Result<Self> {
         let (reply, result) = oneshot::channel();
         let pending = Self { label: location.label.clone(), stop: Stop::default(), result };

@@ -34,6 +34,7 @@ fn packed_by_path(path: &str) -> Option<TimeZone> {
     packed(path.rsplit("zoneinfo/").next()?)
 }
 
+/// Looks up a zone among the embedded ones, ignoring case.
 fn packed(wanted: &str) -> Option<TimeZone> {
     let mut zones = BufReader::new(GzDecoder::new(PACKED_ZONES));
     loop {

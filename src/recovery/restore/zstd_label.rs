@@ -11,7 +11,9 @@ use super::catalogue::BackupRecord;
 use super::label::{decode_label, encode_label};
 use crate::common::util::streams;
 
+/// The magic number of an ordinary zstd frame.
 pub(super) const ZSTD_START: [u8; 4] = 0xfd2f_b528_u32.to_le_bytes();
+/// The magic number of a skippable frame.
 const SKIPPABLE: u32 = 0x184d_2a50;
 
 /// Enough trailing bytes for the longest label and its length.

@@ -36,7 +36,9 @@ const NONE_IS_OWN: &str = "no write is known to be the last one of this terminal
 #[derive(Clone, Default)]
 pub(super) struct CandidateWrite {
     pub(super) target: RevertTarget,
+    /// The time of the entry, in milliseconds since 1970.
     pub(super) time: i64,
+    /// A one-line description of the request, for the user.
     pub(super) line: String,
     /// A hash that is equal for requests that differ only in their values.
     pub(super) kind: u64,
@@ -119,6 +121,7 @@ impl WriteCandidates {
         }
     }
 
+    /// Records that `sender` has tried to write, whether or not the history shows a write of it.
     pub(super) fn record_attempt(&mut self, sender: &CallerId) {
         let caller = self.caller.as_ref().filter(|caller| sender.is_foreground_for(caller));
         self.attempted = self.attempted.max(caller.and_then(|caller| sender.shared_with(caller)));

@@ -47,7 +47,10 @@ pub(crate) struct LastWrite {
     reverts: Vec<(RevertTarget, u64)>,
     /// The requests that may be the caller's but changed nothing, newest first.
     skipped: Vec<CandidateWrite>,
+    /// The number of statements that count towards `SEARCHED_MAX`.
     searched: usize,
+    /// The number of statements that count towards `UNRELATED_MAX`: those since the search last met
+    /// a request of the caller's session.
     unrelated: usize,
     /// Whether the search has reached a request that precedes the start of the chosen command.
     has_seen_beginning: bool,
@@ -195,6 +198,8 @@ impl LastWrite {
         }
     }
 
+    /// Adds a request to the parts (ranges of entries) of its command, or else ends the current
+    /// part if the request lies in between.
     fn record_part(
         &mut self,
         candidate: &CandidateWrite,
@@ -235,6 +240,8 @@ impl LastWrite {
         if has_write { parts } else { std::slice::from_ref(&candidate.target) }
     }
 
+    /// Chooses among the candidates, describes the choice in `report`, and returns the newest part
+    /// of the chosen command.
     fn conclude(&self, report: &mut RevertReport) -> Result<RevertTarget, RevertRefusal> {
         let (candidates, ambiguity) =
             self.candidates.choose(self.skipped.first()).ok_or(RevertRefusal::NoLastWrite)?;
@@ -369,6 +376,8 @@ fn inserts_one_row(request: &[LoggedStatement]) -> bool {
 
 /// Whether a revert of the request's entry would list the request among those that it reverts.
 fn is_listed_write(request: &[LoggedStatement]) -> bool {
+    // The schema is not known here, so assume that a trigger may preserve the work of a failed
+    // statement.
     request[0].attempt.is_none() && !is_idle(request, true)
 }
 

@@ -41,6 +41,7 @@ pub(super) struct CommandRequest {
     /// Has a request number only if another sender shares the entry.
     pub(super) target: RevertTarget,
     pub(super) has_changed: bool,
+    /// Whether the command may have written before this request.
     pub(super) continues: bool,
 }
 

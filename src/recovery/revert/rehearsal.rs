@@ -21,6 +21,7 @@ pub(super) struct RevertRehearsal {
     pub(super) following: Vec<LoggedStatement>,
     /// The temporary file in which later statements are replayed.
     pub(super) replay_file: PathBuf,
+    /// The temporary file to which the SQL script is written.
     pub(super) script: PathBuf,
     /// The last entry of the undo log that the plan has taken into account.
     pub(super) last_read: Option<u64>,
@@ -98,6 +99,8 @@ impl RevertRehearsal {
         };
         *known = source.newest().map(|newest| before_script.unwrap_or(newest));
         plan.use_undo_log(source.undo_log().cloned(), known.unwrap_or(0), source.undone());
+        // The statements arrive newest first. Once the script has been applied, `counts` stays
+        // false until the script's own comment has been passed.
         let (comment, mut counts) = (plan.comment(), before_script.is_none());
         let is_valid = plan.read_later(scratch, |record| -> HostResult<(), H> {
             source.visit((target.last, u64::MAX), host, &mut |change| {

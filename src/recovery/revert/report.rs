@@ -69,10 +69,13 @@ pub(crate) struct RevertFields {
     pub(crate) requests: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) changes: Option<DiffReport>,
+    /// The later statements that wrote the entry's values again. The revert keeps those values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kept_statements: Option<Vec<String>>,
+    /// The later statements whose effect the revert may undo.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) doubtful_statements: Option<Vec<String>>,
+    /// The newer rows to which `--new-ids` gives free ids.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) new_ids: Option<Vec<NewId>>,
     /// The first few conflicts. They are only passed through, so they stay untyped.
@@ -96,6 +99,7 @@ pub(crate) struct RevertStep {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SameRowsRequest {
+    /// The entry from which on the writes are checked.
     pub(crate) before: u64,
     pub(crate) tables: Vec<String>,
 }
@@ -124,6 +128,7 @@ impl RevertReport {
         !self.is_reverted && self.remedy.is_none() && (self.doubts.is_some() || self.is_outdated)
     }
 
+    /// Records `refusal` in the report, together with the conflicts or statements that it lists.
     pub(crate) fn refuse(&mut self, refusal: &RevertRefusal) {
         let mut reason = self.explain(refusal);
         match refusal {

@@ -36,8 +36,10 @@ pub(crate) struct RevertedRequests {
 }
 
 struct RequestRepeats {
+    /// The result of `kind_of` that these requests share.
     kind: u64,
     count: u64,
+    /// The range from the oldest to the newest entry with such a request.
     entries: RevertTarget,
 }
 

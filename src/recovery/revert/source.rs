@@ -118,6 +118,7 @@ impl RevertSource {
         self.undo_log().is_some()
     }
 
+    /// Drops the copy of the live database, and deletes its file if it has one.
     pub(super) fn discard_live(&mut self) {
         if let Some(TempCopy::File(path)) = self.live.take() {
             fs::remove_file(path).ok();

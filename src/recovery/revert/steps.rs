@@ -34,6 +34,7 @@ pub(crate) struct PlannedRevert {
     conflicts: ConflictTracker,
     /// Keeps alive the states before and after one request, if only that request is reverted.
     _separated: Option<[TempCopy; 2]>,
+    /// False if the script was written without a dry run.
     is_rehearsed: bool,
 }
 
@@ -210,6 +211,7 @@ impl PlannedRevert {
             host.hold_writes()?;
             source.check(self.target, host)?;
         }
+        // A script whose dry run was skipped gets a second attempt, which is rehearsed.
         let mut attempts =
             if writes_file { ATTEMPTS_MAX } else { 1 + u32::from(!self.is_rehearsed) };
         loop {
@@ -234,6 +236,8 @@ impl PlannedRevert {
         report.reverted_by.is_none() && !self.plan.is_empty()
     }
 
+    /// Runs the script once, unless later writes have invalidated it, and checks them again
+    /// afterwards. With `--conflicts`, it first stores the conflicts file.
     fn attempt<H: RevertHost>(
         &mut self,
         source: &mut RevertSource,
@@ -309,6 +313,7 @@ impl PlannedRevert {
     }
 }
 
+/// Collects the requests of a range of entries, and also records their statements in `conflicts`.
 fn requests_of_range<H: RevertHost>(
     target: RevertTarget,
     may_hide_changes: bool,

@@ -289,6 +289,7 @@ fn stamp(head: &[u8; HEAD_LENGTH]) -> Stamp {
     Stamp {
         unix_milliseconds: i64::from_le_bytes(field(head, 8)),
         seed: u64::from_le_bytes(field(head, 16)),
+        // The limit is in bytes 3 to 7, after the version, the kind and the flags.
         database_blocks_max: u64::from_le_bytes(field(head, 0)) >> 24,
     }
 }

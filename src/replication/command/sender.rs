@@ -84,6 +84,7 @@ impl WriteSender {
 /// A parsed caller id. The module comment describes its parts.
 #[derive(Clone, Debug)]
 pub(crate) struct CallerId {
+    /// The hash of the Unix session, or of `QUORLITE_CALLER` with the bit `NAMED_CALLER` set.
     session: u64,
     processes: Vec<CallerProcess>,
     /// Clients up to 0.6.0 send none.

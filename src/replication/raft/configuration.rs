@@ -73,6 +73,7 @@ impl Configuration {
         }
     }
 
+    /// The members that count towards a majority: the voters, unless a test has injected a bug.
     fn counted(&self) -> impl Iterator<Item = &NodeId> {
         let learners = planted(RaftBug::LearnerCounts).then_some(&self.learners);
         self.voters.iter().chain(learners.into_iter().flatten())

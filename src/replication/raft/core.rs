@@ -96,6 +96,7 @@ pub enum Refusal {
 #[derive(Clone, Debug)]
 pub(super) struct LeaderTransfer {
     pub(super) to: NodeId,
+    /// Ticks since the transfer began.
     pub(super) ticks: u32,
     /// Whether `TimeoutNow` has been sent. It is reset periodically, so that the message is
     /// repeated.
@@ -135,6 +136,7 @@ pub struct Core {
     pub(super) peers: BTreeMap<NodeId, PeerProgress>,
     pub(super) transfer: Option<LeaderTransfer>,
     pub(super) reads: PendingReads,
+    /// The messages that wait until the state that they promise is durable.
     pub(super) held_messages: VecDeque<HeldMessage>,
     /// Each `Ready` that the driver has taken but not yet reported as saved.
     pub(super) saving: VecDeque<UnsavedReady>,
@@ -162,11 +164,13 @@ pub struct Core {
     pub(super) disk_ticks: u32,
     /// The number of elections that this node has started since it last heard from a leader.
     pub(super) failed_campaigns: u32,
+    /// Whether this node was removed from the cluster, and so neither votes nor leads.
     pub(super) is_removed: bool,
     pub(super) peer_logs: PeerLogs,
     pub(super) forks: ForkDetector,
     /// The highest `commit_once_durable` handed to the driver.
     pub(super) released: Index,
+    /// The work that has accumulated for the next `take_ready`.
     pub(super) ready: Ready,
 }
 

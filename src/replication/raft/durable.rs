@@ -132,6 +132,7 @@ impl Core {
         }
     }
 
+    /// Adds the hard state to the next `Ready`, so that the driver saves it.
     pub(super) fn save_hard_state(&mut self) {
         self.ready.hard_state = Some(self.hard_state.clone());
         self.hard_state_number = self.number;

@@ -128,6 +128,7 @@ impl Core {
         self.is_leader() || (self.leader().is_some() && self.elapsed_ticks < self.election_ticks)
     }
 
+    /// Follows `from` as the leader of this term, and restarts the election timer.
     pub(super) fn record_leader(&mut self, from: &NodeId) {
         if let Role::Follower { leader: Some(leader) } = &self.role {
             assert!(leader == from, "two leaders in one term: {leader} and {from}");
@@ -232,6 +233,7 @@ impl Core {
             && self.configuration().is_majority(|id| granted.contains(id))
             && self.may_campaign()
         {
+            // `false`: this election is not a leadership transfer.
             self.campaign(false);
         }
     }
@@ -404,6 +406,7 @@ impl Core {
         self.role = Role::Follower { leader };
     }
 
+    /// Moves to a later term, discards the state of the old one, and has the new hard state saved.
     pub(super) fn enter_term(&mut self, hard_state: HardState) {
         debug_assert!(hard_state.term > self.hard_state.term, "terms only rise");
         self.leave_leadership();
@@ -415,6 +418,7 @@ impl Core {
         self.save_hard_state();
     }
 
+    /// Discards the state and the pending work of a leader, and refuses its waiting reads.
     fn leave_leadership(&mut self) {
         if !planted(RaftBug::OldProgressCounts) {
             self.peers.clear();

@@ -34,6 +34,7 @@ pub(super) struct ForkDetector {
     pub(super) applied_before_start: Index,
     /// The members that are known to send tags. Untagged messages from them are dropped.
     pub(super) tagging: BTreeSet<NodeId>,
+    /// The fork that this node has detected, until it is resolved.
     pub(super) fork: Option<Fork>,
 }
 

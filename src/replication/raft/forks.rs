@@ -140,6 +140,8 @@ impl Core {
         self.forks.reported.insert(from.clone(), committed);
     }
 
+    /// Whether this node's log may contain the sender's last committed entry. True for a message
+    /// without a tag.
     fn shares_history(&self, tag: Option<HistoryTag>) -> bool {
         tag.is_none_or(|tag| !self.history().lacks(tag.committed))
             || planted(RaftBug::CountsForkedMembers)
@@ -150,6 +152,8 @@ impl Core {
         ids.is_some_and(|(known, sent)| known != sent) && !planted(RaftBug::MatchesByTerm)
     }
 
+    /// Applies rules 2 and 3 of the module comment to a leader's message. Returns false if the
+    /// message must be dropped.
     fn admit_leader(&mut self, from: &NodeId, message: &Message, provenance: &Provenance) -> bool {
         let is_known_fork = self.fork().is_some_and(|fork| {
             (&fork.leader, fork.term, fork.leadership)

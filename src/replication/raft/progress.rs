@@ -47,8 +47,10 @@ pub(super) enum ReplicationMode {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct InflightAppend {
+    /// The entry that precedes the appended entries.
     pub(super) prev: Index,
     pub(super) last: Index,
+    /// Ticks since the append was sent.
     pub(super) ticks: u32,
 }
 

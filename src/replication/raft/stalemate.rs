@@ -16,6 +16,7 @@ use super::types::{EntryId, Index};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSummary {
     pub(crate) history: History,
+    /// The last entry that the node has committed.
     pub(crate) committed: Point,
     /// The highest commit index that a leader has announced to the node.
     pub(crate) announced_index: Index,

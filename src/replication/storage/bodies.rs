@@ -155,6 +155,7 @@ pub struct Staging {
     path: PathBuf,
     hash: Sha256,
     bytes: u64,
+    /// Whether the body is finished, so that dropping it keeps the file.
     is_named: bool,
     /// The background sync in progress.
     syncing: Option<JoinHandle<io::Result<()>>>,

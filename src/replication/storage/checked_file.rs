@@ -20,6 +20,7 @@ use crate::common::os::fs::{self, File};
 
 /// The usual size of a database page and of a file system block.
 const BLOCK_BYTES: usize = 4096;
+/// `BLOCK_BYTES` as a `u64`, for file offsets.
 const BLOCK_LENGTH: u64 = BLOCK_BYTES as u64;
 
 /// How many checksums are kept in memory. They occupy 128 KiB and cover 128 MiB. Unit tests use a
@@ -70,8 +71,8 @@ struct CheckedBlocks {
     further_sums: Option<Box<Self>>,
     /// A cache of the last block that was partly read or written: its number and its contents.
     partial: Option<(u64, Vec<u8>)>,
-    /// Paces the writeback to a slow device. `None` for an unnamed file, which is often closed
-    /// before its data reaches the device.
+    /// Paces the writeback, so that little data is waiting for a slow device. `None` for an unnamed
+    /// file, which is often closed before its data reaches the device.
     behind: Option<WriteBehind>,
 }
 
@@ -114,6 +115,8 @@ impl CheckedFile {
         Ok(Self(blocks))
     }
 
+    /// Returns a handle to the named checked file at `path`, if there is one. `temporary_vfs` uses
+    /// this so that SQLite reads and writes the file with checksums too.
     pub(crate) fn find(path: &Path) -> Option<Self> {
         let id = fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok()?;
         os::lock(&NAMED).iter().rfind(|(other, _)| *other == id)?.1.upgrade().map(Self)
@@ -275,6 +278,8 @@ impl CheckedBlocks {
         Err(io::Error::other(damage))
     }
 
+    /// Returns a block's contents, either by removing them from `partial` or by reading and
+    /// verifying them.
     fn take_block(&mut self, number: u64) -> io::Result<Vec<u8>> {
         if let Some((_, block)) = self.partial.take_if(|(other, _)| *other == number) {
             return Ok(block);
@@ -288,6 +293,7 @@ impl CheckedBlocks {
 
     fn write_at(&mut self, mut bytes: &[u8], mut at: u64) -> io::Result<()> {
         if (at + bytes.len() as u64) / CHECK_SPACE_EVERY > self.length / CHECK_SPACE_EVERY {
+            // Fails if the file would use disk space that writes to the database need.
             os::check_unclaimed(&self.dir)?;
         }
         while !bytes.is_empty() {

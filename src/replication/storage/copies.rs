@@ -1,4 +1,4 @@
-//! File operations for backup directories, which may be on any kind of file system.
+//! File operations for backup ("copy") directories, which may be on any kind of file system.
 //!
 //! VirtualBox shared folders and some network file systems fail a directory sync with `EINVAL`. A
 //! backup there is better than none, so the renames and removals in this module ignore that error,
@@ -105,6 +105,7 @@ pub(crate) fn only_streams(dir: &Path) -> bool {
     }
     let path = dir.join(format!(".quorlite-{}", crate::common::os::random_name()));
     let Ok(file) = File::create_new(&path) else { return false };
+    // The second write goes back to offset 0, and so is not sequential.
     let written = file.write_all_at(b" ", 0).and_then(|()| file.write_all_at(b" ", 0));
     drop(file);
     fs::remove_file(path).ok();

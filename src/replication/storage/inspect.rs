@@ -69,6 +69,7 @@ pub struct Record {
 pub struct Pieces {
     segments: IntoIter<(u64, PathBuf)>,
     open: Option<SegmentInspector>,
+    /// The position up to which the log is known to have been synced.
     watermark: SegmentOffset,
     /// The checksum that the next record must repeat; `None` if it is unknown.
     chain: Option<u32>,

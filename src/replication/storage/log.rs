@@ -69,8 +69,11 @@ pub struct Log {
     dir: PathBuf,
     options: Options,
     reader: Reader,
+    /// The active segment, to which batches are written.
     segment: Arc<Segment>,
+    /// The offset up to which the active segment is synced, and at which the next batch goes.
     end: u64,
+    /// The end of the zero-filled space after `end`, which is the file's length.
     blank_end: u64,
     /// Checksum of the last record that is synced.
     chain: u32,
@@ -380,6 +383,7 @@ impl Log {
         sealed.map(|segment| segment.file.metadata().map_or(0, |meta| meta.len())).sum()
     }
 
+    /// Fails if an earlier failure has left the disk's contents unknown.
     fn check(&mut self) -> Result<(), LogError> {
         if self.has_failed {
             return Err(self.failure(io::Error::other("a sync failed before")));
@@ -444,6 +448,8 @@ impl Log {
         file.set_len(self.end).and_then(|()| file.sync_all()).map_err(|error| self.failure(error))
     }
 
+    /// Discards the batch, and replaces the state in memory with the log as it was reread from
+    /// disk.
     fn adopt(&mut self, replayed: ReplayedLog) {
         let segment = replayed.log_index.segments.back().expect("a restored log has a segment");
         self.segment = Arc::clone(segment);
@@ -503,6 +509,7 @@ impl Log {
             .map_err(|error| self.failure(error))
     }
 
+    /// Marks the log as failed, so that every later sync fails too, and returns the error.
     fn failure(&mut self, source: io::Error) -> LogError {
         self.has_failed = true;
         LogError::SyncFailed { path: self.segment.path.clone(), source }

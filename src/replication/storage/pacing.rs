@@ -142,6 +142,7 @@ pub(crate) fn write_in_chunks(file: &File) -> io::Result<Duration> {
 /// to reach the disk.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBehind {
+    /// The offset up to which the file has been sent to the device.
     sent: u64,
     /// How many more quick chunks are needed to conclude that the device is fast. Used only by a
     /// process that has no log whose syncs could show the device's speed.

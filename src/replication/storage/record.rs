@@ -118,7 +118,9 @@ pub(super) struct Header {
     pub(super) id: EntryId,
     /// At most `BODY_BYTES_MAX`.
     pub(super) body_bytes: usize,
+    /// The offset up to which the segment was synced when the record was written.
     pub(super) synced: u64,
+    /// The header checksum of the previous record.
     pub(super) chain: u32,
     pub(super) body_checksum: u32,
     /// This header's checksum, which the next record repeats as its chain.

@@ -154,6 +154,7 @@ pub(super) fn replay_log(dir: &Path, checkpoint: Index) -> Result<ReplayedLog, O
 }
 
 impl ReplayedLog {
+    /// Creates the first segment of an empty log.
     fn begin(&mut self, dir: &Path) -> io::Result<()> {
         let (previous, hard_state) = (EntryId::default(), &self.hard_state);
         let opening = NewSegment { sequence: 1, previous, chain: 0, hard_state };

@@ -98,6 +98,7 @@ fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
     let mut left = bytes;
     while left > 0 {
         for byte in &mut chunk {
+            // A xorshift generator.
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;

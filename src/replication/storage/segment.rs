@@ -115,6 +115,8 @@ fn random_salt() -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
+/// Encodes the head and the hard state that begin a segment. Also returns the last record's
+/// checksum.
 fn opening_bytes(opening: NewSegment<'_>, salt: u32) -> (Vec<u8>, u32) {
     let mut body = [0; HEAD_BODY_BYTES];
     body[..8].copy_from_slice(&HEAD_TEXT);

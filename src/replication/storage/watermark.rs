@@ -127,6 +127,7 @@ impl Watermark {
 
     /// Records that the log in `dir` once reached `last`. From then on, the log counts as damaged.
     pub(crate) fn record_loss(dir: &Path, last: EntryId) -> io::Result<()> {
+        // No log can reach this position.
         let synced = SegmentOffset { sequence: u64::MAX, offset: 0 };
         Self { synced, term: last.term, last: last.index, ..Self::default() }.store(dir)
     }

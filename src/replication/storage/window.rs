@@ -31,6 +31,7 @@ pub(super) struct SegmentWindow<F> {
     /// The offset that this reader treats as the end of the file.
     end: u64,
     bytes: Vec<u8>,
+    /// The file offset at which `bytes` begins.
     at: u64,
     capacity: usize,
     /// Whether an unreadable block is returned as garbage (`0xff` bytes) instead of as an error.

@@ -37,6 +37,7 @@ pub(super) struct PeerResponse {
     pub(super) is_from_raft: bool,
     /// Whether the response has `QUIESCE_HEADER`, with which a follower agrees to fewer heartbeats.
     pub(super) agrees_to_quiesce: bool,
+    /// The summary of the peer's log history, with which Raft detects forked logs.
     pub(super) tag: Option<HistoryTag>,
 }
 

@@ -222,6 +222,7 @@ impl PeerConnection {
         }
     }
 
+    /// Records a refusal in the peer's status, logs it if it is new, and returns the error.
     fn refused(&self, status: u16, text: &str) -> PeerRequestError {
         let text: String = text.chars().take(REFUSAL_CHARS_MAX).collect();
         let is_new = self.peer.failed(format!("refused ({status}): {text}"), false);
@@ -232,6 +233,8 @@ impl PeerConnection {
         PeerRequestError::Refused(status)
     }
 
+    /// Records a request that got no response, probing first whether the peer's process has died.
+    /// Reconnects if the request was aborted.
     fn lost(&mut self, failure: &PostError) -> PeerRequestError {
         // A broken connection may mean that the process died. A refused probe confirms that.
         let is_unclear = matches!(failure, PostError::Broken(_)) && !self.peer.is_stopping();

@@ -195,6 +195,7 @@ impl Inbound {
                 MESSAGE_PATH,
                 FrameContents::LargeAppend { prev, commit, round, term, kind, sha256 },
             ) => {
+                // The entry's size is not known yet, so it always counts as large.
                 let _large = self.large_permit(u64::MAX)?;
                 let Some(body) = self.read_body(&sha256)? else {
                     return Ok(InboundReply::Contents(FrameContents::BodyNeeded { sha256 }));

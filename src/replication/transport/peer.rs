@@ -101,6 +101,7 @@ struct PeerQueues {
     snapshot: Option<QueuedSnapshot>,
     /// Withdrawn transfers stay open until this time.
     kept_until: Option<Instant>,
+    /// For each `Lane`, the handle that aborts its request. `None` once it has been used.
     abort_handles: [Option<Agent>; 2],
     /// The start time of each connection's request in flight.
     exchanges: [Option<Instant>; 2],

@@ -30,6 +30,7 @@ const HEARTBEATS_WANTED_FOR: Duration = Duration::from_mins(1);
 pub(crate) struct Quiescence {
     has_objection: AtomicBool,
     heartbeats_wanted_at: Mutex<Option<Instant>>,
+    /// The `ConnectionGuard` of the connection on which the last heartbeat arrived.
     heartbeat_link: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     wakeup: (Sender<()>, Receiver<()>),
 }

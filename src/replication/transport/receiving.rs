@@ -88,8 +88,11 @@ struct PartialFiles {
 struct PartialTransfer {
     /// `None` once the transfer is finished or abandoned.
     staging: Option<Staging>,
+    /// The announced size of the whole file.
     bytes: u64,
+    /// Bytes written since the last sync began.
     unsynced: u64,
+    /// When the transfer began or last received a piece.
     touched: Instant,
 }
 

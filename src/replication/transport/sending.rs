@@ -63,6 +63,7 @@ enum SnapshotStage {
 /// A snapshot transfer in progress.
 pub(super) struct SnapshotUpload {
     stream: SnapshotStream,
+    /// A random number that identifies this transfer to the peer.
     session: u64,
     stage: SnapshotStage,
     hash: Sha256,

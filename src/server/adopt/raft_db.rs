@@ -70,6 +70,7 @@ pub(super) fn effect_after(file: &File, snapshot: u64) -> Option<EntryEffect> {
 struct BoltFile<'a> {
     file: &'a File,
     page_bytes: u64,
+    /// The number of the root page.
     root: u64,
 }
 
@@ -79,6 +80,7 @@ impl<'a> BoltFile<'a> {
     fn open(file: &'a File) -> Option<Self> {
         let log = Self { file, page_bytes: 0, root: 0 };
         let page_bytes = log.number(24, 4).filter(|bytes| *bytes > 0)?;
+        // A meta page's checksum is the 64-bit FNV-1a hash of its bytes 16 to 71.
         let meta_page = |at: u64| {
             let fnv = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
             let sum = log.read(at + 16, 56)?.iter().fold(0xcbf2_9ce4_8422_2325, fnv);
@@ -102,6 +104,7 @@ impl<'a> BoltFile<'a> {
             // A page that can be read lies within the file, so none of the sums below can overflow.
             let (kind, count) = (self.number(page.checked_add(8)?, 2)?, self.number(page + 10, 2)?);
             let elements = (1..=count).map(|position| page + 16 * position);
+            // Kind 1 is a branch page, and kind 2 a leaf page.
             if (count == 0 && seen.len() > 1) || !matches!((kind, count), (1, 1..) | (2, _)) {
                 return None;
             }
@@ -142,6 +145,7 @@ impl<'a> BoltFile<'a> {
 /// Decodes one log entry and classifies it.
 fn effect_of(mut entry: &[u8]) -> Option<EntryEffect> {
     let (mut kind, mut command) = (None, None);
+    // A small `MessagePack` map begins with the byte 0x80 plus its number of pairs.
     for _ in 0x80..*entry.split_off_first()? {
         match (scalar(&mut entry)?, scalar(&mut entry)?) {
             (b"Type", value) => kind = Some(value),

@@ -29,11 +29,13 @@ pub(super) type AddressPair = (String, String);
 pub(super) struct AddressBook {
     /// The local address from which this host last reached another member.
     pub(super) own: Option<IpAddr>,
+    /// The other members, by Raft id.
     pub(super) peers: BTreeMap<String, KnownPeer>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KnownPeer {
+    /// The address that the peer advertises, and the one at which it has responded.
     pub(super) route: PeerRoute,
     /// All addresses that the peer had when it last responded.
     pub(super) all: Vec<AddressPair>,

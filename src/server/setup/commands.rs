@@ -484,6 +484,8 @@ impl SetupJob {
         Err(SetupError::NotApplied(self.directory.clone(), Box::new(error)))
     }
 
+    /// Returns a warning if the old flags file was missing security flags, and otherwise an empty
+    /// string.
     fn repair_note(&self) -> String {
         if self
             .old_flags

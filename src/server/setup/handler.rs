@@ -175,6 +175,9 @@ impl SetupHandler {
         Ok(json!(self.keys.answer(&step.ok_or(SetupError::OlderRelease)?)?).to_string())
     }
 
+    /// Checks the proof, and returns a `SetupGrant` as JSON. For paths other than `JOIN_PATH`, it
+    /// also reloads the backup configuration, and for `NEW_TOKEN_PATH` it replaces the token's
+    /// secret.
     fn grant(&self, path: &str, proof: &[u8]) -> Result<String, SetupError> {
         let mut pending = PendingReasons::new();
         if path == JOIN_PATH {

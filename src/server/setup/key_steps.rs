@@ -53,7 +53,9 @@ pub(super) struct KeySteps {
     setup: SetupDir,
     node: Handle,
     api: Arc<Api>,
+    /// See `KeyReport::is_guarded`.
     is_guarded: bool,
+    /// A line for each flag whose secrets `rekey` does not replace.
     flag_secrets: BTreeSet<String>,
     /// Held during each step, so that only one of two concurrent commands stores its keys.
     storing: Mutex<()>,

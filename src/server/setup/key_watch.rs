@@ -28,6 +28,7 @@ pub(in crate::server) fn watch_keys(
     restart: impl Fn() + Send + 'static,
 ) -> Option<PollTask> {
     let setup = SetupDir::find(directory)?;
+    // The number of polls without a leader, and the thread that last checked the peers.
     let state = Mutex::new((0, None::<JoinHandle<()>>));
     Some(Box::new(move || {
         if setup.has_next_keys() {

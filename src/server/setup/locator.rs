@@ -76,6 +76,7 @@ struct Search {
     /// they search too.
     change: u64,
     changed_at: Instant,
+    /// When the next search is due.
     due: Instant,
     /// When to switch to a better address, if it stays better until then.
     moves_at: Option<Instant>,
@@ -179,6 +180,7 @@ impl Locator {
         self.setup.all_addresses(&self.given)
     }
 
+    /// Returns what this host reports to its peers about its addresses.
     fn introduction(&self, change: u64) -> HostAddresses {
         let (node, all) = (self.node.raft_id(), own_pairs(&self.given));
         HostAddresses { node, all, lacks_advertised: self.lacks_advertised(), change }
@@ -273,6 +275,7 @@ impl Search {
         seen
     }
 
+    /// Whether all other members have responded.
     fn is_complete(&self, seen: &[Sighting]) -> bool {
         let is_found = |id: &String| {
             *id == self.locator.node.raft_id() || seen.iter().any(|peer| peer.node == *id)

@@ -58,10 +58,13 @@ pub(super) use handler::SetupHandler;
 pub(super) use key_watch::watch_keys;
 pub(super) use locator::Locator;
 
+/// The file with the CA's certificate.
 const AUTHORITY: &str = "ca.pem";
+/// The file with the node's certificate and its key.
 const CERTIFICATE: &str = "node.pem";
 const USERS: &str = "users.json";
 const PASSWORD: &str = "admin.password";
+/// The file with the join token's secret.
 const SECRET: &str = "token.secret";
 
 /// The file with a second password for the user [`ADMIN`], which user management commands cannot
@@ -181,6 +184,7 @@ impl SetupDir {
         Ok(if new == old { Ok(()) } else { durable::replace(&path, new.as_bytes()) }?)
     }
 
+    /// Derives the owner password (see `OWNER_PASSWORD`) from the CA's key.
     fn owner_password(&self) -> Result<String, SetupError> {
         Ok(hex::encode(&token::digest(&format!("owner {}", self.read(AUTHORITY_KEY)?))))
     }
@@ -227,6 +231,7 @@ impl SetupDir {
             .ok_or(SetupError::Damaged(path))
     }
 
+    /// Atomically replaces a setup file if its contents differ, and removes the spare copy first.
     fn write(&self, name: &str, text: &str) -> Result<(), SetupError> {
         if self.read(name).is_ok_and(|old| old == text) {
             return Ok(());
@@ -328,6 +333,7 @@ pub(in crate::server) enum SetupError {
     Removed,
     #[error("the token is from before quorlited rekey: quorlited init DIR prints the present one")]
     RetiredToken,
+    /// The node has already stored new keys, and has not yet restarted with them.
     #[error("it is restarting with other new keys")]
     KeysWait,
     #[error("{0} is damaged: remove it, and run quorlited join TOKEN DIR with the present token")]

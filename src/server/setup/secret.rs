@@ -84,6 +84,8 @@ impl SecretRegister {
         self.store(None)
     }
 
+    /// Offers the secret to one member, and stores the member's secret if it is newer. Returns
+    /// `None` if the call or storing fails.
     fn ask(&self, member: &Member, offer: &SecretOffer) -> Option<SecretAnswer> {
         if member.id == self.node.cluster().id {
             return Some(SecretAnswer::Stored(offer.secret.clone()));

@@ -23,6 +23,7 @@ pub(super) struct JoinToken {
     /// The SHA-256 of the CA certificate.
     pub(super) authority: [u8; 32],
     pub(super) secret: [u8; SECRET_BYTES],
+    /// The members' HTTP addresses.
     pub(super) addresses: Vec<String>,
 }
 

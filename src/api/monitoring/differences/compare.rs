@@ -36,6 +36,7 @@ pub(in crate::api) struct SettingsInEffect {
     /// passwords.
     pub(in crate::api) users: Vec<String>,
     pub(in crate::api) targets: Vec<TargetSummary>,
+    /// A summary of the value of each setting, by name.
     pub(in crate::api) values: BTreeMap<String, String>,
 }
 
@@ -95,7 +96,8 @@ pub(in crate::api) fn differences(all: &[MemberSettings]) -> Vec<Finding> {
         let fix = if at == 0 { FIX_REMOVE_OR_IMPORT } else { FIX_IMPORT };
         Some(Finding::new(FindingKind::SettingsDiffer, &text, fix))
     }));
-    // Disks are also compared on read replicas, because a replica may take over.
+    // The disks that hold backup directories are also compared on read replicas, because a replica
+    // may become a cluster of its own in a takeover.
     findings.extend(super::disks::unexpected_disks(
         current.iter().map(|(member, _)| (&*member.id, member.targets())),
     ));
@@ -135,7 +137,8 @@ fn describe_groups<'a>(
 }
 
 /// Returns a finding for each voter that, as leader, would take fewer backups than another voter.
-/// With `label`, only that target is considered.
+/// With `label`, only the target with that label, on its node or in the cluster state, is
+/// considered.
 pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>) -> Vec<Finding> {
     let is_selected = |target: &TargetSummary| {
         label.is_none_or(|label| {
@@ -149,12 +152,14 @@ pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>)
             return (other.has_targets && !member.has_targets)
                 .then(|| "takes no backups".to_owned());
         };
+        // `wanted` are the targets of `other`, and `offered` those of `member` that may cover them.
         let mut wanted = other_settings.targets.clone();
         wanted.retain(|target| {
             is_selected(target) && !is_transient(&member_settings.targets, target)
         });
         let mut offered = member_settings.targets.clone();
-        // A target that both members have is no substitute for a missing one.
+        // A target of `member` can stand in for a missing one, but not if `other` has it too and it
+        // is not among the wanted ones.
         offered.retain(|target| {
             find(&wanted, target).is_some() || find(&other_settings.targets, target).is_none()
         });
@@ -168,11 +173,14 @@ pub(in crate::api) fn fewer_backups(all: &[MemberSettings], label: Option<&str>)
     voters().filter_map(describe).collect()
 }
 
+/// Returns the advice for a `member` that would take fewer backups than `other`.
 fn shortfall_fix(
     member: &MemberSettings,
     other: &MemberSettings,
     all: &[MemberSettings],
 ) -> String {
+    // Whether the member `file` has other options for one of the cluster's targets than the member
+    // `shared`, which takes that target from the cluster state.
     let overrides = |file: &MemberSettings, shared: &MemberSettings| {
         let mut shared =
             shared.targets().iter().filter(|target| target.source == TargetSource::Cluster);

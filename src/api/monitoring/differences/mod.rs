@@ -57,6 +57,7 @@ struct ComparisonInputs {
 
 #[derive(Serialize, Deserialize)]
 struct InEffectRequest {
+    /// Announces a change of the caller's settings or of the membership.
     changed: bool,
 }
 

@@ -92,6 +92,7 @@ fn unknown_check(leader: &MemberReport) -> HealthCheck {
     check
 }
 
+/// Checks the backups at one target. `now` is the leader's clock, in Unix milliseconds.
 fn backups(name: &str, target: &TargetReport, now: i64) -> HealthCheck {
     let since = |time: &Option<String>| milliseconds(time.as_deref()).map(|then| now - then);
     let (kept, running, due) = (target.kept, since(&target.running_since), since(&target.next_due));

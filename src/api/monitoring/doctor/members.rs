@@ -143,6 +143,8 @@ fn check_disk(check: &mut HealthCheck, node: &ProbedMember) {
         disk.free_bytes_min.saturating_mul(2).saturating_add(disk.database_bytes.unwrap_or(0));
     let wanted = for_work.max((disk.bytes / FREE_SHARE_MIN).min(FREE_BYTES_ENOUGH));
     if let Some(free) = disk.free_bytes.filter(|free| *free < wanted) {
+        // `magnitude` changes whenever the free space crosses a power of two, which ends an
+        // acceptance.
         let (magnitude, free, wanted) =
             (free.leading_zeros(), format_size(free), format_size(wanted));
         let text = format!("its disk fills up: {free} are free, and {wanted} should be");

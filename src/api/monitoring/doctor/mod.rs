@@ -31,9 +31,14 @@ use crate::common::util::advice::advice;
 /// All the input for the diagnosis.
 pub(super) struct ClusterFacts<'a> {
     leader: Option<&'a str>,
+    /// The explanation, if another node has performed a takeover (a manual failover) without this
+    /// node.
     superseded: Option<&'a str>,
+    /// A problem with this host's network or keys that keeps it from reaching the voters.
     network_fault: Option<&'a str>,
+    /// Whether the cluster has removed the node that received the request.
     is_removed: bool,
+    /// The Raft id of the member that was removed last, or an empty string.
     last_removed: &'a str,
     nodes: Vec<ProbedMember>,
     /// The id of the node that received the request, if that node is not a member.
@@ -174,6 +179,7 @@ fn majority(facts: &ClusterFacts<'_>) -> HealthCheck {
     check
 }
 
+/// Returns the finding for a cluster in which the failure of one more voter would stop writes.
 fn no_spare_voter(facts: &ClusterFacts<'_>) -> Finding {
     let text = "the cluster survives no failure: writes stop if a voter fails";
     if facts.voters().any(|node| !node.reachable) {

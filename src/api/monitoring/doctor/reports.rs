@@ -20,14 +20,19 @@ use crate::recovery::backup::target_finding;
 #[cfg_attr(test, derive(Deserialize), serde(default))]
 pub(crate) struct Overview {
     pub(crate) leader: Option<String>,
+    /// A problem with this host's network or keys that keeps it from reaching the voters.
     pub(crate) network_fault: Option<String>,
+    /// The explanation, if another node has performed a takeover (a manual failover) without this
+    /// node.
     pub(crate) superseded: Option<String>,
     #[serde(skip_serializing)]
     pub(crate) is_removed: bool,
+    /// The Raft id of the member that was removed last.
     pub(crate) last_removed: Option<String>,
     /// The [`MemberReport`] of each node id, kept as JSON so that it has all fields that the member
     /// sent.
     pub(crate) members: BTreeMap<String, Value>,
+    /// The cluster's writes, write latency and database size over the last hour (see `activity`).
     pub(crate) last_hour: Value,
     pub(crate) doctor: DoctorReport,
 }
@@ -37,9 +42,12 @@ pub(super) struct ProbedMember {
     pub(super) id: String,
     pub(super) voter: bool,
     pub(super) reachable: bool,
+    /// The reason why the member is unreachable, or an empty string.
     pub(super) error: String,
+    /// The number of entries that the member has yet to apply.
     pub(super) behind: u64,
     pub(super) pages_healed: u64,
+    /// The member's warning, while it holds writes that the rest of the cluster has lost.
     pub(super) lost_writes: Option<String>,
     pub(super) quorlite_version: Option<String>,
     pub(super) report: MemberReport,
@@ -70,23 +78,36 @@ pub(crate) struct MemberReport {
     /// `None` if the member has not sent a report.
     pub(crate) id: Option<String>,
     pub(crate) leads: bool,
+    /// The member's clock, as RFC 3339.
     pub(crate) time: Option<String>,
     pub(crate) started: String,
+    /// The message of the first readiness check that fails, if any.
     pub(crate) not_ready: Option<String>,
     /// Whether the cluster has removed this node. Another data directory may have its id now.
     pub(crate) is_removed: bool,
+    /// Whether a stored table named `quorlite_locks` hides the cluster's locks. Only the leader
+    /// sets this.
     pub(crate) locks_hidden: bool,
     pub(crate) has_backups: bool,
     /// The number of committed entries that each follower is missing.
     pub(crate) lacking: BTreeMap<String, u64>,
     pub(crate) disk: DiskReport,
+    /// The state of the member's undo log.
     pub(crate) past: Option<UndoLogReport>,
     pub(crate) is_damaged: bool,
+    /// Set if the time that SQL sees differs from the host's clock.
     pub(crate) clock_warning: Option<String>,
     pub(crate) has_users: bool,
+    /// The HTTP address, if other machines can change the data there without a password or a
+    /// certificate.
     pub(crate) open_address: Option<String>,
+    /// The messages about configuration files and backup targets that are not in effect.
     pub(crate) file_errors: Vec<String>,
+    /// Whether an edit of the users file has no effect, because the cluster state defines that
+    /// user.
     pub(crate) has_ignored_edits: bool,
+    /// Whether a command has removed or changed the user of `-join-as`, so that no node can join as
+    /// that user.
     pub(crate) is_join_user_refused: bool,
     /// The problems and notes that only the member itself can detect.
     pub(crate) findings: Vec<Finding>,
@@ -98,7 +119,8 @@ pub(crate) struct MemberReport {
     /// The reason why there is no report.
     #[serde(skip_serializing)]
     pub(crate) unknown: Option<String>,
-    /// A leader before release 0.3.0 reports only this field and `verified_age_ms`.
+    /// The leader's message about a problem with its backups. A leader before release 0.3.0 reports
+    /// only this field and `verified_age_ms`.
     #[serde(skip_serializing)]
     pub(crate) alarm: Option<String>,
     #[serde(skip_serializing)]
@@ -120,6 +142,7 @@ impl MemberReport {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DiskReport {
+    /// The total size of the disk.
     pub(crate) bytes: u64,
     pub(crate) free_bytes: Option<u64>,
     pub(crate) free_bytes_min: u64,
@@ -143,6 +166,7 @@ pub(crate) struct UndoLogReport {
 pub(crate) struct CdcReport {
     pub(super) endpoint: Option<String>,
     pub(super) queue_bytes: Option<u64>,
+    /// The reason why the last batch of events was dropped, until a batch is delivered again.
     pub(super) dropping: Option<String>,
     pub(super) error: Option<String>,
 }
@@ -152,7 +176,9 @@ pub(crate) struct CdcReport {
 pub(crate) struct TargetReport {
     pub(super) label: String,
     pub(super) upload_destination: String,
+    /// The number of backups that are kept at the target.
     pub(super) kept: u64,
+    /// The number of other clusters' backups at the same target.
     pub(super) others: u64,
     pub(super) running_since: Option<String>,
     pub(super) next_due: Option<String>,
@@ -161,13 +187,19 @@ pub(crate) struct TargetReport {
     pub(super) last_error: Option<String>,
     pub(super) verifies: Option<bool>,
     pub(super) encrypt: EncryptionReport,
+    /// The state of the archive, if the target has one.
     pub(super) log: Option<ArchiveReport>,
     findings: Option<Vec<Finding>>,
+    /// Whether the newest backup has passed a verification.
     last_verified: bool,
+    /// The text of the finding `BackupInDoubt`, for a leader that sends no `findings`.
     doubt: Option<String>,
+    /// The text of the finding `KeptForMinutes`, about a very short retention, for a leader that
+    /// sends no `findings`.
     keep_warning: Option<String>,
     warning: Option<String>,
-    /// A leader before release 0.5.0 omits this key, which must be distinguished from `null`.
+    /// The text of the finding `TargetWarning`. A leader before release 0.5.0 omits this key, which
+    /// must be distinguished from `null`, because `warning` is then used instead.
     #[serde(deserialize_with = "present")]
     present_warning: Option<Value>,
 }
@@ -196,6 +228,7 @@ impl TargetReport {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct EncryptionReport {
+    /// Set if the backups are encrypted and the node has no key (identity) to read them.
     pub(super) off_without_identity: Option<String>,
 }
 
@@ -207,6 +240,7 @@ pub(super) struct ArchiveReport {
     pub(super) lag_entries: u64,
     pub(super) gaps: Vec<IgnoredAny>,
     pub(super) lost: Vec<LossReport>,
+    /// The reason why the archive has not been verified.
     pub(super) not_proven_because: Option<String>,
     alarm: Option<String>,
 }

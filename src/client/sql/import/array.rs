@@ -14,6 +14,7 @@ use crate::client::sql::record_limit::{self, CHECK_INTERVAL_BYTES, RecordTooLarg
 pub(super) struct ArraySplitter {
     /// The number of open brackets and braces, including the array's own bracket.
     depth: usize,
+    /// The number of newlines read so far.
     lines_ended: u64,
     /// The bytes of the current element. They are kept between calls because the input may pause in
     /// the middle of an element.

@@ -55,6 +55,7 @@ pub(super) struct CsvDialect {
 pub(super) struct CsvReader<R> {
     source: BufReader<R>,
     pub(super) dialect: CsvDialect,
+    /// The lines to skip.
     skipped: LineRanges,
     /// The line that is read next.
     pub(super) line: u64,

@@ -27,6 +27,7 @@ pub(super) struct CsvRows {
     inserts: CsvInserts,
     empty_rows: Option<EmptyRows>,
     total_rows: Option<TotalRows>,
+    /// The lines to skip, for the suggested option in error messages.
     skipped: LineRanges,
 }
 
@@ -80,6 +81,8 @@ impl CsvRows {
         Ok((csv_rows, start))
     }
 
+    /// Takes the column names from the header or `--columns`, and builds the start of the INSERT
+    /// statements.
     fn choose_columns(&mut self, import: &ImportCommand) -> Result<(), Failure> {
         if !import.no_header {
             self.read_header()?;
@@ -139,7 +142,8 @@ impl CsvRows {
         Ok(false)
     }
 
-    /// Whether the record is a total that the user did not ask to keep.
+    /// Whether the record is a total that the user did not ask to keep. Also records whether it is
+    /// merely labelled like a total, for a warning at the end.
     fn is_total(&mut self) -> bool {
         if self.total_rows == Some(TotalRows::Keep) {
             return false;

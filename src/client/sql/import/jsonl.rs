@@ -29,6 +29,7 @@ use crate::engine::db::dump::literal;
 /// Yields the objects of a JSON file as INSERT statements.
 pub(super) struct JsonRows {
     source: BufReader<DecodedText>,
+    /// `None` for JSON Lines.
     array: Option<ArraySplitter>,
     inserts: JsonInserts,
     skipped: LineRanges,
@@ -45,6 +46,7 @@ pub(super) struct JsonInserts {
     table: String,
     types: ValueConverter,
     is_array: bool,
+    /// The line on which the latest object begins, or 0 before the first.
     pub(super) line: u64,
     /// The keys of the latest object.
     pub(super) names: Vec<String>,

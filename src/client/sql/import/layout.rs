@@ -35,6 +35,7 @@ const ROUNDING: f64 = 1e-4;
 
 /// Lines above the header.
 pub(super) struct Title {
+    /// The first line of the title.
     pub(super) line: u64,
     header_line: u64,
     /// Whether the file would also be valid with a single column.
@@ -136,6 +137,7 @@ pub(super) struct ColumnSums {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct ColumnSum {
+    /// The sum of all rows.
     all: f64,
     /// The sum of the rows since the last total, for recognising subtotals.
     group: f64,

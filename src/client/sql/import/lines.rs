@@ -52,8 +52,10 @@ pub(super) enum BadLine {
         "{0:?} may be the rest of a line that the rotation has cut: let the writer flush each line"
     )]
     Rest(String),
+    /// The line is not valid in the encoding with this name.
     #[error("the line is not {0}")]
     Malformed(&'static str),
+    /// The line has a hole. Contains the text before it.
     #[error(
         "a line has only {0:?} and NUL bytes, as after a power failure, so lines may be missing here"
     )]
@@ -208,6 +210,7 @@ pub(super) struct LineCounts {
     /// The last line of a request whose outcome is not known yet.
     pub(super) unconfirmed: u64,
     line_feeds: u64,
+    /// The number of carriage returns read.
     returns: u64,
     is_within_line: bool,
 }

@@ -108,6 +108,7 @@ impl ImportCommand {
         if let Some(pipe) = pipe
             && !self.is_in_batches()
         {
+            // All lines of the pipe are now stored.
             pipe.settle(u64::MAX, count);
         }
         if !pipe.is_some_and(Pipe::is_signalled) {
@@ -274,6 +275,7 @@ enum RowsSent {
     TooLarge(Failure),
 }
 
+/// Sends the rows in one transaction, after the CREATE TABLE of `--create` if that is still needed.
 fn try_send(
     session: &mut Session,
     rows: &ImportRows,

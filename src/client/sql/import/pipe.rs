@@ -72,6 +72,7 @@ pub(super) struct PipeState {
     /// the last pause.
     linger: Option<Duration>,
     signalled_at: Option<Instant>,
+    /// Whether the import has returned, so that the signal thread need not wait for it.
     is_finished: bool,
 }
 
@@ -233,6 +234,8 @@ impl Pipe {
         }
     }
 
+    /// Appends `text` to the backlog and counts its lines. With `is_stamped`, also records its time
+    /// of arrival.
     fn push(&self, text: &[u8], is_stamped: bool) {
         let mut state = self.state();
         state.counts.add(text);

@@ -31,6 +31,7 @@ pub(super) struct CsvInserts {
     /// The column names from the header or `--columns`. Empty if there are none.
     pub(super) names: Vec<String>,
     pub(super) types: ValueConverter,
+    /// The running sums of the columns, for recognising totals.
     pub(super) sums: ColumnSums,
 }
 

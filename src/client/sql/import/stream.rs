@@ -30,6 +30,7 @@ struct ImportBody {
     rows: ImportRows,
     /// The first chunk, until it has been read. After that, the body cannot be sent again.
     start: Option<String>,
+    /// The number of rows generated so far.
     count: u64,
     is_complete: bool,
     failure: Option<Failure>,

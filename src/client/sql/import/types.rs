@@ -29,6 +29,7 @@ enum ColumnKind {
     Blob,
     Boolean,
     Date,
+    /// A column whose values are neither converted nor checked, such as one without a type.
     Other,
 }
 

@@ -28,6 +28,7 @@ enum DotAction {
     Writes(ContextCommand),
     /// Needs access to the runner itself.
     Control(fn(&mut ScriptRunner<'_>, &[String]) -> Result<(), Failure>),
+    /// Runs another script (`.read`).
     ReadFile,
 }
 
@@ -187,6 +188,8 @@ impl ScriptRunner<'_> {
         }
     }
 
+    /// Returns the context for a dot-command. Also removes the progress bar, because the command
+    /// may print.
     pub(super) fn context(&mut self) -> DotContext<'_> {
         self.progress.borrow_mut().take();
         DotContext {

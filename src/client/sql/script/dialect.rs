@@ -18,6 +18,8 @@ impl Dialect for ScriptRunner<'_> {
 
     fn run_item(&mut self, InputItem { kind, text, line }: InputItem) -> Result<(), Failure> {
         let is_joined = kind == ItemKind::Joined;
+        // `.once` redirects only the next command or line of SQL, so end the redirection when the
+        // one after that begins.
         match self.redirect.is_used_up {
             Some(false) => self.redirect.is_used_up = Some(true),
             Some(true) if !is_joined => {

@@ -100,7 +100,7 @@ struct ScriptRunner<'a> {
     is_sqlite3: bool,
     is_read_only: bool,
     /// For `quorlite sqlite3`: the database name on the command line, if it is only guessed to mean
-    /// the cluster because no placeholder file is configured.
+    /// the cluster because no placeholder (a text file that stands for the cluster) is configured.
     guessed_name: Option<GuessedName>,
     session: &'a mut Session,
     input: Input,
@@ -114,7 +114,9 @@ struct ScriptRunner<'a> {
     /// (`--format`).
     has_mode: bool,
     redirect: Redirect,
+    /// The values set with `.parameter`.
     parameters: ScriptParameters,
+    /// The values of the pragmas that only tune a local file, which the client emulates.
     tuning: Tuning,
     file_transaction: FileTransaction,
     /// The statements that are not sent yet.
@@ -135,6 +137,7 @@ struct ScriptRunner<'a> {
     has_quit: bool,
     /// The argument of `.exit`.
     exit_status: Option<i32>,
+    /// The progress bar.
     progress: SharedProgress,
 }
 
@@ -220,6 +223,8 @@ impl<'a> ScriptRunner<'a> {
         self.sender.end_input(self.session)
     }
 
+    /// Adds a statement of `script`, after any savepoint statement that `--transaction` needs in
+    /// place of the file's own BEGIN or COMMIT.
     fn add_file_statement(&mut self, statement: InputStatement) -> Result<(), Failure> {
         if self.script.transaction
             && let Some(sql) = self.file_transaction.follow(statement.class)

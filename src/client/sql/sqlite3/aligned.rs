@@ -91,6 +91,7 @@ impl AlignedTable {
         let limit = limit.map_or(WIDTH_MAX, size);
         let (mut line, mut length) = (Vec::new(), 0);
         while let Some(&byte) = rest.first() {
+            // Every byte except a UTF-8 continuation byte begins a character.
             let begins_character = byte & 0xc0 != 0x80;
             if byte == b'\t' && length < limit {
                 let blanks = (TAB_WIDTH - length % TAB_WIDTH).min(limit - length);

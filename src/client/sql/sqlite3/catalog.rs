@@ -109,6 +109,7 @@ fn annotated(
     let has_adjective = sql.starts_with("CREATE UNIQUE") || sql.starts_with("CREATE VIRTUAL");
     let rest = sql.splitn(3 + usize::from(has_adjective), ' ').last().unwrap_or(sql);
     let marked = [&sql[..sql.len() - rest.len()], prefix, rest].concat();
+    // This prefix matches both `CREATE VIEW` and `CREATE VIRTUAL TABLE`.
     if !sql.starts_with("CREATE VI") {
         return Ok(marked);
     }

@@ -18,8 +18,10 @@ const VERSION: &str = "SELECT sqlite_version() || ' ' || sqlite_source_id()";
 pub(in crate::client::sql) struct CommandLine<'w> {
     /// The path of the database. `None` with `-version`.
     pub(super) file: Option<String>,
+    /// Whether `-bail` was given, which stops the script at the first error.
     pub(in crate::client::sql) bails: bool,
     pub(in crate::client::sql) is_read_only: bool,
+    /// The file of `-init`, which runs first.
     pub(in crate::client::sql) init: Option<&'w str>,
     /// `-cmd` and the output options, each with its value. They take effect in this order.
     pub(in crate::client::sql) options: Vec<(&'w str, Option<&'w str>)>,

@@ -31,11 +31,14 @@ pub(in crate::client::sql) fn backup(
         let text = format!("{} is not a database: remove it, or use another name", path.display());
         return Err(Failure::refused(text));
     }
+    // This pragma rule identifies `quorlite sqlite3`, which must leave only the backup. `script`
+    // also writes the sidecar (the metadata file `FILE.json`).
     let copied = if context.sender.pragmas == PragmaRule::AsSqlite3 {
         backup::to_lone_file(path, context.session)
     } else {
         backup::to_file(path, None, context.session)
     };
+    // The script continues, so a later signal must not report this backup as its outcome.
     interrupt::forget_published();
     copied
 }
@@ -57,6 +60,7 @@ pub(in crate::client::sql) fn vacuum_into(
     {
         return Err(unsupported(&format!("VACUUM INTO of the database {}", other.text)));
     }
+    // `is_open` means that the session is in a transaction.
     if context.sender.stream.is_open {
         return Err(Failure::refused("cannot VACUUM from within a transaction"));
     }
@@ -106,6 +110,8 @@ pub(in crate::client::sql) fn restore(
     words: &[String],
 ) -> Result<(), Failure> {
     let path = file(context, words)?;
+    // Only warn if the backup no longer matches its sidecar because it was edited, since scripts
+    // often correct a backup before they load it.
     let source = CheckedInput::new(
         RawInput::from_argument(path)?,
         CompanionCheck::AllowEdits,
@@ -113,6 +119,7 @@ pub(in crate::client::sql) fn restore(
     )?;
     source.check_is_database()?;
     let sent = upload::send(context.session, "db/load", &source)?;
+    // `SideEffect::Some`: the request writes, so a lost response leaves the outcome unknown.
     let body = ResponseBody::from_success(sent.response, SideEffect::Some)?;
     body.results()?.failure().map_or(Ok(()), |(_, error)| Err(Failure::refused(error)))
 }

@@ -29,6 +29,7 @@ struct DumpOutline {
     tables: Vec<String>,
     /// The text that has accumulated since the last section.
     rest: String,
+    /// Whether the dump turns `writable_schema` on, which it does to insert virtual tables.
     writes_schema: bool,
 }
 

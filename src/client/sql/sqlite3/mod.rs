@@ -2,14 +2,17 @@
 //! scripts can run against the cluster. The runner in `script` calls these modules, for both
 //! `quorlite script` and `quorlite sqlite3`.
 //!
+//! Such a script passes the name of a database file. The user can configure a *placeholder*, a text
+//! file whose name makes the script run on the cluster instead of on a local database.
+//!
 //! Here, a usage failure (`Failure::usage`) means that SQLite's shell supports something that
 //! Quorlite does not. Such a failure ends the script, because the following lines may rely on it.
 //!
 //! | file            | purpose                                                       |
 //! |-----------------|---------------------------------------------------------------|
 //! | `command_line`  | parses the options of `sqlite3`                               |
-//! | `placeholder`   | decides which file names mean the cluster                     |
-//! | `guessed_names` | guesses that, for compatibility, if no placeholder is set     |
+//! | `placeholder`   | decides whether a file name stands for the cluster            |
+//! | `guessed_names` | guesses what a name stands for if no placeholder is set       |
 //! | `words`         | parses the arguments of a dot-command                         |
 //! | `context`       | a dot-command's access to the session and the output          |
 //! | `redirect`      | `.output` and `.once`                                         |

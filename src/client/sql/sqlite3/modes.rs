@@ -213,6 +213,7 @@ pub(super) fn push_insert(out: &mut Vec<u8>, target: &str, row: &[&RawValue]) {
     out.extend_from_slice(b");\n");
 }
 
+/// Truncates a separator or the text for NULL as `sqlite3` does.
 fn setting(text: &str) -> Vec<u8> {
     text.bytes().take_while(|byte| *byte != 0).take(SETTING_BYTES_MAX).collect()
 }

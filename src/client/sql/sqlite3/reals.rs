@@ -37,6 +37,7 @@ impl ExtendedReal {
         let bits = u128::from(real.to_bits());
         let biased = i32::try_from(bits >> 52).expect("12 bits remain");
         let mantissa = (bits & ((1 << 52) - 1)) | (u128::from(biased > 0) << 52);
+        // 1075 is the exponent bias of an `f64`, 1023, plus its 52 fraction bits.
         Self::new(mantissa, biased.max(1) - 1075)
     }
 
@@ -50,6 +51,7 @@ impl ExtendedReal {
         let rest = (top % bottom) << 8;
         // The lowest bit keeps an inexact quotient from looking like a tie.
         let quotient = ((top / bottom) << 8) | (rest / bottom) | u128::from(rest > 0);
+        // The quotient was scaled by 64 + 8 bits.
         Self::new(quotient, self.exponent - other.exponent - 72)
     }
 

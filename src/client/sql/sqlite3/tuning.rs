@@ -55,6 +55,7 @@ impl Tuning {
                 return Some(String::new());
             }
         }
+        // SQLite names the result column of `busy_timeout` just `timeout`.
         let column = name.trim_start_matches("busy_");
         Some(match known {
             Some(value) => format!("SELECT {value} AS {column}"),

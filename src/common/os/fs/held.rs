@@ -123,6 +123,7 @@ fn is_same(first: &Metadata, second: &Metadata) -> bool {
     (first.dev(), first.ino()) == (second.dev(), second.ino())
 }
 
+/// Ends the process, with a message that says where the held directory is now.
 fn stop(problem: &str, handle: &File, held: &Metadata) -> ! {
     let moved = fs::read_link(format!("/proc/self/fd/{}", handle.as_raw_fd())).ok();
     let moved =

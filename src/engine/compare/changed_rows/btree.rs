@@ -27,6 +27,7 @@ pub(crate) struct BtreeReader<'s> {
     page_bytes: u32,
     /// The page size minus the reserved bytes at the end of each page.
     usable: u32,
+    /// The first trunk page of the free list, or 0 if the list is empty.
     first_trunk: u32,
     has_pointer_maps: bool,
 }
@@ -77,6 +78,8 @@ impl<'s> BtreeReader<'s> {
     /// Whether the page exists and is neither the lock-byte page nor a pointer map page.
     pub(super) fn may_hold_rows(&self, page: u32) -> bool {
         let lock_page = LOCK_BYTE / self.page_bytes + 1;
+        // A pointer map page has a 5-byte entry for each page that follows it. The first one is
+        // page 2.
         let is_map = |page: u32| self.has_pointer_maps && page % (self.usable / 5 + 1) == 2;
         let is_moved_map = page == lock_page + 1 && is_map(lock_page);
         (1..=self.pages).contains(&page) && page != lock_page && !is_map(page) && !is_moved_map

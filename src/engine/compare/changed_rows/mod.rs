@@ -56,6 +56,7 @@ const KEYS_BYTES_MIN: usize = 1 << 20;
 #[derive(Default)]
 pub(crate) struct RowFinder {
     parents: PageParents,
+    /// The b-trees of the second state in the previous call.
     trees: Arc<SchemaTrees>,
     /// Hashes records with a random key, so two different records collide with a probability of one
     /// in 2^64.
@@ -92,6 +93,7 @@ impl RowFinder {
         }
     }
 
+    /// Like `compare`, but fails if the b-trees cannot be compared directly.
     fn find(
         &mut self,
         states: [&Arc<dyn StatePages>; 2],

@@ -49,6 +49,7 @@ impl PageParents {
         Ok(if is_new { &[Interior, Nearby, Full] } else { &[None, Nearby, Interior, Full] })
     }
 
+    /// Records `parent` as the parent of each page in `children`.
     pub(super) fn set(&mut self, children: &[u32], parent: u32) {
         for child in children {
             if let Some(hint) = self.0.get_mut(*child as usize) {
@@ -71,6 +72,8 @@ impl PageParents {
         all
     }
 
+    /// Improves the hints by reading the pages that `search` specifies. `unvisited` holds the
+    /// changed pages that the last walk missed.
     pub(super) fn search(
         &mut self,
         search: ParentSearch,

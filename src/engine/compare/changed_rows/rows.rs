@@ -79,6 +79,7 @@ impl Presence {
 }
 
 impl RowKey {
+    /// The estimated memory that the key needs, in bytes.
     fn bytes(&self) -> usize {
         let Self::Primary(values) = self else { return ROW_BYTES };
         ROW_BYTES + values.iter().map(|value| LITERAL_BYTES + value.len()).sum::<usize>()

@@ -72,6 +72,8 @@ impl PairWalk<'_> {
         presence == Presence::Both && !self.suspects.contains(&page)
     }
 
+    /// Adds a page's children in both states to `level`. Of the leading children that the states
+    /// share, only the suspects are added.
     fn add_children(&self, level: &mut TreeLevel, [first, second]: &[Vec<u32>; 2]) {
         let shared = first.iter().zip(second).take_while(|(a, b)| a == b).count();
         for page in first[..shared].iter().filter(|page| self.suspects.contains(page)) {
@@ -101,6 +103,8 @@ impl PairWalk<'_> {
         Ok(children)
     }
 
+    /// Passes the key and hash of each record on `page` to `rows`, and marks the overflow pages as
+    /// visited.
     fn read_cells(
         &mut self,
         reader: &BtreeReader<'_>,

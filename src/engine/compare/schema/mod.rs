@@ -87,6 +87,7 @@ pub(crate) struct SchemaObject {
 /// A foreign key. The column names are quoted.
 #[derive(Clone)]
 pub(crate) struct ForeignKey {
+    /// The columns in the child table.
     pub(crate) from: Vec<String>,
     pub(crate) parent: String,
     /// The referenced columns. Empty if the key refers to the parent's primary key.

@@ -83,6 +83,8 @@ impl<'s> TableInfo<'s> {
         Ok(table)
     }
 
+    /// Fills in `key` and `unique` from the table's unique indexes, and clears `rowid` for a
+    /// WITHOUT ROWID table.
     fn read_indexes(&mut self, object: &SchemaObject) -> Result<()> {
         let sql = "SELECT coalesce(x.name, ''), x.coll, i.origin = 'pk', i.partial
                    FROM pragma_index_list(?1) i, pragma_index_xinfo(i.name) x

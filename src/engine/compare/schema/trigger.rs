@@ -73,6 +73,7 @@ impl<'e> Trigger<'e> {
         format!("WHEN {} BEGIN {}", self.when(), self.ending(|step| step.target == target))
     }
 
+    /// Returns the statements that `keeps` selects, followed by END.
     fn ending(&self, keeps: impl Fn(&WriteStatement<'e>) -> bool) -> String {
         let steps = self.steps.iter().filter(|step| keeps(step));
         steps.map(|step| step.text.clone() + ";").collect::<String>() + " END"

@@ -34,6 +34,7 @@ pub(super) struct BorrowedPages {
 
 #[derive(Default)]
 struct Slots {
+    /// The number of slots created so far, including the free ones.
     count: u32,
     /// The most recently freed slot is reused first, because it may still be in the CPU cache.
     free: Vec<u32>,
@@ -42,6 +43,7 @@ struct Slots {
 }
 
 enum Content {
+    /// The pages are in memory: the chunks, and the loan that accounts for them in the budget.
     Memory(Vec<Mapping>, Loan),
     /// The pages have moved to the file. Holds the checksum of each slot.
     File(Vec<u32>),
@@ -152,6 +154,7 @@ impl BorrowedPages {
 }
 
 impl Borrower for BorrowedPages {
+    /// Moves all pages to the file and releases the borrowed memory.
     fn give_back(&self) -> io::Result<()> {
         os::lock(&self.slots).is_closed = true;
         // The pages can no longer change, so a shared lock suffices. Reads and the writer thread

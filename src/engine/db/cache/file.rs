@@ -53,6 +53,7 @@ thread_local! {
 /// The state of a connection's database file.
 struct ReaderState {
     cache: WriteBackCache,
+    /// Set if the connection belongs to a snapshot, and therefore always sees the same contents.
     pinned: Option<Arc<PinnedVersion>>,
     data_version: Arc<DataVersion>,
     /// Set during a read transaction.
@@ -152,6 +153,8 @@ impl ReaderState {
         })
     }
 
+    /// Begins a read transaction on the latest version of the cache. Does nothing for a snapshot,
+    /// or when SQLite locks again after a change of the header.
     fn begin(&mut self) {
         if std::mem::take(&mut self.is_retrying) || self.pinned.is_some() {
             return;
@@ -167,6 +170,7 @@ impl ReaderState {
         }
     }
 
+    /// Ends a read transaction by releasing its version and the arena.
     fn end(&mut self) {
         let held = (self.version.take(), self.arena.take());
         if self.fetched > 0 {

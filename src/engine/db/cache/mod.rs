@@ -72,6 +72,7 @@ pub(in crate::engine::db) struct CacheVersion {
     pub(in crate::engine::db) newer: CachedPages,
     /// The pages that a flush is writing, or has failed to write.
     pub(in crate::engine::db) older: CachedPages,
+    /// The database files, which supply every page that is in neither `newer` nor `older`.
     pub(in crate::engine::db) stored: Arc<StoredPages>,
 }
 

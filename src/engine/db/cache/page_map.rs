@@ -28,6 +28,7 @@ enum TrieSlot<T> {
     /// All keys in this subtree equal `number` in the bits above those that select a child.
     Node {
         number: u32,
+        /// The position of the lowest of the `BITS` key bits that select a child.
         shift: u8,
         children: Arc<[Self; WIDTH]>,
     },

@@ -15,6 +15,8 @@ use crate::replication::storage::pacing;
 /// The database after one entry. Its pages may move from the cache to the files, but their contents
 /// stay the same.
 pub(in crate::engine::db) struct PinnedVersion {
+    /// A cache of its own that holds only this version, so that a flush can update where its pages
+    /// are.
     pub(super) cache: WriteBackCache,
     /// Whether the version had cached pages when it was pinned. A flush may then change the
     /// counters in page 1, so reads reset them to fixed values.

@@ -51,15 +51,18 @@ static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The storage for the pages of one database.
 pub(in crate::engine::db) struct PageSlots {
+    /// The directory for temporary files.
     dir: PathBuf,
     page_bytes: usize,
     memory_bytes_max: usize,
     memory: Mutex<SlotPool<Mapping>>,
+    /// The unused part of the clients' memory budget, from which memory is borrowed.
     spare: Arc<SpareMemory>,
     /// The current loan, which lives as long as any of its pages.
     borrowed: Mutex<Weak<BorrowedPages>>,
     /// The number of pages to store before trying to borrow again, after a failed attempt.
     pages_until_loan: AtomicUsize,
+    /// The slots of the temporary file.
     spill: Mutex<SlotPool<File>>,
 }
 
@@ -179,6 +182,8 @@ impl PageSlots {
         in_memory.max(self.entries_bytes() / ENTRY_BYTES)
     }
 
+    /// The part of `memory_bytes_max` that is reserved for map entries, so that pages can still be
+    /// stored in the other tiers when the cache's own memory is full.
     fn entries_bytes(&self) -> usize {
         (self.memory_bytes_max / 8 * 7).min(ENTRIES_BYTES_MAX)
     }
@@ -271,6 +276,7 @@ impl PageSlots {
         durable::unnamed(&self.dir.join("cache")).ok()
     }
 
+    /// Wraps an allocated slot as a page, and adds its memory to `USED_BYTES`.
     fn page(self: &Arc<Self>, content: PageStorage) -> CachedPage {
         USED_BYTES.fetch_add(self.memory_bytes(&content), Ordering::Relaxed);
         CachedPage { content, slots: Arc::clone(self) }

@@ -36,7 +36,9 @@ const SHARED_LOCK: Range<i32> = (1 << 30) + 2..(1 << 30) + 512;
 struct DatabaseFiles {
     main: File,
     wal: File,
+    /// SQLite's WAL index (the `-shm` file).
     index: File,
+    /// The expected checksums of the pages in `main` and `wal`.
     sums: PageSums,
 }
 
@@ -49,7 +51,9 @@ impl Drop for DatabaseFiles {
 /// The pages in the main file and the WAL, as of one commit.
 pub(in crate::engine::db) struct StoredPages {
     files: Arc<DatabaseFiles>,
+    /// The size of the database in pages.
     pages: u32,
+    /// The position of the WAL when this state was created.
     at: WalPosition,
     /// The page number and last frame of each page in the WAL, sorted by page number.
     frames: Vec<(u32, u32)>,
@@ -188,6 +192,8 @@ impl StoredPages {
         Ok(())
     }
 
+    /// Copies one frame to the main file. Returns `None` if the frame fails its checksum or an I/O
+    /// call fails.
     fn copy_frame(&self, page: u32, frame: u32, bytes: &mut [u8]) -> Option<()> {
         let sums = self.sums();
         sums.read(self.wal(), PageLocation::Frame(frame), bytes).ok()?;

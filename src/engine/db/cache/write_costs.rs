@@ -40,6 +40,7 @@ pub(in crate::engine::db) struct WriteCosts {
 /// A group of pages that are written together, as counts of pages and seeks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Burst {
+    /// The number of pages to write.
     pub(super) changed: u32,
     seeks: u32,
 }
@@ -68,6 +69,8 @@ impl WriteCosts {
         self.time_of(self.within(Duration::MAX, 0, pages))
     }
 
+    /// Returns the shortest prefix of `pages` that takes at least `time` to write, or all of them
+    /// if they take less.
     fn within(&self, time: Duration, mut last: u32, pages: &[u32]) -> Burst {
         let mut burst = Burst::default();
         for &page in pages {

@@ -35,8 +35,10 @@ pub(super) struct EventBuffer {
     limit: Option<u64>,
     /// The offset of the `TOO_MANY` notice, which replaces all further events.
     notice: Option<u64>,
+    /// The first `stored_bytes` bytes of the stream.
     stored: SpooledFile,
     stored_bytes: u64,
+    /// The rest of the stream, which has not been written to `stored` yet.
     tail: Vec<u8>,
     /// The end of the events at the last call of `keep`.
     kept: u64,
@@ -68,6 +70,8 @@ impl EventBuffer {
         }
     }
 
+    /// Appends an event. Beyond the size limit, appends `TOO_MANY` once instead and does not call
+    /// `encode`.
     pub(super) fn push(&mut self, encode: impl FnOnce() -> String) {
         if self.end() <= ENTRY_BYTES_MIN || self.end() <= self.limit() {
             self.append(encode().as_bytes());

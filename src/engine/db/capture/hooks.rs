@@ -97,6 +97,7 @@ impl RowChange<'_> {
 
 type SharedObserver = Arc<dyn ChangeObserver>;
 
+/// The `sqlite_capture` virtual table of one connection.
 #[repr(C)]
 struct HookTable {
     base: sqlite3_vtab,

@@ -121,6 +121,8 @@ impl ChangeRecorder {
         lock(&self.buffer).take_kept(into)
     }
 
+    /// Returns the definition of the changed row's table, and caches it. `None` if the table is not
+    /// captured.
     fn table(&self, change: &RowChange<'_>) -> Result<Option<Arc<CapturedTable>>> {
         if let Some(cached) = lock(&self.tables).get(change.table) {
             return Ok(cached.clone());

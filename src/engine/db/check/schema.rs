@@ -69,6 +69,7 @@ pub(in crate::engine::db) fn check(connection: &Connection) -> Result<Option<Str
     let sql = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
     let mut statement = connection.prepare(sql)?;
     let list: Vec<_> = statement.query_and_then([], SchemaRow::read)?.collect::<Result<_, _>>()?;
+    // The same rows, indexed for lookup by kind and name.
     let mut entries = SchemaRows::new();
     let mut warning = None;
     for entry in &list {
@@ -171,8 +172,10 @@ impl SchemaRow {
         }))
     }
 
-    /// Checks that each index of a table has a schema row. The integrity check cannot detect a
-    /// missing row if the table needs an application's extension.
+    /// Checks that each index of this table has a schema row, including the automatic indexes of
+    /// its UNIQUE and PRIMARY KEY constraints. The integrity check would miss such a row in a table
+    /// that it cannot check, because the table uses a function or collation that only its
+    /// application provides.
     fn check_constraints(
         &self,
         connection: &Connection,

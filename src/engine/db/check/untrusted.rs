@@ -41,6 +41,8 @@ pub(crate) fn harden(connection: Connection) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
+/// Returns the SQLite URI that opens `path` as an immutable file. The path of a virtual file is
+/// already a URI.
 pub(crate) fn immutable_uri(path: &Path) -> String {
     const ESCAPED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');

@@ -66,9 +66,12 @@ pub struct Upload<'a> {
     kind: Kind,
     header: Option<DatabaseHeader>,
     is_wal: bool,
+    /// The bytes that were read to detect the format. They are returned before the rest of
+    /// `source`.
     head: Cursor<Vec<u8>>,
     bytes_read: u64,
     space: Room,
+    /// The value of `bytes_read` at which the free disk space is checked next.
     space_check_at: u64,
     text: Utf8Validator,
 }
@@ -134,6 +137,8 @@ impl<'a> Upload<'a> {
         self.pack.is_some()
     }
 
+    /// Determines the kind of file from its first bytes. Also sets a database's header to WAL mode,
+    /// and makes `source` convert UTF-16 text to UTF-8.
     fn recognise(&mut self, mut head: Vec<u8>) -> Result<(), LoadError> {
         if head.is_empty() {
             self.kind = Kind::Empty;
@@ -157,6 +162,8 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
+    /// Fails unless the disk has space for the reserve and for the rest of a database. If space is
+    /// short, this first shrinks the WAL and the Raft log.
     fn check_disk_space(&mut self) -> Result<(), LoadError> {
         let needed = self.header.and_then(|header| header.bytes()).unwrap_or(0);
         let needed = needed.saturating_sub(self.bytes_read).saturating_add(self.space.reserve);
@@ -237,6 +244,7 @@ impl fmt::Debug for Upload<'_> {
 struct Utf8Validator {
     /// The bytes of an incomplete character, at most 3.
     partial: Vec<u8>,
+    /// The number of bytes found valid so far.
     checked: u64,
 }
 

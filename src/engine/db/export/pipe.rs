@@ -41,6 +41,7 @@ enum PipeMessage {
 #[derive(Debug)]
 pub struct Pipe {
     messages: Receiver<PipeMessage>,
+    /// Returns used buffers to the producer.
     recycled: Sender<Vec<u8>>,
     chunk: Cursor<Vec<u8>>,
     is_at_end: bool,

@@ -103,6 +103,7 @@ pub struct Pins {
 pub struct Snapshot {
     pin: Arc<SnapshotPin>,
     pins: Pins,
+    /// The applied state: the position in the log and the replicated metadata.
     standing: Standing,
     page_bytes: u32,
     pages: u32,
@@ -113,6 +114,7 @@ pub struct Snapshot {
 #[derive(Debug)]
 struct PinRegistry {
     limits: Limits,
+    /// The number of snapshots that a limit has aborted.
     ended: AtomicU64,
     /// Oldest first.
     open: Mutex<Vec<Arc<SnapshotPin>>>,
@@ -124,6 +126,7 @@ struct SnapshotPin {
     /// The last entry that the snapshot includes.
     at: EntryId,
     purpose: SnapshotPurpose,
+    /// The limit that aborted the snapshot, if any.
     breach: OnceLock<Breach>,
     interrupt: OnceLock<InterruptHandle>,
     /// Locked while the `Snapshot` reads. `None` once the snapshot has been aborted.
@@ -322,6 +325,8 @@ impl Snapshot {
         })
     }
 
+    /// Runs `work` with the source locked. If a limit has aborted the snapshot, closes the source
+    /// and fails, whatever `work` returned.
     fn with_source<T>(
         &self,
         work: impl FnOnce(&mut SnapshotSource) -> io::Result<T>,

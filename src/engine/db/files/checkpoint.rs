@@ -40,6 +40,7 @@ use crate::replication::storage::durable;
 pub struct Marked {
     dir: PathBuf,
     mark: Mark,
+    /// The checksums of the database state that `mark` describes.
     verified: VerifiedSums,
     /// Whether the directory has been synced since the WAL was created.
     is_dir_synced: bool,
@@ -303,6 +304,7 @@ impl Marked {
         self.write_whole(standing).map_err(CheckpointError::Unmarked)
     }
 
+    /// Performs step 5, once the main file holds all frames.
     fn write_whole(&mut self, standing: &Standing) -> io::Result<()> {
         if let State::Draining { .. } = self.mark.state {
             self.verified.sums.record_checkpointed(&self.verified.marked)?;
@@ -313,6 +315,7 @@ impl Marked {
         self.write_state(standing, State::Whole(stamp), self.verified.checksum)
     }
 
+    /// Writes the checkpoint record with these values, unless `standing` and `state` are unchanged.
     fn write_state(
         &mut self,
         standing: &Standing,
@@ -360,6 +363,7 @@ pub(in crate::engine::db) fn shrink(writer: &mut Connection) -> rusqlite::Result
     }
 }
 
+/// Runs a `wal_checkpoint` pragma. Returns the number of WAL frames and how many are copied.
 fn run(connection: &Connection, pragma: &str) -> rusqlite::Result<(u32, u32)> {
     let (frames, copied): (i64, i64) =
         connection.query_row(pragma, [], |row| Ok((row.get(1)?, row.get(2)?)))?;

@@ -86,6 +86,7 @@ pub(super) fn read_pages(
         page[count..].fill(0);
         (left, number) = (left - count as u64, number + 1);
         visit(number, &page)?;
+        // Let the writer thread save Raft entries and votes during a long read.
         meanwhile::run();
     }
     Ok(())
@@ -129,6 +130,7 @@ impl DatabaseChecksum {
         Ok(self)
     }
 
+    /// Updates the database checksum for a page whose checksum has changed from `old` to `new`.
     pub(super) fn change(&mut self, page: u32, old: u32, new: u32) {
         // Without the mixing, two pages could be swapped without changing the sum.
         let term = |sum| random::mix(u64::from(page) << 32 | u64::from(sum));

@@ -79,6 +79,7 @@ impl DatabaseHeader {
             3 => TextEncoding::Utf16Big,
             other => return wrong(format!("its text encoding is {other}, not 1 to 3")),
         };
+        // The page count at offset 28 is valid only if the change counters at 24 and 92 are equal.
         let pages = (word(bytes, 24) == word(bytes, 92)).then(|| word(bytes, 28));
         Ok(Self {
             page_bytes,

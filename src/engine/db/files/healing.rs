@@ -221,6 +221,8 @@ impl PageSums {
         self.healer().0.has_new_damage.store(true, Ordering::Relaxed);
     }
 
+    /// Opens the file that holds `location` for writing, and returns it with its path. The main
+    /// file is kept open afterwards.
     fn file_of(&self, location: PageLocation) -> io::Result<(Arc<File>, PathBuf)> {
         let open = |path: &PathBuf| {
             let file = File::options().read(true).write(true).open(path);

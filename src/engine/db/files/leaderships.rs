@@ -2,10 +2,11 @@
 //! is a term together with the random id that its leader chose, which lets Raft detect a term that
 //! was used twice.
 //!
-//! `Standing` is the database's applied state. The checkpoint record (`Mark`) persists it and a
-//! snapshot carries it, so the history outlives the log entries that it describes. Release 0.6.0
-//! either keeps the key without updating it, or drops it. In both cases [`History::parse`] detects
-//! this, and the earlier leaderships count as unknown.
+//! `Standing` is the database's applied state: its position in the log and the replicated metadata.
+//! Each checkpoint persists it in the checkpoint record (`Mark`) and a snapshot carries it, so the
+//! history outlives the log entries that it describes. Release 0.6.0 predates this key, and either
+//! keeps it without updating it, or drops it. In both cases [`History::parse`] detects this, and
+//! the earlier leaderships count as unknown.
 
 use std::ops::Range;
 
@@ -26,6 +27,7 @@ impl Standing {
     pub(crate) fn begin_leadership(&mut self, noop: EntryId, leadership: LeadershipId) {
         let mut history = self.history();
         history.push(noop.term, leadership);
+        // Forget the oldest leaderships, so that the stored text stays bounded.
         history.trim(noop.index);
         self.set_history_text(Some(&history.to_string()));
     }
@@ -42,8 +44,9 @@ impl Standing {
         }
     }
 
-    /// Omits the history if it equals that of `base`, to save space in `mark.spare`, to which a
-    /// checkpoint record is appended for each commit.
+    /// Omits the history if it equals that of `base`, the applied state at the last checkpoint.
+    /// This saves space in the file `mark.spare`, to which a checkpoint record is appended for each
+    /// commit.
     pub(super) fn shorten_history(&mut self, base: &Self) {
         if self.history_text() == base.history_text() {
             self.set_history_text(None);
@@ -58,8 +61,8 @@ impl Standing {
     }
 
     /// The byte range of the key and its value, or an empty range at which to insert them. They
-    /// come directly before the cluster state, which must stay last. `None` if there is no
-    /// membership yet.
+    /// come directly before the cluster state, which must stay last because it is read as all text
+    /// up to the closing brace. `None` if there is no membership yet.
     fn history_field(&self) -> Option<Range<usize>> {
         let members = self.without_cluster_state()?;
         Some(members.find(KEY).unwrap_or(members.len())..members.len())

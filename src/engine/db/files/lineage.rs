@@ -71,6 +71,7 @@ const HEADER_TERM_RANGES_MAX: usize = 100;
 
 const LOADED: &str = "loaded-";
 
+/// The start of a membership's JSON if it has a lineage, which is always the first key.
 const KEY: &str = "{\"lineage\":\"";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -238,6 +239,7 @@ impl Lineage {
         if self.term_ranges.is_empty() {
             self.term_ranges.push(TermRange { term: before.term, id: 0, last: before.index });
         }
+        // The id is the top 24 bits of the seed.
         let random = u32::try_from(seed >> 40).unwrap_or_default();
         self.term_ranges.push(TermRange { term: id.term, id: random, last: id.index });
         self.term_ranges.drain(..self.term_ranges.len().saturating_sub(TERM_RANGES_MAX));
@@ -292,6 +294,8 @@ impl Standing {
         Lineage::split(&self.membership).0.up_to(self.changed)
     }
 
+    /// Applies `edit` to the stored lineage. If `membership` is given, it replaces the rest of the
+    /// JSON.
     fn edit_lineage(&mut self, membership: Option<&str>, edit: impl FnOnce(&mut Lineage)) {
         let (mut lineage, rest) = Lineage::split(&self.membership);
         edit(&mut lineage);
@@ -343,6 +347,8 @@ impl Standing {
         after
     }
 
+    /// Adds the ancestors in `origin`, the lineage of a loaded file, and drops the sources of
+    /// earlier loads.
     fn record_load(&mut self, origin: &str) {
         let (given, changed) = (Lineage::parse(origin).ancestors, self.changed);
         let (files, term_ranges): (Vec<_>, _) =

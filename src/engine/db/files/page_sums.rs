@@ -40,6 +40,7 @@ pub(super) struct SharedSums {
     /// so, the file is damaged in an unknown page.
     is_unverified: bool,
     known: RwLock<ExpectedSums>,
+    /// The in-memory cache of verified pages of the main file.
     resident: ResidentPages,
     pub(super) corrupt_pages: Mutex<CorruptPages>,
     pub(super) healer: Healer,
@@ -55,6 +56,7 @@ pub(super) struct ExpectedSums {
 #[derive(Debug, Default)]
 pub(super) struct WalSums {
     pub(super) salts: [u8; 8],
+    /// The number and checksum of the page in each frame, indexed by frame.
     pub(super) frames: Vec<PageId>,
     /// The content of the newest version of page 1 in these frames.
     pub(super) page_one: Vec<u8>,

@@ -21,6 +21,7 @@ use crate::replication::storage::durable;
 /// The subdirectory of the data directory to which an unusable database is moved.
 pub(crate) const QUARANTINE_DIR: &str = "damaged-database";
 
+/// The name, in `QUARANTINE_DIR`, of the file that is being overwritten.
 const NAME: &str = "partial";
 
 /// The unit in which a device fails to read, and therefore the unit that is compared and written.
@@ -28,7 +29,9 @@ const BLOCK_BYTES: usize = 4096;
 
 /// The database files of a data directory, in whatever state.
 pub(crate) struct OldDatabase {
+    /// The `db` directory.
     dir: PathBuf,
+    /// The path of `QUARANTINE_DIR`.
     aside: PathBuf,
 }
 
@@ -114,6 +117,7 @@ pub(crate) struct PartialDatabase {
     old_database: OldDatabase,
     file: File,
     offset: u64,
+    /// The number of pages before `offset`.
     pages: u32,
     page_bytes: usize,
     /// Computed from the bytes that were verified on arrival, and not read back from the disk.

@@ -130,6 +130,8 @@ pub(crate) fn finish(mut marked: Marked) -> Result<Marked, RecoveryError> {
     Ok(marked)
 }
 
+/// Writes the checkpoint record if the one on disk differs. Also tries to rewrite a record that is
+/// damaged, has no database checksum, or differs from the content of `mark.spare`.
 fn store_mark(marked: &mut Marked) -> io::Result<()> {
     let (dir, mark) = (marked.folder(), marked.mark().clone());
     let stored = Mark::read_with_checksum(dir).ok().filter(|(stored, _)| *stored == mark);
@@ -223,6 +225,7 @@ pub fn sweep(dir: &Path, mark: &Mark) -> Result<(), RecoveryError> {
     Ok(())
 }
 
+/// Deletes everything in `dir`, and creates an empty database with its checkpoint record.
 fn create(dir: &Path) -> Result<(Mark, Option<DatabaseChecksum>), RecoveryError> {
     for name in names_in(dir)? {
         remove(&dir.join(name))?;
@@ -374,6 +377,7 @@ fn names_in(dir: &Path) -> Result<Vec<String>, RecoveryError> {
     read().map_err(|error| RecoveryError::Files(durable::at(dir, &error)))
 }
 
+/// Whether `sweep` may remove this file: it is temporary, or belongs to a numbered database.
 fn is_managed_file(name: &str) -> bool {
     let unfinished = Path::new(name).extension().is_some_and(|ending| ending == durable::TEMPORARY);
     let main = name.split_once(NAME_SUFFIX).map(|(stem, _)| format!("{stem}{NAME_SUFFIX}"));

@@ -255,6 +255,7 @@ impl DatabaseRemains {
     /// Tests whether the changes of an entry match the pages, without applying them.
     pub(crate) fn fit(&self, entry: &Pages, changes: &mut dyn BufRead) -> io::Result<EntryFit> {
         let mut changes = ChangeDecoder::new(changes, ChainChecksum(entry.from))?;
+        // `otherwise` is the result if the checksum turns out not to match.
         let (mut page, mut otherwise) = (vec![0; changes.page_bytes], EntryFit::Differs);
         while let Some(number) = changes.next_page()? {
             self.read_patched(number, &mut changes, &mut page)?;

@@ -57,7 +57,10 @@ pub(in crate::engine::db) struct PageArena {
     mapping: Mapping,
     page_bytes: usize,
     slots: usize,
+    /// The number of slots that have been handed out. Slots are never reused for another page.
     taken: AtomicUsize,
+    /// The number of reads that could not cache their page, because the arena was full or the index
+    /// entry was in use.
     refused: AtomicUsize,
     /// No cached page has a higher number.
     highest: AtomicU32,
@@ -202,6 +205,7 @@ impl ResidentPages {
         Self { arenas: RwLock::default(), page_bytes, slots, is_used: AtomicBool::new(false) }
     }
 
+    /// Takes the read lock, and marks the cache as used for `release_if_unused`.
     fn arenas(&self) -> RwLockReadGuard<'_, Arenas> {
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);

@@ -70,9 +70,11 @@ pub(super) struct SumsTable {
     empty: u32,
     /// The first entries, encoded as in the file.
     cached: Vec<u32>,
+    /// The most entries that `cached` may hold. Later entries are only in the file.
     cached_max: usize,
     /// The blocks of `cached` that have not been written to the file yet.
     unsaved: BTreeSet<usize>,
+    /// A spare copy of page 1, which no other node could supply for a repair.
     page_one: Vec<u8>,
     is_page_one_saved: bool,
 }

@@ -103,6 +103,7 @@ impl DataVersion {
         Self::at(&self.cluster, EntryId { term, index: entry }, &self.lineage)
     }
 
+    /// The last term range of this state. Its id is 0 (unknown) if the lineage has no ranges.
     pub(crate) fn term_range(&self) -> TermRange {
         let unnamed = TermRange { term: self.changed.term, id: 0, last: self.changed.index };
         self.lineage.term_ranges.last().copied().unwrap_or(unnamed)

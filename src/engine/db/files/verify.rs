@@ -135,6 +135,8 @@ impl SumsVerifier<'_> {
         table.checksum(&self.marked_frames(table)).ok()
     }
 
+    /// The WAL frames that the record covers, with the database's page count. `table` supplies only
+    /// the page size.
     fn marked_frames(&self, table: &SumsTable) -> FrameSummary {
         match self.mark.state {
             State::Draining { .. } => self.frames.clone(),

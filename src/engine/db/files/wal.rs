@@ -1,7 +1,8 @@
 //! Reads, verifies and truncates SQLite WAL files.
 //!
-//! Recovery must verify the marked frames before SQLite opens the database. This module must never
-//! open the database file, because closing it would drop its POSIX locks. The WAL has none.
+//! Recovery must verify the frames that the checkpoint record (`Mark`) covers before SQLite opens
+//! the database. This module must never open the database file, because closing it would drop its
+//! POSIX locks. The WAL has none.
 //!
 //! | offset | size | header (SQLite: fileformat2.html, section 4.1), big-endian   |
 //! |--------|------|--------------------------------------------------------------|
@@ -51,7 +52,9 @@ pub struct Header {
     pub page_bytes: u32,
     /// Values that change on each WAL restart. Frames with other salts are invalid.
     pub salts: [u32; 2],
+    /// The byte order of the checksums.
     big_endian: bool,
+    /// The header's checksum, from which the running checksum of the frames starts.
     sum: [u32; 2],
 }
 

@@ -29,7 +29,9 @@ const VERSION: u32 = 3_007_000;
 const IS_READY_AT: usize = 12;
 const FRAMES_AT: usize = 16;
 const SALTS: Range<usize> = 32..40;
+/// The offset of the number of frames that checkpoints have copied (SQLite's `nBackfill`).
 const COPIED_AT: usize = 96;
+/// The offset of the number of frames that the last checkpoint attempted to copy.
 const ATTEMPTED_AT: u64 = 128;
 
 /// A write transaction locks this byte (SQLite: walformat.html, 2.3.1).

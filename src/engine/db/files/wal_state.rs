@@ -105,6 +105,7 @@ impl UnmarkedFrames {
 /// record, so damage to a page that no frame contains does not affect it.
 struct RunningChecksum<'a> {
     base: &'a VerifiedSums,
+    /// The latest checksum of each page in the frames so far, by page number.
     written: BTreeMap<u32, u32>,
     pages: u32,
     /// The checksum of a page of zeros, which represents a missing page.

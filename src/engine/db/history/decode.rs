@@ -88,6 +88,7 @@ fn decode(index: u64, body: &[u8], listing: Listing) -> Vec<Vec<LoggedStatement>
     all
 }
 
+/// Builds the placeholder for a load, in which an uploaded file replaced the database.
 fn load(common: LoggedStatement, sender: WriteSender) -> LoggedStatement {
     LoggedStatement {
         sql: LOAD.to_owned(),

@@ -54,6 +54,7 @@ pub(crate) type HistoryPage = (Vec<LoggedStatement>, u64, bool);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LoggedStatement {
+    /// The index of the log entry, or 0 in the placeholder for a gap.
     pub(crate) entry: u64,
     /// The number of the request within the entry, from 1, if the entry has several.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -233,6 +234,8 @@ const BOOKKEEPING: [&str; 5] = [
 pub(crate) struct RepeatFilter(BTreeSet<(String, String)>);
 
 impl RepeatFilter {
+    /// Whether `change` changed nothing and repeats an earlier such statement. Remembers it for
+    /// later calls.
     pub(crate) fn has_seen(&mut self, change: &LoggedStatement) -> bool {
         change.is_unchanged && !self.0.insert((change.sql.clone(), change.parameters_text()))
     }

@@ -32,6 +32,7 @@ pub(in crate::engine::db) fn forget_all(connection: &Connection) -> Result<()> {
     tables(connection)?.into_iter().try_for_each(empty)
 }
 
+/// Whether any schema object has this name.
 pub(super) fn is_taken(connection: &Connection, name: &str) -> Result<bool> {
     let sql = "SELECT 1 FROM main.sqlite_schema WHERE name = ?1 COLLATE NOCASE";
     connection.prepare(sql)?.exists([name])

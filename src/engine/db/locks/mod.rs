@@ -79,6 +79,7 @@ fn has_fences(connection: &Connection) -> rusqlite::Result<bool> {
     connection.column_exists(Some("main"), NAME, "fence")
 }
 
+/// Whether the database has a stored table that Quorlite owns.
 pub(crate) fn is_stored(connection: &Connection) -> rusqlite::Result<bool> {
     connection.prepare(&stored_sql())?.exists([])
 }

@@ -39,8 +39,11 @@ pub(super) struct Lock {
     pub(super) holder: Option<String>,
     pub(super) token: String,
     pub(super) fence: i64,
+    /// The length of the lease in milliseconds, counted from `renewed`.
     pub(super) lease: i64,
+    /// When the lease was last started or renewed.
     pub(super) renewed: i64,
+    /// The time before which the lock is not free, even if it has been released.
     pub(super) kept_until: i64,
 }
 
@@ -132,6 +135,8 @@ impl LockSet {
         if is_full && self.bytes() > old.bytes() { Err(TooManyLocks) } else { Ok(after) }
     }
 
+    /// Removes the oldest free locks beyond `RELEASED_MAX`. If the rest is still too large, removes
+    /// all free and abandoned locks.
     fn prune(&mut self, now: i64) {
         let free = self.rows.iter().filter(|(_, lock)| lock.is_free(now));
         let by_age: BTreeSet<_> =

@@ -91,6 +91,8 @@ impl Executor<'_> {
         }))
     }
 
+    /// Whether the database has an outdated stored table. Remembers the result, and discards the
+    /// cached statements if it has changed.
     fn has_outdated_locks(&self) -> Result<bool, ExecError> {
         let is_outdated = has_fences(self.connection).map_err(|error| self.exec_error(&error))?;
         if self.connection.locks.is_stored.replace(Some(is_outdated)) != Some(is_outdated) {

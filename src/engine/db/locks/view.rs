@@ -22,6 +22,7 @@ pub(super) const SECOND_NAME: &str = "quorlite_locks_of_cluster";
 #[derive(Default)]
 pub(in crate::engine::db) struct LockView {
     seen: Arc<Mutex<SeenLocks>>,
+    /// Whether a state in which the locks have moved has been shown.
     has_moved: Cell<bool>,
     /// Whether the database has an outdated stored table, or `None` if that is not yet checked.
     pub(super) is_stored: Cell<Option<bool>>,

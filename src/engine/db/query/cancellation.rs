@@ -36,7 +36,9 @@ pub(super) struct QueryCancellation {
     /// When the current send to the client began.
     sending_since: AtomicU64,
     aborted: AtomicBool,
+    /// Whether a timeout or a disconnect has interrupted the query.
     ended: AtomicU8,
+    /// Whether the node is shutting down. Shared by the whole pool.
     stopped: Arc<AtomicBool>,
     /// Returns true once the client has disconnected.
     gone: Mutex<Option<Gone>>,

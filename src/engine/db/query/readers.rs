@@ -96,11 +96,14 @@ pub struct Readers {
 
 struct ReadersInner {
     pool: Mutex<ReaderPool>,
+    /// Notified when a connection becomes free.
     returned: Condvar,
     connections_max: usize,
+    /// Whether the node is shutting down.
     stopped: Arc<AtomicBool>,
     /// The replicated `PRAGMA foreign_keys` value, applied to a connection when it is borrowed.
     foreign_keys: AtomicBool,
+    /// The origin of the times in each `QueryCancellation`.
     epoch: Instant,
     clock: OnceLock<QueryClock>,
     cluster_state: OnceLock<SharedClusterState>,
@@ -272,6 +275,7 @@ impl Readers {
         self.version().is_some_and(|version| version.stored.sums().offer(page, bytes, origin))
     }
 
+    /// Returns the node's source of intact pages, with its repair statistics.
     pub(crate) fn healer(&self) -> Healer {
         self.version().map(|version| version.stored.sums().healer().clone()).unwrap_or_default()
     }
@@ -399,6 +403,7 @@ impl ReadersInner {
         })
     }
 
+    /// Returns a connection to the pool, or closes it if it cannot be reused or the pool is full.
     fn release(&self, reader: Option<ReadConnection>, is_counted: bool) {
         let mut reader = reader.filter(ReadConnection::reset);
         let mut pool = lock(&self.pool);
@@ -464,6 +469,7 @@ impl PooledReader {
     /// session can keep it between requests. The session table limits such connections.
     pub(super) fn detach(&mut self) {
         self.measure();
+        // Keeps `measure` from updating the size again.
         self.used_before = u64::MAX;
         if std::mem::take(&mut self.is_counted) {
             lock(&self.shared.pool).in_use -= 1;
@@ -471,6 +477,8 @@ impl PooledReader {
         }
     }
 
+    /// Records the memory that the job has gained since it borrowed the connection as the
+    /// connection's size.
     fn measure(&mut self) {
         if let Some(reader) = &mut self.reader
             && memory::used() > self.used_before

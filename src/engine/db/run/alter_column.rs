@@ -253,6 +253,7 @@ fn count(connection: &Connection, table: &str, column: &ColumnFlags) -> Result<i
     connection.query_row(&sql, [], |row| row.get(0))
 }
 
+/// Returns the table's AUTOINCREMENT counter, if it has one.
 fn counter(connection: &Connection, table: &str, sql: &str) -> Result<Option<i64>> {
     if !scan::has_word(sql, "AUTOINCREMENT") {
         return Ok(None);

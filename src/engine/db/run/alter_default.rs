@@ -54,6 +54,7 @@ impl TableRow<'_> {
         temporary.is_some_and(|sql| compile::one(self.connection, &sql).is_ok())
     }
 
+    /// Whether any row reads as `PROBE` in this column.
     fn shows_probe(&self, column: &str) -> Result<bool> {
         let index: Option<String> = self
             .connection

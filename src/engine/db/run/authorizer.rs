@@ -104,6 +104,7 @@ pub(in crate::engine::db) struct Authorizer {
     /// Whether the request has the `transaction` option, so that only the server may end the
     /// transaction.
     pub(in crate::engine::db) in_request_transaction: SharedFlag,
+    /// Whether a statement is running rather than compiling.
     running: SharedFlag,
     /// Whether a statement has been compiled and bound, and has started to run.
     pub(super) has_run: SharedFlag,
@@ -141,6 +142,7 @@ pub(in crate::engine::db) struct Authorizer {
     pub(in crate::engine::db) allows_transactions: SharedFlag,
     /// The pragmas to preserve in a session, with the values set since the last `take_pragmas`.
     pragmas: Mutex<Vec<(String, String)>>,
+    /// The reason for the last refusal.
     denial: Mutex<Option<AuthorizerDenial>>,
     /// The extended result code of the last error.
     code: AtomicI32,
@@ -287,6 +289,8 @@ impl Authorizer {
         self.session_state.set(true);
     }
 
+    /// Allows a temporary object if the connection may have one, and flags the connection for
+    /// replacement.
     fn allow_temporary(&self, access: ConnectionMode) -> Result<(), AuthorizerDenial> {
         if access == ConnectionMode::Read {
             return Err(AuthorizerDenial::WriteInQuery);

@@ -58,6 +58,7 @@ struct ChecksummedFile {
     sums: PageSums,
     is_wal: bool,
     may_write: bool,
+    /// Whether the file holds the `KEPT_LOCKS`, which it keeps until the WAL index is unmapped.
     has_kept_locks: bool,
 }
 
@@ -154,6 +155,7 @@ impl VfsFile for ChecksummedFile {
                 && code != ffi::SQLITE_IOERR_SHORT_READ
                 && into.len() == HEADER_BYTES
             {
+                // The header stores the size in two bytes, and 65,536 as 1.
                 let [_, high, middle, _] = self.sums.page_bytes().to_be_bytes();
                 into[PAGE_SIZE_AT..PAGE_SIZE_AT + 2].copy_from_slice(&[middle, high]);
                 return ffi::SQLITE_OK;

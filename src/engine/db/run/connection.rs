@@ -161,6 +161,7 @@ impl WriteConnection {
     /// index a third faster if a run fits into the processor's cache.
     pub(in crate::engine::db) fn with_short_sorts<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
         let set = |kib| {
+            // 0 selects the default instruction limit.
             self.meter.start(0);
             let size = -i64::from(cache_kib(kib));
             self.authorizer.as_trusted(|| self.connection.pragma_update(None, "cache_size", size))
@@ -227,6 +228,8 @@ pub(in crate::engine::db) fn writer_bytes() -> u64 {
     2 * cache + SORT_BYTES_MIN
 }
 
+/// Scales the `usual` size of a page cache down to the memory budget, but not below
+/// `CACHE_KIB_MIN`.
 pub(crate) fn cache_kib(usual: u32) -> u32 {
     u32::try_from(memory::scaled(usual as usize)).unwrap_or(usual).max(CACHE_KIB_MIN)
 }
@@ -342,6 +345,8 @@ fn use_wal(connection: &Connection) -> Result<(), Fault> {
     Err(Fault::new(FaultKind::Unavailable, message))
 }
 
+/// Applies the settings for writing, and installs the counters, the instruction meter and the
+/// authorizer.
 fn configure(
     vfs: WriterVfs,
     mut connection: Connection,

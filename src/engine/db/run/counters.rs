@@ -61,12 +61,14 @@ pub(crate) type CounterValues = [Option<i64>; 2];
 /// The state shared between the replaced SQL functions and the code that runs statements.
 #[derive(Default)]
 pub(in crate::engine::db) struct ChangeCounters {
-    /// The connection's total when the request began.
+    /// SQLite's `total_changes()` for the connection when the request began.
     total_before: AtomicU64,
+    /// Set while a session's statement runs. It then takes precedence over `total_before`.
     session_totals: Mutex<Option<SessionTotals>>,
     observed: Mutex<Observed>,
 }
 
+/// The origins of the counters, and what statements have done with them.
 #[derive(Default)]
 struct Observed {
     origins: CounterOrigins,
@@ -74,6 +76,7 @@ struct Observed {
     substitutes: CounterValues,
     /// Whether the running statement has read the substitute.
     was_read: [bool; 2],
+    /// Whether a call has failed because the counter's value is unknown.
     has_refused: bool,
     warnings: StateWarnings,
 }
@@ -82,7 +85,7 @@ struct Observed {
 #[derive(Clone, Copy)]
 pub(super) struct SessionTotals {
     pub(super) total_changes: u64,
-    /// The connection's total at that time.
+    /// SQLite's `total_changes()` for the connection before that statement.
     pub(super) total_before: u64,
 }
 
@@ -258,12 +261,13 @@ impl Drop for CounterWatch<'_> {
             if *origin == CounterOrigin::Own {
                 continue;
             }
-            // The failure has set `changes()` to 0. Keep the origin, so that a retry does not
-            // mistake that 0 for the lost value.
+            // The statement has failed on reading an unknown counter, which has set `changes()`
+            // to 0. Keep the origin, so that a retry does not mistake that 0 for the lost value.
             if is_refused {
                 counter.set(self.connection, 0);
                 continue;
             }
+            // The value from an earlier request that becomes this request's own, if any.
             let mut adopted = None;
             match *origin {
                 _ if !was_read => {}

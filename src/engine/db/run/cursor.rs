@@ -108,6 +108,7 @@ impl Executor<'_> {
         ExecError::Failed(too_large(bytes_max, advice))
     }
 
+    /// The result of a statement without rows, with the latest counts.
     pub(super) fn written(&self) -> StatementResult<()> {
         let RowCounts { last_insert_id, rows_affected } = self.counts.get();
         StatementResult::Written { last_insert_id, rows_affected }

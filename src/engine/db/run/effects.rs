@@ -48,6 +48,7 @@ struct StatementEffect {
 struct TextEnd {
     /// The position in `effects` after the text's last statement.
     end: usize,
+    /// The number of parameter values that the text's statements have consumed.
     taken: usize,
     sql_bytes: usize,
     has_succeeded: bool,

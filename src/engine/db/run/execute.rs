@@ -238,6 +238,7 @@ impl Executor<'_> {
         self.protect_locks(sql)
     }
 
+    /// Records a statement as a no-op without running it, and returns its result.
     fn skip(&self, sql: &str) -> StatementResult<()> {
         let class = StatementClass::from_sql(sql);
         let skipped = FinishedStatement { sql, class, has_written: false, rows: 0, taken: 0 };
@@ -254,6 +255,8 @@ impl Executor<'_> {
         set.map(drop).map_err(|error| self.exec_error(&error))
     }
 
+    /// Restarts the statement's limit, refreshes the authorizer's summary of the schema if needed,
+    /// and discards any stale compile event.
     pub(super) fn prepare_to_compile(&self) -> Result<(), ExecError> {
         (self.before_each)();
         if self.authorizer.schema_changed.get()
@@ -362,6 +365,7 @@ impl Executor<'_> {
         result
     }
 
+    /// Runs libSQL's `ALTER TABLE ... ALTER COLUMN` (see `alter_column`).
     fn redefine(
         &self,
         sql: &str,
@@ -465,6 +469,8 @@ impl Executor<'_> {
         }
     }
 
+    /// Classifies an error from SQLite. Also records its result code, and clears the authorizer's
+    /// last refusal.
     pub(in crate::engine::db) fn exec_error(&self, error: &Error) -> ExecError {
         self.authorizer.note_code(error.sqlite_error().map_or(0, |error| error.extended_code));
         let denial = self.authorizer.take_denial();

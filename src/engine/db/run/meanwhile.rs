@@ -25,6 +25,7 @@ pub(in crate::engine::db) fn with_pauses<T>(
     PAUSE.set(pause, work)
 }
 
+/// Calls the callback of the enclosing `with_pauses`, if any.
 pub(super) fn pause() {
     if PAUSE.is_set() {
         PAUSE.with(|pause| pause());

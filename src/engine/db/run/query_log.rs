@@ -82,6 +82,8 @@ pub(in crate::engine::db) struct StatementTimer<'s> {
 }
 
 impl<'s> StatementTimer<'s> {
+    /// Records the statement in the list of running work, and starts timing it. Returns `None` if
+    /// it is not to be logged.
     pub(in crate::engine::db) fn start(statement: &'s Statement) -> Option<Self> {
         running::with_current(|work| work.note_statement(statement));
         sender().map(|user| Self { statement, user, started: Instant::now() })

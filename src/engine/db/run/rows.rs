@@ -76,6 +76,7 @@ pub(in crate::engine::db) struct FetchedRow<'r, 's> {
 }
 
 impl<'r, 's> FetchedRow<'r, 's> {
+    /// Fetches the values of `row`, and passes it to `sink`.
     pub(super) fn pass(
         row: &'r rusqlite::Row<'s>,
         sink: &mut dyn RowSink,
@@ -148,6 +149,7 @@ pub(in crate::engine::db) struct RowBuffer {
     rows: Rows,
     /// Bytes buffered, including those of the request's earlier statements.
     pub(in crate::engine::db) bytes: u64,
+    /// Bytes buffered by the request's earlier statements.
     before: u64,
     /// Bytes charged to the memory budget.
     charged: usize,
@@ -185,6 +187,7 @@ impl RowBuffer {
         self.bytes + row.encoded_bytes() > buffer_bytes_max() / 2
     }
 
+    /// Charges memory for more values. Discards the buffered rows if the size limit is exceeded.
     fn reserve(&mut self, values: usize, payload_bytes: usize) -> Result<(), SinkError> {
         let bytes = VALUE_BYTES * values + payload_bytes;
         self.bytes += bytes as u64;

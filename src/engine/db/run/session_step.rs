@@ -189,6 +189,7 @@ struct StepSink<'s> {
     may_spool: bool,
     spool: Option<RowSpool>,
     step: &'s SessionStep,
+    /// The bytes of rows that are still allowed under `bytes_max`.
     left: u64,
     /// 0: no limit.
     bytes_max: u64,

@@ -31,10 +31,12 @@ const JULIAN_EPOCH_MILLISECONDS: i64 = 210_866_760_000_000;
 /// A registered VFS. It is never freed, so a connection cannot outlive it, and [`WriterVfs`] only
 /// borrows one.
 struct VfsState {
+    /// The time at which the clock is frozen.
     unix_milliseconds: AtomicI64,
     name: CString,
     /// Whether the database is a draft, which is not on the disk.
     is_for_drafts: bool,
+    /// The draft that is served as the database, if any.
     files: Mutex<Option<draft::PagedFiles>>,
 }
 

@@ -49,7 +49,9 @@ pub(crate) struct ListedWork {
 /// The work that other writes would have to wait for.
 pub(crate) struct WriteBlocker {
     pub(crate) work: Arc<RunningWork>,
+    /// How long the work has blocked other writes.
     pub(crate) time: Duration,
+    /// The number of other operations that are waiting for the writer thread.
     pub(crate) waiting: usize,
 }
 

@@ -59,6 +59,7 @@ pub(crate) enum WorkPhase {
     Writing,
     /// A transaction between two requests.
     Idle,
+    /// Reading an upload from the client.
     Receiving,
     Sending,
 }
@@ -92,9 +93,11 @@ pub(crate) enum WorkSql {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum KillOutcome {
+    /// The kill came too late, because the commit has begun.
     Committing,
     Killed,
     Forbidden,
+    /// The operation has already finished.
     Over,
 }
 
@@ -119,6 +122,7 @@ pub(crate) struct WorkFacts {
 pub(crate) struct RunningWork {
     pub(crate) id: WorkId,
     pub(crate) began: Instant,
+    /// The user under whom the query log records the operation's statements.
     pub(super) logged_as: SqlSender,
     status: AtomicU8,
     is_interrupted: AtomicBool,

@@ -40,6 +40,7 @@ impl KeyEnforcement {
 
 /// Tracks the foreign key setting through the statements of one script or request.
 pub(in crate::engine::db) struct ForeignKeysTracker {
+    /// The enforcement that is currently in effect.
     now: KeyEnforcement,
     /// The strongest enforcement that ON can select in the server's transaction.
     wrapper_limit: KeyEnforcement,

@@ -14,6 +14,7 @@ impl TransactionNesting {
         self.has_begin || !self.savepoints.is_empty()
     }
 
+    /// Updates the state for the next statement.
     pub(crate) fn follow(&mut self, class: StatementClass, sql: &str) {
         match class {
             _ if class.is_begin() => self.has_begin |= !self.is_open(),

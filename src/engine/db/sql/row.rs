@@ -40,6 +40,7 @@ pub(in crate::engine::db) fn with_parameters(sql: &str, rules: LiteralRules) -> 
 /// The common part of INSERTs that differ only in their literals.
 #[derive(Clone, Copy)]
 pub(in crate::engine::db) struct InsertTemplate<'s> {
+    /// The text up to and including VALUES.
     head: &'s str,
     /// The parameters of one row, in parentheses.
     row: &'s str,

@@ -59,6 +59,7 @@ const SHELL_SETTINGS: &[&str] = &[
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LexicalState {
     Plain,
+    /// Inside quotes that this byte closes.
     Quoted(u8),
     LineComment,
     BlockComment,
@@ -196,6 +197,7 @@ impl Splitter {
         }
     }
 
+    /// Consumes a byte outside quotes and comments, and returns whether it ends a statement.
     fn plain(&mut self, previous: u8, byte: u8) -> bool {
         if byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii() {
             if self.word.len() < WORD_BYTES_MAX {
@@ -238,6 +240,7 @@ impl Splitter {
         }
     }
 
+    /// Advances the parser state past a token. `word` is empty for a token that is not a word.
     fn token(&mut self, word: &[u8]) {
         self.phase = match (self.phase, word) {
             (ParserState::Blank, b"EXPLAIN") => ParserState::Explain,
@@ -259,6 +262,7 @@ impl Splitter {
         };
     }
 
+    /// Advances the parser state past a semicolon, and returns whether it ends a statement.
     fn semicolon(&mut self) -> bool {
         match self.phase {
             ParserState::Trigger | ParserState::TriggerSemicolon => {
@@ -298,6 +302,7 @@ pub struct Statements<'r> {
     source: Utf8<&'r mut dyn Read>,
     splitter: Splitter,
     chunk: Vec<u8>,
+    /// The position of the first unread byte in `chunk`.
     at: usize,
     /// The 1-based line at which the remaining input starts.
     line_next: u64,

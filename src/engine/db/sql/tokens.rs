@@ -30,6 +30,7 @@ pub(crate) fn name_of(token: &Token<'_>) -> Option<String> {
     token.unquoted().map(|name| name.to_ascii_lowercase())
 }
 
+/// All tokens except whitespace and comments.
 pub(crate) fn words<'e>(tokens: &[Token<'e>]) -> impl Iterator<Item = Token<'e>> {
     tokens.iter().copied().filter(|token| token.kind != Kind::Blank)
 }

@@ -92,6 +92,7 @@ impl StateMachine {
     ) {
         let (unix_milliseconds, seed) = (after.clock, after.changed_seed);
         let stamp = Stamp { unix_milliseconds, seed, database_blocks_max: 0 };
+        // The body only describes the load in the history, so the file's digest is a placeholder.
         let work = Work::Load { sha256: "0".repeat(64), only_if_empty: false };
         let mut body = Command { stamp, work }.encode(b"");
         Command::set_load_sender(&mut body, sender);
@@ -137,6 +138,7 @@ impl StateMachine {
         let (version, mut file) =
             (self.base.cache.version(), BufReader::with_capacity(READ_BYTES, file));
         let (mut old, mut new) = (vec![0; version.page_bytes()], vec![0; page_bytes as usize]);
+        // Pages up to `shared` are compared with the file. With a different page size, none can be.
         let shared = if old.len() == new.len() { pages } else { 0 };
         let lost_bytes = u64::from(version.pages.saturating_sub(shared)) * old.len() as u64;
         for number in 1..=version.pages {

@@ -66,7 +66,9 @@ fn is_page_size(bytes: u32) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct UndoPosition {
     pub(super) id: EntryId,
+    /// The running checksum over all page changes up to this state.
     pub(super) chain: u64,
+    /// The leader's time at this entry, in Unix milliseconds.
     pub(super) time: i64,
     pub(super) page_bytes: u32,
     pub(super) pages: u32,
@@ -198,7 +200,9 @@ impl UndoKind {
 pub(super) struct PagesSummary {
     /// The value that the entry mixes into the chain before its pages.
     pub(super) nonce: u64,
+    /// The length of the entry's page records.
     pub(super) bytes: u64,
+    /// The checksum of those bytes.
     pub(super) sum: u32,
 }
 

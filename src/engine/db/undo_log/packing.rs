@@ -86,6 +86,8 @@ fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     words + equal::<1>(&a[words..], &b[words..])
 }
 
+/// Appends instructions of one `kind` for `left` bytes. `from` is their offset in the new page for
+/// `MOVED`, and in `old` for `LITERAL`.
 fn put(kind: usize, mut from: usize, mut left: usize, old: &[u8], into: &mut Vec<u8>) {
     while left > 0 {
         let length = left.min(LENGTH_MAX);

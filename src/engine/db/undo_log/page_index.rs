@@ -24,6 +24,7 @@ const CHUNK_BYTES: usize = CHUNK_ITEMS * ITEM_BYTES;
 pub(super) struct PageRef {
     /// The number of entries that are newer than the record's entry.
     pub(super) age: u32,
+    /// The record's byte offset in the concatenation of all segments.
     pub(super) address: u64,
     /// The length of the record without its header.
     pub(super) length: u64,
@@ -41,6 +42,7 @@ const fn page_ref(item: u128) -> PageRef {
 }
 
 pub(super) struct PageIndex {
+    /// The items that are not in a run yet. Each packs a page number and a `PageRef`.
     items: Vec<u128>,
     items_max: usize,
     is_sorted: bool,

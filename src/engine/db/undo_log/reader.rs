@@ -103,6 +103,7 @@ impl UndoReader {
         self.search(time).and_then(|(search, oldest)| search.finish(oldest))
     }
 
+    /// The clock steps and setbacks that the undo log has recorded.
     pub(crate) fn clock_record(&self) -> Result<ClockRecord, UndoError> {
         Ok(self.search(i64::MAX)?.0.record)
     }

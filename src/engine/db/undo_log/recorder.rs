@@ -61,6 +61,7 @@ pub(in crate::engine::db) struct UndoRecorder {
     old: Vec<u8>,
     /// The body of the entry that is being applied, if that entry records a clock step.
     pub(super) clock_step: Option<Vec<u8>>,
+    /// Detects steps of this node's clock, so that a wrong time expires nothing.
     clock: Option<ClockSteps>,
     /// The time of the node's start or of the last clock step, and the last entry before that time.
     steady_since: Option<(Instant, Index)>,
@@ -73,6 +74,7 @@ pub(in crate::engine::db) struct UndoRecorder {
 struct OpenBlock {
     /// The span of the entries that have been noted.
     span: Option<UndoSpan>,
+    /// The encoded records of the noted entries, without their pages.
     entries: Vec<u8>,
     /// The time of the entry that is being applied.
     time: i64,
@@ -319,6 +321,7 @@ impl UndoRecorder {
         self.note(applied, kind, head.page_bytes, body);
     }
 
+    /// Like `note_entry`, but the caller specifies the kind of entry and the page size after it.
     pub(super) fn note(
         &mut self,
         applied: &Standing,
@@ -403,6 +406,8 @@ impl UndoRecorder {
         }
     }
 
+    /// Sets the limits, and immediately deletes the records that exceed the size limit or must be
+    /// forgotten.
     pub(super) fn set_limits(&mut self, limits: UndoLimits) {
         let is_forgotten = self.block.span.is_some_and(|span| span.first.entry <= limits.forgotten);
         if is_forgotten || !limits.is_on() {

@@ -22,7 +22,9 @@ pub(super) struct UndoView {
 }
 
 pub(super) struct ViewedSegment {
+    /// The segment as it was in the list when the view was taken.
     pub(super) listed: UndoSegment,
+    /// The address of the segment's first byte.
     address: u64,
     /// Opened on first use and then kept open, so that a read can continue after the segment
     /// expires.
@@ -91,6 +93,7 @@ impl UndoView {
 /// An iterator over records, newest first. It ends after the first error.
 pub(super) struct UndoRecords {
     view: Arc<UndoView>,
+    /// The iteration stops before this entry.
     after: Index,
     next: Index,
     /// The state and the file offset at the start of the most recently read block.

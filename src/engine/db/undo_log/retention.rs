@@ -43,6 +43,7 @@ const FREED_SHARE: u64 = 3;
 /// The retention limits of the undo log. The default keeps nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UndoLimits {
+    /// How long records are kept (the setting `past-keep`).
     pub(crate) keep: Duration,
     pub(crate) bytes_max: u64,
     /// The free disk space below which the node refuses writes.

@@ -1,5 +1,6 @@
 //! The list of segment files that make up the undo log, which holds the old form of changed pages
-//! for time travel. All threads share the list.
+//! for time travel. Messages and settings call the undo log the "local past". All threads share the
+//! list.
 //!
 //! Only the writer thread appends segments. Any thread may delete the oldest ones, for example
 //! after it finds damage or to free disk space. The list never has a gap: each segment begins at
@@ -32,7 +33,8 @@ pub(super) struct SegmentList {
     pub(super) limits: UndoLimits,
     /// Oldest first. Each segment begins where the previous one ends.
     pub(super) segments: Vec<UndoSegment>,
-    /// Where the next block begins. `None` while nothing is recorded.
+    /// The state at which the next block (a group of records that is written together) begins.
+    /// `None` while nothing is recorded.
     pub(super) end: Option<UndoPosition>,
     /// The records up to this entry have been sent to the device.
     written_out: Index,
@@ -47,6 +49,7 @@ pub(super) enum OpenReads {
     Fail,
 }
 
+/// Deletes a segment file. A failure is only logged.
 pub(super) fn discard(path: &Path, reads: OpenReads) {
     if reads == OpenReads::Fail {
         drop(File::options().write(true).truncate(true).open(path));
@@ -98,6 +101,7 @@ fn shorten(segment: &mut UndoSegment, end: UndoPosition) -> io::Result<()> {
     if !segment.holds(end.id.index) {
         return Err(elsewhere());
     }
+    // This only opens the file for writing, because it already exists.
     let file = segment::create(&segment.path)?;
     if segment.span.end != end {
         let SegmentCut { kept, tail, span } = segment.cut(&file, end.id.index)?;
@@ -140,7 +144,7 @@ impl UndoLog {
         os::lock(&self.list)
     }
 
-    /// The oldest state. `None` while nothing is recorded.
+    /// The entry and time of the oldest state. `None` while nothing is recorded.
     pub(crate) fn oldest(&self) -> Option<UndoPoint> {
         self.lock().start().map(|start| start.point())
     }
@@ -171,13 +175,15 @@ impl UndoLog {
         os::free_bytes(self.dir.parent().unwrap_or(&self.dir)).unwrap_or(u64::MAX)
     }
 
-    /// The size of the undo log without its newest large changes, which are exempt from the limit.
+    /// The size of the undo log without its newest large changes: the segments that each take a
+    /// large share of the size limit, and are exempt from it (see `UndoLimits::ordinary_sizes`).
     pub(crate) fn ordinary_bytes(&self) -> u64 {
         let list = self.lock();
         list.limits.ordinary_sizes(&list.segments).iter().sum()
     }
 
-    /// See [`retention::replaceable`].
+    /// The bytes of the oldest segments that can be deleted while more than `kept` of the
+    /// `ordinary_bytes` remain, without deleting a large change.
     pub(crate) fn replaceable_bytes(&self, kept: u64) -> u64 {
         let list = self.lock();
         retention::replaceable(&list.limits.ordinary_sizes(&list.segments), kept)
@@ -237,7 +243,7 @@ impl UndoLog {
     }
 
     /// Converts a failed read of a segment into an `UndoError`. If the cause is damage, also
-    /// shortens the undo log so that it begins at `intact`.
+    /// shortens the undo log so that it begins at `intact`, and deletes the older segment files.
     pub(super) fn handle_read_error(
         &self,
         path: &Path,

@@ -30,16 +30,19 @@ const MEMORY_BYTES: usize = 8 << 20;
 /// With less memory, the index of a long undo log has so many runs that they use even more.
 const MEMORY_BYTES_MIN: usize = 256 << 10;
 
+/// The number of `PinnedUndoLog` values that exist, by which `MEMORY_BYTES` is divided.
 static READERS: AtomicUsize = AtomicUsize::new(0);
 
 /// A snapshot, and the undo records that lead up to it.
 pub(super) struct PinnedUndoLog {
     pub(super) snapshot: Snapshot,
+    /// The position of the snapshot.
     pub(super) newest: UndoPosition,
     pub(super) view: Arc<UndoView>,
     known: Mutex<KnownPages>,
 }
 
+/// What a reader has indexed and reconstructed so far.
 struct KnownPages {
     index: PageIndex,
     /// The oldest state that the index covers.

@@ -12,8 +12,10 @@ use crate::common::util::clock_record::{
 /// A search that is fed entries from the newest backwards. The caller may skip an entry whose
 /// states before and after both lie on the same side of the time, unless the clock stepped there.
 pub(super) struct TimeSearch {
+    /// The wanted time, in Unix milliseconds.
     time: i64,
     now: i64,
+    /// The clock steps and setbacks seen so far.
     pub(super) record: ClockRecord,
     /// Newest first.
     crossings: Vec<TimeCrossing>,
@@ -30,6 +32,8 @@ impl TimeSearch {
         Self { time, now, record: ClockRecord::default(), crossings }
     }
 
+    /// Feeds in one entry: the states before and after it, and the clock step that it records, if
+    /// any.
     pub(super) fn take(&mut self, before: UndoPoint, after: UndoPoint, step: Option<ClockStep>) {
         self.record.record(before.time, dated(after), step);
         if (before.time..after.time).contains(&self.time) {

@@ -21,8 +21,10 @@ pub(super) const PREFIX: &str = "/quorlite-virtual/";
 static STATES: Mutex<Vec<Arc<VirtualState>>> = Mutex::new(Vec::new());
 
 pub(super) struct VirtualState {
+    /// The unique number in the database's file name.
     pub(super) number: u64,
     pub(super) overlay: Arc<Mutex<StateOverlay>>,
+    /// The directory for temporary files. Empty for a read-only database.
     dir: PathBuf,
     /// The database of which this is a temporary copy.
     origin: Option<Arc<Self>>,
@@ -67,6 +69,8 @@ impl VirtualState {
         os::lock(&self.relations).push((other.number, changed));
     }
 
+    /// The pages in which two databases may differ. `None` unless their originals are the same
+    /// database or were passed to `relate`.
     pub(super) fn changed_pages(&self, other: &Self) -> Option<BTreeSet<u32>> {
         let mut changed = BTreeSet::new();
         let (first, second) = (self.root_origin(&mut changed), other.root_origin(&mut changed));

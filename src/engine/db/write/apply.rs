@@ -63,6 +63,8 @@ pub struct Task<'a> {
 /// A request of any kind.
 #[derive(Clone, Copy)]
 pub(crate) enum DraftRequest<'a> {
+    /// An ordinary request, the report for the writer to fill in, and the handle through which it
+    /// can be killed.
     Batch(Task<'a>, Option<&'a RequestReport>, &'a CurrentWork),
     /// A request with an idempotency key, and the name that the table of keys should have.
     Keyed(Task<'a>, &'a IdempotencyKey, &'static str, Option<&'a RequestReport>, &'a CurrentWork),
@@ -121,18 +123,20 @@ pub struct Applier {
     pub(super) foreign_keys: bool,
     /// A session's foreign key setting, while that is still set on the connection.
     pub(super) session_foreign_keys: Option<bool>,
-    /// Set while a request with `transaction` runs.
+    /// Decides when foreign keys are enforced. Set while a request with `transaction` runs.
     pub(super) keys: Option<RefCell<ForeignKeysTracker>>,
     /// Set while a request without `transaction` runs alone.
     pub(super) uncommitted: Option<RefCell<UncommittedWrites>>,
     /// The result codes of the request that runs alone.
     pub(super) codes: ResultCodes,
     pub(super) session: ActiveSession,
+    /// What each SQL text of the running request has done, for the record in its log entry.
     pub(super) effects: RefCell<RequestEffects>,
     /// Bytes of the rows that the request's statements have returned so far.
     buffered_bytes: Cell<u64>,
     /// Whether a statement of the request has updated or deleted many rows.
     has_bulk_change: Cell<bool>,
+    /// The last row id and row count to report to the client, as opposed to those that SQL sees.
     pub(super) counts: Cell<RowCounts>,
     pub(super) size_limit: SizeLimit,
     /// The version of the schema after the last request that may have changed it.
@@ -208,10 +212,13 @@ impl Applier {
     /// Runs the server's own `work` between batches, with the authorizer off. `work` must leave the
     /// connection in autocommit mode.
     pub(crate) fn as_trusted<T>(&mut self, work: impl FnOnce(&Connection) -> T) -> T {
+        // Reset the instruction budget. 0 selects the default.
         self.writer.meter.start(0);
         self.writer.authorizer.as_trusted(|| work(&self.writer.connection))
     }
 
+    /// Runs one request without sharing a transaction with others, and cleans up the connection
+    /// afterwards.
     pub(super) fn run_alone(
         &mut self,
         task: &Task<'_>,
@@ -324,6 +331,8 @@ impl Applier {
         }
     }
 
+    /// Returns an executor on the write connection. `is_enclosed` is whether its SQL runs inside a
+    /// transaction that the server owns.
     pub(super) fn executor(&self, rows: ReturnedRows, is_enclosed: bool) -> Executor<'_> {
         Executor {
             connection: &self.writer.connection,
@@ -442,6 +451,7 @@ impl Applier {
         })
     }
 
+    /// Reads the page size again, and forgets which size limit is set on the connection.
     pub(super) fn learn_page_size(&mut self) -> Result<(), Fault> {
         self.size_limit = SizeLimit::new(&self.writer)?;
         Ok(())

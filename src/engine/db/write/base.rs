@@ -45,8 +45,10 @@ pub(in crate::engine::db) struct BaseDatabase {
     _files: WriterVfs,
     _registration: ChecksumRegistration,
     pub(in crate::engine::db) cache: WriteBackCache,
+    /// The storage for the cache's pages.
     pub(in crate::engine::db) slots: Arc<PageSlots>,
     pub(in crate::engine::db) old_reads: OldReads,
+    /// The cache versions that snapshots hold, and whose pages are not all in the files yet.
     pub(in crate::engine::db) unflushed_pins: UnflushedPins,
     /// The disk space that is known to be allocated to the WAL file.
     pub(in crate::engine::db) reserved_bytes: u64,
@@ -72,6 +74,7 @@ pub(super) const INSERT: &str = "INSERT INTO sqlite_dbpage(pgno, data) VALUES(?1
 /// A step and its encoded page changes.
 pub(in crate::engine::db) struct StepChanges<'a> {
     pub(in crate::engine::db) changes: &'a mut dyn BufRead,
+    /// The chain checksum (the running checksum over all page changes) before and after the step.
     pub(in crate::engine::db) step: ChainStep,
     /// The index of the step's entry, if that entry changes data.
     pub(in crate::engine::db) change: Option<u64>,

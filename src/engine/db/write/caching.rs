@@ -40,6 +40,7 @@ struct StagedStep {
     changed: NumberedPages,
     /// The database's page count after the step.
     pages: u32,
+    /// The value from the step's header that makes its checksum unique.
     nonce: u64,
     has_new_schema: bool,
 }
@@ -165,6 +166,9 @@ impl BaseDatabase {
         Some(CachedStep { changed: count, has_new_schema })
     }
 
+    /// Patches and verifies the pages of a step, and passes their old forms to the undo log.
+    /// Returns `None` if the step fails, changes the file's format, or needs more than `pages_left`
+    /// pages.
     fn stage(
         &self,
         version: &CacheVersion,

@@ -48,6 +48,7 @@ pub(crate) struct SessionCall {
     /// The instruction limit of each statement; 0 means the default.
     pub(crate) instructions_max: u64,
     pub(crate) results: ResultBudget,
+    /// Returns true once the client has disconnected.
     pub(crate) is_gone: IsGone,
 }
 
@@ -83,7 +84,9 @@ pub(super) struct ActiveSession {
     record: RecordedStatements,
     /// A summary of the statements that did not fit into `record`.
     pub(super) summary: Option<RequestSummary>,
+    /// The number of rows that each recorded statement changed, or `None` if it failed.
     pub(super) outcomes: Vec<Option<u64>>,
+    /// Whether the open transaction was begun as read-only.
     is_read_only: bool,
 }
 
@@ -410,6 +413,8 @@ impl Applier {
 }
 
 impl ActiveSession {
+    /// Records a statement for the log entry, or only in the summary if the record is full. `rows`
+    /// is `None` if the statement failed.
     fn note(&mut self, statement: &Statement, rows: Option<u64>) {
         // An error only means that the record is full.
         let is_recorded = self.record.push(statement).is_ok();

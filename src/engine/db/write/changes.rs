@@ -80,6 +80,7 @@ pub(in crate::engine::db) fn without_counters(number: u32, page: &mut [u8]) {
 pub(super) struct ChangeEncoder<W> {
     into: W,
     chain: ChainChecksum,
+    /// The number of the last changed page.
     last: u32,
     has_changes: bool,
     /// The checksums of the last changed page.
@@ -168,10 +169,12 @@ pub(in crate::engine::db) struct ChangeDecoder<R> {
     pub(in crate::engine::db) page_bytes: usize,
     /// Page count after the step.
     pub(in crate::engine::db) pages: u32,
+    /// The eight bytes in the header that are unique to this step.
     pub(super) nonce: u64,
     /// The checksums of the last patched page.
     pub(super) sums: u64,
     chain: ChainChecksum,
+    /// The page number that `next_page` returned last.
     last: u32,
     /// The chain and the patched page 1 for each alternative form that the leader may have had of
     /// that page. See `patch_first`.

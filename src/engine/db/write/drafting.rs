@@ -273,6 +273,8 @@ impl StateMachine {
         })
     }
 
+    /// Encodes `part` of the draft's changes, followed by their change data capture events, as one
+    /// entry. Discards the draft after a change of the page size.
     fn drafted(&mut self, committed: CommittedGroup, part: DraftPart) -> Result<Drafted, Fault> {
         let (mut changes, step, has_changes) = self.take_changes(part)?;
         let (applied_bytes, grown_bytes) = os::lock(&self.drafting()?.draft).space_needed();
@@ -335,6 +337,7 @@ impl StateMachine {
         })
     }
 
+    /// Like `drafting`, but `destination` decides what a new draft's applier writes to.
     pub(in crate::engine::db) fn drafting_at(
         &mut self,
         destination: fn(draft::DraftFiles, Option<Wanted>) -> WriteDestination,
@@ -354,6 +357,8 @@ impl StateMachine {
         Ok(self.drafting.insert(drafting))
     }
 
+    /// Ends a batch and encodes its changes. Also returns its chain checksums and whether any page
+    /// changed. An error discards the draft.
     pub(in crate::engine::db) fn take_changes(
         &mut self,
         part: DraftPart,

@@ -99,6 +99,7 @@ impl Applier {
         }
     }
 
+    /// Tries to run requests in one transaction. Commits it, or rolls everything back.
     fn run_group(&mut self, requests: &[DraftRequest<'_>]) -> Result<GroupOutcome, Fault> {
         let limits = requests.iter().map(|request| request.stamp().database_blocks_max);
         let limit = limits.filter(|blocks| *blocks > 0).min().unwrap_or(0);

@@ -50,6 +50,8 @@ const FIND: &str = "SELECT request, answer FROM main.KEYS WHERE user = ?1 AND ke
 const IS_FULL: &str = "SELECT (SELECT max(place) FROM main.KEYS) - place >= ?1 \
     AND at >= ?2 FROM main.KEYS WHERE length(request) != 8 ORDER BY place LIMIT 1";
 
+/// Deletes those of the `?1` oldest keys that are older than `?2` and at least `?3` slots behind
+/// the newest.
 const FORGET: &str = "DELETE FROM main.KEYS \
     WHERE place IN (SELECT place FROM main.KEYS WHERE length(request) != 8 ORDER BY place LIMIT ?1) \
     AND at < ?2 AND place <= (SELECT max(place) FROM main.KEYS) - ?3";
@@ -93,9 +95,14 @@ pub(crate) enum SkipReason {
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredResult {
+    /// The last inserted row id, and the number of affected rows.
     Written(i64, u64),
     Failed(String),
-    Rows { columns: Vec<String>, types: Vec<String>, values: Vec<StoredValue> },
+    Rows {
+        columns: Vec<String>,
+        types: Vec<String>,
+        values: Vec<StoredValue>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -184,6 +191,8 @@ impl Applier {
         Ok(())
     }
 
+    /// Moves all keys into one table, which is created if necessary, and returns its name. That is
+    /// `wanted`, unless a user's schema object depends on the plain name.
     pub(super) fn gather_keys(&self, wanted: &'static str) -> rusqlite::Result<&'static str> {
         gathering::gather(&self.writer.connection, &self.writer.authorizer, wanted)
     }
@@ -221,6 +230,7 @@ fn may_hold_keys(connection: &Connection, table: &str) -> rusqlite::Result<bool>
     })
 }
 
+/// Looks up a key. Returns the reason to skip its request, or `None` if the request should run.
 fn find(
     connection: &Connection,
     key: &IdempotencyKey,

@@ -68,6 +68,7 @@ pub(crate) struct MirrorPosition {
     /// A checksum of the cluster's name, because two clusters may load different files at one
     /// index.
     pub(crate) cluster: u64,
+    /// The Raft index of the last entry that the mirror covers.
     pub(crate) index: u64,
     pub(crate) chain: u64,
 }
@@ -112,10 +113,13 @@ fn decode<const N: usize>(from: &mut dyn Read) -> io::Result<[u64; N]> {
 pub(crate) enum MirrorError {
     #[error("it was changed by another program, or is damaged")]
     Changed,
+    /// The file cannot be updated in place, for example because it is corrupt or has another page
+    /// size.
     #[error("it cannot be mended in place")]
     Unusable,
     #[error("the answer was cut short: {0}")]
     Cut(#[from] io::Error),
+    /// Any other failure on this machine.
     #[error("{0}")]
     Local(String),
 }

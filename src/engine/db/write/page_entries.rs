@@ -133,6 +133,8 @@ impl StateMachine {
         self.readers.switch(&self.marked.database());
     }
 
+    /// Advances the applied state past an entry, and discards the draft unless the draft produced
+    /// that entry.
     fn note_written(&mut self, entry: &PagesTask<'_>, written: Written) {
         let PagesTask { id, stamp, pages, .. } = entry;
         if written == Written::Void {

@@ -22,6 +22,8 @@ const BUFFERED_MAX: usize = 1024;
 pub(super) struct PageWriter<'b> {
     base: &'b dyn PageFile,
     page_bytes: usize,
+    /// The outdated page counts that the leader's page 1 may have had. See
+    /// `ChangeDecoder::patch_first`.
     stale_counts: &'b [[u8; 4]],
     /// Page count before the transaction. `pages` is the count after the steps so far.
     before: u32,
@@ -142,6 +144,7 @@ impl<'b> PageWriter<'b> {
         Ok(())
     }
 
+    /// Buffers a page. If the buffer is then over its limit, writes it out and sets `must_commit`.
     pub(super) fn buffer(&mut self, number: u32, page: Vec<u8>) -> rusqlite::Result<()> {
         self.buffered.insert(number, page);
         if self.buffered.len() > BUFFERED_MAX {

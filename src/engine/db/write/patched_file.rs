@@ -21,6 +21,7 @@ pub(crate) struct PatchedFile {
     header: [u8; HEADER_BYTES],
     /// A buffer for one page. Empty if the header's page count does not match the file's length.
     page: Vec<u8>,
+    /// The length of the file.
     bytes: u64,
     /// The applied state after the last entry.
     pub(crate) applied_state: Standing,
@@ -60,6 +61,7 @@ impl PatchedFile {
             self.file.read_at(&mut self.page, offset)?;
             if number == 1 {
                 without_counters(number, &mut self.page);
+                // The leader's header may still have had a page count of 0.
                 changes.patch_first(&mut self.page, &[[0; 4]])?;
             } else {
                 changes.patch(&mut self.page)?;

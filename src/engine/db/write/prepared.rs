@@ -22,11 +22,13 @@ const PACKED_BYTES_MAX: usize = 512 << 10;
 /// The prepared pages of one entry. The default value accepts no pages.
 #[derive(Default)]
 pub(in crate::engine::db) struct PreparedPages {
+    /// The cache's storage. `None` if preparation is disabled.
     slots: Option<Arc<PageSlots>>,
     /// How many more pages the cache may hold.
     capacity: usize,
     /// In ascending order of page number.
     pages: VecDeque<PreparedPage>,
+    /// The old forms of all pages, packed for the undo log.
     packed: Vec<u8>,
 }
 
@@ -35,6 +37,7 @@ pub(super) struct PreparedPage {
     pub(super) page: Arc<CachedPage>,
     /// The page's checksums before and after the change, for the entry's chain checksum.
     pub(super) sums: u64,
+    /// The range of this page's old form in `PreparedPages::packed`.
     packed: Range<usize>,
 }
 

@@ -35,6 +35,7 @@ pub(crate) struct RequestState {
     pub(crate) warnings: StateWarnings,
 }
 
+/// What the writer reports about a request that ran alone.
 #[derive(Debug)]
 pub(crate) struct RequestFacts {
     pub(crate) codes: ResultCodes,

@@ -103,6 +103,7 @@ impl Applier {
         self.limit_growth(stamp).map_err(ExecError::Fault)?;
         let is_legacy = self.writer.authorizer.is_legacy();
         statements.is_legacy = is_legacy;
+        // `begun` refers to the real transaction, and `is_open` to the script's own BEGIN.
         let (mut begun, mut is_open) = (false, false);
         let mut last = StatementResult::Written { last_insert_id: 0, rows_affected: 0 };
         let (mut end, mut loosened) = (ScriptEnd::default(), LoosenedTable::default());
@@ -159,6 +160,8 @@ impl Applier {
         Ok(last)
     }
 
+    /// Begins the script's transaction. Unless `keeps_keys` is set, also deletes the idempotency
+    /// keys of a database without user tables.
     fn begin_script(&mut self, keeps_keys: bool) -> Result<(), ExecError> {
         self.begin().map_err(ExecError::Fault)?;
         if !keeps_keys {

@@ -21,13 +21,16 @@ const TOKENS_MAX: usize = 100_000;
 #[derive(Default)]
 pub(crate) struct RequestSummary {
     first: usize,
+    /// The number of texts added so far.
     count: usize,
     /// Each distinct statement, with the position of the last text that contains it.
     statements: Vec<(usize, String)>,
     /// The last plain INSERT up to its VALUES, and its index in `statements`.
     last_insert: Option<(String, usize)>,
+    /// The total length of `statements`.
     bytes: usize,
     tokens: usize,
+    /// Set once a text could not be summarised, after which the request gets no summary.
     is_incomplete: bool,
 }
 

@@ -20,6 +20,8 @@ const FLUSHED_PAGES_MIN: usize = 32;
 const PACED_PAGES: usize = UNSENT_PAGES_MAX / 2;
 
 impl StateMachine {
+    /// Writes one slice of the flush, with a budget of `pages`. Returns the next phase, or `None`
+    /// if the goal is reached.
     pub(super) fn flush_slice(
         &mut self,
         mut flush: Option<Flush>,

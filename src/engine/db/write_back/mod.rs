@@ -2,7 +2,7 @@
 //! thread runs between log entries.
 //!
 //! A *flush* writes the cached pages to SQLite's WAL. A *checkpoint* begins with a flush and
-//! continues with the steps that `checkpoint` lists. Each is a `WriteBackPhase`:
+//! continues with the steps that `db::files::checkpoint` lists. Each is a `WriteBackPhase`:
 //!
 //! 1. `Flushing` (alternating with `Sending` on a slow device) writes the pages to the WAL.
 //! 2. `Marking` syncs the WAL and writes the checkpoint record (`Mark`).
@@ -69,6 +69,7 @@ pub(super) struct WriteBack {
     /// The cache size at which a checkpoint is due. The cache may grow to twice this size. 0
     /// disables the cache.
     bytes_max: u64,
+    /// The minimum cache size at which a slow device can make a checkpoint due early.
     bytes_min: u64,
     /// The running phase, and the applied state that it is writing.
     run: Option<(WriteBackPhase, Standing)>,
@@ -97,8 +98,10 @@ enum WriteBackPhase {
 }
 
 struct Copying {
+    /// The number of frames that the checkpoint record covers, and that may therefore be copied.
     draining: Draining,
     slices: SlicedCheckpoint,
+    /// When this phase began. It waits up to `READS_WAIT_MAX` from then for older reads.
     since: Instant,
     /// Whether SQLite has made its first attempt.
     has_begun: bool,
@@ -316,6 +319,7 @@ impl StateMachine {
         timeout: Duration,
         on_marked: &mut dyn FnMut(),
     ) -> Result<Checkpoint, Fault> {
+        // Flush the cache. That is the only purpose of this call.
         self.on_base(|_| Ok(()))?;
         self.flush_undo_log();
         let old_reads = self.base.old_reads.clone();
@@ -336,6 +340,8 @@ impl StateMachine {
         done.map_err(|error| error.fault())
     }
 
+    /// Writes the checkpoint record that a failed checkpoint has left pending, if the WAL is fully
+    /// copied.
     fn retry_checkpoint(&mut self) -> Result<(), Fault> {
         let Some(applied) = &self.write_back.pending_mark else { return Ok(()) };
         let marked = self.base.with_connection(|base| self.marked.mark_if_copied(base, applied));
@@ -370,6 +376,8 @@ impl StateMachine {
         true
     }
 
+    /// Does the work of `phase`, with a budget of `pages`. Returns the next phase, or `None` at the
+    /// end.
     fn phase_after(
         &mut self,
         phase: WriteBackPhase,

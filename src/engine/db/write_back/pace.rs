@@ -74,9 +74,11 @@ pub(super) struct Pace {
     flush_time: Duration,
     /// The number of the cache's `newer` pages for which a delay has already been charged.
     paid_pages: usize,
+    /// The time until which new writes should wait.
     resumes_at: Option<Instant>,
     /// Pages that entries have changed since the last `sending` began.
     unsent_pages: usize,
+    /// The background task that `send_behind` started last.
     sending: Option<BackgroundTask<()>>,
     background: BackgroundQueue,
 }

@@ -52,6 +52,7 @@ pub(in crate::recovery::backends) const RESPONSE_BYTES_MAX: u64 = 2 << 20;
 #[derive(Clone)]
 pub(in crate::recovery::backends) struct BucketHttpClient {
     agent: Agent,
+    /// How long a request without a body may make no progress.
     stall_timeout: Duration,
     /// Whether a truncated download of a small file, such as the catalogue, is retried. A restore
     /// fails instead.

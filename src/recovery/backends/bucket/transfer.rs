@@ -36,6 +36,7 @@ type GetObject = Box<dyn Fn(Option<ResumeRange<'_>>) -> Result<BucketResponse, B
 /// A resumable reader of an object.
 struct ResumableDownload {
     get: GetObject,
+    /// The prefix of error messages.
     context: String,
     /// Describes the version being read.
     metadata: FileMetadata,

@@ -268,6 +268,7 @@ impl StorageBackend for CommandBackend {
 }
 
 impl ExternalCommand {
+    /// Starts the command and returns its stdout.
     fn output(&self, variables: Variables<'_>) -> Result<BoxedReader, BackendError> {
         let started = pipes::start(self, variables);
         Ok(Box::new(
@@ -275,6 +276,7 @@ impl ExternalCommand {
         ))
     }
 
+    /// Runs the command to its end, with `source` as its stdin.
     fn run_on(&self, variables: Variables<'_>, source: &mut dyn Read) -> Result<(), BackendError> {
         pipes::feed(self, variables, source).map_err(|error| self.failed(&error))
     }

@@ -266,6 +266,7 @@ impl OutputProcess {
         }
     }
 
+    /// Fails on shutdown, or if the wait that started at `began` has reached the timeout.
     fn check(&self, began: Instant) -> io::Result<()> {
         let silence = began.elapsed();
         let cause = if self.program.stop.is_set() {

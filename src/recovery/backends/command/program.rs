@@ -21,6 +21,7 @@ use crate::common::util::stop::Stop;
 /// Shells that may support `pipefail`, the most portable first.
 const SHELLS: [&str; 2] = ["sh", "bash"];
 
+/// The shell arguments that precede the command's text.
 const OPTIONS: [&str; 3] = ["-o", "pipefail", "-c"];
 
 /// The number of bytes kept from the end of a command's stderr.
@@ -58,12 +59,15 @@ pub(super) enum CommandFailure {
     Failed(ExitStatus),
     #[error("ended without an error, but has not read all of its input")]
     Unread,
+    /// A command whose stdin we write to made no progress within its timeout.
     #[error("was killed: it stalled for longer than its timeout")]
     Stalled,
+    /// A command whose stdout we read printed nothing for this long.
     #[error("has written nothing for {} s (timeout)", .0.as_secs())]
     Silent(Duration),
     #[error("was ended: the node is stopping")]
     Stopping,
+    /// An I/O error, for example in reading the data to send or in waiting for the process.
     #[error("was ended: {0}")]
     Broken(io::Error),
 }
@@ -149,6 +153,7 @@ fn pipefail_shell() -> Option<&'static str> {
 /// The tail of a command's stderr, collected by a background thread.
 pub(super) struct StderrTail {
     tail: Arc<Mutex<Vec<u8>>>,
+    /// Disconnects when the collecting thread ends.
     ended: Receiver<()>,
 }
 

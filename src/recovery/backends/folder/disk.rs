@@ -15,6 +15,7 @@ use crate::common::os::fs::{self, OpenOptions};
 use crate::recovery::backends::BackendConfig;
 use crate::replication::storage::{copies, durable};
 
+/// The file in the backup directory that holds the disk's id.
 const FILE: &str = ".quorlite-disk";
 
 /// The most bytes read from the id file, because other users may write to the directory.

@@ -1,4 +1,5 @@
-//! The directory backend (type `file`), which stores backups on a local or network disk.
+//! The directory backend (type `file`), which stores backups on a local or network disk. "Folder"
+//! is its released name.
 //!
 //! A backup is written to a temporary file, synced and renamed, so a file with the final name is
 //! always complete. The temporary file is locked, because another cluster may use the same backup
@@ -192,6 +193,8 @@ impl DirectoryBackend {
         }
     }
 
+    /// Stores a file in a subdirectory, such as the archive's, and creates that directory if
+    /// necessary.
     fn put_log(&self, put: PutRequest<'_>) -> Result<(), BackendError> {
         if let Some(dir) = self.path(put.name).parent().filter(|dir| !dir.exists()) {
             create_log_dir(dir, &self.dir)?;

@@ -100,6 +100,8 @@ impl MountCheck {
         let mount = mount_of(existing.next().unwrap_or(Path::new("/")))?;
         let was_mounted =
             |known: &str| Path::new(known) != mount && Path::new(known).starts_with(&mount);
+        // The recorded mount point lies below the current one, so nothing is mounted there any
+        // more.
         let is_below = self.facts.get(TargetFact::Mount).is_some_and(was_mounted);
         let had_own_disk = self.facts.get(TargetFact::OwnDisk).is_some();
         Ok(is_below || had_own_disk && self.dir.exists() && !self.is_on_own_disk()?)

@@ -27,6 +27,8 @@ pub(super) fn effect(
                 .as_array()
                 .is_none_or(|all| all.iter().filter_map(Value::as_str).any(fits))
         };
+        // `class` applies only to the first sample, the backup. The catalogue and the archive use
+        // the bucket's default class.
         let applies = objects.iter().zip([class, None, None]).any(|((key, _), class)| {
             let class = class.or(bucket["storageClass"].as_str());
             allows("matchesPrefix", &|prefix| key.starts_with(prefix))

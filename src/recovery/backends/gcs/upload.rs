@@ -196,6 +196,7 @@ impl<'a> GcsUpload<'a> {
         })
     }
 
+    /// Sends one request of a resumable upload, and returns the state that the service reports.
     fn put(
         &self,
         url: &str,

@@ -15,6 +15,8 @@ use crate::recovery::backends::bucket::{
 
 const DAY_SECONDS: i64 = 86_400;
 
+/// Fetches the bucket's rules and evaluates them for `objects`, the first of which is an existing
+/// backup.
 pub(super) fn read(
     client: &S3Client,
     objects: &SampleObjects,

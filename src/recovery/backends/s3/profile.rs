@@ -20,7 +20,9 @@ use crate::common::text;
 /// The selected profile. A file that cannot be read counts as empty.
 pub(crate) struct AwsProfile<'e> {
     variable: EnvLookup<'e>,
+    /// The path of the AWS configuration file, for messages.
     file: String,
+    /// The contents of that file.
     text: String,
     name: String,
 }

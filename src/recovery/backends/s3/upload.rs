@@ -55,6 +55,7 @@ const EQUAL_PARTS: u64 = 5_000;
 /// Number of later parts between doublings of the size. This fits 6 TiB into `PARTS_MAX` parts.
 const PARTS_PER_DOUBLING: u64 = 500;
 
+/// The header that makes a PUT copy another object.
 pub(super) const SOURCE_HEADER: &str = "x-amz-copy-source";
 
 /// The most bytes that one request copies. Amazon allows 5 GB, but the connection is silent during

@@ -1,5 +1,5 @@
-//! Stores the cluster's users and settings at each encrypted backup target, and restores them into
-//! a new cluster.
+//! Carries the cluster's users and settings over to a new cluster: stores them at each encrypted
+//! backup target, and restores them from there.
 //!
 //! A backup holds only the database. Users, named settings and targets live in the cluster state (a
 //! replicated map outside the database), and would otherwise be lost with the cluster. They include

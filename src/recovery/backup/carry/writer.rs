@@ -56,7 +56,9 @@ struct SettingsWriter {
     store: ArchiveStore,
     /// Used only to check that the disk of a directory target is mounted.
     disk: Box<dyn StorageBackend>,
+    /// Identifies the settings that this leader last stored; `None` if they must be stored again.
     stored: Option<SettingsStamp>,
+    /// The checksum of the stored settings file, to detect its loss or replacement.
     checksum: Option<u32>,
     /// The time of the archive's last daily check. After each such check, this thread checks that
     /// the settings file is still there.
@@ -71,7 +73,9 @@ struct SettingsStamp {
     cluster: String,
     settings_version: u64,
     foreign_keys: bool,
+    /// The version of the users file.
     users_file: Duration,
+    /// The sequence number of the newest backup, and when it was taken.
     newest_backup: (u64, i64),
 }
 
@@ -113,6 +117,7 @@ impl SettingsThread {
         Ok(Some(Self { status: status.clone(), stop, _worker: worker }))
     }
 
+    /// On shutdown, waits up to `DRAIN_MAX` for the last change to be stored.
     pub(in crate::recovery::backup) fn drain(&self) {
         let began = Instant::now();
         // The thread logs a failure.

@@ -114,7 +114,9 @@ pub(in crate::recovery::backup) fn parse(
 /// One target in the file.
 struct RestoreTargetConfig {
     location: TargetLocation,
+    /// Whether the target is written in the form of `-auto-backup`.
     is_backup_config: bool,
+    /// The idle timeout of the download.
     timeout: Option<Duration>,
     restores_settings: bool,
     continues_on_failure: bool,
@@ -124,7 +126,9 @@ struct RestoreTargetConfig {
 
 #[derive(Clone, PartialEq)]
 enum ConfiguredMoment {
+    /// The field `at`: a time that is not yet parsed.
     At(String),
+    /// The field `before`: the point just before this entry.
     Before(u64),
 }
 

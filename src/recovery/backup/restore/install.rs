@@ -177,6 +177,7 @@ fn attempt(restore: &Restore, node: &Handle, users: &Users) -> InstallAttempt {
     }
 }
 
+/// Removes the fetched backup, logs the outcome, and ends the node's restoring state.
 fn finish(restore: &Restore, node: &Handle, outcome: Restored) {
     // Do not mark a database from `quorlited adopt` as a replaceable backup, because it may be the
     // only copy.

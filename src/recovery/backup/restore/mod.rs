@@ -176,6 +176,8 @@ impl Restore {
         durable::optional(&path, fs::read_to_string(&path))
     }
 
+    /// Fetches the backup. After a failure, decides whether the node starts without it and waits
+    /// for its cluster, starts empty (`None`), or fails.
     fn fetch(
         self,
         plan: config::AutoRestoreConfig,
@@ -301,6 +303,7 @@ impl Restore {
         Lineage::parse(&fs::read_to_string(self.dir.join(ORIGIN)).unwrap_or_default())
     }
 
+    /// Builds the state at `moment` from the archives, and returns it with its lineage.
     fn rebuild(
         &self,
         locations: &[TargetLocation],

@@ -87,6 +87,8 @@ impl CombinedTargets {
         Ok(())
     }
 
+    /// The target's label, prefixed with `cluster:` as often as needed to make it unique on this
+    /// node.
     fn free_label(&self, target: &ClusterTarget) -> String {
         let mut label = target.label().to_owned();
         while self.summaries.iter().any(|summary| summary.label == label) {

@@ -11,7 +11,7 @@ use crate::common::os::{MountTable, fs};
 use crate::common::util::{hex, target_url};
 use crate::recovery::backends::BackendConfig;
 
-/// Enough to distinguish the few targets of a cluster.
+/// The length of a target's id or digest. It is enough to distinguish the few targets of a cluster.
 const HASH_BYTES: usize = 8;
 
 /// Endpoints in these domains are equivalent to a bucket without `endpoint`.
@@ -24,6 +24,7 @@ pub(in crate::recovery::backup) enum TargetDestination {
         name: String,
     },
     Bucket {
+        /// The host of `endpoint`; empty for Amazon's or Google's own service.
         host: String,
         url: String,
     },

@@ -37,6 +37,7 @@ const NO_IDENTITY: &str = "the secret key in identity_file is not shared. A box 
 pub(crate) struct FileTargets {
     /// All targets as they are written.
     pub(crate) specs: Vec<TargetSpec>,
+    /// The targets that can be stored in the cluster.
     pub(crate) shared: Vec<ClusterTarget>,
     /// A message for each target that cannot be stored in the cluster.
     pub(crate) unshared: Vec<String>,

@@ -34,6 +34,7 @@ pub(crate) struct TargetSummary {
     pub(crate) label: String,
     /// The target's name in the cluster state, or `None` if only the file has it.
     pub(crate) cluster_label: Option<String>,
+    /// The target's destination, described without secrets.
     pub(crate) place: String,
     /// The URL at which a client can read the target with its own credentials.
     pub(crate) url: Option<String>,
@@ -42,6 +43,8 @@ pub(crate) struct TargetSummary {
     pub(crate) source: TargetSource,
     /// The interval or the schedule.
     pub(crate) every: String,
+    /// The interval, or the mean gap of the schedule, or else the longest time between full
+    /// backups.
     pub(crate) every_ms: Option<i64>,
     /// The upload interval of the archive (the Raft log stored between backups).
     pub(crate) log: Option<String>,
@@ -108,6 +111,7 @@ impl TargetSummary {
         TargetSpec { has_default_keep: false, ..spec }
     }
 
+    /// Describes how this target protects less than `other`, if it does.
     fn shortfall(&self, other: &Self) -> Option<String> {
         let is_slower = |ms: Option<i64>, other_ms| {
             ms.zip(other_ms).is_some_and(|(ms, other_ms)| ms > other_ms)

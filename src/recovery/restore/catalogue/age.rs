@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The accumulated age of a backup. All fields are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct CountedAge {
+    /// The age itself.
     pub(crate) ms: i64,
     /// The wall clock at the last update.
     at: i64,

@@ -54,7 +54,9 @@ struct CatalogueFile {
     version: u64,
     #[serde(default, deserialize_with = "lenient")]
     sequence: u64,
+    /// The backups. The released key calls them copies.
     copies: Vec<BackupRecord>,
+    /// Identifies the target, if the catalogue is stored elsewhere.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     place: Option<String>,
 }
@@ -78,6 +80,7 @@ pub(crate) struct BackupRecord {
     /// Wall-clock time in milliseconds since 1970.
     #[serde(default, deserialize_with = "read_time", serialize_with = "write_time")]
     pub(crate) taken_at: i64,
+    /// The Raft index of the last entry that the backup contains; `term` is that entry's term.
     #[serde(default, deserialize_with = "lenient")]
     pub(crate) index: u64,
     #[serde(default, deserialize_with = "lenient")]

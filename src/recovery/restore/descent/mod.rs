@@ -165,6 +165,8 @@ impl StoredState {
     fn continues(&self, old: &Self) -> bool {
         let is_one_log = self.target == old.target
             && self.timeline().is_some_and(|name| old.timeline() == Some(name));
+        // If `old` may lie on a branch that a rollback has abandoned, entry numbers that merely fit
+        // are not enough evidence: the random ids of the terms must match.
         let needs_ids = old.backup.is_left && !self.backup.is_left || old.is_stored_after(self);
         self.data_version.continues(&old.data_version, needs_ids) || is_one_log
     }

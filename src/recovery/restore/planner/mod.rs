@@ -55,6 +55,7 @@ pub(super) enum NamedBy<'a> {
 pub(super) struct ArchiveFacts<'a> {
     /// The archive's position in [`PlanInput::archives`]. A plan refers to archives by this id.
     pub(super) id: usize,
+    /// The position of the archive's target in the configuration.
     pub(super) target: usize,
     /// The archive's index, which has at least one backup.
     pub(super) index: &'a ArchiveIndex,

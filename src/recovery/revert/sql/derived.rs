@@ -40,6 +40,7 @@ pub(super) struct DerivedColumn<'s> {
     /// `None` if the statement inserts whole rows. With [`Formula::Input`], several source rows
     /// then share one inserted row.
     pub(super) column: Option<String>,
+    /// How the statement computes the value.
     pub(super) formula: Formula,
     /// The columns of the trigger's own table that the statement may read.
     pub(super) inputs: Vec<String>,
@@ -255,6 +256,9 @@ pub(super) fn count_in(
 }
 
 impl RevertScript<'_> {
+    /// Decides how to merge a column that both the entry and later writes have changed. Also
+    /// records in the entry what this decision assumes about the later writes, so that it can be
+    /// checked again.
     pub(super) fn merge_rule(&self, table: &str, column: &str) -> MergeRule {
         let derived_columns =
             self.derived_columns.iter().filter(|derived| derived.maintains(table, column));

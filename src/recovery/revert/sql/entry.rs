@@ -162,6 +162,8 @@ impl RevertPlan {
         self.entry.iter().flat_map(|entry| entry.hidden.uncertain.lines()).collect()
     }
 
+    /// Fails if the revert may undo the effect of a later statement (see the module `hidden`),
+    /// unless `--skip-statements` accepts that.
     pub(super) fn check_hidden(&self) -> Result<(), RevertError> {
         let uncertain = self.uncertain_statements();
         if uncertain.is_empty() || self.options.skip_statements {

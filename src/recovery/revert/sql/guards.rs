@@ -59,6 +59,7 @@ impl RevertScript<'_> {
         Ok(())
     }
 
+    /// Writes the statements that record a conflict for each orphan that the script has created.
     pub(super) fn refuse_orphans(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         writeln!(out, "CREATE TEMP TABLE quorlite_new_orphans(child,label,parent,value);")?;
         let lacks = "'it would have no parent '||value||' in '||parent FROM quorlite_new_orphans";

@@ -45,6 +45,7 @@ pub(super) enum IndexAction {
     TestAndRebuild,
     /// The index's triggers run during the script.
     Follow,
+    /// The index cannot be kept consistent, for this reason.
     Refuse(&'static str),
 }
 

@@ -242,6 +242,8 @@ impl RevertScript<'_> {
         Ok(is_clear.then(|| [foreign_key.to.clone(), old.shared_with(&new)].concat()))
     }
 
+    /// Writes the statements that record a conflict for each live parent that gets a row of `child`
+    /// back, but may no longer be the row that this child referred to.
     fn guard_restored_children(
         &self,
         child: &str,
@@ -297,6 +299,9 @@ impl RevertScript<'_> {
         Ok(work.refuse_parents(&unknown, children, &reason, &exists(&unknown, "1"))?)
     }
 
+    /// Writes the statements that record a conflict for each parent key that the script reinserts
+    /// or overwrites, if it has a live child that may belong to a newer parent. `name` is the
+    /// prefix for the temporary tables.
     fn guard_live_children(
         &self,
         child: &str,

@@ -62,14 +62,17 @@ pub(super) struct LaterRows {
     tables: RefCell<BTreeMap<String, Option<TableHistory>>>,
 }
 
+/// What the entries in `(after, up_to]` have done to the rows of one table.
 #[derive(Default)]
 struct TableHistory {
     after: u64,
     /// The last entry that was read.
     up_to: u64,
     rows: BTreeMap<RowKey, RowFate>,
+    /// The estimated memory use of `rows`.
     bytes: usize,
     has_updates: bool,
+    /// Whether an entry has changed any trigger of the database.
     has_other_triggers: bool,
     /// If the key is not the row id: pairs of an entry and a row id that it freed or may have
     /// replaced.
@@ -81,8 +84,11 @@ struct TableHistory {
 
 #[derive(Default)]
 struct RowFate {
+    /// Whether an entry deleted a row with this key.
     is_freed: bool,
+    /// Whether an entry inserted a row with this key, or may have replaced one.
     is_taken: bool,
+    /// Whether a change that looks like an update may have been a deletion and an insertion.
     may_be_replaced: bool,
 }
 
@@ -325,6 +331,8 @@ impl LaterRows {
 }
 
 impl TableHistory {
+    /// Adds the entries that have not been read yet. Returns `None` if the undo log cannot show
+    /// what they did, or if the memory limit is exceeded.
     fn read(
         &mut self,
         undo_log: &UndoReader,
@@ -413,6 +421,8 @@ impl TableHistory {
         })
     }
 
+    /// Returns the record for `key`, adding it if necessary. Returns `None` once the memory limit
+    /// is exceeded.
     fn fate(&mut self, key: &RowKey) -> Option<&mut RowFate> {
         let fate = self.rows.entry(key.clone()).or_insert_with(|| {
             self.bytes += ROW_BYTES;

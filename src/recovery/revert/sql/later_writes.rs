@@ -1,5 +1,5 @@
-//! Summarises what the statements since a reverted entry may have done that comparing states cannot
-//! show.
+//! Summarises the statements that were written since a reverted entry, because some of their
+//! effects cannot be seen by comparing database states.
 //!
 //! Two states can look alike although a name now refers to another column, or a key to another row.
 //! Nor do they show whether a number was incremented or overwritten. `LaterWrites` therefore parses
@@ -17,7 +17,9 @@ use crate::engine::db::dump::literal::quote_name;
 use crate::engine::db::history::LoggedStatement;
 use crate::engine::db::lexer::{self, Token};
 
-/// Stands for all columns except the first in `TableWrites`. No quoted column has this name.
+/// Stands for all columns except the first in `TableWrites`. The first is special because
+/// `INSERT INTO t VALUES(NULL, ...)` lets SQLite choose an id in that column. No quoted column has
+/// this name.
 const ALL_BUT_FIRST: &str = "-";
 
 /// A summary of the statements since an entry. All names are in lower case.
@@ -33,34 +35,42 @@ pub(super) struct LaterWrites {
     dropped: BTreeSet<String>,
     /// Whether the statements have been read, and the history has the full text of each.
     pub(super) is_complete: bool,
-    /// Whether another entry was reverted. A revert moves rows, but keeps sums correct.
+    /// Whether another entry was reverted, apart from those in `reverted`. A revert deletes and
+    /// inserts rows, so any key may now belong to another row. It does keep sums correct.
     has_revert: bool,
     /// Whether the entry itself has already been reverted.
     pub(super) is_reverted: bool,
-    /// The entry of that revert, if it wrote a conflicts file.
+    /// The entry of that revert, if it wrote a conflicts file (the rows that `--conflicts` left
+    /// unchanged).
     pub(super) reverted_with_file: Option<u64>,
-    /// An earlier entry that was reverted while some of its rows were deleted.
+    /// An earlier entry whose revert could not reset some rows, because they had been deleted.
+    /// Reinserting those rows would bring back that entry's values.
     pub(super) earlier_revert: Option<RevertTarget>,
+    /// The writes by table name.
     writes: BTreeMap<String, TableWrites>,
-    /// The tables in which the undo log shows that no row of the entry was replaced.
+    /// The tables in which, according to the undo log, no key of the entry's rows has passed to
+    /// another row.
     pub(super) unreplaced: BTreeSet<String>,
 }
 
 /// What statements have done to one table.
 #[derive(Clone, Default)]
 struct TableWrites {
+    /// Whether a DELETE has run on the table.
     removes: bool,
+    /// Whether an INSERT has run on the table.
     adds: bool,
     /// The quoted columns to which an INSERT has given values. An empty name stands for all
     /// columns.
     given: BTreeSet<String>,
-    /// Like `given`, but without a first column that only got NULL. If that INSERT lists no
-    /// columns, [`ALL_BUT_FIRST`] stands for the others.
+    /// Like `given`, but without the first column of an INSERT that only gave it NULL, which lets
+    /// SQLite choose an id. If that INSERT lists no columns, [`ALL_BUT_FIRST`] stands for the
+    /// others.
     given_explicitly: BTreeSet<String>,
     /// How each quoted column was set.
     sets: BTreeMap<String, BTreeSet<Formula>>,
-    /// For each quoted column that was set from the clock, the quoted names that those expressions
-    /// read.
+    /// For each quoted column that was set to a value which depends on the current time, the quoted
+    /// names that those expressions read.
     clock_inputs: BTreeMap<String, BTreeSet<String>>,
     /// Whether the table was dropped or renamed, or rows have replaced other rows.
     is_replaced: bool,
@@ -70,7 +80,8 @@ struct TableWrites {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyReuse {
     None,
-    /// SQLite chose the new keys, so an unchanged row rules out the reuse of any lower key.
+    /// SQLite chose the new keys. It reuses a key only after all higher keys are gone, so a row
+    /// that is still unchanged shows that no lower key was reused.
     Highest,
     Any,
 }
@@ -84,8 +95,11 @@ pub(super) struct AlterTable {
     pub(super) to: Option<String>,
 }
 
-/// Returns the statements that were truncated from a long request in the log, if the entry's
-/// summary shows that they only wrote rows. Their values, order and number are unknown.
+/// Returns stand-ins for the statements that the log has cut off from a long request. The log keeps
+/// only a summary of them (`rest`), so their values, order and number are unknown.
+///
+/// Returns `None` if there is no summary, or if one of them does more than write rows, read, or
+/// begin or commit a transaction.
 pub(super) fn summarized(change: &LoggedStatement) -> Option<Vec<LoggedStatement>> {
     let statement = |sql: &String| {
         let class = StatementClass::from_sql(sql);
@@ -185,6 +199,7 @@ impl LaterWrites {
         if self.is_undone(change) || !change.may_have_changed() {
             return;
         }
+        // The flag is true if that revert was partial or moved newer rows to other ids.
         match RevertTarget::reverted_by(change) {
             Some((other, false)) if other.first > target.last && other.request.is_none() => {
                 self.reverted.push(other);
@@ -196,8 +211,8 @@ impl LaterWrites {
                         .script_comment()
                         .is_some_and(|comment| comment.contains(RevertTarget::WITH_FILE))
                 {
-                    // If that revert was itself reverted, its file would not have the rows that are
-                    // wrong again.
+                    // If that revert was itself reverted, rows have got the entry's values back,
+                    // and its conflicts file does not list them.
                     let is_intact = |entry: &u64| {
                         !self
                             .partly_reverted
@@ -244,6 +259,7 @@ impl LaterWrites {
             && (self.writes.is_empty() || schema.sources_of(&table).is_empty())
     }
 
+    /// Whether the statement was rolled back, or its entry has been reverted completely.
     pub(super) fn is_undone(&self, change: &LoggedStatement) -> bool {
         change.is_rolled_back
             || self.reverted.iter().any(|reverted| reverted.entries().contains(&change.entry))
@@ -291,7 +307,8 @@ impl LaterWrites {
         let is_put_back =
             writes.removes && writes.gives(key.iter().map(|name| name.to_ascii_lowercase()));
         if self.unreplaced.contains(&table.to_ascii_lowercase()) {
-            // A REPLACE may have set a row to the values that it already had.
+            // A REPLACE may have set a row to the values that it already had, which counts as
+            // setting the column from parameters or literals.
             formulas.extend(writes.is_replaced.then_some(Formula::Input));
             return (formulas, true);
         }
@@ -409,7 +426,8 @@ impl LaterWrites {
     }
 
     /// Returns a message if the name of the live table `now`, or of one of its columns, has been
-    /// reused for another table or column.
+    /// reused for another table or column. `seen` is the state just after the entry, and `live` the
+    /// current database.
     pub(super) fn reused_name(
         &self,
         now: &SchemaObject,

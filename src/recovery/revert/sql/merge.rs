@@ -55,6 +55,8 @@ struct MergeColumn<'c> {
 
 /// The rows that are in both staging tables, and that have changed since the entry.
 struct MergeRows<'p> {
+    /// The temporary table `p` that pairs the row ids in `made` and `gone`. Its column `skips`
+    /// marks the rows that the revert leaves unchanged.
     name: String,
     /// The FROM clause that selects these rows as `s` and `g`.
     rows: String,
@@ -335,6 +337,7 @@ impl TableScript<'_> {
         self.changed_again(pairs, column, &advice, &test, false)
     }
 
+    /// Records a conflict for each row that passes `test`, because `column` was changed again.
     fn changed_again(
         &mut self,
         pairs: &MergeRows<'_>,
@@ -347,6 +350,8 @@ impl TableScript<'_> {
         self.conflict(pairs, &reason, &format!("{} WHERE {test}", pairs.live), can_skip)
     }
 
+    /// Writes the temporary table that pairs the two versions of each row that has changed since
+    /// the entry, and returns the SQL fragments for querying it.
     fn pair<'p>(
         &mut self,
         made: &'p StagingTable,

@@ -2,8 +2,11 @@
 //! table is scanned.
 //!
 //! Those rows are the children that the revert writes, and the children of the parents that it
-//! removes. `guards` adds the resulting filters to its queries, and checks the whole table if no
-//! filter can be built.
+//! removes. The module `guards`, which writes that check, adds the resulting filters to its
+//! queries. It checks the whole table if no filter can be built.
+//!
+//! `preview` is the difference that the revert applies. Its `old` side (also called `seen`) is the
+//! state after the reverted entry, and its `new` side (`wanted`) is the state before it.
 
 use rusqlite::types::ValueRef;
 
@@ -12,8 +15,8 @@ use crate::engine::compare::schema::{FileSchema, ForeignKey, TableInfo};
 use crate::engine::compare::{Comparison, Counts, DiffError, rows};
 use crate::engine::db::dump::literal::{literal_of, quote_name};
 
-/// The size limit for a list of keys, which the script contains twice for each foreign key.
-/// Compiled, this much takes about 1 MB.
+/// The size limit for a list of keys, which the script contains twice for each foreign key. In a
+/// prepared SQLite statement, a list of this size takes about 1 MB.
 const LIST_BYTES_MAX: usize = 16 << 10;
 
 /// The affinities between which a comparison converts (SQLite: datatype3.html, section 3.1).
@@ -32,6 +35,8 @@ pub(super) fn find(
     child: &str,
     link: &ForeignKey,
 ) -> Result<Option<Vec<RowFilter>>, DiffError> {
+    // A filter can be built only if it is known which rows of the table the entry may have changed,
+    // and if the table's definition has not changed since.
     let is_stable = |table: &str| {
         let [then, now] = [&preview.old, live]
             .map(|schema| schema.find("table", table).map(|object| &object.sql));
@@ -44,8 +49,8 @@ pub(super) fn find(
     Ok(both.into_iter().collect())
 }
 
-/// Counts the rows of a table that differ in `columns`. Returns `None` if a column is generated or
-/// missing.
+/// Counts the rows of a table that differ in `columns` between the two states. Returns `None`
+/// unless both states store all of them, that is, if a column is generated or missing.
 pub(super) fn count_stored(
     preview: &Comparison,
     table: &str,
@@ -59,6 +64,8 @@ pub(super) fn count_stored(
     rows::count(Some(&old), Some(&new)).map(Some)
 }
 
+/// Returns a filter for the rows of `child` that the revert inserts or updates, or `None` if they
+/// cannot be listed.
 fn written_children(preview: &Comparison, child: &str) -> Result<Option<RowFilter>, DiffError> {
     let counts = preview.counts(child);
     if counts.added.rows + counts.changed.rows == 0 {
@@ -74,6 +81,8 @@ fn written_children(preview: &Comparison, child: &str) -> Result<Option<RowFilte
     Ok(differing_values(&wanted, &seen, &names)?.map(|rows| RowFilter::new(&key, &rows)))
 }
 
+/// Returns a filter for the rows of `child` whose parent the revert removes, or `None` if they
+/// cannot be listed.
 fn children_of_removed(
     preview: &Comparison,
     child: &str,
@@ -85,8 +94,9 @@ fn children_of_removed(
         return Ok(Some(RowFilter::default()));
     }
     let (Some(mut seen), Some(wanted)) = preview.pair(&link.parent)? else { return Ok(None) };
-    // A merged row may lose values that only the live database has. The same applies to a row that
-    // counts as removed and added because the bytes of its key differ.
+    // A parent that was changed again since the entry is merged with its live version, and may then
+    // lose values that only the live database has. The same applies to a row that counts as removed
+    // and added because the bytes of its key differ.
     let is_in_key =
         |column: &String| seen.key.iter().any(|part| part.column.eq_ignore_ascii_case(column));
     if counts.changed.rows > 0 || counts.added.rows > 0 && !to.iter().all(is_in_key) {

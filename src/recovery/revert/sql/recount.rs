@@ -1,4 +1,5 @@
-//! Corrects a revert's preview to count only the rows that actually change.
+//! Corrects a revert's preview (the list of changes that the user sees first) to count only the
+//! rows that actually change.
 //!
 //! The preview initially counts every row that the reverted entry changed, but a row is left as it
 //! is if all its later values are kept. Only the script finds out which rows those are. It records

@@ -50,6 +50,8 @@ impl RevertScript<'_> {
         Ok(triggers.iter().try_for_each(|trigger| writeln!(out, "{};", trigger.sql))?)
     }
 
+    /// Writes the statements that move the newer rows of one table, and their children, to the new
+    /// ids. `pairs` names the temporary table that maps each old id to its new one.
     fn renumber_table(
         &self,
         taken: &TakenIds,

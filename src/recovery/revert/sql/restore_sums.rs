@@ -105,6 +105,8 @@ impl TableRestorePlanner<'_> {
         Ok(Some(MaintainedTable { name, key, sums: sums.into_iter().collect() }))
     }
 
+    /// Fires the triggers on a copy of the file's table for all rows deleted or inserted since, and
+    /// compares the result with the live table.
     fn replay(&self, maintained: &MaintainedTable<'_>) -> Result<SumDifference, DiffError> {
         let (temp_db, table) = (self.copy_from_file(maintained.name)?, quote_name(maintained.name));
         let (key, sums) = (staged("", maintained.key.len()).join(","), &maintained.sums);

@@ -112,6 +112,7 @@ impl RevertPlan {
 }
 
 impl TableRestorePlanner<'_> {
+    /// Records the refusal, unless there already is one. Planning continues.
     pub(super) fn refuse(&mut self, refusal: TableRestoreRefusal) {
         self.refusal.get_or_insert(refusal);
     }

@@ -19,20 +19,26 @@ use crate::engine::compare::schema::{FileSchema, Formula, SchemaObject};
 
 /// The entry, request or range of entries being reverted.
 pub(super) struct RevertedEntry {
+    /// The Raft index of the entry, or of the last entry of a range.
     pub(super) number: u64,
     /// The first entry of a reverted range, which ends at `number`. Equals `number` for a single
     /// entry.
     pub(super) first: u64,
     /// `None` if all requests of the entry are reverted.
     pub(super) request: Option<usize>,
+    /// What the later statements may have done, according to their SQL.
     pub(super) later: LaterWrites,
+    /// What the later entries have done to rows, according to the undo log.
     pub(super) rows: LaterRows,
     /// The reused keys among the entry's own rows, for the tables that were checked in the undo
     /// log.
     pub(super) reused: BTreeMap<String, ReusedKeys>,
+    /// The later statements with a subquery, rewritten so that they can be replayed.
     pub(super) matched: MatchedRows,
     pub(super) table_changes: Vec<TableChanges>,
+    /// The later statements that changed nothing because the entry had already done their work.
     pub(super) hidden: HiddenWrites,
+    /// The assumptions that were recorded while the script was generated.
     pub(super) assumed: RefCell<Vec<Assumption>>,
     pub(super) new_ids: RefCell<Vec<NewId>>,
 }
@@ -40,13 +46,21 @@ pub(super) struct RevertedEntry {
 /// A fact from the later statements so far that the script relies on but cannot check itself.
 /// Column names are quoted.
 pub(super) enum Assumption {
+    /// Later statements have only added to the column.
     Sum { table: String, column: String, key: Vec<String> },
+    /// The later values of the column still have these origins.
     Origins { table: String, column: String, key: Vec<String>, origins: Origins },
+    /// The reuse of the table's keys goes no further than `reuse`.
     Keys { table: SchemaObject, key: Vec<String>, reuse: KeyReuse },
+    /// Exactly these keys of the entry's own rows were reused.
     Reused { table: String, keys: ReusedKeys },
+    /// Exactly these keys of a parent table were reused.
     ReusedParents { table: String, keys: ReusedKeys },
+    /// Of the keys that the entry freed, exactly these were taken and released again by newer rows.
     Borrowed { table: SchemaObject, key: Vec<String>, keys: ReusedKeys },
+    /// The undo log shows no reused key in the table.
     SameRows { table: String },
+    /// The entry's rows have kept their keys; see `HiddenWrites::traced`.
     Traced { table: String },
 }
 
@@ -55,6 +69,7 @@ impl RevertedEntry {
         RevertTarget { first: self.first, last: self.number, request: self.request }
     }
 
+    /// Whether an assumption still holds for the later writes that are known now.
     pub(super) fn confirms(&self, assumed: &Assumption, seen: &FileSchema) -> bool {
         match assumed {
             Assumption::Sum { table, column, key } => {

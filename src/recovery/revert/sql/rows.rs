@@ -232,6 +232,7 @@ impl TableScript<'_> {
         )
     }
 
+    /// Records a conflict for each row `s` of `stage` that passes the SQL condition `test`.
     pub(super) fn refuse_staged(
         &mut self,
         stage: &StagingTable,
@@ -321,6 +322,8 @@ impl TableScript<'_> {
         Ok(self.refuse_staged(stage, reason, &format!("s.n=1 AND s.{expected}<>{count}"))?)
     }
 
+    /// Deletes the live rows that equal those in `made`, for a table without a key. `has_values` is
+    /// a condition for later values that the deletion would lose, which is a conflict.
     fn remove_by_value(&mut self, made: &StagingTable, has_values: &str) -> Result<(), DiffError> {
         self.count_equal(made, "own", "it has been changed, or equal rows have come or gone")?;
         let StagingTable { name, shape } = made;
@@ -467,6 +470,7 @@ fn is_stored(stage: &StagingTable) -> String {
     format!("{is_equal} AND {}", same(&shape.key_of(&staged), &shape.key_of(&live)))
 }
 
+/// Returns an SQL condition that holds if `l` has exactly the values of the staged row `s`.
 pub(super) fn is_same(stage: &StagingTable) -> String {
     same(&stage.values(), &stage.shape.values("l"))
 }

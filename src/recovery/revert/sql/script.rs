@@ -128,6 +128,8 @@ impl RevertOptions {
 
 /// Generates the script of a plan for a given live schema.
 pub(super) struct RevertScript<'p> {
+    /// The difference from `seen` (its `old` side) to `wanted` (its `new` side), which the script
+    /// applies.
     pub(super) preview: &'p Comparison,
     /// For a revert, `wanted` and `seen` each have the other attached as `other`.
     pub(super) wanted: &'p FileSchema,
@@ -377,6 +379,7 @@ impl<'p> RevertScript<'p> {
         Ok(())
     }
 
+    /// Writes the statements that recreate the indexes, views and triggers.
     fn write_dependents(&self, out: &mut dyn Write) -> Result<(), DiffError> {
         let position = |schema: &FileSchema, object: &SchemaObject| {
             schema.objects.iter().position(|old| old.kind == object.kind && old.sql == object.sql)

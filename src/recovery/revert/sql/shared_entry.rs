@@ -36,7 +36,9 @@ const DIFFERENT: &str =
 #[derive(Clone, Default)]
 pub(crate) struct SharedEntry {
     pub(crate) requests: Vec<Vec<LoggedStatement>>,
+    /// The entry's time and random seed.
     pub(crate) stamp: Stamp,
+    /// Whether foreign keys were enforced when the requests ran.
     pub(crate) foreign_keys: bool,
 }
 

@@ -63,6 +63,7 @@ pub(super) struct StagingTable {
 pub(super) struct InsertBatch {
     /// The statement up to VALUES.
     head: String,
+    /// The rows that have not been written yet, each preceded by a comma.
     text: Vec<u8>,
 }
 
@@ -319,6 +320,7 @@ impl InsertBatch {
         values: &[ValueRef<'_>],
         out: &mut dyn Write,
     ) -> io::Result<()> {
+        // A key is unique, so `n`, `own` and `other` are always 1, 1 and 0.
         self.push(&[&[id], &[1, 1, 0].map(ValueRef::Integer)[..], values].concat(), out)
     }
 

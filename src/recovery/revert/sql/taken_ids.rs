@@ -41,6 +41,7 @@ pub(super) struct TakenIds {
     pub(super) table: String,
     /// See [`IdColumn::all`].
     pub(super) columns: Vec<IdColumn>,
+    /// The ids that newer rows have taken.
     pub(super) newer: BTreeSet<i64>,
     /// The ids of live rows that equal the deleted rows, and so may be those rows, reinserted by
     /// someone.

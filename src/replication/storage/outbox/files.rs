@@ -121,7 +121,9 @@ pub(super) type EventGroup = (Position, String);
 /// A file of groups.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OutboxSegment {
+    /// The position of the segment's last group.
     pub(super) last: Position,
+    /// The size of the file. 0 if the segment has been evicted.
     pub(super) bytes: u64,
 }
 

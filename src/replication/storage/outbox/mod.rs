@@ -269,6 +269,8 @@ impl Outbox {
         self.wakeup.0.try_send(()).ok();
     }
 
+    /// Writes the groups in memory to a new segment, evicts old segments if necessary, and saves
+    /// the state file.
     fn write(&self, state: &mut Undelivered) -> io::Result<()> {
         debug_assert!(state.recent.is_sorted_by(|a, b| a.0 < b.0), "groups are in stream order");
         // Evict first, because on a full disk the new segment needs the space.

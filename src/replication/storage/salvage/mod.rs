@@ -280,6 +280,8 @@ impl Salvage {
         }
     }
 
+    /// Records a loss if the record does not chain to the previous one, and continues the chain
+    /// from it.
     fn follow_chain(&mut self, header: &Header, path: &Path, offset: u64) {
         if self.chain.is_some_and(|chain| chain != header.chain) {
             self.skip(path, offset, Flaw::Chain);

@@ -42,7 +42,9 @@ pub(super) struct LineInsert {
 /// Tracks the JSON keys that have no column, and removes their values from INSERT statements.
 pub(super) struct MissingColumns<'t> {
     table: &'t FollowedTable<'t>,
+    /// The columns that are currently known to be missing.
     names: BTreeSet<String>,
+    /// The missing columns that the user has been warned about.
     reported: BTreeSet<String>,
 }
 

@@ -27,6 +27,7 @@ pub(super) struct LineLayout {
     /// How many more lines must fit the separator before it is final.
     #[serde(default)]
     pub(super) proofs_missing: u8,
+    /// The evidence about decimal separators.
     #[serde(flatten)]
     pub(super) signs: DecimalSigns,
     #[serde(default)]

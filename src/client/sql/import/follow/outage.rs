@@ -57,6 +57,7 @@ impl Outage {
         pipe.check_grace()
     }
 
+    /// Ends the outage, and tells the user if any attempt had failed.
     pub(super) fn end(self, pipe: &Pipe) {
         pipe.state().is_in_outage = false;
         if self.failures > 0 {

@@ -40,6 +40,7 @@ pub(super) struct LineParser<'t> {
     pub(super) layout: LineLayout,
     pub(super) rows: LineRows,
     table: &'t FollowedTable<'t>,
+    /// Builds the statements for JSON lines. Its `line` is 0 until the first of them.
     objects: JsonInserts,
     /// The candidate ways to split a CSV line and map its fields to columns. Empty until the header
     /// has been read.
@@ -419,6 +420,8 @@ impl<'t> LineParser<'t> {
         self.decide_separator(line)
     }
 
+    /// Returns the INSERT for a line of CSV, or `None` for a blank line, or an empty row or total
+    /// that is skipped. Also updates the detected separators.
     fn csv_row(
         &mut self,
         line: &[u8],

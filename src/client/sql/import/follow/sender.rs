@@ -69,6 +69,7 @@ pub(super) struct OnceSender<'t> {
     /// Whether the latest request showed that the table exists, so that CREATE TABLE can be
     /// omitted.
     has_table: bool,
+    /// Detects that no line fits the table.
     fit: FitWatch,
     missing: MissingColumns<'t>,
 }

@@ -111,6 +111,7 @@ impl<'i> FollowedTable<'i> {
         CsvDialect { separator, is_tsv: self.import.tsv, ends_in_return: false, first_line: line }
     }
 
+    /// Splits `line` into fields. Returns `None` if it is not valid CSV with this separator.
     pub(super) fn record(&self, line: &[u8], separator: u8) -> Option<CsvRecord> {
         CsvRecord::from_line(line, self.dialect(separator, 0)).ok()
     }

@@ -59,7 +59,9 @@ pub(super) enum NameMeaning {
 /// The records of one script for one cluster.
 pub(super) struct NameRecords {
     dir: PathBuf,
+    /// A hash that identifies the boot and the container.
     space: String,
+    /// A hash of the connection settings and `HOME`.
     cluster: String,
     own_run: String,
     /// The script runs whose records apply to this call, innermost first.
@@ -115,6 +117,8 @@ impl NameRecords {
         self.create(&suffix_for(path, "scratch"), path).ok();
     }
 
+    /// Returns the value of a record, from the innermost run that has it. The empty suffix selects
+    /// the script's first name.
     fn read(&self, suffix: &str) -> Option<PathBuf> {
         self.enclosing_runs.iter().find_map(|run| fs::read_link(self.link(run, suffix)).ok())
     }

@@ -104,6 +104,7 @@ struct IndexScans<'a> {
     indexes: &'a [IndexTree],
     /// Position in `indexes` of the first index that no thread has claimed.
     next: AtomicUsize,
+    /// The random key of the hash function, which is the same for stored and expected entries.
     key: RandomState,
 }
 
@@ -111,6 +112,7 @@ struct IndexScans<'a> {
 #[derive(Default, PartialEq, Eq)]
 struct EntrySetHash {
     entries: u64,
+    /// The wrapping sum of the entries' hashes.
     hashes: u64,
 }
 

@@ -89,6 +89,7 @@ struct IndexInfoRow {
 }
 
 struct IndexedTable<'a> {
+    /// The table's row in `sqlite_schema`.
     stored: &'a BtreeObject,
     /// The name of each column, and whether it is NOT NULL.
     columns: Vec<(String, bool)>,
@@ -188,6 +189,8 @@ fn pragma<T>(
 }
 
 impl IndexedTable<'_> {
+    /// Plans the scan of one index. `parts` are its columns, and `stored` is its row in
+    /// `sqlite_schema`, if it has one.
     fn index(
         &self,
         listed: &IndexListRow,
@@ -226,6 +229,8 @@ impl IndexedTable<'_> {
         self.columns.get(usize::try_from(part.number).ok()?)
     }
 
+    /// Builds the query that computes an index's entries from the table. `sql` is the index's
+    /// definition.
     fn select(
         &self,
         listed: &IndexListRow,

@@ -190,6 +190,7 @@ pub(super) fn hash(value: ValueRef<'_>, hasher: &mut impl Hasher) {
         ValueRef::Text(text) => (3, text.len() as u64, text),
         ValueRef::Blob(blob) => (4, blob.len() as u64, blob),
     };
+    // One byte for the kind of value, then eight for the number.
     let mut head = [kind; 9];
     head[1..].copy_from_slice(&number.to_le_bytes());
     hasher.write(&head);

@@ -52,6 +52,7 @@ const BLOCKS_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub struct Checksums {
     block_bytes: usize,
+    /// The checksums of the blocks in order, `CHECKSUM_BYTES` each.
     sums: Vec<u8>,
 }
 
@@ -167,6 +168,7 @@ fn checksum(block: &[u8]) -> [u8; CHECKSUM_BYTES] {
     (u64::from(crc32c::crc32c(block)) << 32 | u64::from(second.sum())).to_be_bytes()
 }
 
+/// Appends one step of a delta: `kept` unchanged bytes, followed by the new bytes `fresh`.
 fn push_step(kept: usize, fresh: &[u8], out: &mut Vec<u8>) {
     for count in [kept, fresh.len()] {
         out.extend(u32::try_from(count).expect("a step lies within a chunk").to_be_bytes());

@@ -19,6 +19,7 @@ pub(super) struct DumpColumn {
     pub(super) key: i64,
     /// 1 for a hidden column of a virtual table, 2 or 3 for a generated column.
     pub(super) hidden: i64,
+    /// Whether the column is NOT NULL.
     is_required: bool,
 }
 
@@ -81,6 +82,7 @@ impl DumpColumn {
 }
 
 impl StorageRule {
+    /// Stores every value unchanged.
     pub(super) const ANY: Self =
         Self { affinity: Affinity::Blob, is_required: false, is_strict: false };
 

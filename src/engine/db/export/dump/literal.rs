@@ -114,6 +114,7 @@ fn is_near_a_tie(size: f64, places: usize) -> bool {
 fn push_all_digits(out: &mut Vec<u8>, number: f64) {
     write!(out, "{number:.16e}").expect(INFALLIBLE);
     let end = out.iter().rposition(|byte| *byte == b'e').expect("printed with an exponent");
+    // Keep at least one of the 16 decimal places.
     let zeros = out[..end].iter().rev().take(15).take_while(|digit| **digit == b'0').count();
     out.drain(end - zeros..end);
 }
@@ -212,6 +213,7 @@ pub(crate) fn push_quoted(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
     out.push(quote);
 }
 
+/// Appends `bytes` with each `quote` doubled, and without enclosing quotes.
 fn push_inner(out: &mut Vec<u8>, bytes: &[u8], quote: u8) {
     let mut copied = 0;
     for at in memchr::memchr_iter(quote, bytes) {

@@ -33,6 +33,7 @@ const CONSTRAINTS: &[&str] = &[
 #[derive(Default)]
 pub(in crate::engine::db) struct LoosenedTable {
     name: String,
+    /// The original definition.
     sql: String,
     loose: String,
 }

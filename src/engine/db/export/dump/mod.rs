@@ -174,6 +174,7 @@ impl DumpWriter<'_> {
         self.sink.write_all(with_writable_schema(&insert).as_bytes())
     }
 
+    /// Writes the CREATE statement of an object.
     fn create(&mut self, element: &DumpObject) -> io::Result<()> {
         self.line(&terminated(&element.sql))
     }

@@ -34,6 +34,7 @@ pub(super) struct DumpObject {
     pub(super) name: String,
     /// The name in the database. It differs from `name` only for the table of idempotency keys.
     pub(super) source: String,
+    /// The table or view that the object belongs to (`tbl_name`).
     table: String,
     pub(super) sql: String,
     /// Whether the stored name is not UTF-8, in which case `name` contains U+FFFD.
@@ -283,6 +284,8 @@ fn fts5_settings(connection: &Connection, name: &str) -> rusqlite::Result<Option
     Ok(Some(text))
 }
 
+/// Returns the INSERT that restores the `automerge` setting of an FTS3 or FTS4 table, or nothing if
+/// it is not set.
 fn automerge(connection: &Connection, name: &str) -> rusqlite::Result<Vec<u8>> {
     let (shadow, name) = (quote_name(&format!("{name}_stat")), quote_name(name));
     let sql = format!("SELECT CAST(value AS INTEGER) FROM {shadow} WHERE id = {AUTOMERGE_ROW}");

@@ -18,6 +18,7 @@ const BYTES_MIN: usize = 384 << 10;
 #[derive(Default)]
 pub(super) struct CheckedReads {
     numbers: Vec<u32>,
+    /// The contents of the pages, concatenated in the order of `numbers`.
     pages: Vec<u8>,
 }
 

@@ -28,6 +28,7 @@ thread_local! {
 /// The state that the VFS needs to open the files of a draft or of a virtual database.
 pub(in crate::engine::db) struct DraftFiles<F: ?Sized = Draft> {
     pub(in crate::engine::db) draft: Arc<Mutex<F>>,
+    /// The directory to which the journal spills.
     pub(in crate::engine::db) folder: PathBuf,
 }
 

@@ -77,6 +77,7 @@ struct PendingBatch {
     pages_min: u32,
     /// The number of frames that applying the batch writes to the WAL.
     frames: u64,
+    /// The batch's pages, ready to be put into the write-back cache when its entry commits.
     prepared: PreparedPages,
 }
 
@@ -97,6 +98,7 @@ impl BatchPrefix {
 
 /// The overlay of changed pages on top of the database.
 pub(in crate::engine::db) struct Draft {
+    /// The committed database, below the overlay.
     base: WriteBackCache,
     /// The database's page size. The overlay keeps using it even if a VACUUM changes the draft's
     /// page size.
@@ -122,12 +124,14 @@ pub(in crate::engine::db) struct Draft {
     /// Pages written since the last `keep`, each with its previous version.
     written: BTreeMap<u32, Option<OverlayPage>>,
     store: OverlayStore,
+    /// Copies of the pages that the current batch has read from a file and verified.
     checked_reads: RefCell<CheckedReads>,
     /// Applied pages are evicted when `versions` grows beyond this.
     versions_max: usize,
     /// Number of the current batch. `first_unapplied` is the number of the first unapplied batch.
     batch: u64,
     first_unapplied: u64,
+    /// The chain checksum after the last finished batch.
     chain: ChainChecksum,
     /// A random value that distinguishes this draft's steps from those of other drafts.
     nonce: u64,
@@ -398,6 +402,8 @@ impl Draft {
         self.shared_before().min(self.kept.pages_min).min(self.pages_min)
     }
 
+    /// Reads `version` of a page. Without a version, the page comes from the database, or is zeros
+    /// if `number` exceeds `shared`.
     fn read_version(
         &self,
         purpose: ReadPurpose,

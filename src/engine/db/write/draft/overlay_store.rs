@@ -26,6 +26,7 @@ pub(super) struct OverlayStore {
     page_bytes: usize,
     /// The cache's memory, if the draft may use it.
     pub(super) cache_slots: Weak<PageSlots>,
+    /// The temporary buffer.
     pub(super) spool: SpooledFile,
     /// The unused slots of `spool`. `slots` is its total number of slots.
     free: Vec<u32>,

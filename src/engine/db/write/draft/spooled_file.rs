@@ -140,6 +140,7 @@ impl SpooledFile {
         io::BufReader::with_capacity(BUFFER_BYTES, SpooledReader { source: self, at: 0 })
     }
 
+    /// Returns the spill file. The first call creates it and moves the data from memory into it.
     fn file(&mut self) -> io::Result<&CheckedFile> {
         if self.file.is_none() {
             let file = CheckedFile::unnamed(&self.dir)?;

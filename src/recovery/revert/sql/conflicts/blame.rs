@@ -61,6 +61,9 @@ impl RowLedger {
         self.exclude_objects(&plan.preview)
     }
 
+    /// Fills the temporary table `quorlite_suspects` with the rows that may have caused `failure`:
+    /// those that the script reported (which are taken out of `plan`), and those that uncertain
+    /// later statements have written.
     fn read_suspects(&self, plan: &RevertPlan, failure: &RevertError) -> Result<(), RevertError> {
         let transaction = self.connection.unchecked_transaction()?;
         self.connection.execute_batch(CREATE)?;
@@ -116,7 +119,8 @@ impl RowLedger {
     }
 
     /// Excludes the whole tables that the conflicts mention, and the conflicting indexes, views and
-    /// triggers that would be recreated. Returns whether anything was newly excluded.
+    /// triggers that would be recreated. `preview` is the difference that the revert applies.
+    /// Returns whether anything was newly excluded.
     fn exclude_objects(&mut self, preview: &Comparison) -> Result<bool, RevertError> {
         let sql = format!("SELECT name,{REASON} FROM quorlite_suspects s GROUP BY name");
         let objects: Vec<(String, String)> = self

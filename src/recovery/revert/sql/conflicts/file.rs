@@ -38,6 +38,8 @@ struct VersionCopier<'c> {
     insert: Statement<'c>,
 }
 
+/// Writes the conflicts file at `path`, replacing any earlier one. `ledger` lists the excluded
+/// rows, and `live` is the database that provides their present values.
 pub(super) fn write(
     path: &Path,
     ledger: Option<&RowLedger>,

@@ -26,7 +26,9 @@ use crate::engine::db::virtual_file::TempCopy;
 
 pub(super) struct RowLedger {
     pub(super) connection: Connection,
+    /// The copy of the wanted state that is open as `main`.
     pub(super) copy: TempCopy,
+    /// The path of the seen state.
     pub(super) seen: PathBuf,
     pub(super) tables: Vec<LedgerTable>,
     /// An SQL condition that holds for the rows `r` that the plan still changes.
@@ -45,6 +47,7 @@ pub(super) struct LedgerTable {
     pub(super) key: Vec<KeyPart>,
     /// The columns of each version, indexed by [`RowVersion`]. Empty for a state without the table.
     pub(super) columns: [Vec<String>; 2],
+    /// Whether the table's definition may have an `ON CONFLICT` clause.
     pub(super) resolves_conflicts: bool,
     /// The quoted lower-case columns that a trial patch leaves to the triggers, in rows that exist
     /// in both states.
@@ -114,6 +117,8 @@ impl RowLedger {
         Ok(ledger)
     }
 
+    /// Creates the list of `table`, and adds the keys of the rows that differ between the two
+    /// states. `only_adds` means that the plan only adds missing rows.
     fn fill(&self, table: &LedgerTable, only_adds: bool) -> rusqlite::Result<()> {
         let LedgerTable { list, shape, key, .. } = table;
         let (names, columns) = (staged("", key.len()), staged("", shape.columns.len()));

@@ -50,6 +50,8 @@ impl RowLedger {
         Ok(false)
     }
 
+    /// Deletes, updates and inserts the excluded rows of one table so that they match the seen
+    /// state. Returns the number of rows written.
     fn patch_table(&self, table: &LedgerTable) -> rusqlite::Result<usize> {
         let (list, mut written) = (&table.list, self.delete_relinked(table)?);
         let key: Vec<_> =

@@ -30,11 +30,14 @@ pub(crate) struct ConflictTracker {
     /// The paths for the copy of the wanted state, the copy of the seen state (the state that the
     /// plan starts from), and the user's conflicts file.
     files: [PathBuf; 3],
+    /// The changed rows, the dependencies among them, and the effects of triggers. `None` until a
+    /// round needs them.
     rows: Option<(RowLedger, RowTies, Vec<TriggerEffect>)>,
     /// The statements of the reverted entry itself.
     entry_writes: LaterWrites,
     /// A copy of the seen state that includes the dropped tables which have since been recreated.
     recreated: Option<TempCopy>,
+    /// The later statements that may need repeating.
     statements: StatementList,
     rounds: u32,
 }

@@ -297,6 +297,8 @@ impl RowTies {
     }
 }
 
+/// Returns the state that holds this row version. `preview` is the difference that the revert
+/// applies, so its `new` side is the state before the entry.
 fn state_of(preview: &Comparison, version: RowVersion) -> &FileSchema {
     [&preview.new, &preview.old][version as usize]
 }

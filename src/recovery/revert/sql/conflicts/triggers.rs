@@ -32,6 +32,7 @@ pub(super) struct TriggerEffect {
     pub(super) kind: EffectKind,
     /// Quoted columns of the source and of the target, whose values are equal in related rows.
     pub(super) link: Option<[Vec<String>; 2]>,
+    /// The kind of write to `source` that fires the trigger.
     pub(super) event: WriteVerb,
 }
 
@@ -43,6 +44,7 @@ pub(super) enum EffectKind {
     Rows,
     /// The trigger writes to a virtual table. This always runs during the patch.
     Index,
+    /// The trigger deletes rows.
     Deletes,
     /// The trigger inserts child rows or log rows. This never runs during the patch, because the
     /// rows would get different ids.
@@ -164,6 +166,7 @@ pub(super) fn are_repeatable(
     effects: &[TriggerEffect],
     file: &Path,
 ) -> Result<bool, RevertError> {
+    // A trial is needed only for the effects whose running depends on its result.
     let tried = || effects.iter().filter(|effect| effect.runs(true) && !effect.runs(false));
     if !tried().any(|effect| effect.may_fire(plan)) {
         return Ok(false);
@@ -219,6 +222,8 @@ pub(super) fn are_repeatable(
 }
 
 impl RowLedger {
+    /// Creates the triggers of the wanted state as temporary triggers, each reduced to the
+    /// statements that should run during the patch.
     pub(super) fn add_triggers(
         &self,
         wanted: &FileSchema,

@@ -45,7 +45,9 @@ const VOLATILE: [&str; 7] = [
 
 /// Collects the later statements, which must be added newest first.
 pub(in crate::recovery::revert::sql) struct ReplayCandidates<'p> {
+    /// The difference that the revert applies. Its `old` side is the state after the entry.
     preview: &'p Comparison,
+    /// Rewrites statements with a subquery to select their rows by key.
     matched: &'p mut MatchedRows,
     triggers: Vec<Trigger<'p>>,
     /// The indexes in `triggers` of the triggers that a statement may have fired.
@@ -64,6 +66,7 @@ pub(in crate::recovery::revert::sql) struct ReplayCandidates<'p> {
     /// The entry and number of the last request seen that failed without recorded outcomes. The
     /// failure may have rolled back the whole request.
     failed: Option<(u64, Option<usize>)>,
+    /// The estimated memory use of the collected statements.
     bytes: usize,
 }
 
@@ -98,6 +101,7 @@ pub(super) struct ReplayCandidate {
     /// See [`TableChanges::may_hide`]. Other statements are replayed only to prepare the rows for
     /// these.
     pub(super) may_hide: bool,
+    /// Whether the statement may have matched any row.
     matched: RowsMatched,
     /// The number of rows that the statement reported, if known.
     rows: Option<u64>,
@@ -278,6 +282,8 @@ impl<'p> ReplayCandidates<'p> {
         self.matched.by_keys(&FilteredWrite { write, target, tables, preview: self.preview })
     }
 
+    /// Records the triggers that a statement may have fired, and reports it as uncertain if the
+    /// entry may hide what one of them writes.
     fn record_triggers(&mut self, step: &WriteStatement<'_>, write: &ReplayCandidate) {
         // SQLite reports no row count for a view.
         let is_view = self.preview.old.find("view", &step.target).is_some();

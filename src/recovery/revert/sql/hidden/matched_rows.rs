@@ -55,6 +55,7 @@ pub(super) struct FilteredWrite<'w> {
     pub(super) write: &'w ReplayCandidate,
     pub(super) target: &'w TableChanges,
     pub(super) tables: Vec<&'w TableChanges>,
+    /// The difference that the revert applies. Its `old` side is the state after the entry.
     pub(super) preview: &'w Comparison,
 }
 

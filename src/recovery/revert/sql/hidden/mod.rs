@@ -58,6 +58,7 @@ pub(super) struct HiddenWrites {
     pub(super) uncertain: StatementList,
     /// The statements whose values the revert keeps.
     pub(super) preserved: StatementList,
+    /// The values that those statements have set again.
     kept: Vec<PreservedColumn>,
     /// The rows that the uncertain statements have written, as the table, the reason, and a JSON
     /// array of row labels.
@@ -79,6 +80,7 @@ pub(super) struct HiddenWrites {
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct StatementList {
     entries: BTreeMap<[String; 2], BTreeSet<u64>>,
+    /// The total size of the SQL and parameters, which is compared with `BYTES_MAX`.
     bytes: usize,
 }
 
@@ -123,6 +125,7 @@ impl HiddenWrites {
         (self.kept, self.preserved) = (Vec::new(), StatementList::default());
     }
 
+    /// Whether both analyses keep the same values, and agree on whether there are any `ended` rows.
     pub(super) fn keeps_the_same(&self, other: &Self) -> bool {
         self.kept == other.kept && self.has_ended_rows() == other.has_ended_rows()
     }

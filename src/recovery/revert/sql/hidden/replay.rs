@@ -43,7 +43,9 @@ const ATTEMPTS_MAX: usize = 4;
 struct TableReplay<'r> {
     table: &'r TableCandidates<'r>,
     shape: &'r TableShape,
+    /// The difference that the revert applies. Its `old` side is the state after the entry.
     preview: &'r Comparison,
+    /// Runs statements in the temporary database.
     applier: Applier,
     /// The prefix for the names of this replay's temporary tables in the revert script.
     prefix: String,
@@ -94,6 +96,8 @@ pub(super) fn analyze(
 }
 
 impl<'r> TableReplay<'r> {
+    /// Creates the empty table with its indexes and the helper tables, and fills and links the two
+    /// staging tables.
     fn prepare(&mut self) -> Result<(), RevertError> {
         let (shape, preview, table) = (self.shape, self.preview, &self.table.changes.table);
         for kind in ["table", "index"] {
@@ -107,6 +111,9 @@ impl<'r> TableReplay<'r> {
             }
         }
         let columns = staged("", shape.columns.len()).join(",");
+        // `quorlite_met` records the INSERTs that collide with a row that the entry inserted,
+        // `quorlite_touched` which statement wrote which row in the second run, and
+        // `quorlite_result` the rows at the end of the first run.
         self.execute(&format!(
             "CREATE TABLE quorlite_met(statement, made);
              CREATE TABLE quorlite_touched(gone INTEGER, statement);

@@ -1,5 +1,8 @@
-//! Runs the statements that followed a reverted entry in a temporary database, on behalf of
-//! `replay`.
+//! Runs the statements that followed a reverted entry in a temporary database.
+//!
+//! A later statement may have changed nothing because the entry had already done its work (a
+//! *hidden write*), and a plain revert would silently undo it. `replay` finds such statements by
+//! running them with and without the entry, and uses this module to do so.
 //!
 //! Each statement runs with the clock set to its original time. For a large entry, `touched_rows`
 //! first finds the few rows that the statements write, so that the replay does not have to copy all
@@ -29,18 +32,22 @@ use crate::replication::raft::EntryId;
 /// statement.
 const STATEMENTS_PER_COMMIT: usize = 256;
 
-/// Running a statement two more times costs about as much as copying and comparing this many rows.
-/// It is 0 in unit tests, so that they compare both methods on small tables.
+/// `touched_rows` runs each statement twice, in addition to the replay. That costs about as much as
+/// copying and comparing this many rows. It is 0 in unit tests, so that small tables can exercise
+/// the replay both with and without `touched_rows`.
 const ROWS_PER_STATEMENT: u64 = if cfg!(test) { 0 } else { 10 };
 
-/// Replaying fewer rows than this takes less time than opening two more databases.
+/// Replaying fewer rows than this takes less time than opening the two databases that
+/// `touched_rows` needs.
 const ROWS_MIN: u64 = if cfg!(test) { 0 } else { 2_000 };
 
-/// The maximum number of values in the list of touched keys. Compiled, they take about 2 MB.
+/// The maximum number of values in the list of touched keys. A prepared SQLite statement with that
+/// list takes about 2 MB.
 const KEY_VALUES_MAX: usize = 10_000;
 
-/// Opens a database for [`run_all`]. Its table `quorlite_running` holds the index of the running
-/// statement.
+/// Opens a database for [`run_all`], with foreign keys off. Its table `quorlite_running` holds the
+/// index of the running statement, so that the triggers of `replay` can record which statement
+/// wrote a row.
 pub(super) fn open(path: &Path) -> Result<Applier, RevertError> {
     let mut applier = rehearse::open_temp_database(path, false).map_err(io::Error::other)?;
     // A statement may write every row, so the journal may be too large for memory.
@@ -80,9 +87,13 @@ pub(super) fn run_all(
     Ok(failed)
 }
 
-/// Runs the statements on copy-on-write views of the states before and after the entry, and returns
-/// a filter for the rows that they write in either. Returns `None` if that is not worthwhile or
-/// possible, or if those rows may include all that the entry updated.
+/// Runs the statements on copy-on-write views of the `states` before and after the entry, and
+/// returns a filter for the rows that they write in either. `preview` is the difference between
+/// those states.
+///
+/// Returns `None` if that is not worthwhile or possible. It also does so if the filter might cover
+/// every row that the entry updated, because `replay` assumes that a filter leaves out at least one
+/// of them.
 pub(super) fn touched_rows(
     table: &TableCandidates<'_>,
     (preview, states): (&Comparison, &[PathBuf; 2]),
@@ -90,7 +101,8 @@ pub(super) fn touched_rows(
 ) -> Result<Option<RowFilter>, RevertError> {
     let TableCandidates { changes, writes, .. } = table;
     let (shape, counts) = (&changes.shape, preview.counts(&changes.table));
-    // Any other statement depends on rows that it does not write.
+    // Only an UPDATE or DELETE that neither ignores nor replaces conflicting rows is plain. Any
+    // other statement depends on rows that it does not write, which the filter would leave out.
     let is_plain = |write: &ReplayCandidate| {
         WriteStatement::parse(&tokens_of(&write.sql))
             .is_some_and(|step| step.verb != WriteVerb::Insert && !step.ignores && !step.replaces)
@@ -137,6 +149,8 @@ pub(super) fn touched_rows(
             }
             Ok(())
         })?;
+        // Give up if the list may have been cut off, or has at least as many keys as the entry has
+        // updated rows.
         if keys.len() >= keys_max || (1..=keys.len() as u64).contains(&counts.changed.rows) {
             return Ok(None);
         }

@@ -100,6 +100,8 @@ impl TableChanges {
         Ok(Some(changes))
     }
 
+    /// Compares the table's rows in the two states, and sets `has_deleted`, `has_inserted` and
+    /// `changed`.
     fn compare(&mut self, preview: &Comparison) -> rusqlite::Result<()> {
         let (shape, wanted, seen) = (&self.shape, &preview.new, &preview.old);
         if shape.key.is_empty() {

@@ -25,7 +25,9 @@ pub(super) struct FileText {
     pub(super) file: UnwatchedFile,
     /// The decoder's error, if the text of a compressed file ends early.
     pub(super) damage: Option<io::Error>,
+    /// Creates a decoder. `None` for a plain file.
     unpacker: Option<Unpacker>,
+    /// The current decoder, once reading has begun.
     unpacked: Option<Box<dyn Read>>,
     /// The most recently decompressed bytes, preceded by the offset of the first byte. They are
     /// kept because consecutive reads overlap.

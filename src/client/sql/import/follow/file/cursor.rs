@@ -38,6 +38,7 @@ pub(super) struct FileChunk {
     pub(super) first_row: Option<u64>,
     /// Each format that the parser used, with the line from which it applies.
     pub(super) layouts: Vec<(u64, LineLayout)>,
+    /// The offset in the file's text at which this read began.
     offset: u64,
     /// The raw bytes, which begin `window` bytes before `offset` so that checksums can be computed.
     bytes: Vec<u8>,
@@ -109,6 +110,7 @@ impl FileCursor {
 }
 
 impl FileChunk {
+    /// Whether the read has reached the end of the file.
     pub(super) fn is_at_end(&self) -> bool {
         self.bytes.len() < self.window + CHUNK_BYTES
     }

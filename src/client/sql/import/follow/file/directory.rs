@@ -41,6 +41,7 @@ pub(super) enum RotationRole {
     /// A rotated file, with its sort key: the parts of its date, or its negated number.
     Rotated(Vec<i128>),
     Live,
+    /// An unrelated file, or one that was moved to a name that is not recognised as a rotation.
     Other,
 }
 
@@ -84,6 +85,7 @@ fn list(live: &Path, is_wanted: fn(&RotationRole) -> bool) -> io::Result<Vec<Dir
     Ok(files)
 }
 
+/// Classifies the file `name`, given the name of the live file.
 fn role_of(live: &str, name: &str) -> RotationRole {
     if name == live {
         return RotationRole::Live;

@@ -111,6 +111,7 @@ struct FileFollower<'t> {
     plan: ReadingPlan,
     /// The rotated files whose damaged or incomplete end has already been reported.
     reported_files: BTreeSet<InodeBirth>,
+    /// Whether the message about waiting for more lines has been printed.
     has_waited: bool,
 }
 

@@ -202,6 +202,7 @@ impl ReadingPlan {
     /// Whether the file of the cursor at `index` may begin with the rest of a line. That happens
     /// when the previous file is a copy of the live file that was made in the middle of a line.
     pub(super) fn begins_within_line(&self, index: usize) -> bool {
+        // `inode.1` is the creation time, or 0 if that is unknown.
         let born = self.live_file().map_or(0, |live| live.inode.1);
         self.cursors[..index].last().is_some_and(|FileCursor { listed, rest, .. }| {
             matches!(rest, Some(BadLine::Unended(_)))

@@ -55,6 +55,7 @@ pub(super) struct FileMark {
     pub(super) modified: u64,
     /// Selected line ends, from the end of the first row to the end of the last line that was read.
     pub(super) points: Vec<FilePoint>,
+    /// The format that the lines up to the read position have established.
     pub(super) layout: LineLayout,
 }
 

@@ -59,6 +59,7 @@ pub(super) struct StoredPosition<'i> {
 pub(super) struct PositionChange<'c, 'i> {
     stored: &'c mut StoredPosition<'i>,
     position_at: &'c dyn Fn(u64) -> FollowPosition,
+    /// The version that the latest request sets. It becomes current once that request is stored.
     sent_version: String,
 }
 
@@ -102,6 +103,7 @@ impl<'i> StoredPosition<'i> {
         }
     }
 
+    /// Returns the progress record for one chunk of lines. Nothing is sent yet.
     pub(super) fn change<'c>(
         &'c mut self,
         position_at: &'c dyn Fn(u64) -> FollowPosition,
@@ -191,6 +193,8 @@ impl ProgressRecord for PositionChange<'_, '_> {
     }
 
     fn explain(&mut self, guard: usize, _: bool) -> Option<Delivery> {
+        // Guard 0 fails if the version is neither the old nor the new one. The next guard fails if
+        // it is already the new one, so an earlier attempt was stored.
         Some(if guard == 0 { Delivery::Moved } else { Delivery::Stored })
     }
 
