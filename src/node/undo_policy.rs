@@ -2,7 +2,7 @@
 //! page versions for time travel and reverts.
 //!
 //! When disk space is low, a write may trim the undo log, and the undo log may be unable to keep
-//! the write itself. The caller of `run` specifies whether trimming is allowed (`PAST_USE`), and
+//! the write itself. The caller of `run` specifies whether trimming is allowed (`TRIMMING`), and
 //! learns afterwards whether a write was not kept (`HAS_LOSS`).
 //!
 //! Thread-locals work because every write is submitted and awaited on its caller's thread. No route
