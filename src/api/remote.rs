@@ -72,6 +72,8 @@ impl RouteCall<'_, '_> {
         kind: ForwardKind,
     ) -> Result<(), Reply> {
         let Self { api, params, .. } = *self;
+        // A node is superseded once another has performed a takeover (a manual failover) without
+        // it.
         if self.node.superseded().is_some() {
             return Err(self.not_leader());
         }
@@ -154,6 +156,7 @@ impl RouteCall<'_, '_> {
         body: &[u8],
         kind: ForwardKind,
     ) -> Result<(), Reply> {
+        // `job` reserves memory for forwarding, and a streamed response holds it until sent.
         let job = self.job(FORWARD_BYTES)?;
         self.forward_unless_leader(ForwardBody::AsSent(body), kind)
             .map_err(|response| reply::holding(response, job))
@@ -169,6 +172,7 @@ impl RouteCall<'_, '_> {
     /// Builds the error for a forwarded request that got no response.
     fn unanswered(&self, fate: Fate, reason: &str, kind: ForwardKind) -> Reply {
         match fate {
+            // `Undone` means never executed, not rolled back.
             Fate::Unsent | Fate::Undone => {
                 reply::text(503, &format!("leader not reachable, nothing was done: {reason}"))
             }

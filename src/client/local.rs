@@ -27,6 +27,7 @@ pub(super) const LIVE: &str = "live";
 /// How long a server may take to start sending a backup. rqlite first writes all of it to its disk.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The size of the buffer for copying a file.
 pub(super) const COPY_BYTES: usize = 256 << 10;
 
 /// A closed SQLite file.

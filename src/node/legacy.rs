@@ -54,6 +54,7 @@ pub(super) fn route(
     if !applied_state.is_legacy() {
         return WriteRoute::Run;
     }
+    // `changed` is the last entry that changed data.
     let has_data = applied_state.changed.index > 0;
     if !(is_free && (has_data || has_requests)) {
         return WriteRoute::Wait;
@@ -106,6 +107,7 @@ pub(super) fn sql_entry(request: WriterRequest, shared: &SharedState) -> Option<
 
 /// Builds the entry that starts page replication.
 pub(super) fn begin_entry(machine: &mut StateMachine) -> Result<PreparedEntry, Fault> {
+    // `pages` is the checksum of the database's pages.
     let (changed, pages) = (machine.standing().changed.index, machine.sum_pages()?);
     let command = Command { stamp: Stamp::default(), work: Work::Begin { changed, pages } };
     let body = command.encode(&[]);

@@ -29,8 +29,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The estimated memory for a parsed JSON object, including its share of a step and of that step's
-/// result.
+/// The estimated memory for a parsed JSON object, including its share of a step (one statement of a
+/// batch) and of that step's result.
 const OBJECT_BYTES: u64 = 320;
 
 /// The estimated memory for a parameter value, which has no step and no result.
@@ -342,6 +342,7 @@ struct NamedArgument {
     value: Argument,
 }
 
+/// A value in Hrana's encoding: a statement's parameter, or a cell of a result.
 struct Argument(Value);
 
 #[derive(Deserialize)]

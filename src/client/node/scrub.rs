@@ -112,6 +112,7 @@ fn fetch_state(session: &mut Session) -> Result<ScrubState, Failure> {
 
 /// Runs a scrub to its end, and returns the node's state after it.
 fn scrub(session: &mut Session) -> Result<ScrubState, Failure> {
+    // `finished` counts completed scrubs, so a higher value shows that this one has ended.
     // Ignore an unparsable state: a server without scrubs returns its own error from `begin`.
     let before = read(&session.client.fetch(STATE)?).ok().map(|state: ScrubState| state.finished);
     session.client.pin_node();

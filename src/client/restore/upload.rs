@@ -70,6 +70,7 @@ pub(in crate::client) fn transfer(
         tally.take();
         Ok(with_progress((body, length), Rc::clone(&tally), *terminal))
     };
+    // The lineage: the earlier database states that the backup descends from.
     let origin = &source.origin;
     let target =
         if origin.is_empty() { route.to_owned() } else { format!("{route}?origin={origin}") };
@@ -86,6 +87,7 @@ pub(in crate::client) fn transfer(
         if warning == NOTHING_LOADED {
             is_empty = true;
         } else if !source.brings_foreign_keys {
+            // The warning ends with a command, so append the user's connection options to it.
             print_error(client.settings().aim_sentence(warning));
         }
     }

@@ -1,4 +1,5 @@
-//! Runs the transaction of a dump that writes `sqlite_schema`, as the dump of a virtual table does.
+//! Runs a dump's transaction if it writes to `sqlite_schema`. Dumps use such a write to create a
+//! virtual table.
 //!
 //! Only `/db/load` may write that table and the shadow tables of virtual tables, but such a write
 //! appears only midway through the dump's transaction. At that point the session's transaction is
@@ -56,6 +57,7 @@ impl StatementSender {
 
     /// Whether the server supports sessions and allows this user to open one.
     pub(in crate::client) fn can_have_session(&mut self, session: &mut Session) -> bool {
+        // The query is only a probe: any successful response shows that sessions work.
         self.has_foreign_keys(session).is_ok()
     }
 
@@ -67,6 +69,7 @@ impl StatementSender {
         unsent: &[InputStatement],
         mut options: SendOptions<'_>,
     ) -> Option<SentRequest> {
+        // A detached copy collects statements after the session's transaction was rolled back.
         if let Some(copy) = self.stream.copy.take_if(|copy| copy.is_detached) {
             return Some(self.send_to_copy(session, copy, unsent, options.errors));
         }
@@ -136,6 +139,8 @@ impl StatementSender {
         copy.is_detached = true;
         let mut steps: Vec<_> = std::iter::repeat_with(done).take(accepted).collect();
         self.stream.is_open = accepted == unsent.len();
+        // With `EndLine`, the statements are one input line, and only its last statement may end
+        // the transaction.
         let may_end = errors != ErrorRule::EndLine || accepted + 1 == unsent.len();
         match unsent.get(accepted).map(|stmt| stmt.class) {
             None => self.stream.copy = Some(copy),

@@ -62,8 +62,10 @@ pub(super) enum InvalidUsers {
     NoArray,
     #[error("it is not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
+    /// An invalid entry, identified only by its position (`place`) in the file.
     #[error("entry {place}: {reason}")]
     UserEntry { place: usize, reason: InvalidUser },
+    /// An invalid entry whose user name is known.
     #[error("entry {place} (user {name:?}): {reason}")]
     User { place: usize, name: String, reason: InvalidUser },
 }
@@ -80,6 +82,7 @@ pub(super) enum InvalidUser {
     SameField(String),
     #[error("it has no {0}")]
     Missing(&'static str),
+    /// The field is not a string.
     #[error("its {0} is not a text")]
     NoText(&'static str),
     #[error("its username is empty")]
@@ -88,10 +91,12 @@ pub(super) enum InvalidUser {
     SameUser,
     #[error("its password cannot be used: {0}")]
     Password(#[from] BadPassword),
+    /// The field `tokens` is malformed.
     #[error("its tokens are not an array of SHA-256 hashes, each of 64 hex digits")]
     NoTokens,
     #[error("a token must belong to one user with a name")]
     SharedToken,
+    /// The field `perms` is malformed.
     #[error("its perms are not an array of names")]
     NoPermissions,
     #[error(

@@ -25,10 +25,11 @@ const PARTS_MAX: usize = 4;
 pub(super) struct ClientStream {
     pub(super) socket: Arc<ClientSocket>,
     write_timeout: WriteTimeout,
-    /// Paces responses, if the listener was started with pacing.
+    /// Limits how many bytes may be sent at a time, if the listener was started with pacing.
     pub(super) window: Option<SendWindow>,
     /// How long `read_idle` waits.
     idle_timeout: Duration,
+    /// Remembers whether the previous wait was short, in which case polling may avoid a sleep.
     spin: SpinWait,
     /// The TLS session; `None` for plain HTTP.
     session: Option<Box<Session>>,
@@ -50,7 +51,8 @@ impl ClientStream {
         })
     }
 
-    /// Performs the TLS handshake. Returns false if it failed, which ends the connection.
+    /// Performs the TLS handshake, with a session that `acceptor` creates (`welcome`). Returns
+    /// false if it failed, which ends the connection.
     pub(super) fn encrypt(&mut self, acceptor: &Doorkeeper, limits: &Limits) -> bool {
         let socket = &self.socket;
         let deadline = Instant::now() + limits.handshake_timeout;

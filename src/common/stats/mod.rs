@@ -36,7 +36,7 @@ pub fn add(stat: Stat, n: u64) {
 }
 
 /// The number of writes that this node has run as leader, and their total time in microseconds.
-/// They are not in `TABLE`, because its rows are a released interface.
+/// They are not in `TABLE`, the list of counters, because that is part of the released interface.
 static WRITES: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
 /// Returns the number of writes and their total time in microseconds.

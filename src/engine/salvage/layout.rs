@@ -11,7 +11,10 @@ use rusqlite::{CachedStatement, Connection, OptionalExtension as _};
 /// Lists the fields of an index or of a WITHOUT ROWID table. It returns no rows for other tables.
 const INDEX_FIELDS: &str = "SELECT cid FROM temp.pragma_index_xinfo(?1, 'main') ORDER BY seqno";
 
-/// Lists the stored columns. A primary key that has no index is an alias of the row id.
+/// Lists the stored columns, which excludes virtual generated ones (`hidden = 2`). Each row has the
+/// column's number and quoted name, and then the flags `is_generated` (`hidden = 3`), `is_rowid`,
+/// `is_text`, `is_not_null` and `is_original` of `StoredField`. A primary key that has no index is
+/// an alias of the row id.
 const COLUMNS: &str = r#"SELECT cid, format('"%w"', name), hidden = 3,
         pk AND NOT EXISTS(SELECT 1 FROM temp.pragma_index_list(?1, 'main') WHERE origin = 'pk'),
         type NOT LIKE '%INT%' AND (type LIKE '%CHAR%' OR type LIKE '%CLOB%' OR type LIKE '%TEXT%'),

@@ -200,6 +200,7 @@ fn compare_once(handle: &Handle, own_id: &str, others: &[&Member], attempt: u64)
     let mut digests = BTreeMap::from([(own_id.to_owned(), own_digest.sha256.clone())]);
     // Healthy nodes can stop at different entries if a write arrives just as `ENTRY_WAIT` ends. The
     // first attempt therefore counts only if it has the digest of every peer that accepted.
+    // `peers_min` does not count this node's own digest.
     let peers_min = if attempt == 1 { accepted.len() } else { 1 };
     for (id, address) in accepted {
         match await_digest(handle, address, &request) {

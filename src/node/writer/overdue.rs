@@ -53,6 +53,8 @@ impl LogSaver {
         }
     }
 
+    /// Refuses the queued requests for which `is_dropped` holds. The error names the operation that
+    /// blocks the writer, if there is one.
     fn drop_all(&mut self, is_dropped: impl Fn(&WriteOptions) -> bool) {
         let reason = self.shared.running.with_blocker(OVERDUE);
         for request in std::mem::take(&mut self.requests) {

@@ -1,4 +1,4 @@
-//! Compares the lifecycle rules of a backup bucket with the retention that `keep` guarantees.
+//! Compares the lifecycle rules of a backup bucket with the target's retention setting, `keep`.
 //!
 //! The leader reads the rules periodically, and reports a rule that removes files which restores
 //! still need, or a bucket whose old object versions grow without limit. The node never changes a
@@ -38,9 +38,12 @@ impl BackupPlan {
         let (longest, usual) = match &self.frequency {
             BackupFrequency::Every(gap) => (os::milliseconds(*gap), os::milliseconds(*gap)),
             BackupFrequency::At(schedule) => (schedule.longest_gap()?, schedule.mean_gap()?),
+            // These backups follow the growth of the log, so they have no usual interval.
             BackupFrequency::ByLog => (os::milliseconds(AGE_MAX), 0),
         };
         let keep = self.keep.unwrap_or_default();
+        // How long `keep.within` (`chain`) and `keep.count` (`counted`) need a backup, in
+        // milliseconds.
         let chain = keep.within.map_or(0, os::milliseconds).saturating_add(longest);
         let counted = keep.count.saturating_mul(usual.unsigned_abs());
         let days = chain.unsigned_abs().max(counted).div_ceil(DAY_MS.unsigned_abs());

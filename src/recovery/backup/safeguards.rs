@@ -29,7 +29,8 @@ pub(crate) struct Safeguards {
     doubt: Option<Lapse>,
 }
 
-/// A safeguard that new settings would drop implicitly.
+/// A safeguard that new settings would drop implicitly. The messages omit their subject, the
+/// target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Lapse {
     #[error(
@@ -53,6 +54,7 @@ pub(crate) enum Lapse {
 }
 
 impl Safeguards {
+    /// `has_default_keep` means that `keep` is a default, rather than the user's choice.
     pub(super) fn parse(fields: &Fields, has_default_keep: bool) -> Result<Self, ConfigError> {
         let (has_log, mut fields) = (fields.peek("log").is_some(), fields.clone());
         let given = fields.peek("keep").unwrap_or_default();

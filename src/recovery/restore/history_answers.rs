@@ -18,14 +18,14 @@ pub(crate) struct HistoryAnswer {
     pub(crate) changes: Vec<LoggedStatement>,
     /// The entry at which the next page begins, or 0.
     pub(crate) next: u64,
-    /// Whether the node may still have the entry `next`.
+    /// Whether another page may follow, because the node may still have the entry `next`.
     #[serde(rename = "more")]
     pub(crate) has_more: bool,
     /// Whether writes that changed nothing are listed. Before release 0.5.0, a node left them out.
     #[serde(default)]
     pub(crate) lists_unchanged: bool,
-    /// The recorded steps of the clock. Absent unless requested, and null if the node has no undo
-    /// log.
+    /// The recorded steps (jumps) of the clock. Absent unless requested, and null if the node has
+    /// no undo log (its local record of old page versions).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) clock: Option<Option<ClockRecord>>,
     /// Absent unless the request asks for it.
@@ -67,6 +67,7 @@ pub(crate) struct ArchiveAnswer {
     /// The timelines that the leader writes.
     #[serde(default)]
     pub(crate) timelines: Vec<String>,
+    /// Set if the leader cannot decrypt the archive.
     pub(crate) locked: Option<LockedEntries>,
     pub(crate) clock: Option<ClockRecord>,
 }

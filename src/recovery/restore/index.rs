@@ -5,7 +5,8 @@
 //!
 //! * The *base backups*, to which the log can be applied.
 //! * The *runs*. A run is a numbered series of log files that one leader wrote.
-//! * The *breaks*: loads and gaps, across which the log cannot be replayed.
+//! * The *breaks*: loads (which replace the whole database) and gaps. The log cannot be replayed
+//!   across them.
 //!
 //! A run is stored as a range of file numbers, so the index stays small and is rarely written. The
 //! last run may have more files than the index records.
@@ -45,7 +46,8 @@ pub(crate) struct ArchiveIndex {
     pub(crate) bases: Vec<BaseBackup>,
     pub(crate) runs: Vec<LogRun>,
     pub(crate) breaks: Vec<LogBreak>,
-    /// The recorded steps of the leaders' clocks, which are needed to resolve a time to an entry.
+    /// The recorded steps (jumps) of the leaders' clocks, which are needed to resolve a time to an
+    /// entry.
     #[serde(flatten)]
     pub(crate) clock: ClockRecord,
     /// Retention has expired the entries up to and including this one.
@@ -65,6 +67,7 @@ pub(crate) struct ArchiveIndex {
     /// The result of the last daily check for lost files.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) check: Option<ArchiveCheck>,
+    /// Records that the newest backup contains all entries of the log.
     #[serde(default, deserialize_with = "lenient", skip_serializing_if = "Option::is_none")]
     pub(crate) covered: Option<CoveredLog>,
 }
@@ -297,7 +300,7 @@ impl ArchiveIndex {
 
     /// Drops a deleted backup from the index. If its entry is at most `retired`, retention has
     /// deleted it, and the log before the next backup expires too. Otherwise the log is kept,
-    /// because it must replace the backup.
+    /// because a restore now needs it to reach the state that the backup held.
     pub(crate) fn forget_base(&mut self, name: &str, retired: u64) {
         let Some(position) = self.bases.iter().position(|base| base.name == name) else { return };
         if self.bases.remove(position).entry() > retired {

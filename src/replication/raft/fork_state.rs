@@ -4,6 +4,9 @@
 //! The rules that use this state are in `forks`. They rely on *leadership ids*, random numbers that
 //! distinguish two leaders of the same term, and on the *tag* (`HistoryTag`) that accompanies each
 //! message and identifies its sender's last committed entry.
+//!
+//! Raft alone rules out both forks and two leaders in one term, but only if no node forgets what it
+//! has stored. A disk that is restored from an image breaks that assumption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +46,7 @@ impl ForkDetector {
     pub(super) fn excludes(&self, peer: &NodeId, history: &History) -> bool {
         match self.reported.get(peer) {
             Some(Some(committed)) => {
+                // `planted` injects a bug in unit tests, and is false otherwise.
                 history.lacks(*committed) && !planted(RaftBug::CountsForkedMembers)
             }
             Some(None) => self.tagging.contains(peer),

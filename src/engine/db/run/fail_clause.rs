@@ -1,5 +1,5 @@
 //! Decides whether a failed statement may have kept the work of its triggers, so that the history
-//! records its outcome correctly.
+//! (the statements recorded in the log) has its correct outcome.
 //!
 //! SQLite undoes a statement that fails, except under the conflict resolution FAIL, which comes
 //! from `OR FAIL`, `ON CONFLICT FAIL` or `RAISE(FAIL)`. SQLite then reports the rows that the
@@ -21,7 +21,8 @@ pub(super) struct FailedWrite<'s> {
     pub(super) code: i32,
     /// Whether `total_changes()` has grown, because a step of a trigger has finished.
     pub(super) has_counted: bool,
-    /// Whether the connection has temporary objects. A query of their schema would create it.
+    /// Whether the connection has temporary objects. If it has none, their schema must not be
+    /// queried, because that would create the temporary database.
     pub(super) has_temporary: bool,
 }
 

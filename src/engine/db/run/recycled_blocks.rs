@@ -1,5 +1,5 @@
-//! A small free list that lets the writer thread reuse the larger blocks that SQLite has just
-//! freed. The allocator wrapper in `heap` calls it.
+//! A small free list that lets the writer thread reuse the larger heap allocations (*blocks*) that
+//! SQLite has just freed. The allocator wrapper in `heap` calls it.
 //!
 //! A statement with a trigger allocates a journal buffer of 64 KiB and often a temporary table, and
 //! frees them again. Malloc has a fast path only for blocks up to 1 KiB. For larger blocks it takes

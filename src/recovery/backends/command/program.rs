@@ -36,6 +36,7 @@ pub(super) type Variables<'a> = &'a [(&'a str, String)];
 /// A command with its arguments.
 #[derive(Clone)]
 pub(super) struct ExternalCommand {
+    /// The program, followed by its arguments.
     pub(super) words: Vec<String>,
     /// How long the command may run without making progress.
     pub(super) timeout: Duration,
@@ -57,6 +58,7 @@ pub(super) enum CommandFailure {
     NotStarted(io::Error),
     #[error("failed: {}", describe(*.0))]
     Failed(ExitStatus),
+    /// The command exited successfully without reading all of its stdin.
     #[error("ended without an error, but has not read all of its input")]
     Unread,
     /// A command whose stdin we write to made no progress within its timeout.
@@ -160,6 +162,7 @@ pub(super) struct StderrTail {
 impl StderrTail {
     /// Starts collecting. Pass the returned pipe to the command as its stderr.
     pub(super) fn collect() -> io::Result<(Self, PipeWriter)> {
+        // `pipe` is the end that we read, and `stderr` the end that the command writes to.
         let (mut pipe, stderr) = io::pipe()?;
         let tail = Arc::new(Mutex::new(Vec::new()));
         let (open, ended) = bounded::<()>(0);

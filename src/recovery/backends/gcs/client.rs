@@ -68,6 +68,7 @@ struct AccessToken {
 
 impl GcsClient {
     /// Fails if the key is unusable.
+    /// `sub` is the backend's section of the target's configuration.
     pub(in crate::recovery::backends) fn new(
         sub: Fields,
         purpose: &BackendPurpose,
@@ -101,6 +102,7 @@ impl GcsClient {
         &self,
         request: &BucketRequest<'_>,
     ) -> Result<BucketResponse, BucketError> {
+        // While this guard lives, a shutdown aborts the request.
         let _watch = self.http.abort_on_shutdown();
         let mut response = self.send_with_token(request)?;
         // A token can expire early if it is revoked or the machine was suspended.

@@ -52,6 +52,8 @@ impl Restore {
         durable::remove(&path)?;
         match StoredSettings::find(&from.locations, origin, from.is_named, &from.stop) {
             Ok(Some(mut settings)) => {
+                // Remove CDC and backup targets, so that a restore drill does not write to
+                // production systems.
                 settings
                     .take_outputs(&source())
                     .iter()
@@ -68,6 +70,7 @@ impl Restore {
                 durable::replace(&path, json!(settings).to_string().as_bytes())?;
             }
             Ok(None) => log::info!("auto-restore: {NO_SETTINGS}"),
+            // "Locked" means that the settings are encrypted and cannot be decrypted.
             Err(error) if error.is_locked() => {
                 let cluster = StoredSettings::cluster_of(origin).unwrap_or_default();
                 report_missing(cluster, &error.to_string());
@@ -83,6 +86,7 @@ impl Restore {
         let path = self.dir.join(FILE);
         let bytes = durable::optional(&path, fs::read(&path)).map_err(local)?;
         let settings = bytes.and_then(|bytes| StoredSettings::parse(&bytes));
+        // Skip settings that come from this node's own cluster.
         let Some(settings) = settings.filter(|stored| !stored.belong_to(node)) else {
             return Ok(());
         };

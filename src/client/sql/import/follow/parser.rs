@@ -263,6 +263,7 @@ impl<'t> LineParser<'t> {
             }
             return Ok(true);
         }
+        // Whether the CSV header is still to come.
         let is_awaited = width == 0 && !self.layout.is_json;
         if is_awaited && (has_given_names || table.types.names().is_empty()) {
             self.set_header(line, self.layout.separator)?;
@@ -276,7 +277,9 @@ impl<'t> LineParser<'t> {
         if !is_first && !table.may_be_header(line, detected, &column_names) {
             return Ok(false);
         }
+        // Whether the line is a fragment of the header, or a truncated line followed by the header.
         let is_cut = !is_first && self.layout.has_cut_header(line);
+        // `count` names in the line are columns, and `other` is the first name that is not.
         let (count, other) = match table.match_names(line, detected, &column_names) {
             (count, None) if is_awaited || (count > 1 && (count >= width || !is_cut)) => {
                 if has_given_names && !is_awaited {
@@ -382,6 +385,7 @@ impl<'t> LineParser<'t> {
             [(separator, record)] => {
                 self.layout.separator = Some(*separator);
                 if self.table.import.no_header {
+                    // The number of further lines that must fit the separator before it is final.
                     self.layout.proofs_missing = SEPARATOR_CONFIRMATIONS - 1;
                 }
                 self.layout.is_spaced |= self.table.import.no_header;
@@ -401,8 +405,8 @@ impl<'t> LineParser<'t> {
         Ok(())
     }
 
-    /// Counts the line as a vote on a separator that is not final yet. Switches to another
-    /// separator once more lines have fitted only another one than have fitted the current one.
+    /// Counts the line as a vote on a separator that is not final yet. Switches separators once the
+    /// lines that fit only a different separator outnumber those that fit the current one.
     fn review_separator(&mut self, line: &[u8]) -> Result<(), Failure> {
         if !self.fitting(line).is_empty() {
             self.layout.proofs_missing -= 1;
@@ -466,6 +470,7 @@ impl<'t> LineParser<'t> {
             self.sampled.set(number + lines.split(|byte| *byte == b'\n').skip(1).count() as u64);
             lines
         };
+        // Choose the decimal separator for each field.
         let signs = self.layout.signs.choose(row, &new_sample);
         let inserts = &mut self.readings[index].inserts;
         inserts.types.signs = signs.map_err(|error| rows::bad_line(name, number, error))?;

@@ -1,4 +1,4 @@
-//! Round trips, sizes and seeded damage of checksums and deltas.
+//! Tests checksums and deltas: round trips, sizes, and reproducible random corruption.
 
 use super::*;
 use crate::chance::{Random, to_usize};

@@ -6,9 +6,27 @@
 //! database states cannot reveal such statements, so a plain revert would silently undo them. Only
 //! the history (the statements recorded in the log) has them.
 //!
-//! This module replays the later statements with and without the entry, and compares the results.
-//! The revert keeps a value that a later statement has set again. If a statement's effect is
-//! uncertain, or the log has only part of it, the revert is refused and lists that statement.
+//! This module therefore replays the later statements with and without the entry, and compares the
+//! results. An effect that appears only without the entry is *hidden*. The revert keeps a value
+//! that a later statement has set again. If a statement's effect is uncertain, or the log has only
+//! part of it, the revert is refused and lists that statement.
+//!
+//! For example, three users have `active=1`, and entry 7 is to be reverted:
+//!
+//! ```text
+//! entry 7: UPDATE users SET active=0              the mistake
+//! entry 8: UPDATE users SET active=0 WHERE id=2   changes no byte: a hidden write
+//! entry 9: DELETE FROM users WHERE id=3
+//!
+//! id  before 7  after 7  replay with 7  replay without 7  the revert
+//! 1   1         0        0              1                 restores 1
+//! 2   1         0        0              0                 keeps 0
+//! 3   1         0        no row         no row            leaves the row deleted
+//! ```
+//!
+//! In the result, `HiddenWrites`, `kept` has the value 0 of row 2, `preserved` has the statement
+//! of entry 8 that set it, and `ended` has the key 3. `deleted` is empty, because no later INSERT
+//! can have put row 3 back.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -54,24 +72,29 @@ const BYTES_MAX: usize = 4 << 20;
 /// The result of analysing the later statements for a revert.
 #[derive(Default)]
 pub(super) struct HiddenWrites {
-    /// The statements whose effect the revert may undo.
+    /// The statements whose effect the revert may undo. They make it fail, unless the user accepts
+    /// that, for example with `--skip-statements`.
     pub(super) uncertain: StatementList,
-    /// The statements whose values the revert keeps.
+    /// The statements that set the values in `kept`. They are only reported to the user.
     pub(super) preserved: StatementList,
-    /// The values that those statements have set again.
+    /// The values that the entry wrote and that later statements would have written without it too.
+    /// The revert leaves them in place.
     kept: Vec<PreservedColumn>,
     /// The rows that the uncertain statements have written, as the table, the reason, and a JSON
     /// array of row labels.
     pub(super) conflicting: Vec<(String, String, Vec<u8>)>,
     /// The replay results, by table and quoted column, both in lower case.
     pub(super) replayed: BTreeMap<(String, String), ReplayedColumn>,
-    /// For a table with later INSERTs, the keys of the entry's rows that were deleted since.
+    /// By table with later INSERTs, the keys of the entry's rows that the replay with the entry
+    /// deletes. If such a row exists now as the entry left it, it was inserted again and only looks
+    /// untouched, so the revert is refused unless `--skip-statements` is given.
     deleted: BTreeMap<String, TempTableSql>,
     /// The tables whose rows have kept their keys, and have not been matched by a later INSERT in
     /// place of a new row.
     pub(super) traced: BTreeSet<String>,
-    /// By table, the keys of the entry's rows that were deleted since, and would not exist without
-    /// the entry either.
+    /// By table, the keys of the rows that the entry updated or inserted, and that are gone at the
+    /// end of both replays. They would not exist without the entry either, so the revert can skip
+    /// them instead of reporting a conflict.
     ended: BTreeMap<String, TempTableSql>,
 }
 
@@ -102,7 +125,8 @@ struct TempTableSql {
 }
 
 impl HiddenWrites {
-    /// Analyses the candidate statements. `temp_file` may be overwritten.
+    /// Analyses the candidate statements. `states` has the difference that the revert applies, and
+    /// the database files before and after the entry. `temp_file` may be overwritten.
     pub(super) fn find(
         candidates: ReplayCandidates<'_>,
         later: &LaterWrites,
@@ -130,7 +154,7 @@ impl HiddenWrites {
         self.kept == other.kept && self.has_ended_rows() == other.has_ended_rows()
     }
 
-    /// Writes the preserved values into `gone`, the staged rows from before the entry, as if the
+    /// Writes the values in `kept` into `gone`, the staged rows from before the entry, as if the
     /// entry had not changed them. Returns their columns, each with a condition for the rows `s` in
     /// which the wrong value may merely have been written back.
     pub(super) fn keep(

@@ -1,14 +1,34 @@
 //! Replays the statements that followed a reverted entry, to find effects that the entry has
 //! hidden.
 //!
+//! A revert restores the values from before the entry. That is wrong where a later statement meant
+//! to write the same value as the entry, but such a statement changed no byte, so only running it
+//! again can reveal it. The parent module has a worked example.
+//!
 //! The statements run twice on a temporary table that has only the rows that the entry changed. The
 //! first run starts from the rows after the entry, and so reproduces what happened. The second
 //! starts from the rows before the entry, and shows what would have happened without it. An effect
 //! that appears only in the second run is *hidden*, and the revert must either preserve it or
-//! report the statement.
+//! report the statement. The results go into `HiddenWrites`:
 //!
-//! In the SQL, `g` is a row before the entry, `s` is that row after it, `r` is the result of the
-//! first run, and `l` is the row in the temporary table.
+//! * `kept`: the entry's values that the second run writes too. The revert leaves them in place.
+//! * `preserved`: the statements that wrote those values, for the report to the user.
+//! * `ended`: the entry's rows that are gone after both runs, and so need no revert.
+//! * `deleted`: the entry's rows that the first run deletes, and that an INSERT may have put back.
+//! * `uncertain`: the statements whose effect the revert may undo, and which make it fail.
+//!
+//! Each row has up to four versions. The last column shows a value that the entry changed from 1 to
+//! 0, and that a later statement set to 0 again, so that it goes into `kept`.
+//!
+//! ```text
+//! SQL alias  variable  version                                            example
+//! g (gone)   old       before the entry                                   1
+//! s          new       after the entry                                    0
+//! r          real      after the first run                                0
+//! l          meant     in the temporary table, so after the second run    0
+//! ```
+//!
+//! Without the later statement, `meant` would be 1, and the revert would restore that value.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -31,8 +51,9 @@ use crate::engine::db::apply::Applier;
 use crate::engine::db::dump::literal::quote_name;
 use crate::engine::db::lexer;
 
-/// The staging tables with the rows before (`GONE`) and after (`MADE`) the entry. Their column
-/// `other` links the two versions of an updated row.
+/// The staging tables with the row versions that the entry removed (`GONE`) and created (`MADE`),
+/// that is, the rows before and after it. Their column `other` links the two versions of an updated
+/// row.
 const GONE: &str = "quorlite_gone";
 const MADE: &str = "quorlite_made";
 
@@ -43,7 +64,8 @@ const ATTEMPTS_MAX: usize = 4;
 struct TableReplay<'r> {
     table: &'r TableCandidates<'r>,
     shape: &'r TableShape,
-    /// The difference that the revert applies. Its `old` side is the state after the entry.
+    /// The difference that the revert applies. A revert goes backwards, so `preview.old` is the
+    /// state after the entry, and `preview.new` the state before it.
     preview: &'r Comparison,
     /// Runs statements in the temporary database.
     applier: Applier,
@@ -52,7 +74,7 @@ struct TableReplay<'r> {
 }
 
 /// Replays the statements of `table`, and adds the results to `hidden`. `number` makes the names of
-/// its temporary tables unique.
+/// its temporary tables unique. `states` are the database files before and after the entry.
 pub(super) fn analyze(
     table: &mut TableCandidates<'_>,
     number: usize,
@@ -87,6 +109,7 @@ pub(super) fn analyze(
         drop(replay);
         table.leave_out(&failed, &mut hidden.uncertain);
     }
+    // Any statements that remain could not be replayed within `ATTEMPTS_MAX` attempts.
     table
         .writes
         .iter()
@@ -120,6 +143,8 @@ impl<'r> TableReplay<'r> {
              CREATE TABLE quorlite_result(made INTEGER PRIMARY KEY,{columns})"
         ))?;
         for (stage, schema) in [(GONE, &preview.new), (MADE, &preview.old)] {
+            // `id` is the row id. `n`, `own` and `other` count equal rows (see `staging`), but
+            // `other` is reused below as the link to the row's other version.
             self.execute(&format!("CREATE TABLE {stage}(id,n,own,other,{columns})"))?;
             self.applier.as_trusted(|connection| fill(stage, shape, schema, connection))?;
             self.execute(&format!(
@@ -138,7 +163,7 @@ impl<'r> TableReplay<'r> {
     }
 
     /// Performs the first run, and returns the indexes of the statements that failed. Also reports
-    /// each INSERT that collides with a row that the entry inserted.
+    /// each INSERT that collides with a row that the entry inserted, and fills `hidden.deleted`.
     fn run_with_entry(&mut self, hidden: &mut HiddenWrites) -> Result<Vec<usize>, RevertError> {
         let (shape, mut steps) = (self.shape, "SELECT 1;".to_owned());
         for (number, parts) in self.unique_keys()?.iter().enumerate() {
@@ -168,6 +193,7 @@ impl<'r> TableReplay<'r> {
         let met = format!("{MADE} s WHERE s.rowid IN (SELECT made FROM quorlite_met)");
         self.record_conflicts(&met, "a later statement would have inserted it too", hidden)?;
         let deleted = format!("{MADE} s WHERE s.rowid NOT IN (SELECT made FROM quorlite_result)");
+        // `has_grown` means that a later statement has inserted rows, perhaps with these keys.
         if self.table.has_grown && !shape.key.is_empty() && self.has(&deleted)? {
             let keys = self.export_rows("deleted", &shape.key_of(&self.values("s.")), &deleted)?;
             hidden.deleted.insert(self.table.changes.table.clone(), keys);
@@ -244,8 +270,8 @@ impl<'r> TableReplay<'r> {
         self.list_statements(&writers_of(&rows), &mut hidden.uncertain)
     }
 
-    /// Finds the rows that the entry updated or inserted, and that are gone at the end of both
-    /// runs.
+    /// Fills `hidden.ended` with the rows that the entry updated or inserted, and that are gone at
+    /// the end of both runs.
     fn analyze_deletions(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
         let (shape, changes) = (self.shape, self.table.changes);
         if shape.key.is_empty() || !self.table.shows_deletions() {
@@ -267,7 +293,8 @@ impl<'r> TableReplay<'r> {
         Ok(())
     }
 
-    /// Classifies the values that both the entry and later statements changed.
+    /// Classifies the values that both the entry and later statements changed as set, added to or
+    /// computed (see `origins`), and stores the result in `hidden.replayed`.
     fn analyze_origins(&mut self, hidden: &mut HiddenWrites) -> Result<(), RevertError> {
         let (shape, table) = (self.shape, self.table);
         let Some(first) = shape.key.first() else { return Ok(()) };
@@ -287,6 +314,7 @@ impl<'r> TableReplay<'r> {
             let dependent = format!("{changed} AND NOT {is_lost} AND {}", differs(&real, &meant));
             let depends_on_entry = self.has(&dependent)?;
             let mut rows = None;
+            // An `untraced` column may have been set in other rows than the replay shows.
             if !table.untraced.contains(column) {
                 let origin = Origin::expression([&old, &new, &real, &meant], &is_lost);
                 let listed = format!("{changed} AND NOT {}", Origin::Added.is(&origin));
@@ -300,7 +328,10 @@ impl<'r> TableReplay<'r> {
         Ok(())
     }
 
-    /// Analyses the values that the entry changed and that still look as it left them.
+    /// Analyses the values that the entry changed and that still look as it left them. A value goes
+    /// into `hidden.kept` if the second run produces it too, and can be kept safely. Otherwise, if
+    /// that run does not end with the old value, its writers are `uncertain`.
+    ///
     /// `has_untouched` is true if the entry also updated rows that are not part of the replay.
     fn analyze_columns(
         &mut self,
@@ -314,8 +345,8 @@ impl<'r> TableReplay<'r> {
             shape.name,
             self.is_row_of("g.")
         );
-        // Repeating the mistaken statement sets all its values again, and keeping them would revert
-        // nothing.
+        // If the user ran the entry's own statement again, it sets all its values again, and
+        // keeping them would revert nothing.
         let is_repeated = same(&self.values("r."), &shape.values("l"));
         let is_rerun = !has_untouched && !self.has(&format!("{pairs} WHERE NOT {is_repeated}"))?;
         for column in &table.set_again {
@@ -351,7 +382,7 @@ impl<'r> TableReplay<'r> {
     }
 
     /// Returns an SQL condition that holds if a statement may have written the row `g` back as it
-    /// was read.
+    /// was read, as an application does that saves whole rows. The value may then be unintended.
     fn was_saved(&self) -> String {
         let saves = |at: &usize| {
             let tokens = tokens_of(&self.table.writes[*at].sql);
@@ -443,7 +474,8 @@ impl<'r> TableReplay<'r> {
         })
     }
 
-    /// Adds the statements whose indexes `query` returns to `statements`, if they may be hidden.
+    /// Adds the statements whose indexes `query` returns to `statements`, if the entry may have
+    /// hidden their effect (`may_hide`).
     fn list_statements(
         &mut self,
         query: &str,

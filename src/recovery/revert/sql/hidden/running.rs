@@ -2,7 +2,10 @@
 //!
 //! A later statement may have changed nothing because the entry had already done its work (a
 //! *hidden write*), and a plain revert would silently undo it. `replay` finds such statements by
-//! running them with and without the entry, and uses this module to do so.
+//! running them with and without the entry, and uses this module to do so. For example, after a
+//! mistaken `UPDATE users SET active=0`, the same statement with `WHERE id=2` changes a value only
+//! in the run without the entry. This module only runs statements. `replay` interprets the results,
+//! and the parent module explains them with a worked example.
 //!
 //! Each statement runs with the clock set to its original time. For a large entry, `touched_rows`
 //! first finds the few rows that the statements write, so that the replay does not have to copy all

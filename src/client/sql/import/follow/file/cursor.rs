@@ -17,6 +17,7 @@ use crate::client::sql::import::lines::{self, BadLine, LineSplitter, WholeLine};
 
 /// An open file and the read position in it.
 pub(super) struct FileCursor {
+    /// The file's path and metadata when its directory was listed.
     pub(super) listed: DirectoryFile,
     pub(super) text: FileText,
     pub(super) mark: FileMark,
@@ -42,6 +43,7 @@ pub(super) struct FileChunk {
     offset: u64,
     /// The raw bytes, which begin `window` bytes before `offset` so that checksums can be computed.
     bytes: Vec<u8>,
+    /// The number of bytes in `bytes` that precede `offset`.
     window: usize,
 }
 
@@ -94,6 +96,7 @@ impl FileCursor {
             Some(point) if self.has_rows => point.line,
             Some(_) | None => chunk.first_row.unwrap_or(last),
         };
+        // Keep the point at `first`, those of the newest lines, and ever fewer of the older ones.
         let is_kept = |line: u64| line == first || (line > first && keeps_point(line, last - line));
         let mut mark = self.mark.clone();
         mark.points.retain(|point| is_kept(point.line));
