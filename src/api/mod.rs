@@ -71,7 +71,7 @@ use self::guards::connections::DatabaseRequests;
 pub(crate) use self::guards::connections::RequestLimits;
 use self::guards::limits::ConcurrencyLimit;
 use self::guards::once;
-use self::monitoring::differences::SettingsCache;
+use self::monitoring::differences::cache::SettingsCache;
 use self::monitoring::{activity, health};
 use self::queue::WriteQueue;
 use crate::common::auth::Users;

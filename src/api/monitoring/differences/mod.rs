@@ -9,20 +9,22 @@
 //! settings change. In those cases it sends `{"changed":true}`, which makes the other members fetch
 //! the settings too. Once all members have responded, an idle cluster sends nothing.
 //!
-//! `compare` and `disks` evaluate the responses, and `SettingsCache` stores them.
+//! `compare` and `disks` evaluate the responses, and `cache` stores them.
 
+pub(in crate::api) mod cache;
 pub(in crate::api) mod compare;
 mod disks;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use self::cache::ComparisonInputs;
 use self::compare::{MemberSettings, SettingsInEffect, differences, lagging};
 use crate::api::Api;
 use crate::api::forward::NodeCallError;
@@ -36,24 +38,6 @@ const POLL_EVERY: Duration = Duration::from_secs(3);
 
 /// The HTTP status with which an older release refuses a call that it does not know.
 const UNKNOWN_CALL: u16 = 409;
-
-/// The settings that the members last reported, together with the inputs that determine whether
-/// they are still valid. The thread `differences` fills this cache.
-#[derive(Default)]
-pub(in crate::api) struct SettingsCache {
-    /// The number of changes that other members have announced.
-    announcements: AtomicU64,
-    /// The latest responses, and the inputs at the time when they were fetched.
-    last: Mutex<(ComparisonInputs, Vec<MemberSettings>)>,
-}
-
-/// The cached responses are valid for as long as this value stays the same.
-#[derive(Clone, Default, PartialEq)]
-struct ComparisonInputs {
-    announcements: u64,
-    members: BTreeMap<String, Member>,
-    local: SettingsInEffect,
-}
 
 #[derive(Serialize, Deserialize)]
 struct InEffectRequest {
