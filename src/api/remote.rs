@@ -137,7 +137,7 @@ impl RouteCall<'_, '_> {
                 Err(reply::text(503, NO_LEADER_FOR_SETTINGS))
             }
             Passed::NoLeader => Err(self.not_leader()),
-            Passed::Failed { fate, reason } => {
+            Passed::Failed { fate, why: reason } => {
                 stats::add(Stat::ForwardedFailed, 1);
                 let is_late = fate == Fate::Unknown && began.elapsed() >= terms.timeout;
                 Err(self.unanswered(

@@ -183,7 +183,7 @@ pub(crate) fn fate(passed: &Passed) -> Option<Fate> {
 
 pub(crate) fn describe(passed: Passed) -> String {
     match passed {
-        Passed::Failed { reason, fate } => format!("{fate:?}: {reason}"),
+        Passed::Failed { why: reason, fate } => format!("{fate:?}: {reason}"),
         Passed::Here => "here".to_owned(),
         Passed::NoLeader => "no leader".to_owned(),
         Passed::Answer(reply) => format!("status {}", reply.status),

@@ -127,7 +127,7 @@ pub enum Passed {
         /// Whether the request may have been executed.
         fate: Fate,
         /// A description of the node and the error, for use inside a longer message.
-        reason: String,
+        why: String,
     },
 }
 
@@ -215,7 +215,7 @@ impl Forwarder {
             log::debug!("{} was not answered by {message} ({fate:?})", outgoing.path);
             if !budget.allows_another(fate) || Instant::now() >= deadline {
                 counts::ended(outgoing.method, outgoing.path, None);
-                return Passed::Failed { fate, reason: message };
+                return Passed::Failed { fate, why: message };
             }
             counts::retried(outgoing.method, outgoing.path);
             lookup =

@@ -161,10 +161,13 @@ impl BatchSender {
             Passed::Here => return None,
             Passed::NoLeader => Err(no_leader(Stat::QueuedNoLeader)),
             Passed::Answer(reply) => classify(reply),
-            Passed::Failed { fate: Fate::Unknown, reason } => Err(BatchWriteError::Unknown(reason)),
-            Passed::Failed { fate: Fate::Unsent | Fate::Undone | Fate::CutByClient, reason } => {
-                Err(BatchWriteError::Refused(reason))
+            Passed::Failed { fate: Fate::Unknown, why: reason } => {
+                Err(BatchWriteError::Unknown(reason))
             }
+            Passed::Failed {
+                fate: Fate::Unsent | Fate::Undone | Fate::CutByClient,
+                why: reason,
+            } => Err(BatchWriteError::Refused(reason)),
         })
     }
 }
