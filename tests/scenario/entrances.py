@@ -1,5 +1,4 @@
-"""Equivalent ways to do each task. Each function returns command lines for a step to choose from.
-"""
+"""Equivalent ways to do each task. Each function returns command lines for a step to pick."""
 
 import json
 from shlex import quote

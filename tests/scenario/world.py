@@ -152,8 +152,7 @@ class World:
         self.execute(f"INSERT OR IGNORE INTO notes VALUES ({next(self.numbers)}, '{text}')")
 
     def write_perhaps(self) -> None:
-        """Writes at random, because idle and busy clusters leave different files at their targets.
-        """
+        """Writes at random, because idle and busy clusters leave different files at targets."""
         if self.dice.random() < 0.5:
             self.write()
 
