@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-use super::harness::{Cluster, Plan};
+use super::harness::{CONVERGE_MAX, Cluster, Plan};
 use crate::client::program::{command, quorlite_alone};
 use crate::support::client::Client;
 use crate::support::eventually;
@@ -32,7 +32,10 @@ fn a_watch_on_a_follower_outlasts_the_leader() {
     cluster.node(leader).execute(&["UPDATE t SET a = 2"]);
     assert_eq!(lines.next().unwrap(), "2");
     cluster.kill9(leader);
-    cluster.node(cluster.other_leader(leader)).execute(&["UPDATE t SET a = 3"]);
+    // On a busy machine, the first successor may lose its leadership again.
+    eventually("a successor takes the write", CONVERGE_MAX, || {
+        cluster.try_write(cluster.other_leader(leader), "UPDATE t SET a = 3").then_some(())
+    });
     assert_eq!(lines.collect::<Vec<_>>(), ["3"]);
     assert!(child.wait().unwrap().success());
 
