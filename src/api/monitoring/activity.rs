@@ -68,11 +68,13 @@ impl ActivityLog {
 /// Starts the sampling thread, which stops when the returned `Worker` is dropped.
 pub(crate) fn record_activity(api: &Arc<Api>) -> io::Result<Worker> {
     let api = Arc::clone(api);
-    Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper))
+    // On a busy machine, the first write may arrive before the new thread runs.
+    let baseline = stats::writes();
+    Worker::spawn("activity", STOP_MAX, move |sleeper| record(&api, sleeper, baseline))
 }
 
-fn record(api: &Api, sleeper: &Sleeper) {
-    let (mut due, mut before) = (Instant::now() + STEP, stats::writes());
+fn record(api: &Api, sleeper: &Sleeper, baseline: [u64; 2]) {
+    let (mut due, mut before) = (Instant::now() + STEP, baseline);
     let (mut measured_at, mut bytes) = (None, None);
     while sleeper.sleep(due.saturating_duration_since(Instant::now())) {
         // Measure the size only after a change, so that an idle node runs no SQL.
