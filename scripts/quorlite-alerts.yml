@@ -1,4 +1,4 @@
-# Prometheus alert rules for Quorlite. See `quorlite help operations`.
+# Prometheus alert rules for Quorlite. See `quorlite help monitoring`.
 #
 # Scrape every node, and use one job for each cluster. Each node reports the findings of the whole
 # cluster, so the rules on findings merge the instances into one alert.

@@ -41,7 +41,7 @@ fn each_metric_and_finding_of_the_alert_rules_exists() {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "/metrics lacks {name}");
     }
     // Another test compares the manual's table of kinds with the program's.
-    let manual = include_str!("../../src/manual/operations.md");
+    let manual = include_str!("../../src/manual/monitoring.md");
     let matchers = RULES.split("kind=").skip(1).filter_map(|rest| rest.split('"').nth(1));
     for kind in matchers.flat_map(|pattern| pattern.split('|')) {
         assert!(manual.contains(&format!("\n| `{kind}` ")), "no finding has the kind {kind}");

@@ -1,7 +1,7 @@
 //! The table of all kinds of findings (the problems that `quorlite doctor` lists), and of the
 //! probes that each kind fails.
 //!
-//! The manual's page `operations` has the same rows, each with its meaning. Scripts rely on the
+//! The manual's page `monitoring` has the same rows, each with its meaning. Scripts rely on the
 //! probes, so the row of a released kind must stay. A kind that fails no probe is a *note*.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_same_table() {
-        let page = include_str!("../../manual/operations.md");
+        let page = include_str!("../../manual/monitoring.md");
         let section =
             page.split("\n### ").find(|section| section.starts_with("The kinds")).unwrap();
         let cells = |line: &str| line.split('|').take(4).map(str::trim).collect::<String>();
